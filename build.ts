@@ -1,9 +1,16 @@
-// Builds dist/meshctl: one executable with everything in it. `bun build.ts [--target linux-arm64]`
-// `bun build.ts --runtime deno` bundles the same sources into dist/deno, which `deno run` runs as they are, and compiles them to
-// dist/meshctl-deno where Deno's base binary is to be had. Deno itself: IRONMESH_DENO, or what .ci/deno fetches.
-// `bun build.ts --packages` makes .deb and .rpm for x86-64 and arm64 in dist/packages (`--target linux-x64`: for this one alone).
-// `bun build.ts --repository DIR --key KEY` signs those packages (`--from`: another directory) and adds them to a repository for apt and dnf.
-// Workers are entry points of their own: inside an executable they are found only so.
+// Builds the executable, the packages and the package repository.
+//
+//   bun build.ts [--target linux-arm64]
+//     Builds dist/meshctl, one self-contained executable.
+//   bun build.ts --runtime deno
+//     Bundles the same sources into dist/deno for `deno run`, and compiles dist/meshctl-deno
+//     if Deno's base binary is available. Uses IRONMESH_DENO, or the Deno that .ci/deno fetches.
+//   bun build.ts --packages [--target linux-x64]
+//     Builds .deb and .rpm in dist/packages, for x86-64 and arm64 or only for the target.
+//   bun build.ts --repository DIR --key KEY [--from DIR]
+//     Signs those packages and adds them to a repository for apt and dnf.
+//
+// Workers are separate entry points, because an executable cannot find them otherwise.
 import { mkdirSync, readFileSync, rmSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
@@ -21,10 +28,11 @@ const { values } = parseArgs({
 });
 const version = (await Bun.file("package.json").json()).version as string;
 const commit =
-  // Eight digits: git's own choice depends on how many objects this clone has.
+  // Fixed at eight digits, because git's default length depends on the number of objects in the
+  // clone.
   Bun.spawnSync(["git", "rev-parse", "--short=8", "HEAD"]).stdout.toString().trim() || "unknown";
 
-/** The same for both runtimes; `words` come first. */
+/** Runs the bundler with the options common to both runtimes, plus `args`. */
 function bundle(...args: readonly string[]): void {
   const command = [
     process.execPath,
@@ -48,7 +56,8 @@ function buildForBun(outfile: string, target = values.target, ...more: readonly 
   bundle(
     "--compile",
     "--bytecode",
-    // Not from whatever directory it is called in: a bunfig.toml there would run code, an .env would choose a context.
+    // Never load these from the working directory: a bunfig.toml could run code, and an .env could
+    // select a context.
     "--no-compile-autoload-bunfig",
     "--no-compile-autoload-dotenv",
     ...(target === undefined ? [] : [`--target=bun-${target}`]),
@@ -98,7 +107,7 @@ async function buildPackages(directory: string): Promise<void> {
   writePageMetafile(metafiles[0]);
   const names: string[] = [];
   for (const architecture of wanted) {
-    const executable = join(work, "meshctl"); // the executable knows this name, and nothing more of the path
+    const executable = join(work, "meshctl"); // the executable embeds this name, but not the rest of the path
     buildForBun(executable, architecture.target, `--metafile=${metafiles[1]}`);
     const bundled = bundledPackages(
       metafiles.map((path) => JSON.parse(readFileSync(path, "utf8"))),
@@ -131,7 +140,7 @@ async function buildRepository(directory: string): Promise<void> {
 
 const DENO_BUNDLE = "dist/deno";
 
-/** Exits with 1 where there is a bundle and no executable. */
+/** Sets exit code 1 if only the bundle could be built, and no executable. */
 function buildForDeno(outfile: string): void {
   if (values.target !== undefined) throw new Error("--runtime deno builds for this machine only");
   const deno =
@@ -177,7 +186,10 @@ function whyNotCompiled(output: string): string {
     : `\`deno compile\` failed. Deno said:\n${output}`;
 }
 
-/** Undefined: it is. \`deno compile\` takes any file as its base; into a whole Deno, say, it puts a bundle that never runs. */
+/**
+ * Returns undefined if the output runs as meshctl. `deno compile` accepts any file as its base, and
+ * with a full Deno the bundle never runs.
+ */
 function whyNotOurs(outfile: string): string | undefined {
   const started = Bun.spawnSync([resolve(outfile), "--version"], { stderr: "pipe" });
   const output = started.stdout.toString().trim() || started.stderr.toString().trim();

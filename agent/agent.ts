@@ -1,6 +1,8 @@
-// Wires an agent: data threads for traffic, this thread for control, redirect and admin. It decides nothing.
-// Order of a start: keys and the last good snapshot from disk -> threads serve -> redirect -> only then the server. With every
-// server gone the first three still happen.
+// Wires an agent: data threads carry the traffic, and the main thread runs control, redirect and
+// admin. Contains no policy logic.
+//
+// Startup order: load keys and the last good snapshot from disk, start serving, apply the redirect,
+// and only then connect to the config server. The first three steps work without any server.
 import { availableParallelism } from "node:os";
 import type { AgentStatus } from "./api/session/admin.ts";
 import { type Clock, type Random, SeededRandom, type Timers } from "./base/clock.ts";
@@ -67,12 +69,12 @@ import {
   ThreadSetup,
 } from "./thread/thread-setup.ts";
 
-/** How long keys of a new workload may hold back the version that needs them. */
+/** How long a version waits for the keys of a new workload. */
 const KEYS_WAIT_MS = 3_000;
 const THREADS_WAIT_MS = 5_000;
-/** A thread that does not say in this time that its last connections are cut has stalled. */
+/** A thread that has not confirmed cutting its last connections within this time has stalled. */
 const DRAIN_GRACE_MS = 1_000;
-/** And for what is being written to reach the disk. */
+/** Additional time for pending writes to reach the disk. */
 const STOP_GRACE_MS = 5_000;
 
 const isWithin = (index: number, count: number): boolean => index >= 0 && index < count;
@@ -91,7 +93,7 @@ export class Agent {
   readonly #logs: AgentLogs;
   readonly #log: Log;
   #taps: TapHandler | undefined;
-  /** What most parts are given. */
+  /** Dependencies shared by most components. */
   readonly #deps: {
     readonly clock: Clock;
     readonly timers: Timers;
@@ -126,7 +128,7 @@ export class Agent {
   #keyedIdentities = new Set<string>();
   #serving: { readonly epoch: number; readonly version: number } | undefined;
   #hasServerVersion = false;
-  /** Told when keys or served versions change. */
+  /** Woken when keys or served versions change. */
   readonly #waiters = new Waiters();
   readonly #explainHandler = new ExplainHandler({
     find: (id) => this.#threads.decision(id),
@@ -200,7 +202,7 @@ export class Agent {
       closeLeftBehind: (left, sets) => this.#closeLeftBehind(left, sets),
       writeAccess: (...batch) => this.#logs.writeAccess(...batch),
       onWatched: (requestId, calls) => this.#taps?.onReply(requestId, calls),
-      onScaledDown: () => this.#memoryTrimmer.soon(), // what it left here
+      onScaledDown: () => this.#memoryTrimmer.soon(), // frees the thread's leftovers on this heap
       onHostLost: (host) => this.#pool.markUnreachable(host),
       onHeartbeatEvent: (event) => this.#pool.onHeartbeatEvent(event),
       onHostChanged: () => {
@@ -232,7 +234,7 @@ export class Agent {
         onChange: () => this.#threads.hostsChanged(),
       },
     );
-    this.#fatalError.promise.catch(() => {}); // told by start(), or by whoever waits for `unable`
+    this.#fatalError.promise.catch(() => {}); // reported by start(), or by the caller that awaits `fatalError`
     const cgroups = new ContainerCgroups(options.stateDir);
     const namespaces = new NetworkNamespaces();
     this.#taskNetworks = new TaskNetworks({
@@ -373,7 +375,7 @@ export class Agent {
     const options = {
       withinMs,
       seed: this.#setup.seed,
-      env: managerEnv(this.#manager), // taken out of the environment: they are the successor's too
+      env: managerEnv(this.#manager), // these were removed from our environment, and the successor needs them
       onTakesRelays: () => {
         takesRelays = true;
       },
@@ -384,13 +386,16 @@ export class Agent {
     return outcome;
   }
 
-  /** Listeners of a process before this one: kept by the manager, or passed on by a predecessor that still accepts on them. */
+  /**
+   * Listeners inherited from an earlier process: stored by systemd, or passed by a predecessor that
+   * still accepts on them.
+   */
   get #inherited(): readonly NamedDescriptor[] {
     const handed = this.#predecessor?.sockets ?? [];
     return [...this.#manager.stored, ...handed.filter((one) => !isAdminListener(one))];
   }
 
-  /** Resolves when a successor took over and the last connection of this process has ended. */
+  /** Resolves when a successor has taken over and this process's last connection has ended. */
   get replaced(): Promise<void> {
     const { own } = this.#generations;
     return this.#builds
@@ -404,26 +409,29 @@ export class Agent {
     return this.#generations.own.stopped;
   }
 
-  /** Throws, in words for the operator, when it cannot. */
+  /** Throws an error for the operator if the agent cannot start. */
   async start(): Promise<void> {
     await Promise.race([this.#start(), this.fatalError]);
     this.#systemd.ready();
   }
 
-  /** Rejects when the agent cannot go on, in words for the operator: a port is taken, its threads die again and again. */
+  /**
+   * Rejects with an error for the operator when the agent cannot continue, for example on a port in
+   * use or a thread crash loop.
+   */
   get fatalError(): Promise<never> {
     return this.#fatalError.promise;
   }
 
   async #start(): Promise<void> {
     const { stateDir, workers, demo } = this.#options;
-    // A predecessor answers until we serve.
+    // A predecessor serves the admin listeners until we are ready.
     const isSuccessor = this.#predecessor !== undefined;
     if (!isSuccessor) this.#adminListeners.open();
     if (this.#predecessor === undefined) this.#becomeServingAgent();
     const threadsMax = workers > 0 ? workers : await this.#threadCount.read(availableParallelism());
     this.#startThreads(threadsMax, workers === 0 && threadsMax > 1);
-    void this.#pool.list.load(); // so that the hello can name it
+    void this.#pool.list.load(); // so that the hello can include its tags
     this.#control = await startControl(
       { stateDir, agentVersion: AGENT_VERSION, slotFirst: SLOT_FIRST, slotCapacity: SLOTS },
       {
@@ -468,11 +476,14 @@ export class Agent {
     );
     const { quietMs } = this.#options;
     this.#threads.start(configs, autoscales ? { threadsMax, quietMs, configOf } : undefined);
-    // A process before this one had more threads, or is none of ours.
+    // Close the rest: the earlier process had more threads, or the sockets are not ours.
     endListeners(all.filter((one) => !kept.includes(one)));
   }
 
-  /** Gossip goes on until the successor serves. A gateway between networks would reset the connections of a silent host. */
+  /**
+   * Gossip continues until the successor serves. A gateway between networks would reset the
+   * connections of a silent host.
+   */
   async #pause(): Promise<void> {
     this.#portConflicts.stop();
     this.#probes.stop();
@@ -503,9 +514,12 @@ export class Agent {
     };
   }
 
-  /** The runtime closes its own sockets with their thread; the manager's copies of them would let connections hang. */
+  /**
+   * The runtime closes its own sockets with their thread. systemd's copies must go too, or
+   * connections would hang.
+   */
   #closeLeftBehind(left: LeftBehind, sets: readonly number[]): void {
-    // After an upgrade these listeners are the successor's.
+    // After an upgrade, these listeners belong to the successor.
     for (const set of this.#upgrade.isDone ? [] : sets)
       this.#notifier?.notify(["FDSTOREREMOVE=1", `FDNAME=${storedName(set)}`]);
     closeLeftBehind(left);
@@ -520,7 +534,10 @@ export class Agent {
     this.#waiters.wake();
   }
 
-  /** Keys, then threads, then rules: no rule points to a listener that is not open, no listener to a key that is not there. */
+  /**
+   * Applies keys, then threads, then rules. No rule then points to a closed listener, and no
+   * listener lacks its key.
+   */
   async #serve(snapshot: Snapshot): Promise<void> {
     const { epoch, version, workloads } = snapshot;
     if (this.#hasServerVersion) this.#memoryTrimmer.afterVersion();
@@ -552,14 +569,15 @@ export class Agent {
     this.#hasServerVersion = this.#control !== undefined;
     await this.#portConflicts.apply();
     this.#slots.write(FIRST_RULES_SLOT, 0);
-    // After the rules: a ready app draws calls, and the agent cannot reach the app without them.
+    // Probe only after the rules are applied: a ready app attracts calls, and the agent cannot
+    // reach it without the rules.
     if (!this.#upgrade.isDone) this.#probes.update(snapshot);
     const { summary } = this.#redirect;
     this.#systemd.status(`version ${epoch}.${version}, ${workloads.length} workloads; ${summary}`);
     if (this.#isReady && this.#predecessor !== undefined) await this.#succeed(this.#predecessor);
   }
 
-  /** An old process does only this much with a version. */
+  /** This is all that an old process does with a version. */
   #publishSnapshot(snapshot: Snapshot): void {
     this.#pool.useSnapshot(snapshot);
     this.#names.update(snapshot);
@@ -568,7 +586,7 @@ export class Agent {
     this.#threads.setSnapshot(this.#portConflicts.setVersion(snapshot));
   }
 
-  /** Everything is in place: from here on this process is the host's agent. */
+  /** Completes an upgrade. From here on, this process is the host's agent. */
   async #succeed(predecessor: Predecessor): Promise<void> {
     this.#adminListeners.open(predecessor.sockets);
     await Promise.all([this.#adminListeners.serve(), this.#pool.load()]);
@@ -598,7 +616,7 @@ export class Agent {
     return this.#taps.read(watch);
   }
 
-  /** For operators' questions. */
+  /** The snapshot with all services unpacked, for operator queries. */
   #wholeSnapshot(): Snapshot | undefined {
     const snapshot = this.#control?.applier.snapshot;
     if (snapshot?.parts !== undefined) this.#memoryTrimmer.soon();
@@ -680,7 +698,9 @@ export class Agent {
     };
   }
 
-  /** The redirect stays: it is what keeps traffic from going in plaintext while the agent is away. */
+  /**
+   * Leaves the redirect in place, because it prevents plaintext traffic while the agent is down.
+   */
   async stop(): Promise<void> {
     this.#generations.older.detach("stop");
     const store = await this.#storeForRestart();
@@ -712,7 +732,10 @@ export class Agent {
     await Promise.all([this.#pool.stop(), this.#logs.flush()]);
   }
 
-  /** Undefined: no process follows this one. An idle agent does not ask the manager. */
+  /**
+   * Returns the notifier for storing relays, or undefined if no process follows this one. An idle
+   * agent skips the query to systemd.
+   */
   async #storeForRestart(): Promise<Notifier | undefined> {
     if (this.#notifier === undefined || this.#upgrade.isDone) return undefined;
     const isIdle = this.#slots.read(0) === 0 && this.#moves.isEmpty;

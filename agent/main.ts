@@ -1,4 +1,4 @@
-// `meshctl agent`: runs until it is told to stop.
+// Implements `meshctl agent`: runs the agent until it is stopped or replaced.
 import { statSync } from "node:fs";
 import { startAgent } from "./agent.ts";
 import type { AgentOptions } from "./control/state/options.ts";
@@ -16,7 +16,7 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   process.exit(0);
 }
 
-/** As root it would take files and ports that the service's user then cannot use. */
+/** As root, the agent would take files and ports that the service's user then cannot use. */
 function refuseRoot({ stateDir }: AgentOptions): void {
   const owner = statSync(stateDir, { throwIfNoEntry: false })?.uid ?? 0;
   if (process.getuid?.() !== 0 || owner === 0) return;

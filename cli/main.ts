@@ -1,5 +1,6 @@
-// The one entry of the executable. Wires the CLI to the agent, the server and the redirect, each loaded only when it runs:
-// `meshctl agent` must not pay for what an operator's command needs, nor the other way round.
+// Entry point of the executable. Wires the CLI to the agent, the server and the redirect. Each is
+// loaded only when it runs, so that `meshctl agent` and operator commands do not pay for each
+// other's code.
 
 import { processTerminal } from "./base/terminal.ts";
 import type { AgentOptions } from "./options/agent-options.ts";
@@ -109,7 +110,7 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
 const args = process.argv.slice(2);
 const hidden = withoutToken(args);
 if (hidden !== undefined) {
-  // Before all else: while the token is among the arguments, every user of the host can read it.
+  // Do this first: while the token is among the arguments, every user of the host can read it.
   const { restartWith } = await import("../agent/os/process/restart.ts");
   restartWith(hidden.args, { name: TOKEN_MEMFD_NAME, text: hidden.token });
 }
@@ -123,7 +124,10 @@ else {
   await end(await runCli(args, processTerminal(), PROGRAMS));
 }
 
-/** Past commander and all packages of the CLI: from exec to the first request counts in milliseconds. */
+/**
+ * Bypasses commander and all CLI packages, because every millisecond from exec to the first request
+ * counts.
+ */
 async function startAgent(options: readonly string[]): Promise<void> {
   try {
     const { useRuntimeOptions } = await import("../agent/os/process/runtime-options.ts");
@@ -139,12 +143,12 @@ async function startAgent(options: readonly string[]): Promise<void> {
   }
 }
 
-/** Whatever threads or sockets a failure left behind; but not before what was printed has reached its pipe. */
+/** Exits regardless of leftover threads or sockets, but only after the output has been flushed. */
 async function end(exitCode: number): Promise<never> {
   for (const stream of [process.stdout, process.stderr])
     await new Promise<void>((resolve) => {
-      stream.on("error", () => resolve()); // nobody reads any more
-      stream.end(() => resolve()); // the callback of a write comes before what waits in a full pipe has left
+      stream.on("error", () => resolve()); // the reader has gone
+      stream.end(() => resolve()); // a write's callback would fire before a full pipe has drained
     });
   return process.exit(exitCode);
 }

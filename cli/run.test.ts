@@ -1,3 +1,5 @@
+// Tests meshctl's command line without a server: help, usage errors, exit codes, validate,
+// completion and join.
 import { expect, test } from "bun:test";
 import { chmodSync, mkdtempSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -40,7 +42,7 @@ metadata: {name: ${name}}
 spec: ${spec}
 `;
 
-test("help names every command and ends in 0", async () => {
+test("help lists every command and exits with 0", async () => {
   const { exitCode, out } = await meshctl(["--help"]);
   expect(exitCode).toBe(0);
   for (const name of COMMANDS) expect(out).toContain(`\n  ${name}`);
@@ -67,7 +69,7 @@ test("every command's help has examples", async () => {
   }
 });
 
-test("help shows defaults as people write them, and only options that mean something", async () => {
+test("help shows defaults in readable form, and only options that apply to the command", async () => {
   for (const path of ["token create", "operator create", "operator extend", "explain", "top"]) {
     const { out } = await meshctl([...path.split(" "), "--help"]);
     expect(out).not.toMatch(/default:\s+(?:\[\]|\d{2,}\))/);
@@ -81,7 +83,7 @@ test("help shows defaults as people write them, and only options that mean somet
   ]);
 });
 
-test("what is asked wrongly ends in 2 and says what would be right", async () => {
+test("a usage error exits with 2 and suggests the correct usage", async () => {
   const wrong: [words: string[], message: string][] = [
     [["aply"], "Did you mean apply?"],
     [["apply", "--dryrun", "-f", "x"], "--dry-run"],
@@ -115,13 +117,13 @@ test("what is asked wrongly ends in 2 and says what would be right", async () =>
   }
 });
 
-test("without a context a command says how to get one", async () => {
+test("without a context, a command explains how to log in", async () => {
   const { exitCode, err } = await meshctl(["status"], { env });
   expect(exitCode).toBe(1);
   expect(err).toContain("meshctl login https://SERVER:15010 --ca-sha256 HASH");
 });
 
-test("validate reads files, directories and standard input, and tells every problem with its line", async () => {
+test("validate reads directories and standard input, and reports every problem with its line", async () => {
   writeFileSync(join(directory, "a.yaml"), policy("a"));
   writeFileSync(join(directory, "b.yml"), policy("b"));
   writeFileSync(join(directory, "README.md"), "not yaml: [");
@@ -142,7 +144,7 @@ test("validate reads files, directories and standard input, and tells every prob
   expect(JSON.parse(json.out)).toMatchObject({ isValid: false, problems: { length: 3 } });
 });
 
-test("a resource in two files, and a file that is not there, are told", async () => {
+test("validate reports a duplicate resource and a missing file", async () => {
   writeFileSync(
     join(directory, "again.json"),
     JSON.stringify({
@@ -168,14 +170,14 @@ test("version prints in all formats", async () => {
   expect((await meshctl(["version", "-o", "yaml"])).out).toMatch(/^version: \S+\ncommit: \S+$/);
 });
 
-test("colour only where it is wanted", async () => {
+test("output is coloured only when colour is enabled", async () => {
   const plain = await meshctl(["status"], { env });
   const coloured = await meshctl(["status"], { env, isColour: true });
   expect(plain.err).not.toContain("\u001b[");
   expect(coloured.err).toContain("\u001b[");
 });
 
-test("the bash completion knows commands, subcommands, options and kinds", async () => {
+test("bash completion offers commands, subcommands, options and kinds", async () => {
   const { out } = await meshctl(["completion", "bash"]);
   const script = join(directory, "completion.bash");
   writeFileSync(script, out);
@@ -229,7 +231,7 @@ test("the agent gets its options parsed, with defaults", async () => {
   ]);
 });
 
-test("join tells what the host is now, or why not and what to do", async () => {
+test("join prints the joined host, or the error and the next step", async () => {
   const join = (token: string) =>
     Promise.resolve(
       token === "im1.good"
@@ -246,7 +248,7 @@ test("join tells what the host is now, or why not and what to do", async () => {
   expect(bad.err).toEndWith("error: the token was used\nask for another");
 });
 
-test("join looks at the host afterwards; what it finds, or that it could not, undoes nothing", async () => {
+test("join checks the host afterwards, and succeeds even if the check finds errors or throws", async () => {
   const value = { host: "db-1", trustDomain: "mesh.local" };
   const join = () => Promise.resolve({ ok: true as const, value });
   const refuseHost = () => Promise.resolve("resolv.conf names 127.0.0.53");
@@ -264,7 +266,7 @@ test("join looks at the host afterwards; what it finds, or that it could not, un
   expect(unchecked.err).toContain("ERROR   no such library");
 });
 
-test("redirect status ends in 1 when the host differs from the plan", async () => {
+test("redirect status exits with 1 when the host differs from the plan", async () => {
   const redirect = (verb: string) =>
     Promise.resolve(
       verb === "status"
@@ -282,7 +284,7 @@ test("redirect status ends in 1 when the host differs from the plan", async () =
   });
 });
 
-test("join --run goes on as the agent of the same state directory, and only after it has joined", async () => {
+test("join --run starts the agent with the same state directory, only after a successful join", async () => {
   const ran: string[] = [];
   const join = (isWelcome: boolean) => async () => {
     ran.push("join");
@@ -298,7 +300,7 @@ test("join --run goes on as the agent of the same state directory, and only afte
   expect(ran).toEqual(["join", "agent /srv/mesh", "join"]);
 });
 
-test("a server that cannot have its store says why and what to do, and that is no bug of ours", async () => {
+test("an unavailable store is reported with a next step, not as an internal error", async () => {
   class StoreUnavailable extends Error {
     readonly next = "start Consul";
   }
@@ -308,7 +310,7 @@ test("a server that cannot have its store says why and what to do, and that is n
   );
 });
 
-test("options of Consul without Consul are refused, not ignored", async () => {
+test("Consul options that would have no effect are rejected", async () => {
   const server = () => Promise.resolve(0);
   for (const words of [
     ["--consul-address", "http://a:1"],
@@ -317,7 +319,7 @@ test("options of Consul without Consul are refused, not ignored", async () => {
     expect((await meshctl(["server", ...words], { programs: { server } })).exitCode).toBe(2);
 });
 
-test("a token that is an argument is used and warned of; one from standard input or a file is not", async () => {
+test("join warns about a token in the arguments, but not one from standard input or a file", async () => {
   const tokens: string[] = [];
   const join = (token: string) => {
     tokens.push(token);

@@ -1,5 +1,5 @@
-// The command line as a whole: which commands there are, and the one place where what failed becomes words and an exit code.
-// 0: done. 1: failed, or differences found. 2: asked wrongly.
+// The command table of `meshctl`, and the one place that turns errors into messages and exit codes:
+// 0 for success, 1 for a failure or differences found, 2 for a usage error.
 
 import { Command, CommanderError } from "commander";
 import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
@@ -94,7 +94,7 @@ const COMMANDS: readonly AddCommand[] = [
   addCompletion,
 ];
 
-/** Words as typed after `meshctl`; resolves to the exit code. */
+/** `args` are the arguments after `meshctl`. Resolves to the exit code. */
 export async function runCli(
   args: readonly string[],
   terminal: Terminal,
@@ -121,7 +121,7 @@ function programOf(cli: CommandContext): Command {
   const program = new Command("meshctl")
     .description("Ironmesh: a service mesh for VMs and bare metal, in Istio's resource language.")
     .version(`meshctl ${VERSION} (${COMMIT})`, "-V, --version")
-    // An option after a command's name is that command's.
+    // An option after a command's name belongs to that command.
     .enablePositionalOptions()
     .showHelpAfterError("(--help shows what there is)")
     .addHelpText(
@@ -142,9 +142,9 @@ function programOf(cli: CommandContext): Command {
 
 const treeOf = (command: Command): Command[] => [command, ...command.commands.flatMap(treeOf)];
 
-/** The one catch of a command. */
+/** The top-level error handler: prints the error and resolves to the exit code. */
 export async function reportFailure(error: unknown, terminal: Terminal): Promise<number> {
-  // commander has said what is wrong; its own code is 1, ours for wrong usage 2.
+  // commander has already printed the error. Its exit code is 1, but ours for usage errors is 2.
   if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : EXIT_USAGE;
   const { red } = await colours(terminal.isColour);
   if (error instanceof CommandFailure) {
@@ -159,7 +159,9 @@ export async function reportFailure(error: unknown, terminal: Terminal): Promise
   return EXIT_FAILED;
 }
 
-/** A plain Error of the agent or the server says in words what is wrong with this host, and so does one that tells what to do
- *  next; TypeErrors and their like are ours. */
+/**
+ * A plain Error, or one with `code` or `next`, describes a problem of this host. TypeErrors and the
+ * like are our bugs.
+ */
 const isBug = (error: Error): boolean =>
   error.constructor !== Error && !("code" in error) && !("next" in error);

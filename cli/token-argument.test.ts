@@ -1,7 +1,8 @@
+// Tests the removal of a join token from the command-line arguments.
 import { expect, test } from "bun:test";
 import { withoutToken } from "./token-argument.ts";
 
-test("a token is found wherever it stands among the words, and `-` takes its place", () => {
+test("a token is found at any position in the arguments and replaced by `-`", () => {
   const cases: [words: string[], after: string[]][] = [
     [
       ["join", "im1.eyJzZXJ2ZXJzIjpb"],
@@ -28,7 +29,7 @@ test("a token is found wherever it stands among the words, and `-` takes its pla
     expect(withoutToken(words)).toEqual({ token: "im1.eyJzZXJ2ZXJzIjpb", args: after });
 });
 
-test("words without a token are left alone", () => {
+test("arguments without a token are unchanged", () => {
   for (const words of [[], ["join", "-"], ["apply", "-f", "im1.yaml.d/x"], ["get", "vs", "aim1.x"]])
     expect(withoutToken(words)).toBeUndefined();
 });

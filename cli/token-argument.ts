@@ -1,16 +1,23 @@
-// A join token among a command's arguments: every user of the host can read them (ps, /proc/PID/cmdline), and who joins first gets the
-// host's certificate. cli/main.ts takes such a token out before anything else runs; the commands warn.
+// Handles a join token passed as a command-line argument. Every user of the host can read arguments
+// (ps, /proc/PID/cmdline), and the first to join with the token gets the host's certificate.
+// cli/main.ts removes such a token before anything else runs, and the commands print a warning.
 import { readFileSync, readlinkSync } from "node:fs";
 
-/** What standard input is called after a token was taken out of the arguments. */
+/** Name of the memfd that replaces standard input after a token was removed from the arguments. */
 export const TOKEN_MEMFD_NAME = "ironmesh-token-from-arguments";
 
 const ANCESTORS_MAX = 32;
 
-/** Alone or behind an option's `=`; blanks come with careless quoting. A real one is longer than 200 characters. */
+/**
+ * Matches a token alone or after an option's `=`. Blanks can come from careless quoting. A real
+ * token is longer than 200 characters.
+ */
 const TOKEN = /^(|--[a-z-]+=)\s*(im1\.[A-Za-z0-9_-]{16}\S*)\s*$/;
 
-/** The same words with `-` (standard input) in place of a join token. Undefined: they hold none. */
+/**
+ * Returns the arguments with `-` (standard input) in place of a join token, or undefined if there
+ * is none.
+ */
 export function withoutToken(
   args: readonly string[],
 ): { readonly args: readonly string[]; readonly token: string } | undefined {
@@ -19,7 +26,7 @@ export function withoutToken(
   return { token, args: args.map((arg) => arg.replace(TOKEN, "$1-")) };
 }
 
-/** What to tell whoever gave the token as an argument; undefined: it was not one. */
+/** The warning for a token that was passed as an argument, or undefined if it was not. */
 export function warningFor(command: string, arg: string | undefined, token: string) {
   const isInOwnArgs = arg !== undefined && arg !== "-";
   if (!isInOwnArgs && !wasTokenRemoved()) return undefined;
@@ -45,7 +52,7 @@ function wasTokenRemoved(): boolean {
   }
 }
 
-/** `sudo` and `sh -c` keep their own copy of the words for as long as they wait for us. */
+/** `sudo` and `sh -c` keep their own copy of the arguments while they wait for us. */
 function ancestorsExposing(token: string): { readonly pid: number; readonly name: string }[] {
   const found: { readonly pid: number; readonly name: string }[] = [];
   try {
@@ -57,7 +64,7 @@ function ancestorsExposing(token: string): { readonly pid: number; readonly name
       pid = Number(stat.slice(stat.lastIndexOf(")") + 2).split(" ")[1]);
     }
   } catch {
-    // Hidden from us (hidepid), or gone: what was found so far is told.
+    // The process is hidden (hidepid) or gone. Return the ancestors found so far.
   }
   return found;
 }

@@ -1,4 +1,5 @@
-// `meshctl server`: options in, a running config server out, until SIGTERM or SIGINT.
+// Entry point of `meshctl server`. Runs the config server with the given options until SIGTERM or
+// SIGINT.
 
 import { existsSync } from "node:fs";
 import { isTrustDomain } from "../agent/api/schema/spiffe.ts";
@@ -24,23 +25,29 @@ export interface ServerOptions {
   readonly isNewEpoch?: boolean;
   readonly certificateLifetimeMs?: number;
   readonly returnGraceMs?: number;
-  /** Where the mesh's state and services lie; default: embedded. */
+  /** Backend that stores the mesh's state and services. Default: embedded. */
   readonly registry?: "embedded" | "consul";
   readonly consulAddress?: string;
-  /** Holds Consul's token, 0600: command lines and environments are read by others. */
+  /**
+   * File with the Consul token, mode 0600. A file is used because other users can read command
+   * lines and environments.
+   */
   readonly consulTokenFile?: string;
   /** PEM roots for an https Consul; default: the system's. */
   readonly consulCaFile?: string;
-  /** YAML file that lists the platforms to follow. */
+  /** YAML file that lists the discovery sources (platforms) to watch. */
   readonly sources?: string;
   readonly logLevel?: LogLevel;
 }
 
 export const TRUST_DOMAIN_DEFAULT = "mesh.local";
-/** For sessions to close and the store to be written. */
+/** Time allowed at shutdown to close sessions and flush the store. */
 const STOP_MAX_MS = 10_000;
 
-/** Resolves with the exit code once the server stopped. What a person needs goes to stdout, the log to stderr. */
+/**
+ * Runs the server and resolves with the exit code once it has stopped. Instructions for the
+ * operator go to stdout, the log to stderr.
+ */
 export async function runServer(options: ServerOptions): Promise<number> {
   const clock = systemClock();
   const log = new LineLog(options.logLevel ?? "info", {
@@ -114,7 +121,10 @@ export async function loadServerConfig(options: ServerOptions): Promise<Registry
 export const readSources = async (file: string) =>
   (await import("./sources/sources-file.ts")).readSourcesFile(file);
 
-/** Moves the mesh of the embedded store to Consul; no server may run meanwhile. Resolves to what was moved. */
+/**
+ * Migrates the state from the embedded store to Consul and resolves with a summary. No server may
+ * run meanwhile.
+ */
 export async function migrateServer(options: ServerOptions): Promise<MigrationSummary> {
   const [
     { migrateToConsul: moveToConsul, requireEmbeddedStore: refuseNothing },
@@ -145,7 +155,10 @@ const consulOf = (options: ServerOptions) => ({
   caFile: options.consulCaFile,
 });
 
-/** A server has one thread, which lives if it gets to say so. */
+/**
+ * Reports status to systemd. The server has one thread, so sending the watchdog notification
+ * already proves that it is alive.
+ */
 function openSystemdStatus(): SystemdStatus {
   const { notifySocket, watchdogMs } = openServiceManager(process.env, process.pid);
   const notifier = notifySocket === undefined ? undefined : new Notifier(notifySocket);
@@ -159,6 +172,7 @@ function openSystemdStatus(): SystemdStatus {
   );
 }
 
+/** Parses ADDRESS:PORT or [ADDRESS6]:PORT. Throws on anything else. */
 export function parseListen(text: string): { address: string; port: number } {
   const [, host6, host, port] = /^(?:\[([0-9a-fA-F:.]+)\]|([^:[\]]+)):(\d{1,5})$/.exec(text) ?? [];
   const address = host6 ?? host;

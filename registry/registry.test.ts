@@ -1,4 +1,5 @@
-// The whole config server over real sockets on loopback: a host joins, gets certificates, opens its session and follows changes.
+// Tests the whole config server over real sockets on loopback. A host joins, gets certificates,
+// opens its session and receives changes.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -94,14 +95,14 @@ const workload = (name: string, host: string) => ({
   },
 });
 
-test("keys and secrets of the state directory are for its owner alone", () => {
+test("keys and secrets in the state directory are readable only by its owner", () => {
   for (const path of ["operator-token", "ca/root.pem", "ca/intermediate.pem"]) {
     expect(statSync(join(stateDir, path)).mode & 0o777).toBe(0o600);
   }
   expect(statSync(stateDir).mode & 0o777).toBe(0o700);
 });
 
-test("a host joins, gets its workload's certificate, and follows changes by signed manifests", async () => {
+test("a host joins, gets its workload's certificate, and receives changes as signed manifests", async () => {
   const credentials = await joined("vm-1", ["default/reviews"]);
   const identity = "spiffe://mesh.test/ns/default/sa/reviews";
   const csr = await createCsr(identity);
@@ -157,7 +158,7 @@ test("a host joins, gets its workload's certificate, and follows changes by sign
   agent.socket.close();
 });
 
-test("an agent that has everything is sent nothing when it comes back, and only what is new later", async () => {
+test("an up-to-date agent that reconnects receives only later changes", async () => {
   const credentials = await joined("vm-resume", ["default/a"]);
   const agent = new TestAgent(registry, credentials);
   await agent.opened();
@@ -176,7 +177,7 @@ test("an agent that has everything is sent nothing when it comes back, and only 
 });
 
 // push/hub.test.ts shows on virtual time that the push does not wait.
-test("each change is pushed to a connected agent as the next version, without being asked for", async () => {
+test("each change is pushed to a connected agent as the next version", async () => {
   const agent = new TestAgent(registry, await joined("vm-fast", []));
   await agent.opened();
   agent.hello("vm-fast");
@@ -192,7 +193,7 @@ test("each change is pushed to a connected agent as the next version, without be
   agent.socket.close();
 });
 
-test("a token used twice, another host's token and a wrong identity are refused", async () => {
+test("a reused token, another host's token and a wrong identity are rejected", async () => {
   const token = await tokenFor("vm-2", ["default/details"]);
   const { secret } = token;
   const other = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-1"));
@@ -212,7 +213,8 @@ test("a token used twice, another host's token and a wrong identity are refused"
   expect(
     (await apiRequest(registry, "POST", "/v1/join", { secret, host: "vm-2", csr: csrPem })).status,
   ).toBe(200);
-  // Looked at before anything is signed: a bad token is told even where the rest could not be signed either.
+  // The token is checked before anything is signed, so a bad token is reported even if the CSR is
+  // also invalid.
   const unsigned = { secret: "x".repeat(43), host: "vm-2", csr: "no request" };
   const unknown = await apiRequest(registry, "POST", "/v1/join", unsigned);
   expect([unknown.status, unknown.body.error.code]).toEqual([403, "token_unknown"]);
@@ -222,7 +224,7 @@ test("a token used twice, another host's token and a wrong identity are refused"
   expect(twice.body.error.next).toContain("meshctl token create");
 });
 
-test("a certificate outside the host's grant is refused, and so is one without the host's own certificate", async () => {
+test("a CSR is denied outside the host's grant, or without the host's own certificate", async () => {
   const host = await joined("vm-3", ["default/ratings"]);
   const requestCertificates = async (identity: string, as: { host?: Credentials }) => {
     const { csrPem } = await createCsr(identity);
@@ -253,7 +255,7 @@ test("a certificate outside the host's grant is refused, and so is one without t
   expect([asWorkload.status, asWorkload.body.error.code]).toEqual([401, "not_a_host"]);
 });
 
-test("a session needs a member host's certificate and speaks for that host only", async () => {
+test("a session needs a member's certificate, and cannot claim another host's name", async () => {
   const anonymous = new TestAgent(registry, { cert: "", key: "" });
   expect(await anonymous.next()).toBeUndefined();
   const agent = new TestAgent(registry, await joined("vm-4", []));
@@ -263,7 +265,7 @@ test("a session needs a member host's certificate and speaks for that host only"
   expect(agent.closed).toMatchObject({ code: 4403 });
 });
 
-test("the second machine with a host's certificate is refused while the first answers, and gets the place once that is gone", async () => {
+test("a clone of a host is denied a session while the original responds, and accepted once it is gone", async () => {
   const credentials = await joined("vm-twin", []);
   const first = new TestAgent(registry, credentials);
   await first.opened();
@@ -283,7 +285,7 @@ test("the second machine with a host's certificate is refused while the first an
   third.socket.close();
 });
 
-test("a host that asks for certificates without end is told when to come back, and others get theirs", async () => {
+test("a host that floods certificate requests gets 429 with Retry-After, and other hosts are unaffected", async () => {
   const [greedy, other] = [await joined("vm-greedy", []), await joined("vm-modest", [])];
   const requestCertificates = (host: Credentials, csrs: readonly string[]) =>
     apiRequest(registry, "POST", "/v1/certificates", { csrs }, { host });
@@ -298,7 +300,7 @@ test("a host that asks for certificates without end is told when to come back, a
   expect((await requestCertificates(other, [csrPem])).status).toBe(200);
 });
 
-test("an agent that says more than any agent has to is cut off", async () => {
+test("an agent that floods its session is disconnected", async () => {
   const agent = new TestAgent(registry, await joined("vm-noisy", []));
   await agent.opened();
   agent.hello("vm-noisy");
@@ -310,7 +312,7 @@ test("an agent that says more than any agent has to is cut off", async () => {
   expect(agent.closed).toEqual({ code: 1008, reason: "the agent says too much" });
 });
 
-test("an apply with one wrong document changes nothing and tells every problem", async () => {
+test("an apply with one invalid document changes nothing and reports every problem", async () => {
   const stored = async () => (await operate<{ version: number }>("GET", "/v1/resources")).body;
   const before = await stored();
   const broken = { ...workload("broken", "vm-1"), spec: { hosts: [], surprise: 1 } };
@@ -324,7 +326,7 @@ test("an apply with one wrong document changes nothing and tells every problem",
   expect(await stored()).toEqual(before);
 });
 
-test("a dry run tells what would change and stores nothing; a deletion is by URL", async () => {
+test("a dry run reports the changes and stores nothing; a resource is deleted by its URL", async () => {
   const documents = [workload("deleted", "vm-1")];
   const dry = await operate<{ results: unknown[] }>("POST", "/v1/apply?dryRun=1", { documents });
   expect(dry.body.results).toEqual([
@@ -342,7 +344,7 @@ test("a dry run tells what would change and stores nothing; a deletion is by URL
   expect(list.body.resources).toEqual([]);
 });
 
-test("a kind that a connected agent cannot run is refused, naming the host, and stored if that is forced", async () => {
+test("a kind that a connected agent cannot run is rejected with the host's name, unless forced", async () => {
   const agent = new TestAgent(registry, await joined("vm-old", []));
   await agent.opened();
   agent.hello("vm-old", { runs: SUPPORTED_KINDS.filter((kind) => !kind.endsWith("/Workload")) });
@@ -381,7 +383,7 @@ test("operators' requests need an operator's token, and bodies are bounded", asy
   expect([reserved.status, reserved.body.error.code]).toEqual([400, "invalid_grant"]);
 });
 
-test("a host that leaves is forgotten at once: session, endpoints and certificate end, and its name is free", async () => {
+test("a host that leaves is removed at once: its session closes and its certificate stops working", async () => {
   const credentials = await joined("leaver", ["default/leaver"]);
   const stays = await joined("stayer", ["default/leaver"]);
   const as = { host: credentials };
@@ -408,7 +410,7 @@ test("a host that leaves is forgotten at once: session, endpoints and certificat
   );
 });
 
-test("an operator expels a host; nobody else does, and a host that is none is told", async () => {
+test("only an operator can remove a host, and an unknown host gives 404", async () => {
   const credentials = await joined("expelled", []);
   const as = { host: credentials };
   expect((await apiRequest(registry, "DELETE", "/v1/hosts/expelled", undefined, as)).status).toBe(
@@ -420,7 +422,7 @@ test("an operator expels a host; nobody else does, and a host that is none is to
   expect((await apiRequest(registry, "GET", "/v1/self", undefined, as)).status).toBe(401);
 });
 
-test("what a machine holds of a name it had before is worth nothing to whoever has the name now", async () => {
+test("certificates of a removed host are not valid for a new host with the same name", async () => {
   const clock = new VirtualClock();
   const dir = mkdtempSync(join(tmpdir(), "ironmesh-registry-"));
   const config = { listen: { address: "127.0.0.1", port: 0 }, advertise: ["127.0.0.1"] };
@@ -465,7 +467,7 @@ test("what a machine holds of a name it had before is worth nothing to whoever h
   };
   const first = await join1();
   shiftMs = 0;
-  const again = await join1(); // the same member, with a new token
+  const again = await join1(); // The same member, with a new token.
   expect([await self(first), await self(again)]).toEqual([200, 200]);
   const freshest = await renew(again);
   await apiRequest(other, "DELETE", "/v1/hosts/vm-1", undefined, { operator });

@@ -1,4 +1,5 @@
-// Wires the config server: store, authority, mesh, hub, HTTP and sessions on one port. Decides nothing.
+// Wires up the config server: store, CA, mesh state, push hub, and the HTTP API and agent sessions
+// on one port. Contains no policy.
 
 import { randomBytes } from "node:crypto";
 import { chmodSync, mkdirSync } from "node:fs";
@@ -74,32 +75,45 @@ import { TrafficSeries } from "./traffic/traffic-series.ts";
 import { trafficShareOf, windowShape } from "./traffic/traffic-share.ts";
 
 const DAY_MS = 86_400_000;
-/** At most; and a tenth of a short life. */
+/**
+ * Upper bound of the retry delay. Short-lived certificates retry after a tenth of their lifetime.
+ */
 const RENEWAL_RETRY_MS = 60_000;
 
-/** How often it is looked whether the gossip keys turn. */
+/** Interval at which to check whether the gossip keys are due for rotation. */
 const KEYS_CHECK_MS = 60_000;
-/** How often it is looked whether the server has other names. */
+/** Interval at which to check whether the server's advertised names have changed. */
 const NAMES_CHECK_MS = 5_000;
 
 export interface RegistryConfig {
   readonly stateDir: string;
   readonly listen: { readonly address: string; readonly port: number };
-  /** Names or addresses, perhaps with a port (default: the listener's), under which hosts reach this server; none: this machine's addresses, as they come. */
+  /**
+   * Names or addresses at which hosts reach this server, each with an optional port (default: the
+   * listener's). Empty: this machine's current addresses.
+   */
   readonly advertise: readonly string[];
   readonly trustDomain: string;
   readonly outboundPolicy?: MeshSettings["outboundPolicy"];
-  /** Of hosts' and workloads' certificates and the server's own; default a day. */
+  /** Lifetime of host, workload and server certificates. Default: one day. */
   readonly certificateLifetimeMs?: number;
-  /** How long after its certificate's end a host may renew with it; default RETURN_GRACE_DEFAULT_MS, 0: never. */
+  /**
+   * How long after expiry a host may still renew with its certificate. Default:
+   * RETURN_GRACE_DEFAULT_MS; 0 disables it.
+   */
   readonly returnGraceMs?: number;
-  /** Set once after the state was restored from an older copy: agents accept older versions of a newer epoch. */
+  /**
+   * Set once after restoring the state from an older backup. Agents accept a lower config version
+   * only under a newer epoch.
+   */
   readonly isNewEpoch?: boolean;
-  /** Where the mesh's state lies; default: SQLite in the state directory. */
+  /** The Consul that stores the mesh's state. Default: SQLite in the state directory. */
   readonly consul?: ConsulAccess;
-  /** Platforms to follow. A Consul that holds the state is followed anyway. */
+  /** Discovery sources to watch. A Consul that stores the state is always watched. */
   readonly sources?: SourcesFile;
-  /** Undefined: this server is no member of the gossip pool itself; agents are told of each other all the same. */
+  /**
+   * Undefined: this server does not join the gossip pool. It still sends agents the member list.
+   */
   readonly gossipPort?: number;
 }
 
@@ -107,12 +121,12 @@ export interface RegistryDeps {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
-  /** Of this machine; default: as it says. */
+  /** This machine's addresses. Default: read from the operating system. */
   hostAddresses?(): readonly string[];
 }
 
 export interface Registry {
-  /** The first advertised https URL, as of now. */
+  /** The first https URL that is currently advertised. */
   readonly url: string;
   readonly port: number;
   readonly caSha256: string;
@@ -145,7 +159,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       clock,
       log,
     });
-    // For whoever may read the state directory and wants to log in or to compare.
+    // Lets users with access to the state directory read the CA hash, to log in or to verify it.
     writePrivateFile(join(config.stateDir, "ca-sha256"), `${issuer.caSha256}\n`);
     const signer = new ServerSigner();
     const edges = new EdgeHistory({ clock, log });
@@ -423,7 +437,7 @@ function rotateGossipKeys(issuer: Issuer, hub: Hub, { clock, timers }: RegistryD
   return { cancel: () => timer.cancel() };
 }
 
-/** The server as a member: `meshctl members` shows what it sees. */
+/** Joins the gossip pool as a member. `meshctl members` shows this member's view. */
 async function joinPool(
   { gossipPort: port, listen }: RegistryConfig,
   hub: Hub,
@@ -448,13 +462,13 @@ async function joinPool(
   return session;
 }
 
-/** Consul's part of the program is loaded only where it is the registry. */
+/** Opens the embedded store or the Consul store. The Consul code is loaded only if it is needed. */
 async function openStore(
   config: RegistryConfig,
   deps: RegistryDeps,
   issuer: Issuer,
 ): Promise<Store> {
-  // Seconds since 1970: a state that was lost and begun anew is still of a later epoch.
+  // Unix time in seconds, so that a state that was lost and recreated still has a later epoch.
   const epoch = Math.floor(deps.clock.wallMs() / 1000);
   const replaceEpoch = config.isNewEpoch ?? false;
   const { stateDir, consul } = config;
@@ -466,7 +480,7 @@ async function openStore(
   );
 }
 
-/** Where Consul is the registry, its catalog lists the mesh's services. */
+/** Publishes the mesh's services to Consul's catalog. Undefined: Consul is not the registry. */
 async function startCatalogSync(
   { consul: access }: RegistryConfig,
   { clock, timers, log }: RegistryDeps,
@@ -499,7 +513,7 @@ async function startCatalogSync(
   };
 }
 
-/** Where hosts are reached is stored as their sessions show it. */
+/** Stores each host's address as seen from its session. */
 function trackHostAddresses(
   deps: RegistryDeps,
   { hub, mesh }: { readonly hub: Hub; readonly mesh: Mesh },
@@ -519,12 +533,15 @@ function trackHostAddresses(
   return addresses;
 }
 
-/** Signs with the certificate that serves, so that what agents check is one identity and one lifetime. */
+/**
+ * Signs manifests with the serving certificate, so that agents verify only one identity and one
+ * lifetime.
+ */
 class ServerSigner implements ManifestSigner {
   #current: { readonly key: CryptoKey; readonly certificates: readonly string[] } | undefined;
 
   notAfterMs = 0;
-  /** This server also shows them when it asks another server. */
+  /** Also used as the client certificate in requests to other servers. */
   credentials: OwnCertificate | undefined;
 
   async adopt({ keyPem, certificates, notAfterMs }: ServerCredentials): Promise<void> {
@@ -540,7 +557,7 @@ class ServerSigner implements ManifestSigner {
   }
 }
 
-/** Where a program on this machine reaches a listener of that address. */
+/** The address at which a local client reaches a listener bound to `address`. */
 const localAddressOf = (address: string): string =>
   ({ "0.0.0.0": "127.0.0.1", "::": "127.0.0.1" })[address] ?? address;
 
@@ -569,7 +586,7 @@ function startCertificateRenewal(
       pending.cancel();
       pending = timers.after(halfLifeOf(renewed), () => void renew());
     } catch (cause) {
-      log.error("server certificate not renewed: it is tried again", {
+      log.error("failed to renew the server certificate; will retry", {
         cause: String(cause),
         afterMs: retryMs,
       });

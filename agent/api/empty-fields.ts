@@ -1,22 +1,32 @@
-// Fields that stand there without a value, as templates and programs leave them. Kubernetes drops `gateways:` with no list below it. In Istio's own
-// resources `subset: ""` and `targetPort: 0` mean the same, because protocol buffers do not tell them from what is left out.
+// Drops the empty fields that templates and generators leave behind. Kubernetes drops a `gateways:`
+// key that has no list below it. In Istio's resources, `subset: ""` and `targetPort: 0` also count
+// as unset, because protobuf cannot distinguish them from absent fields.
 import * as z from "zod";
 
 type FieldPath = readonly PropertyKey[];
 
 interface Options {
-  /** Of protocol buffers: values that the schema refuses, and that mean nothing. */
+  /** Protobuf semantics: treat `""` and `0` as unset where the schema would reject them. */
   readonly hasZeros: boolean;
   readonly onDropped: (path: FieldPath) => void;
 }
 
-/** What keeps clients out. Without a value it is most likely a mistake, which would let them in. */
+/**
+ * Security fields that are never dropped. An empty one is most likely a mistake, and dropping it
+ * would let clients in.
+ */
 const SECURITY_FIELDS = ["tls", "validation"];
 
-/** Not an empty list: where the schema refuses one, it would mean the opposite of what its writer thinks. */
+/**
+ * An empty list does not count. Where the schema rejects one, dropping it would invert the author's
+ * intent.
+ */
 const isZero = (value: unknown): boolean => value === "" || value === 0;
 
-/** A copy without them. Names that the writer chooses, such as those of headers, stay: dropping one would widen a match. */
+/**
+ * Returns a copy without empty fields. User-chosen keys, such as header names, are kept, because
+ * dropping one would widen a match.
+ */
 export function withoutEmpty(
   schema: z.core.$ZodType | undefined,
   value: unknown,
@@ -51,6 +61,6 @@ function isUnset(
   if (!(field instanceof z.ZodOptional || field instanceof z.ZodDefault)) return false;
   if (value === null) return true;
   const issues = hasZeros && isZero(value) ? (field.safeParse(value).error?.issues ?? []) : [];
-  // A number where text is wanted is a mistake of another kind.
+  // A number in a string field is a type error, not an empty field.
   return issues.length > 0 && issues.every(({ code }) => code !== "invalid_type");
 }

@@ -1,5 +1,6 @@
-// What is around a spec: apiVersion, kind and metadata, in Kubernetes' shape. Decides what a document is at all: ours, a
-// Kubernetes kind to skip, something Istio has that we do not yet, or nothing we know.
+// Parses a resource's Kubernetes-style envelope: apiVersion, kind and metadata. Classifies the
+// document as a supported kind, a Kubernetes kind to skip, an Istio kind that is not supported yet,
+// or unknown.
 
 import { envoyKindErrors, kindsOfEnvoy } from "./envoy-kinds.ts";
 import { groupOf, isKind, KIND_NAMES, KINDS, type Kind, kindOf, typeOf } from "./resource.ts";
@@ -11,17 +12,20 @@ import { suggest } from "./schema/suggest.ts";
 
 export interface Envelope {
   readonly apiVersion: string;
-  /** Undefined: nothing to validate further. */
+  /** Undefined if there is nothing further to validate. */
   readonly kind: Kind | undefined;
   /** Undefined when it cannot be read. */
   readonly metadata: ResourceDocument["metadata"] | undefined;
   readonly spec: unknown;
-  /** For problems: `VirtualService default/reviews`, as far as it can be told. */
+  /**
+   * Identifies the document in error messages, as far as it can be read: `VirtualService
+   * default/reviews`.
+   */
   readonly title: string | undefined;
   readonly findings: readonly Finding[];
 }
 
-/** Istio's and Gateway API's kinds that we will run and do not yet. */
+/** Istio and Gateway API kinds that are planned but not supported yet. */
 const NOT_YET: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   "networking.istio.io": {},
   "telemetry.istio.io": {},
@@ -52,7 +56,7 @@ export function envelopeOf(document: unknown): Envelope {
   const known = findKind(apiVersion, kind, findings);
   if (known === undefined) return { ...nothing, apiVersion, title, findings };
   for (const name of Object.keys(document)) {
-    // Written by controllers.
+    // `status` is written by controllers.
     if (["apiVersion", "kind", "metadata", "spec", "status"].includes(name)) continue;
     refuse([name], unknownField(name, ["apiVersion", "kind", "metadata", "spec"]));
   }
@@ -60,7 +64,7 @@ export function envelopeOf(document: unknown): Envelope {
   return { apiVersion, kind: known, metadata: read, spec, title, findings };
 }
 
-/** What was experimental is kept by its later name, which has the same fields. */
+/** Maps an experimental kind to its later name, which has the same fields. */
 function currentTypeOf({ apiVersion, kind }: { readonly [name: string]: unknown }) {
   return kind === "XListenerSet" && apiVersion === "gateway.networking.x-k8s.io/v1alpha1"
     ? typeOf("ListenerSet")
@@ -118,7 +122,7 @@ const skippedText = (apiVersion: string, kind: string): string =>
 
 const apiVersionsOf = (kind: Kind): string =>
   KINDS[kind].versions.map((version) => `${KINDS[kind].group}/${version}`).join(" or ");
-/** Core (`v1`), `apps/v1` and their like, and `*.k8s.io`. */
+/** Matches the core group (`v1`), undotted groups such as `apps/v1`, and `*.k8s.io`. */
 const isKubernetes = (group: string): boolean =>
   !group.includes(".") || group.endsWith(".k8s.io") || group === "k8s.io";
 const unknownGroup = (apiVersion: string): string => {

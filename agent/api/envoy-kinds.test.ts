@@ -1,3 +1,5 @@
+// Tests that Envoy-specific kinds (EnvoyFilter, WasmPlugin, TrafficExtension) are rejected with
+// advice.
 import { expect, test } from "bun:test";
 import { checkResource } from "./parse-resource.ts";
 
@@ -7,7 +9,7 @@ const problemsOf = (kind: string, apiVersion: string, spec: unknown): readonly s
   );
 const TYPE = "type.googleapis.com/envoy.extensions.filters";
 
-test("an EnvoyFilter is refused, with what does the same as its patches", () => {
+test("an EnvoyFilter is rejected with an equivalent for each known patch", () => {
   const router = {
     listener: { filterChain: { filter: { name: "envoy.filters.http.jwt_authn" } } },
   };
@@ -41,7 +43,7 @@ test("an EnvoyFilter is refused, with what does the same as its patches", () => 
   expect(instead({ something: "else" })).toBeUndefined();
 });
 
-test("all that configures Envoy is refused by name, whatever it says", () => {
+test("Envoy-specific kinds are rejected by name, regardless of their spec", () => {
   const envoy = "configures Envoy, which does not run here";
   for (const spec of [undefined, null, {}, { configPatches: 1 }, { configPatches: [null, {}] }])
     expect(problemsOf("EnvoyFilter", "networking.istio.io/v1alpha3", spec)).toEqual([

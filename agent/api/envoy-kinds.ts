@@ -1,4 +1,5 @@
-// Istio's kinds that configure Envoy itself. No Envoy runs here, so they are refused, with what does the same here for the patches that people write most.
+// Rejects the Istio kinds that configure Envoy itself, because the mesh runs no Envoy. For the most
+// common patches, the error names the equivalent feature.
 
 import { isMapping } from "./schema/document.ts";
 import type { Finding } from "./schema/metadata.ts";
@@ -9,7 +10,10 @@ const HEADERS = "for headers write `headers` in a VirtualService";
 
 type Advice = readonly [names: RegExp, instead: string];
 
-/** Filters of Envoy, by their names and types without `_`, in lower case. The first that a patch names says what it is for. */
+/**
+ * Advice by Envoy filter name or type, in lower case and without `_`. The first entry that matches
+ * a patch is used.
+ */
 const FILTERS: readonly Advice[] = [
   [/envoy\.lua|http\.lua\b/, `${HEADERS}; ${DECIDE}`],
   [/http\.wasm\b|envoy\.wasm/, DECIDE],
@@ -30,7 +34,7 @@ const FILTERS: readonly Advice[] = [
   [/filters\.listener\.proxyprotocol/, "write `proxyProtocol: true` in the gateway's Workload"],
 ];
 
-/** Settings of Envoy's own parts, written the same way. A patch may have several. */
+/** Advice by Envoy setting, normalised like FILTERS. Several entries can match one patch. */
 const SETTINGS: readonly Advice[] = [
   [/"accesslog"/, "for an access log start agents with `--access-log on`"],
   [/"(?:request|response)headersto(?:add|remove)"/, HEADERS],
@@ -56,7 +60,7 @@ const KINDS_OF_ENVOY: Readonly<Record<string, readonly string[]>> = {
 
 export const kindsOfEnvoy = (group: string): readonly string[] => KINDS_OF_ENVOY[group] ?? [];
 
-/** Why such a resource is refused. */
+/** The errors that explain why an Envoy-specific resource is rejected. */
 export function envoyKindErrors(kind: string, spec: unknown): Finding[] {
   const refuse = (path: Finding["path"], reason: string): Finding => ({
     path,

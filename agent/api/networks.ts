@@ -1,15 +1,19 @@
-// Which network a host is in, by Istio's label: hosts of one network reach each other directly.
+// Determines a host's network from Istio's network label. Hosts in the same network reach each
+// other directly.
 // https://istio.io/latest/docs/ops/deployment/deployment-models/#multiple-networks
 import { readWorkload, titleOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 
 export const NETWORK = "topology.istio.io/network";
 
-/** Undefined: every host reaches it. */
+/** Undefined means that the workload is reachable from every host. */
 export const networkOf = (labels: { readonly [name: string]: string }): string | undefined =>
   Object.hasOwn(labels, NETWORK) ? labels[NETWORK] || undefined : undefined;
 
-/** A host is in one network, which any of its Workloads may name: the first one by name holds. `tell`: of each that names another. */
+/**
+ * Maps each host to its one network. Any Workload of the host may name it, and the first by name
+ * wins. `warn` is called for each Workload that names a different network.
+ */
 export function networksOfHosts(
   documents: readonly ResourceDocument[],
   warn: (title: string, reason: string) => void = () => {},
@@ -18,7 +22,8 @@ export function networksOfHosts(
   const workloads = documents
     .filter(({ kind, metadata }) => kind === "Workload" && networkOf(metadata.labels ?? {}))
     .map((document) => ({ document, title: titleOf(document) }))
-    // Not by age: servers and agents must agree, and the order of documents is not the same everywhere.
+    // Sorted by name, not age: servers and agents must agree, and they do not hold documents in the
+    // same order.
     .sort((a, b) => (a.title < b.title ? -1 : 1));
   for (const { document, title } of workloads) {
     const network = networkOf(document.metadata.labels ?? {}) ?? "";

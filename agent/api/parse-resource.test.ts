@@ -1,3 +1,4 @@
+// Tests resource validation: the errors and warnings for each kind, with their field paths.
 import { expect, test } from "bun:test";
 import { checkResource, parseResource } from "./parse-resource.ts";
 
@@ -59,7 +60,7 @@ test("an accepted resource keeps the shape it was written in, with the namespace
   });
 });
 
-test("what Istio has and we do not yet is refused by its path", () => {
+test("unsupported Istio fields are rejected with their path", () => {
   expect(route({ fault: { delay: { fixedDelay: "1s", exponentialDelay: "1s" } } })).toEqual([
     "spec.http[0].fault.delay.exponentialDelay is not supported yet: write `fixedDelay`; Istio refuses it too",
   ]);
@@ -106,7 +107,7 @@ test("a consistent hash has exactly one key, and no other balancer beside it", (
   ]);
 });
 
-test("what has no virtual IP has no endpoints of its own; what Istio does not use there is a warning", () => {
+test("a ServiceEntry without a virtual IP has no endpoints, and fields that Istio ignores give a warning", () => {
   const https = [{ number: 443, name: "https" }];
   const byName = { hosts: ["*.example.com", "a.example.org"], ports: https, endpoints: undefined };
   for (const resolution of ["NONE", undefined])
@@ -139,7 +140,7 @@ test("what has no virtual IP has no endpoints of its own; what Istio does not us
   expect(entry({ hosts: ["*"] })).toEqual(["spec.hosts[0] must not be `*`"]);
 });
 
-test("names to look up are host names, one of them alone where one address is to be dialled", () => {
+test("DNS resolution needs host names, and DNS_ROUND_ROBIN allows at most one endpoint", () => {
   const name = { address: "primary.db.example.com" };
   for (const resolution of ["DNS", "DNS_ROUND_ROBIN"]) {
     for (const endpoints of [undefined, [], [name], [{ address: "10.0.0.9" }]])
@@ -169,7 +170,7 @@ test("names to look up are host names, one of them alone where one address is to
   ]);
 });
 
-test("a rule of `tls` says which server names it is for", () => {
+test("a `tls` route needs valid sniHosts", () => {
   const route = [{ destination: { host: "reviews" } }];
   expect(virtualService({ tls: [{ route }] })).toEqual(["spec.tls[0].match is missing"]);
   expect(virtualService({ tls: [{ match: [], route }] })).toEqual([
@@ -188,7 +189,7 @@ test("a rule of `tls` says which server names it is for", () => {
   ).toEqual([]);
 });
 
-test("an unknown field is an error that suggests the one that was meant", () => {
+test("an unknown field is an error that suggests a similar field", () => {
   expect(route({ retry: { attempts: 1 } })).toEqual([
     "spec.http[0].retry is not a field here; did you mean `retries`?",
   ]);
@@ -200,7 +201,7 @@ test("an unknown field is an error that suggests the one that was meant", () => 
   ).toEqual(["sepc is not a field here; did you mean `spec`?"]);
 });
 
-test("Kubernetes' own kinds are named and skipped, not refused", () => {
+test("built-in Kubernetes kinds are skipped with a warning", () => {
   const checked = checkResource(resource("apps/v1", "Deployment", {}));
   expect(checked.resource).toBeUndefined();
   expect(checked.problems).toMatchObject([
@@ -213,7 +214,7 @@ test("Kubernetes' own kinds are named and skipped, not refused", () => {
   expect(problemsIn(resource("v1", "Service", {}))[0]).toContain("v1 Service");
 });
 
-test("fields with an effect in Kubernetes alone are left out with a warning", () => {
+test("Kubernetes-only metadata fields are dropped with a warning", () => {
   const unused = { deletionTimestamp: "2024-01-01T00:00:00Z", finalizers: [], ownerReferences: [] };
   const { problems, resource: accepted } = checkResource({
     ...resource(SECURITY, "PeerAuthentication", {}),
@@ -225,7 +226,7 @@ test("fields with an effect in Kubernetes alone are left out with a warning", ()
   expect(accepted?.metadata).toEqual({ name: "x", namespace: "default" });
 });
 
-test("a wrong apiVersion or kind is told what it should be", () => {
+test("the error for a wrong apiVersion or kind suggests the right one", () => {
   expect(problemsIn(resource("networking.istio.io/v1alpha1", "VirtualService", {}))).toEqual([
     "apiVersion must be networking.istio.io/v1 or networking.istio.io/v1beta1 or networking.istio.io/v1alpha3",
   ]);
@@ -240,7 +241,7 @@ test("a wrong apiVersion or kind is told what it should be", () => {
   );
 });
 
-test("every host can be meant at gateways alone", () => {
+test("the host `*` is allowed only for gateways", () => {
   const http = [{ directResponse: { status: 200 } }];
   const reason =
     "spec.hosts must not be `*` for callers within the mesh: name the hosts, or `gateways`";
@@ -249,7 +250,7 @@ test("every host can be meant at gateways alone", () => {
   expect(virtualService({ hosts: ["*"], gateways: ["infra/public"], http })).toEqual([]);
 });
 
-test("all that is wrong in one document is told at once", () => {
+test("all errors of a document are reported at once", () => {
   expect(
     virtualService({
       hosts: ["reviews", "reviews", "a b"],
@@ -279,7 +280,7 @@ test("all that is wrong in one document is told at once", () => {
   ]);
 });
 
-test("weights must share something out", () => {
+test("a weighted route needs at least one weight above 0", () => {
   const two = (a?: number, b?: number) =>
     virtualService({
       http: [
@@ -298,7 +299,7 @@ test("weights must share something out", () => {
   expect(two(0, 0)[0]).toContain("must give a weight above 0");
 });
 
-test("a VirtualService that others delegate to does not delegate itself", () => {
+test("a delegate VirtualService cannot delegate further", () => {
   const http = [{ delegate: { name: "a" } }];
   expect(virtualService({ http })).toEqual([]);
   expect(virtualService({ http, hosts: undefined })).toEqual([
@@ -306,14 +307,14 @@ test("a VirtualService that others delegate to does not delegate itself", () => 
   ]);
 });
 
-test("a rule behind one that matches everything is warned about", () => {
+test("a rule after a catch-all rule gives a warning", () => {
   const r = { route: [{ destination: { host: "reviews" } }] };
   expect(virtualService({ http: [r, r] })).toEqual([
     "spec.http[1] is never used: rule 0 before it matches everything",
   ]);
 });
 
-test("retries, faults, redirects and rewrites keep Istio's rules", () => {
+test("retries, faults, redirects and rewrites are validated as in Istio", () => {
   expect(route({ retries: { attempts: 3, perTryTimeout: "2s", retryOn: "5xx, 503" } })).toEqual([]);
   expect(route({ retries: { attempts: 1, retryOn: "5xx,retriable-headers" } })).toEqual([
     "spec.http[0].retries.retryOn has `retriable-headers`, which is never the case, as in Istio",
@@ -347,7 +348,7 @@ test("retries, faults, redirects and rewrites keep Istio's rules", () => {
   );
 });
 
-test("operators in values are refused where nothing would stand for them", () => {
+test("unknown or misplaced format operators in header values are rejected", () => {
   const inRequest = (value: string) => route({ headers: { request: { add: { a: value } } } })[0];
   const inResponse = (value: string) => route({ headers: { response: { set: { a: value } } } })[0];
   expect(inRequest("%REQ(a?:path):9% 100%%")).toBeUndefined();
@@ -364,7 +365,7 @@ test("operators in values are refused where nothing would stand for them", () =>
   expect(inRequest("%PROTOCOL(a)%")).toContain("`a`");
 });
 
-test("a route that answers by itself has no fault and no rewrite, and what else is for forwarding is told as unused", () => {
+test("a direct response or redirect rejects a fault and warns about unused forwarding fields", () => {
   const directResponse = (over: object) =>
     virtualService({ http: [{ directResponse: { status: 200 }, ...over }] });
   const edits = { request: { set: { "x-a": "1" } }, response: { remove: ["x-b"] } };
@@ -381,19 +382,19 @@ test("a route that answers by itself has no fault and no rewrite, and what else 
   ]);
 });
 
-test("edits of headers fit into the room that there is for them", () => {
+test("header edits beyond the size limit are rejected", () => {
   const set = { "x-a": "a".repeat(2_000), "x-b": "b".repeat(2_000) };
   expect(route({ headers: { request: { set } } })[0]).toContain("at most 3500");
 });
 
-test("an authority that a route writes is one", () => {
+test("a rewritten authority must be a valid host", () => {
   for (const authority of ["a b", "a/b", "u@a", "a:b", "a\tb", "\u010a"])
     expect(route({ rewrite: { authority } })[0]).toContain("must be a host");
   for (const authority of ["a", "a.b:80", "[::1]:8080"])
     expect(route({ rewrite: { authority } })).toEqual([]);
 });
 
-test("fields of TLS that its mode does not read are told, and do not stand in the way", () => {
+test("TLS fields that the mode ignores are reported as unused", () => {
   const tls = { mode: "ISTIO_MUTUAL", sni: "a.example" };
   expect(rule({ trafficPolicy: { portLevelSettings: [{ port: { number: 443 }, tls }] } })).toEqual([
     "spec.trafficPolicy.portLevelSettings[0].tls.sni is not used with ISTIO_MUTUAL",
@@ -412,7 +413,7 @@ test("DestinationRule subsets have unique names and label values without wildcar
   );
 });
 
-test("a retry budget beside maxRetries is what holds, and the writer is told", () => {
+test("retryBudget overrides maxRetries, with a warning", () => {
   const both = { retryBudget: {}, connectionPool: { http: { maxRetries: 3 } } };
   const at = "trafficPolicy.connectionPool.http.maxRetries is not used: retryBudget holds instead";
   expect(rule({ trafficPolicy: both })).toEqual([`spec.${at}`]);
@@ -452,7 +453,7 @@ test("RateLimit: a bucket holds at most a million and refills within a day", () 
   ]);
 });
 
-test("RateLimit: what would limit nothing, or not what it says, is refused", () => {
+test("RateLimit: empty or invalid limits are rejected", () => {
   expect(problemsIn(resource("ironmesh.dev/v1", "RateLimit", { limits: [] }))).toEqual([
     "spec.limits must not be empty: name something or remove it",
   ]);
@@ -467,7 +468,7 @@ test("RateLimit: what would limit nothing, or not what it says, is refused", () 
   expect(limits({ by: { headers: "x" } })[0]).toContain("did you mean `header`?");
 });
 
-test("ConcurrencyLimit: nothing that would stop everybody, or name nobody", () => {
+test("ConcurrencyLimit: a zero limit, empty principals and excessive weights are rejected", () => {
   const limit = (spec: Spec) => problemsIn(resource("ironmesh.dev/v1", "ConcurrencyLimit", spec));
   expect(limit({})).toEqual([]);
   expect(limit({ maxRequests: 0 })[0]).toStartWith("spec.maxRequests must be a whole number");
@@ -480,7 +481,7 @@ test("ConcurrencyLimit: nothing that would stop everybody, or name nobody", () =
   ]);
 });
 
-test("MeshConfig: the mesh has one, and what it cannot do yet is refused by name", () => {
+test("MeshConfig: only one may exist, and unsupported fields are rejected by name", () => {
   const config = (spec: Spec, metadata: Spec = { name: "mesh", namespace: "istio-system" }) =>
     problemsIn({ apiVersion: "ironmesh.dev/v1", kind: "MeshConfig", metadata, spec });
   expect(config({ outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } })).toEqual([]);
@@ -493,7 +494,7 @@ test("MeshConfig: the mesh has one, and what it cannot do yet is refused by name
   ]);
 });
 
-test("what is advised for a number is accepted", () => {
+test("the duration suggested for a bare number is valid", () => {
   const problemFor = (timeout: unknown) => route({ timeout })[0];
   expect(problemFor(5)).toBe("spec.http[0].timeout must be text, not the number 5: write 5s");
   expect(problemFor("5s")).toBeUndefined();
@@ -501,7 +502,7 @@ test("what is advised for a number is accepted", () => {
   expect(problemFor(true)).toContain("must be a duration such as");
 });
 
-test("AuthorizationPolicy: no rules and an empty rule are meant; empty lists inside are not", () => {
+test("AuthorizationPolicy: no rules or an empty rule is valid, but empty lists inside a rule are not", () => {
   expect(policy({})).toEqual([]);
   expect(policy({ rules: [{}] })).toEqual([]);
   expect(policy({ rules: [{ from: [] }] })[0]).toContain("must not be empty");
@@ -522,7 +523,7 @@ test("AuthorizationPolicy: no rules and an empty rule are meant; empty lists ins
   ]);
 });
 
-test("fields that templates leave empty count as left out, as in Kubernetes, unless they guard something", () => {
+test("null fields count as omitted, as in Kubernetes, unless they restrict access", () => {
   const problemsOf = (kind: string, spec: object, group = "networking.istio.io") =>
     checkResource({ apiVersion: `${group}/v1`, kind, metadata: { name: "a" }, spec }).problems.map(
       ({ severity, path }) => `${severity} ${path}`,
@@ -538,12 +539,12 @@ test("fields that templates leave empty count as left out, as in Kubernetes, unl
     "warning spec.http[1].match",
     "warning spec.http[1].route[0].weight",
   ]);
-  // A header without a pattern would match whatever is asked.
+  // A header match without a pattern would match every request.
   const match = [{ headers: { x: null } }];
   expect(problemsOf("VirtualService", { hosts: ["a"], http: [{ match, route }] })).toContain(
     "error spec.http[0].match[0].headers.x",
   );
-  // Protocol buffers have zeros where nothing was written.
+  // Protocol buffers use zero values for unset fields.
   const zeros = { host: "a", subset: "" };
   expect(
     problemsOf("VirtualService", { hosts: ["a"], http: [{ route: [{ destination: zeros }] }] }),
@@ -566,7 +567,7 @@ test("fields that templates leave empty count as left out, as in Kubernetes, unl
   ]);
 });
 
-test("service accounts have no patterns, addresses are addresses, and a method is no header", () => {
+test("AuthorizationPolicy: service account wildcards, invalid addresses and `:method` as a header are rejected", () => {
   const from = (source: object) => policy({ rules: [{ from: [{ source }] }] });
   const when = (key: string, ...values: string[]) =>
     policy({ rules: [{ when: [{ key, values }] }] });
@@ -586,7 +587,7 @@ test("service accounts have no patterns, addresses are addresses, and a method i
   ]);
 });
 
-test("a policy is for services of its own namespace, or for a selector", () => {
+test("a policy has either targetRefs in its own namespace or a selector", () => {
   const at = (...targetRefs: object[]) => policy({ targetRefs });
   const service = { kind: "Service", name: "reviews" };
   expect(at(service, { ...service, group: "" })).toEqual([]);
@@ -605,7 +606,7 @@ test("a policy is for services of its own namespace, or for a selector", () => {
   expect(policy({ targetRefs: [service], selector: {} })).toHaveLength(1);
 });
 
-test("a dry run says true or false, and only an AuthorizationPolicy can be one", () => {
+test("the dry-run annotation must be a boolean and applies only to an AuthorizationPolicy", () => {
   const dryRun = (kind: string, text: string) => {
     const { metadata, ...rest } = resource(SECURITY, kind, {});
     const annotations = { "istio.io/dry-run": text };
@@ -617,7 +618,7 @@ test("a dry run says true or false, and only an AuthorizationPolicy can be one",
   expect(dryRun("PeerAuthentication", "true")).toMatchObject([{ path, severity: "warning" }]);
 });
 
-test("a Workload names its processes in exactly one way, and a slice only if it stays", () => {
+test("a Workload selects its processes in exactly one way, and not by systemd unit", () => {
   expect(workload({})).toEqual([]);
   expect(workload({ process: {} })[0]).toContain("exactly one of user, uid, gid, slice");
   expect(workload({ process: { user: "a", uid: 1 } })[0]).toContain("exactly one of");
@@ -630,7 +631,7 @@ test("a Workload names its processes in exactly one way, and a slice only if it 
     expect(workload({ services: [{ name: "a", ports: [{ port: 80, protocol }] }] })).toEqual([]);
 });
 
-test("nobody may write into the mesh's own namespace", () => {
+test("resources in the reserved mesh namespace are rejected", () => {
   expect(
     problemsIn({
       ...resource(SECURITY, "PeerAuthentication", {}),
@@ -639,7 +640,7 @@ test("nobody may write into the mesh's own namespace", () => {
   ).toEqual(["metadata.namespace must not be ironmesh-system: it is the mesh's own"]);
 });
 
-test("garbage of any type is refused, never thrown on", () => {
+test("garbage of any type is rejected without throwing", () => {
   for (const document of [
     undefined,
     null,
@@ -674,7 +675,7 @@ test("garbage of any type is refused, never thrown on", () => {
     ).toBe(false);
 });
 
-test("a probe asks in exactly one way", () => {
+test("a probe has exactly one handler", () => {
   const group = (probe: Spec) =>
     problemsIn(resource("networking.istio.io/v1", "WorkloadGroup", { template: {}, probe }));
   expect(group({ tcpSocket: { port: 1 } })).toEqual([]);
@@ -685,7 +686,7 @@ test("a probe asks in exactly one way", () => {
   expect(group({ exec: { command: [] } })[0]).toContain("must not be empty");
 });
 
-test("DYNAMIC_DNS is for names below one, and for what says a name", () => {
+test("DYNAMIC_DNS needs wildcard hosts and a protocol that carries a host name", () => {
   const dynamic = (hosts: string[], protocol: string, more: Spec = {}) =>
     problemsIn(
       resource("networking.istio.io/v1", "ServiceEntry", {

@@ -1,5 +1,5 @@
-// From any value to a validated resource, or to every reason why it is none. The registry of kinds and their schemas.
-// Loads zod and all schemas: import it lazily where an agent's start would pay for it.
+// Validates any value as a resource and reports all its problems. Also maps each kind to its
+// schema. This file loads zod and every schema, so import it lazily on the agent's startup path.
 import * as z from "zod";
 import { err, ok, type Problem, type Result } from "../base/result.ts";
 import { withoutEmpty } from "./empty-fields.ts";
@@ -66,20 +66,31 @@ export const SPEC_SCHEMAS: Readonly<Record<Kind, z.ZodType>> = {
   ListenerSet: listenerSetSpec,
 };
 
-/** Groups whose resources route. In a policy an empty field is most likely a mistake, which would let callers in. */
+/**
+ * API groups of routing resources, which may have empty fields. In a policy, an empty field is most
+ * likely a mistake that would let clients in.
+ */
 const ROUTING = /^(?:networking\.istio\.io|gateway\.networking\.(?:x-)?k8s\.io)\//;
 
 export type FieldPath = readonly PropertyKey[];
-/** Where a document came from: words, or a function that knows the line of each path. */
+/**
+ * The origin of a document: a fixed label, or a function that returns the file and line of a field
+ * path.
+ */
 export type SourceLocation = string | ((path: FieldPath) => string | undefined);
 
 export interface CheckedResource {
-  /** Undefined when an error refused it, and when it is a Kubernetes kind that is skipped with a warning. */
+  /**
+   * Undefined if the document has an error, or is a Kubernetes kind that is skipped with a warning.
+   */
   readonly resource: ResourceDocument | undefined;
   readonly problems: readonly Problem[];
 }
 
-/** The resource, or all that is wrong with it; warnings alone in the error mean: skipped on purpose. */
+/**
+ * Returns the resource, or all its problems. An error result with only warnings means that the
+ * document was skipped on purpose.
+ */
 export function parseResource(
   document: unknown,
   location: SourceLocation = "",
@@ -88,7 +99,7 @@ export function parseResource(
   return resource === undefined ? err(problems) : ok(resource);
 }
 
-/** As parseResource, but tells warnings of accepted resources too. */
+/** Like parseResource, but also returns the warnings of an accepted resource. */
 export function checkResource(document: unknown, location: SourceLocation = ""): CheckedResource {
   const problems: Problem[] = [];
   const found = envelopeOf(document);
@@ -138,7 +149,7 @@ function documentOf(found: Envelope, spec: unknown): ResourceDocument | undefine
   return { apiVersion, kind: typeOf(kind).kind, metadata, spec };
 }
 
-/** zod's issues in our words: what a field must be, and what stands there instead. */
+/** Rewords zod's issues to state the expected and the actual value of a field. */
 const errorMap: z.core.$ZodErrorMap = (issue) => {
   switch (issue.code) {
     case "invalid_type":
@@ -174,7 +185,10 @@ function describe(input: unknown): string {
   if (typeof input === "string") return JSON.stringify(input.slice(0, 40));
   return `the ${typeof input} ${String(input)}`;
 }
-/** What to write for a number or a boolean where text is wanted: only what the field accepts. */
+/**
+ * Suggests a fix for a number or boolean in a string field. Only suggests values that the field
+ * accepts.
+ */
 function hint(field: z.core.$ZodRawIssue["inst"], input: unknown): string {
   const isPlain = typeof input === "number" || typeof input === "boolean";
   if (!isPlain || !(field instanceof z.core.$ZodType)) return "";
@@ -185,7 +199,7 @@ function hint(field: z.core.$ZodRawIssue["inst"], input: unknown): string {
   return reason?.code === "custom" ? `: ${reason.message}` : "";
 }
 
-/** `spec.http[0].match[0].headers["end-user"]` */
+/** Formats a path, for example `spec.http[0].match[0].headers["end-user"]`. */
 export function pathText(path: FieldPath): string {
   let text = "";
   for (const part of path) {
@@ -199,7 +213,7 @@ export function pathText(path: FieldPath): string {
 
 type Warning = readonly [path: FieldPath, reason: string];
 
-/** What is allowed and probably not meant. */
+/** Warns about settings that are valid but probably unintended. */
 function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
   if (kind === "AuthorizationPolicy") {
     const { action, rules = [] } = authorizationPolicySpec.parse(spec);

@@ -1,4 +1,4 @@
-// Problems as people read them: one line each, where first.
+// Formats a validation problem as one line that starts with its location.
 import type { Problem } from "../base/result.ts";
 
 /** `mesh.yaml:12: error: document 2, VirtualService default/reviews: spec.http[0].mirrors is not supported yet` */

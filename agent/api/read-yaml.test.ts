@@ -1,3 +1,4 @@
+// Tests reading resources from YAML files, and the locations in error reports.
 import { expect, test } from "bun:test";
 import { problemText } from "./problem-text.ts";
 import { locateProblem, readResources } from "./read-yaml.ts";
@@ -5,7 +6,7 @@ import { titleOf } from "./resource.ts";
 
 const examples = new URL("../../docs/examples/", import.meta.url).pathname;
 
-test("every file in docs/examples is accepted without a word", async () => {
+test("every file in docs/examples is accepted without warnings", async () => {
   const files = [...new Bun.Glob("*.yaml").scanSync(examples)].sort();
   expect(files).toContain("canary.yaml");
   for (const file of files) {
@@ -15,7 +16,7 @@ test("every file in docs/examples is accepted without a word", async () => {
   }
 });
 
-test("every problem of every document is told with file, line, document and path", () => {
+test("every problem is reported with file, line, document and path", () => {
   const text = `apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata:
@@ -54,7 +55,7 @@ kind: [
   ]);
 });
 
-test("files as people write them for Istio's bookinfo are accepted", () => {
+test("Istio's bookinfo resources are accepted", () => {
   const text = `apiVersion: networking.istio.io/v1alpha3
 kind: VirtualService
 metadata:
@@ -156,7 +157,7 @@ spec: {}
   ]);
 });
 
-test("a resource that stands twice in a file is an error", () => {
+test("a duplicate resource in a file is an error", () => {
   const one = `apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata: {name: default}
@@ -167,7 +168,7 @@ spec: {}
   ]);
 });
 
-test("an alias bomb and an endless file are refused, not expanded", () => {
+test("an alias bomb and an oversized file are rejected", () => {
   let bomb = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n";
   for (let i = 1; i < 9; i++)
     bomb += `a${i}: &a${i} [${Array(9)
@@ -179,12 +180,12 @@ test("an alias bomb and an endless file are refused, not expanded", () => {
   );
 });
 
-test("an empty file holds nothing and is no error", () => {
+test("an empty file has no resources and no errors", () => {
   for (const text of ["", "---\n---\n", "# nothing\n"])
     expect(readResources(text, "empty.yaml")).toMatchObject({ resources: [], problems: [] });
 });
 
-test("a List, as kubectl prints it, is what it holds", () => {
+test("a kubectl List is read as its items", () => {
   const text = `apiVersion: v1
 kind: List
 items:
@@ -202,7 +203,7 @@ items:
   expect(read.problems).toMatchObject([{ location: "list.yaml:11", path: "spec.mtl" }]);
 });
 
-test("what a server finds later is told with the line it stands in", () => {
+test("a problem reported by the server is mapped to its line", () => {
   const text = `apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata: {name: a}

@@ -1,4 +1,5 @@
-// YAML text, one or many documents, to resources; every problem of every document with its file and line. JSON is YAML.
+// Parses YAML (or JSON) with one or more documents into resources. Reports every problem of every
+// document with its file and line.
 import {
   type Document,
   isMap,
@@ -18,15 +19,15 @@ export const TEXT_LENGTH_MAX = 16 * 1024 * 1024;
 export const DOCUMENTS_MAX = 20_000;
 
 export interface ReadResources {
-  /** Those without errors, in the order they stand. */
+  /** The resources without errors, in file order. */
   readonly resources: readonly ResourceDocument[];
   readonly problems: readonly Problem[];
-  /** Where each resource's fields stand, by titleOf; see locateProblem. */
+  /** The source locations of each resource's fields, keyed by titleOf. See locateProblem. */
   readonly locations: SourceLocations;
 }
 export type SourceLocations = ReadonlyMap<string, (path: FieldPath) => string>;
 
-/** Reads what people write. `file` is what problems are told to be in: a path, or `stdin`. */
+/** Parses user-written YAML. `file` labels the problems: a path, or `stdin`. */
 export function readResources(text: string, file: string): ReadResources {
   const refused = (reason: string, line = 1): ReadResources => ({
     resources: [],
@@ -37,7 +38,7 @@ export function readResources(text: string, file: string): ReadResources {
     return refused(`is too large: more than ${TEXT_LENGTH_MAX} characters`);
   const lines = new LineCounter();
   const documents = parseAllDocuments(text, { lineCounter: lines, prettyErrors: false });
-  if (!Array.isArray(documents)) return NOTHING; // Only comments: the parser's own empty stream.
+  if (!Array.isArray(documents)) return NOTHING; // The text has only comments, so the parser returned an empty stream.
   if (documents.length > DOCUMENTS_MAX) return refused(`has more than ${DOCUMENTS_MAX} documents`);
 
   const resources: ResourceDocument[] = [];
@@ -56,13 +57,16 @@ export function readResources(text: string, file: string): ReadResources {
 
 const NOTHING: ReadResources = { resources: [], problems: [], locations: new Map() };
 
-/** Gives a problem that a server found in these resources the file and line it stands in; others stay as they are. */
+/**
+ * Adds the file and line to a problem that the server found in these resources. Returns other
+ * problems unchanged.
+ */
 export function locateProblem(problem: Problem, locations: SourceLocations): Problem {
   const at = problem.location === undefined ? locations.get(problem.document ?? "") : undefined;
   return at === undefined ? problem : { ...problem, location: at(pathOfText(problem.path)) };
 }
 
-/** The other way round than pathText. */
+/** The inverse of pathText. */
 const pathOfText = (text: string): FieldPath =>
   [...text.matchAll(/\[([0-9]+)\]|\["([^"]*)"\]|([^.[\]]+)/g)].map(([, index, key, name]) =>
     index === undefined ? (key ?? name ?? "") : Number(index),
@@ -103,7 +107,10 @@ function readDocument(document: Document, locationOf: (offset: number) => string
   };
 }
 
-/** A `v1 List`, which `kubectl get -o yaml` and `meshctl get -o json` print, is what it holds. So is a `VirtualServiceList` of Kubernetes' API. */
+/**
+ * Unwraps a `v1 List`, as printed by `kubectl get -o yaml` and `meshctl get -o json`, or a typed
+ * list such as `VirtualServiceList`.
+ */
 function itemsOf(value: unknown): (readonly [item: unknown, path: FieldPath])[] {
   if (typeof value === "object" && value !== null && "kind" in value && "items" in value) {
     const { kind, items } = value;
@@ -121,7 +128,7 @@ const withDocumentNumber = (problem: Problem, index: number): Problem => ({
 const lineOf = (problem: Problem): number => Number(/:([0-9]+)$/.exec(problem.location ?? "")?.[1]);
 const byLine = (a: Problem, b: Problem): number => lineOf(a) - lineOf(b);
 
-/** Where the last part of a path that exists stands: the key of a mapping, the item of a list. */
+/** The offset of the deepest existing part of a path: a mapping key or a list item. */
 function offsetOf(contents: Node, path: FieldPath): number {
   let node: unknown = contents;
   let offset = contents.range?.[0] ?? 0;
@@ -149,7 +156,7 @@ function childOf(
   return isNode(item) ? { node: item, offset: item.range?.[0] } : undefined;
 }
 
-/** Resources that stand twice: the second would silently win. */
+/** Reports duplicate resources, because the second would silently overwrite the first. */
 export function findDuplicates(resources: readonly ResourceDocument[], file: string): Problem[] {
   const seen = new Set<string>();
   return resources.flatMap((resource): Problem[] => {

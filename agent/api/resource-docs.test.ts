@@ -1,13 +1,14 @@
+// Tests that the resource reference is complete and up to date.
 import { expect, test } from "bun:test";
 import { resourceDocs } from "./resource-docs.ts";
 
 const docs = new URL("../../docs/reference/resources.md", import.meta.url);
 
-test("docs/reference/resources.md is what the schemas say (else: npm run docs)", async () => {
+test("docs/reference/resources.md matches the schemas (regenerate with: npm run docs)", async () => {
   expect(await Bun.file(docs).text()).toBe(resourceDocs());
 });
 
-test("every field of every resource has prose", () => {
+test("every field of every resource has a description", () => {
   const rows = resourceDocs()
     .split("\n")
     .filter((line) => line.startsWith("| `"));

@@ -1,9 +1,10 @@
-// docs/reference/resources.md, made from the schemas: what people read is what is checked. Written by test/docs/write-resource-docs.ts.
+// Generates docs/reference/resources.md from the schemas, so that the reference matches the validation.
+// test/docs/write-resource-docs.ts writes the file.
 import * as z from "zod";
 import { SPEC_SCHEMAS } from "./parse-resource.ts";
 import { KIND_NAMES, KINDS, type Kind } from "./resource.ts";
 
-/** What each kind is for, and the file of docs/examples that shows it. */
+/** The description of each kind, and its example file in docs/examples. */
 const ABOUT: Readonly<Record<Kind, { readonly prose: string; readonly example?: string }>> = {
   Workload: {
     prose:
@@ -137,7 +138,7 @@ const ABOUT: Readonly<Record<Kind, { readonly prose: string; readonly example?: 
   },
 };
 
-/** What z.toJSONSchema gives, as far as it is read here. */
+/** The subset of z.toJSONSchema's output that is used here. */
 interface Shape {
   readonly type?: string;
   readonly description?: string;
@@ -161,7 +162,7 @@ interface FieldTable {
   readonly refused: string[];
 }
 
-/** The whole file. */
+/** Returns the whole Markdown file. */
 export function resourceDocs(): string {
   const shared = new Map<string, Shape>();
   const kinds = [...KIND_NAMES].sort((a) => (a === "Workload" ? -1 : 0));
@@ -199,7 +200,8 @@ function section(kind: Kind, shared: Map<string, Shape>): string {
 
 function sharedShapes(shared: Map<string, Shape>): string[] {
   const texts: string[] = [];
-  // Reading one may find more: a Map is walked in the order of insertion, additions included.
+  // Reading a shape may add more shapes. A Map iterator also visits entries added during the
+  // iteration.
   for (const [name, shape] of shared) texts.push(`### ${name}`, tableText(read(shape, shared)));
   return texts;
 }

@@ -1,3 +1,4 @@
+// Tests canonical JSON, resource refs and the list of supported kinds.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { checkResource } from "./parse-resource.ts";
@@ -5,7 +6,7 @@ import { canonicalJson, KIND_NAMES, KINDS, refOf, SUPPORTED_KINDS } from "./reso
 
 const mapping = fc.dictionary(fc.string(), fc.jsonValue());
 
-test("canonical JSON is the same in whatever order fields were written, and means the same", () => {
+test("canonical JSON is independent of field order and preserves the value", () => {
   fc.assert(
     fc.property(mapping, (value) => {
       const reversed = Object.fromEntries(Object.entries(value).reverse());
@@ -15,7 +16,7 @@ test("canonical JSON is the same in whatever order fields were written, and mean
   );
 });
 
-test("any JSON at any place of any kind gives a resource or reasons, and never throws", () => {
+test("validating arbitrary JSON gives a resource or errors, and never throws", () => {
   const spec = fc.oneof(
     fc.jsonValue(),
     fc.dictionary(

@@ -1,5 +1,6 @@
-// Resources as values: which kinds there are, what one is called, and its typed spec. No schema is loaded here, so an
-// agent that starts from disk does not pay for zod; parse-resource.ts makes ResourceDocuments, and only it does.
+// The resource kinds, their names, and typed accessors for their specs. No schema is loaded here,
+// so an agent that starts from disk does not load zod. Only parse-resource.ts creates
+// ResourceDocuments.
 import type { BackendTlsPolicySpec } from "./gateway-api/backend-tls-policy.ts";
 import type { TcpRouteSpec, TlsRouteSpec, UdpRouteSpec } from "./gateway-api/connection-route.ts";
 import type {
@@ -63,11 +64,11 @@ export type Kind = keyof SpecOfKind;
 
 interface KindInfo {
   readonly group: string;
-  /** What documents call it. Absent: as this code does. */
+  /** The `kind` in documents, if it differs from the name in this code. */
   readonly documentKind?: string;
-  /** Served versions, all of one shape; the first is the one we write. */
+  /** The served versions, which all share one schema. We write the first. */
   readonly versions: readonly string[];
-  /** Plural, lower case, as the CLI takes it, and short forms. */
+  /** The lower-case plural and the short names that the CLI accepts. */
   readonly plural: string;
   readonly shortNames: readonly string[];
 }
@@ -75,7 +76,7 @@ interface KindInfo {
 const NETWORKING = { group: "networking.istio.io", versions: ["v1", "v1beta1", "v1alpha3"] };
 const OURS = { group: "ironmesh.dev", versions: ["v1"] };
 const GATEWAY_API = { group: "gateway.networking.k8s.io", versions: ["v1", "v1beta1"] };
-/** Served so for years before they were v1. */
+/** These routes were served as alpha versions for years before v1. */
 const OLDER_ROUTES = { ...GATEWAY_API, versions: ["v1", "v1alpha3", "v1alpha2"] };
 const SECURITY = { group: "security.istio.io", versions: ["v1", "v1beta1"] };
 
@@ -174,13 +175,13 @@ export const KIND_NAMES: readonly Kind[] = [
   "ListenerSet",
 ];
 
-/** As documents write it. */
+/** The `apiVersion` and `kind` to write in a document. */
 export const typeOf = (kind: Kind): Pick<ResourceDocument, "apiVersion" | "kind"> => {
   const { group, versions, documentKind = kind } = KINDS[kind];
   return { apiVersion: `${group}/${versions[0]}`, kind: documentKind };
 };
 
-/** `apiVersion/kind` of all we run, for the hello message. */
+/** Every supported `apiVersion/kind`, for the hello message. */
 export const SUPPORTED_KINDS: readonly string[] = KIND_NAMES.flatMap((kind) =>
   KINDS[kind].versions.map((version) => `${KINDS[kind].group}/${version}/${typeOf(kind).kind}`),
 );
@@ -189,24 +190,28 @@ export const isKind = (name: string): name is Kind => Object.hasOwn(KINDS, name)
 export const groupOf = (apiVersion: string): string =>
   apiVersion.includes("/") ? apiVersion.slice(0, apiVersion.indexOf("/")) : "";
 
-/** A Kind, if it is one of ours. Two groups have a `Gateway`: here the name alone means Istio's. */
+/**
+ * Returns the Kind of a supported document. Two API groups define `Gateway`, and the plain name
+ * means Istio's.
+ */
 export const kindOf = ({
   apiVersion,
   kind,
 }: Pick<ResourceDocument, "apiVersion" | "kind">): string =>
   kind === "Gateway" && groupOf(apiVersion) === GATEWAY_API.group ? "KubernetesGateway" : kind;
 
-/** `GROUP/KIND/NAMESPACE/NAME`: the same resource in whichever served version it was written. */
+/** `GROUP/KIND/NAMESPACE/NAME`, which identifies a resource regardless of its API version. */
 export const refOf = (doc: Pick<ResourceDocument, "apiVersion" | "kind" | "metadata">): string =>
   `${groupOf(doc.apiVersion)}/${doc.kind}/${doc.metadata.namespace}/${doc.metadata.name}`;
 
-/** As people are told: `VirtualService default/reviews`. */
+/** The name for messages: `VirtualService default/reviews`. */
 export const titleOf = (doc: Pick<ResourceDocument, "kind" | "metadata">): string =>
   `${doc.kind} ${doc.metadata.namespace}/${doc.metadata.name}`;
 
 function specOf<K extends Kind>(doc: ResourceDocument, kind: K): SpecOfKind[K] {
   if (kindOf(doc) !== kind) throw new Error(`expected a ${kind}, got a ${doc.kind}`);
-  // parseResource checked it against this kind's schema, which has no transforms or defaults.
+  // parseResource validated the spec against this kind's schema, which has no transforms or
+  // defaults.
   return doc.spec as SpecOfKind[K];
 }
 
@@ -244,7 +249,10 @@ export const readBackendTlsPolicy = (doc: ResourceDocument) => specOf(doc, "Back
 export const readListenerSet = (doc: ResourceDocument) => specOf(doc, "ListenerSet");
 export const readReferenceGrant = (doc: ResourceDocument) => specOf(doc, "ReferenceGrant");
 
-/** JSON with sorted keys: equal values give equal bytes, so they can be compared and hashed. */
+/**
+ * Serialises with sorted keys, so that equal values give equal bytes and can be compared and
+ * hashed.
+ */
 export function canonicalJson(value: unknown): string {
   return JSON.stringify(value, (_key, inner: unknown) => {
     if (typeof inner !== "object" || inner === null || Array.isArray(inner)) return inner;

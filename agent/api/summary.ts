@@ -1,4 +1,4 @@
-// One line about a resource, for tables.
+// Summarises a resource in one line, for tables.
 
 import type { ListenersSpec } from "./gateway-api/gateway-api.ts";
 import type { RolloutSpec } from "./ironmesh/rollout.ts";
@@ -163,7 +163,7 @@ export const labelsText = (labels: { readonly [name: string]: string } = {}): st
     .sort()
     .join(" ") || "-";
 
-/** A policy names its workloads by targets or by a selector. */
+/** A policy selects its workloads by targetRefs or by a selector. */
 const targetsText = ({
   selector,
   targetRefs,

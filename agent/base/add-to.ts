@@ -1,6 +1,6 @@
-// Maps of lists.
+// Helper for multimaps (maps of lists).
 
-/** Appends the item to the key's list, and begins that list if necessary. */
+/** Appends the item to the key's list, creating the list if necessary. */
 export function addTo<K, T>(lists: Map<K, T[]>, key: K, item: T): void {
   const list = lists.get(key);
   if (list === undefined) lists.set(key, [item]);

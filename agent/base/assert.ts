@@ -1,4 +1,5 @@
-// For bugs of ours. What throws here closes its connection, counts in ironmesh_bugs_total and fails every test.
+// Assertions for internal errors. A failed assertion closes its connection, counts in
+// ironmesh_bugs_total and fails any test.
 
 export class Bug extends Error {
   override readonly name = "Bug";
@@ -8,7 +9,7 @@ export function assert(condition: unknown, claim: string): asserts condition {
   if (!condition) throw new Bug(claim);
 }
 
-/** Ends an exhaustive switch: compiles only when every case was taken. */
+/** Default branch of an exhaustive switch: compiles only if every case is handled. */
 export function unreachable(value: never): never {
   throw new Bug(`unreachable: ${JSON.stringify(value)}`);
 }

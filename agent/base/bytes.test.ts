@@ -1,7 +1,8 @@
+// Tests Latin-1 decoding.
 import { expect, test } from "bun:test";
 import { readLatin1 } from "./bytes.ts";
 
-test("every byte reads as the character of its number, in short and long runs", () => {
+test("readLatin1 maps each byte to the same code point, in short and long ranges", () => {
   const all = Uint8Array.from({ length: 256 }, (_, i) => i);
   const text = readLatin1(all, 0, 256);
   for (let i = 0; i < 256; i++) {

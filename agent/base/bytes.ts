@@ -1,4 +1,4 @@
-// Small byte helpers that every room may use.
+// Byte array helpers: UTF-8 encoding, latin1 decoding and concatenation.
 
 const encoder = new TextEncoder();
 const latin1 = new TextDecoder("latin1");
@@ -6,8 +6,11 @@ const latin1 = new TextDecoder("latin1");
 /** UTF-8 bytes of a text. */
 export const bytesOf = (text: string): Uint8Array => encoder.encode(text);
 
-/** Reads bytes as latin1, one character of the same number each, as HTTP field values are (RFC 9110 5.5). TextDecoder's "latin1" is
- *  windows-1252, which differs from 0x80 to 0x9f: such bytes, and short runs, are read one by one. */
+/**
+ * Decodes bytes as latin1, the encoding of HTTP field values (RFC 9110 5.5). TextDecoder's "latin1"
+ * is windows-1252, which differs from 0x80 to 0x9f. Ranges with such bytes, and short ranges, are
+ * decoded byte by byte.
+ */
 export function readLatin1(bytes: Uint8Array, start: number, end: number): string {
   if (end - start > 8 && !hasC1(bytes, start, end))
     return latin1.decode(bytes.subarray(start, end));

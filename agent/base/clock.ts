@@ -1,5 +1,5 @@
-// Time and randomness as arguments, so that a seed reproduces a run. agent/os/sys/clock.ts has the real ones,
-// test/support/base/virtual-clock.ts the virtual one.
+// Clock, timer and random number interfaces. They are injected, so that a seed reproduces a run.
+// Real implementations: agent/os/sys/clock.ts. Virtual clock: test/support/base/virtual-clock.ts.
 
 export interface Clock {
   /** Monotonic milliseconds with a fraction; cheap enough for every request. */
@@ -8,10 +8,12 @@ export interface Clock {
   wallMs(): number;
 }
 
-/** Certificates begin five minutes before they are issued (BACKDATE_MS of agent/pki). A host whose wall clock is this far off asks for no
- *  traffic, before a call can fail for it. */
+/**
+ * Clock skew at which a host stops attracting traffic, before requests can fail certificate
+ * validation. Certificates are backdated by five minutes (BACKDATE_MS in agent/pki).
+ */
 export const CLOCK_OFF_MS = 270_000;
-/** And takes it again once it is this close. */
+/** Clock skew below which the host accepts traffic again. */
 export const CLOCK_RIGHT_MS = 240_000;
 
 export interface Timer {
@@ -19,11 +21,17 @@ export interface Timer {
 }
 
 export interface Timers {
-  /** Runs `task` once, not before `afterMs` from now, and up to `slackMs` later where it can share another timer's wake-up. Default: as the timers see fit. */
+  /**
+   * Runs `task` once, no earlier than `afterMs` from now. It may run up to `slackMs` later to share
+   * another timer's wake-up. The default slack depends on the implementation.
+   */
   after(afterMs: number, task: () => void, slackMs?: number): Timer;
 }
 
-/** An agent wakes up this often to probe another member. What has this slack costs no wake-up of its own. */
+/**
+ * The agent wakes up this often to probe another member, so a timer with this slack needs no
+ * wake-up of its own.
+ */
 export const SLACK_MS = 200;
 
 export interface Random {

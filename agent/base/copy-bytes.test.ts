@@ -1,3 +1,4 @@
+// Tests copying byte ranges between views.
 import { expect, test } from "bun:test";
 import { copyBytes } from "./copy-bytes.ts";
 
@@ -11,6 +12,6 @@ test("a range of any length is copied between views, and nothing beside it chang
   }
 });
 
-test("a long range that does not fit is a bug, and is not cut in silence", () => {
+test("a long range that does not fit throws instead of being truncated", () => {
   expect(() => copyBytes(new Uint8Array(100), 0, 100, new Uint8Array(100), 1)).toThrow();
 });

@@ -1,11 +1,14 @@
-// Copies a range from one array to another without making a view of it. In Bun `to.set(from.subarray(...))` takes 80 ns and leaves an object for the
-// collector, a loop takes 0.7 ns a byte, and Buffer's copy() takes 25 ns.
+// Copies a byte range between arrays without allocating a view. In Bun,
+// `to.set(from.subarray(...))` takes 80 ns and creates garbage. A loop takes 0.7 ns per byte, and
+// Buffer's copy() takes 25 ns.
 import { assert } from "./assert.ts";
 
-/** Up to this a loop is cheaper than a call. */
+/** Up to this length a loop is cheaper than Buffer's copy(). */
 const LOOP_BYTES_MAX = 32;
 
-/** Copies from[start..end) to to[at..], which must have room. The two ranges must not overlap. */
+/**
+ * Copies from[start..end) to to[at..], which must be large enough. The two ranges must not overlap.
+ */
 export function copyBytes(
   from: Uint8Array,
   start: number,

@@ -1,14 +1,15 @@
+// Tests how a dynamic quota is divided among callers.
 import { expect, test } from "bun:test";
 import { DynamicQuota } from "./dynamic-quota.ts";
 
-/** Takes as much as it may. */
+/** Acquires as much as the quota allows, and returns the amount. */
 function fill(quota: DynamicQuota, caller: string): number {
   let acquired = 0;
   for (; quota.hasCapacityFor(caller); acquired++) quota.take(caller, 1);
   return acquired;
 }
 
-test("one caller alone gets half, and each that comes anew finds room", () => {
+test("a single caller gets half the quota, and each new caller still gets a share", () => {
   const quota = new DynamicQuota(1_000);
   expect(fill(quota, "a")).toBe(501);
   expect(fill(quota, "b")).toBe(250);
@@ -16,14 +17,14 @@ test("one caller alone gets half, and each that comes anew finds room", () => {
   expect(quota.used).toBeLessThan(1_000);
 });
 
-test("what is given back is free again, and leaves no counter", () => {
+test("released quota is free again and leaves no counter", () => {
   const quota = new DynamicQuota(10);
   const acquired = fill(quota, "a");
   quota.take("a", -acquired);
   expect([quota.used, quota.callers, fill(quota, "b")]).toEqual([0, 0, acquired]);
 });
 
-test("all of a small room can be used", () => {
+test("a small quota can be used completely", () => {
   const quota = new DynamicQuota(2);
   expect([fill(quota, "a"), fill(quota, "b")]).toEqual([2, 0]);
 });

@@ -1,18 +1,19 @@
-// Room that callers share without a fixed part for each, such as places for requests that wait. A caller may have as much as is still free: alone it
-// gets half of the room, and a caller that comes anew finds some. Switches share their buffers in this way (Choudhury and Hahne, "Dynamic queue length
+// Shares a capacity, such as a request queue, among clients without fixed quotas. Each client may
+// use as much as is still free. A single client therefore gets half, and a new client always finds
+// some. Network switches share buffers this way (Choudhury and Hahne, "Dynamic queue length
 // thresholds for shared-memory packet switches", 1998).
 
 export class DynamicQuota {
   readonly #max: number;
   readonly #used = new Map<string, number>();
-  /** By all callers. */
+  /** Total over all clients. */
   used = 0;
 
   constructor(max: number) {
     this.#max = max;
   }
 
-  /** Callers that have some of it. */
+  /** Number of clients that use any capacity. */
   get callers(): number {
     return this.#used.size;
   }
@@ -22,7 +23,7 @@ export class DynamicQuota {
     return free > 0 && (this.#used.get(caller) ?? 0) <= free;
   }
 
-  /** `amount`: negative where it is given back. */
+  /** A negative `amount` releases capacity. */
   take(caller: string, amount: number): void {
     const used = (this.#used.get(caller) ?? 0) + amount;
     if (used === 0) this.#used.delete(caller);

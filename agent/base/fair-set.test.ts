@@ -1,3 +1,4 @@
+// Tests admission and eviction in a bounded set that is fair among callers.
 import { expect, test } from "bun:test";
 import { FairSet } from "./fair-set.ts";
 
@@ -11,25 +12,25 @@ function fairSetOf(max: number, counts: Readonly<Record<string, number>>): FairS
   return set;
 }
 
-test("there is room until it is full, whoever holds it", () => {
+test("one caller may use all capacity until the set is full", () => {
   expect(fairSetOf(16, { a: 15 }).admit("a", never)).toBe("room");
 });
 
-test("the oldest of the largest caller goes first, also for that caller itself", () => {
+test("the oldest entry of the largest caller is evicted first, even for that caller", () => {
   const set = fairSetOf(16, { b: 4, a: 12 });
   for (const caller of ["new", "a", "b"])
     expect(set.admit(caller, always)).toEqual({ evict: "a0" });
   set.delete("a", "a0");
-  set.delete("a", "a0"); // a second end counts for nothing
+  set.delete("a", "a0"); // A second delete has no effect.
   expect([set.size, set.admit("new", never)]).toEqual([15, "room"]);
 });
 
-test("what may not go is passed over", () => {
+test("entries that cannot be evicted are skipped", () => {
   const set = fairSetOf(16, { b: 4, a: 12 });
   expect(set.admit("new", (one) => one === "a7" || one === "b0")).toEqual({ evict: "a7" });
 });
 
-test("when nothing may go the largest is refused, and others get in up to an eighth beyond the bound", () => {
+test("with nothing to evict, the largest caller is rejected and others may exceed the bound by an eighth", () => {
   const set = fairSetOf(16, { a: 16 });
   expect(set.admit("a", never)).toBe("none");
   for (const caller of ["b", "c"]) {

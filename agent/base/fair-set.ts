@@ -1,7 +1,9 @@
-// What several callers hold of something bounded, on one thread. When it is full the caller that holds most gives way, so that one alone
-// cannot keep the others out.
+// A bounded set that clients share fairly, on one thread. When it is full, the client with the most
+// entries loses one, so no single client can starve the others.
 
-/** A caller with less than its equal part gets in up to this much beyond the bound when nothing may go. */
+/**
+ * If nothing can be evicted, a client below its equal share may exceed the bound by this fraction.
+ */
 const RESERVE = 1 / 8;
 
 export class FairSet<T> {
@@ -39,7 +41,10 @@ export class FairSet<T> {
     if (entries.size === 0) this.#byCaller.delete(caller);
   }
 
-  /** For one more of `caller`: "room"; or whom to end first, which is the oldest of the largest caller that `mayGo`; or "none": refuse it. */
+  /**
+   * Decides whether `caller` can add an entry. Returns "room" (add it), "none" (reject it), or the
+   * entry to evict first. That is the oldest entry of the largest client that passes `canEvict`.
+   */
   admit(caller: string, canEvict: (entry: T) => boolean): { readonly evict: T } | "room" | "none" {
     if (this.#size < this.#max) return "room";
     let largest = this.#byCaller.get(caller) ?? new Set<T>();

@@ -1,4 +1,7 @@
-/** The first item of each list, then the second of each, and so on. A cut of the result then spares the short lists. */
+/**
+ * Merges lists round-robin: the first item of each, then the second, and so on. Truncating the
+ * result then spares the short lists.
+ */
 export function interleave<T>(lists: Iterable<readonly T[]>): T[] {
   const rounds: T[][] = [];
   for (const list of lists)

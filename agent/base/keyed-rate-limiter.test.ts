@@ -1,8 +1,9 @@
+// Tests the token bucket rate limiter with one bucket per key.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { KeyedRateLimiter } from "./keyed-rate-limiter.ts";
 
-test("a name has its burst at once, then one each interval, and others are not concerned", () => {
+test("a key gets its burst at once, then one token per interval, independently of other keys", () => {
   const clock = new VirtualClock();
   const limiter = new KeyedRateLimiter({ burst: 3, refillMs: 1_000 }, clock);
   expect([1, 2, 3].map(() => limiter.take("a"))).toEqual([0, 0, 0]);
@@ -18,7 +19,7 @@ test("a name has its burst at once, then one each interval, and others are not c
   expect([1, 2, 3, 4].map(() => limiter.take("a") === 0)).toEqual([true, true, true, false]);
 });
 
-test("what costs more than a whole budget waits for a whole one, and is paid back in full", () => {
+test("a cost above the burst waits for a full bucket and is charged in full", () => {
   const clock = new VirtualClock();
   const limiter = new KeyedRateLimiter({ burst: 4, refillMs: 1_000 }, clock);
   limiter.take("a");
@@ -28,7 +29,7 @@ test("what costs more than a whole budget waits for a whole one, and is paid bac
   expect(limiter.take("a")).toBe(7_000);
 });
 
-test("names without end do not take memory without end", () => {
+test("the number of tracked keys is bounded", () => {
   const clock = new VirtualClock();
   const limiter = new KeyedRateLimiter({ burst: 1, refillMs: 1_000_000 }, clock);
   for (let i = 0; i < 20_010; i++) limiter.take(`host-${i}`);
@@ -36,7 +37,7 @@ test("names without end do not take memory without end", () => {
   expect(limiter.take("host-20009")).toBeGreaterThan(0);
 });
 
-test("what is given back can be taken again", () => {
+test("a returned token can be used again", () => {
   const limiter = new KeyedRateLimiter({ burst: 1, refillMs: 1_000 }, new VirtualClock());
   for (let i = 0; i < 10; i++) {
     expect(limiter.take("a")).toBe(0);
@@ -46,7 +47,7 @@ test("what is given back can be taken again", () => {
   expect(limiter.take("a")).toBe(1_000);
 });
 
-test("a charge is taken from an empty budget too, and does not add up without end", () => {
+test("a charge applies to an empty bucket too, and the debt is bounded", () => {
   const clock = new VirtualClock();
   const limiter = new KeyedRateLimiter({ burst: 2, refillMs: 1_000 }, clock);
   for (let i = 0; i < 100; i++) limiter.charge("a", 10);

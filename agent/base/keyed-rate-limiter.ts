@@ -1,21 +1,21 @@
-// What one asker may cause in a row, and how fast it gets that back: a token bucket for each name. Everything that a joined host can
-// ask for without end has one, so that what one host asks costs the others nothing.
+// Rate limiter with one token bucket per name. Every request that a joined host can repeat without
+// limit has one, so that one host cannot slow down the others.
 import type { Clock } from "./clock.ts";
 
 export interface Budget {
-  /** As much as this at once. */
+  /** Bucket size in tokens. */
   readonly burst: number;
-  /** Then one more each time this has passed. */
+  /** Time to refill one token. */
   readonly refillMs: number;
 }
 
-/** Names kept; a name whose budget is whole again is forgotten first. */
+/** Maximum number of buckets. Full buckets are evicted first. */
 const NAMES_MAX = 20_000;
 
 export class KeyedRateLimiter {
   readonly #budget: Budget;
   readonly #clock: Pick<Clock, "nowMs">;
-  /** When each name's budget is whole again. */
+  /** The time at which each bucket is full again. */
   readonly #fullAtMs = new Map<string, number>();
 
   constructor(budget: Budget, clock: Pick<Clock, "nowMs">) {
@@ -23,8 +23,10 @@ export class KeyedRateLimiter {
     this.#clock = clock;
   }
 
-  /** 0: taken. Otherwise nothing is taken, and this many milliseconds pass until there is enough. A cost above `burst` is taken from
-   *  a whole budget, so that it is late and not impossible. */
+  /**
+   * Takes `cost` tokens and returns 0, or takes nothing and returns the milliseconds to wait. A
+   * cost above `burst` is taken from a full bucket, so it is delayed rather than impossible.
+   */
   take(name: string, cost = 1): number {
     const { burst, refillMs } = this.#budget;
     const nowMs = this.#clock.nowMs();
@@ -32,13 +34,16 @@ export class KeyedRateLimiter {
     const waitMs = fullAtMs - nowMs - Math.max(0, burst - cost) * refillMs;
     if (waitMs > 0) return waitMs;
     if (this.#fullAtMs.size >= NAMES_MAX) this.#evict(nowMs);
-    // Deleted first: the map's order is the order of use.
+    // Delete first, so that the map stays in least-recently-used order.
     this.#fullAtMs.delete(name);
     this.#fullAtMs.set(name, fullAtMs + cost * refillMs);
     return 0;
   }
 
-  /** Takes it whether there is enough or not; at worst the name then waits for `cost` and one more. */
+  /**
+   * Takes `cost` tokens even if the bucket has too few. At worst the name then waits for `cost` + 1
+   * refills.
+   */
   charge(name: string, cost: number): void {
     const { burst, refillMs } = this.#budget;
     const nowMs = this.#clock.nowMs();

@@ -1,12 +1,18 @@
-// Which lines differ between two texts, in the words of `diff -u`.
+// Line-by-line diff of two texts, in the style of `diff -u`.
 
-/** Beyond it the whole is shown as removed and added: a person reads no further anyway. */
+/**
+ * Above this many lines, everything is shown as removed and added. A diff of that size is
+ * unreadable anyway.
+ */
 const LINES_MAX = 2000;
 const CONTEXT_LINES = 3;
 
 type Line = readonly [mark: " " | "-" | "+", text: string];
 
-/** Empty if they are equal; each line begins with `-`, `+` or a space, far away equal lines are left out as `...`. */
+/**
+ * Returns no lines if the texts are equal. Each line starts with `-`, `+` or a space. Unchanged
+ * lines outside the context become `...`.
+ */
 export function lineDiff(before: string, after: string): string[] {
   if (before === after) return [];
   const [a, b] = [splitLines(before), splitLines(after)];
@@ -53,7 +59,7 @@ function align(a: readonly string[], b: readonly string[]): Line[] {
   return lines;
 }
 
-/** Longest common subsequence of every pair of tails. */
+/** Table of longest-common-subsequence lengths for every pair of suffixes. */
 function commonLengths(a: readonly string[], b: readonly string[]): Uint16Array {
   const width = b.length + 1;
   const table = new Uint16Array((a.length + 1) * width);

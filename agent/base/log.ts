@@ -1,11 +1,15 @@
-// Structured logs: one JSON object a line. Secrets and raw peer bytes never get here (STYLE, "Errors").
+// Structured logging: one JSON object per line. Never pass secrets or raw peer bytes (STYLE,
+// "Errors").
 
 export type LogLevel = "error" | "warn" | "info" | "debug";
 export type LogFields = {
   readonly [name: string]: string | number | boolean | undefined | readonly string[];
 };
 
-/** `error` means wake someone, `warn` degraded, `info` state changed, `debug` the rest. */
+/**
+ * Levels: `error` needs an operator now, `warn` is degraded service, `info` is a state change,
+ * `debug` is everything else.
+ */
 export interface Log {
   /** The data path checks this first, so that it builds no fields for a line that is dropped. */
   readonly isDebug?: boolean;
@@ -15,8 +19,11 @@ export interface Log {
   debug(message: string, fields?: LogFields): void;
 }
 
-/** Escapes what JSON.stringify leaves and a terminal obeys: DEL, C1 controls, line separators, marks that turn the direction of text. Peers
- *  choose some of the texts in a log; programs read the same values. */
+/**
+ * Escapes characters that JSON.stringify leaves but terminals interpret: DEL, C1 controls, line
+ * separators and bidirectional marks. Peers control some logged text. The parsed values do not
+ * change.
+ */
 export const escapeJsonForTerminal = (json: string): string =>
   json.replaceAll(
     /[\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g,
@@ -64,7 +71,10 @@ export class LineLog implements Log {
 
 export const SILENT_LOG: Log = { error() {}, warn() {}, info() {}, debug() {} };
 
-/** A destination of lines. No call blocks or throws; a failure is a rejected promise, and undefined means done. */
+/**
+ * A sink for log lines. No method blocks or throws: a rejected promise means failure, and undefined
+ * means done.
+ */
 export interface LineWriter {
   /** Called before each write. */
   open?(): Promise<void> | undefined;

@@ -1,4 +1,5 @@
-// Deep equality of JSON values. It is quick where the two share objects, and several times quicker than the runtime's general one.
+// Deep equality of JSON values. Several times faster than the runtime's general comparison, and
+// faster still if the values share objects.
 
 /** The order of an object's keys does not matter. A key with the value undefined differs from an absent one. */
 export function isSameJson(a: unknown, b: unknown): boolean {

@@ -1,31 +1,45 @@
-// Numbers that hold per agent, however many worker threads it has: connection caps, outlier counts, budgets.
-// A slot number is handed out when a snapshot is compiled; all threads see the same memory.
+// Slots: 32-bit counters in memory shared by all worker threads, for per-agent connection limits,
+// outlier counts and budgets. Slot numbers are allocated when a snapshot is compiled.
 
 export interface Slots {
   /** Adds and returns the new value, atomically across threads. */
   add(slot: number, delta: number): number;
-  /** As add, for what this thread holds now: an open connection, a request under way. It is given back when the thread dies. */
+  /**
+   * Like add(), for a resource that this thread holds, such as an open connection or an active
+   * request. The amount is released if the thread dies.
+   */
   hold(slot: number, delta: number): number;
   read(slot: number): number;
   write(slot: number, value: number): void;
-  /** Sets the slot to `value` if it still is `expected`; returns what it was. */
+  /**
+   * Compare-and-swap: sets the slot to `value` if it equals `expected`. Returns the previous value.
+   */
   exchange(slot: number, expected: number, value: number): number;
 }
 
-/** Slots below 64 are the agent's own (0: open connections); the compiler hands out the others. */
+/**
+ * Slots below 64 are reserved for the agent (0: open connections). The compiler allocates the
+ * others.
+ */
 
-/** Rises whenever some host went down or came back: who remembers the last value knows whether to look again. */
+/**
+ * Incremented whenever a host goes down or comes back. Readers compare it with the last value to
+ * detect changes.
+ */
 export const HEALTH_GENERATION_SLOT = 1;
-/** Hosts that are down now. */
+/** Number of hosts that are down. */
 export const HOSTS_DOWN_SLOT = 2;
-/** 1 while the agent installs the host's first rules. It cannot reach an app without them, so it refuses mesh handshakes, and callers try another host. */
+/**
+ * 1 while the agent installs the host's first rules. It cannot reach an app without them, so it
+ * rejects mesh handshakes and clients try another host.
+ */
 export const FIRST_RULES_SLOT = 3;
 
-/** Marks of ports whose servers speak first (agent/proxy/connection/server-first.ts). */
+/** Marks for ports with a server-first protocol (agent/proxy/connection/server-first.ts). */
 export const SERVER_FIRST_SLOT = 32;
 export const SERVER_FIRST_SLOTS = 32;
 
-/** Values of a host's slot; what leads from one to the other: agent/resilience/host-health.ts. */
+/** Values of a host's health slot. The transitions are in agent/resilience/host-health.ts. */
 export const HOST_UP = 0;
 export const HOST_DOWN = 1;
 export const HOST_VOUCHED = 2;
@@ -33,10 +47,13 @@ export const HOST_LEAVING = 3;
 
 export class SharedSlots implements Slots {
   readonly #cells: Int32Array;
-  /** What this thread holds of each slot. Only it writes there while it lives, so no atomics. */
+  /**
+   * This thread's contribution to each slot. Only this thread writes it while alive, so it needs no
+   * atomics.
+   */
   readonly #held: Int32Array | undefined;
 
-  /** `held`: as long as `memory`; undefined: the process dies with this thread. */
+  /** `held` has the same length as `memory`. Omit it if the process dies with this thread. */
   constructor(memory: SharedArrayBuffer | ArrayBuffer, held?: SharedArrayBuffer) {
     this.#cells = new Int32Array(memory as ArrayBuffer);
     this.#held = held === undefined ? undefined : new Int32Array(held);
@@ -61,7 +78,7 @@ export class SharedSlots implements Slots {
   }
 }
 
-/** Gives back what a thread that runs no more still held; returns in how many slots. */
+/** Releases the amounts that a dead thread still held. Returns the number of slots changed. */
 export function releaseThreadSlots(memory: SharedArrayBuffer, held: SharedArrayBuffer): number {
   const cells = new Int32Array(memory);
   const left = new Int32Array(held);

@@ -1,5 +1,6 @@
-// How the config server marks the Workload that it makes for a task (registry/model/task-members.ts). The marks are metadata, which
-// older agents ignore: they identify the task by `spec.process` alone. See docs/decisions/0082-task-identities.md.
+// The label and annotation that mark a Workload generated for a task by the config server
+// (registry/model/task-members.ts). Older agents ignore this metadata and identify the task by
+// `spec.process` alone (ADR 82).
 import { CGROUPS_MAX, isCgroupPath } from "./net/cgroup-path.ts";
 import { isContainerName } from "./net/containers-line.ts";
 
@@ -7,12 +8,12 @@ type Texts = { readonly [name: string]: string };
 
 /** Its value is the name of the TaskWorkload. */
 export const TASK_LABEL = "ironmesh.dev/task-workload";
-/** Its value is TaskPlaces, as JSON. */
+/** Its value is a TaskLocations as JSON. */
 export const LOCATIONS_ANNOTATION = "ironmesh.dev/task-places";
 /** 12 hex digits, so that a task's author cannot cheaply choose an id that gives another task's name. */
 const TAG_LENGTH = 12;
 
-/** Where a task's processes can be, in addition to what `spec.process` names. */
+/** Locations of a task's processes, in addition to those in `spec.process`. */
 export interface TaskLocations {
   readonly cgroups?: readonly string[];
   /** Names in Docker or podman. */
@@ -25,7 +26,10 @@ export interface TaskLocations {
 export const taskName = (taskWorkload: string, hash: string): string =>
   `${taskWorkload.slice(0, 62 - TAG_LENGTH)}-${hash.slice(0, TAG_LENGTH)}`;
 
-/** Undefined: the Workload is not a task's. The label alone does not count, because a namespace's writers can edit labels. */
+/**
+ * Returns the TaskWorkload's name, or undefined if the Workload is not a task's. The label alone is
+ * not enough, because a namespace's writers can edit labels.
+ */
 export function taskWorkloadOf(workload: string, labels: Texts): string | undefined {
   const named = labels[TASK_LABEL];
   if (named === undefined) return undefined;
@@ -55,7 +59,7 @@ function mappingOf(json: string): { readonly [name: string]: unknown } {
     const value: unknown = JSON.parse(json);
     return typeof value === "object" ? { ...value } : {};
   } catch {
-    return {}; // names no place
+    return {}; // invalid JSON lists no location
   }
 }
 

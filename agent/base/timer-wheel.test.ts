@@ -1,3 +1,4 @@
+// Tests the timer wheel and its deadlines.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { Deadline, TimerWheel } from "./timer-wheel.ts";
@@ -25,7 +26,7 @@ test("a task runs once, never early and at most two ticks late", () => {
   expect(ran[0]).toBeLessThanOrEqual(1_282);
 });
 
-test("a deadline further away than one turn of the wheel waits for its own turn", () => {
+test("a deadline beyond one revolution of the wheel does not fire early", () => {
   const { wheel, at } = wheelAt();
   let hasRun = false;
   wheel.after(60_000, () => {
@@ -74,7 +75,7 @@ test("a task may cancel another that is due in the same tick", () => {
   expect(ran.length).toBe(1);
 });
 
-test("however deadlines are set, sleeping as long as the wheel says never misses one by more than two ticks", () => {
+test("sleeping for sleepMs never misses a deadline by more than two ticks", () => {
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 0, max: 20_000 }), { maxLength: 40 }), (delays) => {
       let now = 1_000;

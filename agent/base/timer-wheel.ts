@@ -1,12 +1,15 @@
-// Deadlines of the data path: a hashed wheel (Varghese and Lauck 1987), O(1) to set and to cancel, no allocation when a
-// Deadline is reused. A connection owns one Deadline for its lifetime and moves it only when it fires too early
-// ("lazy": the request path writes a number, it never touches the wheel).
+// Hashed timer wheel for data-path deadlines (Varghese and Lauck 1987). Set and cancel are O(1),
+// and reusing a Deadline allocates nothing. A connection owns one Deadline and reschedules it
+// lazily, only when it fires too early. The request path only writes a number and never touches the
+// wheel.
 import type { Timer, Timers } from "./clock.ts";
 
 const SLOTS = 512;
 const TICK_MS = 16;
 
-/** What a deadline is for: an object, not a closure, since each connection has one. */
+/**
+ * The callback of a deadline. An object rather than a closure, because every connection has one.
+ */
 export interface Due {
   onDue(): void;
 }
@@ -25,7 +28,7 @@ export class Deadline implements Timer {
     this.owner = owner;
   }
 
-  /** Sets or moves it; Infinity: it is never due. */
+  /** Sets or moves the deadline. Infinity means never. */
   set(atMs: number): void {
     this.#wheel.schedule(this, atMs);
   }
@@ -98,7 +101,7 @@ export class TimerWheel implements Timers {
     return capMs;
   }
 
-  /** Runs what is due. A task may set and cancel deadlines, its own included. */
+  /** Runs all due tasks. A task may set and cancel deadlines, including its own. */
   runDue(): void {
     const nowMs = this.#now();
     const until = Math.floor(nowMs / TICK_MS);
@@ -116,7 +119,7 @@ export class TimerWheel implements Timers {
     const due: Deadline[] = [];
     for (let d = this.#slots[slot]; d !== undefined; d = d.next) if (d.atMs <= nowMs) due.push(d);
     for (const deadline of due) {
-      if (deadline.slot !== slot || deadline.atMs > nowMs) continue; // cancelled or moved by a task before it
+      if (deadline.slot !== slot || deadline.atMs > nowMs) continue; // cancelled or moved by an earlier task
       this.remove(deadline);
       deadline.owner.onDue();
     }

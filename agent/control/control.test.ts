@@ -1,3 +1,4 @@
+// Tests the modules that an agent loads at startup, and its startup errors.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -7,7 +8,10 @@ import { SILENT_LOG } from "../base/log.ts";
 import { SharedSlots } from "../base/slots.ts";
 import { startControl } from "./control.ts";
 
-/** Packages that files import without `await`, from this one on. Types are gone by then. */
+/**
+ * Returns the packages that `file` imports statically, directly or indirectly. Type imports are
+ * excluded.
+ */
 async function loadedAtStart(file: string, seen = new Set<string>()): Promise<Set<string>> {
   const transpiler = new Bun.Transpiler({ loader: "ts" });
   const packages = new Set<string>();
@@ -24,24 +28,24 @@ async function loadedAtStart(file: string, seen = new Set<string>()): Promise<Se
   return packages;
 }
 
-test("an agent's start loads no ASN.1, no schemas and no compiler: they would cost it 60 ms and 20 MB", async () => {
+test("agent startup loads no ASN.1, schemas or compiler, which would cost 60 ms and 20 MB", async () => {
   const packages = [...(await loadedAtStart(join(import.meta.dir, "control.ts")))];
   expect(packages.filter((name) => !name.startsWith("node:")).sort()).toEqual([]);
 });
 
-test("nor does what wires an agent and its data threads, down to the command line", async () => {
+test("the agent, worker and CLI entry points load only the packages of the data path", async () => {
   const atStart = async (file: string): Promise<string[]> => {
     const packages = [...(await loadedAtStart(join(import.meta.dir, "../..", file)))];
     return packages.filter((name) => !/^(?:node|bun):/.test(name)).sort();
   };
   expect(await atStart("agent/main.ts")).toEqual([]);
-  // The data path's own: names, address blocks, RE2 of routes.
+  // The data path needs these for DNS, CIDR blocks and RE2 route matches.
   expect(await atStart("agent/thread/worker.ts")).toEqual(["dns-packet", "ipaddr.js", "re2js"]);
   expect(await atStart("cli/main.ts")).toEqual([]);
   expect(await atStart("cli/options/agent-options.ts")).toEqual([]);
 });
 
-test("nor the runtime's own larger modules: each is 3 to 13 ms of a start, on whose end traffic waits", async () => {
+test("agent startup loads no large runtime module, each of which delays traffic by 3 to 13 ms", async () => {
   const packages = await loadedAtStart(join(import.meta.dir, "../main.ts"));
   expect([...packages].filter((name) => /^(?:node|bun):/.test(name)).sort()).toEqual([
     "node:fs",
@@ -51,7 +55,7 @@ test("nor the runtime's own larger modules: each is 3 to 13 ms of a start, on wh
   ]);
 });
 
-test("a host that has not joined, or whose trust is damaged, is told what to do", async () => {
+test("startup fails with a clear error if the host has not joined or its state is damaged", async () => {
   const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-control-"));
   const start = () =>
     startControl(

@@ -1,5 +1,6 @@
-// The control side of one agent, put together: what it knows from disk serves first, then it talks to the config server.
-// agent.ts gives it the kernel's things and the data threads' ears; it decides nothing about traffic.
+// Wires up an agent's control plane client: serves the configuration stored on disk first, then
+// connects to the config server. agent.ts supplies kernel access and the callbacks to the data
+// threads. Nothing here makes traffic decisions.
 import type { DecisionResponse } from "../api/session/decisions.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
@@ -41,7 +42,7 @@ import type { ThreadKeys } from "./supervisor/thread-messages.ts";
 export interface ControlConfig {
   readonly stateDir: string;
   readonly agentVersion: string;
-  /** Shared slots for clusters and endpoints: [first, capacity). */
+  /** Range of shared-memory slots for clusters and endpoints: [slotFirst, slotCapacity). */
   readonly slotFirst: number;
   readonly slotCapacity: number;
 }
@@ -52,26 +53,29 @@ export interface ControlDeps {
   readonly random: Random;
   readonly log: Log;
   hostAddresses(): readonly string[];
-  /** See AddressesRequest. */
+  /** Workload ports that another program has bound. See AddressesRequest. */
   portConflicts(): readonly string[];
-  /** Zeroes slots that change hands. */
+  /** Zeroes slots that are reassigned. */
   clearSlots(slots: readonly number[]): void;
-  /** What the data threads count. */
+  /** The metric tables of the data threads. */
   series(): readonly TableView[];
-  /** Of rollouts. */
+  /** Shared slots that hold the rollout counters. */
   readonly slots: Slots;
-  /** Resolves when all data threads serve it; the server's ack waits for that. Never rejects. */
+  /**
+   * Resolves when all data threads serve the snapshot. The ack to the server waits for that. Never
+   * rejects.
+   */
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
-  /** The gossip pool as the server tells it; undefined: this agent takes no part. */
+  /** Receives the gossip member list from the server. Undefined if this agent does not gossip. */
   readonly pool?: PoolList | undefined;
-  /** Of what this host refused, for its server; undefined: it cannot be asked. */
+  /** Explains one of this host's denials to the server. Undefined if unsupported. */
   readonly explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
-  /** Absent: this host takes no steps of `meshctl adopt`. */
+  /** Absent if this host cannot run steps of `meshctl adopt`. */
   readonly redirect?: RedirectView | undefined;
   readonly ownReport?: SessionDeps["ownReport"];
   readonly upgrade?: SessionDeps["upgrade"];
   readonly watch?: SessionDeps["watch"];
-  /** All keys to be used from now on; the host's own identity first. */
+  /** Receives the complete new set of keys. The host's own identity is first. */
   onKeys(keys: ThreadKeys): void;
 }
 
@@ -80,19 +84,22 @@ export interface Control {
   readonly identities: CertificateRenewer;
   readonly applier: ConfigApplier;
   readonly session: ServerSession;
-  /** For single questions to the config server. */
+  /** For one-off requests to the config server. */
   readonly client: ServerClient;
   readonly trust: TrustBundle;
-  /** Resolves when what it was writing is on disk. */
+  /** Resolves when pending writes are on disk. */
   stop(): Promise<void>;
-  /** After a stop(): a successor that was to go on did not. */
+  /** Restarts after stop(), when the successor process failed to take over. */
   resume(): void;
-  /** In an old process, after stop(): uses the serving agent's keys and roots. */
+  /** Switches an old process to the serving agent's keys and roots. Call after stop(). */
   useKeys(keys: ThreadKeys): void;
 }
 
-/** Throws when this host has not joined or its state is damaged; the message says what to do. Resolves when the last good
- *  version, if any, was handed out: the talk with the server begins after. */
+/**
+ * Throws if this host has not joined or its state is corrupt; the message includes the remedy.
+ * Resolves once the last good version, if any, has been delivered. The server session starts
+ * afterwards.
+ */
 export async function startControl(config: ControlConfig, deps: ControlDeps): Promise<Control> {
   const host = await openHost(config.stateDir);
   const trust = await openTrust(config.stateDir);
@@ -103,7 +110,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     serverTls(trust, successorKeys?.identities[0] ?? identities.own);
   const onSnapshot: ControlDeps["onSnapshot"] = (snapshot) => {
     if (!isStopped) {
-      // The agent waits for the snapshot's keys, which come by onKeys.
+      // The agent waits for the snapshot's keys, which arrive through onKeys.
       void identities.setIdentities(snapshot.workloads.map(({ identity }) => identity));
       rollouts.start();
     }
@@ -117,7 +124,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     persist: () => applier.persist(),
     fallBack: async () => {
       if (isStopped) return false;
-      if (await applier.fallBack()) session.reconnect(); // the server must learn which version runs now
+      if (await applier.fallBack()) session.reconnect(); // report the running version to the server
       return true;
     },
   });
@@ -138,7 +145,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       choice,
       onExpelled: () => void noteExpulsion(config.stateDir, host, deps.log),
       verify: async (signed) => {
-        const { verifyManifest } = await import("./session/manifest.ts"); // ASN.1: not at the start
+        const { verifyManifest } = await import("./session/manifest.ts"); // lazy: keeps ASN.1 out of startup
         return verifyManifest(signed, host.host, trust, deps.clock.wallMs());
       },
       verifySigned: async (signed) =>
@@ -160,11 +167,11 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   identities.start();
   reporter.start();
   await applier.bootCompiled();
-  // The sources first: what the hello names as known is not sent again.
+  // Load the stored sources first, because the server does not resend units that the hello lists.
   applier
     .bootSources()
     .catch((cause: unknown) =>
-      deps.log.error("the stored version cannot be used", { cause: String(cause) }),
+      deps.log.error("cannot load the stored configuration", { cause: String(cause) }),
     )
     .finally(() => {
       if (isStopped) return;

@@ -1,7 +1,10 @@
-// How well this member itself is doing (Lifeguard 3.1, local health multiplier): one that fails to hear anybody, is accused, or
-// finds its timers late is more patient with others.
+// This member's local health multiplier (Lifeguard 3.1). A member that gets no replies, is accused,
+// or sees its own timers fire late uses longer timeouts for others.
 
-/** Lifeguard's is 8, where a member does not know how long it was away; here that is counted out, and patience costs detection time. */
+/**
+ * Lifeguard uses 8, because its members do not know how long they were stalled. Here stalls are
+ * measured and subtracted, and longer timeouts delay detection.
+ */
 const SCORE_MAX = 2;
 
 export class Awareness {

@@ -1,3 +1,4 @@
+// Tests the order and retransmission of gossip broadcasts.
 import { expect, test } from "bun:test";
 import { BroadcastQueue } from "./broadcast-queue.ts";
 import type { Claim } from "./claim.ts";
@@ -12,7 +13,7 @@ const claim = (name: string, incarnation = 0): Claim => ({
 const namesOf = (claims: readonly Claim[]): string => claims.map(({ name }) => name).join();
 const CAPACITY = 10_000;
 
-test("those that travelled least go first, among equals in the order they came", () => {
+test("the least transmitted claims go first, and ties go in arrival order", () => {
   const queue = new BroadcastQueue();
   for (const name of ["a", "b", "c"]) queue.add(claim(name));
   const one = claimBytes(claim("a"));
@@ -22,7 +23,7 @@ test("those that travelled least go first, among equals in the order they came",
   expect(namesOf(queue.take(CAPACITY, 9))).toBe("d,a,b,c");
 });
 
-test("a claim rides four times for each decimal of the pool, and is then forgotten", () => {
+test("a claim is transmitted four times per decimal digit of the pool size, then dropped", () => {
   const queue = new BroadcastQueue();
   queue.add(claim("a"));
   queue.add(claim("b"));
@@ -31,7 +32,7 @@ test("a claim rides four times for each decimal of the pool, and is then forgott
   expect([transmissions, queue.size]).toEqual([8, 0]);
 });
 
-test("a newer claim about the same member begins anew, an older one changes nothing, and whom a letter is about is left out", () => {
+test("a newer claim replaces an older one, a stale one is ignored, and a packet's subject is omitted", () => {
   const queue = new BroadcastQueue();
   queue.add(claim("a", 1));
   queue.add(claim("a", 0));

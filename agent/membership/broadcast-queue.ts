@@ -1,9 +1,10 @@
-// Claims that still have to travel, one a member: the newest stands. Each rides on a number of messages that grows with the
-// logarithm of the pool (SWIM 4.1), those that travelled least first, and is then forgotten here.
+// The queue of claims to piggyback on gossip messages, with only the newest claim per member. Each
+// is retransmitted a number of times that is logarithmic in the pool size (SWIM 4.1), least
+// transmitted first, and then dropped.
 import { type Claim, overrides } from "./claim.ts";
 import { claimBytes } from "./codec.ts";
 
-/** Rides = this * ceil(log10(members + 1)), as memberlist's RetransmitMult. */
+/** Transmissions = this * ceil(log10(members + 1)), like memberlist's RetransmitMult. */
 const RETRANSMIT_FACTOR = 4;
 
 interface Waiting {
@@ -18,7 +19,7 @@ export class BroadcastQueue {
     return this.#waiting.size;
   }
 
-  /** An older claim about the same member is forgotten; members bound the queue. */
+  /** Replaces an older claim about the same member, so the member count bounds the queue. */
   add(claim: Claim): void {
     const before = this.#waiting.get(claim.name);
     if (before !== undefined && overrides(before.claim, claim)) return;
@@ -29,7 +30,10 @@ export class BroadcastQueue {
     this.#waiting.delete(name);
   }
 
-  /** Claims that fit into `bytesMax`, without those of `except` (which the letter has already). */
+  /**
+   * Takes the claims that fit into `bytesMax`. Skips the member `except`, whose claim the packet
+   * already has.
+   */
   take(bytesMax: number, members: number, except?: string): Claim[] {
     if (this.#waiting.size === 0) return [];
     const transmitsMax = RETRANSMIT_FACTOR * Math.ceil(Math.log10(members + 1));
@@ -46,7 +50,10 @@ export class BroadcastQueue {
     return claims;
   }
 
-  /** In the order of their rides; among equals, of their coming. Rides are few, so this is a sort by counting. */
+  /**
+   * Sorted by transmission count, then by arrival. The counts are small, so this is a counting
+   * sort.
+   */
   #leastTransmitted(): readonly Waiting[] {
     const byTransmits: Waiting[][] = [];
     for (const waiting of this.#waiting.values()) {
@@ -54,6 +61,6 @@ export class BroadcastQueue {
       if (same === undefined) byTransmits[waiting.transmits] = [waiting];
       else same.push(waiting);
     }
-    return byTransmits.flat(); // which passes over holes
+    return byTransmits.flat(); // flat() skips holes
   }
 }

@@ -1,3 +1,4 @@
+// Tests the wire format of gossip packets.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { STATUSES } from "./claim.ts";
@@ -39,7 +40,7 @@ const packet: fc.Arbitrary<GossipPacket> = fc.record({
   claims: fc.array(claim, { maxLength: 20 }),
 });
 
-test("what is written is read back, and takes as many bytes as was reckoned", () => {
+test("a packet round-trips and has the predicted size", () => {
   fc.assert(
     fc.property(packet, (given) => {
       const bytes = encodePacket(given);
@@ -50,7 +51,7 @@ test("what is written is read back, and takes as many bytes as was reckoned", ()
   );
 });
 
-test("a letter that is cut short anywhere, or goes on, is none", () => {
+test("a truncated packet or one with trailing bytes is rejected", () => {
   fc.assert(
     fc.property(packet, (given) => {
       const bytes = encodePacket(given);
@@ -62,7 +63,7 @@ test("a letter that is cut short anywhere, or goes on, is none", () => {
   );
 });
 
-test("garbage never throws, and what is read of it is a letter that is written the same way", () => {
+test("garbage never throws, and any packet parsed from it encodes to the same bytes", () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {
       const read = decodePacket(bytes);
@@ -72,7 +73,7 @@ test("garbage never throws, and what is read of it is a letter that is written t
   );
 });
 
-test("a flipped bit gives another letter or none, never an exception", () => {
+test("a flipped bit gives another packet or none, never an exception", () => {
   fc.assert(
     fc.property(packet, fc.nat(), (given, at) => {
       const bytes = encodePacket(given);
@@ -83,7 +84,7 @@ test("a flipped bit gives another letter or none, never an exception", () => {
   );
 });
 
-test("names are the server's: letters, digits, dot, dash, underscore, at most 128", () => {
+test("member names have at most 128 letters, digits, dots, dashes and underscores", () => {
   expect(isMemberName("vm-1.rack_2")).toBe(true);
   for (const bad of ["", "a b", "a/b", "ä", "a\n", "x".repeat(129)])
     expect(isMemberName(bad)).toBe(false);

@@ -1,26 +1,33 @@
-// Messages of the gossip wire, version 1, before they are sealed. One kind byte, then fields in order; numbers big endian, names as
-// a length byte and ASCII; a list of claims ends every message. Nothing may follow. Whatever is not exactly that is no message.
+// Encodes and decodes gossip messages, wire version 1, before encryption. A message is one kind
+// byte followed by its fields, and ends with a list of claims. Numbers are big endian; names are a
+// length byte and ASCII. Trailing bytes or any other deviation make it invalid.
 import { type Claim, STATUSES } from "./claim.ts";
 import { TOKEN_BYTES } from "./heartbeats.ts";
 
-/** Sealed; below the IPv6 minimum MTU with headers, so that no message is ever cut into fragments. */
+/**
+ * Size after encryption. With headers it is below the minimum IPv6 MTU, so no message is
+ * fragmented.
+ */
 export const DATAGRAM_BYTES_MAX = 1_200;
-/** A whole exchange: MEMBERS_MAX claims of long names. */
+/** Fits a full state exchange: MEMBERS_MAX claims with long names. */
 export const STREAM_BYTES_MAX = 4 * 1_048_576;
 export const MEMBERS_MAX = 10_000;
 export const NAME_BYTES_MAX = 128;
 
 export type Message =
-  /** Answered by `ack`. `to` keeps a late tenant of an address from answering for the one before. */
+  /**
+   * The reply is `ack`. `to` prevents a later owner of an address from replying for the previous
+   * one.
+   */
   | { readonly is: "ping"; readonly nonce: number; readonly from: string; readonly to: string }
-  /** `isLeaving`: it answers, and wants no more traffic. */
+  /** `isLeaving`: the member still replies, but wants no more traffic. */
   | {
       readonly is: "ack";
       readonly nonce: number;
       readonly from: string;
       readonly isLeaving: boolean;
     }
-  /** Asks to ping `to` for us; answered by `relayed` or `no_answer`. */
+  /** An indirect probe request: ping `to` for us. The reply is `relayed` or `no_answer`. */
   | {
       readonly is: "ping_for_me";
       readonly nonce: number;
@@ -30,9 +37,9 @@ export type Message =
   | { readonly is: "relayed"; readonly nonce: number; readonly from: string; readonly to: string }
   | { readonly is: "no_answer"; readonly nonce: number; readonly from: string; readonly to: string }
   | { readonly is: "gossip"; readonly from: string }
-  /** Streams only: all that one knows, answered by the same. */
+  /** Streams only: the sender's full state. The reply is the receiver's. */
   | { readonly is: "exchange"; readonly from: string }
-  /** To a neighbour (neighbours.ts): it is to send `token` to this UDP port of ours, again and again. */
+  /** Asks a neighbour (neighbours.ts) to send `token` periodically to this UDP port of ours. */
   | {
       readonly is: "heartbeats_wanted";
       readonly from: string;
@@ -46,7 +53,7 @@ export interface GossipPacket {
   readonly claims: readonly Claim[];
 }
 
-/** 48 random bits: whoever answers has seen the question. */
+/** 48 random bits, so that a valid reply proves that its sender saw the request. */
 export const NONCE_BYTES = 6;
 
 const KINDS = [
@@ -60,10 +67,10 @@ const IS_OF_NAME = Uint8Array.from(CHARACTERS, (character) => (NAME.test(charact
 export const isMemberName = (name: string): boolean =>
   name.length <= NAME_BYTES_MAX && NAME.test(name);
 
-/** Bytes that a claim takes in a letter. */
+/** Encoded size of a claim. */
 export const claimBytes = ({ name, by }: Claim): number => 1 + 4 + 1 + name.length + 1 + by.length;
 
-/** Bytes of a letter without claims. */
+/** Encoded size of a packet without claims. */
 export function packetBytes(message: Message): number {
   const nonce = "nonce" in message ? NONCE_BYTES : 0;
   const to = "to" in message ? 1 + message.to.length : 0;
@@ -94,7 +101,7 @@ export function encodePacket({ message, claims }: GossipPacket): Uint8Array {
   return writer.bytes;
 }
 
-/** Undefined: not a letter of this version. */
+/** Returns undefined if the bytes are not a valid packet of this version. */
 export function decodePacket(bytes: Uint8Array): GossipPacket | undefined {
   const reader = new Reader(bytes);
   const message = readMessage(reader);
@@ -170,7 +177,9 @@ class Writer {
   }
 }
 
-/** Reads past the end, or of what is no name, break it: the caller looks once, at the end. */
+/**
+ * Reading past the end, or an invalid name, sets `isBroken`. The caller checks it once at the end.
+ */
 class Reader {
   readonly #bytes: Uint8Array;
   #at = 0;
@@ -199,7 +208,8 @@ class Reader {
     const end = this.#at + length;
     if (length === 0 || length > NAME_BYTES_MAX || end > this.#bytes.length) this.isBroken = true;
     if (this.isBroken) return "";
-    // A large pool reads a million names a minute when many hosts die: no views, no spreading, no regex.
+    // Hot path: a large pool reads a million names a minute when many hosts die. Avoids views,
+    // spreading and regexes.
     let text = "";
     for (let at = this.#at; at < end; at++) {
       const byte = this.#bytes[at] as number;

@@ -1,43 +1,64 @@
-// The prober's work on members that do not answer: asking again, and the steps that only large pools need (record 85).
+// The prober's follow-up work on members that do not reply: retries with backoff, and the steps
+// that only large pools need (ADR 85).
 //
-// A rumour costs every member the same, and a pool has more slow hosts the larger it is. So in a large pool the suspicion stays with the
-// accuser, which holds it and keeps asking. Only a death becomes a rumour.
+// A rumour costs every member the same, and a larger pool has more slow hosts. In a large pool a
+// suspicion therefore stays local to the accuser, which keeps probing. Only a death is gossiped.
 import type { Member } from "./member.ts";
 import { DENSE_POOL_MAX, type MemberTable } from "./member-table.ts";
 
 export interface FollowUpsDeps {
   readonly table: MemberTable;
   nowMs(): number;
-  /** A clock that stands still while this member is stalled. Undefined: it has just come back, and has not read its socket yet. */
+  /**
+   * A clock that stops while this member is stalled. Undefined just after a stall, before the
+   * socket has been read.
+   */
   awakeMs(): number | undefined;
   after(ms: number, task: () => void): void;
   verify(member: Member): void;
   ping(member: Member): void;
   pingByStream(member: Member): void;
   probeIndirectly(member: Member): void;
-  /** A held suspicion ran out: this member and its thirds got no answer. */
+  /** A local suspicion expired: neither this member nor its indirect probes got a reply. */
   onDead(member: Member): void;
 }
 
-/** An unreachable member is asked again this often; in large pools less, so that a sick host is not buried in questions. */
+/**
+ * Retry interval for an unreachable member. It is longer in large pools, so that a sick host is not
+ * flooded with probes.
+ */
 const RETRY_MS = 1_000;
 const RETRY_MS_PER_MEMBER = 2;
-/** For members that never answered this one, in a sparse table. A member that returns announces itself. */
+/**
+ * Longest retry interval, for members of a sparse table that never replied to this one. A member
+ * that returns announces itself.
+ */
 const RETRY_MAX_MS = 600_000;
-/** The pause grows by at least this for each further unreachable member. So all of them together cost about four questions a second at most. */
+/**
+ * The interval grows by at least this for each further unreachable member. Together they therefore
+ * cost at most about four probes a second.
+ */
 const RETRY_MS_PER_UNREACHABLE = 250;
-/** A suspicion is held this long for each tenfold of DENSE_POOL_MAX: 1.2 s with 1,000 members, 3.2 s with 10,000. */
+/**
+ * A local suspicion lasts this long per tenfold of DENSE_POOL_MAX: 1.2 s with 1,000 members, 3.2 s
+ * with 10,000.
+ */
 const SUSPICION_MS_PER_DECADE = 2_000;
-/** A member that refuted its death so recently is flapping, and its next suspicion is held longer. */
+/**
+ * A member that refuted its death within this time is flapping, and its next suspicion lasts
+ * longer.
+ */
 const FLAP_MS = 300_000;
 const FLAP_FACTOR = 4;
-/** Finding a death and spreading it take up to 3 s more, and all callers must know of it within 8 s. */
+/**
+ * Detecting and spreading a death take up to 3 s more, and all clients must learn of it within 8 s.
+ */
 const SUSPICION_MAX_MS = 4_800;
-/** If thirds have not answered by then, the fault is this member's own. */
+/** If the helpers of indirect probes have not replied by then, the fault is this member's own. */
 const HELPERS_MAX_MS = 2_500;
 const REPROBE_MS = 550;
 const INDIRECT_TRIES = 4;
-/** Bounds the looks that rumours cause to 512 a second. */
+/** Limits the verifications caused by rumours to 512 a second. */
 const VERIFICATIONS_PER_WINDOW = 64;
 const VERIFICATION_WINDOW_MS = 125;
 
@@ -53,19 +74,19 @@ export class FollowUps {
     this.#deps = deps;
   }
 
-  /** After a look without an answer: asks until the member answers. */
+  /** After a failed verification, retries until the member replies. */
   scheduleRetries(member: Member): void {
     const sharedMs = this.#deps.table.isUnknown(member) ? this.#sharedMs(member) : 0;
     this.#schedule(member, Math.max(sharedMs, member.isGivenUp ? this.#steadyMs : RETRY_MS));
     if (this.#deps.table.isLarge) this.#confirm(member, INDIRECT_TRIES);
   }
 
-  /** The member has answered. */
+  /** Stops the retries, because the member has replied. */
   reached(member: Member): void {
     this.#schedules.delete(member);
   }
 
-  /** The member gave a sign of life: asks it now, if it is unreachable. At most once a second. */
+  /** Probes an unreachable member that showed a sign of life, at most once a second. */
   recheck(member: Member): void {
     const nowMs = this.#deps.nowMs();
     if (!member.isUnreachable || nowMs - member.probedMs < RETRY_MS) return;
@@ -75,7 +96,7 @@ export class FollowUps {
     this.#schedule(member, RETRY_MS);
   }
 
-  /** Checks a rumour, now or as soon as the bound on looks allows. */
+  /** Checks a rumour, as soon as the rate limit on verifications allows. */
   check(member: Member): void {
     if (this.#verifications >= VERIFICATIONS_PER_WINDOW) {
       this.#rumoured.add(member);
@@ -87,7 +108,7 @@ export class FollowUps {
     else this.#deps.verify(member);
   }
 
-  /** Holds a suspicion of a member that is known as alive. Any answer ends it. */
+  /** Starts a local suspicion of a member that is known as alive. Any reply ends it. */
   suspectLocally(member: Member): void {
     const { table, nowMs, awakeMs, after, ping, probeIndirectly, onDead } = this.#deps;
     if (member.known?.status !== "alive" || this.#suspected.has(member)) return;
@@ -122,12 +143,15 @@ export class FollowUps {
     return Math.max(RETRY_MS, RETRY_MS_PER_MEMBER * this.#deps.table.size);
   }
 
-  /** The pause that keeps all unreachable members within their budget. Members that fell silent together drift apart. */
+  /**
+   * The interval that keeps all unreachable members within their shared budget. Jitter separates
+   * members that failed together.
+   */
   #sharedMs({ ringPosition }: Member): number {
     return RETRY_MS_PER_UNREACHABLE * (this.#schedules.size - 1) * (1 + ringPosition / 2 ** 32);
   }
 
-  /** Replaces the member's schedule. Each pause is twice the last, up to a bound. */
+  /** Replaces the member's retry schedule. The interval doubles up to a limit. */
   #schedule(member: Member, firstMs: number): void {
     const { table, after } = this.#deps;
     const schedule = {};
@@ -148,7 +172,8 @@ export class FollowUps {
     ping(member);
     pingByStream(member);
     if (!member.hasReplied && !(table.isLarge && member.isSilent)) probeIndirectly(member);
-    // It may have died again right after a refutation. Smaller pools hold too briefly for that: a partition would make a death every second.
+    // The member may have died again right after a refutation. In smaller pools the suspicion is
+    // too short for this: a partition would cause a death every second.
     if (table.size > DENSE_POOL_MAX) this.suspectLocally(member);
   }
 
@@ -161,7 +186,10 @@ export class FollowUps {
     }
   }
 
-  /** A member that never answered this one is lowered only if thirds miss it too (member.ts). */
+  /**
+   * Runs indirect probes. A member that never replied to this one is marked down only if helpers
+   * cannot reach it either (member.ts).
+   */
   #confirm(member: Member, tries: number): void {
     if (tries === 0 || !member.isUnreachable || !member.isGivenUp || member.isSilent) return;
     this.#deps.probeIndirectly(member);

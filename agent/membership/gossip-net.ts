@@ -1,10 +1,10 @@
-// What a member of the pool needs of the network; agent/os/udp/gossip-socket.ts has it.
+// The network interface of a gossip member, implemented by agent/os/udp/gossip-socket.ts.
 import type { MemberAddress } from "./roster.ts";
 
 export interface GossipNet {
-  /** May be lost. */
+  /** The datagram may be lost. */
   send(to: MemberAddress, datagram: Uint8Array): void;
-  /** One question, one answer, on a connection of its own; undefined: none came. */
+  /** One request and one response on a new connection. The response is undefined on failure. */
   request(
     to: MemberAddress,
     payload: Uint8Array,

@@ -1,3 +1,4 @@
+// Tests detection of missed heartbeats from neighbours.
 import { expect, test } from "bun:test";
 import { GRACE_MS, HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "./heartbeats.ts";
 
@@ -22,7 +23,7 @@ function world() {
     onMissed: (name) => events.push(`${name} missed`),
     onClockSet: () => events.push("clock set"),
   });
-  /** Runs when it is due, or later. Returns what it says. */
+  /** Runs the check at its due time plus `lateMs`. Returns the events that it reports. */
   const tick = (bits: number, lateMs = 0): string[] => {
     time.nowMs = heartbeats.dueMs + lateMs;
     received = bits;
@@ -33,7 +34,7 @@ function world() {
   return { heartbeats, time, tick };
 }
 
-test("a neighbour is heard once, missed after a period and a second look, and heard again", () => {
+test("a neighbour is reported up once, missed after a period and a recheck, and up again", () => {
   const { heartbeats, time, tick } = world();
   expect(tick(A | B)).toEqual(["a heard", "b heard"]);
   for (let i = 0; i < 3; i++) expect(tick(A | B)).toEqual([]);
@@ -46,13 +47,13 @@ test("a neighbour is heard once, missed after a period and a second look, and he
   expect(tick(A | B)).toEqual(["a heard"]);
 });
 
-test("one that comes a moment late is not missed", () => {
+test("a slightly late heartbeat is not missed", () => {
   const { tick } = world();
   tick(A | B);
   expect([tick(B), tick(A), tick(A | B), tick(A | B)].flat()).toEqual([]);
 });
 
-test("nobody is late in the short time that another one is given", () => {
+test("a recheck for one neighbour does not mark another as missed", () => {
   const { tick } = world();
   tick(A | B);
   expect(tick(A)).toEqual([]);
@@ -60,26 +61,26 @@ test("nobody is late in the short time that another one is given", () => {
   expect(tick(A)).toEqual([]);
 });
 
-test("a member that was away itself misses nobody, until it has been awake for a while", () => {
+test("a member that was stalled itself reports no misses until it has run for a while", () => {
   const { tick } = world();
   tick(A | B);
   expect([tick(0, 500), tick(0, 500), tick(0)].flat()).toEqual([]);
   expect(tick(0)).toEqual(["a missed", "b missed"]);
 });
 
-test("one of whom none ever came is not missed", () => {
+test("a neighbour that never sent a heartbeat is not missed", () => {
   const { tick } = world();
   expect([tick(0), tick(0), tick(0), tick(0)].flat()).toEqual([]);
 });
 
-test("a wall clock that is set is told", () => {
+test("a step of the wall clock is reported", () => {
   const { time, tick } = world();
   tick(A | B);
   time.wallMs += 600_000;
   expect([tick(A | B), tick(A | B)]).toEqual([["clock set"], []]);
 });
 
-test("neighbours that stay are not asked anew when others come", () => {
+test("existing neighbours keep their state when others are added", () => {
   const { heartbeats, tick } = world();
   tick(A | B);
   const { dueMs } = heartbeats;

@@ -1,43 +1,48 @@
-// Heartbeats tell a member that its neighbours live, for a tenth of the cost of a ping. They need no answer and no key. They wait in the socket
-// until the receiver wakes up to send its own, so one wake-up serves all neighbours. The prober pings a neighbour that misses one.
+// Heartbeats show a member that its neighbours are alive, at a tenth of the cost of a ping. They
+// need no reply and no key. They wait in the socket until the receiver wakes up to send its own, so
+// one wake-up serves all neighbours. The prober pings a neighbour that misses one.
 //
-// A heartbeat is the 16 random bytes that its receiver asked for in a sealed letter. An attacker who reads the network can repeat them. That delays
-// the finding of a dead member until its next ping in turn.
+// A heartbeat is the 16 random bytes that its receiver requested in an encrypted packet. An
+// attacker on the network can replay them. That delays the detection of a dead member until its
+// next round-robin ping.
 import type { Clock } from "../base/clock.ts";
 
 export const TOKEN_BYTES = 16;
 export const HEARTBEAT_MS = 300;
-/** A neighbour that was silent for a whole period is given so much more. */
+/** Grace period for a neighbour that was silent for a whole period. */
 export const GRACE_MS = 64;
-/** A timer that is later than this says that this member was away, not the others. */
+/** A timer later than this means that this member was stalled, not the others. */
 const STALL_MS = 150;
 const CLOCK_JUMP_MS = 1_000;
 
 export interface HeartbeatPlan {
-  /** Where heartbeats are wanted. */
+  /** The heartbeats to send. */
   readonly sent: readonly {
     readonly address: string;
     readonly port: number;
     readonly token: Uint8Array;
   }[];
-  /** What this member asked for. */
+  /** The heartbeats that this member requested. */
   readonly awaited: readonly { readonly name: string; readonly token: Uint8Array }[];
 }
 
 export interface HeartbeatNet {
   setPlan(plan: HeartbeatPlan): void;
-  /** Sends them all, and returns which awaited ones came since the last call: a bit for each. */
+  /**
+   * Sends all heartbeats, and returns a bit mask of the awaited ones that arrived since the last
+   * call.
+   */
   exchange(): number;
 }
 
 export interface HeartbeatsDeps {
   readonly clock: Clock;
   readonly net: HeartbeatNet;
-  /** The first one of a neighbour, or the first after some were missed. */
+  /** Called for a neighbour's first heartbeat, and for the first after missed ones. */
   onReceived(name: string): void;
-  /** The next was due SECOND_LOOK_MS ago at least. */
+  /** A heartbeat is at least GRACE_MS overdue. */
   onMissed(name: string): void;
-  /** The wall clock of this machine was set. */
+  /** This machine's wall clock jumped. */
   onClockSet(): void;
 }
 
@@ -50,11 +55,11 @@ interface Awaited {
 export class Heartbeats {
   readonly #deps: HeartbeatsDeps;
   #awaited: readonly Awaited[] = [];
-  /** Bits of all, while all are heard; -1: some are not. */
+  /** The mask of all awaited heartbeats while all are arriving, otherwise -1. */
   #allArrivedMask = -1;
-  /** The next turn comes before a whole period is over. */
+  /** The next run comes after the grace period instead of a whole period. */
   #isInGrace = false;
-  /** When run() is to be called next, on the clock's time. */
+  /** When run() must be called next, on the monotonic clock. */
   dueMs = Number.POSITIVE_INFINITY;
   #wallAheadMs: number;
 
@@ -75,11 +80,11 @@ export class Heartbeats {
     this.#allArrivedMask = -1;
     net.setPlan(plan);
     if (plan.sent.length + plan.awaited.length === 0) this.dueMs = Number.POSITIVE_INFINITY;
-    // Not sooner than it was due: a neighbour is late only after a whole period.
+    // Never move a scheduled run earlier, because a neighbour is late only after a whole period.
     else if (this.dueMs === Number.POSITIVE_INFINITY) this.dueMs = clock.nowMs();
   }
 
-  /** Several times a second for days: on its usual way it touches little. */
+  /** Runs several times a second for days, so its usual path touches little memory. */
   run(): void {
     const { clock, net } = this.#deps;
     const arrived = net.exchange();
@@ -93,7 +98,10 @@ export class Heartbeats {
     this.#deps.onClockSet();
   }
 
-  /** After a pause of its own a member cannot tell which heartbeats it missed, and waits for the next. */
+  /**
+   * After its own stall, a member cannot know which heartbeats it missed, so it waits for the next
+   * ones.
+   */
   #evaluate(arrived: number, wasStalled: boolean): void {
     const wasPeriod = !this.#isInGrace && !wasStalled;
     this.#isInGrace = false;

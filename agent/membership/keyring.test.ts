@@ -1,3 +1,4 @@
+// Tests encryption of gossip packets, and key rotation.
 import { expect, test } from "bun:test";
 import { KEY_BYTES, KEYS_MAX, Keyring, SEAL_BYTES } from "./keyring.ts";
 
@@ -7,7 +8,7 @@ const ring = (...fills: number[]): Keyring =>
   new Keyring(fills.map(key), (count) => new Uint8Array(count).fill(++counter));
 const secret = new TextEncoder().encode("vm-1 is alive");
 
-test("what one seals the other opens, and nothing of it shows", () => {
+test("a sealed message hides its content and opens with the same key", () => {
   const sealed = ring(1).seal(secret);
   expect(sealed?.length).toBe(secret.length + SEAL_BYTES);
   expect(Buffer.from(sealed ?? []).includes(Buffer.from(secret))).toBe(false);
@@ -30,7 +31,7 @@ test("keys change without a gap: the new one opens before it seals, the old one 
   expect(opens(old, newer)).toBe(false);
 });
 
-test("a changed byte anywhere, another version, or a cut message is not opened", () => {
+test("a message with a changed byte or a truncated message does not open", () => {
   const sealed = ring(1).seal(secret) as Uint8Array;
   for (let at = 0; at < sealed.length; at++) {
     const forged = sealed.slice();
@@ -40,7 +41,7 @@ test("a changed byte anywhere, another version, or a cut message is not opened",
   }
 });
 
-test("without a key nothing is said and nothing is heard; wrong and surplus keys count for nothing", () => {
+test("an empty keyring neither seals nor opens, and invalid or surplus keys are ignored", () => {
   const sealed = ring(1).seal(secret) as Uint8Array;
   expect(ring().seal(secret)).toBeUndefined();
   expect(ring().open(sealed)).toBeUndefined();

@@ -1,9 +1,10 @@
-// What a gossip message looks like to everybody who has no key: version (1 byte) | nonce (24) | secretbox (XSalsa20-Poly1305).
-// The keys are the mesh's, so whoever opens a message knows that a member wrote it, not which one: see swim.ts for what follows.
+// Encrypts and decrypts gossip messages: version (1 byte) | nonce (24) | secretbox
+// (XSalsa20-Poly1305). The keys are shared by the mesh, so decryption proves that some member wrote
+// a message, but not which one. See swim.ts for the consequences.
 import nacl from "tweetnacl";
 
 export const KEY_BYTES = nacl.secretbox.keyLength;
-/** The one that seals, one that comes, one that goes, and one to spare. */
+/** The current key, the next one, the previous one, and a spare. */
 export const KEYS_MAX = 4;
 const WIRE_VERSION = 1;
 const NONCE_AT = 1;
@@ -14,18 +15,24 @@ export class Keyring {
   #keys: readonly Uint8Array[] = [];
   readonly #randomBytes: (count: number) => Uint8Array;
 
-  /** `randomBytes`: for nonces, which must never repeat under a key: 24 random bytes do not. */
+  /**
+   * `randomBytes` generates the nonces, which must never repeat under a key. 24 random bytes are
+   * enough for that.
+   */
   constructor(keys: readonly Uint8Array[], randomBytes: (count: number) => Uint8Array) {
     this.#randomBytes = randomBytes;
     this.replace(keys);
   }
 
-  /** The first seals, all open. Keys of another length, and those beyond KEYS_MAX, are left out. */
+  /**
+   * The first key encrypts, and all keys decrypt. Ignores keys of the wrong length and those beyond
+   * KEYS_MAX.
+   */
   replace(keys: readonly Uint8Array[]): void {
     this.#keys = keys.filter((key) => key.length === KEY_BYTES).slice(0, KEYS_MAX);
   }
 
-  /** Undefined without a key: nothing is ever said in the clear. */
+  /** Returns undefined without a key, so nothing is ever sent in plaintext. */
   seal(message: Uint8Array): Uint8Array | undefined {
     const [key] = this.#keys;
     if (key === undefined) return undefined;
@@ -38,7 +45,7 @@ export class Keyring {
     return sealed;
   }
 
-  /** Undefined: not sealed by any of our keys, or of another version. */
+  /** Returns undefined if none of our keys decrypts it, or it has another version. */
   open(sealed: Uint8Array): Uint8Array | undefined {
     if (sealed.length < SEAL_BYTES || sealed[0] !== WIRE_VERSION) return undefined;
     const nonce = sealed.subarray(NONCE_AT, BOX_AT);

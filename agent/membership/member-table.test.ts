@@ -1,3 +1,4 @@
+// Tests which members of a large pool a member tracks.
 import { expect, test } from "bun:test";
 import { SeededRandom } from "../base/clock.ts";
 import type { Member } from "./member.ts";
@@ -28,7 +29,7 @@ test("a member of a large pool talks to at most 40 others, and never to itself",
   }
 });
 
-test("sweeps drop idle records, and keep near contacts and bad news", () => {
+test("sweeps drop idle records, and keep near contacts and dead members", () => {
   const table = tableOf(rosterOf(300));
   table.findNear();
   const near = namesIn(table);
@@ -41,7 +42,7 @@ test("sweeps drop idle records, and keep near contacts and bad news", () => {
   expect(namesIn(table)).toEqual([...near, "vm-1"]);
 });
 
-test("a server greets every member of a large pool within 1,000 turns, and a newcomer at the next", () => {
+test("a server greets every member of a large pool within 1,000 rounds, and a new member in the next", () => {
   const roster = rosterOf(5_000);
   const table = tableOf(roster, true, "server");
   for (let round = 0; round < 1_000; round++)

@@ -1,26 +1,35 @@
-// The records that this member keeps of others, and the order in which it talks to them.
+// This member's records of the other members, and the order in which it probes them.
 //
-// Up to DENSE_POOL_MAX it keeps a record of every member. Beyond that it talks to a fixed number of contacts, so its memory, its packets and
-// the kernel's neighbour table do not grow with the pool (record 85). It then keeps records only of contacts, senders and subjects of rumours.
+// Up to DENSE_POOL_MAX it has a record of every member. Beyond that it talks to a fixed number of
+// contacts, so its memory, its packets and the kernel's neighbour table do not grow with the pool
+// (ADR 85). It then keeps records only of contacts, senders and subjects of rumours.
 import type { Random } from "../base/clock.ts";
 import { Member } from "./member.ts";
 import { ringHash } from "./ring-hash.ts";
 import { type MemberAddress, Roster } from "./roster.ts";
 
-/** Other members. Beyond that a pool is large, and gossips more sparingly (swim.ts, record 87). */
+/**
+ * Number of other members above which a pool is large and gossips more sparingly (swim.ts, ADR 87).
+ */
 export const SMALL_POOL_MAX = 32;
-/** Other members. Beyond that an agent's table is sparse. */
+/** Number of other members above which an agent's table is sparse. */
 export const DENSE_POOL_MAX = 256;
-/** Distances of the far contacts in the ring, as shares of it. All members use the same, so each is the contact of equally many. */
+/**
+ * Distances of the distant contacts, as fractions of the ring. All members use the same ones, so
+ * each is the contact of equally many.
+ */
 const CONTACT_DISTANCES = Array.from({ length: 32 }, (_, i) => ringHash(`contact ${i}`) / 2 ** 32);
-/** On each side. They are greeted, so that they can be accused when the neighbours in between die with them. */
+/**
+ * Near contacts on each side. They get an initial probe, so that they can be accused if the
+ * neighbours in between die with them.
+ */
 const NEAR_CONTACTS = 4;
 const NEAR_STEPS_MAX = 64;
 const IDLE_SWEEPS_MAX = 8;
 
 export interface TableConfig {
   readonly name: string;
-  /** Keeps a record of every member in a large pool too, and greets each. A config server needs that. */
+  /** Tracks and initially probes every member, even in a large pool. A config server needs that. */
   readonly tracksAll?: boolean;
 }
 
@@ -32,16 +41,19 @@ export class MemberTable {
   #roster = Roster.of([]);
   /** Index of the member after this one. */
   #firstAt = 0;
-  /** All, in the order they are probed; shuffled anew after each round (SWIM 4.3: bounds the time to first detection). Empty if sparse. */
+  /**
+   * All members in probe order, reshuffled after each round (SWIM 4.3: this bounds the time to
+   * first detection). Empty if sparse.
+   */
   #ring: Member[] = [];
   #ringAt = 0;
   #sampleAt = 0;
-  /** With the unreachable members between them. */
+  /** The near contacts, including the unreachable members between them. */
   #near: readonly Member[] = [];
   readonly #ungreeted = new Set<Member>();
-  /** Without this member itself. */
+  /** Number of members, excluding this one. */
   size = 0;
-  /** Rounds of probes that ended. */
+  /** Number of completed probe rounds. */
   round = 0;
 
   constructor({ name, tracksAll = false }: TableConfig, random: Random) {
@@ -58,34 +70,43 @@ export class MemberTable {
     return this.size > DENSE_POOL_MAX && !this.#tracksAll;
   }
 
-  /** A config server among hundreds of members has heard nothing from or of this member. A firewall can make that true of thousands. */
+  /**
+   * True on a config server of a large pool that has no message from or about this member. A
+   * firewall can make that true of thousands.
+   */
   isUnknown(member: Member): boolean {
     return this.#tracksAll && this.size > DENSE_POOL_MAX && member.known === undefined;
   }
 
-  /** Makes a record if there is none. Undefined: the server names no such other member. */
+  /**
+   * Creates a record if necessary. Returns undefined for this member's own name, or a name that the
+   * server does not list.
+   */
   get(name: string): Member | undefined {
     const member = this.#members.get(name);
     const listed = member ?? (name === this.self ? undefined : this.#roster.get(name));
     return listed && this.#track(listed);
   }
 
-  /** Makes no record. */
+  /** Like get(), but creates no record. */
   peek(name: string): Member | undefined {
     return this.#members.get(name);
   }
 
-  /** False after its removal, also if another member has its name by now. */
+  /** False after the member's removal, even if a new member has its name. */
   has(member: Member): boolean {
     return this.#members.get(member.name) === member;
   }
 
-  /** Those with a record. */
+  /** The members that have a record. */
   all(): Iterable<Member> {
     return this.#members.values();
   }
 
-  /** Takes the server's list. `gone`: records of members that were removed or replaced. `moved`: those with a new address. */
+  /**
+   * Applies the server's member list. `gone` are the records of removed or replaced members, and
+   * `moved` those with a new address.
+   */
   replace(roster: Roster): { gone: Member[]; moved: Member[] } {
     const hasSelf = roster.get(this.self) === undefined ? 0 : 1;
     this.#roster = roster;
@@ -100,7 +121,7 @@ export class MemberTable {
     }
     for (const member of gone) this.#drop(member);
     this.#ring = [];
-    if (this.isLarge) this.round ||= 1; // Greetings replace the first round.
+    if (this.isLarge) this.round ||= 1; // Initial probes replace the first round.
     if (this.isSparse) return { gone, moved };
     for (let step = 0; step < this.size; step++) {
       const member = this.#at(step);
@@ -110,7 +131,7 @@ export class MemberTable {
     return { gone, moved };
   }
 
-  /** Of a sparse table: chooses the near contacts again. True: they changed. */
+  /** Selects the near contacts of a sparse table again. Returns true if they changed. */
   findNear(): boolean {
     const near: Member[] = [];
     for (const isAfter of [true, false]) {
@@ -131,7 +152,10 @@ export class MemberTable {
     return this.#near.includes(member);
   }
 
-  /** Members to be probed before any other. A server takes more at once, so that it has asked all after 1,000 turns. */
+  /**
+   * Takes members that await their initial probe, which has priority. A server takes several, so
+   * that it probes all within 1,000 calls.
+   */
   takeUngreeted(): Member[] {
     const countMax = this.#tracksAll ? this.size / 1_000 : 1;
     const members: Member[] = [];
@@ -142,7 +166,10 @@ export class MemberTable {
     return members;
   }
 
-  /** The next to be probed; undefined: none is reachable. Unreachable members have a schedule of their own. */
+  /**
+   * The next member to probe, or undefined if none is reachable. Unreachable members have their own
+   * schedule.
+   */
   next(): Member | undefined {
     const count = this.isSparse ? CONTACT_DISTANCES.length : this.#ring.length;
     for (let tries = 0; tries <= count; tries++) {
@@ -158,11 +185,14 @@ export class MemberTable {
     return undefined;
   }
 
-  /** Up to `count` members that `suit`: at random, or far contacts in turn. */
+  /**
+   * Up to `count` members that satisfy `suits`: chosen at random, or round-robin from the distant
+   * contacts if sparse.
+   */
   sample(count: number, suits: (member: Member) => boolean): Member[] {
     const found: Member[] = [];
     this.#sampleAt ||= 1 + Math.floor(this.#random.unit() * CONTACT_DISTANCES.length);
-    // A few tries suffice in a healthy pool, and in a sick one no member suits.
+    // A few tries suffice in a healthy pool. In a sick one, more tries would find no member either.
     for (let tries = 0; tries < count * 8 && found.length < count; tries++) {
       const member = this.isSparse
         ? this.#distantContact(this.#sampleAt++)
@@ -172,12 +202,18 @@ export class MemberTable {
     return found;
   }
 
-  /** Of a dense table: some other member has neither answered yet nor failed to. */
+  /**
+   * For a dense table: whether some other member has neither replied nor been found unreachable
+   * yet.
+   */
   awaitsReplies(except: Member): boolean {
     return this.#ring.some((one) => one !== except && !one.hasReplied && !one.isUnreachable);
   }
 
-  /** To be called every few minutes. A sparse table drops records that hold no bad news and were not used for long. */
+  /**
+   * Call every few minutes. A sparse table drops the records of healthy members that have long been
+   * unused.
+   */
   sweep(): void {
     if (!this.isSparse) return;
     for (const member of this.#members.values()) {
@@ -198,7 +234,7 @@ export class MemberTable {
     );
   }
 
-  /** `step`: from 0, the member after this one, to `size` - 1, the one before. */
+  /** `step` runs from 0, the member after this one, to `size` - 1, the member before it. */
   #at(step: number): Member {
     const { entries } = this.#roster;
     return this.#track(entries[(this.#firstAt + step) % entries.length] as MemberAddress);

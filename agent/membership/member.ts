@@ -1,4 +1,5 @@
-// This member's record of another one: the pool's claim about it (status, incarnation), and what this member saw itself.
+// This member's record of another member: the pool's claim about it (status, incarnation), and this
+// member's own observations.
 import type { Status } from "./claim.ts";
 import type { WallReading } from "./pool-clock.ts";
 import { ringHash } from "./ring-hash.ts";
@@ -6,51 +7,51 @@ import type { MemberAddress } from "./roster.ts";
 import type { Suspicion } from "./suspicion.ts";
 
 export interface MemberView extends MemberAddress {
-  /** `unheard`: nothing is known of it. */
+  /** `unheard`: there is no claim about it yet. */
   readonly status: Status | "unheard";
   readonly incarnation: number;
   readonly sinceMs: number;
-  /** As this member saw it: no traffic should go there. */
+  /** By this member's own observation, no traffic should go there. */
   readonly isDown: boolean;
-  /** It said so itself: it ends, or its clock is wrong. */
+  /** The member announced that it is shutting down, or that its clock is wrong. */
   readonly isLeaving: boolean;
   readonly rttMs: number | undefined;
-  /** Its wall clock against the pool's; undefined: it never said. */
+  /** Offset of its wall clock from the pool's. Undefined if it never reported one. */
   readonly clockAheadMs: number | undefined;
 }
 
-/** So many others must have asked it in vain; where the pool has only one other, that one. */
+/** Number of helpers whose indirect probes must fail. One is enough if the pool has only one. */
 const MISSED_BY = 2;
 const NO_ONE: readonly string[] = [];
 
 export class Member {
   readonly name: string;
-  /** In the ring of neighbours. */
+  /** Position in the ring of neighbours. */
   readonly ringPosition: number;
   address: string;
   port: number;
   generation: string | undefined;
-  /** Undefined: nothing was heard of it yet, good or bad. */
+  /** The winning claim about it. Undefined if there is none yet. */
   known: { status: Status; incarnation: number; sinceMs: number } | undefined;
   suspicion: Suspicion | undefined;
-  /** When it last answered a question of ours. */
+  /** When it last replied to one of our pings. */
   repliedMs = Number.NEGATIVE_INFINITY;
-  /** When somebody else last said that it answered him. */
+  /** When a helper last reported a reply from it. */
   relayedMs = Number.NEGATIVE_INFINITY;
-  /** Others that asked it for us in vain. */
+  /** The helpers whose indirect probes failed. */
   #missedBy: readonly string[] = NO_ONE;
   #missedByMin = MISSED_BY;
   #isMissedByOthers = false;
-  /** When it was last asked in its turn. */
+  /** When it was last probed on schedule. */
   probedMs = Number.NEGATIVE_INFINITY;
   rttMs: number | undefined;
-  /** It failed to answer us for as long as a look takes, by datagram and by stream. */
+  /** It did not reply during a whole verification, by datagram or by stream. */
   isUnreachable = false;
-  /** It said so itself, in an answer to us. */
+  /** It announced that in a reply to us. */
   isLeaving = false;
-  /** A look is under way since. */
+  /** Start time of the running verification, if any. */
   verifyingSinceMs: number | undefined;
-  /** What its clock said last. */
+  /** Its latest wall clock reading. */
   wall: WallReading | undefined;
   /** When it last refuted its death. */
   returnedMs = Number.NEGATIVE_INFINITY;
@@ -69,8 +70,11 @@ export class Member {
     return this.repliedMs > Number.NEGATIVE_INFINITY;
   }
 
-  /** Gossip alone lowers nobody: what counts is that it does not answer us. A member that never answered us may be behind a firewall.
-   *  It must be called dead as well, and several others, which we asked ourselves, must miss it too: one of them may lie. */
+  /**
+   * Gossip alone never marks a member down: it must fail to reply to us. A member that never
+   * replied to us may be behind a firewall. It must then also be declared dead, and be unreachable
+   * for several helpers that we chose, because one helper may lie.
+   */
   get isDown(): boolean {
     return this.isLeaving || this.isSilent;
   }
@@ -87,12 +91,15 @@ export class Member {
     return this.#isMissedByOthers;
   }
 
-  /** Sets the quorum for the next answers of thirds. It must not change `isDown`: the prober reports a change only after an answer. */
+  /**
+   * Sets the quorum for the next indirect probe. This must not change `isDown`, because the prober
+   * reports a change only after a reply.
+   */
   setHelperCount(helpers: number): void {
     this.#missedByMin = Math.max(1, Math.min(MISSED_BY, helpers));
   }
 
-  /** Counts one third's answer. A quorum holds until a third reaches the member. */
+  /** Counts one helper's result. A quorum holds until a helper reaches the member. */
   recordIndirectResult(helper: string, wasReached: boolean): void {
     if (wasReached) {
       this.clearIndirectResults();
@@ -108,7 +115,7 @@ export class Member {
     this.#isMissedByOthers = false;
   }
 
-  /** `poolMs`: as PoolClock has it. */
+  /** `poolMs`: see PoolClock. */
   view(poolMs: number): MemberView {
     const { name, address, port, known, isDown, isLeaving, rttMs, wall } = this;
     return {
@@ -125,7 +132,7 @@ export class Member {
     };
   }
 
-  /** True: the address is new, so this member's own observations are cleared. */
+  /** Returns true if the address is new. This member's own observations are then cleared. */
   moveTo({ address, port, generation }: MemberAddress): boolean {
     this.generation ??= generation;
     if (address === this.address && port === this.port) return false;

@@ -1,5 +1,6 @@
-// Each member watches two neighbours. Members stand in a ring, in the order of a hash of their names, so that hosts of one rack are not next to each
-// other. Heartbeats watch the member before and the one after. Where none come (an earlier version, a firewall), pings do.
+// Each member monitors two neighbours by heartbeats: the members before and after it in a ring. The
+// ring is ordered by a hash of the names, so that hosts of one rack are not adjacent. If no
+// heartbeats arrive (an older version, a firewall), pings are used instead.
 import type { Clock } from "../base/clock.ts";
 import type { Message } from "./codec.ts";
 import { type HeartbeatPlan, TOKEN_BYTES } from "./heartbeats.ts";
@@ -7,16 +8,19 @@ import type { Member } from "./member.ts";
 import type { MemberTable } from "./member-table.ts";
 import { ringHash } from "./ring-hash.ts";
 
-/** This member's end of heartbeats, which another thread may run. */
+/** This member's heartbeat endpoint, which may run on another thread. */
 export interface HeartbeatEndpoint {
-  /** Where heartbeats from an address reach it; undefined: nowhere yet. */
+  /** The local port for heartbeats from this address. Undefined if there is none yet. */
   portFor(address: string): number | undefined;
   update(plan: HeartbeatPlan): void;
   /** Config servers neither send heartbeats nor expect them. */
   isNeighbour(name: string): boolean;
 }
 
-/** Of a config server: agents watch each other, so it need not ask them as often as without. */
+/**
+ * The endpoint for a config server. Agents monitor each other, so the server can probe them less
+ * often.
+ */
 export const WATCHED_BY_OTHERS: HeartbeatEndpoint = {
   portFor: () => undefined,
   update() {},
@@ -31,13 +35,16 @@ export interface NeighboursDeps {
   send(to: Member, message: Message): void;
 }
 
-/** How soon a neighbour that sends none is asked for them again; twice as long each time. */
+/**
+ * Initial interval for repeating the request to a neighbour that sends no heartbeats. It doubles
+ * each time.
+ */
 const RETRY_MS = 1_000;
 const RETRY_MS_MAX = 64_000;
 
 interface Watched {
   readonly member: Member;
-  /** As it was when it was asked. */
+  /** The member's address at the time of the request. */
   readonly address: string;
   readonly token: Uint8Array;
   isReceiving: boolean;
@@ -50,7 +57,7 @@ type Wanted = Extract<Message, { is: "heartbeats_wanted" }>;
 export class Neighbours {
   readonly #deps: NeighboursDeps;
   #watched: readonly Watched[] = [];
-  /** What neighbours asked for last, by their names. */
+  /** The latest heartbeat request of each neighbour, by name. */
   readonly #wanted = new Map<string, Wanted>();
   #silentAt = 0;
   #isStale = true;
@@ -59,7 +66,7 @@ export class Neighbours {
     this.#deps = deps;
   }
 
-  /** Members came, went, died or returned. */
+  /** Call when members joined, left, died or returned. */
   changed(): void {
     this.#isStale = true;
   }
@@ -79,7 +86,7 @@ export class Neighbours {
     this.#publishPlan();
   }
 
-  /** Its sockets were opened anew: neighbours have to know the ports. */
+  /** Call when the heartbeat sockets were reopened, so that neighbours learn the new ports. */
   reopened(): void {
     this.#watched = this.#watched.map(({ member }) => this.#watch(member));
     this.#publishPlan();
@@ -97,7 +104,7 @@ export class Neighbours {
     };
   }
 
-  /** The first after this member, and the first before it. */
+  /** Finds the first live member after this one in the ring, and the first before it. */
   #find(): Member[] {
     const { table, endpoint } = this.#deps;
     const own = ringHash(table.self);
@@ -124,7 +131,10 @@ export class Neighbours {
     });
   }
 
-  /** A neighbour asks for heartbeats. Only neighbours get them; one that is none yet asks again. */
+  /**
+   * Handles a heartbeat request. Only neighbours get heartbeats; a member that is not a neighbour
+   * yet repeats its request.
+   */
   requested(message: Wanted): void {
     if (!this.#watched.some(({ member }) => member.name === message.from)) return;
     this.#wanted.set(message.from, message);
@@ -138,7 +148,7 @@ export class Neighbours {
     one.pauseMs = RETRY_MS;
   }
 
-  /** Returns the member whose heartbeats ended. */
+  /** Records missed heartbeats, and returns the member if it is monitored. */
   missed(name: string): Member | undefined {
     const one = this.#of(name);
     if (one === undefined) return undefined;
@@ -151,7 +161,7 @@ export class Neighbours {
     return this.#watched.find(({ member }) => member.name === name);
   }
 
-  /** To be called often: asks those that send none. */
+  /** Requests heartbeats from the neighbours that send none. Call it often. */
   requestMissing(): void {
     const { clock, endpoint, table, send } = this.#deps;
     if (endpoint === undefined) return;
@@ -167,12 +177,15 @@ export class Neighbours {
     }
   }
 
-  /** Whether this member may leave it to neighbours to find out who dies. */
+  /** Whether this member can rely on neighbours' heartbeats for failure detection. */
   get areWatched(): boolean {
     return this.#deps.endpoint !== undefined;
   }
 
-  /** One that is to be pinged instead, each in its turn; undefined: heartbeats of all come. */
+  /**
+   * The next neighbour that must be pinged instead, round-robin. Undefined if all heartbeats
+   * arrive.
+   */
   get nextSilent(): Member | undefined {
     const silent = this.#watched.filter(({ isReceiving }) => !isReceiving);
     return silent[this.#silentAt++ % Math.max(1, silent.length)]?.member;

@@ -1,3 +1,4 @@
+// Tests detection of clock skew against the gossip pool.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { CLOCK_OFF_MS } from "../base/clock.ts";
@@ -5,7 +6,10 @@ import { clockClaim, PoolClock, wallMsIn } from "./pool-clock.ts";
 
 const MINUTE = 60_000;
 
-/** A member whose clock is off by this much, and what the others' say relative to the right time. */
+/**
+ * Creates a member whose clock is off by `ownMs`. `others` are the other members' offsets from the
+ * true time.
+ */
 function poolClock(ownMs: number, others: readonly number[]) {
   const clock = new VirtualClock();
   let offMs = ownMs;
@@ -26,7 +30,7 @@ function poolClock(ownMs: number, others: readonly number[]) {
   };
 }
 
-test("a clock is off when most of the pool says so, slow or fast, and by how much is told", () => {
+test("a clock is off when most of the pool disagrees with it, and the offset is reported", () => {
   for (const ownMs of [-10 * MINUTE, 10 * MINUTE]) {
     const { pool } = poolClock(ownMs, [0, 100, -100]);
     expect([pool.isOff, Math.round(pool.aheadMs / MINUTE)]).toEqual([true, ownMs / MINUTE]);
@@ -34,14 +38,14 @@ test("a clock is off when most of the pool says so, slow or fast, and by how muc
   expect(poolClock(-CLOCK_OFF_MS + 1_000, [0, 0, 0]).pool.isOff).toBe(false);
 });
 
-test("neither one wrong clock, nor half of them, nor wrong ones that disagree take anybody out", () => {
+test("a clock is not off because of one wrong peer, a weak majority, or peers that disagree", () => {
   const wrong = 10 * MINUTE;
   for (const others of [[wrong], [wrong, 0], [wrong, wrong, 0], [wrong, -wrong, wrong, -wrong], []])
     expect(poolClock(0, others).pool.isOff).toBe(false);
   expect(poolClock(0, [wrong, wrong]).pool.isOff).toBe(true);
 });
 
-test("a clock that is set right is right with the next answer, and one close to the limit does not flap", () => {
+test("a corrected clock recovers with the next reply, and one near the limit does not flap", () => {
   const { pool, receive, set } = poolClock(-10 * MINUTE, [0, 0, 0]);
   set(-CLOCK_OFF_MS + 5_000);
   receive();
@@ -51,14 +55,14 @@ test("a clock that is set right is right with the next answer, and one close to 
   expect(pool.isOff).toBe(false);
 });
 
-test("what members said that are gone counts no more", () => {
+test("clock samples of departed members expire", () => {
   const { pool, clock } = poolClock(0, [10 * MINUTE, 10 * MINUTE, 10 * MINUTE]);
   clock.pass(6 * MINUTE);
   pool.record("vm-9", { wallMs: clock.wallMs(), atMs: clock.nowMs() });
   expect([pool.isOff, Math.abs(pool.aheadMs) < 1_000]).toEqual([false, true]);
 });
 
-test("only the answerer's own word on its clock is read, and earlier versions have none", () => {
+test("only the responder's own clock claim is read, and it may be absent", () => {
   const clock = new VirtualClock();
   const claim = clockClaim("vm-1", clock.wallMs());
   expect(Math.abs((wallMsIn([claim], "vm-1") ?? 0) - clock.wallMs())).toBeLessThan(1_000);

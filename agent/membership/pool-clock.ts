@@ -1,13 +1,18 @@
-// Whether this member's wall clock is right. Certificates are only good within their time, so calls to a host whose clock is far off fail
-// now and then. Each answer to a ping carries the answerer's wall clock; this one is off when more than half of the pool, itself
-// counted in, says so. So neither one wrong clock, a server's included, nor a minority of liars takes anybody out.
+// Detects clock skew of this member. Certificates are valid only for a period, so connections to a
+// host with a large skew fail intermittently. Every ping reply carries the sender's wall clock.
+// This clock counts as wrong only if more than half of the pool, including this member, disagrees
+// with it. So neither one wrong clock, even a server's, nor a lying minority takes a host out of
+// service.
 import { CLOCK_OFF_MS, CLOCK_RIGHT_MS, type Clock } from "../base/clock.ts";
 import { type Claim, INCARNATION_MAX } from "./claim.ts";
 
 const READINGS_MAX = 32;
-/** While there is no news a member asks another one every ten seconds. */
+/** Lifetime of a reading. In a calm pool, a member probes one other member every ten seconds. */
 const READING_TTL_MS = 300_000;
-/** As a claim about nobody: members of earlier versions pass over it. No host can have this name. */
+/**
+ * The clock travels as a claim about this name, which no host can have. Older versions therefore
+ * ignore it.
+ */
 const CLOCK_NAME = "_clock";
 
 export const clockClaim = (self: string, wallMs: number): Claim => ({
@@ -17,13 +22,16 @@ export const clockClaim = (self: string, wallMs: number): Claim => ({
   by: self,
 });
 
-/** Undefined: an earlier version's letter. */
+/** The sender's wall clock, or undefined in a packet from an older version. */
 export const wallMsIn = (claims: readonly Claim[], from: string): number | undefined => {
   const claim = claims.find(({ name, by }) => name === CLOCK_NAME && by === from);
   return claim === undefined ? undefined : claim.incarnation * 1_000;
 };
 
-/** What a member's wall clock said, and our monotonic one then: good also after our wall clock was set. */
+/**
+ * A member's wall clock, with our monotonic time at that moment. It stays valid if our wall clock
+ * is set.
+ */
 export interface WallReading {
   readonly wallMs: number;
   readonly atMs: number;
@@ -31,7 +39,7 @@ export interface WallReading {
 
 export class PoolClock {
   readonly #clock: Clock;
-  /** The latest last. */
+  /** Ordered from oldest to newest. */
   readonly #readings = new Map<string, WallReading>();
   #isOff = false;
 
@@ -39,7 +47,7 @@ export class PoolClock {
     this.#clock = clock;
   }
 
-  /** What the member answered just now, asked in its turn. */
+  /** Records the clock from a member's reply to a round-robin probe. */
   record(name: string, reading: WallReading): void {
     const { atMs: nowMs } = reading;
     this.#readings.delete(name);
@@ -61,8 +69,10 @@ export class PoolClock {
     return this.#clock.wallMs() - this.#clock.nowMs() - this.aheadMs;
   }
 
-  /** How far this clock is ahead of the pool's; negative: behind. The median of what the members say, this one saying 0; of two in the
-   *  middle the one closer to 0. */
+  /**
+   * How far this clock is ahead of the pool's; negative if behind. It is the median over all
+   * members, with 0 for this one. Of two middle values, the one closer to 0 is used.
+   */
   get aheadMs(): number {
     const own = this.#clock.wallMs() - this.#clock.nowMs();
     const all = [0, ...[...this.#readings.values()].map((one) => own - (one.wallMs - one.atMs))];

@@ -1,10 +1,12 @@
-// Finds out who answers. Two things with one wire:
+// The failure detector. It has two mechanisms, which use the same messages:
 //
-//   probe   one member a period, in turn: ping, then by others (SWIM); nobody got an answer: it is suspected, and all hear of it
-//   look    this member's own: several pings and a stream; no answer to any: it is unreachable from here
+//   probe         one member per period, round-robin: a ping, then indirect pings through helpers (SWIM); without a reply it is suspected
+//   verification  this member's own check: several pings and a stream; without any reply it is unreachable from here
 //
-// A probe says whom to look at; only a look lowers health. Whoever finds its own timers late was itself away (stopped, starved):
-// what it missed meanwhile says nothing about others. A probe is asked anew; of a look, time away does not count.
+// A probe only selects members to verify; only a verification marks a member down. If a member's
+// own timers fire late, it was itself stalled (stopped, starved), so its missed replies prove
+// nothing about others. A probe is then repeated, and a verification does not count the stalled
+// time.
 import type { Clock, Timer, Timers } from "../base/clock.ts";
 import type { Awareness } from "./awareness.ts";
 import { type Message, NONCE_BYTES } from "./codec.ts";
@@ -15,29 +17,38 @@ import type { MemberTable } from "./member-table.ts";
 import type { Neighbours } from "./neighbours.ts";
 
 export const PROBE_EVERY_MS = 200;
-/** The same while there is no news, and neighbours watch each other (neighbours.ts). */
+/** Probe interval while there is no news and neighbours monitor each other (neighbours.ts). */
 const CALM_EVERY_MS = 10_000;
-/** For what may share the wake-up of something else. */
+/** Slack of the calm timer, so that it can share another wake-up. */
 const CALM_SLACK_MS = 1_000;
-/** So long after the last news. */
+/** The pool counts as calm this long after the last news. */
 const CALM_AFTER_MS = 10_000;
-/** Until everybody was asked once: who never answered us is not accused by us. */
+/**
+ * Probe interval until every member has been probed once. We do not accuse a member that never
+ * replied to us.
+ */
 const GREET_EVERY_MS = 50;
-/** How long a ping of a member with an unknown round trip may take. */
+/** Ping timeout for a member whose round-trip time is unknown. */
 const FIRST_TIMEOUT_MS = 500;
 const TIMEOUT_MIN_MS = 100;
 const TIMEOUT_MAX_MS = 1_000;
-/** Answers that are no further apart come from one waking up. */
+/** Replies within this interval come from a single wake-up of the member. */
 const TOGETHER_MS = 50;
-/** After that, how long others may take to get an answer for us. */
+/** Minimum time for indirect probes, after the ping has timed out. */
 const INDIRECT_MS = 150;
 const INDIRECT_MEMBERS = 3;
-/** A look: a ping each step, a stream at the second; long enough for lost packets, short enough that traffic leaves in time. */
+/**
+ * Duration of a verification, with one ping per step and a stream at the second step. Long enough
+ * for lost packets, and short enough to move traffic away in time.
+ */
 export const VERIFY_MS = 500;
 const VERIFY_STEP_MS = 125;
-/** How many times longer a member that is not well itself looks: it counts its own absence already. */
+/**
+ * Limits how much longer an unhealthy member verifies, because its own stalls are already
+ * subtracted.
+ */
 const VERIFY_FACTOR_MAX = 2;
-/** A timer that is later than this says that we were away. */
+/** A timer later than this means that this member was stalled. */
 const STALL_MS = 150;
 const PENDING_TTL_MS = 3_000;
 const PENDING_MAX = 8_192;
@@ -46,13 +57,15 @@ const RELAYS_MAX = 256;
 interface PendingPing {
   readonly member: Member;
   readonly sentMs: number;
-  /** Whom to tell. */
+  /** For an indirect probe that we run: the requester and its nonce. */
   readonly relay: { readonly by: Member; readonly nonce: number } | undefined;
-  /** What is due unless it is answered. */
+  /** The timer that fires unless a reply arrives. */
   timeout: Timer | undefined;
-  /** The nonce was told to this third, which is to look for us. It answers for nobody but itself. */
+  /**
+   * The helper that received this nonce for an indirect probe. It can report only its own result.
+   */
   readonly helper: Member | undefined;
-  /** It was the member's turn; otherwise it was asked because of what others say of it. */
+  /** True for a scheduled probe, false for a ping caused by others' claims. */
   isScheduled: boolean;
 }
 
@@ -61,15 +74,15 @@ export interface ProberDeps {
   readonly timers: Timers;
   readonly table: MemberTable;
   readonly awareness: Awareness;
-  /** Whose heartbeats tell most of it. */
+  /** Their heartbeats detect most failures. */
   readonly neighbours: Pick<Neighbours, "requestMissing" | "areWatched" | "nextSilent">;
   randomBytes(count: number): Uint8Array;
   send(to: Member, message: Message): void;
-  /** The same by stream; the answer comes as any other. */
+  /** Sends over a stream. The reply is handled like any other. */
   sendByStream(to: Member, message: Message): void;
-  /** Neither we nor others got an answer, or a look of ours ended without. */
+  /** Neither we nor the helpers got a reply, or our verification ended without one. */
   onSilent(member: Member): void;
-  /** isUnreachable or isLeaving changed, or it was heard for the first time. */
+  /** isUnreachable or isLeaving changed, or the member replied for the first time. */
   onSeen(member: Member): void;
   /** As in FollowUpsDeps. */
   onDead(member: Member): void;
@@ -84,10 +97,10 @@ export class Prober {
   #newsMs = Number.NEGATIVE_INFINITY;
   #next: { readonly timer: Timer; readonly isCalm: boolean } | undefined;
   #scheduledProbeMs = Number.NEGATIVE_INFINITY;
-  /** When this member was last found to have been away, and for how long in all. */
+  /** The end of this member's last stall, and the total duration of its stalls. */
   #stallEndMs = Number.NEGATIVE_INFINITY;
   #stalledMs = 0;
-  /** When an asked third last said anything: our own network works then. */
+  /** When a helper last replied, which shows that our own network works. */
   #helperRepliedMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: ProberDeps) {
@@ -110,7 +123,7 @@ export class Prober {
     this.#probeNext();
   }
 
-  /** There is news, which travels with pings, and may be the first of more. */
+  /** Switches to the fast probe interval, because news travels with pings and more may follow. */
   hurry(): void {
     this.#newsMs = this.#now;
     if (this.#isStopped || this.#next?.isCalm !== true) return;
@@ -118,7 +131,7 @@ export class Prober {
     this.#probeNext();
   }
 
-  /** A neighbour may send no heartbeats now: until it does, pings have to watch it. */
+  /** Resumes fast probing, because a new neighbour may not send heartbeats yet. */
   neighboursChanged(): void {
     if (this.#isStopped || this.#next?.isCalm !== true) return;
     this.#next.timer.cancel();
@@ -126,7 +139,10 @@ export class Prober {
     this.#next = { timer, isCalm: false };
   }
 
-  /** A neighbour's heartbeats ended: as if a ping had not been answered since the next was due. */
+  /**
+   * Handles missed heartbeats like a ping that was sent when the heartbeat was due and got no
+   * reply.
+   */
   missed(member: Member): void {
     if (member.isUnreachable) return;
     const nowMs = this.#now;
@@ -140,15 +156,20 @@ export class Prober {
     this.#isStopped = true;
   }
 
-  /** Starts a look, unless one is under way or its result is known. `sinceMs`: of a ping that nobody answered so far. */
+  /**
+   * Starts a verification, unless one is running or the member is already unreachable. `sinceMs` is
+   * the time of an earlier ping without a reply.
+   */
   verify(member: Member, sinceMs = this.#now): void {
     if (member.verifyingSinceMs !== undefined || member.isUnreachable) return;
     member.verifyingSinceMs = sinceMs;
     this.#verifyStep(member, { sinceMs, stalledMs: this.#stalledMs }, 0);
   }
 
-  /** Which question of ours it answers; undefined: none. A member decides when it is asked in its turn as little as any other; a look
-   *  follows what others say of it. */
+  /**
+   * Handles an ack, and returns the kind of ping that it matches, or undefined. No member can
+   * influence when it gets a round-robin probe, whereas others' claims can trigger a verification.
+   */
   onAck(nonce: number, from: Member, isLeaving: boolean): "in_turn" | "look" | undefined {
     const pending = this.#pending.get(nonce);
     if (pending === undefined || pending.member !== from || pending.helper !== undefined)
@@ -166,7 +187,7 @@ export class Prober {
     return pending.isScheduled ? "in_turn" : "look";
   }
 
-  /** A third got an answer, or none, for a question of ours. */
+  /** Handles a helper's result of one of our indirect probes. */
   onIndirectResult(nonce: number, helper: Member, to: Member, wasReached: boolean): void {
     const pending = this.#pending.get(nonce);
     if (pending?.member !== to || pending.helper !== helper) return;
@@ -178,12 +199,13 @@ export class Prober {
     if (to.isSilent !== wasSilent) this.#deps.onSeen(to);
   }
 
-  /** Somebody asks us to ask. */
+  /** Runs an indirect probe for another member. */
   probeFor(by: Member, to: Member, nonce: number): void {
     const { table, send } = this.#deps;
     const reportMiss = (): void =>
       send(by, { is: "no_answer", nonce, from: table.self, to: to.name });
-    // Thousands may ask at once after a death, and this member has looked already.
+    // Thousands may send this request at once after a death, and this member has already verified
+    // it.
     if (table.isLarge && to.isUnreachable && to.isGivenUp) reportMiss();
     else if (this.#relays < RELAYS_MAX) {
       this.#relays++;
@@ -243,7 +265,10 @@ export class Prober {
     pending.isScheduled = true;
   }
 
-  /** A look at a stranger could neither accuse nor lower it. So its further questions share the budget of unreachable members. */
+  /**
+   * Skips the verification of an unknown member, which could neither accuse it nor mark it down.
+   * Its retries share the budget of unreachable members.
+   */
   #defer(member: Member): void {
     member.isUnreachable = true;
     this.followUps.scheduleRetries(member);
@@ -258,15 +283,18 @@ export class Prober {
     this.#after(Math.max(INDIRECT_MS, timeoutMs), () => this.#evaluate(member, sentMs));
   }
 
-  /** Each third has a nonce of its own, so that none can answer for the member, or for another third. */
+  /**
+   * Each helper gets its own nonce, so that it cannot reply for the member or for another helper.
+   */
   #probeIndirectly(member: Member): void {
     const { table } = this.#deps;
     const { self: from, isSparse } = table;
-    // Contacts shift with the member list, so a sparse table cannot wait until it has heard them.
+    // Contacts shift with the member list, so a sparse table cannot wait until they have replied.
     const suits = (one: Member) =>
       one !== member && !one.isUnreachable && (isSparse ? !one.isGivenUp : one.hasReplied);
     const helpers = table.sample(INDIRECT_MEMBERS, suits);
-    // A young member finds few thirds, because it has heard few. It must wait for a second witness.
+    // A new member finds few helpers, because few have replied yet. It must still wait for a second
+    // witness.
     const awaitsMore = helpers.length < INDIRECT_MEMBERS && table.awaitsReplies(member);
     member.setHelperCount(awaitsMore ? INDIRECT_MEMBERS : helpers.length);
     for (const helper of helpers) {
@@ -285,13 +313,16 @@ export class Prober {
     }
   }
 
-  /** Unless its turn came again meanwhile. */
+  /** Repeats a probe after a stall, unless the member has been probed again meanwhile. */
   #probeAnew(member: Member, sentMs: number): void {
     this.verify(member);
     if (member.probedMs === sentMs) this.#probe(member);
   }
 
-  /** `since`: the first question, and how long this member had been away by then. */
+  /**
+   * One step of a verification. `since` has the time of its first ping, and this member's total
+   * stall time at that point.
+   */
   #verifyStep(member: Member, since: { sinceMs: number; stalledMs: number }, step: number): void {
     if (member.repliedMs >= since.sinceMs) {
       member.verifyingSinceMs = undefined;
@@ -304,7 +335,8 @@ export class Prober {
       member.verifyingSinceMs = undefined;
       member.isUnreachable = true;
       this.#deps.onSeen(member);
-      // Whoever looked because somebody else suspects it confirms that; one that others reach is not accused.
+      // A verification confirms only an existing suspicion. A member that others can reach is not
+      // accused.
       if (member.suspicion !== undefined) this.#deps.onSilent(member);
       this.followUps.scheduleRetries(member);
       return;
@@ -324,8 +356,11 @@ export class Prober {
     if (isNews) this.#deps.onSeen(member);
   }
 
-  /** Down at once, up slowly, and once for answers that come together: what answers late was mostly busy or stopped, and must not be
-   *  waited for as if it were far away. */
+  /**
+   * Smooths the round-trip time: it falls quickly, rises slowly, and counts a burst of replies
+   * once. A late reply usually means a busy or stopped member, which must not earn the timeout of a
+   * distant one.
+   */
   #smoothed(member: Member, rttMs: number): number {
     const { rttMs: before, repliedMs } = member;
     if (before === undefined) return rttMs;
@@ -391,7 +426,7 @@ export class Prober {
     this.#pending.delete(nonce);
   }
 
-  /** It has not read yet what waits in its socket. */
+  /** This member has just resumed after a stall, and has not read its socket yet. */
   get #hasJustResumed(): boolean {
     return this.#now - this.#stallEndMs < VERIFY_STEP_MS;
   }
@@ -407,7 +442,8 @@ export class Prober {
       const nowMs = this.#now;
       if (nowMs - dueMs > STALL_MS) {
         if (nowMs - this.#stallEndMs > STALL_MS) this.#deps.awareness.adjust(1);
-        // Timers run in the order they were due: what an earlier one counted is not counted again.
+        // Timers run in due order, so the stall time that an earlier one counted is not counted
+        // again.
         this.#stalledMs += nowMs - Math.max(dueMs, this.#stallEndMs);
         this.#stallEndMs = nowMs;
       }

@@ -1,4 +1,7 @@
-/** Where a member stands in the ring of neighbours (neighbours.ts): FNV-1a of its name, and a last mix, since names differ by their last digit. */
+/**
+ * A member's position in the ring of neighbours (neighbours.ts). It is FNV-1a of the name with a
+ * final mix, because names often differ only in their last digit.
+ */
 export function ringHash(name: string): number {
   let hash = 0x811c9dc5;
   for (let i = 0; i < name.length; i++) hash = Math.imul(hash ^ name.charCodeAt(i), 0x0100_0193);

@@ -1,9 +1,9 @@
-// The server's member list, sorted by place in the ring. It is immutable and holds no state of any member, so the members of a simulated
-// pool share one. A lookup is a binary search, so a roster needs no index.
+// The server's member list, sorted by ring position. It is immutable and holds no member state, so
+// the members of a simulated pool can share one. Lookups use binary search, so it needs no index.
 import { isMemberName } from "./codec.ts";
 import { ringHash } from "./ring-hash.ts";
 
-/** As the server tells it: names and addresses never come from gossip. */
+/** Provided by the server. Names and addresses never come from gossip. */
 export interface MemberAddress {
   readonly name: string;
   readonly address: string;
@@ -23,7 +23,10 @@ export class Roster {
     this.entries = entries;
   }
 
-  /** Of two members with one name the last counts. A name that no letter can carry is left out. */
+  /**
+   * If two members have the same name, the last one wins. Names that are invalid in a gossip packet
+   * are skipped.
+   */
   static of(members: readonly MemberAddress[]): Roster {
     const unique = new Map(members.filter(isNamed).map((member) => [member.name, entryOf(member)]));
     return new Roster(

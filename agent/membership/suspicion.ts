@@ -1,9 +1,9 @@
-// How long a suspect has to speak up: the more members accuse it independently, the shorter (Lifeguard, Dadgar, Phillips, Currey
-// 2017, 3.2: local health aware suspicion).
+// The suspicion timeout: the more members accuse a suspect independently, the less time it has to
+// refute (Lifeguard, Dadgar, Phillips, Currey 2017, 3.2: local health aware suspicion).
 
-/** Accusers beyond the first that bring the time down to its minimum. */
+/** Number of additional accusers that reduce the timeout to its minimum. */
 export const CONFIRMATIONS_WANTED = 3;
-/** The longest time is this many times the shortest. */
+/** Ratio of the maximum timeout to the minimum. */
 const MAX_FACTOR = 4;
 
 export class Suspicion {
@@ -12,7 +12,7 @@ export class Suspicion {
   readonly #wanted: number;
   readonly #accusers = new Set<string>();
 
-  /** `wanted`: confirmations that are possible; a pool of three has nobody to confirm more than once. */
+  /** `wanted` is the number of possible confirmations. A pool of three allows only one. */
   constructor(
     config: { readonly minMs: number; readonly wanted: number },
     accuser: string,
@@ -24,14 +24,14 @@ export class Suspicion {
     this.#accusers.add(accuser);
   }
 
-  /** True: a new voice, worth passing on. */
+  /** Returns true for a new accuser, whose claim should be gossiped on. */
   confirm(accuser: string): boolean {
     if (this.#accusers.has(accuser) || this.#accusers.size > this.#wanted) return false;
     this.#accusers.add(accuser);
     return true;
   }
 
-  /** When the suspect is taken for dead. */
+  /** The time at which the suspect is declared dead. */
   get dueMs(): number {
     const confirmations = this.#accusers.size - 1;
     if (confirmations >= this.#wanted) return this.sinceMs + this.#minMs;

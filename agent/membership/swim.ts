@@ -1,14 +1,18 @@
-// One member of the gossip pool: SWIM (Das, Gupta, Motivala 2002) with Lifeguard (Dadgar, Phillips, Currey 2017), as a sealed
-// machine: datagrams and streams come and go as bytes, time and chance are arguments.
+// One member of the gossip pool: SWIM (Das, Gupta, Motivala 2002) with Lifeguard (Dadgar, Phillips,
+// Currey 2017). It does no I/O: datagrams and streams are passed as bytes, and time and randomness
+// are injected.
 //
-// What is said about a member:      alive <--refuted by itself, higher incarnation-- suspect --unrefuted--> dead
-// What this member does about it:   it looks itself (prober.ts). Health is lowered by what it saw, never by what it was told.
+//   Claims about a member:   alive <--refuted by itself, higher incarnation-- suspect --unrefuted--> dead
 //
-// The keys are shared, so any member can say anything in anybody's name. Therefore: names and addresses come from the server;
-// answers go to the server's addresses; an answer counts only with the nonce of our question; and a claim only makes us look.
+// This member verifies each claim itself (prober.ts). Only its own observations mark a member down,
+// never gossip.
 //
-// A large pool (member-table.ts) differs in three ways: news does not speed up probes, exchanges carry only bad news,
-// and suspicions may stay with the accuser (follow-ups.ts).
+// The keys are shared, so any member can forge any message. Names and addresses therefore come from
+// the server, and replies go to those addresses. A reply counts only with the nonce of our request,
+// and a claim only triggers a verification.
+//
+// A large pool (member-table.ts) differs in three ways: news does not speed up probes, exchanges
+// carry only bad news, and suspicions may stay local to the accuser (follow-ups.ts).
 import type { Clock, Random, Timers } from "../base/clock.ts";
 import { Awareness } from "./awareness.ts";
 import { BroadcastQueue } from "./broadcast-queue.ts";
@@ -41,27 +45,48 @@ export interface SwimDeps {
   readonly net: GossipNet;
   /** Undefined: this member neither sends heartbeats nor expects any. */
   readonly heartbeats?: HeartbeatEndpoint | undefined;
-  /** Whether this host may send traffic to that member. In a large pool only callers check a rumour. Default: true. */
+  /**
+   * Whether this host may send traffic to that member. In a large pool, only a member's clients
+   * check a rumour about it. Default: true.
+   */
   isCalled?(name: string): boolean;
-  /** What is said or seen of it changed. */
+  /** Called when a claim or an observation about a member changes. */
   onChange(member: MemberView): void;
-  /** This member's own clock is that far ahead of the pool's, so it asks for no traffic; undefined: it is right again. */
+  /**
+   * This member's clock is that far ahead of the pool's, so it stops attracting traffic. Undefined
+   * when the clock is right again.
+   */
   onOwnClock(aheadMs: number | undefined): void;
 }
 
-/** Shortest suspicion = this * max(1, log10(members)) * PROBE_EVERY_MS, as memberlist's SuspicionMult. */
+/**
+ * Minimum suspicion timeout = this * max(1, log10(members)) * PROBE_EVERY_MS, like memberlist's
+ * SuspicionMult.
+ */
 const SUSPICION_FACTOR = 4;
-/** News leave at once, not only on the next ping: to this many members, this often while there are any. */
+/**
+ * News is gossiped immediately rather than with the next ping: to this many members, every
+ * NEWS_EVERY_MS while any is queued.
+ */
 const NEWS_FANOUT = 3;
 const NEWS_EVERY_MS = 50;
-/** Everything is compared with one member by stream this often; for what datagrams lost, and for who comes back. */
+/**
+ * Interval of the full state exchange (push/pull) with one member, by stream. It repairs lost
+ * datagrams and updates returning members.
+ */
 const EXCHANGE_EVERY_MS = 30_000;
-/** The first few, and the next after one that nobody answered: the first partner may be as new as we are. */
+/**
+ * Interval of the first few exchanges, and after a failed one. The first partner may be as new as
+ * we are.
+ */
 const EXCHANGE_SOON_MS = 1_000;
 const EXCHANGES_SOON = 3;
-/** Every large pool spreads news as one of this size does: to 16 of the 32 far contacts. A member then misses it with a chance of 2^-32. */
+/**
+ * Every large pool retransmits news like a pool of this size: to 16 of the 32 distant contacts. A
+ * member then misses it with a probability of 2^-32.
+ */
 const LARGE_POOL_NOMINAL_SIZE = 1_000;
-/** After a false suspicion, a large pool's suspicions stay with the accuser for this long. */
+/** After a false suspicion, a large pool's suspicions stay local to the accuser for this long. */
 const WARY_MS = 60_000;
 
 export class Swim {
@@ -72,7 +97,7 @@ export class Swim {
   readonly #prober: Prober;
   readonly #neighbours: Neighbours;
   readonly #clock: PoolClock;
-  /** Subjects of rumours that this member did not check, because it does not call them. */
+  /** Subjects of rumours that this member did not check, because it sends them no traffic. */
   readonly #unchecked = new Set<Member>();
   #incarnation = 0;
   /** When another member last refuted a suspicion. */
@@ -80,9 +105,12 @@ export class Swim {
   #hasLeft = false;
   #isStopped = false;
   #isNewsDue = false;
-  /** That were answered. */
+  /** Number of exchanges that got a response. */
   #exchanges = 0;
-  /** Sealed by no key of ours, not a letter, or from nobody the server named. */
+  /**
+   * Number of rejected packets: not encrypted with our keys, malformed, or from a member that the
+   * server does not list.
+   */
   refused = 0;
 
   constructor(config: TableConfig, deps: SwimDeps) {
@@ -118,7 +146,7 @@ export class Swim {
     this.#prober.stop();
   }
 
-  /** Tells everybody that no more traffic should come. Goes on answering, until stop(). */
+  /** Announces that this member wants no more traffic. It keeps replying until stop(). */
   leave(): void {
     this.#hasLeft = true;
     this.#broadcast(this.#own);
@@ -138,40 +166,40 @@ export class Swim {
     if (!table.isLarge && (gone.length > 0 || table.size !== before)) this.#prober.hurry();
     for (const member of moved) {
       this.#seen(member);
-      // An accusation may hold at the new address too.
+      // An accusation may also be true at the new address.
       if ((member.known?.status ?? "alive") !== "alive") this.#check(member);
     }
     return gone.map(({ name }) => name);
   }
 
-  /** `isCalled` may have become true for some members. */
+  /** Call when `isCalled` may have become true for some members. */
   callsChanged(): void {
     // A copy: a member that stays unchecked is added again, and iterating the set itself would never end.
     for (const member of [...this.#unchecked]) this.#check(member);
   }
 
-  /** What this member's end of heartbeats tells: one came, the first of that neighbour or the first again. */
+  /** Call on a neighbour's first heartbeat, and on the first after missed ones. */
   heartbeatReceived(name: string): void {
     this.#neighbours.received(name);
   }
-  /** They ended. */
+  /** Call when a neighbour's heartbeats have stopped. */
   heartbeatMissed(name: string): void {
     const member = this.#neighbours.missed(name);
     if (member === undefined) return;
     this.#prober.missed(member);
     this.#prober.neighboursChanged();
   }
-  /** Heartbeats reach this member elsewhere. */
+  /** Call when this member's heartbeat ports have changed. */
   heartbeatsMoved(): void {
     this.#neighbours.reopened();
     this.#prober.hurry();
   }
-  /** This machine's wall clock was set: what others say of theirs is asked soon. */
+  /** Call when this machine's wall clock has jumped, so that the others' clocks are read soon. */
   clockSet(): void {
     this.#prober.hurry();
   }
 
-  /** Others than this member itself. In a sparse table only those that it has asked or heard of. */
+  /** The other members. A sparse table lists only those with a claim, and unreachable ones. */
   get members(): MemberView[] {
     const { poolMs } = this.#clock;
     return [...this.#table.all()]
@@ -182,7 +210,7 @@ export class Swim {
   get size(): number {
     return this.#table.size;
   }
-  /** Nobody answers where it should be. */
+  /** Whether the member is down because it does not reply at its address. */
   isSilent(name: string): boolean {
     return this.#table.peek(name)?.isSilent ?? false;
   }
@@ -196,7 +224,7 @@ export class Swim {
     if (packet !== undefined) this.#onPacket(packet);
   }
 
-  /** The answer to a question that came by stream; undefined: none. */
+  /** Handles a request that arrived by stream. Returns the response, or undefined for none. */
   respond(request: Uint8Array): Uint8Array | undefined {
     const packet = this.#open(request);
     if (packet === undefined) return undefined;
@@ -226,7 +254,7 @@ export class Swim {
     const from = this.#table.get(message.from);
     if (from === undefined || this.#isStopped) return;
     this.#meet(from);
-    // First the claims: a suspect that is pinged refutes in its answer.
+    // Process the claims first, so that a pinged suspect can refute in its reply.
     this.#onClaims({ message, claims });
     if (message.is !== "ack") this.#prober.followUps.recheck(from);
     switch (message.is) {
@@ -270,7 +298,8 @@ export class Swim {
     const wallMs = wallMsIn(claims, from.name);
     if (wallMs === undefined || pingKind === undefined) return;
     from.wall = { wallMs, atMs: this.#deps.clock.nowMs() };
-    // Members that are accused on purpose are asked more often, and must not outvote the others by it.
+    // An attacker can get members verified more often by accusing them. They must not outvote the
+    // others that way.
     if (pingKind === "look") return;
     const wasOff = this.#clock.isOff;
     this.#clock.record(from.name, from.wall);
@@ -284,7 +313,8 @@ export class Swim {
     const table = this.#table;
     const isRumour = message.is === "gossip";
     for (const claim of claims) {
-      // An older agent's exchange lists all members. A sparse table makes no record for each.
+      // An older agent's exchange lists all members. A sparse table must not create a record for
+      // each.
       const isPlain = claim.status === "alive" && !isRumour;
       const member = isPlain ? table.peek(claim.name) : table.get(claim.name);
       if (member !== undefined) this.#onClaim(member, claim, isRumour);
@@ -315,7 +345,7 @@ export class Swim {
     else this.#unchecked.add(member);
   }
 
-  /** An unreachable member may be asked rarely, so its refutation has to end that state. */
+  /** An unreachable member may be probed only rarely, so its refutation must end that state. */
   #welcomeBack(member: Member): void {
     this.#unchecked.delete(member);
     if (member.known?.status === "suspect") this.#refutedMs = this.#deps.clock.nowMs();
@@ -329,7 +359,8 @@ export class Swim {
 
   #onClaimAboutSelf({ status, incarnation }: Claim): void {
     if (status === "alive" || this.#isLeaving) return;
-    // An older one was refuted already, and whoever still says it has not heard: once more.
+    // An older accusation was already refuted, but its sender missed that, so the refutation is
+    // repeated.
     if (incarnation >= this.#incarnation) {
       this.#incarnation = Math.min(incarnation + 1, INCARNATION_MAX);
       this.#awareness.adjust(1);
@@ -337,7 +368,10 @@ export class Swim {
     this.#broadcast(this.#own);
   }
 
-  /** Our own probe and those of others for us came to nothing. Of whom nobody ever heard that it lives is not accused. */
+  /**
+   * Called when both the direct and the indirect probes failed. A member that was never known to be
+   * alive is not accused.
+   */
   #suspect(member: Member): void {
     const { known } = member;
     if (known === undefined || !this.#table.has(member)) return;
@@ -354,7 +388,10 @@ export class Swim {
     this.#onClaim(member, claim, false);
   }
 
-  /** A rumour finds a death a second sooner. But on starved hosts each false one makes all members look, which starves them more. */
+  /**
+   * Gossiping a suspicion detects a death a second sooner. But on starved hosts each false one
+   * makes all members verify, which starves them further.
+   */
   get #keepsSuspicionsLocal(): boolean {
     const { isLarge, size } = this.#table;
     const wasWrongLately = this.#deps.clock.nowMs() - this.#refutedMs < WARY_MS;
@@ -369,7 +406,7 @@ export class Swim {
   }
 
   #seen(member: Member): void {
-    if (!this.#table.has(member)) return; // A look may end after the member's removal.
+    if (!this.#table.has(member)) return; // A verification may end after the member's removal.
     this.#verifyReturn(member);
     this.#changed(member);
     this.#deps.onChange(member.view(this.#clock.poolMs));
@@ -388,7 +425,10 @@ export class Swim {
     this.#prober.neighboursChanged();
   }
 
-  /** It says that it takes traffic again; an answer that says otherwise may have been on its way for longer. */
+  /**
+   * Verifies a leaving member that claims to accept traffic again. It is verified twice, because a
+   * reply that says otherwise may have been delayed.
+   */
   #verifyReturn(member: Member): void {
     if (!member.isLeaving || member.known?.status !== "alive") return;
     this.#prober.verify(member);
@@ -406,7 +446,8 @@ export class Swim {
     const { status, incarnation } = claim;
     const nowMs = this.#deps.clock.nowMs();
     const isSame = member.known?.status === status;
-    // That somebody lives is no news to those who knew nothing bad of it: a large pool that starts would only speak of that.
+    // An "alive" claim is not news unless something bad was known. Otherwise a large pool would
+    // gossip nothing else at startup.
     const isAliveNews = this.#table.isLarge
       ? isRumour || (member.known?.status ?? "alive") !== "alive"
       : member.known !== undefined;
@@ -437,11 +478,11 @@ export class Swim {
     const { dueMs } = suspicion;
     this.#deps.timers.after(Math.max(0, dueMs - this.#deps.clock.nowMs()), () => {
       if (this.#isStopped || member.suspicion !== suspicion) return;
-      // Confirmations brought it forward: that timer ran already, or is the one that counts.
+      // Confirmations moved the deadline earlier, so another timer is responsible.
       if (suspicion.dueMs < dueMs || !this.#table.has(member)) return;
       if (member.repliedMs > suspicion.sinceMs) {
-        // It answers us, so its refutation was lost, or its accuser lies: we at least do not say that it is dead. It hears what is
-        // said of it from whoever asks it, and this one asks now.
+        // The suspect replies to us, so its refutation was lost or its accuser lies. We do not
+        // declare it dead. Every ping informs it of the accusation, so we ping it now.
         this.#suspectFromNow(member, this.#table.self);
         this.#prober.verify(member);
         return;
@@ -478,7 +519,8 @@ export class Swim {
     const message: Message = { is: "gossip", from: this.#table.self };
     const receivers = this.#table.sample(NEWS_FANOUT, (one) => !one.isUnreachable);
     for (const member of receivers) this.#send(member, message);
-    // A letter to a claim's subject does not count as a ride. Without another receiver, that claim would stay in the queue for ever.
+    // A packet to a claim's subject does not count as a transmission. Without another receiver,
+    // that claim would stay in the queue forever.
     if (receivers.length === 1) this.#queue.forget((receivers[0] as Member).name);
     this.#deps.timers.after(NEWS_EVERY_MS, () => this.#spread());
   }
@@ -500,7 +542,10 @@ export class Swim {
     });
   }
 
-  /** `asked`: the partner's claims. A large pool names a living member only to correct the partner. */
+  /**
+   * Builds the state for an exchange. `partnerClaims` are the partner's claims. A large pool lists
+   * a live member only to correct the partner.
+   */
   #fullState(partnerClaims: readonly Claim[]): GossipPacket {
     const accused = new Set(
       partnerClaims.flatMap(({ name, status }) => (status === "alive" ? [] : name)),
@@ -516,7 +561,10 @@ export class Swim {
     return { message: { is: "exchange", from: this.#table.self }, claims };
   }
 
-  /** What an accused hears from everybody who speaks to it, so that it can refute (Lifeguard's buddy system). */
+  /**
+   * The accusation that every message to an accused member carries, so that it can refute
+   * (Lifeguard's buddy system).
+   */
   #accusationOf({ name, known }: Member): Claim[] {
     if (known === undefined || known.status === "alive") return [];
     return [{ name, ...known, by: this.#table.self }];
@@ -526,7 +574,8 @@ export class Swim {
     const { isLarge, size } = this.#table;
     const claims = this.#accusationOf(to);
     if (message.is === "ack") claims.push(this.#clockClaim);
-    // In a large pool news rides only on gossip, which goes to contacts in turn. So an answer carries the refutation itself.
+    // In a large pool, news travels only in gossip messages, which go to the contacts round-robin.
+    // An ack therefore carries the refutation itself.
     if (isLarge && message.is === "ack" && this.#incarnation > 0) claims.push(this.#own);
     if (this.#queue.size > 0 && (!isLarge || message.is === "gossip")) {
       const used = claims.reduce((sum, claim) => sum + claimBytes(claim), packetBytes(message));
@@ -539,7 +588,7 @@ export class Swim {
     if (sealed !== undefined) this.#deps.net.send(to, sealed);
   }
 
-  /** `told`: whether an answer came that can be believed. */
+  /** Sends a request by stream. `onDone` receives whether a valid response arrived. */
   #request(
     to: Member,
     packet: GossipPacket,

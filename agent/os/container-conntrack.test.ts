@@ -1,3 +1,4 @@
+// Tests the verdict on a container's packet that conntrack no longer knows.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { ConntrackRestorer, type FlowOwnership } from "./container-conntrack.ts";
@@ -7,7 +8,10 @@ const PORT = 15_007;
 const from = { address: "198.18.0.2", port: 40_000 };
 const to = { address: "198.18.9.9", port: 80 };
 
-/** What becomes of one packet of a container; `hear`: a thread's answer, of two. */
+/**
+ * Submits one packet of a container and records the verdict. `reply` delivers the reply of one of
+ * two threads.
+ */
 function submit() {
   const clock = new VirtualClock();
   const loop = Object.assign(new Loop({ usesUring: false }), { wheel: clock }) as unknown as Loop;
@@ -32,14 +36,14 @@ test("a container's packet is dropped as soon as one thread has its connection, 
   }
 });
 
-test("a container's packet goes on only when all threads have said that it is not theirs", () => {
+test("a container's packet passes only when all threads report that it is not theirs", () => {
   const { verdicts, reply } = submit();
   reply("none");
   reply("none");
   expect(verdicts).toEqual([false]);
 });
 
-test("a thread that is too busy to answer lets no container's packet past the agent", () => {
+test("a container's packet is dropped if a thread does not reply in time", () => {
   const { clock, verdicts, reply } = submit();
   reply("none");
   clock.pass(1_000);

@@ -1,8 +1,11 @@
-// Connections of containers that conntrack has forgotten (`conntrack -F`). Nobody redirects their next packets: those of the container would leave in plaintext,
-// those of the agent from an address that the container does not know. The kernel shows them to the agent instead (agent/redirect/plan/containers.ts), which tells
-// conntrack of its own ones again. Others are older than the redirect, and go on.
+// Restores the conntrack entries of container connections after a flush (`conntrack -F`). Without
+// an entry, packets are not redirected. The container's would leave in plaintext, and the agent's
+// would come from an address unknown to the container. The kernel queues such packets to the agent
+// (agent/redirect/plan/containers.ts), which recreates the entries of its own connections. Other
+// connections predate the redirect and pass.
 //
-// A container may have several connections from one port, and the redirect changes the port of the later ones. So all threads are asked whose a packet is.
+// A container may have several connections from one port, and the redirect changes the port of the
+// later ones. All threads are therefore queried for a packet's owner.
 import type { OriginalDestination } from "../base/net/net.ts";
 import { containerBridges } from "./host/container-bridges.ts";
 import type { Loop } from "./loop/loop.ts";
@@ -12,21 +15,27 @@ import type { PacketEnds } from "./netlink/ip-packet.ts";
 import { isConnected } from "./netlink/socket-owner.ts";
 
 const ADDRESSES_FOR_MS = 1_000;
-/** Packets that are looked at in that time. Senders repeat the others, which are dropped. */
+/** Packets checked per ADDRESSES_FOR_MS. The rest are dropped, and their senders retransmit. */
 const CHECKS_MAX = 10_000;
-/** A thread that is too busy to answer may have the connection: the packet is dropped, and its sender repeats it. */
+/**
+ * A thread that is too busy to reply may own the connection. The packet is then dropped, and its
+ * sender retransmits.
+ */
 const REPLY_TIMEOUT_MS = 1_000;
 const CALLS_MIN = 1_024;
 
-/** As the container has them. */
+/** Source and destination as the container sees them. */
 export type CallEnds = Pick<PacketEnds, "from" | "to">;
-/** `another`: the thread has a connection from that port to somewhere else. */
+/** `another`: the thread has a connection from that port to a different destination. */
 export type FlowOwnership = "ours" | "another" | "none";
 
 export interface ConntrackRestorerDeps {
-  /** The agent itself sent to this container, and another thread may know where the connection was going. */
+  /**
+   * The agent itself sent the packet to this container. Another thread may have the connection's
+   * original destination.
+   */
   onSent(container: OriginalDestination): void;
-  /** Asks all threads; each answer comes by heard(). */
+  /** Queries all threads. Each reply arrives through onReply(). */
   queryThreads(requestId: number, call: CallEnds): void;
 }
 
@@ -41,7 +50,7 @@ export class ConntrackRestorer {
   readonly #deps: ConntrackRestorerDeps;
   readonly #conntrack = new ConntrackSocket();
   readonly #queries = new Map<number, PendingQuery>();
-  /** Other than those of a thread in whose place this one is. */
+  /** Starts at the wall time, so that ids differ from those of a thread that this one replaces. */
   #requestId: number;
   #addresses: readonly string[] = [];
   #sinceMs = Number.NEGATIVE_INFINITY;
@@ -54,7 +63,7 @@ export class ConntrackRestorer {
     this.#requestId = loop.wallMs();
   }
 
-  /** Tells whether the connection is the agent's, or may be. */
+  /** Calls back with whether the connection is, or may be, the agent's. */
   check({ from, to }: CallEnds, onResult: (mayBeOurs: boolean) => void): void {
     if (from.port === this.#port) {
       this.#deps.onSent(to);
@@ -87,7 +96,7 @@ export class ConntrackRestorer {
     this.#deps.queryThreads(requestId, call);
   }
 
-  /** One thread's answer; `threads`: how many there are. */
+  /** Handles one thread's reply. `threads` is the total number of threads. */
   onReply(requestId: number, ownership: FlowOwnership, threads: number): void {
     const query = this.#queries.get(requestId);
     if (query === undefined) return;
@@ -95,7 +104,9 @@ export class ConntrackRestorer {
     if (ownership !== "none" || query.replies >= threads) query.resolve(ownership);
   }
 
-  /** REDIRECT leads to an address of the bridge by which a packet came. */
+  /**
+   * The possible local ends: REDIRECT targets an address of the bridge on which the packet arrived.
+   */
   #ends({ address: of }: OriginalDestination): readonly OriginalDestination[] {
     const nowMs = this.#loop.nowMs();
     if (nowMs - this.#sinceMs > ADDRESSES_FOR_MS) {
@@ -120,12 +131,15 @@ interface ContainerCall extends CallEnds {
   readonly stream: Accepted;
 }
 
-/** Where the containers' connections of one thread were going: the kernel knows it by conntrack alone. */
+/**
+ * Remembers the original destinations of one thread's container connections. The kernel stores them
+ * only in conntrack.
+ */
 export class ContainerCalls {
   readonly #loop: Loop;
-  /** By the container's end as the agent sees it. */
+  /** Keyed by the container's end as the agent sees it. */
   readonly #calls = new Map<string, ContainerCall>();
-  /** Those whose port the redirect changed, by both ends as the container has them. */
+  /** Connections whose port the redirect changed, keyed by both ends as the container sees them. */
   readonly #changed = new Map<string, ContainerCall>();
   readonly #conntrack = new ConntrackSocket();
   #capacity = CALLS_MIN;
@@ -151,13 +165,16 @@ export class ContainerCalls {
     this.#capacity = Math.max(CALLS_MIN, 2 * this.#calls.size);
   }
 
-  /** `seen`: the container's end as the agent sees it. */
+  /** Recreates a conntrack entry. `seen` is the container's end as the agent sees it. */
   restore(seen: OriginalDestination): void {
     const call = this.#calls.get(keyOf(seen));
     if (call !== undefined) this.#restore(call);
   }
 
-  /** Whose a packet is that conntrack does not know. */
+  /**
+   * Finds the owner of a packet that has no conntrack entry, and recreates the entry if this thread
+   * owns it.
+   */
   classify(ends: CallEnds): FlowOwnership {
     const one = this.#calls.get(keyOf(ends.from));
     const isIt = one !== undefined && keyOfBoth(one) === keyOfBoth(ends);

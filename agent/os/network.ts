@@ -1,4 +1,5 @@
-// agent/base/net/net.ts on real sockets: plain ones on our epoll, those of the mesh and of TLS to outside services on the runtime's TLS.
+// Implements the Network interface (agent/base/net/net.ts) on real sockets. Plain sockets use our
+// epoll loop. Mesh connections and TLS origination use the runtime's TLS.
 import { type Log, SILENT_LOG } from "../base/log.ts";
 import type {
   DialTarget,
@@ -18,12 +19,12 @@ import type { AppDials } from "./tcp/transparent-dial.ts";
 import type { MeshTls } from "./tls/mesh-tls.ts";
 import { TlsOriginator } from "./tls/originate.ts";
 
-/** Before the path of a socket in the file system, or `@NAME` of one beside it. */
+/** Prefix of a unix socket address: a file system path, or `@NAME` for an abstract socket. */
 const UNIX = "unix://";
 
 export class OsNetwork implements Network {
   readonly scratch: Scratch;
-  /** A place in the arena that nobody else uses, EDIT_ROOM included. */
+  /** A region of the arena reserved for this use, including EDIT_HEADROOM. */
   readonly stage: Scratch;
   readonly #loop: Loop;
   readonly #mesh: MeshTls;
@@ -32,7 +33,7 @@ export class OsNetwork implements Network {
 
   readonly #tlsOriginator: TlsOriginator;
 
-  /** `credentialPlaces`: as TlsFiles has them. */
+  /** `credentialDirs`: see TlsFiles. */
   constructor(
     loop: Loop,
     mesh: MeshTls,
@@ -71,13 +72,13 @@ export class OsNetwork implements Network {
     const seen = this.#apps.from(from, fromPort, address, mark);
     if (seen === undefined) return err("EADDRNOTAVAIL");
     const fd = connectTcp(this.#loop, address, port, seen, target);
-    // The kernel still holds the last connection from that port.
+    // The kernel still has the previous connection from that port.
     const isPortInUse = !fd.ok && (seen.port ?? 0) > 0 && /^EADDR/.test(fd.error);
     return isPortInUse ? connectTcp(this.#loop, address, port, { ...seen, port: 0 }, target) : fd;
   }
 }
 
-/** A dial that failed at once: the failure is told after dial() returned. */
+/** A dial that failed immediately. The failure is reported after dial() has returned. */
 class UnopenedStream implements Stream {
   handler: StreamHandler;
   readonly mesh = undefined;

@@ -22,7 +22,10 @@ export interface ListenerPorts {
 }
 
 export interface Acceptors {
-  /** `workload`: index in the order of follow(); undefined: the host's own listener. */
+  /**
+   * `workload` is an index into the list passed to update(), or undefined for the host's own
+   * listener.
+   */
   acceptOutbound(
     stream: Stream,
     original: OriginalDestination | undefined,
@@ -32,7 +35,7 @@ export interface Acceptors {
   acceptContainer(stream: Stream, original: OriginalDestination | undefined): void;
   acceptMesh(stream: Stream): void;
   refused(reason: MeshRefusal): void;
-  /** A mesh handshake. */
+  /** Called for each successful mesh handshake. */
   onHandshake(isResumed: boolean): void;
   refusedPeer(reason: MeshRefusal, address: string, serverName: string): void;
   identityFor(serverName: string): string | undefined;
@@ -48,10 +51,10 @@ export interface WorkloadListener {
   readonly workload: string;
 }
 
-/** Where the connections of one thread were going, by whichever of its listeners they came. */
+/** Original destinations of one thread's connections, across all its listeners. */
 export interface ThreadCalls {
   readonly container: ContainerCalls;
-  /** Of local programs. */
+  /** Connections of local programs. */
   readonly redirected: RedirectedCalls;
 }
 export const threadCalls = (loop: Loop): ThreadCalls => ({
@@ -66,20 +69,25 @@ export class ThreadListeners {
   readonly #ports: ListenerPorts;
   readonly #to: Acceptors;
   readonly #loopbacks: readonly string[];
-  /** Workload listeners by port. The index is looked up at each accept: a new snapshot may order workloads anew. */
+  /**
+   * Workload listeners by port. The index is looked up at each accept, because a new snapshot may
+   * reorder the workloads.
+   */
   readonly #byPort = new Map<number, { workload: string; listeners: readonly TcpListener[] }>();
   readonly #fixed: TcpListener[] = [];
   readonly #calls: ThreadCalls;
   #indexOf = new Map<number, { readonly index: number; readonly workload: string }>();
   #isClosed = false;
   #isOpen = false;
-  /** What clients without SNI are shown: see #showSole(). */
+  /** The certificate presented to clients without SNI: see #updateFallback(). */
   #fallback: MeshIdentityKey | undefined;
   #keys: MeshKeys | undefined;
   #mesh: { readonly fd: number; stop(closeConnections: boolean): void } | undefined;
 
-  /** With sockets of a process before this one nothing is accepted before the first follow(): who waits there would be refused, and a
-   *  predecessor still accepts. */
+  /**
+   * With sockets inherited from a previous process, nothing is accepted before the first update().
+   * Waiting clients would be rejected, and the previous process still accepts them.
+   */
   constructor(
     loop: Loop,
     store: ListenerStore,
@@ -140,7 +148,7 @@ export class ThreadListeners {
     return this.#ports.listensIpv6 ? "::" : (this.#ports.demo?.address ?? "0.0.0.0");
   }
 
-  /** Mesh connections are accepted from the first keys on. */
+  /** Starts accepting mesh connections as soon as there are keys. */
   openMesh(keys: MeshKeys): void {
     const isTrustNew = this.#keys?.trustBundle.join() !== keys.trustBundle.join();
     this.#keys = keys;
@@ -149,8 +157,11 @@ export class ThreadListeners {
     this.#updateFallback(isTrustNew);
   }
 
-  /** The runtime asks for a certificate by SNI only. Who sends none is shown the listener's own: that of the only identity that local
-   *  workloads have, if they have one. It cannot be changed, so another listener goes on with the same socket. */
+  /**
+   * The runtime selects certificates by SNI only. A client without SNI gets the listener's default
+   * certificate: that of the local workloads' only identity, if there is just one. The default
+   * cannot be changed, so a new listener takes over the same socket.
+   */
   #updateFallback(isTrustNew: boolean): void {
     const sole = this.#to.soleIdentity();
     const key = this.#keys?.identities.find(({ identity }) => identity === sole);
@@ -185,7 +196,9 @@ export class ThreadListeners {
     return { fd, stop: (closeConnections: boolean) => listener.stop(closeConnections) };
   }
 
-  /** Opens what is new and closes what is gone; listeners that stay are not touched. */
+  /**
+   * Opens listeners for new workloads and closes those of removed ones. The others are not touched.
+   */
   update(workloads: readonly WorkloadListener[]): void {
     if (this.#isClosed) return;
     if (!this.#isOpen) {
@@ -196,7 +209,8 @@ export class ThreadListeners {
       workloads.map(({ port, workload }, index) => [port, { index, workload }]),
     );
     for (const [port, { workload, listeners }] of this.#byPort) {
-      // A port that passed to another workload gets new sockets: who waits on the old ones is not its process.
+      // A port that moved to another workload gets new sockets. Clients queued on the old ones
+      // belong to the previous workload.
       if (this.#indexOf.get(port)?.workload === workload) continue;
       for (const listener of listeners) listener.retire();
       this.#byPort.delete(port);
@@ -207,7 +221,10 @@ export class ThreadListeners {
     this.#updateFallback(false);
   }
 
-  /** Goes on with a connection that another thread accepted at the same port, for that workload. False: there is no such listener (any more). */
+  /**
+   * Adopts a connection that another thread accepted on the same port for `workload`. Returns false
+   * if no such listener exists.
+   */
   adopt(fd: number, workload: string, onStream: (stream: TcpStream) => void): boolean {
     const { port } = localEnd(this.#loop, fd);
     const own = this.#byPort.get(port);
@@ -219,7 +236,7 @@ export class ThreadListeners {
     return listener !== undefined;
   }
 
-  /** What a successor has to be given. */
+  /** The sockets to hand over to a successor process. */
   get sockets(): readonly NamedDescriptor[] {
     const mesh = this.#mesh === undefined ? [] : [this.#mesh.fd];
     return [...this.#all.map(({ fd }) => fd), ...mesh].map((fd) => this.#store.describe(fd));
@@ -229,12 +246,15 @@ export class ThreadListeners {
     return [...this.#fixed, ...[...this.#byPort.values()].flatMap(({ listeners }) => listeners)];
   }
 
-  /** Accepts no more; what is accepted lives on, and so does what the service manager keeps for the next process. */
+  /**
+   * Stops accepting. Accepted connections stay open, and so do the sockets that the service manager
+   * stores for the next process.
+   */
   close(): void {
     this.#end((listener) => listener.close());
   }
 
-  /** As close(), but what waits in the sockets is a successor's. */
+  /** Like close(), but leaves the queued connections to a successor process. */
   handOver(): void {
     this.#end((listener) => listener.handOver());
   }

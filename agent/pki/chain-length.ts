@@ -1,2 +1,5 @@
-/** Certificates in a chain: leaf and intermediates; a root may be at the end. Apart, so that who only counts loads no ASN.1. */
+/**
+ * Maximum certificates in a chain: leaf, intermediates and optionally a root. It has its own file
+ * so that code that only counts loads no ASN.1 library.
+ */
 export const CHAIN_LENGTH_MAX = 5;

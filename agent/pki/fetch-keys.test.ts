@@ -1,4 +1,4 @@
-// Keys of a real issuer, and of others that behave badly.
+// Tests fetching the JWKS of a real issuer, and of issuers that misbehave.
 import { afterEach, describe, expect, test } from "bun:test";
 import { createServer, type RequestListener, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -33,7 +33,7 @@ test("an issuer's discovery document leads to the keys that verify its tokens", 
   expect(await fetchFrom(`${issuer.url}/jwks`)).toEqual(found);
 });
 
-describe("what comes from an issuer is bounded, and told where it is wrong", () => {
+describe("fetching keys", () => {
   async function serve(listener: RequestListener): Promise<string> {
     server = createServer(listener);
     await new Promise<void>((resolve) => server?.listen(0, "127.0.0.1", resolve));
@@ -45,7 +45,7 @@ describe("what comes from an issuer is bounded, and told where it is wrong", () 
     return found.ok ? "" : found.error;
   };
 
-  test("silence, errors, pages, secrets and endless answers", async () => {
+  test("reports timeouts, error statuses, invalid or oversized bodies, secret keys and redirect loops", async () => {
     expect(await reason(() => {}, 100)).toContain("no answer within 100 ms");
     expect(await reason((_, to) => void to.writeHead(503).end())).toContain("status 503");
     expect(await reason((_, to) => void to.end("<html>"))).not.toBe("");
@@ -62,7 +62,7 @@ describe("what comes from an issuer is bounded, and told where it is wrong", () 
     );
   });
 
-  test("a service of the mesh is dialled where its endpoints are, by its own name", async () => {
+  test("dials a mesh service at its endpoints, with the service's name as Host", async () => {
     const url = new URL(
       await serve(({ headers }, to) => void to.end(headers.host === "keys.shop" ? KEYS : "")),
     );

@@ -1,5 +1,6 @@
-// Keys of token issuers, fetched from where they publish them (RFC 7517), or from where their discovery document says that they do (OpenID
-// Connect Discovery 1.0). What comes is bounded in time and size, and read for keys alone.
+// Fetches a token issuer's JWKS (RFC 7517), directly or through its discovery document (OpenID
+// Connect Discovery 1.0). Responses are limited in time and size, and only the keys are read from
+// them.
 import { readFile } from "node:fs/promises";
 import type { IncomingMessage } from "node:http";
 import { isMapping } from "../api/schema/document.ts";
@@ -18,7 +19,10 @@ export interface KeyServerAddress {
 
 export interface FetchOptions {
   readonly timeoutMs: number;
-  /** Where the host of a URL is, if it is a service of the mesh; empty: as its name says. */
+  /**
+   * The endpoints of a URL's host if it is a mesh service. If empty, the host name is resolved
+   * normally.
+   */
   endpointsOf(url: URL): readonly KeyServerAddress[];
 }
 
@@ -70,7 +74,7 @@ async function getText(
   return readText(response);
 }
 
-/** Of a service each endpoint in turn. */
+/** Tries a service's endpoints one after another. */
 async function getFromSome(
   url: URL,
   options: FetchOptions,
@@ -128,14 +132,16 @@ async function readText(response: IncomingMessage): Promise<string> {
   return Buffer.concat(parts).toString("utf8");
 }
 
-/** Where Debian, Red Hat and Alpine keep the CAs that a host trusts. The runtime has a list of its own, which lacks those of a company. */
+/**
+ * The CA bundle paths of Debian, Red Hat and Alpine. The runtime's built-in list lacks company CAs.
+ */
 const CA_BUNDLES = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
   "/etc/ssl/cert.pem",
 ];
 
-/** PEM. Undefined: this machine has no such file. */
+/** The host's CA bundle as PEM, or undefined if it has none. */
 export async function readSystemCas(): Promise<string | undefined> {
   for (const path of [process.env["SSL_CERT_FILE"] ?? "", ...CA_BUNDLES]) {
     const text = await readFile(path, "utf8").catch(() => "");

@@ -1,3 +1,4 @@
+// Tests the hand-written DER for leaf certificates and CSRs against the X.509 library.
 import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { readOwnCsr } from "./leaf-der.ts";
@@ -10,7 +11,7 @@ const identityOf = (chars: number): string =>
   `spiffe://mesh.test/ns/${"n".repeat(chars)}/sa/${"a".repeat(chars)}`;
 const derOfCsr = async (identity: string) =>
   readPem((await createCsr(identity)).csrPem, "CERTIFICATE REQUEST") ?? new Uint8Array();
-/** The part of a certificate that is signed. It and the certificate have lengths of two bytes. */
+/** Returns the signed part of a certificate. Both it and the certificate have two-byte lengths. */
 const bodyOf = (der: Buffer): string => der.toString("hex", 4, 8 + der.readUInt16BE(6));
 
 test.each([
@@ -56,13 +57,13 @@ test.each([
   },
 );
 
-test("a request with any byte changed, cut off or added is not recognised", async () => {
+test("a CSR with any byte changed, removed or added is not recognised", async () => {
   const der = await derOfCsr(identityOf(3));
   const isRecognised = (bytes: Uint8Array): boolean => {
     try {
       return readOwnCsr(bytes) !== undefined;
     } catch {
-      return false; // no point of the curve
+      return false; // The key is not a point on the curve.
     }
   };
   expect(isRecognised(der)).toBe(true);
@@ -73,7 +74,7 @@ test("a request with any byte changed, cut off or added is not recognised", asyn
   expect(isRecognised(Uint8Array.of(...der, 0))).toBe(false);
 });
 
-test("a request of another tool is read by the library", async () => {
+test("a CSR from another tool is read by the library", async () => {
   const identity = identityOf(3);
   const { rawData } = await x509.Pkcs10CertificateRequestGenerator.create({
     ...{ name: [{ CN: ["other"] }], signingAlgorithm: P256 },

@@ -1,6 +1,7 @@
-// Writes the DER (X.690) of the two structures that a burst of joins needs hundreds of a second: a leaf certificate (RFC 5280 4.1) and an
-// agent's own request (RFC 2986). The ASN.1 library takes 14 ms for the pair (record 85). leaf-der.test.ts holds both to its output.
-// This file parses no DER: it recognises a request by writing it again and comparing the bytes.
+// A fast DER (X.690) writer for leaf certificates (RFC 5280 4.1) and the agent's own CSRs (RFC
+// 2986). A burst of joins needs hundreds of them a second, and the ASN.1 library takes 14 ms per
+// pair (ADR 85). leaf-der.test.ts checks both against that library's output. This file parses no
+// DER: it recognises a CSR by writing it again and comparing the bytes.
 import { createHash, createPublicKey, type KeyObject, sign, verify } from "node:crypto";
 
 const hex = (text: string): Buffer => Buffer.from(text, "hex");
@@ -43,7 +44,10 @@ export interface LeafParts {
   readonly notAfter: Date;
   /** SubjectPublicKeyInfo of a P-256 key, DER. */
   readonly publicKey: Uint8Array;
-  /** DER of each. The subject's key identifier and then `authorityKeyIdentifier` follow them. */
+  /**
+   * DER of each extension. The subject key identifier and `authorityKeyIdentifier` are appended to
+   * them.
+   */
   readonly extensions: readonly Uint8Array[];
   readonly authorityKeyIdentifier: Uint8Array;
 }
@@ -69,8 +73,10 @@ export function writeLeaf(parts: LeafParts, issuerKey: KeyObject): Buffer {
   return signed(body, sign("sha256", body, issuerKey));
 }
 
-/** Recognises a request exactly as createCsr() writes it, with a good signature. Undefined: the full parser has to judge it. Throws if the
- *  key is no point of the curve. */
+/**
+ * Recognises a validly signed CSR in exactly the form that createCsr() writes. Returns undefined if
+ * the full parser is needed. Throws if the key is not a point on the curve.
+ */
 export function readOwnCsr(
   bytes: Uint8Array,
 ): { readonly uri: string; readonly publicKey: Uint8Array } | undefined {

@@ -1,4 +1,5 @@
-// PEM (RFC 7468) at the door of the PKI: exactly one block of the wanted label, bounded, or nothing.
+// Strict PEM (RFC 7468) reading and writing. Accepts only a single, size-limited block with the
+// expected label.
 import { sha256Hex } from "./sha256.ts";
 
 export type PemLabel = "CERTIFICATE" | "CERTIFICATE REQUEST" | "PRIVATE KEY";
@@ -26,7 +27,10 @@ export function writePem(der: Uint8Array | ArrayBuffer, label: PemLabel): string
   return `-----BEGIN ${label}-----\n${lines.join("\n")}\n-----END ${label}-----\n`;
 }
 
-/** SHA-256, hex, of the certificate's DER: what join tokens pin. Undefined when it is no certificate in PEM. */
+/**
+ * The hex SHA-256 of the certificate's DER, which join tokens pin. Undefined if the text is not a
+ * PEM certificate.
+ */
 export function sha256OfCertificate(certificatePem: string): string | undefined {
   const der = readPem(certificatePem, "CERTIFICATE");
   return der === undefined ? undefined : sha256Hex(der);

@@ -1,4 +1,5 @@
-// node:crypto by the way that loads it at the first use: with a plain import an agent's start would wait 9 ms for it.
+// SHA-256 with node:crypto loaded on first use. A plain import would add 9 ms to the agent's
+// startup.
 
 /** Hex. */
 export const sha256Hex = (data: string | Uint8Array): string =>

@@ -16,10 +16,13 @@ export async function signText(key: CryptoKey, text: string): Promise<string> {
   return Buffer.from(await crypto.subtle.sign(P256, key, utf8(text))).toString("base64");
 }
 
-/** The key of the last certificate: a server signs every change with the same one for hours. */
+/**
+ * Caches the last certificate's key, because a server signs every change with the same one for
+ * hours.
+ */
 let lastOpened: { readonly certificatePem: string; readonly key: CryptoKey } | undefined;
 
-/** Throws for what is no certificate, or not of a P-256 key. */
+/** Throws unless the text is a certificate with a P-256 key. */
 async function openPublicKey(certificatePem: string): Promise<CryptoKey> {
   if (lastOpened?.certificatePem === certificatePem) return lastOpened.key;
   const spki = new X509Certificate(certificatePem).publicKey.export({
@@ -31,7 +34,7 @@ async function openPublicKey(certificatePem: string): Promise<CryptoKey> {
   return key;
 }
 
-/** False too for a certificate or signature that cannot be read: neither is ours. */
+/** Also returns false for an unreadable certificate or signature. */
 export async function isSignedBy(
   certificatePem: string,
   text: string,
@@ -43,6 +46,6 @@ export async function isSignedBy(
     const key = await openPublicKey(certificatePem);
     return await crypto.subtle.verify(P256, key, Buffer.from(signature, "base64"), utf8(text));
   } catch {
-    return false; // It throws.
+    return false; // the certificate is unreadable, or its key is not P-256
   }
 }

@@ -1,11 +1,18 @@
-// Signatures of tokens (JWS), by the `jose` package. Loaded when the first token comes: hosts without RequestAuthentication never do.
+// Verifies token signatures (JWS) with the `jose` package. Loaded with the first token, so hosts
+// without RequestAuthentication never load it.
 import { type CryptoKey, compactVerify, importJWK, type JWK } from "jose";
 import type { PublicKey } from "../api/security/jwks.ts";
 
-/** Importing a key costs as much as a verification. By algorithm, since a key is for one alone. */
+/**
+ * Caches imported keys, because an import costs as much as a verification. Keyed by algorithm,
+ * because an imported key supports only one.
+ */
 const imported = new WeakMap<PublicKey, Map<string, Promise<CryptoKey | Uint8Array>>>();
 
-/** Whether that key signed the token by that algorithm. False for whatever is wrong with token or key. */
+/**
+ * Whether this key signed the token with this algorithm. Returns false for any problem with the
+ * token or the key.
+ */
 export async function verifyToken(
   token: string,
   algorithm: string,

@@ -1,11 +1,12 @@
-// Whom a trust domain believes: its roots. Replaced as a whole, named by a hash so that holders can tell whether they have it.
+// The trust bundle: the root certificates of a trust domain. It is replaced as a whole, and
+// identified by a hash so that holders can check whether theirs is current.
 import { err, ok, type Result } from "../base/result.ts";
 import { PEM_BYTES_MAX, readPem, sha256OfCertificate } from "./pem.ts";
 import { sha256Hex } from "./sha256.ts";
 
 export const ROOTS_MAX = 16;
 
-/** The values alone, as they are stored and handed to TLS. */
+/** The plain data, as it is stored and passed to TLS. */
 export interface TrustRoots {
   readonly trustDomain: string;
   /** PEM, one certificate each. */
@@ -26,13 +27,16 @@ export class TrustBundle implements TrustRoots {
     return [...this.#roots.values()];
   }
 
-  /** SHA-256, hex, over the roots' hashes in order of hash: equal for equal sets. */
+  /** Hex SHA-256 over the sorted hashes of the roots, so equal sets have equal hashes. */
   get hash(): string {
     this.#hash ??= hashOfRoots(this.roots.map((root) => sha256OfCertificate(root) ?? ""));
     return this.#hash;
   }
 
-  /** Takes all or none. True: the set changed. An empty set is refused: it would cut the host off for good. */
+  /**
+   * Replaces all roots or none. Returns true if the set changed. An empty set is rejected, because
+   * it would cut the host off permanently.
+   */
   replace(roots: readonly string[]): Result<boolean, string> {
     if (roots.length === 0) return err("a trust bundle without roots trusts nobody");
     if (roots.length > ROOTS_MAX) return err(`a trust bundle has at most ${ROOTS_MAX} roots`);

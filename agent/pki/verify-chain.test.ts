@@ -1,3 +1,4 @@
+// Tests verification of certificate chains, CSRs, signatures and trust bundles.
 import { beforeAll, expect, test } from "bun:test";
 import type * as X509 from "@peculiar/x509";
 import { readPem, sha256OfCertificate, writePem } from "./pem.ts";
@@ -87,7 +88,7 @@ test("a leaf under intermediate and root proves its SPIFFE ID, with or without t
   expect(await verifyChain(whole, trust, NOW)).toEqual({ ok: true, value: ID });
 });
 
-test("a chain that held is judged anew once a time, a root, the domain or the use is another", async () => {
+test("a verified chain is checked again when the time, roots, trust domain or chain differ", async () => {
   const chain = [await leafOf(), intermediate.certificatePem];
   const valid = { ok: true, value: ID } as const;
   const other = await createRoot(request);
@@ -122,7 +123,7 @@ test("a chain under another CA is refused, also when it brings its root along", 
   expect((await verifyChain(mixed, trust, NOW)).ok).toBe(false);
 });
 
-test("a certificate counts from five minutes before its issue until its end", async () => {
+test("a certificate is valid from five minutes before its issue until it expires", async () => {
   const leaf = await leafOf();
   expect((await verify(leaf, NOW - BACKDATE_MS)).ok).toBe(true);
   expect(await verify(leaf, NOW - BACKDATE_MS - 1_000)).toEqual({
@@ -138,7 +139,7 @@ test("a leaf never outlives its issuer", async () => {
   expect(facts?.notAfterMs).toBe(readCertificate(intermediate.certificatePem)?.notAfterMs ?? 0);
 });
 
-test("two URI SANs, none, or one that is no identity of a mesh are refused", async () => {
+test("a leaf without exactly one URI SAN of the trust domain is rejected", async () => {
   expect(await refusal(await forge(intermediate, { uris: [ID, `${ID}-2`] }))).toBe("not_spiffe");
   expect(await refusal(await forge(intermediate, { uris: [] }))).toBe("not_spiffe");
   expect(await refusal(await forge(intermediate, { uris: ["https://mesh.test/"] }))).toBe(
@@ -171,13 +172,13 @@ test("a signing certificate is no leaf, and a leaf signs no certificate", async 
   expect(await verifyChain(chain, trust, NOW)).toEqual({ ok: false, error: "issuer_is_no_ca" });
 });
 
-test("an intermediate under an intermediate is longer than the path allows", async () => {
+test("an intermediate under an intermediate exceeds the path length", async () => {
   const below = await createIntermediate(intermediate, request);
   const chain = [await leafOf(ID, below), below.certificatePem, intermediate.certificatePem];
   expect(await verifyChain(chain, trust, NOW)).toEqual({ ok: false, error: "path_too_long" });
 });
 
-test("a certificate for servers only is no client's", async () => {
+test("a server-only certificate is rejected for client use", async () => {
   const leaf = await leafOf(ID, intermediate, { isClient: false });
   const chain = [leaf, intermediate.certificatePem];
   expect((await verifyChain(chain, trust, NOW, "server")).ok).toBe(true);
@@ -198,7 +199,7 @@ test("a signature by another key, and any changed byte of it, are refused", asyn
   expect(await refusal(writePem(der, "CERTIFICATE"))).not.toBe("believed");
 });
 
-test("a critical extension that nobody here knows, and an extension twice, are refused", async () => {
+test("an unknown critical extension and a duplicate extension are rejected", async () => {
   const usual = [
     new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, true),
     new x509.SubjectAlternativeNameExtension([{ type: "url", value: ID }]),
@@ -213,7 +214,7 @@ test("a critical extension that nobody here knows, and an extension twice, are r
   );
 });
 
-test("what is no chain is refused in order: nothing, rubbish, too much", async () => {
+test("an empty, malformed or overlong chain is rejected with its reason", async () => {
   expect(await verifyChain([], trust, NOW)).toEqual({ ok: false, error: "no_certificate" });
   expect(await verifyChain(["rubbish"], trust, NOW)).toEqual({ ok: false, error: "malformed" });
   const rubbish = writePem(new Uint8Array(200).fill(0x30), "CERTIFICATE");
@@ -222,7 +223,7 @@ test("what is no chain is refused in order: nothing, rubbish, too much", async (
   expect(await verifyChain(many, trust, NOW)).toEqual({ ok: false, error: "chain_too_long" });
 });
 
-test("no truncated or bit-flipped leaf is believed, and none makes the reader throw", async () => {
+test("a truncated or bit-flipped leaf is rejected without an exception", async () => {
   const leaf = readPem(await leafOf(), "CERTIFICATE") ?? new Uint8Array();
   for (let at = 0; at < leaf.length; at += 7) {
     const flipped = leaf.slice();
@@ -278,7 +279,7 @@ test("a CSR with two URI SANs, with none, or with another kind of key is refused
   expect(await readCsr(await csrWith(p384, [ID]))).toEqual({ ok: false, error: "csr_wrong_key" });
 });
 
-test("a signature holds for its text and its certificate only", async () => {
+test("a signature verifies only for its text and its certificate", async () => {
   const { csrPem, keyPem } = await createCsr(ID);
   const csr = await readCsr(csrPem);
   if (!csr.ok) throw new Error(csr.error);
@@ -291,7 +292,7 @@ test("a signature holds for its text and its certificate only", async () => {
   expect(await isSignedBy(leaf, "a text", "rubbish")).toBe(false);
 });
 
-test("a trust bundle is replaced as a whole, knows when nothing changed, and is never emptied", async () => {
+test("a trust bundle is replaced atomically, detects an unchanged set, and is never emptied", async () => {
   const second = await createRoot(request);
   const bundle = new TrustBundle("mesh.test");
   expect(bundle.replace([root.certificatePem])).toEqual({ ok: true, value: true });

@@ -1,6 +1,7 @@
-// What is believed of a certificate chain: RFC 5280 path validation as far as SPIFFE X.509-SVIDs need it (X509-SVID.md 4, 5).
-// The TLS library checks chains too; this is for what TLS does not carry (manifests, answers of the server) and for the rules
-// that TLS does not know. Whoever presents a chain is a stranger: everything is bounded, nothing throws.
+// Verifies certificate chains: the part of RFC 5280 path validation that SPIFFE X.509-SVIDs need
+// (X509-SVID.md 4, 5). The TLS library checks chains too. This file covers data outside TLS
+// (manifests, server responses) and the rules that TLS does not check. Chains are untrusted input,
+// so all work is bounded and nothing throws.
 import type * as X509 from "@peculiar/x509";
 import { parseSpiffeId } from "../api/schema/spiffe.ts";
 import { err, ok, type Result } from "../base/result.ts";
@@ -35,8 +36,11 @@ interface VerifiedChain {
   readonly untilMs: number;
 }
 
-/** Chains that held, and while they do; the one used last at the end. A server signs every change with the same one for hours, and to
- *  read it takes longer than all else that an agent does with a change. Between two changes the agent's own identities are renewed. */
+/**
+ * LRU cache of verified chains with their validity periods. A server signs every change with the
+ * same chain for hours, and parsing it takes longer than the rest of applying a change. There are
+ * several entries because the agent's own identities are renewed between changes.
+ */
 const verified = new Map<string, VerifiedChain>();
 const VERIFIED_MAX = 4;
 
@@ -49,7 +53,7 @@ function remember(cacheKey: string, chain: VerifiedChain): void {
   }
 }
 
-/** The leaf's SPIFFE ID, or the first rule that does not hold. */
+/** Returns the leaf's SPIFFE ID, or the first rule that is violated. */
 export async function verifyChain(
   chainPem: readonly string[],
   trust: TrustRoots,
@@ -79,19 +83,19 @@ export async function verifyChain(
     remember(cacheKey, { identity: identity.value, ...validity(path.value) });
     return identity;
   } catch {
-    return err("malformed"); // The ASN.1 reader reads extensions late, and throws on what it cannot read.
+    return err("malformed"); // The ASN.1 reader parses extensions lazily, and throws on malformed ones.
   }
 }
 
 export interface CertificateFacts {
-  /** Undefined for what is no X.509-SVID. */
+  /** Undefined if the certificate is not an X.509-SVID. */
   readonly identity: string | undefined;
   readonly notBeforeMs: number;
   readonly notAfterMs: number;
   readonly serial: string;
 }
 
-/** Reads without believing. */
+/** Parses a certificate without verifying it. */
 export function readCertificate(pem: string): CertificateFacts | undefined {
   const certificate = readCertificates([pem])?.[0];
   if (certificate === undefined) return undefined;
@@ -111,13 +115,16 @@ function readCertificates(pems: readonly string[]): X509.X509Certificate[] | und
     try {
       certificates.push(new x509.X509Certificate(der));
     } catch {
-      return undefined; // Not ASN.1 of a certificate.
+      return undefined; // Not a valid ASN.1 certificate.
     }
   }
   return certificates;
 }
 
-/** Leaf first, ending in the root of the bundle that signed the last one. Roots that come with the chain count for nothing. */
+/**
+ * Returns the path from the leaf to the bundle's root that signed the last certificate. A root that
+ * only the chain contains is not trusted.
+ */
 async function anchor(
   chain: readonly X509.X509Certificate[],
   roots: readonly X509.X509Certificate[],
@@ -172,7 +179,7 @@ async function checkPath(
     const refusal = checkForm(certificate);
     if (refusal !== undefined) return refusal;
     const issuer = path[at + 1];
-    if (issuer === undefined) continue; // The root: believed because the bundle names it.
+    if (issuer === undefined) continue; // The root is trusted because it is in the bundle.
     const issuerRefusal = checkIssuer(issuer, at, trustDomain);
     if (issuerRefusal !== undefined) return issuerRefusal;
     if (certificate.issuer !== issuer.subject) return "untrusted_issuer";
@@ -202,7 +209,7 @@ function checkForm(certificate: X509.X509Certificate): ChainRefusal | undefined 
   return undefined;
 }
 
-/** `below` is how many intermediates lie between this one and the leaf. */
+/** `below` is the number of intermediates between this issuer and the leaf. */
 function checkIssuer(
   issuer: X509.X509Certificate,
   below: number,
@@ -215,7 +222,8 @@ function checkIssuer(
   const usages = issuer.getExtension(x509.KeyUsagesExtension)?.usages;
   if (usages === undefined || (usages & x509.KeyUsageFlags.keyCertSign) === 0)
     return "wrong_key_usage";
-  // X509-SVID 3.1: a signing certificate that has a SPIFFE ID has its trust domain's, and signs for that one only.
+  // X509-SVID 3.1: if a signing certificate has a SPIFFE ID, it is that of its trust domain, and it
+  // signs only for that domain.
   for (const san of issuer.getExtensions(x509.SubjectAlternativeNameExtension)) {
     const uris = san.names.items.filter(
       (name) => name.type === "url" && name.value.startsWith("spiffe://"),
@@ -225,7 +233,7 @@ function checkIssuer(
   return undefined;
 }
 
-/** Of the whole path. */
+/** The period in which every certificate of the path is valid. */
 const validity = (path: readonly X509.X509Certificate[]): { fromMs: number; untilMs: number } => ({
   fromMs: Math.max(...path.map((certificate) => certificate.notBefore.getTime())),
   untilMs: Math.min(...path.map((certificate) => certificate.notAfter.getTime())),

@@ -1,5 +1,6 @@
-// Digests of a version's list of unit hashes: one for the whole list, and one for each chunk of it.
-// A unit's hash decides where a chunk ends (content-defined chunking, as in rsync's successors). An edit therefore changes only its own chunk.
+// Digests of a config version's list of ConfigUnit hashes: one for the whole list, and one for each
+// chunk. A unit's hash decides where a chunk ends (content-defined chunking, as in rsync's
+// successors). An edit therefore changes only its own chunk.
 import { sha256Hex } from "./sha256.ts";
 
 /** SHA-256 (hex) of the hashes in their order. */

@@ -1,5 +1,6 @@
-// @peculiar/x509 2.x needs a polyfill before its own first line runs, and imports do not promise that order of CommonJS packages: the
-// runtime evaluates them as they load, a split build where their importer's own code begins. A late import does.
+// Loads @peculiar/x509 2.x after the polyfill that it needs. Static imports do not guarantee that
+// order for CommonJS packages: the runtime evaluates them on load, but a split build at the start
+// of their importer. A dynamic import does guarantee it.
 import "reflect-metadata";
 
 export const x509 = await import("@peculiar/x509");

@@ -1,5 +1,6 @@
-// The mesh's certificates are made here: root, intermediate, and X.509-SVIDs (SPIFFE X509-SVID.md) for CSRs whose keys never
-// leave their host. ECDSA P-256 throughout. Time is an argument. verify-chain.ts is the other half: what is believed.
+// Creates the mesh's certificates: root, intermediate, and X.509-SVIDs (SPIFFE X509-SVID.md) from
+// CSRs whose keys never leave their host. Everything uses ECDSA P-256, and the time is an argument.
+// Verification is in verify-chain.ts.
 import { createPrivateKey, type KeyObject, randomBytes } from "node:crypto";
 import type * as X509 from "@peculiar/x509";
 import { parseSpiffeId } from "../api/schema/spiffe.ts";
@@ -10,11 +11,11 @@ import { x509 } from "./x509-package.ts";
 
 const P256 = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" } as const;
 
-/** Certificates begin this long before they are issued, for hosts whose clocks are slow. */
+/** Certificates are backdated by this much, for hosts whose clocks are behind. */
 export const BACKDATE_MS = 300_000;
 export const CSR_BYTES_MAX = 8_192;
 
-/** A signing certificate and its key. */
+/** A CA certificate and its key. */
 export interface CaKeyPair {
   readonly certificatePem: string;
   /** PKCS#8, PEM. */
@@ -50,7 +51,7 @@ export async function createRoot(request: CaRequest): Promise<CaKeyPair> {
   };
 }
 
-/** Signs leaves only (path length 0). Ends with its root at the latest. */
+/** Creates a CA that signs only leaves (path length 0). It expires no later than its root. */
 export async function createIntermediate(root: CaKeyPair, request: CaRequest): Promise<CaKeyPair> {
   const keys = await makeKeys();
   const issuer = await parseCa(root);
@@ -77,7 +78,9 @@ export async function createIntermediate(root: CaKeyPair, request: CaRequest): P
 export interface LeafRequest {
   /** SubjectPublicKeyInfo, DER; see readCsr. */
   readonly publicKey: Uint8Array;
-  /** The one SPIFFE ID it will carry. Whether the asker may have it is the caller's decision. */
+  /**
+   * The certificate's only SPIFFE ID. The caller must check that the requester is entitled to it.
+   */
   readonly identity: string;
   readonly dns?: readonly string[];
   readonly ips?: readonly string[];
@@ -85,14 +88,17 @@ export interface LeafRequest {
   readonly lifetimeMs: number;
   /** Default BACKDATE_MS. */
   readonly backdateMs?: number;
-  /** Both default to true: every workload calls and is called. */
+  /** Both default to true, because every workload is both client and server. */
   readonly isServer?: boolean;
   readonly isClient?: boolean;
   /** Hex of a positive number of at most 20 bytes (RFC 5280 4.1.2.2). Default: 16 random bytes. */
   readonly serial?: string | undefined;
 }
 
-/** PEM of the leaf alone: what is presented is [leaf, intermediate]. Ends with its issuer at the latest. */
+/**
+ * Returns the PEM of the leaf alone; peers are presented [leaf, intermediate]. It expires no later
+ * than its issuer.
+ */
 export async function issueCertificate(ca: CaKeyPair, request: LeafRequest): Promise<string> {
   const issuer = await parseCa(ca);
   const { identity, dns = [], ips = [], isServer = true, isClient = true } = request;
@@ -160,8 +166,10 @@ export type CsrRefusal =
   | "csr_wrong_key"
   | "csr_not_spiffe";
 
-/** What a host asks for, once it has proven to hold the key. Everything but the key and the SPIFFE ID in it is ignored:
- *  the issuer decides the rest. */
+/**
+ * A CSR whose signature proves possession of the key. Only the key and the SPIFFE ID are read; the
+ * issuer decides everything else.
+ */
 export interface Csr {
   readonly identity: string;
   /** SubjectPublicKeyInfo, DER; a P-256 key. */
@@ -184,13 +192,13 @@ export async function readCsr(csrPem: string): Promise<Result<Csr, CsrRefusal>> 
     if (identity === undefined) return err("csr_not_spiffe");
     return ok({ identity, publicKey: new Uint8Array(csr.publicKey.rawData) });
   } catch {
-    return err("csr_malformed"); // The ASN.1 reader throws on what it cannot read.
+    return err("csr_malformed"); // The ASN.1 reader throws on malformed input.
   }
 }
 
 export const SAN_OID = "2.5.29.17";
 
-/** The URI SAN, if there is exactly one and it is an identity of a mesh (X509-SVID 2: exactly one). */
+/** The URI SAN, if there is exactly one and it is a valid mesh identity (X509-SVID 2). */
 export function onlySpiffeId(extensions: readonly X509.Extension[]): string | undefined {
   const [san] = extensions;
   if (extensions.length !== 1 || !(san instanceof x509.SubjectAlternativeNameExtension))
@@ -211,7 +219,7 @@ interface ParsedCa {
   readonly keyIdentifier: X509.Extension;
 }
 
-/** Parsing an authority costs more than a signature. */
+/** Cache of parsed CAs, because parsing one costs more than a signature. */
 const opened = new WeakMap<CaKeyPair, ParsedCa>();
 
 async function parseCa(ca: CaKeyPair): Promise<ParsedCa> {
@@ -244,7 +252,7 @@ function makeSerial(): string {
   return bytes.toString("hex");
 }
 
-/** Names differ for each authority, so that a chain is never built over the wrong one. */
+/** Each CA gets a unique name, so that a chain is never built through the wrong one. */
 const caName = (role: string, trustDomain: string): X509.JsonName => [
   { O: ["Ironmesh"] },
   { CN: [`${role} ${randomBytes(4).toString("hex")} of ${trustDomain}`.slice(0, 64)] },

@@ -1,17 +1,25 @@
-// What AuthorizationPolicy resources compile to, for one local port: part of the snapshot. Data only.
+// Snapshot types for the AuthorizationPolicies of one local port, as compiled.
 
 import type { ExtAuthzProvider } from "./ext-authz-provider.ts";
 import type { PolicyScope } from "./policy-scope.ts";
 
-/** DENY is looked at first, then ALLOW; no ALLOW policy at all: allowed (Istio's order). */
+/**
+ * DENY is evaluated first, then ALLOW, as in Istio. Without any ALLOW policy, the call is allowed.
+ */
 export interface Authorization {
   readonly deny: readonly AuthorizationRules[];
   readonly allow: readonly AuthorizationRules[];
-  /** Asked before all others, in this order; each must let pass what its policies match. Undefined: there are none. */
+  /**
+   * CUSTOM policies, checked first and in this order. Each provider must allow the requests that
+   * its policies match. Undefined: there are none.
+   */
   readonly outside?: readonly ExtAuthzRules[] | undefined;
-  /** They decide nothing: what matches is logged and counted. Undefined: there are none. */
+  /** AUDIT policies, whose matches are only logged and counted. Undefined: there are none. */
   readonly audit?: readonly AuthorizationRules[] | undefined;
-  /** What would hold if the dry runs among the policies were enforced too. Undefined: there are none. */
+  /**
+   * The authorization that would apply if dry-run policies were also enforced. Undefined: there are
+   * none.
+   */
   readonly dryRun?: Authorization | undefined;
 }
 
@@ -21,22 +29,28 @@ export interface ExtAuthzRules {
 }
 
 export interface AuthorizationRules extends PolicyScope {
-  /** `NAMESPACE/NAME`, shown to who is refused. */
+  /** `NAMESPACE/NAME`, which is returned to a denied client. */
   readonly policy: string;
-  /** The provider that a policy of action CUSTOM names, where there is none of that name. */
+  /** The provider name of a CUSTOM policy, if no such provider exists. */
   readonly lacks?: string | undefined;
-  /** Any of these; an ALLOW policy with none admits nobody. */
+  /** Any rule may match. An ALLOW policy without rules allows nothing. */
   readonly rules: readonly AuthorizationRule[];
 }
 
-/** `from`, `to` and `when` must each hold; within `from` and `to`, any of the list. Empty: holds. */
+/**
+ * `from`, `to` and `when` must all match. Within `from` and `to`, any entry may match. An empty
+ * list matches everything.
+ */
 export interface AuthorizationRule {
   readonly from: readonly SourceMatch[];
   readonly to: readonly OperationMatch[];
   readonly when: readonly ConditionMatch[];
 }
 
-/** Exact, `prefix*`, `*suffix` or `*`, as Istio writes them. Within a list: any. All lists that are given must hold. */
+/**
+ * Istio's patterns: exact, `prefix*`, `*suffix` or `*`. Any pattern in a list may match, and every
+ * specified list must match.
+ */
 export type Patterns = readonly string[];
 
 export interface SourceMatch {
@@ -55,7 +69,7 @@ export interface SourceMatch {
   readonly notTrustDomains?: Patterns | undefined;
   readonly ipBlocks?: readonly string[] | undefined;
   readonly notIpBlocks?: readonly string[] | undefined;
-  /** Where the request began: see agent/policy/authz/client-address.ts. */
+  /** The original client's address. See agent/policy/authz/client-address.ts. */
   readonly remoteIpBlocks?: readonly string[] | undefined;
   readonly notRemoteIpBlocks?: readonly string[] | undefined;
 }
@@ -82,7 +96,10 @@ export interface ConditionMatch {
     | { readonly is: "destination.port" }
     | { readonly is: "connection.sni" }
     | { readonly is: "request.auth.principal" }
-    /** Of a verified token: claim b inside claim a is ["a", "b"]. `key`: as it was written. */
+    /**
+     * A claim of a verified token. Claim b inside claim a has the path ["a", "b"]. `key` is the
+     * original spelling.
+     */
     | { readonly is: "claim"; readonly path: readonly string[]; readonly key: string };
   readonly values?: Patterns | undefined;
   readonly notValues?: Patterns | undefined;

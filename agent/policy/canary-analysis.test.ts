@@ -1,5 +1,5 @@
-// Error rates of the judge, by simulation with seeds that stay the same. The full tier looks at more of them; docs/decisions/0062-rollouts.md has
-// the figures.
+// Tests the error rates of canary analysis by simulation with fixed seeds. The full tier uses more
+// seeds. docs/decisions/0062-rollouts.md has the figures.
 import { describe, expect, test } from "bun:test";
 import { stoppedAfter, type Version } from "../../test/support/policy/canary-traffic.ts";
 import {
@@ -14,12 +14,12 @@ const SEEDS = process.env["IRONMESH_TIER"] === "full" ? 300 : 15;
 const seeds = Array.from({ length: SEEDS }, (_, i) => i + 1);
 const GOOD: Version = { fails: 0.001, medianMs: 20, spread: 0.5 };
 
-describe("a new version is found out before 100 requests suffered", () => {
+describe("a bad new version is detected before 100 requests are affected", () => {
   test.each<[string, Partial<Version>]>([
     ["always fails", { fails: 1 }],
     ["fails 1 in 20", { fails: 0.05 }],
     ["takes three times as long", { medianMs: 60 }],
-  ])("that %s", (_what, changes) => {
+  ])("if it %s", (_what, changes) => {
     for (const share of [0.01, 0.1, 0.5])
       for (const seed of seeds) {
         const now = { ...GOOD, ...changes };
@@ -30,7 +30,7 @@ describe("a new version is found out before 100 requests suffered", () => {
   });
 });
 
-test("a new version that does as the old one is not stopped, however both fail", () => {
+test("a new version that behaves like the old one is not stopped, at any failure rate", () => {
   for (const fails of [0.001, 0.2])
     for (const spread of [0.3, 1.2])
       for (const seed of seeds.slice(0, 100)) {
@@ -74,7 +74,7 @@ test.each<[string, Group, Group, unknown]>([
   expect(evaluateCanary(before, now, 100)).toEqual(expected as ReturnType<typeof evaluateCanary>);
 });
 
-test("latencies are counted in buckets, whose ends are told", () => {
+test("a latency percentile is estimated within its bucket's bounds", () => {
   for (const ms of [0, 1.9, 2, 3, 47, 1_000, 15_000]) {
     const estimate = latencyQuantile(group(10, 0, ms), 0.95) ?? 0;
     expect(estimate).toBeGreaterThanOrEqual(ms);

@@ -1,39 +1,52 @@
-// Is the new one worse than the old one? Two groups that were asked the same things at the same time, in counts; a verdict out. It may be
-// asked again after every answer. How sure it is, and how soon: docs/decisions/0062-rollouts.md.
+// Canary analysis: a sequential likelihood-ratio test of whether the new version is worse than the
+// old one. It compares the counts of two groups that served the same traffic at the same time. It
+// may be re-run after every response. Confidence and detection time are in ADR 62.
 
-/** Requests by place: those that failed, those that were refused (4xx), then those answered within each latency bucket, which are all. */
+/**
+ * Request counts by index: failures, rejections (4xx), then one count per latency bucket. The
+ * latency buckets together include every request.
+ */
 export type Group = readonly number[];
 
 export const FAILED = 0;
 export const REFUSED = 1;
 const FIRST_BUCKET = 2;
 
-/** Each bucket ends at 1.41 times the latency at which it begins; the first holds all below 2 ms, the last all from 16 s on. */
+/**
+ * Each bucket's upper bound is 1.41 times its lower bound. The first holds everything below 2 ms,
+ * and the last everything from 16 s on.
+ */
 const LATENCY_BUCKETS = 28;
 export const GROUP_SIZE = FIRST_BUCKET + LATENCY_BUCKETS;
 
 export const NO_REQUESTS: Group = new Array(GROUP_SIZE).fill(0);
 
-/** Where in a group a latency is counted. */
+/** The index in a Group of the bucket for a latency. */
 export const latencyIndex = (ms: number): number =>
   ms < 2 ? FIRST_BUCKET : Math.min(GROUP_SIZE - 1, 1 + Math.floor(2 * Math.log2(ms)));
 
 export type Verdict =
   | { readonly is: "go_on" }
-  /** Neither shown to be good nor to be bad. */
+  /** The evidence is inconclusive. */
   | { readonly is: "pause"; readonly because: "few_requests" | "doubt" }
   | { readonly is: "return"; readonly because: "failures" | "refusals" | "latency" };
 
-/** Shares beyond the old one's that are nothing to worry about. A new version may well refuse what the old one took. */
+/**
+ * Tolerated increase over the old version's rate. A new version may legitimately reject requests
+ * that the old one accepted.
+ */
 const TOLERATED_FAILURES = 0.01;
 const TOLERATED_REFUSALS = 0.1;
-/** Fewer bad answers than these are chance, or one short trouble. */
+/** Fewer bad responses than this are treated as noise or a brief incident. */
 const BAD_MIN = 5;
-/** Logarithm of how much likelier the counts are if the new one is worse. */
+/** Thresholds for the log-likelihood ratio that the new version is worse. */
 const ROLLBACK_EVIDENCE = 12;
 const PAUSE_EVIDENCE = 2.5;
 
-/** `requestsMin`: of the new one, before it may go on. */
+/**
+ * Compares the old group with the new one. The new version must have served `requestsMin` requests
+ * before it may proceed.
+ */
 export function evaluateCanary(before: Group, now: Group, requestsMin: number): Verdict {
   const failures = outcomeEvidence(FAILED, TOLERATED_FAILURES, before, now);
   if (failures > ROLLBACK_EVIDENCE) return { is: "return", because: "failures" };
@@ -53,7 +66,10 @@ export function requestsOf(group: Group): number {
   return sum;
 }
 
-/** In milliseconds, as exact as the buckets are: the end of the one it falls into. Undefined: nothing was answered. */
+/**
+ * Returns a latency quantile in milliseconds, as the upper bound of its bucket. Undefined if there
+ * were no responses.
+ */
 export function latencyQuantile(group: Group, share: number): number | undefined {
   let left = share * requestsOf(group);
   if (left === 0) return undefined;
@@ -70,7 +86,10 @@ function outcomeEvidence(index: number, tolerated: number, before: Group, now: G
   return evidence(bad, all, now[index] ?? 0, requestsOf(now));
 }
 
-/** The new one may be slower by a bucket: its share beyond each bound is held against the old one's share beyond the bound before. */
+/**
+ * The new version may be slower by one bucket. Its share above each bound is compared with the old
+ * version's share above the previous bound.
+ */
 function latencyEvidence(before: Group, now: Group): number {
   const [all, allNow] = [requestsOf(before), requestsOf(now)];
   let most = 0;
@@ -84,7 +103,10 @@ function latencyEvidence(before: Group, now: Group): number {
   return most;
 }
 
-/** Generalised likelihood ratio of two shares against one common share; 0 where the new one's is not the larger. */
+/**
+ * Generalised log-likelihood ratio of two separate rates against one common rate. Returns 0 unless
+ * the new version's rate is higher.
+ */
 function evidence(bad: number, all: number, badNow: number, allNow: number): number {
   if (badNow < BAD_MIN || all === 0 || badNow * all <= bad * allNow) return 0;
   const common = (bad + badNow) / (all + allNow);

@@ -1,4 +1,5 @@
-// What a snapshot says of clusters and their endpoints: where they are, how they are reached and balanced, and what they may be asked for.
+// Snapshot types for clusters and endpoints: addresses, transport, load balancing, circuit-breaker
+// limits and outlier detection.
 import type {
   GatewayAddress,
   Http2Options,
@@ -7,11 +8,14 @@ import type {
 } from "../base/net/net.ts";
 import type { Labels } from "./match/labels.ts";
 
-/** Bytes that an endpoint receives on a new connection before those of the client. */
+/** Bytes sent to an endpoint on a new connection, before the client's data. */
 export type Preamble =
-  /** Where the client is, in the PROXY protocol. */
+  /** The client's address, in the PROXY protocol. */
   | { readonly is: "proxy_header"; readonly version: 1 | 2 }
-  /** Of opaque connections: HTTP's CONNECT. All further bytes go to `to`, `HOST:PORT`. */
+  /**
+   * An HTTP tunnel request for opaque connections. All further bytes go to `to`, which is
+   * `HOST:PORT`.
+   */
   | {
       readonly is: "tunnel";
       readonly to: string;
@@ -19,68 +23,85 @@ export type Preamble =
       readonly by?: "POST" | undefined;
     };
 
-/** Endpoints that are balanced over together: a service, or a subset of it, at one port. */
+/** Endpoints that are load-balanced together: a service, or a subset of it, at one port. */
 export interface Cluster {
   /** As Envoy names it: `outbound|9080|v1|reviews.default.mesh`. */
   readonly name: string;
-  /** Index into Snapshot.services; -1: of none. */
+  /** Index into Snapshot.services, or -1 if the cluster has no service. */
   readonly service: number;
   readonly port: number;
   readonly subset: string | undefined;
   readonly endpoints: readonly number[];
-  /** What goes there is passed on to one host's agent, and ends with that host: the two ends cannot see each other's silence. */
+  /**
+   * Connections are passed through to one host's agent and are closed when that host dies, because
+   * the two ends cannot detect each other's silence.
+   */
   readonly endsWithHost?: true | undefined;
-  /** What goes there goes in the clear to where it was going anyway; to its endpoints, if it has any, what was going to a virtual address. */
+  /**
+   * Traffic goes to its original destination in plaintext. Traffic to a virtual IP goes to the
+   * cluster's endpoints, if it has any.
+   */
   readonly isOriginalDst?: true | undefined;
-  /** Its endpoint is `*.x`: what goes there goes to the name below x that it asks for. */
+  /**
+   * Dynamic DNS: the endpoint is `*.x`, and traffic goes to the subdomain of x that the client
+   * requests.
+   */
   readonly goesByName?: true | undefined;
   readonly balancer: "round_robin" | "least_request" | "random" | "consistent_hash";
-  /** What leads to the same endpoint again, with `consistent_hash`. */
+  /** The hash key, with `consistent_hash`. */
   readonly hashBy?: HashBy | undefined;
-  /** Which endpoints are preferred for where they are. Absent: with `outlier` the nearest; "off": none. */
+  /**
+   * Locality preference. Absent: the nearest endpoints, if `outlier` is set. "off": no preference.
+   */
   readonly locality?: LocalityPolicy | "off" | undefined;
-  /** New endpoints get their share little by little. */
+  /** Slow start for new endpoints. */
   readonly warmup?: Warmup | undefined;
-  /** Parts that keys are told apart by, a power of two. Absent: as many as usual. */
+  /** Size of the consistent-hash table, a power of two. Absent: the default. */
   readonly hashPlaces?: number | undefined;
-  /** How endpoints without an agent are asked: in HTTP/2, or in what the client speaks. Absent: as the port says. */
+  /**
+   * Upstream protocol for endpoints without an agent: HTTP/2, or the client's protocol. Absent: the
+   * port's protocol.
+   */
   readonly speaks?: "http2" | "client" | undefined;
   readonly http2?: Http2Options | undefined;
   readonly greeting?: Preamble | undefined;
   readonly limits: ClusterLimits;
   readonly outlier: OutlierPolicy | undefined;
   readonly slots: ClusterSlots;
-  /** Endpoints without an agent are dialled by TLS. Absent: in the clear. */
+  /** TLS settings for endpoints without an agent. Absent: plaintext. */
   readonly tls?: ClientTls | undefined;
 }
 
 export type ClientTls = Omit<TlsOrigination, "serverName" | "alpn"> & {
-  /** Absent: the Host of each request, and for what is no HTTP the service's own. */
+  /** Absent: the Host of each request, or the service's host for non-HTTP traffic. */
   readonly serverName?: string | undefined;
 };
 
-/** Localities are `REGION/ZONE/SUBZONE`, with `*` for all below. */
+/** Localities are `REGION/ZONE/SUBZONE`. `*` matches everything below a level. */
 export interface LocalityPolicy {
-  /** Shares for callers from a place. */
+  /** Weights by destination locality, for clients in each source locality. */
   readonly distribute?:
     | readonly {
         readonly from: string;
         readonly to: readonly { readonly to: string; readonly weight: number }[];
       }[]
     | undefined;
-  /** Regions that come next. */
+  /** Failover order between regions. */
   readonly failover?: readonly { readonly from: string; readonly to: string }[] | undefined;
-  /** Labels that near endpoints have in common with the caller, the first above all. */
+  /** Labels that preferred endpoints share with the client, most important first. */
   readonly labels?: readonly string[] | undefined;
-  /** Zones of the nearest region get shares by their callers, where it has so many endpoints. */
+  /**
+   * Enables zone-aware balancing if the nearest region has at least this many endpoints. Its zones
+   * are then weighted by their clients.
+   */
   readonly zonesFrom?: number | undefined;
 }
 
 export interface Warmup {
   readonly durationMs: number;
-  /** Of its weight, at the beginning. */
+  /** Initial percentage of the endpoint's weight. */
   readonly minimumPercent: number;
-  /** 1: its share grows evenly. */
+  /** 1 means a linear ramp. */
   readonly aggression: number;
 }
 
@@ -89,33 +110,36 @@ export type HashBy =
   /** Lower case. */
   | { readonly is: "header"; readonly name: string }
   | { readonly is: "query"; readonly name: string }
-  /** `sets`: attributes of the cookie that a client without one is given, as in Set-Cookie behind the value. Absent: it is given none. */
+  /**
+   * `sets` holds the Set-Cookie attributes of the cookie that a client without one receives.
+   * Absent: no cookie is set.
+   */
   | { readonly is: "cookie"; readonly name: string; readonly sets?: string | undefined };
 
-/** Istio's connectionPool with its defaults; "unlimited" is 2^31 - 1 (Istio: 2^32 - 1). */
+/** Istio's connectionPool with its defaults. "Unlimited" is 2^31 - 1 (Istio: 2^32 - 1). */
 export interface ClusterLimits {
   readonly maxConnections: number;
   readonly connectTimeoutMs: number;
   readonly maxPendingRequests: number;
   readonly maxRequests: number;
   readonly maxRequestsPerConnection: number;
-  /** Holds where there is no budget. */
+  /** Applies only without a retry budget. */
   readonly maxRetries: number;
-  /** Of a snapshot that an older agent wrote to disk: absent. */
+  /** Absent in a snapshot that an older agent wrote to disk. */
   readonly retryBudget?: RetryBudget | undefined;
   readonly idleTimeoutMs: number;
-  /** Of opaque connections; 0: none. Absent: the agent's own. */
+  /** Idle timeout of opaque connections. 0 disables it. Absent: the agent's default. */
   readonly tcpIdleTimeoutMs?: number | undefined;
-  /** Since it was dialled. Absent: no bound. */
+  /** Maximum connection lifetime, measured from the dial. Absent: unlimited. */
   readonly maxConnectionMs?: number | undefined;
-  /** Of connections to endpoints without an agent. Absent: none. */
+  /** TCP keepalive for connections to endpoints without an agent. Absent: none. */
   readonly keepalive?: KeepaliveTimes | undefined;
 }
 
-/** What a Sidecar says of connections to an app beside the agent. */
+/** A Sidecar's connection pool settings for a local app. */
 export interface AppPool {
   readonly limits: Partial<ClusterLimits>;
-  /** The app is asked in HTTP/2 whatever its port says. */
+  /** The app receives HTTP/2, regardless of its port's protocol. */
   readonly speaks?: "http2" | undefined;
   readonly http2?: Http2Options | undefined;
   /** Shared by all callers. */
@@ -123,28 +147,31 @@ export interface AppPool {
   readonly endpoint: EndpointSlots;
 }
 
-/** Retries under way at once: a share of the requests under way, themselves included, and always so many. */
+/**
+ * Limits active retries to a percentage of the active requests, retries included. `minConcurrency`
+ * retries are always allowed.
+ */
 export interface RetryBudget {
   readonly percent: number;
   readonly minConcurrency: number;
-  /** Requests that began within so many milliseconds count too. Absent: none. */
+  /** Requests that began within this many milliseconds also count. Absent: none. */
   readonly overMs?: number | undefined;
 }
 
-/** One shared slot each; see ClusterLimits. */
+/** One shared slot per counter. See ClusterLimits. */
 export interface ClusterSlots {
   readonly connections: number;
   readonly pending: number;
   readonly requests: number;
   readonly retries: number;
-  /** Absent: the retry budget is a share of the requests under way alone. */
+  /** Absent: the retry budget considers only active requests. */
   readonly recent?: RecentSlots | undefined;
 }
 
-/** Three slots from `first` on (agent/resilience/recent-requests.ts). */
+/** Three consecutive slots, starting at `first` (agent/resilience/recent-requests.ts). */
 export interface RecentSlots {
   readonly first: number;
-  /** How long a request counts from its beginning on. */
+  /** How long a request counts after it began. */
   readonly overMs: number;
 }
 
@@ -152,7 +179,10 @@ export interface OutlierPolicy {
   /** 0 switches it off. */
   readonly consecutive5xx: number;
   readonly consecutiveGatewayErrors: number;
-  /** Failures on the way, where they are counted apart. Absent: they are gateway errors. */
+  /**
+   * Threshold for local-origin failures, if they are counted separately. Absent: they count as
+   * gateway errors.
+   */
   readonly consecutiveLocal?: number | undefined;
   /** Statuses that are errors. Absent: 5xx. */
   readonly errorCodes?: readonly number[] | undefined;
@@ -166,33 +196,41 @@ export interface Endpoint {
   /** `ADDRESS:PORT`, for logs and pools. */
   readonly id: string;
   readonly address: string;
-  /** Where its host is called as well; what goes there goes to `address`. */
+  /** Other addresses of its host. Traffic to them is sent to `address`. */
   readonly otherAddresses?: readonly string[] | undefined;
-  /** Those of all its addresses at which another program has the port. */
+  /** Those of its addresses at which another program holds the port. */
   readonly conflictAddresses?: readonly string[] | undefined;
   readonly port: number;
   readonly weight: number;
-  /** How to reach it over the mesh wire; undefined: plaintext (no agent there, or DestinationRule tls DISABLE). */
+  /**
+   * How to reach it over mesh mTLS. Undefined: plaintext, because it has no agent or a
+   * DestinationRule sets tls DISABLE.
+   */
   readonly mesh: MeshRoute | undefined;
   readonly workload: string;
   readonly namespace: string;
   readonly labels: Labels;
-  /** The member of the gossip pool that speaks for it; undefined: no agent runs there. */
+  /** The gossip member whose health applies to it. Undefined: no agent runs there. */
   readonly host?: string | undefined;
   readonly slots: EndpointSlots;
-  /** Takes datagrams at that port, and no connections. */
+  /** Accepts datagrams on that port, not connections. */
   readonly isUdp?: true | undefined;
-  /** Its `address` is a host name, which agents look up while somebody uses it. Absent: an IP address. */
+  /**
+   * `address` is a host name, which agents resolve while it is in use. Absent: it is an IP address.
+   */
   readonly lookup?: NameLookup | undefined;
 }
 
-/** Every address that means this endpoint on `host`. One that `host` has itself means `host`: container bridges have the same on many hosts. What
- *  other programs have there is seen by `host` itself (HostView.taken). */
+/**
+ * Returns every address that identifies this endpoint, as seen from `host`. An address that `host`
+ * itself has means `host`, because container bridges use the same address on many hosts. `host`
+ * detects its own port conflicts itself (HostView.portConflicts).
+ */
 export const addressesOf = (
   { address, otherAddresses = [], conflictAddresses = [], host: owner, mesh }: Endpoint,
   host: { readonly name: string; readonly addresses: readonly string[] },
 ): readonly string[] => {
-  // The same address may be another machine's in this host's network.
+  // In this host's network, the same address may belong to another machine.
   if (mesh?.gateways !== undefined) return [];
   return owner === host.name
     ? [address, ...otherAddresses]
@@ -202,13 +240,16 @@ export const addressesOf = (
 };
 
 export type NameLookup =
-  /** Each address of the last answer is an endpoint of its own (Envoy's STRICT_DNS). `slots`: for each of its places, the first of
-   *  five that are its own, in the order of EndpointSlots; the endpoint's count nothing. */
+  /**
+   * Each address of the latest DNS response is a separate endpoint (Envoy's STRICT_DNS). `slots`
+   * has, for each address position, the first of five slots in the order of EndpointSlots. The
+   * endpoint's own slots are unused.
+   */
   | { readonly takes: "all"; readonly slots: readonly number[] }
-  /** One endpoint, which is at the first address of the last answer (Envoy's LOGICAL_DNS). */
+  /** One endpoint, at the first address of the latest DNS response (Envoy's LOGICAL_DNS). */
   | { readonly takes: "first" };
 
-/** Addresses of one name that are used. */
+/** Maximum number of addresses used per name. */
 export const ADDRESSES_PER_NAME_MAX = 16;
 
 export interface MeshRoute {
@@ -217,9 +258,15 @@ export interface MeshRoute {
   readonly serverName: string;
   /** The only SPIFFE ID that is accepted there. */
   readonly identity: string;
-  /** No agent, but a peer that takes HBONE: what it is asked for. It is sent no server name. */
+  /**
+   * Set for an HBONE peer that is not an agent: the target of the CONNECT request. No SNI is sent
+   * to it.
+   */
   readonly tunnelTo?: string | undefined;
-  /** Its host is in another network: one of these is dialled instead, and passes the connection on by its server name. */
+  /**
+   * The host is in another network. One of these gateways is dialled instead, and forwards the
+   * connection by its SNI.
+   */
   readonly gateways?: readonly GatewayAddress[] | undefined;
 }
 
@@ -227,16 +274,22 @@ export interface MeshRoute {
 export interface EndpointSlots {
   readonly active: number;
   readonly consecutive5xx: number;
-  /** In its upper half: failures on the way that are counted apart. */
+  /** The upper half counts local-origin failures, if they are counted separately. */
   readonly consecutiveGatewayErrors: number;
-  /** 0: in rotation; otherwise when it comes back. */
+  /** 0 while in rotation, otherwise the time at which the ejection ends. */
   readonly ejectedUntilMs: number;
   readonly ejections: number;
-  /** Shared by all endpoints of a host; see agent/resilience/host-health.ts. Undefined: of no member. */
+  /**
+   * Shared by all endpoints of a host. See agent/resilience/host-health.ts. Undefined: the host is
+   * not a gossip member.
+   */
   readonly hostHealth?: number | undefined;
 }
 
-/** Of an endpoint whose block of slots begins there (SLOTS_PER_BLOCK in agent/policy/compile/inputs/allocators.ts). */
+/**
+ * The slots of an endpoint whose block starts at `first` (SLOTS_PER_BLOCK in
+ * agent/policy/compile/inputs/allocators.ts).
+ */
 export const slotsFrom = (first: number): EndpointSlots => ({
   active: first,
   consecutive5xx: first + 1,

@@ -1,11 +1,12 @@
-// What happens to a service port that no VirtualService speaks of: everything to the whole service, with Istio's default retries.
+// The default route of a service port without a VirtualService: all traffic goes to the whole
+// service, with Istio's default retries.
 import type { HeaderOps, HttpRoute, RetryPolicy, TcpRoute } from "./routing.ts";
 
 const NO_EDIT = { set: [], add: [], remove: [] };
-/** Shared by all that edit nothing, so that thousands of routes cost one object. */
+/** Shared by all routes without header edits, so that thousands of routes cost one object. */
 export const NO_HEADERS: HeaderOps = { request: NO_EDIT, response: NO_EDIT };
 
-/** Istio's default since 1.24, which no longer repeats a request on 503 alone. */
+/** Istio's default since 1.24, which no longer retries on a plain 503. */
 export const DEFAULT_RETRY: RetryPolicy = {
   attempts: 2,
   perTryTimeoutMs: undefined,

@@ -1,3 +1,4 @@
+// Tests authorization by JWT claims and request principals.
 import { describe, expect, test } from "bun:test";
 import {
   compiled,
@@ -25,7 +26,7 @@ const ALICE: Claims = {
 describe("requestPrincipals", () => {
   const is = (pattern: string, claims: Claims = ALICE) => isPrincipalOf(pattern, { claims });
 
-  test("the last slash parts issuer and subject", () => {
+  test("the last slash separates issuer and subject", () => {
     expect(is("https://login.example.com/realms/shop/alice")).toBe(true);
     expect(is("https://login.example.com/realms/shop/bob")).toBe(false);
     expect(is("https://login.example.com/realms/alice")).toBe(false);
@@ -37,7 +38,8 @@ describe("requestPrincipals", () => {
       expect([one, is(one)]).toEqual([one, true]);
     for (const one of ["https://login.example.com/realms/shop/*", `${ALICE["iss"]}/al*`])
       expect([one, is(one)]).toEqual([one, true]);
-    // A slash in an issuer is the last one too when nothing follows it: `https://*` asks for the issuer `https:/`.
+    // If no slash follows, the issuer's own slash is the last one: `https://*` requires the issuer
+    // `https:/`.
     for (const one of ["*/bob", "*cart/alice", "*bob", "https://*", "https://login.example.com/*"])
       expect([one, is(one)]).toEqual([one, false]);
   });
@@ -50,7 +52,7 @@ describe("requestPrincipals", () => {
   });
 });
 
-describe("in a policy", () => {
+describe("JWT conditions in a policy", () => {
   const allows = (spec: AuthorizationPolicySpec, claims?: Claims, view = request()): boolean =>
     engineDecision(
       compiled({ "default/a": spec }),
@@ -60,7 +62,7 @@ describe("in a policy", () => {
     rules: [{ when: [{ key: `request.auth.${key}`, values }] }],
   });
 
-  test("claims match as text, or as one text of a list", () => {
+  test("claims match as a string, or as one string of a list", () => {
     expect(allows(when("claims[sub]", "al*"), ALICE)).toBe(true);
     expect(allows(when("claims[groups]", "support"), ALICE)).toBe(true);
     expect(allows(when("claims[scope]", "write"), ALICE)).toBe(true);
@@ -70,7 +72,7 @@ describe("in a policy", () => {
     expect(allows(when("principal", "*/alice"), ALICE)).toBe(true);
   });
 
-  test("numbers, booleans and objects match nothing, and what is inherited is no claim", () => {
+  test("numbers, booleans, objects and inherited properties match nothing", () => {
     expect(allows(when("claims[admin]", "*"), ALICE)).toBe(false);
     expect(allows(when("claims[groups]", "7"), ALICE)).toBe(false);
     expect(allows(when("claims[address]", "*"), ALICE)).toBe(false);
@@ -78,7 +80,7 @@ describe("in a policy", () => {
     expect(allows(when("claims[sub][length]", "*"), ALICE)).toBe(false);
   });
 
-  test("without a token ALLOW admits nobody who is asked for one, and `notRequestPrincipals: *` denies", () => {
+  test("a request without a token matches no ALLOW rule for users, and `notRequestPrincipals: *` denies it", () => {
     const users = { from: [{ source: { requestPrincipals: ["*"] } }] };
     expect(allows({ rules: [users] })).toBe(false);
     expect(allows({ rules: [users] }, ALICE)).toBe(true);

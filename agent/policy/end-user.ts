@@ -1,17 +1,21 @@
-// The end user of a request, as a verified token names them, and how policies and routes ask for them.
+// The end user of a request, from a verified JWT, and the claim and principal matching that
+// policies and routes use.
 // https://istio.io/latest/docs/reference/config/security/conditions/
 import type { Patterns } from "./authorization-rules.ts";
 
 export type Claims = { readonly [name: string]: unknown };
 
 export interface EndUser {
-  /** The token's payload. Claims of several words (`scope`) are lists. */
+  /** The token's payload. Space-delimited claims such as `scope` are split into lists. */
   readonly claims: Claims;
 }
 
 type Test = (text: string) => boolean;
 
-/** Undefined: the token has no such claim. `path`: claim b inside claim a is ["a", "b"]. */
+/**
+ * Returns a claim, or undefined if the token lacks it. Claim b inside claim a has the path ["a",
+ * "b"].
+ */
 export function claimAt(claims: Claims, path: readonly string[]): unknown {
   let value: unknown = claims;
   for (const name of path) {
@@ -22,19 +26,25 @@ export function claimAt(claims: Claims, path: readonly string[]): unknown {
   return value;
 }
 
-/** Text must match, and of a list one text. Numbers, booleans and objects match nothing, as in Istio. */
+/**
+ * Matches a string, or any string in a list. Numbers, booleans and objects never match, as in
+ * Istio.
+ */
 export function claimMatches(value: unknown, test: Test): boolean {
   if (typeof value === "string") return test(value);
   return Array.isArray(value) && value.some((one) => typeof one === "string" && test(one));
 }
 
-/** `*` needs some text. */
+/** `*` does not match the empty string. */
 const ends = (text: string, pattern: string): boolean =>
   pattern === "*" ? text !== "" : text.endsWith(pattern.slice(1));
 const begins = (text: string, pattern: string): boolean =>
   pattern === "*" ? text !== "" : text.startsWith(pattern.slice(0, -1));
 
-/** `ISSUER/SUBJECT` by Istio's rules: issuers have slashes, so the last one parts the two; each needs its claim, also for `*`. */
+/**
+ * Matches `ISSUER/SUBJECT` by Istio's rules. Issuers contain slashes, so the last slash is the
+ * separator. Both claims must be present, even for `*`.
+ */
 export function isPrincipalOf(pattern: string, { claims }: EndUser): boolean {
   const [issuer, subject] = [claimAt(claims, ["iss"]), claimAt(claims, ["sub"])];
   if (typeof issuer !== "string" || typeof subject !== "string") return false;
@@ -54,7 +64,10 @@ export function isPrincipalOf(pattern: string, { claims }: EndUser): boolean {
 export const isAnyPrincipal = (patterns: Patterns, user: EndUser | undefined): boolean =>
   user !== undefined && patterns.some((pattern) => isPrincipalOf(pattern, user));
 
-/** For people: `ISSUER/SUBJECT`. Undefined: there is no valid token, or it lacks one of the two. */
+/**
+ * Formats `ISSUER/SUBJECT` for display. Undefined if there is no valid token, or it lacks either
+ * claim.
+ */
 export function principalText(user: EndUser | undefined): string | undefined {
   if (user === undefined) return undefined;
   const [issuer, subject] = [claimAt(user.claims, ["iss"]), claimAt(user.claims, ["sub"])];

@@ -1,20 +1,23 @@
-// An outside authority as the data path asks it: part of the snapshot. Data only.
+// Snapshot types for an external authorization (ext_authz) provider.
 
 interface ExtAuthzCommon {
-  /** The provider's, in the MeshConfig. */
+  /** The provider's name in the MeshConfig. */
   readonly name: string;
-  /** Its service, as the host that clients dial. */
+  /** The host name of the provider's service. */
   readonly host: string;
   readonly port: number;
   readonly timeoutMs: number;
   readonly failsOpen: boolean;
   readonly statusOnError: number;
-  /** Absent: it does not see the request's body. */
+  /** Absent: the request body is not sent to the provider. */
   readonly body?:
     | { readonly bytesMax: number; readonly allowsPartial: boolean; readonly isRaw: boolean }
     | undefined;
 }
-/** Envoy's ext_authz, in one of its forms; the lists are those of MeshConfig (agent/api/ironmesh/mesh-config.ts), with names in lower case. */
+/**
+ * Envoy's ext_authz over gRPC or HTTP. The header lists come from the MeshConfig
+ * (agent/api/ironmesh/mesh-config.ts), with names in lower case.
+ */
 export type ExtAuthzProvider =
   | (ExtAuthzCommon & { readonly form: "grpc" })
   | (ExtAuthzCommon & {

@@ -1,33 +1,46 @@
-// Ports on which an agent takes clients of its own (Istio's Gateway), as the data path reads them.
+// Snapshot types for the gateway ports that an agent serves (Istio's Gateway), and the selection of
+// a server by SNI.
 import type { TlsSettings } from "../base/net/tls-settings.ts";
 import type { GatewaySettings, InboundPort, LocalWorkload } from "./local-workload.ts";
 import { wildcardMatches } from "./match/hosts.ts";
 import type { HttpRoute, TcpRoute } from "./routing.ts";
 
 export interface GatewayPort {
-  /** Index into Snapshot.workloads. The agent serves the port as this workload: its policies, tokens and limits hold, and it is the caller. */
+  /**
+   * Index into Snapshot.workloads. The agent serves the port as this workload: its policies, JWT
+   * rules and limits apply, and upstream calls use its identity.
+   */
   readonly workload: number;
   /** Absent: every address of the host. */
   readonly address?: string | undefined;
-  /** As policies ask for it. */
+  /** The port as policies see it. */
   readonly at: InboundPort;
-  /** Clients come by a load balancer that says so first (protocol/proxy-header.ts). */
+  /**
+   * Clients connect through a load balancer that sends a PROXY protocol header first
+   * (protocol/proxy-header.ts).
+   */
   readonly hasProxyHeader?: true | undefined;
   readonly serves: GatewayHttp | GatewayTcp | GatewayTls;
-  /** What callers within the mesh find there, who come by its own mTLS. Absent: the same. */
+  /**
+   * The configuration for clients in the mesh, which connect over mesh mTLS. Absent: the same as
+   * `serves`.
+   */
   readonly members?: GatewayHttp | GatewayTcp | undefined;
 }
 
-/** A UDP port of that kind, on every address of the host. */
+/** A UDP gateway port, on every address of the host. */
 export interface GatewayDatagrams {
-  /** As GatewayPort has them. */
+  /** As in GatewayPort. */
   readonly workload: number;
   readonly at: InboundPort;
-  /** The first holds. None: datagrams are dropped. */
+  /** The first route applies. If there is none, datagrams are dropped. */
   readonly routes: readonly TcpRoute[];
 }
 
-/** What policies see of a port that the agent serves itself. PeerAuthentications do not hold there: clients are no members of the mesh. */
+/**
+ * Describes a gateway port for policy evaluation. PeerAuthentications do not apply, because its
+ * clients are not members of the mesh.
+ */
 export const gatewayPort = (appPort: number, { trustedProxies }: GatewaySettings): InboundPort => ({
   appAddress: "",
   appPort,
@@ -37,7 +50,10 @@ export const gatewayPort = (appPort: number, { trustedProxies }: GatewaySettings
   ...(trustedProxies === undefined ? {} : { trustedProxies }),
 });
 
-/** Any may be a gateway's: its Gateways say which are. */
+/**
+ * Finds a workload's inbound port. For a gateway workload any port qualifies, because its Gateways
+ * define the ports.
+ */
 export const portOf = (
   { ports, selector }: Pick<LocalWorkload, "ports" | "selector">,
   port: number,
@@ -45,45 +61,56 @@ export const portOf = (
   ports.find(({ appPort }) => appPort === port) ??
   (selector.is === "agent" ? gatewayPort(port, selector) : undefined);
 
-/** Clients speak TLS, and the name that they ask for chooses the server. */
+/** A TLS port, on which the SNI selects the server. */
 export interface GatewayTls {
   readonly is: "tls";
   readonly servers: readonly GatewayTlsServer[];
 }
 
 export interface GatewayTlsServer {
-  /** Lower case: names, `*.x` for all below x, `*-x` for all that end so, `*` for all and for clients that ask for none. */
+  /**
+   * Lower case: exact names, `*.x` for all subdomains of x, `*-x` for that suffix, or `*` for all,
+   * including clients without SNI.
+   */
   readonly serverNames: readonly string[];
-  /** Absent: what clients say passes as it comes. */
+  /** Absent: TLS passthrough. */
   readonly terms?: TlsSettings | undefined;
   readonly serves: GatewayHttp | GatewayTcp;
-  /** A connection to another server is not for its hosts, as the Gateway API wants it. */
+  /**
+   * This server's hosts must not be served on a connection to another server, as the Gateway API
+   * requires.
+   */
   readonly isApart?: true | undefined;
 }
 
 export interface GatewayHttp {
   readonly is: "http";
-  /** As InboundPort's. */
+  /** As in InboundPort. */
   readonly takesGrpcWeb?: true | undefined;
   readonly hosts: readonly VirtualHost[];
 }
 
 export interface GatewayTcp {
   readonly is: "tcp";
-  /** First match wins; what none matches is refused. */
+  /** The first match wins. A connection that matches no route is rejected. */
   readonly routes: readonly TcpRoute[];
 }
 
 export interface VirtualHost {
-  /** Lower case: names, `*.x` for all below x, `*-x` for all that end so, `*` for all. */
+  /**
+   * Lower case: exact names, `*.x` for all subdomains of x, `*-x` for that suffix, or `*` for all.
+   */
   readonly names: readonly string[];
-  /** First match wins. None: 404. */
+  /** The first match wins. Without a match, the response is 404. */
   readonly routes: readonly HttpRoute[];
-  /** Requests that did not come by TLS are sent to the same URL with https. */
+  /** Plaintext requests are redirected to the same URL with https. */
   readonly wantsHttps?: true | undefined;
 }
 
-/** By the name in a ClientHello; undefined: it has none. */
+/**
+ * Selects the server with the most specific match for an SNI. `name` is undefined if the
+ * ClientHello has none.
+ */
 export function tlsServerFor(
   { servers }: GatewayTls,
   name: string | undefined,

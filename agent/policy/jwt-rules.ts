@@ -1,23 +1,26 @@
-// What RequestAuthentication resources compile to, for one workload: part of the snapshot. Data only.
+// Snapshot types for the RequestAuthentications of one workload, as compiled.
 import type { PolicyScope } from "./policy-scope.ts";
 
-/** How one issuer's tokens are found, verified and passed on. A token must satisfy one rule of those that look where it stands. */
+/**
+ * How one issuer's tokens are located, verified and forwarded. A token must satisfy one of the
+ * rules that read its location.
+ */
 export interface TokenRule extends PolicyScope {
   /** `NAMESPACE/NAME` of the resource, and the rule in it: `spec.jwtRules[0]`. */
   readonly policy: string;
   readonly path: string;
   /** Absent: any. */
   readonly issuer?: string | undefined;
-  /** As bareAudience() has them. Absent: any. */
+  /** Normalised by bareAudience(). Absent: any. */
   readonly audiences?: readonly string[] | undefined;
   readonly keys: KeySource;
   readonly from: readonly TokenLocation[];
-  /** The app gets the token too. */
+  /** The token is forwarded to the app. */
   readonly isForwarded?: true | undefined;
-  /** Lower case, as the names in `claimHeaders`. */
+  /** Lower case, like the names in `claimHeaders`. */
   readonly payloadHeader?: string | undefined;
   readonly claimHeaders?: readonly ClaimHeader[] | undefined;
-  /** Claims that are several words in one text. */
+  /** Claims whose value is a space-delimited list. */
   readonly spaceDelimitedClaims: readonly string[];
 }
 
@@ -27,7 +30,7 @@ export type KeySource =
   | { readonly is: "url"; readonly url: string; readonly timeoutMs: number };
 
 export type TokenLocation =
-  /** `name` and `prefix` in lower case; a prefix is compared without regard to case. */
+  /** `name` and `prefix` are in lower case. The prefix is compared case-insensitively. */
   | { readonly is: "header"; readonly name: string; readonly prefix: string }
   | { readonly is: "param"; readonly name: string }
   | { readonly is: "cookie"; readonly name: string };

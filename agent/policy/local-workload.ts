@@ -10,11 +10,13 @@ import type { Telemetry } from "./telemetry.ts";
 
 export type OutboundPolicy = "allow_any" | "registry_only";
 
-/** What a client sees of the mesh. */
+/** The part of the mesh that is visible to a client. */
 export interface SidecarScope {
-  /** Ports of services that it does not see (hiddenKey). Absent: it sees all. */
+  /**
+   * Service ports that are hidden from the client, as hiddenKey values. Absent: all are visible.
+   */
   readonly hides?: readonly number[] | undefined;
-  /** Absent: as for the whole mesh. */
+  /** Absent: the mesh-wide policy. */
   readonly outboundPolicy?: OutboundPolicy | undefined;
 }
 
@@ -25,59 +27,73 @@ export interface LocalWorkload extends SidecarScope {
   readonly identity: string;
   readonly serviceAccount: string;
   readonly labels: Labels;
-  /** Who its processes are, as the redirect rules match them. */
+  /** Selects the workload's processes in the redirect rules. */
   readonly selector: ProcessSelector;
-  /** Absent: it is no task of a TaskWorkload. */
+  /** Absent: it is not a task of a TaskWorkload. */
   readonly task?: TaskLocations | undefined;
   /** Its own outbound listener on 127.0.0.1 and ::1; stable for the workload on this host. */
   readonly outboundPort: number;
   readonly ports: readonly InboundPort[];
-  /** Where its programs find services beside these services' own addresses. Absent: nowhere. */
+  /**
+   * Local listeners through which its processes reach services, besides the services' own
+   * addresses. Absent: none.
+   */
   readonly listeners?: readonly EgressListener[] | undefined;
   readonly authorization: Authorization;
-  /** How end users prove who they are. Absent: nobody looks for tokens. */
+  /** JWT rules for end users. Absent: tokens are not checked. */
   readonly tokenRules?: readonly TokenRule[] | undefined;
-  /** Absent: none. All that count a request must have room for it. */
+  /** Absent: none. A request passes only if every limit that applies to it has capacity left. */
   readonly rateLimits?: readonly RateLimit[] | undefined;
   /** Absent: none. */
   readonly concurrencyLimit?: ConcurrencyLimit | undefined;
-  /** Absent: its app is always ready. */
+  /** Absent: the app is always ready. */
   readonly probe?: ReadinessProbe | undefined;
-  /** Absent: no resource asks for any. */
+  /** Absent: no resource configures any. */
   readonly telemetry?: Telemetry | undefined;
 }
 
-/** An address and port at which a workload alone finds some services (Sidecar: `egress[].bind`). */
+/**
+ * An address and port through which only this workload reaches some services (Sidecar:
+ * `egress[].bind`).
+ */
 export interface EgressListener {
   readonly address: string;
   readonly port: number;
-  /** Requests go by their Host; else, and where there is one service alone, all goes to the first. */
+  /**
+   * True: requests are routed by their Host. Otherwise, or with a single service, all traffic goes
+   * to the first service.
+   */
   readonly isHttp: boolean;
   /** Indices into Snapshot.services. All have that port. */
   readonly services: readonly number[];
 }
 
-/** How many requests the workload answers at once, and who is next when there are more. */
+/** Limits the workload's concurrent requests and queues the excess fairly. */
 export interface ConcurrencyLimit {
   /** `NAMESPACE/NAME`. */
   readonly name: string;
-  /** Absent: measured. */
+  /** Absent: adaptive. */
   readonly maxRequests?: number | undefined;
-  /** Of one caller. */
+  /** Queue length per client. */
   readonly queueRequests: number;
   readonly queueMs: number;
-  /** The first that names a caller holds; others have weight 1. */
+  /** The first entry that matches a client applies. Other clients have weight 1. */
   readonly weights: readonly { readonly principals: readonly string[]; readonly weight: number }[];
-  /** First slots of the workload's block, and of those in which callers are counted (agent/resilience/fair-shares.ts). */
+  /**
+   * The first slot of the workload's block, and of each block in which clients are counted
+   * (agent/resilience/fair-shares.ts).
+   */
   readonly slot: number;
   readonly places: readonly number[];
 }
 
-/** A token bucket, or one for each caller. `requests` in `perMs`, at most `burst` at once. */
+/**
+ * A token bucket, shared or per client. Allows `requests` in `perMs`, and at most `burst` at once.
+ */
 export interface RateLimit {
-  /** `NAMESPACE/RATELIMIT:LIMIT`, as answers and metrics call it. */
+  /** `NAMESPACE/RATELIMIT:LIMIT`, as used in responses and metrics. */
   readonly name: string;
-  /** Any of these; none: every request. */
+  /** Any entry may match, and an empty list matches every request. */
   readonly to: readonly OperationMatch[];
   readonly byIdentity: boolean;
   readonly byAddress?: true | undefined;
@@ -86,22 +102,30 @@ export interface RateLimit {
   readonly requests: number;
   readonly perMs: number;
   readonly burst: number;
-  /** First of two shared slots: the bucket of all, and of callers for whom no other is left. Another rate has another slot. */
+  /**
+   * The first of two slots of the shared bucket, which also serves clients when no per-client
+   * bucket is free. A changed rate gets a new slot.
+   */
   readonly slot: number;
 }
 
 export interface GatewaySettings {
   readonly is: "agent";
-  /** Proxies before it that may say where a request began. Absent: none. */
+  /**
+   * Number of proxies in front of it that are trusted to report the client's address. Absent: none.
+   */
   readonly trustedProxies?: number | undefined;
-  /** Clients come by a load balancer that says so first (protocol/proxy-header.ts). */
+  /**
+   * Clients connect through a load balancer that sends a PROXY protocol header first
+   * (protocol/proxy-header.ts).
+   */
   readonly hasProxyHeader?: true | undefined;
 }
 
 export type ProcessSelector =
-  /** All that no other workload's selector names. */
+  /** All processes that no other workload selects. */
   | { readonly is: "others" }
-  /** None: the workload is a gateway, which the agent itself is. */
+  /** No processes: the workload is a gateway that the agent itself serves. */
   | GatewaySettings
   | { readonly is: "user"; readonly user: string }
   | { readonly is: "uid"; readonly uid: number }
@@ -114,31 +138,34 @@ export type ProcessSelector =
   /** Containers, by their addresses. */
   | { readonly is: "network"; readonly network: string };
 
-/** No process of this host's own network, so no rule knows the owner of what they send. */
+/**
+ * Containers are outside the host's network namespace, so no rule can match the owner of their
+ * packets.
+ */
 export const areContainers = ({ is }: ProcessSelector): boolean =>
   is === "container" || is === "network";
 
-/** Nor any other process that a rule could know. */
+/** True if the selector names no process that a redirect rule could match. */
 export const hasNoProcess = (selector: ProcessSelector): boolean =>
   selector.is === "agent" || selector.is === "others" || areContainers(selector);
 
-/** `auto`: look at the first bytes, with a deadline. `udp`: datagrams, and no connections at all. */
+/** `auto`: detected from the first bytes, with a deadline. `udp`: datagrams only. */
 export type Protocol = "http" | "tcp" | "auto" | "udp";
 
-/** The PeerAuthentication by which a port's mode holds. */
+/** The PeerAuthentication that sets a port's mTLS mode. */
 export interface MtlsSource {
   /** `NAMESPACE/NAME` */
   readonly policy: string;
-  /** The field in it. */
+  /** The path of the field that sets the mode. */
   readonly path: string;
-  /** It has a selector, and so holds for single workloads. */
+  /** The policy has a selector, so it applies to specific workloads. */
   readonly selects: boolean;
 }
 
 export interface AppEndpoint {
   readonly address?: string;
   readonly port: number;
-  /** For calls to this address alone. Absent: to all. */
+  /** Applies only to calls to this address. Absent: to all. */
   readonly for?: string;
 }
 
@@ -147,28 +174,40 @@ export interface InboundPort {
   /** Where the app listens. */
   readonly appAddress: string;
   readonly appPort: number;
-  /** Where the app is instead, by a Sidecar's word. `address`: absent where it is dialled at the address that its caller dialled; or `unix://PATH`. */
+  /**
+   * A Sidecar's override of where the app listens. `address` may be `unix://PATH`. If it is absent,
+   * the agent dials the address that the client dialled.
+   */
   readonly defaultEndpoint?: AppEndpoint | undefined;
-  /** Absent: as many connections and requests as come. */
+  /** Absent: connections and requests are unlimited. */
   readonly pool?: AppPool | undefined;
   readonly protocol: Protocol;
-  /** To an app of `http`: HTTP/2 without TLS and without being asked. Absent: HTTP/1.1. */
+  /** An `http` app receives cleartext HTTP/2 with prior knowledge. Absent: HTTP/1.1. */
   readonly speaks?: "http2" | undefined;
-  /** Declared GRPC-WEB: what clients say in that, the app gets as gRPC. */
+  /** Declared GRPC-WEB: gRPC-Web calls are translated to gRPC for the app. */
   readonly takesGrpcWeb?: true | undefined;
-  /** A container may be behind it: the host leads what comes to this port on to another address. */
+  /** A container may be behind the port: the host forwards its traffic to another address. */
   readonly isPublished?: true | undefined;
-  /** The app terminates TLS: `connection.sni` is what its clients' ClientHello names. */
+  /** The app terminates TLS, and `connection.sni` is read from the client's ClientHello. */
   readonly isTls?: true | undefined;
-  /** How the agent ends the TLS of callers, who come without mTLS. Absent: the app gets what they say. */
+  /**
+   * Settings for terminating the TLS of clients that do not use mesh mTLS. Absent: the app receives
+   * their bytes unchanged.
+   */
   readonly endsTls?: TlsSettings | undefined;
-  /** Proxies before the app that may say where a request began. Absent: none. */
+  /**
+   * Number of proxies in front of the app that are trusted to report the client's address. Absent:
+   * none.
+   */
   readonly trustedProxies?: number | undefined;
-  /** The app gets connections in plaintext while no agent runs. Absent: nobody gets through then. */
+  /** While no agent runs, connections reach the app in plaintext. Absent: they are rejected. */
   readonly isOpenWhileDown?: true | undefined;
   /** Always strict for UDP. */
   readonly mtls: "strict" | "permissive" | "disable";
-  /** The PeerAuthentication that says so. Absent: none does, or an older agent wrote the snapshot to disk. */
+  /**
+   * The PeerAuthentication that sets the mode. Absent: there is none, or an older agent wrote the
+   * snapshot to disk.
+   */
   readonly mtlsBy?: MtlsSource | undefined;
   /** Indices into Snapshot.services that this port backs, with the service's own port. */
   readonly services: readonly { readonly service: number; readonly port: number }[];

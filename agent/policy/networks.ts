@@ -1,9 +1,13 @@
-// Which hosts reach each other only by a gateway between networks, and which calls it passes on.
+// Multi-network rules: which hosts reach each other only through a gateway, and which services the
+// gateway exposes.
 import { parseServerName } from "../api/session/mesh-wire.ts";
 import type { NetworkGateway } from "../api/session/session.ts";
 import { meshHost, wildcardMatches } from "./match/hosts.ts";
 
-/** Whether hosts of `from` reach those of `to` only by a gateway. As in Istio, a network without any is reached directly. */
+/**
+ * True if hosts of `from` need a gateway to reach those of `to`. As in Istio, a network without a
+ * gateway is reached directly.
+ */
 export const needsGateway = (
   from: string | undefined,
   to: string | undefined,
@@ -14,13 +18,13 @@ export const needsGateway = (
   from !== to &&
   gateways.some(({ network }) => network === to);
 
-/** Hosts of a Gateway's server, as isExposed() reads them. */
+/** The hosts of a Gateway's server, in the form that isExposed() expects. */
 export const exposedBy = (
   { hosts }: { readonly hosts: readonly string[] },
   namespace: string,
 ): readonly string[] => hosts.map((host) => host.replace(/^\.\//, `${namespace}/`));
 
-/** `hosts` may name the service as Kubernetes does. */
+/** True if `hosts` cover the service. They may use its Kubernetes names. */
 export function isExposed(
   hosts: readonly string[],
   { host, name, namespace }: Readonly<Record<"host" | "name" | "namespace", string>>,
@@ -36,6 +40,6 @@ export function isExposed(
   });
 }
 
-/** A peer of another network, whose connection a gateway has passed on. */
+/** True for a peer in another network whose connection a gateway forwarded. */
 export const isViaGateway = ({ serverName }: { readonly serverName: string }): boolean =>
   parseServerName(serverName)?.host !== undefined;

@@ -1,28 +1,31 @@
-// JSON records in compressed form, found by text keys. The bytes are in shared memory, so all threads read one copy.
-// A table never changes: a new one shares every bucket that the change did not touch.
+// An immutable table of compressed JSON records, indexed by string keys. It lives in shared memory,
+// so all threads read one copy. An update returns a new table that shares every untouched bucket.
 import { TextPacker, unpack } from "./text-packer.ts";
 
 export interface PackedTable {
   readonly dictionary: SharedArrayBuffer;
-  /** By id. 32-bit words: the id, the count of bytes, the bytes. */
+  /** Buckets by id. Each record is in 32-bit words: the id, the byte count, then the bytes. */
   readonly records: readonly SharedArrayBuffer[];
-  /** By the hash of a key. 32-bit words: the hash, an id. */
+  /** Buckets by key hash. Each entry is two 32-bit words: the hash and an id. */
   readonly index: readonly SharedArrayBuffer[];
 }
 
 export interface TableRow {
-  /** A 32-bit integer that no other row has. */
+  /** A unique 32-bit integer. */
   readonly id: number;
   readonly keys: readonly string[];
   readonly value: unknown;
 }
 
 const BUCKETS = 64;
-/** The dictionary consists of the beginnings of so many rows. */
+/** The compression dictionary is built from the beginnings of this many rows. */
 const SAMPLES = 4;
 const SAMPLE_CHARS_MAX = 3_000;
 
-/** Ids of all rows with this key, and rarely of another row: keys are compared by 32 bits of a hash. */
+/**
+ * Returns the ids of all rows with this key. False positives are possible but rare, because only
+ * 32-bit hashes are compared.
+ */
 export function idsAt({ index }: PackedTable, key: string): number[] {
   const hash = hashOfText(key);
   const words = wordsOf(index, hash);
@@ -43,7 +46,7 @@ export function idsOf(table: PackedTable, other?: PackedTable): number[] {
   });
 }
 
-/** A new copy at each call. Undefined: the table has no such row. */
+/** Decodes a fresh copy on each call. Returns undefined if the table has no such row. */
 export function readRow<T>(table: PackedTable, id: number): T | undefined {
   const words = wordsOf(table.records, id);
   for (let at = 0; at < words.length; at += wordCount(words[at + 1] as number)) {
@@ -88,7 +91,7 @@ export function withRows(
   };
 }
 
-/** FNV-1a over UTF-16 units, mixed at its end, because the low bits choose the bucket. */
+/** FNV-1a over UTF-16 units, with a final mix because the low bits choose the bucket. */
 export function hashOfText(text: string): number {
   let hash = 0x811c_9dc5;
   for (let at = 0; at < text.length; at++) hash = Math.imul(hash ^ text.charCodeAt(at), 0x100_0193);

@@ -2,31 +2,43 @@
 import { bareHost, wildcardMatches } from "./match/hosts.ts";
 
 export interface PolicyScope {
-  /** Ports of the app, of a policy with targets. Undefined: all. */
+  /** The app ports of a policy with targetRefs. Undefined: all ports. */
   readonly ports?: readonly number[] | undefined;
-  /** Hosts of the services that have those ports; calls to other services there are not meant. Absent: all calls are. */
+  /**
+   * Hosts of the targeted services. Calls to other services on the same ports are out of scope.
+   * Absent: all calls are in scope.
+   */
   readonly services?: readonly string[] | undefined;
-  /** Beside those ports. */
+  /** Gateway clients that are in scope in addition to those ports. */
   readonly clients?: readonly ListenerClients[] | undefined;
 }
 
 interface CalledPort {
   readonly port: number;
-  /** A TCP port of the same number is another one. */
+  /** A TCP port with the same number is a different port. */
   readonly isUdp?: true | undefined;
-  /** Host of the service that was called. Undefined: the caller has no agent that tells, so it could be any. */
+  /**
+   * Host of the called service. Undefined: the client has no agent to name it, so it could be any
+   * service.
+   */
   readonly service?: string | undefined;
 }
 
-/** Clients of some of the listeners that share a gateway's port: those whose host the listeners have, and no other listener has more exactly. */
+/**
+ * The clients of some of the listeners that share a gateway port. A client belongs to them if its
+ * host matches, and no other listener matches more specifically.
+ */
 export interface ListenerClients extends CalledPort {
-  /** Lower case: names, `*.x` for all below x, `*` for all and for clients that ask for none. */
+  /**
+   * Lower case: exact names, `*.x` for all subdomains of x, or `*` for all, including clients that
+   * send no host.
+   */
   readonly hosts: readonly string[];
   /** Hosts of the other listeners of the port. */
   readonly others: readonly string[];
 }
 
-/** `host`: Host or :authority as sent, or the name in a ClientHello. */
+/** True if the policy applies to the call. `host` is Host or :authority as sent, or the SNI. */
 export function isInScope(
   { ports, services, clients }: PolicyScope,
   { port, isUdp, service }: CalledPort,
@@ -44,7 +56,10 @@ export function isInScope(
   });
 }
 
-/** Length of the closest host; a name itself is closer than any wildcard. 0: none has it. */
+/**
+ * Returns the length of the most specific matching host, or 0 without a match. An exact match beats
+ * any wildcard.
+ */
 const bestMatchLength = (hosts: readonly string[], name: string): number => {
   let found = 0;
   for (const host of hosts) {

@@ -1,7 +1,7 @@
-// What policy and routing ask of a request and of who sends it.
+// The view of a request and its client that policies and routing evaluate.
 import type { EndUser } from "./end-user.ts";
 
-/** What policy may ask about a request. The proxy decodes each answer only when it is asked for. */
+/** The request attributes that policies can read. The proxy decodes each one lazily. */
 export interface RequestView {
   readonly method: string;
   /** Normalised path with query, as it will be forwarded. */
@@ -9,15 +9,18 @@ export interface RequestView {
   /** Host or :authority as sent. */
   readonly authority: string;
   readonly scheme: string;
-  /** Of the token that was verified; undefined: it came without one, or no RequestAuthentication holds. */
+  /**
+   * The end user of the verified token. Undefined: the request has no token, or no
+   * RequestAuthentication applies.
+   */
   readonly user?: EndUser | undefined;
-  /** Names of fields that outside authorities added. */
+  /** Names of the headers that ext_authz providers added. */
   readonly addedNames?: readonly string[] | undefined;
   /** Values of a repeated field joined with "," (RFC 9110 5.3); undefined when absent. */
   header(lowerCaseName: string): string | undefined;
 }
 
-/** Who is on the other side, as far as it is proven. */
+/** The authenticated peer of the connection. */
 export interface Caller {
   /** SPIFFE ID from mTLS; undefined for plaintext. */
   readonly identity: string | undefined;

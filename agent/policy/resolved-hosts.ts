@@ -1,26 +1,29 @@
-// What the threads of an agent tell each other of host names that endpoints have: one looks them up, the main thread keeps the last good
-// answer, all dial what it says.
+// Messages between an agent's threads about DNS resolution of endpoint host names. One data thread
+// resolves a name, the main thread caches the last good result, and all threads dial its addresses.
 
 export type ResolutionEvent =
   | {
       readonly is: "answered";
       readonly name: string;
-      /** IPv4 first, each family in its answer's order; none: there are none. */
+      /** IPv4 first, each family in the order of its response. Empty: the name has no addresses. */
       readonly addresses: readonly string[];
-      /** Left out, each with why. */
+      /** Forbidden addresses that were dropped, each with the reason. */
       readonly refused: readonly string[];
       readonly ttlSeconds: number;
       readonly resolver: string;
     }
   | { readonly is: "failed"; readonly name: string; readonly reason: string }
-  /** Nobody uses it any more. */
+  /** The name is no longer in use. */
   | { readonly is: "unused"; readonly name: string };
 
-/** Of one name, as all threads are told. */
+/** The resolution of one name, as sent to all threads. */
 export interface ResolvedHost {
   readonly name: string;
-  /** By place: an address keeps its place, and so its counters, from answer to answer. Undefined: the name is not looked up any more. */
+  /**
+   * Addresses by position. An address keeps its position, and therefore its counters, across
+   * responses. Undefined: the name is no longer resolved.
+   */
   readonly positions: readonly (string | undefined)[] | undefined;
-  /** What a logical name stands for. */
+  /** The address that a LOGICAL_DNS endpoint uses. */
   readonly first: string | undefined;
 }

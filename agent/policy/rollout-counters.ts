@@ -1,21 +1,22 @@
-// An agent's counts of each rollout, in slots that all its threads share: the data path writes them, the main thread reports them to the server.
+// Layout of an agent's rollout counters, in slots that all its threads share. The data path writes
+// them, and the main thread reports them to the server.
 import type { Slots } from "../base/slots.ts";
 import { GROUP_SIZE, type Group } from "./canary-analysis.ts";
 import type { Rollout } from "./routing.ts";
 
 /** Positions in Rollout.slots. */
 export const COUNTER = {
-  /** 1: this agent sends nothing to the new version any more. */
+  /** 1 if this agent has stopped sending requests to the new version. */
   stopped: 0,
-  /** Requests that the new version has not begun to answer. */
+  /** Requests that are waiting for the new version to begin its response. */
   waiting: 1,
-  /** The same of the old version. */
+  /** Requests that are waiting for the old version to begin its response. */
   waitingBefore: 2,
-  /** Requests that the new version has answered. */
+  /** Requests that the new version has responded to. */
   responded: 3,
   before: 4,
   now: 4 + GROUP_SIZE,
-  /** Both groups, as they were when the guard last began anew. */
+  /** A copy of both groups from the last time that the agent's own canary check restarted. */
   base: 4 + 2 * GROUP_SIZE,
 } as const;
 export const ROLLOUT_COUNTERS = COUNTER.base + 2 * GROUP_SIZE;
@@ -26,7 +27,7 @@ export interface RolloutCounts {
   readonly now: Group;
 }
 
-/** Since the step began on this host. */
+/** Reads the counts since the step began on this host. */
 export function countsOf({ slots: indices }: Rollout, slots: Slots): RolloutCounts {
   const read = (from: number): number[] =>
     indices.slice(from, from + GROUP_SIZE).map((slot) => slots.read(slot));

@@ -1,4 +1,4 @@
-// What a snapshot says of routes: which requests and connections they match, and what happens to these.
+// Snapshot types for HTTP and TCP routes: their match conditions and actions.
 import type { Labels } from "./match/labels.ts";
 
 export type StringMatch =
@@ -20,7 +20,7 @@ export interface ClaimMatch {
   readonly match: StringMatch;
 }
 
-/** All that is given must hold. */
+/** All specified conditions must match. */
 export interface HttpMatch {
   readonly name?: string | undefined;
   readonly uri?: StringMatch | undefined;
@@ -31,7 +31,7 @@ export interface HttpMatch {
   readonly headers?: readonly NamedMatch[] | undefined;
   readonly withoutHeaders?: readonly NamedMatch[] | undefined;
   readonly queryParams?: readonly NamedMatch[] | undefined;
-  /** Of the end user's token. */
+  /** Claims of the end user's token. */
   readonly claims?: readonly ClaimMatch[] | undefined;
   readonly withoutClaims?: readonly ClaimMatch[] | undefined;
   readonly port?: number | undefined;
@@ -42,12 +42,14 @@ export interface HttpMatch {
 export interface HttpRoute {
   /** For logs: `NAMESPACE/VIRTUALSERVICE:ROUTE_NAME_OR_INDEX`, or `default`. */
   readonly name: string;
-  /** Any of these; none: everything matches. compile() gives each match a route of its own, so there is at most one, and what
-   *  a prefix rewrite replaces is `matches[0]`. */
+  /**
+   * Any entry may match, and an empty list matches everything. compile() creates one route per
+   * match, so there is at most one entry. A prefix rewrite replaces the prefix of `matches[0]`.
+   */
   readonly matches: readonly HttpMatch[];
   readonly action: ForwardAction | RedirectAction | DirectAction;
   readonly headers: HeaderOps;
-  /** Its requests are counted under this name. Absent: not by themselves. */
+  /** Its requests are counted under this name. Absent: they are not counted separately. */
   readonly statPrefix?: string | undefined;
 }
 
@@ -56,7 +58,7 @@ export interface HeaderOps {
   readonly response: HeaderEdit;
 }
 export interface HeaderEdit {
-  /** Values of `set` and `add` have operators (agent/base/format/field-format.ts). */
+  /** Values of `set` and `add` contain command operators (agent/base/format/field-format.ts). */
   readonly isFormat?: true | undefined;
   readonly set: readonly HeaderField[];
   readonly add: readonly HeaderField[];
@@ -67,26 +69,29 @@ export type HeaderField = readonly [name: string, value: string];
 export interface ForwardAction {
   readonly is: "forward";
   readonly destinations: readonly Destination[];
-  /** Whole request, retries included; undefined: none (Istio's default). */
+  /** Timeout for the whole request, including retries. Undefined: none (Istio's default). */
   readonly timeoutMs: number | undefined;
   readonly retry: RetryPolicy | undefined;
   readonly rewrite: Rewrite | undefined;
   readonly fault: Fault | undefined;
-  /** Destinations that get a copy of so many requests. Absent: none. */
+  /** Destinations that receive a copy of a percentage of the requests. Absent: none. */
   readonly mirrors?: readonly MirrorPolicy[] | undefined;
-  /** Absent: pages of other origins are the app's matter. */
+  /** Absent: the app handles CORS itself. */
   readonly cors?: CorsPolicy | undefined;
 }
 
 export interface MirrorPolicy {
-  /** As Destination's. */
+  /** As in Destination. */
   readonly cluster: number | undefined;
   readonly percent: number;
 }
 
-/** Lists are as the fields of a response write them; empty: the field is left out. `*` in `methods` and `headers` is what is asked for. */
+/**
+ * Lists are preformatted as response header values. An empty value omits the header. `*` in
+ * `methods` and `headers` echoes the preflight request.
+ */
 export interface CorsPolicy {
-  /** Any of these; the exact text `*` is every origin. */
+  /** Any entry may match. The exact value `*` matches every origin. */
   readonly origins: readonly StringMatch[];
   readonly methods: string;
   readonly headers: string;
@@ -99,34 +104,40 @@ export interface CorsPolicy {
 }
 
 export interface Destination {
-  /** Index into Snapshot.clusters; undefined: a subset or host that does not exist (503, NC). */
+  /** Index into Snapshot.clusters. Undefined: the subset or host does not exist (503, NC). */
   readonly cluster: number | undefined;
   /** Relative to the sum over the route. */
   readonly weight: number;
   readonly headers: HeaderOps;
-  /** In the place of the request's, unless the route rewrites that itself. */
+  /** Replaces the request's authority, unless the route rewrites it. */
   readonly authority?: string | undefined;
-  /** The Rollout that divides requests here. Absent: none. */
+  /** The Rollout that splits these requests. Absent: none. */
   readonly rollout?: RolloutPart | undefined;
 }
 
 export interface RolloutPart {
   /** Index into Snapshot.rollouts. */
   readonly at: number;
-  /** The new version, which gets its share of them. Absent: this is the new version. */
+  /**
+   * The new version, which gets its share of the requests. Absent: this destination is the new
+   * version.
+   */
   readonly to?: Destination | undefined;
 }
 
 export interface Rollout {
   /** `NAMESPACE/NAME` */
   readonly name: string;
-  /** As RolloutStatus has it. */
+  /** Identifies the step. See RolloutStatus. */
   readonly sinceMs: number;
-  /** Of the new version. */
+  /** The new version's share of requests. */
   readonly percent: number;
-  /** Clients with the same value go to the same version. Absent: by chance. */
+  /**
+   * Clients with the same value of this cookie go to the same version. Absent: requests are
+   * assigned randomly.
+   */
   readonly cookie?: string | undefined;
-  /** One shared slot for each counter; agent/policy/rollout-counters.ts says what each counts. */
+  /** One shared slot per counter, laid out as in agent/policy/rollout-counters.ts. */
   readonly slots: readonly number[];
 }
 
@@ -144,9 +155,9 @@ export interface RetryPolicy {
   /** From `retriable-status-codes` and bare numbers in retryOn. */
   readonly statusCodes: readonly number[];
   readonly backoffBaseMs: number;
-  /** A retry may go where a try has failed. */
+  /** A retry may go to an endpoint that already failed. */
   readonly mayRepeat?: true | undefined;
-  /** Retries go to endpoints farther away, where those near by keep failing. */
+  /** Retries go to more distant localities if the near endpoints keep failing. */
   readonly retriesRemoteLocalities?: true | undefined;
 }
 export type RetryCondition =
@@ -172,7 +183,7 @@ export interface Fault {
 
 interface AbortFault {
   readonly status: number;
-  /** To a gRPC client. Absent: what `status` is to one. */
+  /** The status for gRPC clients. Absent: derived from `status`. */
   readonly grpcStatus?: number | undefined;
   readonly percent: number;
 }
@@ -180,7 +191,7 @@ interface AbortFault {
 export interface RedirectAction {
   readonly is: "redirect";
   readonly status: number;
-  /** In the place of the prefix that the route matched. */
+  /** Replaces the prefix that the route matched. */
   readonly prefixRewrite?: string | undefined;
   readonly uri?: string | undefined;
   readonly authority?: string | undefined;
@@ -193,19 +204,22 @@ export interface DirectAction {
   readonly is: "direct";
   readonly status: number;
   readonly body: string;
-  /** In its place, for what is no text: base64. */
+  /** A binary body in base64, which replaces `body`. */
   readonly bytes?: string | undefined;
   readonly cors?: CorsPolicy | undefined;
 }
 
 export interface TcpRoute {
   readonly name: string;
-  /** Any of these; none: every connection. */
+  /** Any entry may match, and an empty list matches every connection. */
   readonly matches: readonly TcpMatch[];
   readonly destinations: readonly Destination[];
 }
 export interface TcpMatch {
-  /** Of a ClientHello, lower case: a name, or `*.x` for all below x, or `*` for all, nameless ones too. */
+  /**
+   * SNI in lower case: an exact name, `*.x` for all subdomains of x, or `*` for all, including
+   * clients without SNI.
+   */
   readonly serverNames?: readonly string[] | undefined;
   readonly destinationCidrs?: readonly string[] | undefined;
   readonly port?: number | undefined;

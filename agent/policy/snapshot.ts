@@ -1,7 +1,9 @@
-// What one agent runs: the frozen, compiled view of the mesh. Plain data, so it is cloned to worker threads and written to
-// disk as it is. control/ makes it (by compile.ts), proxy/ reads it; this file, with routing.ts and clusters.ts, is all the two share.
-// Numbers that must hold per agent live in shared slots (base/slots.ts); their indices are part of the snapshot and stay
-// the same for the same cluster and endpoint from one snapshot to the next (SlotBook in compile.ts).
+// The snapshot: the frozen, compiled view of the mesh that one agent runs. It is plain data, so it
+// can be cloned to worker threads and written to disk unchanged. control/ builds it with
+// compile.ts, and proxy/ reads it. They share only this file, routing.ts and clusters.ts.
+//
+// Per-agent counters live in shared slots (base/slots.ts). The snapshot holds their indices, which
+// stay the same for a cluster or endpoint across snapshots (SlotAllocator).
 
 import type { FailClosedResource } from "../api/session/session.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
@@ -12,37 +14,49 @@ import type { HttpRoute, Rollout, TcpRoute } from "./routing.ts";
 import type { Telemetry } from "./telemetry.ts";
 
 export interface Snapshot {
-  /** Rises when the server's state was replaced; a lower version is refused unless the epoch rose. */
+  /**
+   * Increases when the server's state is replaced. A lower version is rejected unless the epoch
+   * increased.
+   */
   readonly epoch: number;
   readonly version: number;
   readonly trustDomain: string;
   readonly host: HostView;
   readonly workloads: readonly LocalWorkload[];
-  /** Ports that the agent itself serves. Absent: none. */
+  /** Gateway ports that the agent itself serves. Absent: none. */
   readonly gateways?: readonly GatewayPort[] | undefined;
-  /** UDP ports of the same kind. Absent: none. */
+  /** UDP gateway ports. Absent: none. */
   readonly udpGateways?: readonly GatewayDatagrams[] | undefined;
-  /** SPIFFE IDs of agents that serve gateways, here or elsewhere. They may say whose certificate they saw. Absent: none. */
+  /**
+   * SPIFFE IDs of the agents that serve gateways, on any host. They are trusted to forward client
+   * certificate details. Absent: none.
+   */
   readonly gatewayIdentities?: readonly string[] | undefined;
   readonly services: readonly Service[];
   readonly clusters: readonly Cluster[];
   readonly endpoints: readonly Endpoint[];
-  /** More services, which are packed. Tables opens them; wholeSnapshot() lists all. Absent: the lists above are complete. */
+  /**
+   * Further services, in packed form. Tables unpacks them on demand, and wholeSnapshot() lists all.
+   * Absent: the lists above are complete.
+   */
   readonly parts?: SnapshotParts | undefined;
-  /** Under way, with requests for both versions. Absent: none. */
+  /** Rollouts in progress, which send requests to both versions. Absent: none. */
   readonly rollouts?: readonly Rollout[] | undefined;
-  /** What happens to redirected traffic to unknown destinations: only `all` mode redirects such traffic. */
+  /** Handling of traffic to unknown destinations. Only `all` mode redirects such traffic. */
   readonly outboundPolicy: OutboundPolicy;
-  /** What is done to the path of a request before anybody reads it (protocol/http1/normalize.ts). Absent: "base". */
+  /**
+   * Path normalisation, applied before anything reads the path (protocol/http1/normalize.ts).
+   * Absent: "base".
+   */
   readonly pathNormalization?:
     | "none"
     | "merge_slashes"
     | "decode_and_merge_slashes"
     | "strict"
     | undefined;
-  /** From the next start on. Absent: one a core. */
+  /** Takes effect at the next start. Absent: one per core. */
   readonly dataThreads?: number | undefined;
-  /** Resources that this version knows only in part; absent: none. */
+  /** Resources that this build supports only in part and runs in fail-closed form. Absent: none. */
   readonly failClosed?: readonly FailClosedResource[] | undefined;
 }
 
@@ -50,32 +64,38 @@ export interface Snapshot {
 export interface SnapshotParts {
   /** Its rows are of type Part. */
   readonly table: PackedTable;
-  /** For the host, then for each workload: a name that all clients with the same Sight share. */
+  /**
+   * A viewer name for the host, then one for each workload. Clients with the same SidecarScope
+   * share a name.
+   */
   readonly viewers: readonly string[];
   /** The viewers from which some part hides a port. */
   readonly limited: readonly string[];
-  /** Ports on which a service of some part may speak HTTP, or takes TLS. */
+  /** Ports on which a service in some part may use HTTP, or uses TLS. */
   readonly httpPorts: readonly number[];
   readonly tlsPorts: readonly number[];
-  /** A checksum of all their names. */
+  /** A checksum of the names of all packed services. */
   readonly names: number;
-  /** EndpointSlots.hostHealth of all their endpoints. Data threads do not get it. */
+  /** EndpointSlots.hostHealth of all packed endpoints. Not sent to data threads. */
   readonly hostSlots?: readonly (readonly [host: string, slot: number])[] | undefined;
 }
 
-/** What it sees is what programs of no workload do. */
+/** This host. Its scope applies to processes that belong to no workload. */
 export interface HostView extends SidecarScope {
   readonly name: string;
-  /** SPIFFE ID that speaks for processes of no workload. */
+  /** The SPIFFE ID used for processes of no workload. */
   readonly identity: string;
   readonly addresses: readonly string[];
-  /** Where another program listens than the workload that declared the port (agent/base/net/listen-address.ts). Seen by the agent, not compiled; absent: nowhere. */
+  /**
+   * Listen addresses where another program holds a port that a workload declared
+   * (agent/base/net/listen-address.ts). Detected by the agent, not compiled. Absent: none.
+   */
   readonly portConflicts?: readonly string[] | undefined;
-  /** For programs of no workload. Absent: no resource asks for any. */
+  /** For processes of no workload. Absent: no resource configures any. */
   readonly telemetry?: Telemetry | undefined;
 }
 
-/** A port of a service, as an index into Snapshot.services, in one number. */
+/** Packs an index into Snapshot.services and a port into one number. */
 export const hiddenKey = (service: number, port: number): number => service * 65_536 + port;
 
 export interface Service {
@@ -83,20 +103,26 @@ export interface Service {
   readonly host: string;
   readonly name: string;
   readonly namespace: string;
-  /** All names that mean it, lower case, without final dot, the canonical one first. Bare names as this host sees them. DNS answers
-   *  them where there is a virtual address; `*.x` of a ServiceEntry never has one. */
+  /**
+   * All names of the service, canonical name first, in lower case and without a trailing dot. Bare
+   * names are as this host resolves them. DNS resolves them if the service has a virtual IP, which
+   * a ServiceEntry's `*.x` never has.
+   */
   readonly names: readonly string[];
   readonly vip4: string | undefined;
   readonly vip6: string | undefined;
-  /** Further addresses that mean this service when dialled: a ServiceEntry's own. */
+  /** A ServiceEntry's own addresses, which also identify this service when dialled. */
   readonly addresses?: readonly string[] | undefined;
-  /** Blocks of addresses that mean it where nobody else is known. */
+  /** CIDR blocks that identify this service if the address belongs to no other. */
   readonly blocks?: readonly string[] | undefined;
   /** True for a ServiceEntry of location MESH_EXTERNAL. */
   readonly isExternal: boolean;
-  /** Index into Snapshot.services of a wildcard (`*.x`) that stands for this name, too. Absent: the service is declared by its own name. */
+  /**
+   * Index into Snapshot.services of a wildcard (`*.x`) that covers this name. Absent: the service
+   * is declared under its own name.
+   */
   readonly within?: number | undefined;
-  /** No client here sees it, so that DNS leaves its names to the resolvers. */
+  /** No local client can see it, so DNS forwards its names to the resolvers. */
   readonly isUnseen?: true | undefined;
   readonly ports: readonly ServicePort[];
 }
@@ -105,25 +131,34 @@ export interface ServicePort {
   readonly port: number;
   readonly name: string;
   readonly protocol: Protocol;
-  /** As InboundPort's; for endpoints that no agent guards. */
+  /** As in InboundPort, for endpoints without an agent. */
   readonly speaks?: "http2" | undefined;
-  /** As InboundPort's. */
+  /** As in InboundPort. */
   readonly takesGrpcWeb?: true | undefined;
-  /** First match wins. Always ends in a route that matches all, unless a VirtualService left a gap (then: 404, NR). */
+  /**
+   * The first match wins. Ends in a catch-all route, unless a VirtualService leaves a gap (404,
+   * NR).
+   */
   readonly httpRoutes: readonly HttpRoute[];
   readonly tcpRoutes: readonly TcpRoute[];
-  /** Declared TLS or HTTPS: carried as it comes, and sent where its ClientHello wants to go. */
+  /** Declared TLS or HTTPS: forwarded unchanged and routed by SNI. */
   readonly isTls?: true | undefined;
-  /** What goes to that port and is nobody else's goes there: the service has no address of its own. */
+  /** The service has no address, so it receives all otherwise unclaimed traffic to this port. */
   readonly takesAll?: true | undefined;
-  /** Where they are, they decide instead of `tcpRoutes`, and what none matches is refused. */
+  /** If present, these replace `tcpRoutes`, and a connection that matches none is rejected. */
   readonly tlsRoutes?: readonly TcpRoute[] | undefined;
   /** The cluster of the whole service at this port. */
   readonly cluster: number;
-  /** By which it is reached without routes and rules. Absent: every client here sees the service. */
+  /**
+   * The cluster for reaching the service without routes and rules. Absent: every local client can
+   * see the service.
+   */
   readonly bare?: number | undefined;
-  /** Changes for clients of these namespaces or workloads (agent/policy/match/exported.ts), because a DestinationRule of theirs overrides the service's own (Istio looks
-   *  in the client's namespace first). Read through Tables, which knows the client. */
+  /**
+   * Overrides for clients in these namespaces or workloads (agent/policy/match/exported.ts). Their
+   * DestinationRule overrides the service's, because Istio checks the client's namespace first.
+   * Read it through Tables, which has the client.
+   */
   readonly inNamespace?: { readonly [clientNamespace: string]: PortView } | undefined;
 }
 

@@ -1,7 +1,7 @@
-// The Telemetry of one workload or host, as the snapshot holds it. Data only.
+// Snapshot types for the Telemetry of one workload or host.
 import type { LogFormat } from "../api/telemetry/access-format.ts";
 
-/** Each field is absent unless a resource asks for it. */
+/** Each field is absent unless a resource configures it. */
 export interface Telemetry {
   readonly accessLogs?: { readonly [side in Side]: readonly AccessRule[] } | undefined;
   /** Absent: the metrics port shows all series unchanged. */
@@ -12,9 +12,9 @@ export interface Telemetry {
 /** `client`: outbound requests, and those of a gateway. `server`: inbound requests. */
 export type Side = "client" | "server";
 
-/** A receiver of OTLP: a port of a service of the mesh. */
+/** An OTLP receiver: a port of a service in the mesh. */
 export interface Collector {
-  /** The provider's, in the MeshConfig. */
+  /** The provider's name in the MeshConfig. */
   readonly name: string;
   readonly host: string;
   readonly port: number;
@@ -44,16 +44,19 @@ export interface MetricsOverride {
 export interface Tracing {
   readonly side: Side;
   readonly collector: Collector;
-  /** 0 to 100, of the requests for which no earlier hop decided. */
+  /** 0 to 100, applied to requests without an earlier sampling decision. */
   readonly percent: number;
-  /** Sampled traces a second that callers without an identity may bring. Absent: the default of the role. */
+  /**
+   * Maximum sampled traces per second that are continued for clients without an identity. Absent:
+   * the default of the role.
+   */
   readonly externalPerSecond?: number | undefined;
   /** The next hop always gets these headers. */
   readonly formats: readonly ("W3C" | "B3" | "B3_SINGLE")[];
   readonly tags: readonly CustomTag[];
   readonly tagBytesMax: number;
   readonly hasIstioTags: boolean;
-  /** The resource of spans includes OTEL_RESOURCE_ATTRIBUTES. */
+  /** The spans' resource includes OTEL_RESOURCE_ATTRIBUTES. */
   readonly readsEnvironment: boolean;
 }
 
@@ -69,7 +72,10 @@ export interface CustomTag {
 /** The main thread writes to these (agent/control/admin/agent-logs.ts). */
 export type LogDestination =
   | { readonly is: "stdout" }
-  /** `name`: of a file in the agent's log directory. `maxFiles`: rotated files that are kept. `maxBytes` 0: no rotation. */
+  /**
+   * `name` is a file in the agent's log directory. `maxFiles` rotated files are kept. `maxBytes` 0
+   * disables rotation.
+   */
   | {
       readonly is: "file";
       readonly name: string;

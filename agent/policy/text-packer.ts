@@ -1,20 +1,22 @@
-// LZ77 with a preset dictionary (as in RFC 1950 2.2), for thousands of small, similar texts that are read one at a time.
-// A data thread unpacks without loading zlib. The bytes come only from pack(), so unpack() trusts them.
-// Form: the text's length, then (count, literal bytes, match length, distance) repeatedly. Numbers are LEB128.
+// LZ77 compression with a preset dictionary (as in RFC 1950 2.2), for thousands of small, similar
+// texts that are read one at a time. A data thread can unpack without loading zlib. The bytes come
+// only from pack(), so unpack() trusts them.
+// Format: the text's length, then (count, literal bytes, match length, distance) repeatedly.
+// Numbers are LEB128.
 
 const MATCH_MIN = 5;
 const HASH_BITS = 12;
-/** Earlier places with the same four bytes that are compared. */
+/** Maximum number of earlier positions with the same four bytes to compare. */
 const CANDIDATES_MAX = 24;
 
 export class TextPacker {
   readonly #start: number;
-  /** The last place of each hash, for the dictionary alone. */
+  /** The last position of each hash, for the dictionary alone. */
   readonly #preset = new Int32Array(1 << HASH_BITS).fill(-1);
   readonly #last = new Int32Array(1 << HASH_BITS);
   /** The dictionary, then the text. */
   #window: Uint8Array;
-  /** For each place, the previous one with the same hash. */
+  /** For each position, the previous one with the same hash. */
   #previous: Int32Array;
 
   constructor(dictionary: Uint8Array) {
@@ -70,7 +72,7 @@ export class TextPacker {
     }
   }
 
-  /** -1: no earlier place matches far enough. */
+  /** Returns the position of the longest earlier match, or -1 if none is long enough. */
   #bestMatch(at: number, end: number): number {
     const window = this.#window;
     let best = -1;
@@ -89,7 +91,7 @@ export class TextPacker {
   }
 }
 
-/** `dictionary`: the one that packed it. */
+/** `dictionary` must be the one that was used for packing. */
 export function unpack(dictionary: Uint8Array, packed: Uint8Array): string {
   let read = 0;
   const readNumber = (): number => {
@@ -114,7 +116,9 @@ export function unpack(dictionary: Uint8Array, packed: Uint8Array): string {
   return new TextDecoder().decode(text.subarray(0, bytes));
 }
 
-/** A buffer for each text would be most of the garbage when all of them are unpacked. */
+/**
+ * A reused buffer. One buffer per text would be most of the garbage when all texts are unpacked.
+ */
 const SCRATCH_BYTES = 32_768;
 let scratchBuffer: Uint8Array | undefined;
 function scratch(): Uint8Array {

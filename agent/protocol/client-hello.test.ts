@@ -1,3 +1,4 @@
+// Tests reading the server name (SNI) from a TLS ClientHello.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import net from "node:net";
 import tls from "node:tls";
@@ -22,7 +23,7 @@ const read = (bytes: number[]) => readClientHello(Uint8Array.from(bytes), 0, byt
 const named = (name: string) => read(record(message({ extensions: sni(nameEntry(name)) })));
 const MALFORMED = { is: "malformed" } as const;
 
-describe("real clients", () => {
+describe("the ClientHello of a real client", () => {
   let server: net.Server;
   let port: number;
   let onBytes: (bytes: Buffer) => void;
@@ -45,25 +46,25 @@ describe("real clients", () => {
       tls.connect({ host: "127.0.0.1", port, ...options }).on("error", () => {});
     });
 
-  test("say whom they want, in lower case", async () => {
+  test("gives its server name in lower case", async () => {
     const bytes = await helloOf({ servername: "API.Example.com", ALPNProtocols: ["h2"] });
     const hello = readClientHello(bytes, 0, bytes.length);
     expect(hello).toEqual({ is: "hello", serverName: "api.example.com" });
   });
 
-  test("or nobody", async () => {
+  test("gives no server name without SNI", async () => {
     const bytes = await helloOf({ servername: "" });
     expect(readClientHello(bytes, 0, bytes.length)).toEqual({ is: "hello", serverName: undefined });
   });
 
-  test("and every prefix of it waits for more", async () => {
+  test("needs more bytes at every prefix", async () => {
     const bytes = await helloOf({ servername: "api.example.com" });
     for (let end = 0; end < bytes.length; end++)
       expect(readClientHello(bytes, 0, end).is).toBe("need_more");
   });
 });
 
-test("a message cut into any records is read as one", () => {
+test("a ClientHello split into any records is read as one", () => {
   const whole = message({ extensions: sni(nameEntry("a.example")) });
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 40 }), { maxLength: 20 }), (sizes) => {
@@ -81,7 +82,7 @@ test("a message cut into any records is read as one", () => {
   );
 });
 
-test("nothing changes before as many bytes came as it says it needs", () => {
+test("need_more gives a valid byte count, so that few attempts suffice", () => {
   const whole = message({ extensions: sni(nameEntry("a.example")) });
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 40 }), { maxLength: 20 }), (sizes) => {
@@ -104,7 +105,7 @@ test("nothing changes before as many bytes came as it says it needs", () => {
   );
 });
 
-test("more records than any client writes are refused", () => {
+test("a ClientHello in too many records is rejected", () => {
   const whole = message({ extensions: sni(nameEntry("a.example")) });
   const pieces = (count: number): number[] => {
     const records: number[] = [];
@@ -115,12 +116,12 @@ test("more records than any client writes are refused", () => {
   expect(read(pieces(HELLO_RECORDS_MAX + 1))).toEqual(MALFORMED);
 });
 
-test("what follows the ClientHello's last record is nobody's concern here", () => {
+test("bytes after the ClientHello's last record are ignored", () => {
   const hello = record(message({ extensions: sni(nameEntry("a.example")) }));
   expect(read([...hello, 23, 3, 3, 0, 1, 0])).toEqual({ is: "hello", serverName: "a.example" });
 });
 
-test("extensions around the name are passed over", () => {
+test("other extensions are skipped", () => {
   const extensions = [
     ...extension(43, [2, 3, 4]),
     ...sni(nameEntry("a.example")),
@@ -130,16 +131,16 @@ test("extensions around the name are passed over", () => {
   expect(read(record(message()))).toEqual({ is: "hello", serverName: undefined });
 });
 
-test("an address names nobody", () => {
+test("an IP address in SNI counts as no server name", () => {
   for (const name of ["10.0.0.1", "2001:db8::1", "::ffff:10.0.0.1"])
     expect(named(name)).toEqual({ is: "hello", serverName: undefined });
 });
 
-test("a final dot is left out: some clients send that of a URL", () => {
+test("a trailing dot, which some clients copy from the URL, is removed", () => {
   expect(named("Shop.example.com.")).toEqual({ is: "hello", serverName: "shop.example.com" });
 });
 
-test("names that are none are refused", () => {
+test("invalid server names are rejected", () => {
   for (const name of ["", ".", "a..b", "a.example..", "-a.example", "a b", "a\u0000b"])
     expect(named(name)).toEqual(MALFORMED);
   expect(named("*.example.com")).toEqual(MALFORMED);
@@ -147,7 +148,7 @@ test("names that are none are refused", () => {
   expect(named("_srv.a-b.example")).toEqual({ is: "hello", serverName: "_srv.a-b.example" });
 });
 
-describe("what breaks the grammar is refused", () => {
+describe("a malformed ClientHello is rejected", () => {
   const cases: Record<string, number[]> = {
     "two names": record(message({ extensions: sni(nameEntry("a"), nameEntry("b")) })),
     "a name of an unknown kind": record(message({ extensions: sni(nameEntry("a", 1)) })),
@@ -181,7 +182,7 @@ describe("what breaks the grammar is refused", () => {
     test(name, () => expect(read(bytes)).toEqual(MALFORMED));
 });
 
-test("garbage never throws, and an answer never changes as more comes", () => {
+test("garbage never throws, and more bytes never change a result", () => {
   const near = fc.tuple(fc.nat(80), fc.nat(255)).map(([at, byte]) => {
     const bytes = record(message({ extensions: sni(nameEntry("a.example")) }));
     bytes[at] = byte;

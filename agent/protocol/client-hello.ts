@@ -1,20 +1,30 @@
-// What a TLS client says first (RFC 8446 4.1.2, RFC 6066 3): which server it wants. Read without a secret and without being changed, so that
-// the connection can be sent where it wants to go. Sans-io: the same bytes, or more of them, are shown until there is an answer.
+// Parses the server name (SNI) from a TLS ClientHello (RFC 8446 4.1.2, RFC 6066 3), so that a
+// connection can be routed without terminating TLS. Sans-io: call it again with more bytes until it
+// has a result.
 //
-//   record: 22 | version (2) | length (2)     several may hold one message
+//   record: 22 | version (2) | length (2)     one message may span several
 //   message: 1 | length (3) | version (2) | random (32) | session id | cipher suites | compressions | extensions
 
 export type ClientHello =
-  /** `bytes`: before so many are there, from the start on, no other answer is possible. */
+  /** `bytes` is the total length, from the start, that is needed before the result can change. */
   | { readonly is: "need_more"; readonly bytes: number }
-  /** No ClientHello, or one that breaks the grammar: nobody can say where it wants to go. */
+  /** Not a ClientHello, or a malformed one. */
   | { readonly is: "malformed" }
-  /** `serverName` in lower case, without a final dot; undefined: it named none, or an address. */
+  /**
+   * `serverName` is lower case, without a trailing dot. Undefined if the SNI is absent or is an IP
+   * address.
+   */
   | { readonly is: "hello"; readonly serverName: string | undefined };
 
-/** Of the message; Envoy's tls_inspector has the same. A post-quantum key share makes it 1.8 KB. */
+/**
+ * Maximum message size, as in Envoy's tls_inspector. With a post-quantum key share a ClientHello
+ * has 1.8 KB.
+ */
 export const HELLO_BYTES_MAX = 16_384;
-/** Clients write one or two; each more would cost another look at all of it. So at most 16 KiB and 164 bytes are ever waited for. */
+/**
+ * Clients send one or two records, and each further one costs another full parse. So at most 16 KiB
+ * plus 164 bytes are ever buffered.
+ */
 export const HELLO_RECORDS_MAX = 32;
 const RECORD_HEADER_BYTES = 5;
 const RECORD_BYTES_MAX = 16_384;
@@ -24,14 +34,17 @@ const SESSION_ID_BYTES_MAX = 32;
 const NAME_BYTES_MAX = 255;
 const SERVER_NAME = 0;
 const HOST_NAME = 0;
-/** DNS labels as they are written, underscores included. */
+/** DNS labels as used in practice, including underscores. */
 const NAME = /^[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?(\.[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?)*$/;
-/** Some clients write the address that they dialled (RFC 6066 3 forbids it). It names nobody. */
+/** Some clients send the dialled address as SNI, which RFC 6066 3 forbids. It counts as no name. */
 const ADDRESS = /^(?:\d{1,3}(?:\.\d{1,3}){3}|[0-9a-f.]*:[0-9a-f:.]*)$/;
 
 const MALFORMED: ClientHello = { is: "malformed" };
 
-/** Looks at bytes[start..end), the beginning of what a client said. A prefix gives "need_more" or what all of it gives. */
+/**
+ * Parses bytes[start..end), the start of a client's stream. A prefix of the input gives either
+ * "need_more" or the same result as the whole.
+ */
 export function readClientHello(bytes: Uint8Array, start: number, end: number): ClientHello {
   const message = gather(bytes, start, end);
   if (message === "malformed") return MALFORMED;
@@ -43,20 +56,23 @@ export function readClientHello(bytes: Uint8Array, start: number, end: number): 
   if (length === undefined || length > HELLO_BYTES_MAX) return MALFORMED;
   const until = MESSAGE_HEADER_BYTES + length;
   if (body.length < until) return needMore;
-  // A record that ends with more than the message: nothing may follow a ClientHello in plaintext.
+  // The record continues past the message, but nothing may follow a ClientHello in plaintext.
   if (body.length > until || !isWhole) return MALFORMED;
   return readMessage(new Fields(body, MESSAGE_HEADER_BYTES, until));
 }
 
 interface Gathered {
   readonly body: Uint8Array;
-  /** The last record is all there. */
+  /** True if the last record is complete. */
   readonly isWhole: boolean;
-  /** Where the record under way ends, or the header of the next; before, where the message's own header does. */
+  /**
+   * The end of the current record or of the next record header. Until the message header is
+   * complete, the end of that.
+   */
   readonly wantedBytes: number;
 }
 
-/** What the records hold that are there, one after the other. */
+/** Concatenates the payloads of the records received so far. */
 function gather(bytes: Uint8Array, start: number, end: number): Gathered | "malformed" {
   const body = new Uint8Array(Math.min(end - start, MESSAGE_HEADER_BYTES + HELLO_BYTES_MAX + 1));
   let filled = 0;
@@ -73,18 +89,21 @@ function gather(bytes: Uint8Array, start: number, end: number): Gathered | "malf
     const part = bytes.subarray(from, Math.min(until, from + body.length - filled));
     body.set(part, filled);
     isWhole = until === from + length;
-    // What is too long, or no ClientHello, shows before its record ends.
+    // An oversized or wrong message can be rejected before its record ends.
     const headerLeft = MESSAGE_HEADER_BYTES - filled;
     filled += part.length;
     const soon = filled < MESSAGE_HEADER_BYTES ? Math.min(length, headerLeft) : length;
     wanted = isWhole ? until - start + 1 : from - start + soon;
     at = until;
-    if (isComplete(body, filled)) break; // what follows is not the ClientHello's
+    if (isComplete(body, filled)) break; // later bytes are not part of the ClientHello
   }
   return { body: body.subarray(0, filled), isWhole, wantedBytes: wanted };
 }
 
-/** What the header of a handshake record announces; 0: it is not all there. Undefined: it is none. */
+/**
+ * Returns the length in a handshake record's header, 0 if the header is incomplete, or undefined if
+ * it is invalid.
+ */
 function recordBytes(bytes: Uint8Array, at: number, end: number): number | undefined {
   if (!looksLikeRecord(bytes, at, end)) return undefined;
   if (end - at < RECORD_HEADER_BYTES) return 0;
@@ -98,7 +117,7 @@ function isComplete(body: Uint8Array, filled: number): boolean {
   return filled >= MESSAGE_HEADER_BYTES + length;
 }
 
-/** As far as it is there: a handshake record of SSL 3.0's successors. */
+/** True if the bytes so far match a handshake record of SSL 3.0 or later. */
 function looksLikeRecord(bytes: Uint8Array, at: number, end: number): boolean {
   if (bytes[at] !== 22) return false;
   if (at + 1 < end && bytes[at + 1] !== 3) return false;
@@ -137,7 +156,9 @@ function readExtensions(extensions: Fields): ClientHello {
   return { is: "hello", serverName };
 }
 
-/** Exactly one host name (RFC 6066 3: one of a kind, and there is no other kind). */
+/**
+ * Requires exactly one host name. RFC 6066 3 allows one name per type and defines no other type.
+ */
 function readServerName(content: Fields): string | undefined {
   const list = content.vector(2);
   if (list === undefined || content.length > 0) return undefined;
@@ -145,11 +166,11 @@ function readServerName(content: Fields): string | undefined {
   const name = list.vector(2);
   if (kind !== HOST_NAME || name === undefined || list.length > 0) return undefined;
   if (name.length === 0 || name.length > NAME_BYTES_MAX) return undefined;
-  const text = name.text().toLowerCase().replace(/\.$/, ""); // against RFC 6066 3, some clients send the dot of `https://example.com./`
+  const text = name.text().toLowerCase().replace(/\.$/, ""); // contrary to RFC 6066 3, some clients send the dot of `https://example.com./`
   return NAME.test(text) || ADDRESS.test(text) ? text : undefined;
 }
 
-/** Bytes read from front to back; undefined: there are not so many. */
+/** A sequential reader. Its methods return undefined or false if too few bytes remain. */
 class Fields {
   readonly #bytes: Uint8Array;
   #at: number;
@@ -178,7 +199,7 @@ class Fields {
     return true;
   }
 
-  /** What a length of `size` bytes announces. */
+  /** Reads a vector with a length prefix of `size` bytes. */
   vector(size: 1 | 2): Fields | undefined {
     const length = this.number(size);
     if (length === undefined || length > this.length) return undefined;

@@ -1,3 +1,4 @@
+// Tests protocol detection from a connection's first bytes.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOfLatin1 } from "../../test/support/http/naive-http1.ts";
@@ -50,12 +51,12 @@ describe("first bytes", () => {
     ["line_begun", "GET / HTTP/1.1\r"],
     ["need_more", "PRI * HTTP/2.0"],
     ["need_more", "\x16\x03"],
-  ] as const)("say %s: %j", (expected, text) => {
+  ] as const)("are detected as %s: %j", (expected, text) => {
     expect(of(text)).toBe(expected);
   });
 });
 
-test("more bytes never change an answer", () => {
+test("more bytes never change a detected protocol", () => {
   const start = fc.constantFrom(
     "GET ",
     "PRI * HTTP/2.0\r\n",
@@ -77,7 +78,7 @@ test("more bytes never change an answer", () => {
   );
 });
 
-test("thirty bytes are enough for all but the line of a request", () => {
+test("thirty bytes suffice for detection, except for a request line", () => {
   fc.assert(
     fc.property(fc.uint8Array({ minLength: 30, maxLength: 30 }), (bytes) => {
       expect(detect(bytes, 0, 30) === "need_more").toBe(false);
@@ -85,7 +86,7 @@ test("thirty bytes are enough for all but the line of a request", () => {
   );
 });
 
-test("a piece that is not worth looking at would not have changed the answer", () => {
+test("skipping detection when isWorthDetecting is false never changes the result", () => {
   const line = `GET /${"a".repeat(40)}?\xe4 HTTP/1.1\r\n`;
   const bytes = bytesOfLatin1(line);
   let attempts = 0;

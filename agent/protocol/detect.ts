@@ -1,30 +1,33 @@
-// Says what a downstream speaks from its first bytes, before anything is parsed. A client that stays silent (server-first
-// protocols) never yields an answer: the caller's deadline decides then.
+// Detects a client's protocol from its first bytes, before anything is parsed. A silent client
+// (server-first protocols) never yields a result, so the caller needs a deadline.
 import { isName, METHOD, QUERY, TARGET } from "./http1/grammar.ts";
 import { HEAD_LIMITS } from "./http1/head.ts";
 import { NEED_MORE } from "./http1/parse-error.ts";
 import { readLineEnd, readVersion } from "./http1/read-fields.ts";
 import { PREFACE } from "./http2/frames/frame.ts";
 
-/** `line_begun`: more is needed too, of what looks like a request so far. */
+/** `line_begun`: more bytes are needed, and those so far look like an HTTP request line. */
 export type Detected = "http1" | "http2_preface" | "tls" | "opaque" | "need_more" | "line_begun";
 
 const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
 const OPTIONS = ascii("options");
 /** Longer than any registered method (UPDATEREDIRECTREF). */
 const METHOD_BYTES_MAX = 20;
-/** A longer line is the app's to refuse. */
+/** A longer line is relayed as opaque, for the app to reject. */
 const LINE_BYTES_MAX = HEAD_LIMITS.headBytesMax;
-/** Behind so many bytes there is nothing but a request's target, or what ends it. */
+/** Past this offset, a request line can only contain the target or what ends it. */
 const TARGET_BEGINS = 32;
 
-/** Looks at bytes[start..end). Any prefix of a longer input gives the same answer or asks for more. */
+/**
+ * Inspects bytes[start..end). Any prefix of an input gives the same result as the whole, or needs
+ * more bytes.
+ */
 export function detect(bytes: Uint8Array, start: number, end: number): Detected {
   if (end <= start) return "need_more";
   if (bytes[start] === 0x16) return detectTls(bytes, start, end);
   const same = matchingPreface(bytes, start, end);
   if (same === PREFACE.length) return "http2_preface";
-  // `PRI ` begins no HTTP/1 request: RFC 9113 3.4 keeps the method free.
+  // No HTTP/1 request starts with `PRI `, because RFC 9113 3.4 reserves that method.
   if (same === end - start) return "need_more";
   return same >= 4 ? "opaque" : detectHttp1(bytes, start, end);
 }
@@ -37,7 +40,7 @@ function detectTls(bytes: Uint8Array, start: number, end: number): Detected {
   return bytes[start + 5] === 1 ? "tls" : "opaque";
 }
 
-/** Whether a client's first bytes are HTTP/2's preface, or may be once more have come. */
+/** Returns whether a client's first bytes are the HTTP/2 preface or a prefix of it. */
 export function prefaceAt(
   bytes: Uint8Array,
   start: number,
@@ -57,8 +60,10 @@ function matchingPreface(bytes: Uint8Array, start: number, end: number): number 
   return same;
 }
 
-/** May detect() say more of `length` bytes, now that bytes[from..end) came on top? A long target in small pieces must not cost the square of
- *  its length. */
+/**
+ * True if the new bytes[from..end), which bring the total to `length`, can change the result of
+ * detect(). This keeps a long target that arrives in small pieces from costing quadratic time.
+ */
 export function isWorthDetecting(
   bytes: Uint8Array,
   from: number,
@@ -70,9 +75,12 @@ export function isWorthDetecting(
   return false;
 }
 
-/** A whole request line as clients send it to the server that answers: origin-form, or `OPTIONS *`. Other words may begin in the same way (`CONNECT
- *  {` of NATS, `OPTIONS * RTSP/1.0`, `GET /key` typed to Redis), and what is asked of a forward proxy (absolute-form, CONNECT) is not about its own
- *  address: all that is carried as it is. */
+/**
+ * Accepts only a complete request line addressed to an origin server: origin-form, or `OPTIONS *`.
+ * Other protocols can start the same way (`CONNECT {` in NATS, `OPTIONS * RTSP/1.0`, `GET /key`
+ * typed to Redis). Requests to a forward proxy (absolute-form, CONNECT) are not about the dialled
+ * address. All of these are relayed as opaque.
+ */
 function detectHttp1(bytes: Uint8Array, start: number, end: number): Detected {
   let p = start;
   while (p < end && p - start <= METHOD_BYTES_MAX && METHOD[bytes[p] as number] === 1) p++;

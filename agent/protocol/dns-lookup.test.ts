@@ -1,3 +1,4 @@
+// Tests writing DNS queries and reading resolvers' responses.
 import { describe, expect, test } from "bun:test";
 import { type Answer, decode, encode, type Packet } from "dns-packet";
 import fc from "fast-check";
@@ -21,7 +22,7 @@ const alias = (name: string, data: string, ttl = 60): Answer => ({
   data,
 });
 
-test("a question is one, recursive, with room for a long answer, and its end is where the answer's must be", () => {
+test("a query has one question, recursion and EDNS, and its question ends at the computed offset", () => {
   for (const type of ["A", "AAAA"] as const) {
     const bytes = writeLookup(NAME, type);
     const packet = decode(Buffer.from(bytes));
@@ -35,10 +36,10 @@ test("a question is one, recursive, with room for a long answer, and its end is 
   }
 });
 
-describe("an answer", () => {
+describe("a DNS response", () => {
   const read = (message: Buffer, type: "A" | "AAAA" = "A") => readLookup(message, NAME, type);
 
-  test("has the addresses of the name, in their order, each once, for the shortest time that one has", () => {
+  test("gives the name's addresses in order, deduplicated, with the shortest TTL", () => {
     const both = [a("192.0.2.2", 90), a("192.0.2.1", 30, "DB.Example.com"), a("192.0.2.2", 60)];
     expect(read(response([...both, a("192.0.2.9", 5, "other.example")]))).toEqual({
       ok: true,
@@ -51,7 +52,7 @@ describe("an answer", () => {
     });
   });
 
-  test("leads over aliases, whose times count too; aliases in a circle are no answer", () => {
+  test("follows CNAMEs and includes their TTLs, and a CNAME loop is an error", () => {
     const chain = [a("192.0.2.1", 50, "c.example"), alias(NAME, "B.example", 90)];
     expect(read(response([...chain, alias("b.example", "c.example", 20)]))).toEqual({
       ok: true,
@@ -61,7 +62,7 @@ describe("an answer", () => {
     expect(read(response(circle))).toEqual({ ok: false, error: "aliases that lead nowhere" });
   });
 
-  test("that there is none holds for as long as the zone says (RFC 2308 5)", () => {
+  test("without addresses is cached for the zone's negative TTL (RFC 2308 5)", () => {
     const soa = { mname: "ns.example.com", rname: "x.example.com", minimum: 40 };
     const authorities: Answer[] = [{ type: "SOA", name: "example.com", ttl: 900, data: soa }];
     for (const flags of [0x180, 0x183])
@@ -75,7 +76,7 @@ describe("an answer", () => {
     });
   });
 
-  test("of a resolver that cannot answer, one that was cut, and nonsense are told apart", () => {
+  test("gives distinct errors for a resolver failure, truncation and malformed bytes", () => {
     const errors = [0x182, 0x185, 0x189].map((flags) => read(response([], { flags })));
     expect(errors).toEqual([
       { ok: false, error: "SERVFAIL" },

@@ -1,20 +1,26 @@
-// The agent's own questions for addresses, and what an answer to one says. Strict: what is no whole answer to the question is none.
-// RFC 1035; 2308 (how long "there is none" holds), 3596 (AAAA), 6891 (EDNS).
+// Encodes the agent's own DNS address queries and parses the responses. Strict: an incomplete or
+// malformed response is an error. RFC 1035, 2308 (negative caching), 3596 (AAAA), 6891 (EDNS).
 import { type Answer, decode, encode, type Packet, RECURSION_DESIRED } from "dns-packet";
 import { err, ok, type Result } from "../base/result.ts";
 
 export type AddressType = "A" | "AAAA";
 
 export interface LookedUp {
-  /** In the answer's order; none: the name, or an address of this family, does not exist. */
+  /**
+   * In the order of the response. Empty if the name does not exist or has no address of this
+   * family.
+   */
   readonly addresses: readonly string[];
-  /** The shortest on the way to the addresses; where there are none, what the zone says of that. 0 where nothing is said. */
+  /**
+   * The shortest TTL along the CNAME chain. Without addresses, the zone's negative TTL. 0 if none
+   * is given.
+   */
   readonly ttlSeconds: number;
 }
 
-/** Larger answers come over TCP: below every sane path's MTU (RFC 9715). */
+/** Larger responses come over TCP. This is below the MTU of any reasonable path (RFC 9715). */
 const EDNS_BYTES = 1232;
-/** Names that lead to one another before the address. */
+/** Maximum length of a CNAME chain. */
 const ALIASES_MAX = 16;
 const HEADER_BYTES = 12;
 const RESPONSE_CODES: Readonly<Record<number, string>> = {
@@ -25,7 +31,7 @@ const RESPONSE_CODES: Readonly<Record<number, string>> = {
 };
 const NXDOMAIN = 3;
 
-/** With id 0: who sends it chooses one. `name` is a host name without its final dot. */
+/** Encodes a query with id 0, which the sender replaces. `name` has no trailing dot. */
 export const writeLookup = (name: string, type: AddressType): Uint8Array =>
   encode({
     type: "query",
@@ -46,12 +52,16 @@ export const writeLookup = (name: string, type: AddressType): Uint8Array =>
     ],
   });
 
-/** Where the question of what writeLookup() wrote ends. */
+/** Returns the end offset of the question section that writeLookup() writes. */
 export const questionEndOf = (name: string): number =>
-  // Each label has one byte for its length where the text has a dot; one more before, one behind; type and class.
+  // Each dot becomes a length byte, plus one at the start and one at the end. Then come type and
+  // class.
   HEADER_BYTES + name.length + 2 + 4;
 
-/** Never throws. `truncated`: ask again over TCP; other errors are words for a log. */
+/**
+ * Parses a response. Never throws. The error `truncated` means retry over TCP; other errors are log
+ * text.
+ */
 export function readLookup(
   message: Uint8Array,
   name: string,
@@ -64,7 +74,7 @@ export function readLookup(
   try {
     packet = decode(Buffer.from(message));
   } catch {
-    // dns-packet has no other way to say that bytes are nonsense.
+    // dns-packet reports malformed input only by throwing.
     return err("an answer that is none");
   }
   if (((message[2] as number) & 2) !== 0) return err("truncated");
@@ -73,7 +83,7 @@ export function readLookup(
   return ok(found.addresses.length > 0 ? found : { addresses: [], ttlSeconds: absentFor(packet) });
 }
 
-/** From alias to alias; undefined: in a circle, or too many. */
+/** Follows the CNAME chain. Returns undefined if it loops or is too long. */
 function followAliases(
   answers: readonly Answer[],
   name: string,

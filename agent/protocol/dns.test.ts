@@ -1,3 +1,4 @@
+// Tests parsing DNS queries and writing responses.
 import { describe, expect, test } from "bun:test";
 import { type DecodedPacket, decode, encode, type Packet, RECURSION_DESIRED } from "dns-packet";
 import fc from "fast-check";
@@ -26,8 +27,8 @@ const addresses = (...list: string[]): DnsResponse => ({
 
 const A = queryOf({ questions: [{ type: "A", name: "ReViews.Default.mesh" }] });
 
-describe("a question", () => {
-  test("is read in lower case, and remembered as asked", () => {
+describe("a DNS query", () => {
+  test("is read in lower case, and its original spelling is kept", () => {
     expect(A).toMatchObject({
       id: 7,
       name: "reviews.default.mesh",
@@ -60,7 +61,7 @@ describe("a question", () => {
     expect(responseTo(query, addresses("fd00::1")).additionals?.[0]?.type).toBe("OPT");
   });
 
-  test("with a dot inside a label is no plain name", () => {
+  test("with a dot inside a label is not a plain name", () => {
     const bytes = encode({
       type: "query",
       id: 1,
@@ -78,7 +79,7 @@ describe("a question", () => {
     expect(decode(failure)).toMatchObject({ id: 1, type: "response", rcode: "SERVFAIL" });
   });
 
-  test("is refused when it is a response, more than one, or cut short", () => {
+  test("is rejected if it is a response, has several questions, or is truncated", () => {
     const reason = (packet: Packet): unknown => {
       const bytes = encode(packet);
       const parsed = parseQuery(bytes, 0, bytes.length);
@@ -94,7 +95,7 @@ describe("a question", () => {
   });
 });
 
-describe("an answer", () => {
+describe("a DNS response", () => {
   test("repeats the question letter for letter and gives the addresses", () => {
     const reply = responseTo(A, addresses("240.0.0.1"));
     expect(reply).toMatchObject({
@@ -108,7 +109,7 @@ describe("an answer", () => {
     expect(reply.answers).toMatchObject([{ type: "A", ttl: 5, data: "240.0.0.1" }]);
   });
 
-  test("can say that there is no such record, no such name, or that we failed", () => {
+  test("can be empty, NXDOMAIN or SERVFAIL", () => {
     expect(responseTo(A, addresses())).toMatchObject({ rcode: "NOERROR", answers: [] });
     expect(responseTo(A, { is: "no_such_name" })).toMatchObject({ rcode: "NXDOMAIN" });
     expect(responseTo(A, { is: "server_failure" })).toMatchObject({ rcode: "SERVFAIL" });
@@ -136,7 +137,7 @@ test("TCP frames are read at any split and bounded", () => {
   expect(readTcpFrame(Uint8Array.of(0, 5), 0, 2)).toEqual({ ok: false, error: "malformed" });
 });
 
-test("garbage never throws, and what is read can be answered", () => {
+test("garbage never throws, and every parsed query can get a response", () => {
   const header = fc.constantFrom(
     [0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0],
     [0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 1],

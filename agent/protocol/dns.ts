@@ -1,6 +1,6 @@
-// DNS messages as the agent's resolver needs them: one question in, a small answer out, for UDP and TCP. RFC 1035, 6891 (EDNS).
-// Thin over dns-packet; the question is read here, because its bytes decide whom a name means and dns-packet joins labels that
-// hold dots of their own.
+// Parses DNS queries and encodes small responses for the agent's DNS proxy, over UDP and TCP. RFC
+// 1035, 6891 (EDNS). It is a thin layer over dns-packet, except for the question's name: dns-packet
+// joins labels that contain dots, which could make one name look like another.
 import {
   type Answer,
   AUTHORITATIVE_ANSWER,
@@ -20,11 +20,14 @@ export const DNS_PORT = 53;
 export const DNS_QUERY_BYTES_MAX = 4096;
 /** RFC 1035 2.3.4, without EDNS. */
 const UDP_BYTES_MAX = 512;
-/** What we ever send over UDP, whatever a client allows: below every sane path's MTU (RFC 9715). */
+/**
+ * Our maximum UDP response size, regardless of the client's. It is below the MTU of any reasonable
+ * path (RFC 9715).
+ */
 const EDNS_BYTES_MAX = 1232;
 const HEADER_BYTES = 12;
 const NAME_BYTES_MAX = 255;
-/** Of one answer: a mesh name has one or two. */
+/** Maximum addresses per response. A mesh name has one or two. */
 const ADDRESSES_MAX = 64;
 const TYPE_A = 1;
 const TYPE_AAAA = 28;
@@ -34,26 +37,35 @@ export type DnsType = "A" | "AAAA" | "other";
 
 export interface DnsQuery {
   readonly id: number;
-  /** Lower case, without the final dot; the root is "". */
+  /** Lower case, without the trailing dot. The root is "". */
   readonly name: string;
-  /** As asked: an answer repeats it letter for letter, since resolvers check that (draft-vixie-dnsext-dns0x20). */
+  /**
+   * In its original case. A response must repeat it exactly, because resolvers check that
+   * (draft-vixie-dnsext-dns0x20).
+   */
   readonly originalName: string;
   readonly type: DnsType;
   readonly typeNumber: number;
-  /** False for a label with bytes other than letters, digits, - and _, and for classes other than IN: never a mesh name; forward it. */
+  /**
+   * False if a label has bytes other than letters, digits, - and _, or if the class is not IN. Such
+   * a query is never for a mesh name and is forwarded.
+   */
   readonly isPlain: boolean;
   readonly isRecursionDesired: boolean;
   readonly hasEdns: boolean;
-  /** Header and question as they came. */
+  /** The header and question section as received. */
   readonly message: Uint8Array;
-  /** Longest answer the client takes over UDP. */
+  /** The largest response that the client accepts over UDP. */
   readonly udpBytesMax: number;
 }
 
-/** `not_a_query`: a response or another opcode; ignore it. The others deserve FORMERR, or silence. */
+/**
+ * `not_a_query` is a response or another opcode, and should be ignored. The others get FORMERR or
+ * no response.
+ */
 export type DnsRefusal = "malformed" | "too_long" | "not_a_query" | "not_one_question";
 
-/** Never throws, whatever the bytes. */
+/** Parses a query. Never throws, for any input. */
 export function parseQuery(
   bytes: Uint8Array,
   start: number,
@@ -86,7 +98,10 @@ export function parseQuery(
   });
 }
 
-/** The question's name; it is the first in the message, so it has nothing to point to. */
+/**
+ * Reads the question's name. It is the first name in the message, so it cannot contain compression
+ * pointers.
+ */
 function readLabels(message: Buffer): { name: string; end: number; isPlain: boolean } | undefined {
   const labels: string[] = [];
   let isPlain = true;
@@ -105,20 +120,23 @@ function readLabels(message: Buffer): { name: string; end: number; isPlain: bool
   return at + 4 <= message.length ? { name: labels.join("."), end: at, isPlain } : undefined;
 }
 
-/** Reads all the rest too, so that what we call a query is one to its end. */
+/** Decodes the whole message, so that it is validated to its end. */
 function readEdns(message: Buffer): OptAnswer | undefined | "malformed" {
   if (message.readUInt16BE(10) === 0) return undefined;
   try {
     const found = decode(message).additionals?.find((record) => record.type === "OPT");
     return found as OptAnswer | undefined;
   } catch {
-    // dns-packet has no other way to say that bytes are nonsense.
+    // dns-packet reports malformed input only by throwing.
     return "malformed";
   }
 }
 
 export type DnsResponse =
-  /** Textual addresses of the query's own family; with none it is NODATA: the name exists, without such a record. */
+  /**
+   * Addresses of the query's family, as text. An empty list is NODATA: the name exists but has no
+   * such record.
+   */
   | { readonly is: "addresses"; readonly addresses: readonly string[]; readonly ttlSeconds: number }
   | { readonly is: "no_such_name" }
   | { readonly is: "server_failure" }
@@ -126,7 +144,10 @@ export type DnsResponse =
 
 const RCODES = { addresses: 0, server_failure: 2, no_such_name: 3, refused: 5 } as const;
 
-/** The answer's bytes. Over UDP one that is longer than the client takes is truncated (TC), so that it asks again over TCP. */
+/**
+ * Encodes a response. Over UDP, one that exceeds the client's limit is truncated (TC), so that the
+ * client retries over TCP.
+ */
 export function writeResponse(
   query: DnsQuery,
   response: DnsResponse,
@@ -158,7 +179,7 @@ const OPT: OptAnswer = {
   options: [],
 };
 
-/** dns-packet writes types it has no name for as `UNKNOWN_number`. */
+/** dns-packet writes types that it has no name for as `UNKNOWN_number`. */
 const typeOf = (query: DnsQuery): RecordType =>
   query.type === "other" ? (`UNKNOWN_${query.typeNumber}` as RecordType) : query.type;
 
@@ -170,7 +191,10 @@ function recordsOf(query: DnsQuery, response: DnsResponse & { is: "addresses" })
     .map((data) => ({ type, name: query.originalName, ttl: response.ttlSeconds, data }));
 }
 
-/** An answer without records to a question that cannot be written again from its text. */
+/**
+ * Builds a response without records from the query's bytes, for a question that cannot be encoded
+ * again from its text.
+ */
 function echo(query: DnsQuery, rcode: number): Uint8Array {
   const bytes = Uint8Array.from(query.message);
   bytes[2] = 0x80 | (query.isRecursionDesired ? 1 : 0);
@@ -179,16 +203,19 @@ function echo(query: DnsQuery, rcode: number): Uint8Array {
   return bytes;
 }
 
-/** Whether one answer, in one message, is all that follows. IXFR, AXFR and the rest of the reserved types do not ask for records (RFC 5395 3.1). */
+/**
+ * True if the query gets exactly one response message. IXFR, AXFR and the other meta types do not
+ * request ordinary records (RFC 5395 3.1).
+ */
 export function isPlainQuery(message: Uint8Array): boolean {
   const query = parseQuery(message, 0, message.length);
-  if (!query.ok) return query.error === "malformed"; // the resolver's to judge
+  if (!query.ok) return query.error === "malformed"; // left for the resolver to reject
   return query.value.typeNumber < FIRST_META_TYPE || query.value.typeNumber === TYPE_ANY;
 }
 const FIRST_META_TYPE = 249;
 const TYPE_ANY = 255;
 
-/** A message with its length before it, as TCP carries it (RFC 1035 4.2.2). */
+/** Prefixes a message with its length, for TCP (RFC 1035 4.2.2). */
 export function frameForTcp(message: Uint8Array): Uint8Array {
   const framed = new Uint8Array(message.length + 2);
   framed[0] = message.length >> 8;
@@ -197,7 +224,10 @@ export function frameForTcp(message: Uint8Array): Uint8Array {
   return framed;
 }
 
-/** Length of the message whose TCP frame begins at `start` (the message at start + 2); "need_more" until all of it is there. */
+/**
+ * Returns the length of the message whose TCP frame starts at `start`, or "need_more" until it is
+ * complete. The message starts at start + 2.
+ */
 export function readTcpFrame(
   bytes: Uint8Array,
   start: number,

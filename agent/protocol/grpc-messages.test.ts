@@ -1,3 +1,4 @@
+// Tests counting gRPC messages in a byte stream.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { MessageCounter } from "./grpc-messages.ts";
@@ -21,14 +22,14 @@ function countOf(bytes: readonly number[], cuts: readonly number[] = []): number
   return count;
 }
 
-test("messages are counted wherever the content is cut, empty and compressed ones too", () => {
+test("messages are counted at any split of the content, including empty and compressed ones", () => {
   const bytes = [...message(3), ...message(0, 1), ...message(300), ...message(0)];
   for (let first = 0; first <= bytes.length; first++)
     for (const second of [first, Math.min(first + 4, bytes.length)])
       expect(countOf(bytes, [first, second])).toBe(4);
 });
 
-test("any messages in any pieces", () => {
+test("random messages in random pieces are counted correctly", () => {
   const lengths = fc.array(fc.nat(700), { maxLength: 12 });
   fc.assert(
     fc.property(lengths, fc.array(fc.nat(9_000), { maxLength: 12 }), (all, offsets) => {
@@ -41,7 +42,7 @@ test("any messages in any pieces", () => {
   );
 });
 
-test("a message counts once it is whole, however long it says it is", () => {
+test("a message counts only once it is complete, even at the maximum length", () => {
   const whole = message(2);
   for (let end = 0; end < whole.length; end++) expect(countOf(whole.slice(0, end))).toBe(0);
   const counter = new MessageCounter();
@@ -54,7 +55,7 @@ test("a message counts once it is whole, however long it says it is", () => {
   expect(counter.takeNew()).toBe(1);
 });
 
-test("another call begins at its first byte, and owes nothing to the one before", () => {
+test("begin() discards the state of the previous call", () => {
   const counter = new MessageCounter();
   const cut = Uint8Array.from([...message(1), ...message(5).slice(0, 7)]);
   counter.onContent(cut, 0, cut.length);

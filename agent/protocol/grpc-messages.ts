@@ -1,18 +1,23 @@
-// Counts the messages of a gRPC call in one direction. Each is prefixed by a byte of flags and its length in four more
-// (https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md, "Length-Prefixed-Message"); where a peer cuts its content into frames says nothing about
-// them, so a prefix may come in pieces. A message counts once it is whole. Nothing is copied, and what a message holds is not looked at.
+// Counts the messages of a gRPC call in one direction, without copying or inspecting them. Each has
+// a prefix of one flags byte and a four-byte length
+// (https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md, "Length-Prefixed-Message").
+// Frame boundaries are unrelated to messages, so a prefix may arrive in pieces. A message counts
+// once it is complete.
 import type { ContentWatcher } from "./http1/body.ts";
 
 const PREFIX_BYTES = 5;
 
 export class MessageCounter implements ContentWatcher {
   #unreported = 0;
-  /** Of the message at hand: bytes of its prefix that came, its length so far, and its bytes that are to come. */
+  /**
+   * State of the current message: prefix bytes received, its length so far, and its remaining
+   * bytes.
+   */
   #prefixBytes = 0;
   #length = 0;
   #left = 0;
 
-  /** A direction of another call begins; what was counted and not told is forgotten. */
+  /** Resets the counter for a new call, discarding any unreported count. */
   begin(): void {
     this.#unreported = 0;
     this.#prefixBytes = 0;
@@ -20,7 +25,7 @@ export class MessageCounter implements ContentWatcher {
     this.#left = 0;
   }
 
-  /** Messages that became whole since it was last asked. */
+  /** Returns the number of messages completed since the last call. */
   takeNew(): number {
     const count = this.#unreported;
     this.#unreported = 0;
@@ -40,7 +45,7 @@ export class MessageCounter implements ContentWatcher {
   }
 
   #takePrefix(byte: number): void {
-    // Not shifted: it may be all of 32 bits.
+    // Multiply instead of shifting, because the length may use all 32 bits.
     this.#length = this.#prefixBytes === 0 ? 0 : this.#length * 256 + byte;
     if (++this.#prefixBytes < PREFIX_BYTES) return;
     this.#prefixBytes = 0;

@@ -1,3 +1,4 @@
+// Tests the base64 text encoding and the trailers of gRPC-Web.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOf, concat } from "../base/bytes.ts";
@@ -10,7 +11,7 @@ const read = (text: string) => {
   return decoding.isWhole ? String.fromCharCode(...bytes) : "unfinished";
 };
 
-test("what textOf() writes is read again, however both are cut", () => {
+test("base64 text round-trips at any split", () => {
   const pieces = fc.array(fc.uint8Array({ maxLength: 20 }), { maxLength: 5 });
   fc.assert(
     fc.property(pieces, fc.integer({ min: 1, max: 7 }), (written, step) => {
@@ -28,14 +29,14 @@ test("what textOf() writes is read again, however both are cut", () => {
   );
 });
 
-test("padding may end any group, and nothing else may stand there", () => {
+test("padding may end any base64 group, and other characters are rejected", () => {
   expect(read("YQ==YmM=ZGVm")).toBe("abcdef");
   for (const text of ["Y", "YQ=", "YWI"]) expect(read(text)).toBe("unfinished");
   for (const text of ["Y===", "=", "YQ=b", "YW\r\n", "YWJ-", "YR==", "YWJ="])
     expect(read(text)).toBe("refused");
 });
 
-test("garbage is refused, or read as what it says", () => {
+test("garbage is rejected or decodes to no more bytes than its length", () => {
   fc.assert(
     fc.property(fc.uint8Array(), (garbage) => {
       const found = new Base64Decoder().read(garbage, 0, garbage.length);

@@ -1,11 +1,15 @@
-// gRPC-Web, which browsers speak because they cannot read trailers: a call's trailers are its last message, and content may be base64.
+// gRPC-Web encoding, which browsers use because they cannot read trailers. A call's trailers are
+// sent as its last message, and the content may be base64.
 // https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-WEB.md
 import { bytesOf, readLatin1 } from "../base/bytes.ts";
 import type { Head } from "./http1/head.ts";
 
 export type WebForm = "binary" | "text";
 
-/** The types that Envoy's filter translates; gRPC-Web of other message formats passes as it comes. */
+/**
+ * The content types that Envoy's filter translates. gRPC-Web with other message formats passes
+ * unchanged.
+ */
 const FORMS: ReadonlyMap<string, WebForm> = new Map([
   ["application/grpc-web", "binary"],
   ["application/grpc-web+proto", "binary"],
@@ -18,17 +22,19 @@ export const WEB_TYPES: { readonly [form in WebForm]: string } = {
   text: "application/grpc-web-text+proto",
 };
 
-/** What a field such as `content-type` names; undefined: no gRPC-Web. */
+/**
+ * Returns the form that a header such as `content-type` names, or undefined if it is not gRPC-Web.
+ */
 export function webFormOf(head: Head, field: string): WebForm | undefined {
   const at = head.find(field);
   return at < 0 ? undefined : FORMS.get(head.value(at).toLowerCase());
 }
 
-/** In the first byte of a message: it holds trailers. */
+/** Flag in a message's first byte that marks it as trailers. */
 const TRAILERS_FLAG = 0x80;
 const PREFIX_BYTES = 5;
 
-/** The message that says trailers. `lines`: each field ends in CR, as BodyReader keeps them. */
+/** Encodes trailers as a message. In `lines` each field ends in CR, as BodyReader stores them. */
 export function trailersMessage(lines: Uint8Array, length: number): Uint8Array {
   const fields = readLatin1(lines, 0, length)
     .split("\r")
@@ -45,7 +51,9 @@ export function trailersMessage(lines: Uint8Array, length: number): Uint8Array {
   return message;
 }
 
-/** Base64 of one run of content, padded: clients expect padding wherever a server flushed. */
+/**
+ * Encodes one run of content as padded base64. Clients expect padding wherever a server flushed.
+ */
 export const textOf = (bytes: Uint8Array, start: number, end: number): Uint8Array =>
   bytesOf(btoa(readLatin1(bytes, start, end)));
 
@@ -56,18 +64,21 @@ const DIGITS = new Uint8Array(256).fill(NO_DIGIT);
 for (let i = 0; i < ALPHABET.length; i++) DIGITS[ALPHABET.charCodeAt(i)] = i;
 DIGITS[61] = PAD;
 
-/** Reads base64 that is cut anywhere. Each group of four digits may be padded. */
+/**
+ * A streaming base64 decoder. Input may be split anywhere, and any group of four digits may be
+ * padded.
+ */
 export class Base64Decoder {
   #bits = 0;
   #digits = 0;
   #pads = 0;
 
-  /** No group is unfinished. */
+  /** True if no group is incomplete. */
   get isWhole(): boolean {
     return this.#digits === 0;
   }
 
-  /** Undefined: it is no base64 (RFC 4648 4), or has bits behind its end. */
+  /** Returns undefined if the input is not base64 (RFC 4648 4), or has non-zero padding bits. */
   read(bytes: Uint8Array, start: number, end: number): Uint8Array | undefined {
     const out = new Uint8Array(3 * ((this.#digits + end - start) >> 2));
     let length = 0;

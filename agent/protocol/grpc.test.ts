@@ -1,3 +1,4 @@
+// Tests gRPC content types, timeouts and statuses.
 import { expect, test } from "bun:test";
 import { bytesOf } from "../base/bytes.ts";
 import {
@@ -36,7 +37,7 @@ test("a timeout is at most eight digits and a unit", () => {
     expect(parseGrpcTimeout(text)).toBeUndefined();
 });
 
-test("the status is found in a head and in trailers, and is one there is", () => {
+test("the status is found in a head or in trailers, and an invalid one becomes UNKNOWN", () => {
   expect(statusInHead(headOf("grpc-status: 7\r\n"))).toBe("7");
   expect(statusInHead(headOf("grpc-status: 99\r\n"))).toBe("2");
   expect(statusInHead(headOf("x: 7\r\n"))).toBeUndefined();
@@ -51,7 +52,7 @@ test("the status is found in a head and in trailers, and is one there is", () =>
   expect(found("\r")).toBeUndefined();
 });
 
-test("a refusal has the status that says it, and its words are one line of ASCII", () => {
+test("HTTP statuses map to gRPC statuses, and the message is percent-encoded", () => {
   expect([403, 404, 503, 504, 418].map(grpcStatusOfHttp)).toEqual(["7", "12", "14", "4", "2"]);
   expect(grpcMessage("50 % é\n")).toBe("50 %25 %C3%A9%0A");
 });

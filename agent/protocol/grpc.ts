@@ -1,5 +1,6 @@
-// What gRPC says in HTTP: https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md (requests, timeouts, status and its message) and
-// http-grpc-status-mapping.md beside it.
+// gRPC's use of HTTP: content type, timeout, status and status message. See
+// https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md and http-grpc-status-mapping.md
+// beside it.
 import { bytesOf } from "../base/bytes.ts";
 import { LOWER } from "./http1/grammar.ts";
 import type { Head } from "./http1/head.ts";
@@ -12,7 +13,7 @@ const STATUS_NAME = bytesOf("grpc-status:");
 const STATUSES: readonly string[] = Array.from({ length: 17 }, (_, status) => `${status}`);
 const UNKNOWN = "2";
 
-/** By HTTP status, for answers of a proxy's own. 504 is said of timeouts only. */
+/** gRPC status by HTTP status, for local replies. We use 504 only for timeouts. */
 const STATUS_OF_HTTP: { readonly [status: number]: string } = {
   400: "13", // INTERNAL
   401: "16", // UNAUTHENTICATED
@@ -26,7 +27,10 @@ const STATUS_OF_HTTP: { readonly [status: number]: string } = {
 
 export const grpcStatusOfHttp = (status: number): string => STATUS_OF_HTTP[status] ?? UNKNOWN;
 
-/** `application/grpc`, `application/grpc+proto`; not `application/grpc-web`, which is another protocol. */
+/**
+ * True for `application/grpc` and `application/grpc+proto`, but not for `application/grpc-web`,
+ * which is another protocol.
+ */
 export function isGrpc(head: Head): boolean {
   const at = head.find("content-type");
   if (at < 0) return false;
@@ -49,14 +53,20 @@ const UNIT_MS: { readonly [unit: string]: number } = {
   n: 1e-6,
 };
 
-/** `grpc-timeout` in ms: at most eight digits and a unit. Undefined: it is none, and there is no deadline. */
+/**
+ * Parses `grpc-timeout` (up to eight digits and a unit) into milliseconds. Returns undefined,
+ * meaning no deadline, if it is invalid.
+ */
 export function parseGrpcTimeout(text: string): number | undefined {
   const [, digits, unit = ""] = /^(\d{1,8})([HMSmun])$/.exec(text) ?? [];
   const unitMs = UNIT_MS[unit];
   return digits === undefined || unitMs === undefined ? undefined : Number(digits) * unitMs;
 }
 
-/** As a label: one of the statuses there are; what is none is UNKNOWN. `end` may have blanks before it. */
+/**
+ * Parses a status for use as a metric label, ignoring surrounding blanks. An invalid status becomes
+ * UNKNOWN.
+ */
 function statusIn(bytes: Uint8Array, from: number, end: number): string {
   let start = from;
   let stop = end;
@@ -74,14 +84,14 @@ function statusIn(bytes: Uint8Array, from: number, end: number): string {
 
 const isBlank = (byte: number | undefined): boolean => byte === 32 || byte === 9;
 
-/** Of a response that is only trailers. Undefined: it says none. */
+/** Returns the status of a trailers-only response, or undefined if the head has none. */
 export function statusInHead(head: Head): string | undefined {
   const at = head.find("grpc-status");
   if (at < 0) return undefined;
   return statusIn(head.bytes, head.fields[4 * at + 2] as number, head.fields[4 * at + 3] as number);
 }
 
-/** `lines` as BodyReader keeps trailers: each field ends in CR. */
+/** In `lines` each field ends in CR, as BodyReader stores trailers. */
 export function statusInTrailers(lines: Uint8Array, length: number): string | undefined {
   for (let start = 0; start < length; ) {
     const cr = lines.indexOf(13, start);
@@ -101,7 +111,10 @@ function isStatus(lines: Uint8Array, start: number, end: number): boolean {
   return true;
 }
 
-/** A `grpc-message`: UTF-8, with what is not printable ASCII, and the percent sign, encoded. */
+/**
+ * Encodes a `grpc-message`: UTF-8, with the percent sign and everything but printable ASCII
+ * percent-encoded.
+ */
 export function grpcMessage(text: string): string {
   let message = "";
   for (const byte of bytesOf(text)) {

@@ -1,3 +1,4 @@
+// Tests reading and writing PROXY protocol headers, versions 1 and 2.
 import { describe, expect, test } from "bun:test";
 import { readProxyHeader, writeProxyHeader } from "./proxy-header.ts";
 
@@ -46,10 +47,10 @@ describe("a PROXY header", () => {
     `${SIGNATURE}\x21\x12\0\x0c${"\0".repeat(12)}`,
     `${SIGNATURE}\x21\x11\0\x04\xc6\x33\x64\x07`,
     `${SIGNATURE}\x21\x11\xff\xff`,
-  ])("is not %j", (text) => expect(read(bytesOf(text)).is).toBe("malformed"));
+  ])("is malformed: %j", (text) => expect(read(bytesOf(text)).is).toBe("malformed"));
 });
 
-test("what is written is read as it was meant", () => {
+test("a written PROXY header is read back with its source address", () => {
   const [four, six] = [
     { address: "192.0.2.1", port: 4711 },
     { address: "2001:db8:0:0:0:0:0:1", port: 65_535 },

@@ -1,17 +1,21 @@
-// What a load balancer says before its client does: where that client came from. PROXY protocol, versions 1 and 2
-// (https://www.haproxy.org/download/3.2/doc/proxy-protocol.txt). Sans-io: the same bytes, or more of them, are shown until there is an answer.
+// Parses and writes PROXY protocol headers, versions 1 and 2, in which a load balancer reports its
+// client's address (https://www.haproxy.org/download/3.2/doc/proxy-protocol.txt). Sans-io: call the
+// parser again with more bytes until it has a result.
 import { bytesOf } from "../base/bytes.ts";
 import { ipFamily, parseIpv4, parseIpv6 } from "../base/net/ip-text.ts";
 
 export type ProxyHeader =
   | { readonly is: "need_more" }
-  /** No header, or one that breaks the grammar. */
+  /** Not a header, or a malformed one. */
   | { readonly is: "malformed" }
-  /** It ends at `end`. `from`: undefined where the sender speaks for itself, as in health checks, or for a client on its own host. */
+  /**
+   * The header ends at `end`. `from` is undefined for the sender's own connections, such as health
+   * checks, and for clients on the sender's host.
+   */
   | { readonly is: "header"; readonly end: number; readonly from: ProxiedAddress | undefined };
 
 export interface ProxiedAddress {
-  /** An IP address, in any form that is one. */
+  /** An IP address in any valid notation. */
   readonly address: string;
   readonly port: number;
 }
@@ -19,14 +23,16 @@ export interface ProxiedAddress {
 const NEED_MORE: ProxyHeader = { is: "need_more" };
 const MALFORMED: ProxyHeader = { is: "malformed" };
 
-/** Section 2.1: with its CRLF. */
+/** Section 2.1; includes the CRLF. */
 const TEXT_BYTES_MAX = 107;
 const TEXT =
   /^PROXY (?:UNKNOWN(?: [\x20-\x7e]*)?|TCP([46]) ([^ ]+) ([^ ]+) (\d{1,5}) (\d{1,5}))\r\n/;
 const BEGIN = "PROXY ";
 const SIGNATURE = [13, 10, 13, 10, 0, 13, 10, 81, 85, 73, 84, 10];
 const BINARY_BYTES = 16;
-/** Addresses, and what senders add: TLS names, ids. More is no header. */
+/**
+ * Maximum size of the addresses plus TLVs such as TLS names and ids. A larger header is rejected.
+ */
 const REST_BYTES_MAX = 4_096;
 
 export function readProxyHeader(bytes: Uint8Array, start: number, end: number): ProxyHeader {
@@ -54,7 +60,7 @@ const LOCAL = 0x20;
 const PROXIED = 0x21;
 const TCP4 = 0x11;
 const TCP6 = 0x21;
-/** Streams and datagrams of unix sockets: their clients have no address that means anything here. */
+/** Unix stream and datagram sockets, whose client addresses are meaningless here. */
 const UNIX = [0x31, 0x32];
 
 function readBinary(bytes: Uint8Array, start: number, end: number): ProxyHeader {
@@ -80,7 +86,7 @@ function readBinary(bytes: Uint8Array, start: number, end: number): ProxyHeader 
   return MALFORMED;
 }
 
-/** The header that we send. Endpoints of two address families, or without an address, are sent as unknown. */
+/** Encodes a header. Addresses that are missing or of different families are sent as unknown. */
 export function writeProxyHeader(
   version: 1 | 2,
   from: ProxiedAddress,

@@ -1,5 +1,6 @@
-// The trace headers of a request: W3C Trace Context, and B3 as one header or several. W3C's are read and written without allocation.
-// https://www.w3.org/TR/trace-context-2/ and https://github.com/openzipkin/b3-propagation
+// Reads and writes a request's trace headers: W3C Trace Context, and B3 in single- and multi-header
+// form. W3C headers are handled without allocation. https://www.w3.org/TR/trace-context-2/ and
+// https://github.com/openzipkin/b3-propagation
 
 import { bytesOf, readLatin1 } from "../base/bytes.ts";
 import type { Random } from "../base/clock.ts";
@@ -7,10 +8,10 @@ import { fourDigitsOf } from "../base/hex-digits.ts";
 import type { RequestHead } from "./http1/head.ts";
 import { B3_NAMES } from "./trace-headers.ts";
 
-/** Bits of a set of formats. */
+/** Bit flags of the propagation formats. */
 export const FORMATS = { W3C: 1, B3_SINGLE: 2, B3: 4 } as const;
 
-/** By byte: its value as a lower-case hexadecimal digit, or -256. */
+/** Maps a byte to its value as a lower-case hexadecimal digit, or to -256. */
 const DIGIT_VALUES = Int16Array.from({ length: 256 }, (_, byte) => {
   const value = "0123456789abcdef".indexOf(String.fromCharCode(byte));
   return value < 0 ? -256 : value;
@@ -34,39 +35,45 @@ const B3_STATES = new Map<string | undefined, B3["state"]>([
 ]);
 
 interface B3 {
-  /** Undefined: the headers carry only a decision. */
+  /** Undefined if the headers carry only a sampling decision. */
   readonly ids: { readonly trace: string; readonly span: string } | undefined;
-  /** Undefined: the decision is left to us. `d` is debug, which implies sampled. */
+  /** Undefined if the sampling decision is deferred to us. `d` is debug, which implies sampled. */
   readonly state: "0" | "1" | "d" | undefined;
 }
 
-/** Takes whole header lines. */
+/** Receives complete header lines. */
 interface Lines {
   append(lines: Uint8Array): void;
 }
 
-/** Of the request at hand; a thread reuses one. Ids are lower-case hexadecimal digits. */
+/**
+ * The trace context of the current request; each thread reuses one. Ids are lower-case hexadecimal
+ * digits.
+ */
 export class TraceContext {
   readonly #line = bytesOf(`traceparent: 00-${"0".repeat(32)}-${"0".repeat(16)}-00\r\n`);
   readonly #words = new DataView(this.#line.buffer, this.#line.byteOffset + VALUE_AT);
-  /** This and `spanId` are parts of the line that the next hop gets. */
+  /** This and `spanId` are views into the traceparent line for the next hop. */
   readonly traceId = this.#line.subarray(VALUE_AT + TRACE_AT, VALUE_AT + PARENT_AT - 1);
-  /** The parent for the next hop. */
+  /** The parent id for the next hop. */
   readonly spanId = this.#line.subarray(VALUE_AT + PARENT_AT, VALUE_AT + FLAGS_AT - 1);
   readonly parentId = new Uint8Array(16);
   hasParent = false;
-  /** Undefined: no earlier hop decided. */
+  /** Undefined if no earlier hop made a sampling decision. */
   isSampled: boolean | undefined;
   /** The formats in which the request carries this trace. */
   formats = 0;
-  /** The formats in which it carries another one. */
+  /** The formats in which it carries a different trace. */
   otherFormats = 0;
   #flags = 0;
   #isDebug = false;
-  /** B3 keeps a trace id of 64 bits short. */
+  /** True for a 64-bit B3 trace id, which is passed on in short form. */
   #isShort = false;
 
-  /** A valid `traceparent` wins, then `b3`, then `x-b3-*`. Invalid headers count as absent. */
+  /**
+   * Reads the trace headers. A valid `traceparent` takes precedence, then `b3`, then `x-b3-*`.
+   * Invalid headers count as absent.
+   */
   read(head: RequestHead): void {
     this.isSampled = undefined;
     this.otherFormats = 0;
@@ -102,7 +109,10 @@ export class TraceContext {
     return true;
   }
 
-  /** The first ids and the first decision count. A decision without ids belongs to the trace of the other headers. */
+  /**
+   * Merges B3 headers. The first ids and the first decision win. A decision without ids applies to
+   * the trace of the other headers.
+   */
   #mergeB3({ ids, state }: B3, format: number): void {
     if (ids !== undefined) {
       const traceId = ids.trace.padStart(32, "0");
@@ -121,7 +131,10 @@ export class TraceContext {
     this.#isDebug ||= state === "d";
   }
 
-  /** Settles the decision and the ids for the next hop. A hop that records no span passes its parent's id on. */
+  /**
+   * Sets the sampling decision and the ids for the next hop. A hop that records no span passes on
+   * its parent's id.
+   */
   decide(isSampled: boolean, random: Random): void {
     this.isSampled = isSampled;
     if (!this.hasParent) fillId(this.#words, TRACE_AT, 32, random);
@@ -129,7 +142,10 @@ export class TraceContext {
     else this.spanId.set(this.parentId);
   }
 
-  /** Replaces the headers of these formats, after decide(). `tracestate` stays only with the `traceparent` that it came with. */
+  /**
+   * Replaces the headers of these formats. Call it after decide(). `tracestate` is kept only with
+   * the `traceparent` that it came with.
+   */
   write(formats: number, head: RequestHead, out: Lines): void {
     if ((formats & FORMATS.W3C) !== 0) {
       head.drop("traceparent");
@@ -166,7 +182,7 @@ export class TraceContext {
   }
 }
 
-/** The formats of which `names` holds a header. */
+/** Returns the formats that have a header in `names`. */
 export function formatsAmong(names: readonly string[]): number {
   let formats = 0;
   for (const name of names)
@@ -183,7 +199,9 @@ const digitOf = (byte: number): number => DIGIT_VALUES[byte] as number;
 const byteAt = (bytes: Uint8Array, at: number): number =>
   16 * digitOf(bytes[at] as number) + digitOf(bytes[at + 1] as number);
 
-/** False: no dash precedes it, it is not hexadecimal, or it is zero. */
+/**
+ * Copies an id. Returns false if no dash precedes it, if it is not hexadecimal, or if it is zero.
+ */
 function readId(bytes: Uint8Array, at: number, id: Uint8Array): boolean {
   let bits = 0;
   for (let i = 0; i < id.length; i++) {
@@ -206,7 +224,7 @@ function fillId(words: DataView, from: number, digits: number, random: Random): 
     }
 }
 
-/** One look at each name: `b3` has a 3 as its second character, and `x-b3-*` as its fourth. */
+/** A fast check of each name: `b3` has a 3 as its second character, and `x-b3-*` as its fourth. */
 function mayHaveB3({ bytes, fields, fieldCount }: RequestHead): boolean {
   for (let i = 0; i < fieldCount; i++) {
     const at = fields[4 * i] as number;
@@ -215,7 +233,7 @@ function mayHaveB3({ bytes, fields, fieldCount }: RequestHead): boolean {
   return false;
 }
 
-/** Of repeated headers the first counts. */
+/** Returns the first value if the header is repeated. */
 function firstOf(head: RequestHead, name: string): string | undefined {
   const field = head.find(name);
   return field < 0 ? undefined : head.value(field);

@@ -1,4 +1,4 @@
-// The headers that carry a trace, in W3C's and B3's formats.
+// The names of the trace propagation headers, in W3C and B3 formats.
 import type { RequestHead } from "./http1/head.ts";
 
 export const B3_NAMES = [
@@ -10,10 +10,16 @@ export const B3_NAMES = [
 ];
 export const TRACE_HEADERS = ["traceparent", "tracestate", "b3", ...B3_NAMES];
 
-/** A caller must not make a check too long to send, because an authority may fail open. W3C asks for 512 characters of `tracestate`. */
+/**
+ * Limits the value, so that a client cannot make an ext_authz check too long to send to a provider
+ * that fails open. W3C requires support for 512 characters of `tracestate`.
+ */
 const VALUE = /^[\x20-\x7e]{1,512}$/;
 
-/** The trace headers for a call that the agent makes on behalf of this request. Repeated and oversized ones are left out. */
+/**
+ * Returns the trace headers for a request that the agent makes on behalf of this one. Repeated and
+ * oversized headers are omitted.
+ */
 export const traceFieldsOf = (head: RequestHead): (readonly [name: string, value: string])[] =>
   TRACE_HEADERS.flatMap((name) => {
     const at = head.find(name);

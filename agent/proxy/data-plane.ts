@@ -1,4 +1,6 @@
-// One thread's data path: takes accepted connections and carries them, by the snapshot that stands when each begins.
+// The data plane of one thread: admits accepted connections and dispatches them to the inbound,
+// outbound or gateway path. Each connection starts with the snapshot that is current at that time.
+// Also implements draining.
 import type { MeshPeer, OriginalDestination, Stream } from "../base/net/net.ts";
 import { PolicyLog } from "../observe/logs/policy-log.ts";
 import type { Counter } from "../observe/metrics/series.ts";
@@ -47,18 +49,18 @@ import { ALPN_CONNECT_CHECK } from "./upstream/mesh-alpn.ts";
 import { passThroughView } from "./upstream/pass-through.ts";
 import type { UpstreamCluster } from "./upstream/upstream-cluster.ts";
 
-/** Fit for a log. */
+/** Matches server names that are safe to log. */
 const LOGGABLE_NAME = /^[a-zA-Z0-9._-]{1,255}$/;
 const NO_DESTINATION = { address: "", port: 0 };
-/** One more ends the oldest. */
+/** Maximum number of connection pools to local apps. Adding one more evicts the oldest. */
 const APP_POOLS_MAX = 4_096;
-/** How long a connection that was just made may take to ask, once draining. */
+/** While draining, the time that a new connection gets to send its first request. */
 const FIRST_REQUEST_MS = 1_000;
-/** For what is under way when a hand-over's limit is reached. */
+/** Extra time for in-flight requests after the hand-over's time limit. */
 const FINAL_GRACE_MS = 1_000;
 /** After a hand-over, idle HTTP connections stay this long for one more request. */
 const IDLE_GRACE_MS = 900_000;
-/** For the round trip between the two GOAWAY frames. */
+/** Time allowed for the round trip between the two GOAWAY frames. */
 const GOAWAY_MS = 10_000;
 
 export class DataPlane implements ProxyContext {
@@ -75,10 +77,13 @@ export class DataPlane implements ProxyContext {
   readonly extAuthz: ExtAuthzClient;
   readonly mirror: Mirror;
   view: MeshView | undefined;
-  /** Takes over what comes for a port that this agent serves as a gateway. Undefined: it serves none. */
+  /**
+   * Handles connections to ports that this agent serves as a gateway. Undefined: the agent runs no
+   * gateway.
+   */
   gateways: ((stream: Stream, port: number, member: string | undefined) => void) | undefined;
   terminateTls: TerminateTls | undefined;
-  /** A successor accepts new connections. */
+  /** True once a successor process accepts the new connections. */
   isReplaced = false;
   readonly #refused = new Map<RefusalReason, Counter>();
   readonly directConnections: Counter;
@@ -113,7 +118,10 @@ export class DataPlane implements ProxyContext {
     return this.context.open.size;
   }
 
-  /** Lets connections between two requests go to another thread, `most` at most; returns how many went. */
+  /**
+   * Releases up to `most` connections that are idle between requests, for another thread to serve.
+   * Returns the number released.
+   */
   release(most: number, mayGo: (fd: number) => boolean): number {
     let released = 0;
     for (const connection of this.context.open.all()) {
@@ -123,8 +131,10 @@ export class DataPlane implements ProxyContext {
     return released;
   }
 
-  /** New connections and new requests use it; requests under way end by the one they began with. Opaque connections that it no
-   *  longer admits are cut. */
+  /**
+   * Applies a new snapshot to new connections and requests. In-flight requests finish with the
+   * snapshot they started with. Opaque connections that the new snapshot denies are reset.
+   */
   swap(snapshot: Snapshot): void {
     this.deps.decisions.update(snapshot.host.name, snapshot);
     this.endUsers.update(
@@ -141,7 +151,8 @@ export class DataPlane implements ProxyContext {
     const ports = inboundNames(snapshot);
     this.clusters.refresh((identity, current) => {
       const cluster = clustersByKey.get(clusterKeyOf(current));
-      // Where it was going is nobody's endpoint: what goes there from now on begins anew, under the same limits.
+      // The original destination is not a known endpoint. Drop its entry; later traffic creates a
+      // new one with the same limits.
       if (cluster?.isOriginalDst === true && current.only !== undefined) return undefined;
       if (cluster === undefined) return undefined;
       return clusterView(view, cluster, identity, this.context.names, current);
@@ -152,7 +163,10 @@ export class DataPlane implements ProxyContext {
     for (const connection of this.context.open.all()) connection.onSnapshotChanged();
   }
 
-  /** What host names of endpoints stand for by now. Who waits for one goes on. */
+  /**
+   * Applies new DNS results for the host names of endpoints. Connections that wait for one of these
+   * names continue.
+   */
   onNamesResolved(resolved: readonly ResolvedHost[]): void {
     for (const one of resolved) this.context.names.update(one);
     const changed = new Set(resolved.map(({ name }) => name));
@@ -162,18 +176,24 @@ export class DataPlane implements ProxyContext {
     });
   }
 
-  /** Local identities whose certificates were replaced. Pooled connections are made anew with them, long before the old ones
-   *  expire; tunnels and requests under way live on. */
+  /**
+   * Called with the local identities whose certificates were renewed. Pooled connections are
+   * replaced long before the old certificates expire. Tunnels and in-flight requests are not
+   * affected.
+   */
   onCertificatesRenewed(identities: ReadonlySet<string>): void {
     this.clusters.renew(identities);
   }
 
-  /** Idle pooled streams that keep a connection from ending are closed. */
+  /** Closes idle pooled streams that keep a retiring connection open. */
   closeRetiring(): void {
     this.clusters.closeRetiring();
   }
 
-  /** From a workload's own listener (index into snapshot.workloads); undefined: a process of no workload (15001). */
+  /**
+   * Accepts a connection on an outbound listener. `workload` is an index into snapshot.workloads,
+   * or undefined for a process that belongs to no workload (port 15001).
+   */
   acceptOutbound(
     stream: Stream,
     original: OriginalDestination | undefined,
@@ -200,10 +220,13 @@ export class DataPlane implements ProxyContext {
     this.context.dropClaim();
   }
 
-  /** Neither a service nor an endpoint: somebody outside of the mesh, unless the kernel would deliver it to this very host, past the
-   *  policy of the workload that listens there. Virtual addresses are local routes, so those without a service are refused; a
-   *  declared port is guarded on every address of the host, also on one that no snapshot names (a second address of lo, one that
-   *  came a moment ago). */
+  /**
+   * Checks a destination that is neither a service nor an endpoint, and rejects the connection if
+   * it is not allowed. Such a destination is external, unless the kernel would deliver it to this
+   * host, which would bypass the listening workload's policy. Virtual IPs are local routes, so
+   * those without a service are rejected. A declared port is protected on every address of the
+   * host, including addresses that no snapshot lists (a second address on lo, or one just added).
+   */
   #isReachable(stream: Stream, view: MeshView, original: OriginalDestination): boolean {
     if (isVirtual(original.address)) {
       this.refuse(stream, "no_service", { destination: original });
@@ -215,13 +238,16 @@ export class DataPlane implements ProxyContext {
     return false;
   }
 
-  /** Somebody dials a listener of ours: a loop, or an identity to be borrowed. */
+  /**
+   * Rejects a direct connection to one of our listeners. It is either a loop or an attempt to
+   * borrow an identity.
+   */
   #rejectDirectConnection(stream: Stream, destination: OriginalDestination | undefined): void {
     this.directConnections.add();
     this.#cut(stream, "listener_dialled", { destination: destination ?? NO_DESTINATION });
   }
 
-  /** 15006: plaintext to a declared app port, from another host or from this one. */
+  /** Port 15006: accepts plaintext to a declared app port, from another host or from this one. */
   acceptInbound(stream: Stream, original: OriginalDestination | undefined): void {
     if (original === undefined || this.isListener(original.port)) {
       this.#rejectDirectConnection(stream, original);
@@ -230,7 +256,10 @@ export class DataPlane implements ProxyContext {
     this.#acceptInbound(stream, { is: "plain", ...original });
   }
 
-  /** 15007: a container of this host. It calls as the workload that it belongs to, or else as the host. */
+  /**
+   * Port 15007: accepts a connection from a local container. It gets the identity of the
+   * container's workload, or else that of the host.
+   */
   acceptContainer(stream: Stream, original: OriginalDestination | undefined): void {
     const { view, containers } = this;
     const { peerAddress } = stream;
@@ -250,7 +279,7 @@ export class DataPlane implements ProxyContext {
     const workload = view && this.containers.workloadOf(view, stream.peerAddress);
     if (original === undefined || view?.ownPortAt(original) === undefined)
       this.acceptOutbound(stream, original, workload);
-    // The app is to see the container's address, so the agent does not call itself.
+    // The app must see the container's address, so the agent does not connect to itself.
     else
       this.#acceptInbound(stream, {
         is: "plain",
@@ -259,13 +288,13 @@ export class DataPlane implements ProxyContext {
       });
   }
 
-  /** 15008: stream.mesh is set, its peer's identity proven. */
+  /** Port 15008: accepts an mTLS connection. stream.mesh is set and the peer is authenticated. */
   acceptMesh(stream: Stream): void {
     const { serverName = "", alpn = "", at } = stream.mesh ?? {};
     this.#acceptInbound(stream, { is: "mesh", serverName, alpn, at });
   }
 
-  /** On a port that this agent serves as a gateway: `serve` takes the connection over, or refuses it. */
+  /** Accepts a connection on a gateway port. `serve` must take over the connection or reject it. */
   acceptGateway(stream: Stream, serve: (view: MeshView) => void): void {
     const view = this.#admit(stream, NO_DESTINATION);
     if (view === undefined) return;
@@ -273,22 +302,26 @@ export class DataPlane implements ProxyContext {
     this.context.dropClaim();
   }
 
-  /** 15008, of a peer that is no agent: `serve` takes it over, in which each tunnel is a connection. */
+  /**
+   * Port 15008: accepts an HBONE connection from a peer that is not an agent. `serve` takes it
+   * over; each tunnel counts as a connection.
+   */
   acceptTunnels(stream: Stream, serve: (peer: MeshPeer) => void): void {
     const { mesh } = stream;
     if (mesh === undefined || this.#admit(stream, NO_DESTINATION) === undefined) return;
-    // A gateway between networks passes on calls of the port in that name, and tunnels would reach the others.
+    // A cross-network gateway forwards traffic only for the port in the server name. Tunnels could
+    // reach other ports.
     if (isViaGateway(mesh))
       this.refuse(stream, "tunnels_by_gateway", { destination: NO_DESTINATION });
     else serve(mesh);
     this.context.dropClaim();
   }
 
-  /** 15008: it never became a connection; the peer has proven nothing. */
+  /** Port 15008: records a failed TLS handshake. The peer is not authenticated. */
   handshakeRefused(reason: string, address: string, serverName: string): void {
     const arrival: Arrival = { is: "mesh", serverName, alpn: "", at: undefined };
     const inbound = this.view && inboundFor(this.view, arrival);
-    // A name that nobody here has is the peer's own text.
+    // An unknown server name is untrusted text from the peer.
     const unknownTarget = {
       workload: undefined,
       service: undefined,
@@ -330,7 +363,7 @@ export class DataPlane implements ProxyContext {
     this.context.dropClaim();
   }
 
-  /** The agent itself is behind that port. */
+  /** Handles a connection to a port that the agent itself serves. */
   #enterGateway(stream: Stream, port: number, member: string | undefined): void {
     if (this.gateways !== undefined) this.gateways(stream, port, member);
     else this.refuse(stream, "not_declared", { destination: { address: "", port } });
@@ -347,7 +380,7 @@ export class DataPlane implements ProxyContext {
     return undefined;
   }
 
-  /** Of a connection from elsewhere. */
+  /** Returns the share that a connection from another host counts against. */
   #callerOf(stream: Stream): Share {
     const { shares } = this.context;
     return stream.mesh === undefined
@@ -355,7 +388,7 @@ export class DataPlane implements ProxyContext {
       : callerOfPeer(shares, stream.mesh, stream);
   }
 
-  /** Another thread let a caller in beyond the limit. */
+  /** Drops silent connections, because another thread admitted a connection beyond the limit. */
   shed(): void {
     this.context.shares.shed();
   }
@@ -408,7 +441,7 @@ export class DataPlane implements ProxyContext {
     );
   }
 
-  /** Some host went down or came back: the slots say which. */
+  /** Called when a host goes down or recovers. The slots hold the current state. */
   hostsChanged(): void {
     this.clusters.hostsChanged();
     for (const connection of this.context.open.all()) connection.hostsChanged?.();
@@ -418,16 +451,23 @@ export class DataPlane implements ProxyContext {
     return this.deps.random.unit() * 100 < percent;
   }
 
-  /** Idle connections end now, others with what is under way; what is left after drainTimeoutMs is cut. `sparesMovable`: except
-   *  relays that can move to a successor. */
+  /**
+   * Starts draining. Idle connections close now, and the others after their in-flight requests. Any
+   * left after drainTimeoutMs are reset. With `sparesMovable`, relays that can move to a successor
+   * are not reset.
+   */
   drain(sparesMovable = false): void {
     this.context.isDraining = true;
     this.#endIdle();
     this.deps.wheel.after(this.config.drainTimeoutMs, () => this.cutAll(sparesMovable));
   }
 
-  /** A successor accepts from now on. Whoever asks once more on a connection that is open is answered, with `connection: close`: nothing
-   *  is ended under a client's hands. After IDLE_GRACE_MS no new request begins. Streams go on until `limitMs`, which may be Infinity. */
+  /**
+   * Starts draining after a successor process has taken over the listeners. A further request on an
+   * open connection is served with `connection: close`, so no close races with a client's request.
+   * After IDLE_GRACE_MS no new request starts. Streams continue until `limitMs`, which may be
+   * Infinity.
+   */
   handOver(limitMs: number): void {
     const { wheel } = this.deps;
     this.isReplaced = true;
@@ -453,7 +493,7 @@ export class DataPlane implements ProxyContext {
     });
   }
 
-  /** `sparesMovable`: see drain(). */
+  /** Resets all open connections. For `sparesMovable`, see drain(). */
   cutAll(sparesMovable = false): void {
     const { open } = this.context;
     const before = open.size;
@@ -465,7 +505,7 @@ export class DataPlane implements ProxyContext {
   }
 }
 
-/** Local apps by the names of their clusters, with their limits. */
+/** Maps the cluster name of each local app to its connection pool limits, as text. */
 function inboundNames({ workloads }: Snapshot): Map<string, string> {
   const names = new Map<string, string>();
   for (const { name, namespace, ports } of workloads) {

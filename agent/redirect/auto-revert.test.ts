@@ -1,4 +1,5 @@
-// The switch's decisions, on a host whose commands do nothing. test/e2e/hosts/confirm-within.test.ts has real rules.
+// Tests the decisions of the redirect's automatic revert, on a host whose commands do nothing.
+// test/e2e/hosts/confirm-within.test.ts uses real rules.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -27,7 +28,7 @@ beforeEach(() => {
 });
 afterEach(() => rmSync(stateDir, { recursive: true }));
 
-/** Its watchdog only takes the record. */
+/** A fake runner whose watchdog only arms the record. */
 const runner = {
   run: async ([program]: string[]) => ({
     code: 0,
@@ -53,7 +54,7 @@ const command = (deps: Partial<RedirectCommandDeps>) =>
     },
   );
 
-test("a trial on damaged rules is refused, because its undo would open closed ports", async () => {
+test("an unconfirmed change on damaged rules is refused, because its undo would open closed ports", async () => {
   const golden = new URL("../../test/golden/canary/snapshot.json", import.meta.url);
   const { snapshot } = JSON.parse(readFileSync(golden, "utf8"));
   saveOptions({ stateDir, uid }, GOOD);
@@ -76,7 +77,7 @@ test("the undo of a step never removes the rules of earlier steps", async () => 
   expect(lines).toEqual([expect.stringContaining("retrying: this host has no configuration")]);
 });
 
-test("a second undone trial does not bring back the options of the first", async () => {
+test("undoing a second change does not bring back the options of the first undone change", async () => {
   const first: RuleOptions = { ...GOOD, mode: "all" };
   const second = { ...first, exclusions: { ...GOOD.exclusions, uids: [5] } };
   for (const tried of [first, second]) {

@@ -1,5 +1,6 @@
-// `meshctl redirect` with its dead-man's switch: apply --confirm-within, confirm, undo, and the watchdog. An undo reads local files only: the
-// stored snapshot, which never holds an unconfirmed step, and the record (agent/redirect/undo-records.ts).
+// `meshctl redirect` with automatic revert: apply --confirm-within, confirm, undo, and the
+// watchdog. An undo reads only local files: the stored snapshot, which never holds an unconfirmed
+// step, and the undo record (agent/redirect/undo-records.ts).
 import { dirname } from "node:path";
 import { type RedirectOutcome, type RedirectToolDeps, runRedirect } from "./command.ts";
 import { isRemoved } from "./guard/removal.ts";
@@ -32,9 +33,9 @@ const CANNOT_UNDO =
 type Verb = "plan" | "apply" | "status" | "remove" | "confirm" | "undo" | "watchdog";
 
 export interface RedirectCommandDeps extends RedirectToolDeps {
-  /** For `apply`: it is undone after this time unless it is confirmed. */
+  /** For `apply`: the change is undone after this time unless it is confirmed. */
   readonly confirmWithinMs?: number | undefined;
-  /** Progress of the watchdog. */
+  /** Prints the watchdog's progress. */
   print(line: string): void;
 }
 
@@ -73,7 +74,7 @@ export class RedirectCommand {
   }
 
   #remove(): Promise<RedirectOutcome> {
-    // A later undo would bring rules back.
+    // Delete pending records, because a later undo would reinstall the rules.
     for (const record of readRecords(this.#stateDir)) if (isPending(record)) deleteRecord(record);
     return runRedirect("remove", this.#settings, this.#deps);
   }
@@ -113,7 +114,7 @@ export class RedirectCommand {
     return runRedirect("status", { ...this.#settings, ...ruleOptionsOf(options) }, this.#deps);
   }
 
-  /** The options of the rules in the kernel. Undefined: the host has no rules. */
+  /** The options of the rules in the kernel. Undefined if the host has no rules. */
   async #formerOptions(): Promise<RuleOptions | "damaged" | undefined> {
     const noted = savedOptions(this.#stateDir);
     if (noted === undefined || (await this.#statusWith(noted)).is === "done") return noted;
@@ -232,6 +233,6 @@ function hasEnded(pid: number | undefined): boolean {
     process.kill(pid, 0);
     return false;
   } catch {
-    return true; // EPERM too: another user's process has the number now
+    return true; // also EPERM: the pid now belongs to another user's process
   }
 }

@@ -1,3 +1,4 @@
+// Tests the `meshctl redirect` command, without changing the host.
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { hostRunner } from "../os/process/exec.ts";
@@ -33,7 +34,7 @@ test("the plan is printed from the snapshot on disk, without touching the host",
   expect(outcome).toMatchObject({ is: "done", text: expect.stringContaining("777") });
 });
 
-test("a user that this host does not have is named, and the plan made for all others", async () => {
+test("an unknown user is reported, and the plan is made for all other workloads", async () => {
   const { snapshot } = JSON.parse(readFileSync(golden, "utf8"));
   const [first] = (snapshot as Snapshot).workloads;
   const selector = { is: "user", user: "nobody-here" } as const;
@@ -51,7 +52,7 @@ test("a user that this host does not have is named, and the plan made for all ot
   expect(text).toContain("everybody else is the host");
 });
 
-test("a Workload that cannot be as it says keeps no other from being redirected and guarded", async () => {
+test("a conflicting Workload does not keep others from being redirected and guarded", async () => {
   const { snapshot } = JSON.parse(readFileSync(golden, "utf8")) as { snapshot: Snapshot };
   const [first] = snapshot.workloads;
   if (first?.ports[0] === undefined) throw new Error("the golden snapshot has no workload");
@@ -70,7 +71,7 @@ test("a Workload that cannot be as it says keeps no other from being redirected 
   expect(text).toContain("the kernel could not tell them apart");
 });
 
-test("a host that never had a configuration is told to get one", async () => {
+test("apply fails with a hint on a host that never had a configuration", async () => {
   const outcome = await runRedirect("apply", settings, deps(undefined));
   expect(outcome).toMatchObject({
     is: "failed",
@@ -78,18 +79,18 @@ test("a host that never had a configuration is told to get one", async () => {
   });
 });
 
-test("an agent that would run as root is refused: its traffic could not be told from others'", async () => {
+test("an agent uid of 0 is refused, because its traffic could not be distinguished", async () => {
   const { snapshot } = JSON.parse(readFileSync(golden, "utf8"));
   const outcome = await runRedirect("plan", { ...settings, agentUid: 0 }, deps(snapshot));
   expect(outcome).toMatchObject({ is: "failed", reason: expect.stringContaining("agentUid") });
 });
 
-test("the agent is who owns its state", () => {
+test("the owner of the state directory is read, and a missing directory has none", () => {
   expect(ownerOfDirectory(import.meta.dir)).toBeNumber();
   expect(ownerOfDirectory(`${import.meta.dir}/nonexistent`)).toBeUndefined();
 });
 
-test("a container in the host's network gets a rule by its cgroup, and is named where none can match", async () => {
+test("a host-network container gets a rule by its cgroup, and is reported if none can match", async () => {
   const { snapshot } = JSON.parse(readFileSync(golden, "utf8"));
   const selector = { is: "container", container: "jobs" };
   const given = deps({ ...snapshot, workloads: [{ ...snapshot.workloads[0], selector }] });

@@ -1,5 +1,5 @@
-// `meshctl redirect`: what RedirectKeeper does, once and by hand, from the last good snapshot on disk; so it works while the
-// agent is away too.
+// Implements `meshctl redirect`: a single manual run of RedirectReconciler's work. It uses the last
+// good snapshot on disk, so it also works while the agent is down.
 
 import { statSync } from "node:fs";
 import { unmapped } from "../base/net/ip-text.ts";
@@ -25,26 +25,29 @@ import {
 
 export type RedirectOutcome =
   | { readonly is: "failed"; readonly reason: string }
-  /** `warnings`: what is as planned and yet worth knowing. */
+  /** `warnings`: facts worth knowing even though the host matches the plan. */
   | { readonly is: "done"; readonly text: string; readonly warnings?: readonly string[] }
   | { readonly is: "differences"; readonly lines: readonly string[] };
 
 export interface RedirectToolDeps {
-  /** Before the agent's first start: what is started now outlives every agent. */
+  /** Runs at boot, before the agent's first start. Processes started now outlive every agent. */
   readonly isBoot?: boolean;
   readonly runner: Runner;
   readonly owners: HostOwners;
-  /** The last good one; undefined: this host has none yet. */
+  /** Loads the last good snapshot. Undefined if this host has none yet. */
   loadSnapshot(): Promise<Snapshot | undefined>;
 }
 
-/** Rules exempt the agent's uid, and whoever repairs them is root: the agent is who owns its state. */
+/**
+ * Finds the agent's uid as the owner of its state directory. The rules exempt that uid, but an
+ * operator repairs them as root.
+ */
 export const ownerOfDirectory = (directory: string): number | undefined =>
   statSync(directory, { throwIfNoEntry: false })?.uid;
 
 type Verb = "plan" | "apply" | "status" | "remove";
 
-/** Call `apply` and `remove` within changeAlone(). */
+/** Call `apply` and `remove` within withRedirectLock(). */
 export async function runRedirect(
   verb: Verb,
   settings: RedirectSettings,
@@ -124,7 +127,7 @@ async function statusOf(
 interface Planned {
   readonly snapshot: Snapshot;
   readonly plan: RedirectPlan;
-  /** Workloads that are not as they say. */
+  /** Messages about workloads that cannot be redirected as declared. */
   readonly exceptions: readonly string[];
 }
 
@@ -137,7 +140,7 @@ async function planOf(
     return err(
       "this host has no configuration yet, so nothing is planned: start the agent once while its server is reachable",
     );
-  // The agent judges which program listens where; this command reads the result.
+  // The agent detects port conflicts. This command only reads the result from the kernel.
   const portConflicts = await listPortConflicts(runner);
   const snapshot = { ...compiled, host: { ...compiled.host, portConflicts } };
   const backend = settings.backend === "auto" ? await chooseBackend(runner) : ok(settings.backend);

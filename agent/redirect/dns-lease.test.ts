@@ -1,4 +1,5 @@
-// When a lease tells the kernel what; that the kernel does it is test/netns/dns.test.ts.
+// Tests which netlink messages the DNS lease sends, and when. test/netns/dns.test.ts tests their
+// effect in the kernel.
 import { expect, test } from "bun:test";
 import { SILENT_LOG } from "../base/log.ts";
 import { DnsLease } from "./dns-lease.ts";
@@ -41,7 +42,7 @@ function world(resolvers: readonly string[], refusal = 0) {
   return { lease, batches, warned, pending, pass, standby };
 }
 
-/** Without a batch's first and last message. */
+/** Returns the message types of a batch, without its begin and end messages. */
 function typesIn(messages: Uint8Array): number[] {
   const view = new DataView(messages.buffer, messages.byteOffset, messages.length);
   const types: number[] = [];
@@ -52,7 +53,7 @@ function typesIn(messages: Uint8Array): number[] {
 
 const RENEWED = [NEW_ELEMENTS, DELETE_ELEMENTS, NEW_ELEMENTS];
 
-test("an element's time begins anew with each renewal, and it goes when the lease stops", () => {
+test("each renewal restarts the element's timeout, and stopping the lease deletes it", () => {
   const { lease, batches, pending, pass } = world(["10.0.0.53"]);
   lease.start();
   pass();
@@ -62,7 +63,7 @@ test("an element's time begins anew with each renewal, and it goes when the leas
   expect(pending.size).toBe(0);
 });
 
-test("it is renewed at once where rules were made anew, by the same one timer", () => {
+test("the lease is renewed at once after the rules are recreated, with a single timer", () => {
   const { lease, batches, pending } = world(["10.0.0.53"]);
   lease.start();
   lease.renewNow();
@@ -73,7 +74,7 @@ test("it is renewed at once where rules were made anew, by the same one timer", 
   expect(batches).toHaveLength(2);
 });
 
-test("each family has a set of its own, and a host without resolvers none", () => {
+test("each address family has its own set, and a host without resolvers has no lease", () => {
   const { lease, batches, pending } = world(["10.0.0.53", "fd00::53", "10.0.0.54"]);
   lease.start();
   expect(batches.splice(0)).toEqual([[...RENEWED, ...RENEWED]]);
@@ -82,22 +83,22 @@ test("each family has a set of its own, and a host without resolvers none", () =
   expect(pending.size).toBe(0);
 });
 
-test("a successor renews what its predecessor released, and one timer does it however often it starts", () => {
+test("a successor renews the lease with a single timer, and a released lease stays inactive", () => {
   const { lease, batches, pending } = world(["10.0.0.53"]);
   lease.takeOver();
   lease.start();
   expect(batches).toEqual([RENEWED, RENEWED]);
   expect(pending.size).toBe(1);
   lease.release();
-  lease.use(["10.0.0.54"]); // while it drains
+  lease.use(["10.0.0.54"]); // While the process drains.
   lease.start();
   expect(batches).toHaveLength(2);
   expect(pending.size).toBe(0);
 });
 
-test("a refusal is told once the rules should be there, and tried again", () => {
+test("a failed renewal is retried, and logged only once the rules should exist", () => {
   const { lease, batches, warned, pass } = world(["10.0.0.53"], 2);
-  lease.takeOver(); // the rules may not be there yet
+  lease.takeOver(); // The rules may not exist yet.
   expect(warned).toEqual([]);
   lease.start();
   pass();

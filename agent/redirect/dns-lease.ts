@@ -1,6 +1,8 @@
-// DNS capture depends on a lease: each resolver's entry in the kernel's set lasts a second or two, and the main thread renews it.
-// If that thread is late, a timer of libc's renews it. So the capture lasts while the process runs, and ends soon after a kill -9 or a SIGSTOP.
-// Data threads must not renew it: the kernel makes them wait while another program changes the firewall.
+// Renews the lease that enables DNS capture. Each resolver's entry in a kernel set expires after a
+// second or two, and the main thread renews it. If that thread is late, a libc timer renews it.
+// Capture therefore lasts while the process runs, and ends soon after a kill -9 or SIGSTOP. Data
+// threads must not renew it, because the kernel blocks them while another program changes the
+// firewall.
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { addressBytes } from "../os/loop/address.ts";
@@ -21,12 +23,18 @@ import { setName } from "./backends/iptables.ts";
 import { NFT_TABLE, nftSet } from "./backends/nft.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 
-/** How long an entry lasts, and when the main thread renews it at the latest. ipsets accept only whole seconds. */
+/**
+ * Lifetime of an entry, and the latest time at which the main thread renews it. ipsets accept only
+ * whole seconds.
+ */
 const LIFETIMES = {
   iptables: { lifetimeMs: 1_000, renewAfterMs: 500 },
   nft: { lifetimeMs: 1_800, renewAfterMs: 1_000 },
 };
-/** The standby waits a little longer than the main thread, and then renews often: on a starved host its own threads are late too. */
+/**
+ * The standby waits slightly longer than the main thread, and then renews often, because its
+ * threads are also late on a starved host.
+ */
 const STANDBY = { graceMs: 50, everyMs: 250 };
 const DNS_PORT = half(53);
 const TCP_AND_UDP = [Uint8Array.of(6), Uint8Array.of(17)];
@@ -49,7 +57,7 @@ export interface LeaseConfig {
 }
 
 export interface LeaseDeps {
-  /** Returns 0 or an errno: NetfilterSocket. */
+  /** Returns 0 or an errno; see NetfilterSocket. */
   readonly kernel: { send(messages: Uint8Array): number };
   readonly standby: Pick<NetfilterStandby, "arm" | "disarm">;
   readonly timers: Timers;
@@ -59,7 +67,7 @@ export interface LeaseDeps {
 export class DnsLease {
   readonly #backend: RedirectPlan["backend"];
   readonly #deps: LeaseDeps;
-  /** Messages, written once. */
+  /** The netlink messages, encoded once. */
   #add: Uint8Array;
   #delete: Uint8Array;
   #timer: Timer | undefined;
@@ -72,29 +80,36 @@ export class DnsLease {
     this.#delete = messages(backend, resolvers, "delete");
   }
 
-  /** Call when the sockets are open: queries come from now on. A refusal by the kernel is told, and the next renewal tries again. */
+  /**
+   * Starts capturing; call it once the DNS sockets are open. A kernel error is logged, and the next
+   * renewal retries.
+   */
   start(): void {
     const error = this.#begin();
     if (error !== 0)
-      this.#deps.log.warn("names are not captured yet, and it is tried again", {
+      this.#deps.log.warn("cannot start DNS capture yet; retrying", {
         error: errnoName(error),
       });
   }
 
-  /** Elements of former ones lapse by themselves. */
+  /** Switches to new resolvers. The entries of the old ones expire by themselves. */
   use(resolvers: readonly string[]): void {
     this.#add = messages(this.#backend, resolvers, "add");
     this.#delete = messages(this.#backend, resolvers, "delete");
     this.start();
   }
 
-  /** As start(), where an agent before us may have left its sets. The capture lapses soon after that agent's end, and comparing all rules takes
-   *  part of that time. */
+  /**
+   * Like start(), for sets that a previous agent may have left. Its lease expires soon after it
+   * exits, and comparing all rules would use up part of that time.
+   */
   takeOver(): void {
     this.#begin();
   }
 
-  /** The rules were made anew: what was captured lapses sooner, or lapsed with them. */
+  /**
+   * Call after the rules were rebuilt, because the entries then expire sooner or are already gone.
+   */
   renewNow(): void {
     this.#begin();
   }
@@ -118,13 +133,16 @@ export class DnsLease {
     this.#deps.standby.disarm();
   }
 
-  /** A successor renews it from now on, also where this agent's resolvers change while it drains. */
+  /**
+   * Stops renewing, because a successor does that now. This holds even if this agent's resolvers
+   * change while it drains.
+   */
   release(): void {
     this.#isOver = true;
     this.#pause();
   }
 
-  /** Ends the capture at once instead of a second or two later. */
+  /** Ends the capture immediately instead of letting it expire. */
   stop(): void {
     this.release();
     if (this.#delete.length > 0) this.#deps.kernel.send(this.#delete);
@@ -147,8 +165,8 @@ function messages(
   })).filter(({ addresses }) => addresses.length > 0);
   if (ofFamily.length === 0) return new Uint8Array();
   if (backend === "iptables") return Buffer.concat(ofFamily.map((one) => ipsetMessage(one, verb)));
-  // An existing element's time is not renewed by adding it: it goes and comes back in one transaction. It is added first,
-  // since deleting what has just timed out is an error.
+  // Adding an existing element does not renew its timeout, so it is deleted and re-added in one
+  // transaction. It is added first, because deleting an element that has just expired is an error.
   return transaction(
     ...ofFamily.flatMap((one) => [
       nftMessage(one, NEW_ELEMENTS),
@@ -170,7 +188,7 @@ function nftMessage(
   ...lifetime: readonly (typeof NFT_LIFETIME)[]
 ): Buffer {
   const keys = addresses.flatMap((address) =>
-    // Each part of a key fills whole words.
+    // Each part of a key is padded to four bytes.
     TCP_AND_UDP.map((protocol) =>
       Buffer.concat([address, protocol, Buffer.alloc(3), DNS_PORT, Buffer.alloc(2)]),
     ),
@@ -200,9 +218,9 @@ function ipsetMessage({ family, addresses }: OfFamily, verb: "add" | "delete"): 
     ),
   );
   const body = [
-    [1, Uint8Array.of(6)], // the protocol's version, which all kernels know
+    [1, Uint8Array.of(6)], // protocol version, supported by all kernels
     [2, text(setName("dns", family))],
-    [9, word(0)], // the kernel wants a line's number beside several elements
+    [9, word(0)], // the kernel requires a line number with multiple elements
     [8, elements],
   ] as const;
   return message(

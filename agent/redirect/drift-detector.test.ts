@@ -1,3 +1,5 @@
+// Tests detecting and repairing changes that other programs make to the redirect rules and the
+// guard.
 import { expect, test } from "bun:test";
 import { BACKENDS, planned } from "../../test/netns/support/redirect-plan.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
@@ -11,15 +13,17 @@ const plan = {
   chains: [{ name: "in", table: "nat", entry: undefined, rules: [] }],
 } as unknown as RedirectPlan;
 
-/** `atStart`: the kernel when the watch begins. */
+/**
+ * Creates a fake kernel and a detector. `atStart` is the kernel's state when the detector starts.
+ */
 function world(atStart: { refused?: undefined; uses?: undefined; dormant?: string } = {}) {
   const events: string[] = [];
   const kernel = {
     refused: 0 as number | undefined,
     uses: 3 as number | undefined,
-    /** A table's name. */
+    /** Name of the dormant table. */
     dormant: "",
-    /** Of the chain hook_in in the guard's copy. */
+    /** Policy of the chain hook_in in the guard's copy. */
     policy: "accept",
     legacy: undefined as number | undefined,
     routes: 2,
@@ -27,12 +31,12 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
     /** Elements that the kernel walked through to count them. */
     walked: 0,
     forgotten: 0,
-    /** Undefined: it changes with `uses`. */
+    /** If undefined, the generation changes with `uses`. */
     generation: undefined as number | undefined,
-    /** How often chains were asked for. */
+    /** Number of chain reads. */
     chainReads: 0,
     isRemoved: false,
-    /** When the last repair began. */
+    /** Whether the agent was ready when the last repair began. */
     wasReady: true,
   };
   const note = (text: string, fields: object = {}): void =>
@@ -97,14 +101,14 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
   return { kernel, seconds, watch };
 }
 
-test("rules that another program took away are restored within a second, once", async () => {
+test("rules that another program removed are restored once", async () => {
   const { kernel, seconds } = world();
   expect(await seconds(30)).toEqual([]);
   kernel.uses = undefined;
   expect(await seconds(5)).toEqual([
     "another program changed the redirect rules; restoring them ip nat IRONMESH_IN",
     "repaired",
-    "compared", // it may have changed them once more meanwhile
+    "compared", // The other program may have changed them again during the repair.
   ]);
 });
 
@@ -127,14 +131,14 @@ test("a dormant table and a changed base chain of the guard are restored, once",
   }
 });
 
-test("chains are read where the kernel counted a transaction, and now and then anyway", async () => {
+test("chains are read after a kernel transaction, and periodically otherwise", async () => {
   const { kernel, seconds } = world();
   kernel.generation = 7;
   await seconds(2);
   kernel.chainReads = 0;
   await seconds(120);
   expect(kernel.chainReads).toBe(2);
-  kernel.uses = undefined; // uncounted
+  kernel.uses = undefined; // A change that the generation does not reflect.
   expect(await seconds(60)).toContain("repaired");
 });
 
@@ -147,7 +151,7 @@ test("routes whose removal the kernel did not report are restored within five se
   }
 });
 
-test("a large ipset costs no more at rest than a small one, and its loss is still found", async () => {
+test("polling a large ipset has a bounded cost, and its loss is still detected", async () => {
   const { kernel, seconds, watch } = world();
   kernel.elements = 5_000;
   watch.start(plan, undefined);
@@ -171,7 +175,7 @@ test("without the guard a large ipset's loss is found within a second", async ()
 
 test("a change that the kernel reports is repaired at once, and the agent is not ready meanwhile", async () => {
   const { kernel, seconds, watch } = world();
-  watch.checkNow(); // a change of others' rules, or our own
+  watch.checkNow(); // A change of other programs' rules, or of our own.
   expect(await seconds(0)).toEqual([]);
   kernel.routes = 1;
   expect(watch.isIntact).toBe(true);
@@ -181,7 +185,7 @@ test("a change that the kernel reports is repaired at once, and the agent is not
   expect([kernel.wasReady, watch.isIntact]).toEqual([false, true]);
 });
 
-test("a program that removes the rules again and again is given in to every five seconds only", async () => {
+test("repairs slow down if a program keeps removing the rules", async () => {
   const { kernel, seconds, watch } = world();
   const events: string[] = [];
   for (let i = 0; i < 300; i++) {
@@ -195,7 +199,7 @@ test("a program that removes the rules again and again is given in to every five
   expect(events.join()).toContain("again and again");
 });
 
-test("connections that conntrack forgot are told to it as soon as the guard drops a packet of them", async () => {
+test("lost conntrack entries are restored as soon as the guard drops one of their packets", async () => {
   const { kernel, seconds, watch } = world();
   kernel.forgotten = 1;
   watch.checkNow();
@@ -203,13 +207,13 @@ test("connections that conntrack forgot are told to it as soon as the guard drop
   expect(await seconds(3)).toEqual([]);
 });
 
-test("rules of legacy iptables, whose changes nobody reports, are compared when their number changes", async () => {
+test("legacy iptables rules, which have no change events, are compared when their count changes", async () => {
   const { kernel, seconds } = world();
   kernel.legacy = 7;
   expect(await seconds(5)).toEqual(["compared"]);
 });
 
-test("a guard whose holder died is made again", async () => {
+test("the guard is recreated if its owner process died", async () => {
   const { kernel, seconds } = world();
   kernel.refused = undefined;
   const [description = "", ...then] = await seconds(5);
@@ -220,12 +224,12 @@ test("a guard whose holder died is made again", async () => {
   ]);
 });
 
-test("a guard or a chain that went between an agent's first comparison and its first look is made again", async () => {
+test("a guard or chain lost between the first comparison and the first poll is recreated", async () => {
   for (const atStart of [{ refused: undefined }, { uses: undefined }, { dormant: "ironmesh" }])
     expect(await world(atStart).seconds(5)).toEqual(["repaired", "compared"]);
 });
 
-test("refusals are told with their callers, and however many there are, at most every ten seconds", async () => {
+test("rejected connections are logged with their callers, at most every ten seconds", async () => {
   const { kernel, seconds, watch } = world();
   kernel.refused = 7;
   const text = "refused plaintext connections that were not redirected";
@@ -239,7 +243,7 @@ test("refusals are told with their callers, and however many there are, at most 
   expect(watch.refused).toBe(3_007);
 });
 
-test("rules that the operator took away stay away until the next version", async () => {
+test("rules that the operator removed stay removed until the next version", async () => {
   const { kernel, seconds, watch } = world();
   kernel.isRemoved = true;
   kernel.uses = undefined;
@@ -250,14 +254,14 @@ test("rules that the operator took away stay away until the next version", async
   expect(await seconds(5)).toEqual(["the redirect is applied again", "compared"]);
 });
 
-test("a change between the last comparison and the first look is found", async () => {
+test("a change between the last comparison and the first poll is detected", async () => {
   const { kernel, seconds, watch } = world();
-  kernel.refused = undefined; // its holder died before the watch began
+  kernel.refused = undefined; // The guard's owner process died before the detector started.
   watch.start(plan, undefined, true);
   expect(await seconds(5)).toEqual(["repaired", "compared"]);
 });
 
-test("the agent's own changes of endpoints cause no comparison, and hide no other program's change", async () => {
+test("the agent's own endpoint changes cause no comparison, and hide no other program's change", async () => {
   const { kernel, seconds, watch } = world();
   const addEndpoint = (): Promise<string[]> => {
     watch.stop();
@@ -266,7 +270,7 @@ test("the agent's own changes of endpoints cause no comparison, and hide no othe
     return seconds(0.1);
   };
   expect([...(await addEndpoint()), ...(await seconds(5))]).toEqual([]);
-  kernel.elements = 0; // `ipset flush`, which the kernel does not report
+  kernel.elements = 0; // `ipset flush`, which the kernel does not report.
   expect(await addEndpoint()).toEqual(["compared"]);
   watch.start(plan, undefined, true);
   expect(await addEndpoint()).toEqual(["compared"]);

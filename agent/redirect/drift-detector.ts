@@ -1,5 +1,7 @@
-// Notices when another program changed the redirect's rules or routes, when the guard's holder died, and when the guard refused somebody. It
-// looks when the kernel reports a change (agent/os/host/host-changes.ts), and once a second for what the kernel does not report.
+// Drift detection for the redirect. Detects when another program changed its rules or routes, when
+// the guard's owner process died, and when the guard rejected a connection. It checks when the
+// kernel reports a change (agent/os/host/host-changes.ts), and once a second for changes that the
+// kernel does not report.
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { chainName, setName } from "./backends/iptables.ts";
@@ -31,35 +33,50 @@ export interface DriftDetectorDeps {
   readonly kernel: KernelRules;
   readonly timers: Timers;
   readonly log: Log;
-  /** Callers of the last seconds. */
+  /** Lists the clients that the guard rejected recently. */
   listRefused(withinSeconds: number): Promise<readonly string[]>;
-  /** The operator took the rules away (`meshctl redirect remove`): they come back with the next version. */
+  /**
+   * The operator removed the rules (`meshctl redirect remove`). They return with the next config
+   * version.
+   */
   isRemoved(): boolean;
-  /** Takes away what only this process can. */
+  /** Removes the parts that only this process can remove. */
   remove(): Promise<void>;
-  /** Tells conntrack of connections that it forgot. */
+  /** Restores the conntrack entries of connections that lost them. */
   restoreConntrack(): Promise<void>;
-  /** Compares everything with the plan, and mends it. Resolves when that is done. */
+  /** Compares everything with the plan and repairs it. Resolves when done. */
   repair(): Promise<void>;
 }
 
 const CHECK_EVERY_MS = 1_000;
-/** Routes are read in one of so many looks, in case the kernel's report of a change was lost. */
+/** Routes are read every this many checks, in case a kernel notification was lost. */
 const ROUTES_EVERY_CHECKS = 5;
-/** Chains are read whenever the kernel counted a transaction, and in one of so many looks anyway. */
+/** Chains are read after every nftables transaction, and in any case every this many checks. */
 const READ_EVERY_CHECKS = 60;
-/** The kernel counts an ipset's elements by walking through them. So larger sets are counted less often, at this many elements a look.
- *  A caller that a lost element concerns is refused by the guard, which causes a look at once. */
+/**
+ * The kernel counts an ipset by walking it, so larger sets are counted less often, at this many
+ * elements per check. If an element is lost, the guard rejects the affected client, which triggers
+ * an immediate check.
+ */
 const ELEMENTS_PER_CHECK = 500;
-/** After a repair: a program that reloads a firewall may not be through with it. */
+/**
+ * Delay of the check after a repair, because a program that reloads the firewall may not have
+ * finished.
+ */
 const RECHECK_MS = 250;
 /** Another program may hold iptables' lock for a while. */
 const REPAIR_AGAIN_MS = 5_000;
-/** Repairs in a row. Then each waits for REPAIR_AGAIN_MS, so that a program that removes the rules again and again does not keep the agent busy. */
+/**
+ * Maximum consecutive repairs. Further ones wait for REPAIR_AGAIN_MS, so that a program that keeps
+ * removing the rules cannot keep the agent busy.
+ */
 const REPAIRS_MAX = 10;
-/** A second without changes makes up for this part of a repair. */
+/** Each second without changes reduces the repair count by this much. */
 const REPAIR_DECAY = 0.1;
-/** Whoever is refused on purpose, again and again, must not keep the agent busy. */
+/**
+ * Rate limit for logging rejections, so that a client that provokes them cannot keep the agent
+ * busy.
+ */
 const CHECKS_BETWEEN_LOGS = 10;
 const CLIENTS_LOGGED_MAX = 5;
 
@@ -68,15 +85,18 @@ const GUARD = "ironmesh_guard";
 const COPY = "ironmesh_guard_copy";
 const UNTRACKED_COUNTER = { family: "inet", table: GUARD, name: "forgotten" } as const;
 
-/** Packets that the guards counted. */
+/** Packet counts of the guards. */
 interface Counts {
-  /** Of connections that conntrack does not know. */
+  /** Packets of connections without a conntrack entry. */
   readonly untracked: number;
-  /** First packets, by guard, the held one first; undefined: there is no such guard. */
+  /**
+   * Rejected SYNs per guard table, the owned table first. Undefined for a table that does not
+   * exist.
+   */
   readonly refused: readonly (number | undefined)[];
 }
 
-/** Texts by the place they were read from. */
+/** State fingerprints, keyed by the object that they were read from. */
 type Reading = ReadonlyMap<string, string>;
 
 export class DriftDetector {
@@ -85,55 +105,58 @@ export class DriftDetector {
   #chains: readonly NftObject[] = [];
   #guardChains: readonly NftObject[] = [];
   #ipsets: readonly string[] = [];
-  /** 1: the fingerprint covers the ipsets. */
+  /** 1 if the fingerprint covers the ipsets. */
   #ipsetsEveryChecks = 1;
   #known: Reading = new Map();
-  /** Of the kernel's tables, when they were read last. */
+  /** The nftables generation at the last read. */
   #generation: number | undefined;
   #checksSinceRead = 0;
   #fingerprint: () => number | undefined = () => undefined;
-  /** Taken before the last close look. */
+  /** Taken before the last full check. */
   #lastFingerprint: number | undefined;
   #atStop: Reading = new Map();
   #knownLegacy = "";
-  /** Chains are those of legacy iptables, which cannot be asked for one by one. */
+  /** The chains belong to legacy iptables, which cannot be queried individually. */
   #isLegacy = false;
   #isIntact = true;
   #repairs = 0;
   #refused = 0;
-  /** Packets of forgotten connections, now and when the bell was last made ready. */
+  /** Packets of untracked connections: now, and when the notify quota was last reset. */
   #untracked = 0;
   #untrackedAtReset = 0;
   #loggedRefused = 0;
-  /** Counters of refused connections, the held guard's first. */
+  /** Counters of rejected connections, the owned guard's first. */
   #counters: readonly NftObject[] = [];
   #isRemoved = false;
-  /** Nothing that it can see changed. */
+  /** A precautionary comparison is running, although no change was detected. */
   #isComparing = false;
-  /** Until begin() says what there should be. */
+  /** True until start() provides the plan. */
   #isStopped = true;
   #needsCompare = false;
-  /** When it was last as planned. */
+  /** Whether the guard existed when the kernel last matched the plan. */
   #hadGuard = false;
-  /** At first all that the kernel remembers: what happened while no agent ran. */
+  /** Starts at the kernel's full retention time, to report rejections from while no agent ran. */
   #checksSinceLog = REFUSED_SECONDS;
 
   constructor(deps: DriftDetectorDeps) {
     this.#deps = deps;
   }
 
-  /** Connections that the guard refused since its rules were made. */
+  /** Connections that the guard has rejected since its rules were created. */
   get refused(): number {
     return this.#refused;
   }
 
-  /** False from the moment a change is noticed until it is repaired. */
+  /** False from the moment a change is detected until it is repaired. */
   get isIntact(): boolean {
     return this.#isIntact;
   }
 
-  /** The kernel is as planned now. `openTable`: what guards the ports that are open while no agent runs. `hasChanged`: rules were made or mended; another
-   *  program may have changed them since, before they are read here, so all are compared once more. */
+  /**
+   * Starts watching; the kernel matches `plan` now. `openTable` guards the ports that are open
+   * while no agent runs. Set `hasChanged` if rules were created or repaired. Another program may
+   * have changed them again before this read, so everything is compared once more.
+   */
   start(plan: RedirectPlan, openTable: string | undefined, hasChanged = false): void {
     if (hasChanged && this.#isComparing && this.#isIntact)
       this.#deps.log.warn("another program changed the redirect rules; they are restored");
@@ -154,14 +177,18 @@ export class DriftDetector {
     this.#isLegacy = /\d/.test(this.#knownLegacy);
     // A change since stop() may not have been compared.
     this.#needsCompare = hasChanged || this.#differences(this.#atStop).length > 0;
-    // The first time there is no earlier reading. What is missing now may have gone since the comparison.
+    // The first time there is no earlier reading. An object that is missing now may have been
+    // removed since the comparison.
     this.#needsCompare ||= isFirst && [...this.#known.values()].includes("-");
     this.#hadGuard = counts.refused[0] !== undefined;
     this.#isStopped = false;
     this.#scheduleCheck(this.#needsCompare ? RECHECK_MS : CHECK_EVERY_MS);
   }
 
-  /** Without the guard, a lost element lets plaintext pass. So the ipsets are then counted at every look. */
+  /**
+   * Without the guard, a lost element lets plaintext pass, so the ipsets are then counted at every
+   * check.
+   */
   #makeFingerprint(hasGuard: boolean): void {
     const elements = this.#ipsets.reduce(
       (sum, name) => sum + (Number(this.#known.get(name)) || 0),
@@ -176,7 +203,10 @@ export class DriftDetector {
     this.#lastFingerprint = undefined;
   }
 
-  /** Instead of begin(), after a change of endpoints alone. That change compared nothing, so a comparison that was due stays due. */
+  /**
+   * Use instead of start() after a change of endpoints only. Such a change compares nothing, so a
+   * pending comparison stays pending.
+   */
   onEndpointsChanged(plan: RedirectPlan, openTable: string | undefined, growth: Growth): void {
     const neededCompare = this.#needsCompare;
     const expected = new Map(this.#known);
@@ -189,11 +219,11 @@ export class DriftDetector {
     this.#atStop = expected;
     this.start(plan, openTable);
     this.#needsCompare ||= neededCompare || hasLegacyChanged;
-    // At once, because the next version would cancel the timer again.
+    // Immediately, because the next config version would cancel the timer again.
     if (this.#needsCompare) this.#scheduleCheck(0);
   }
 
-  /** The kernel is not as planned: the last change failed. */
+  /** Schedules a repair after a failed change. */
   scheduleRepair(): void {
     this.#timer?.cancel();
     this.#isStopped = false;
@@ -212,7 +242,8 @@ export class DriftDetector {
     this.#checkUntracked(counts);
     if (!this.#isIntact || this.#isRemoved || this.#repairs >= REPAIRS_MAX) return;
     if (this.#isStopped) {
-      // We are changing the rules ourselves, and never remove all of them. begin() compares.
+      // We are changing the rules ourselves, but never remove all of them. start() compares the
+      // rest.
       const isThere = this.#chains.some(
         (chain) => this.#deps.kernel.chainState(chain) !== undefined,
       );
@@ -221,22 +252,22 @@ export class DriftDetector {
       return;
     }
     if (!this.#findRefusals(counts) && this.#differences(this.#read(counts)).length === 0) return;
-    this.#generation = this.#lastFingerprint = undefined; // all is read once more
+    this.#generation = this.#lastFingerprint = undefined; // forces a full read
     this.#scheduleCheck(0);
   }
 
-  /** The guard dropped a packet of a connection that conntrack does not know. */
+  /** Restores conntrack entries if the guard dropped a packet of an untracked connection. */
   #checkUntracked({ untracked }: Counts): void {
-    if (this.#chains.length === 0) return; // nothing is applied yet, so nothing is known of them
+    if (this.#chains.length === 0) return; // nothing is applied yet, so there is no baseline
     const isNew = untracked > this.#untracked;
     this.#untracked = untracked;
     if (isNew) void this.#deps.restoreConntrack();
   }
 
-  /** True: somebody was refused, and that was not told lately. */
+  /** Returns true if there are new rejections and none was logged recently. */
   #findRefusals(counts: Counts): boolean {
     const refused = counts.refused.reduce<number>((sum, count) => sum + (count ?? 0), 0);
-    if (refused < this.#loggedRefused) this.#loggedRefused = 0; // its rules were made anew
+    if (refused < this.#loggedRefused) this.#loggedRefused = 0; // the guard's rules were recreated
     if (refused !== this.#refused || this.#untracked !== this.#untrackedAtReset)
       for (const { table } of this.#counters)
         this.#deps.kernel.resetQuota({ family: "inet", table, name: NOTIFY_QUOTA });
@@ -246,13 +277,16 @@ export class DriftDetector {
   }
 
   #scheduleCheck(afterMs = CHECK_EVERY_MS): void {
-    if (this.#isStopped) return; // while it looked
+    if (this.#isStopped) return; // stopped during the check
     this.#timer?.cancel();
     const slackMs = afterMs === CHECK_EVERY_MS ? SLACK_MS : 0;
     this.#timer = this.#deps.timers.after(afterMs - slackMs, this.#quickCheck, slackMs);
   }
 
-  /** Runs once a second for months, with cold caches. It compares one number, and looks closely only if that changed. */
+  /**
+   * Runs once a second for months, with cold CPU caches. It compares one number, and makes a full
+   * check only if that changed.
+   */
   readonly #quickCheck = (): void => {
     const fingerprint = this.#fingerprint();
     const isSame = fingerprint !== undefined && fingerprint === this.#lastFingerprint;
@@ -282,7 +316,7 @@ export class DriftDetector {
     );
   }
 
-  /** True for all that the fingerprint does not cover. */
+  /** True for every condition that the fingerprint does not cover. */
   #hasWork(): boolean {
     const isBusy = this.#isRemoved || this.#needsCompare || this.#repairs > 0;
     return (
@@ -295,7 +329,7 @@ export class DriftDetector {
     this.#isRemoved = this.#deps.isRemoved();
     if (!this.#isRemoved && !wasRemoved) return await this.#checkRules();
     if (!this.#isRemoved) {
-      // `meshctl redirect apply` may not be through with it: compared at the next look.
+      // `meshctl redirect apply` may not have finished, so compare at the next check.
       this.#deps.log.info("the redirect is applied again");
       this.#needsCompare = true;
       this.#scheduleCheck();
@@ -327,7 +361,7 @@ export class DriftDetector {
     else if (changed.length > 0 && this.#repairs++ >= REPAIRS_MAX) this.scheduleRepair();
     else {
       this.#isComparing = changed.length === 0;
-      await repair(); // which begins anew
+      await repair(); // a repair calls start() again
       this.#isComparing = false;
     }
   }
@@ -336,12 +370,12 @@ export class DriftDetector {
     this.#isIntact = false;
     const { log } = this.#deps;
     if (this.#hadGuard && this.#count().refused[0] === undefined)
-      log.warn("the guard is gone: the process that holds it ended; making it again");
+      log.warn("the guard is gone because its owner process exited; recreating it");
     else if (this.#repairs < REPAIRS_MAX)
       log.warn("another program changed the redirect rules; restoring them", { changed });
     else
       log.error(
-        "another program changes the redirect rules again and again; restoring them every 5 s only: find and stop that program (`nft monitor`)",
+        "another program keeps changing the redirect rules; restoring them only every 5 s: find and stop that program (`nft monitor`)",
         { changed },
       );
   }
@@ -366,7 +400,7 @@ export class DriftDetector {
     return { untracked, refused };
   }
 
-  /** False: the chains are as they were read last. */
+  /** Returns false if the chains are unchanged since the last read. */
   #mustReadChains(): boolean {
     const generation = this.#deps.kernel.generation();
     const isSame = generation !== undefined && generation === this.#generation;
@@ -376,7 +410,10 @@ export class DriftDetector {
     return true;
   }
 
-  /** Changes when rules, tables or routes come or go, when a base chain is changed, and when a table of ours becomes dormant. */
+  /**
+   * The reading changes when rules, tables or routes are added or removed, a base chain changes, or
+   * one of our tables becomes dormant.
+   */
   #read(counts: Counts): Reading {
     const { kernel } = this.#deps;
     const reading = this.#readUnreported(counts);
@@ -392,7 +429,10 @@ export class DriftDetector {
     return reading;
   }
 
-  /** What goes without a report of the kernel: tables of a process that ended, and elements of ipsets. */
+  /**
+   * Reads the state that can disappear without a kernel notification: tables of an exited process,
+   * and ipset elements.
+   */
   #readUnreported({ refused }: Counts): Map<string, string> {
     const { kernel } = this.#deps;
     const reading = new Map<string, string>();
@@ -403,12 +443,15 @@ export class DriftDetector {
     return reading;
   }
 
-  /** Where this reading is not the known one. */
+  /** The keys at which this reading differs from the known one. */
   #differences(now: Reading): readonly string[] {
     return [...now].filter(([what, text]) => this.#known.get(what) !== text).map(([what]) => what);
   }
 
-  /** Foreign rules count too, so a change says only that all is to be compared. */
+  /**
+   * The counts include other programs' rules, so a change only means that everything must be
+   * compared.
+   */
   #readLegacy(): string {
     const tables = new Set(
       this.#chains.flatMap(({ family, table }) =>
@@ -426,7 +469,7 @@ export class DriftDetector {
 
 const textOf = ({ family, table, name }: NftObject): string => `${family} ${table} ${name}`;
 
-/** The plain guard has the held one's name, and no chain that the held one lacks. */
+/** The plain guard has the same name as the owned one, and no additional chain. */
 const guardChainObjects = (plan: RedirectPlan): NftObject[] =>
   (["held", "copy"] as const).flatMap((form) => {
     const table = form === "held" ? GUARD : COPY;

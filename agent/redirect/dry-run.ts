@@ -1,5 +1,5 @@
-// Whether this host's kernel and programs can do what the redirect needs, known before a host joins: a plan with one of everything
-// is applied in an empty network namespace and compared there.
+// Dry run of the redirect, to check a host's kernel and programs before it joins. A plan that uses
+// every feature is applied and compared in an empty network namespace.
 
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../api/schema/constants.ts";
 import { err, ok, type Result } from "../base/result.ts";
@@ -25,7 +25,7 @@ export interface DryRunSettings {
   readonly hasIpv6: boolean;
 }
 
-/** Of documentation's own blocks (RFC 5737, RFC 3849): nobody is there. */
+/** Documentation addresses, which no host has (RFC 5737, RFC 3849). */
 const ENDPOINTS = [
   ["192.0.2.1", 80],
   ["2001:db8::1", 80],
@@ -50,7 +50,7 @@ export async function dryRunRedirect(
 
 async function tryIn(runner: Runner, settings: DryRunSettings): Promise<Result<string, string>> {
   const { backend: wanted } = settings;
-  // Local routes need it.
+  // Local routes need loopback to be up.
   await runner.run(["ip", "link", "set", "lo", "up"]);
   const backend = wanted === "auto" ? await chooseBackend(runner) : ok(wanted);
   if (!backend.ok) return backend;

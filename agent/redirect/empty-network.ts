@@ -1,5 +1,5 @@
-// A network namespace with nothing in it, for as long as somebody needs one: rules can be tried in it, by the real programs on the real
-// kernel, without this host's own being touched.
+// Creates a temporary, empty network namespace. Rules can be tested there with the real programs
+// and kernel, without touching the host's own rules.
 import { spawn } from "node:child_process";
 import { err, ok, type Result } from "../base/result.ts";
 import { hostRunner, type Runner } from "../os/process/exec.ts";
@@ -9,7 +9,10 @@ export interface EmptyNetwork {
   close(): void;
 }
 
-/** It ends with this process at the latest: what keeps it reads from a pipe of ours. */
+/**
+ * The namespace ends with this process at the latest, because the process that keeps it alive reads
+ * from our pipe.
+ */
 export function openEmptyNetwork(): Promise<Result<EmptyNetwork, string>> {
   return new Promise((resolve) => {
     const child = spawn("unshare", ["--net", "--", "sh", "-c", "echo up; exec cat"], {
@@ -17,7 +20,7 @@ export function openEmptyNetwork(): Promise<Result<EmptyNetwork, string>> {
       env: { ...process.env, PATH: `${process.env["PATH"] ?? ""}:/usr/bin:/bin` },
     });
     let stderr = "";
-    child.stdin.on("error", () => {}); // it left first: told below
+    child.stdin.on("error", () => {}); // it exited early, which the close handler reports
     child.stderr.setEncoding("utf8").on("data", (text: string) => {
       if (stderr.length < 1_000) stderr += text;
     });

@@ -1,14 +1,15 @@
+// Tests the lock that serialises changes of the redirect rules.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { withRedirectLock } from "./lock.ts";
 
-test("a change begins when the one before it has ended, in whichever process that is", async () => {
+test("a change starts only after the previous one has ended, in any process", async () => {
   const directory = mkdtempSync(join(tmpdir(), "change-alone-"));
   const lock = { path: join(directory, "guard"), uid: 0 };
   const seen: string[] = [];
-  // Locks belong to the open file, so two calls here are like two processes.
+  // A lock belongs to the open file, so two calls here behave like two processes.
   const first = withRedirectLock(lock, async () => {
     const second = withRedirectLock(lock, async () => void seen.push("second"));
     const other = Bun.spawnSync(["flock", "--nonblock", directory, "true"]);
@@ -22,7 +23,7 @@ test("a change begins when the one before it has ended, in whichever process tha
   rmSync(directory, { recursive: true });
 });
 
-test("a change that fails ends the lock, and a host without a state directory needs none", async () => {
+test("a failed change releases the lock, and a host without a state directory needs none", async () => {
   const directory = mkdtempSync(join(tmpdir(), "change-alone-"));
   const lock = { path: join(directory, "guard"), uid: 0 };
   const failing = withRedirectLock(lock, () => Promise.reject(new Error("no")));

@@ -1,18 +1,22 @@
-// One process at a time changes the host's redirect: its agent, that agent's successor or `meshctl redirect`. Otherwise an agent that repairs the
-// rules would restore what `meshctl redirect remove` deletes at that moment.
+// A lock that lets only one process change the host's redirect: the agent, its successor or
+// `meshctl redirect`. Otherwise an agent that repairs the rules could restore them while `meshctl
+// redirect remove` deletes them.
 import { dirname } from "node:path";
 import { errnoReader, mapArena } from "../os/sys/ffi.ts";
 import { EAGAIN, LOCK_EX, LOCK_NB, openLibc, SOCK_FLAGS } from "../os/sys/libc.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 
-/** A process that hangs must not keep the operator from removing the redirect. */
+/** A hung process must not keep the operator from removing the redirect. */
 const WAITS_MAX_MS = 10_000;
 const RETRY_MS = 10;
 
 const openNative = () => ({ libc: openLibc(), errno: errnoReader(), arena: mapArena(4_096) });
 let native: ReturnType<typeof openNative> | undefined;
 
-/** Do not nest calls: the inner one would wait for the outer one. */
+/**
+ * Runs `change` under the lock, or without it after 10 s. Do not nest calls: the inner one would
+ * wait for the outer one.
+ */
 export async function withRedirectLock<T>(
   guardOwner: GuardOwnerConfig,
   change: () => Promise<T>,
@@ -21,7 +25,7 @@ export async function withRedirectLock<T>(
   const { libc, errno } = native;
   const fd = openDirectory(dirname(guardOwner.path), native);
   const startMs = performance.now();
-  // Any other error: a file system without locks.
+  // Any other error means that the file system has no locks.
   while (fd >= 0 && libc.flock(fd, LOCK_EX | LOCK_NB) !== 0 && errno() === EAGAIN) {
     if (performance.now() - startMs > WAITS_MAX_MS) break;
     await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
@@ -29,11 +33,14 @@ export async function withRedirectLock<T>(
   try {
     return await change();
   } finally {
-    if (fd >= 0) libc.close(fd); // ends the lock, as the end of the process does
+    if (fd >= 0) libc.close(fd); // releases the lock, as does the exit of the process
   }
 }
 
-/** The state directory itself is locked, because some processes may only read it. Negative: there is none, and then no agent. */
+/**
+ * The state directory itself is locked, because some processes may only read it. Returns a negative
+ * fd if it is missing; there is then no agent either.
+ */
 function openDirectory(path: string, { libc, arena }: ReturnType<typeof openNative>): number {
   const bytes = new TextEncoder().encode(`${path}\0`);
   if (bytes.length > arena.bytes.length) return -1;

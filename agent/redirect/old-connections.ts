@@ -1,4 +1,5 @@
-// Plaintext connections that are older than their port's declaration: reset where the port is STRICT, otherwise left to end by themselves.
+// Handles plaintext connections that predate their port's declaration. They are reset if the port
+// is STRICT, and otherwise left to end by themselves.
 import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
 import type { InboundPort } from "../policy/local-workload.ts";
@@ -14,21 +15,25 @@ export interface OldConnectionsDeps {
 
 export class OldConnections {
   readonly #deps: OldConnectionsDeps;
-  /** The strict ports without any. */
+  /** The STRICT ports that have already been cleared. */
   #done: readonly number[] = [];
-  /** Places of other programs. */
+  /** Listen addresses of other programs. */
   #portConflicts: readonly string[] = [];
 
   constructor(deps: OldConnectionsDeps) {
     this.#deps = deps;
   }
 
-  /** Call when redirect and guard stand, so that no further one begins. `isAfterGap`: some may have begun meanwhile. */
+  /**
+   * Call once the redirect and guard are installed, so that no new plaintext connection can start.
+   * `isAfterGap`: some may have started since the last call.
+   */
   async update(snapshot: Snapshot, isAfterGap: boolean): Promise<void> {
     const { log, cut } = this.#deps;
     const strict = portsOf(snapshot).strict;
     const { portConflicts = [] } = snapshot.host;
-    // The app may have begun to listen where another program was, a moment before it was guarded there.
+    // The app may have started listening at another program's former address, just before the guard
+    // covered it.
     const isFreed = this.#portConflicts.some((address) => !portConflicts.includes(address));
     this.#portConflicts = portConflicts;
     const isNew = (port: number): boolean => isAfterGap || isFreed || !this.#done.includes(port);
@@ -37,7 +42,7 @@ export class OldConnections {
     if (ports.length === 0) return;
     const done = await cut({ ports, portConflicts });
     if (!done.ok) {
-      log.warn("cannot look for plaintext connections to STRICT ports", { reason: done.error });
+      log.warn("cannot list plaintext connections to STRICT ports", { reason: done.error });
       return;
     }
     const { cut: count, left } = done.value;
@@ -53,7 +58,7 @@ export class OldConnections {
   }
 }
 
-/** App ports for TCP, by whether all that leads to them must be encrypted. */
+/** The apps' TCP ports, split by whether all traffic to them must be encrypted. */
 export function portsOf({ workloads }: Snapshot): {
   readonly strict: readonly number[];
   readonly others: readonly number[];

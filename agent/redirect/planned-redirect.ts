@@ -1,4 +1,5 @@
-// The redirect's plan for a snapshot. Endpoints of packed services are listed only while a change of the kernel needs them (record 84).
+// The redirect plan for a snapshot. Endpoints of packed services are listed only while a kernel
+// update needs them (ADR 84).
 import { err, ok, type Result } from "../base/result.ts";
 import { changedParts, wholeSnapshot } from "../policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
@@ -7,7 +8,7 @@ import type { RedirectInput } from "./plan/input.ts";
 import { planRedirect, type RedirectPlan } from "./plan/plan.ts";
 import { endpointPairsOf } from "./redirect-input.ts";
 
-/** As applyGuarded() takes them. */
+/** The arguments for applyGuarded(). */
 interface PlanChange {
   readonly plan: RedirectPlan;
   readonly known: RedirectPlan | undefined;
@@ -20,7 +21,10 @@ export class PlannedRedirect {
   readonly #snapshot: Snapshot;
   readonly #workloads: RedirectInput["workloads"];
 
-  /** `workloads`: as redirectInputOf() gave them; in `input` an old kernel may have closed their open ports. */
+  /**
+   * `workloads` are the originals from redirectInputOf(). In `input`, their open ports may have
+   * been closed for an old kernel.
+   */
   static of(
     input: RedirectInput,
     snapshot: Snapshot,
@@ -42,7 +46,7 @@ export class PlannedRedirect {
     this.#workloads = workloads;
   }
 
-  /** With all endpoints. They were checked when they were applied. */
+  /** The plan with all endpoints. They were validated when they were applied. */
   whole(): RedirectPlan {
     const plan = this.#withEndpointsOf(wholeSnapshot(this.#snapshot));
     return plan.ok ? plan.value : this.rules;
@@ -56,7 +60,10 @@ export class PlannedRedirect {
     );
   }
 
-  /** Where only endpoints differ, both plans leave out those that stay. `before`: what the kernel has; undefined: unknown. */
+  /**
+   * If only endpoints differ, both plans omit the unchanged ones. `before` is the plan in the
+   * kernel, or undefined if unknown.
+   */
   changeFrom(before: PlannedRedirect | undefined): Result<PlanChange, string> {
     const isAlike =
       before !== undefined &&
@@ -70,7 +77,7 @@ export class PlannedRedirect {
     return ok({ plan: plan.value, known: known?.value ?? before?.whole() });
   }
 
-  /** All that decides whether an unchanged endpoint is listed. */
+  /** Everything that determines whether an unchanged endpoint is listed. */
   get #localKey(): string {
     const openPorts = this.#workloads.flatMap((workload) => workload.openPorts ?? []);
     return `${this.#snapshot.host.addresses} ${openPorts}`;

@@ -1,3 +1,4 @@
+// Tests watching for other programs that listen on a workload's port.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { SILENT_LOG } from "../base/log.ts";
@@ -56,7 +57,7 @@ function world(known: readonly string[] | "old kernel" = []) {
   return { watch, host, after, done, apply };
 }
 
-test("a program that starts later has its address within two seconds, and keeps it while it restarts", async () => {
+test("a program that starts later is excluded at the next poll, and stays excluded while it restarts", async () => {
   const { watch, after, done, apply } = world();
   await apply();
   expect(done.splice(0)).toEqual(["redirect "]);
@@ -72,7 +73,7 @@ test("a program that starts later has its address within two seconds, and keeps 
   expect(await after([app, at("10.0.0.20", OTHER)])).toEqual([]);
 });
 
-test("data threads that have a new version are not given the one before", async () => {
+test("data threads that have a new version are not given the previous one", async () => {
   const { watch, host, after, done, apply } = world();
   host.sockets = [at("10.0.0.10", SHOP)];
   await apply();
@@ -83,14 +84,14 @@ test("data threads that have a new version are not given the one before", async 
   expect(done).toEqual(["threads 10.0.0.20 8090", "redirect 10.0.0.20 8090"]);
 });
 
-test("an agent that restarts leaves alone what its predecessor did", async () => {
+test("a restarted agent keeps the exclusions of its predecessor", async () => {
   const { host, done, apply } = world(["10.0.0.20 8090"]);
   host.sockets = [at("10.0.0.10", SHOP)];
   await apply();
   expect(done).toEqual(["threads 10.0.0.20 8090", "redirect 10.0.0.20 8090"]);
 });
 
-test("apps that listen on all addresses cost no look at who they are, and an old kernel gets no exceptions", async () => {
+test("wildcard listeners need no owner lookup, and an old kernel gets no exclusions", async () => {
   const { host, after, apply } = world();
   host.sockets = [at("*", SHOP)];
   await apply();

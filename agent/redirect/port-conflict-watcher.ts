@@ -1,5 +1,6 @@
-// Looks every two seconds who listens on the ports that workloads of this host declare. Where another program has one of them at an address of its own, redirect and
-// tables leave that address alone.
+// Checks every two seconds which programs listen on the ports that this host's workloads declare.
+// If another program has such a port on its own address, the redirect and the lookup tables exclude
+// that address.
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
@@ -17,27 +18,30 @@ import { type HostSockets, withPortConflicts } from "./port-conflicts.ts";
 
 export const CHECK_EVERY_MS = 2_000;
 
-/** The kernel tells when they change; this is for hosts where it cannot. */
+/** Fallback for hosts where the kernel does not report address changes. */
 const READ_ADDRESSES_EVERY = 10;
 
 export interface HostView {
   readonly owners: HostSockets["owners"];
-  /** Those of loopback too. */
+  /** Includes loopback addresses. */
   addresses(): readonly string[];
-  /** Addresses may have come or gone. */
+  /** Invalidates the cached addresses. */
   changed(): void;
-  /** Changes when somebody begins or ceases to listen. */
+  /** A fingerprint that changes when a process starts or stops listening. */
   listeningText(ports: Parameters<ListeningSockets["text"]>[0]): string;
-  /** The agent's own sockets left out. */
+  /** Excludes the agent's own sockets. */
   list(): Promise<Result<readonly Listening[], string>>;
-  /** Places that the kernel's rules leave alone now; undefined: they cannot do that here. */
+  /**
+   * The listen addresses that the kernel's rules currently exclude. Undefined if this host's rules
+   * cannot exclude any.
+   */
   listPortConflicts(): Promise<readonly string[] | undefined>;
 }
 
 export function thisHost(): HostView {
   const runner = hostRunner();
   const agentUid = process.getuid?.();
-  let kernel: ListeningSockets | undefined; // not before traffic flows
+  let kernel: ListeningSockets | undefined; // created lazily, to keep it out of startup
   let addresses: readonly string[] | undefined;
   let calls = 0;
   return {
@@ -68,7 +72,7 @@ export interface PortConflictWatcherDeps {
   readonly host: HostView;
   readonly timers: Timers;
   readonly log: Log;
-  /** To the data threads. */
+  /** Sends a snapshot to the data threads. */
   setSnapshot(snapshot: Snapshot): void;
   redirect(snapshot: Snapshot): Promise<void>;
 }
@@ -76,16 +80,16 @@ export interface PortConflictWatcherDeps {
 export class PortConflictWatcher {
   readonly #deps: PortConflictWatcherDeps;
   #timer: Timer | undefined;
-  /** As it was compiled. */
+  /** The snapshot as compiled, without port conflicts. */
   #snapshot: Snapshot | undefined;
-  /** The places that data threads have, see keyOf(). */
+  /** The conflicts that the data threads have; see keyOf(). */
   #served = "";
   #isStopped = false;
   #ports: ReturnType<typeof portsOf> | undefined;
-  /** The last list of sockets. */
+  /** Fingerprint of the last socket list. */
   #text = "";
   #sockets: readonly Listening[] = [];
-  /** Undefined: not asked yet. */
+  /** Whether the rules can exclude addresses. Undefined until first checked. */
   #canExclude: boolean | undefined;
   #portConflicts: ReadonlySet<string> = new Set();
   #problem = "";
@@ -94,12 +98,12 @@ export class PortConflictWatcher {
     this.#deps = deps;
   }
 
-  /** Places of other programs (agent/base/net/listen-address.ts). */
+  /** Listen addresses of other programs (agent/base/net/listen-address.ts). */
   get portConflicts(): readonly string[] {
     return [...this.#portConflicts];
   }
 
-  /** A version as the host was when it was last looked at. */
+  /** Returns the snapshot with the port conflicts found by the last check. */
   withConflicts(snapshot: Snapshot): Snapshot {
     const { owners, addresses } = this.#deps.host;
     return this.#canExclude !== true
@@ -112,7 +116,10 @@ export class PortConflictWatcher {
         });
   }
 
-  /** A new version for the data threads. They no longer get the one before. */
+  /**
+   * Switches to a new snapshot and returns it for the data threads. They get no further updates of
+   * the previous one.
+   */
   setVersion(snapshot: Snapshot): Snapshot {
     this.stop();
     const withConflicts = this.withConflicts(snapshot);
@@ -121,13 +128,15 @@ export class PortConflictWatcher {
     return withConflicts;
   }
 
-  /** Redirects as the version wants it on the host as it is, and goes on looking. */
+  /**
+   * Applies the redirect for the snapshot and the host's current listeners, then keeps checking.
+   */
   async apply(): Promise<void> {
     const snapshot = this.#snapshot;
     if (snapshot === undefined) return;
     this.#isStopped = false;
     await this.#check(snapshot);
-    if (this.#snapshot !== snapshot) return; // another one came meanwhile
+    if (this.#snapshot !== snapshot) return; // a newer snapshot arrived meanwhile
     await this.#deps.redirect(this.#serve(snapshot) ?? this.withConflicts(snapshot));
     this.#scheduleCheck(snapshot);
   }
@@ -157,7 +166,7 @@ export class PortConflictWatcher {
     this.#scheduleCheck(snapshot);
   }
 
-  /** Undefined: data threads have it so. */
+  /** Returns undefined if the data threads are already up to date. */
   #serve(snapshot: Snapshot): Snapshot | undefined {
     const withConflicts = this.#recordConflicts(snapshot);
     const key = keyOf(withConflicts);
@@ -167,7 +176,7 @@ export class PortConflictWatcher {
     return withConflicts;
   }
 
-  /** True when something changed. */
+  /** Returns true if something changed. */
   async #check(snapshot: Snapshot): Promise<boolean> {
     const { host, log } = this.#deps;
     if (this.#ports?.snapshot !== snapshot) this.#ports = portsOf(snapshot);
@@ -196,15 +205,18 @@ export class PortConflictWatcher {
     const { portConflicts = [] } = withConflicts.host;
     const added = portConflicts.filter((address) => !this.#portConflicts.has(address));
     if (added.length > 0)
-      this.#deps.log.info("another program has a declared port at an address of its own", {
-        left_alone: added,
-      });
+      this.#deps.log.info(
+        "port conflict: another program listens on a declared port at its own address",
+        {
+          left_alone: added,
+        },
+      );
     this.#portConflicts = new Set(portConflicts);
     return withConflicts;
   }
 }
 
-/** The apps' ports that this version declares. */
+/** The app ports that this snapshot declares. */
 function portsOf(snapshot: Snapshot) {
   const ports = snapshot.workloads.flatMap((workload) => workload.ports);
   const numbers = (isUdp: boolean): ReadonlySet<number> =>
@@ -215,7 +227,7 @@ function portsOf(snapshot: Snapshot) {
   return { snapshot, tcp, udp, text: [...tcp, "udp", ...udp].join() };
 }
 
-/** All that withTaken() changes. */
+/** Covers everything that withPortConflicts() changes. */
 const keyOf = ({ host, workloads }: Snapshot): string =>
   JSON.stringify([
     host.portConflicts ?? [],

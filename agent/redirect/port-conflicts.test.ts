@@ -1,3 +1,4 @@
+// Tests deciding which addresses of a port belong to the app, and which to other programs.
 import { expect, test } from "bun:test";
 import type { Listening } from "../os/host/listening.ts";
 import type { ProcessSelector } from "../policy/local-workload.ts";
@@ -33,7 +34,7 @@ function seen(
   return [found.workloads[0]?.ports[0]?.appAddress, ...excluded].join(" ");
 }
 
-test("another user's program at an address of its own is left alone, whether the app runs or not", () => {
+test("another user's program on its own address is excluded, whether or not the app runs", () => {
   const other = at("10.0.0.20", OTHER);
   expect(seen([at("10.0.0.10", SHOP), other])).toBe("10.0.0.10 10.0.0.20");
   expect(seen([other])).toBe("10.0.0.10 10.0.0.20");
@@ -42,16 +43,16 @@ test("another user's program at an address of its own is left alone, whether the
   );
 });
 
-test("all that the app listens on is its own, and so is every address where nobody does", () => {
+test("the app owns every address on which it or no program listens", () => {
   expect(seen([])).toBe("10.0.0.10");
   expect(seen([at("*", SHOP)])).toBe("10.0.0.10");
   expect(seen([at("10.0.0.10", SHOP), at("10.0.0.20", SHOP)])).toBe("10.0.0.10");
-  // UDP lets several users have one port; TCP does not.
+  // UDP lets several users bind one port. TCP does not.
   const datagrams = [at("0.0.0.0", SHOP), at("10.0.0.20", OTHER), at("fd00::10", OTHER)];
   expect(seen(datagrams.map((one) => ({ ...one, isUdp: true })))).toBe("10.0.0.10 fd00::10");
 });
 
-test("of two servers that root started, their units tell which is the app", () => {
+test("two servers started by root are distinguished by their units", () => {
   const app = at("10.0.0.10", ROOT, "nginx.service");
   expect(seen([app, at("10.0.0.20", ROOT, "apache2.service")])).toBe("10.0.0.10 10.0.0.20");
   expect(seen([app, at("10.0.0.20", ROOT, "nginx.service")])).toBe("10.0.0.10");
@@ -61,7 +62,7 @@ test("of two servers that root started, their units tell which is the app", () =
   expect(seen([at("10.0.0.20", ROOT, "apache2.service")])).toBe("10.0.0.10");
 });
 
-test("a workload by slice is told by cgroups, and one by group not at all", () => {
+test("a workload selected by slice is identified by cgroup, and one selected by group gets no exclusions", () => {
   const slice = { selector: { is: "slice", slice: "shop.slice" } as const };
   const app = { ...at("10.0.0.10", OTHER), cgroup: "/shop.slice/shop.service" };
   expect(seen([app, at("10.0.0.20", OTHER, "a.service")], slice)).toBe("10.0.0.10 10.0.0.20");
@@ -71,7 +72,7 @@ test("a workload by slice is told by cgroups, and one by group not at all", () =
   expect(seen([app, at("10.0.0.20", SHOP, "a.service")], group)).toBe("10.0.0.10");
 });
 
-test("who restarts finds its address as it was, until the app is there", () => {
+test("an exclusion survives the other program's restart, until the app listens on that address", () => {
   const before = "10.0.0.20 8090";
   expect(seen([at("10.0.0.10", SHOP)], { before })).toBe("10.0.0.10 10.0.0.20");
   expect(seen([at("10.0.0.20", ROOT)], { before })).toBe("10.0.0.10 10.0.0.20");
@@ -81,22 +82,23 @@ test("who restarts finds its address as it was, until the app is there", () => {
   expect(seen([at("10.0.0.20", SHOP)], { before })).toBe("10.0.0.20");
 });
 
-test("the app is called where it listens, which need not be the host's first address", () => {
+test("the app is dialled where it listens, which need not be the host's first address", () => {
   const there = at("10.0.0.20", SHOP);
   expect(seen([there])).toBe("10.0.0.20");
   expect(seen([there, at("10.0.0.10", OTHER)])).toBe("10.0.0.20 10.0.0.10");
   const before = "10.0.0.10 8090";
   expect(seen([at("10.0.0.10", OTHER)], { before })).toBe("10.0.0.20 10.0.0.10");
-  // While the app is down, a program that listens in its place counts as the app, as everywhere.
+  // While the app is down, a program that listens on its address counts as the app, as it does
+  // everywhere else.
   expect(seen([at("10.0.0.10", OTHER)])).toBe("10.0.0.10");
 });
 
-test("an app on loopback leaves the host's addresses to a program that is there", () => {
+test("an app on loopback yields the host's addresses only to a root program", () => {
   const app = "127.0.0.1";
   const own = at("127.0.0.1", SHOP);
   expect(seen([own, at("10.0.0.10", ROOT)], { app })).toBe("127.0.0.1 10.0.0.10");
   expect(seen([own], { app })).toBe("127.0.0.1");
-  // Any user could take the place in which the mesh serves the app.
+  // Otherwise any user could take over the address on which the mesh serves the app.
   expect(seen([own, at("10.0.0.10", OTHER)], { app })).toBe("127.0.0.1");
   expect(seen([own, at("127.0.0.2", OTHER)], { app })).toBe("127.0.0.1 127.0.0.2");
 });

@@ -1,5 +1,6 @@
-// Two programs of a host may share a port number, each at its own address. Only one of them is the workload that declared the port: here it is found out
-// where the other ones are. An uncertain address counts as the workload's, and stays behind its policies.
+// Detects port conflicts. Two programs on a host may use the same port number, each on its own
+// address, but only one is the workload that declared the port. This file finds the addresses of
+// the others. An uncertain address counts as the workload's, so its policies still apply.
 import { formatListenAddress } from "../base/net/listen-address.ts";
 import type { Listening } from "../os/host/listening.ts";
 import { slicePath } from "../os/host/slice.ts";
@@ -9,24 +10,24 @@ import type { HostOwners } from "./redirect-input.ts";
 
 export interface HostSockets {
   readonly sockets: readonly Listening[];
-  /** Those of loopback too. */
+  /** Includes loopback addresses. */
   readonly addresses: readonly string[];
   readonly owners: Pick<HostOwners, "uidOf">;
-  /** Places that were taken when it was last looked: a program that restarts finds its own as it was. */
+  /** The conflicts from the previous check, so that a restarting program keeps its address. */
   readonly before: ReadonlySet<string>;
 }
 
 type AppPort = Pick<InboundPort, "appAddress" | "appPort" | "protocol">;
 
-/** A workload's port, and who its processes are. */
+/** A workload's port, with the selector of its processes. */
 interface Declared {
   readonly port: AppPort;
   readonly selector: LocalWorkload["selector"];
-  /** Undefined: they are not chosen by user, or this host does not have him. */
+  /** Undefined if the processes are not selected by user, or this host has no such user. */
   readonly uid: number | undefined;
 }
 
-/** The snapshot with what this host's sockets add to it. */
+/** Returns the snapshot with the port conflicts and app addresses found in this host's sockets. */
 export function withPortConflicts(snapshot: Snapshot, host: HostSockets): Snapshot {
   const portConflicts = new Set<string>();
   const movedTo = new Map<AppPort, string>();
@@ -35,7 +36,7 @@ export function withPortConflicts(snapshot: Snapshot, host: HostSockets): Snapsh
     for (const one of declared) {
       const address = addressOf(one, conflicts, snapshot.host.addresses, host.sockets);
       if (address !== one.port.appAddress) movedTo.set(one.port, address);
-      // The workload would be called there, so it is no other program's.
+      // The agent would dial the workload at this address, so it cannot be a conflict.
       conflicts.delete(listenAddressOf(one.port, address));
     }
     for (const listenAddress of conflicts) portConflicts.add(listenAddress);
@@ -55,7 +56,10 @@ export function withPortConflicts(snapshot: Snapshot, host: HostSockets): Snapsh
   };
 }
 
-/** The addresses of `host` at which a workload would have this port if it declared it. Those with a listening socket come first. */
+/**
+ * The addresses of `host` that would be the workload's if it declared this port. Those with a
+ * listening socket come first.
+ */
 export function addressesOfApp(
   selector: Declared["selector"],
   port: AppPort,
@@ -80,7 +84,7 @@ const uidIn = (selector: Declared["selector"], owners: HostSockets["owners"]): D
 const listenAddressOf = ({ appPort, protocol }: AppPort, address: string): string =>
   formatListenAddress(address, appPort, protocol === "udp");
 
-/** By port number: several workloads may share one. */
+/** Groups declarations by port number, because several workloads may share one. */
 function declaredPorts(
   { workloads }: Snapshot,
   owners: HostSockets["owners"],
@@ -108,7 +112,8 @@ function conflictsOf(
     const wasConflict = before.has(listenAddressOf(port, address));
     const there = here.filter((socket) => socket.address === address);
     if (there.length === 0) return wasConflict;
-    // While the workload is down, less is known of who is not it.
+    // While the workload is down, other programs are harder to identify, so earlier conflicts are
+    // kept.
     return there.every(
       (socket) =>
         (wasConflict && own.length === 0) || declared.every((one) => isForeign(socket, one, own)),
@@ -118,7 +123,10 @@ function conflictsOf(
   return new Set(candidates.filter(isConflict).map((address) => listenAddressOf(port, address)));
 }
 
-/** All of 127.0.0.0/8 is local, and every user may listen on all of it: root's come first. */
+/**
+ * Limits the loopback addresses considered, because any user may listen anywhere in 127.0.0.0/8.
+ * Root's come first.
+ */
 const LOOPBACK_MAX = 16;
 const loopbackOf = (here: readonly Listening[]): readonly string[] => {
   const local = here.filter(({ address }) => isLoopback(address));
@@ -129,11 +137,14 @@ const loopbackOf = (here: readonly Listening[]): readonly string[] => {
 const isAtPort = ({ isUdp, port }: Listening, { appPort, protocol }: AppPort): boolean =>
   port === appPort && isUdp === (protocol === "udp");
 
-/** Bound to all addresses, and so to this one. */
+/** The socket is bound to a wildcard that covers this address. */
 const coversByWildcard = ({ address: bound }: Listening, address: string): boolean =>
   bound === "*" || bound === (address.includes(":") ? "::" : "0.0.0.0");
 
-/** The workload's sockets: those of its user. A server may have been started by root: then those at the declared address. */
+/**
+ * The workload's sockets: those of its user or slice. If there are none, as for a server started by
+ * root, those at the declared address.
+ */
 function socketsOf(
   { port, selector, uid }: Declared,
   here: readonly Listening[],
@@ -152,20 +163,22 @@ function socketsOf(
     : here.filter((socket) => coversByWildcard(socket, appAddress));
 }
 
-/** Certainly none of the workload's. */
+/** True only if the socket is certainly not the workload's. */
 function isForeign(
   socket: Listening,
   { port, selector, uid }: Declared,
   own: readonly Listening[],
 ): boolean {
   if (own.includes(socket)) return false;
-  // Of an app on loopback the mesh serves the host's addresses: only root may have other plans for them.
+  // For an app on loopback, the mesh serves the host's other addresses. Only root's sockets can
+  // override that.
   const isOfMesh = isLoopback(port.appAddress) && !isLoopback(socket.address);
   if (isOfMesh && socket.uid !== 0) return false;
   if (selector.is === "slice") return isOfUnit(socket) && !isWithin(socket, selector.slice);
-  if (uid === undefined) return false; // the kernel does not show a socket's group
+  if (uid === undefined) return false; // the kernel does not report a socket's group
   if (socket.uid !== 0) return own.every((one) => one.uid !== socket.uid);
-  // Root binds for others too: for systemd's socket units, and for servers that change their user later.
+  // Root also binds for others: for systemd socket units, and for servers that drop privileges
+  // later.
   return (
     own.length > 0 &&
     socket.cgroup !== SYSTEMD &&
@@ -175,7 +188,7 @@ function isForeign(
 
 const isLoopback = (address: string): boolean => address.startsWith("127.") || address === "::1";
 
-/** Its sockets are for units that are yet to start. */
+/** The cgroup of systemd itself. Its sockets belong to units that have not started yet. */
 const SYSTEMD = "/init.scope";
 const isOfUnit = ({ cgroup }: Listening): boolean => cgroup !== undefined && cgroup !== SYSTEMD;
 const areApart = (a: Listening, b: Listening): boolean =>
@@ -183,7 +196,10 @@ const areApart = (a: Listening, b: Listening): boolean =>
 const isWithin = ({ cgroup = "" }: Listening, slice: string): boolean =>
   `${cgroup}/`.startsWith(`/${slicePath(slice)}/`);
 
-/** Where the agent calls the app: as declared, unless the app is seen at another address of the host, or another program there. */
+/**
+ * The address at which the agent dials the app. It is the declared one, unless the app listens on
+ * another host address or another program has it.
+ */
 function addressOf(
   { port, uid }: Declared,
   portConflicts: ReadonlySet<string>,

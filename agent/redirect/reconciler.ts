@@ -1,4 +1,5 @@
-// Keeps the host's redirect as the snapshot wants it: whole when rules change, one element at a time when only endpoints do.
+// Reconciles the host's redirect rules with the snapshot. It applies everything when rules change,
+// and single set elements when only endpoints change.
 import { dirname } from "node:path";
 import type { Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
@@ -35,26 +36,32 @@ import {
 } from "./redirect-input.ts";
 import { isWithheld, optionsInForce, saveOptions } from "./undo-records.ts";
 
-/** How often it is looked whether a user or a slice came, went or was made anew. */
+/** Poll interval for users and slices that were added, removed or recreated. */
 const POLL_EVERY_MS = 1_000;
-/** The same while a workload's cgroup is missing: a task that starts there calls without its identity until then. */
+/**
+ * Poll interval while a workload's cgroup is missing. Until it is found, a task that starts there
+ * connects without its identity.
+ */
 const TASK_POLL_MS = 100;
-/** How many such looks follow a change. A cgroup that no rule can match stays missing. */
+/** Number of such fast polls after a change. A cgroup that no rule can match stays missing. */
 const TASK_POLLS_MAX = 600;
-/** The same where none is named: the kernel tells of bridges (agent/os/host/host-changes.ts), if it can. */
+/**
+ * Poll interval if no workload has a named owner. Bridges are normally reported by the kernel
+ * (agent/os/host/host-changes.ts).
+ */
 const SLOW_POLL_MS = 10_000;
 
 export interface RedirectReconcilerDeps {
   readonly kernel: KernelRules;
   readonly conntrack: Pick<ConntrackSocket, "restore" | "has" | "deleteUnreplied">;
-  /** Connections of local programs that came to this agent by the redirect. */
+  /** Connections of local programs that were redirected to this agent. */
   redirectedCalls(): Promise<ReportedCalls>;
   hostAddresses(): readonly string[];
   readonly runner: Runner;
   readonly owners: HostOwners;
   readonly timers: Timers;
   readonly log: Log;
-  /** Names may have gone past the agent until now. */
+  /** Called after a repair. DNS queries may have bypassed the agent until now. */
   onRepaired?(): void;
 }
 
@@ -63,13 +70,13 @@ export class RedirectReconciler {
   readonly #deps: RedirectReconcilerDeps;
   readonly #runner: Runner;
   #pollTimer: Timer | undefined;
-  /** What the owners of the last attempt were, as text. */
+  /** Fingerprint of the owners at the last attempt. */
   #owners = "";
-  /** Quick looks that are left. */
+  /** Remaining fast polls. */
   #taskPollsLeft = 0;
   #backend: RedirectPlan["backend"] | undefined;
   #applied: PlannedRedirect | undefined;
-  /** One change at a time: the kernel's tools would wait for each other's locks anyway. */
+  /** Serializes changes. The firewall programs would wait for each other's locks anyway. */
   #queue: Promise<unknown> = Promise.resolve();
   readonly #driftDetector: DriftDetector;
   readonly #old: OldConnections;
@@ -77,22 +84,25 @@ export class RedirectReconciler {
   #snapshot: Snapshot | undefined;
   /** The newest snapshot, which may still wait in the queue. A change of the host must not queue an older one behind it. */
   #newest: Snapshot | undefined;
-  /** When devices were looked at last. */
+  /** The host's addresses when the device routes were last updated. */
   #addresses = "";
   #isStopped = false;
   #isRestoringConntrack = false;
-  /** The last version that it began to apply. */
+  /** The last config version that it began to apply. */
   #version = "";
-  /** See Guarded. */
+  /** See GuardResult. */
   #weakness: string | undefined;
-  /** All rules were compared, and some were made or mended. */
+  /** All rules were compared, and some were created or repaired. */
   #hasChanged = false;
-  /** The last change concerned only endpoints. */
+  /** Set if the last change concerned only endpoints. */
   #growth: Growth | undefined;
-  /** The last probes of the kernel, and the input that they hold for. */
+  /** The cached result of the kernel probes, and the input that it is valid for. */
   #probed: { readonly key: string; readonly able: SupportedInput } | undefined;
   problem: string | undefined;
-  /** The last change failed. Otherwise `problem` names only a limit of this host, such as an old kernel. */
+  /**
+   * The last change failed. Otherwise `problem` describes only a limitation of this host, such as
+   * an old kernel.
+   */
   hasFailed = false;
   /** See ResolvedInput. */
   missing: readonly string[] = [];
@@ -130,22 +140,24 @@ export class RedirectReconciler {
   get isApplied(): boolean {
     return this.#applied !== undefined;
   }
-  /** By `meshctl redirect remove`: neither redirect nor guard is there until the next version. */
+  /**
+   * `meshctl redirect remove` was run. There is no redirect or guard until the next config version.
+   */
   get isRemoved(): boolean {
     return isRemoved(this.#guardOwner);
   }
-  /** By an undone `meshctl redirect apply`: no version installs rules either. */
+  /** A `meshctl redirect apply` was undone. New config versions do not install rules either. */
   get isWithheld(): boolean {
     return isWithheld(this.#stateDir);
   }
-  /** The settings that decide the rules now: an undone `meshctl redirect apply` overrules the agent's options. */
+  /** The settings in effect. An undone `meshctl redirect apply` overrides the agent's options. */
   get settings(): RedirectSettings {
     return optionsInForce(this.#stateDir, this.#settings);
   }
   get #stateDir(): string {
     return dirname(this.#settings.guardPipe);
   }
-  /** Connections that the guard refused since its rules were made. */
+  /** Connections that the guard has rejected since its rules were created. */
   get refused(): number {
     return this.#driftDetector.refused;
   }
@@ -153,7 +165,7 @@ export class RedirectReconciler {
     return this.#applied?.whole();
   }
 
-  /** Resolves when the kernel is as this snapshot wants it; an error leaves what was. */
+  /** Resolves when the kernel matches this snapshot. After an error the previous rules remain. */
   apply(snapshot: Snapshot): Promise<Result<void, string>> {
     this.#isStopped = false;
     this.#newest = snapshot;
@@ -162,7 +174,10 @@ export class RedirectReconciler {
     return done;
   }
 
-  /** In whose place names are answered from now on. Before the first snapshot, and where `hasSets`, no rule changes. */
+  /**
+   * Sets the resolvers whose DNS queries are captured. No rule changes before the first snapshot,
+   * or if `hasSets`.
+   */
   async useResolvers(
     resolvers: readonly string[],
     hasSets: boolean,
@@ -172,7 +187,10 @@ export class RedirectReconciler {
     return await this.apply(this.#newest ?? this.#snapshot);
   }
 
-  /** Another program may have changed the host: looks now instead of in a second. */
+  /**
+   * Checks immediately instead of at the next poll, because another program may have changed the
+   * host.
+   */
   hostChanged(): void {
     this.#driftDetector.checkNow();
     this.#updateDeviceRoutes();
@@ -180,7 +198,7 @@ export class RedirectReconciler {
       this.#pollOwners(this.#snapshot);
   }
 
-  /** Applying all rules does it too. */
+  /** Updates the per-device routes after an address change. A full apply does this too. */
   #updateDeviceRoutes(): void {
     const addresses = this.#deps.hostAddresses().join();
     if (addresses === this.#addresses || this.#applied === undefined || this.isRemoved) return;
@@ -214,13 +232,13 @@ export class RedirectReconciler {
     this.#schedulePoll(snapshot);
   }
 
-  /** Rules stay as they are; nobody looks any more. */
+  /** Stops all checks. The rules stay installed. */
   stop(): void {
     this.#isStopped = true;
     this.#cancel();
   }
 
-  /** After stop(). */
+  /** Resumes after stop(). */
   resume(): void {
     this.#isStopped = false;
     void this.#repair();
@@ -232,7 +250,7 @@ export class RedirectReconciler {
     this.#driftDetector.stop();
   }
 
-  /** Compares all of it with the kernel, not only what is new in a version. */
+  /** Compares everything with the kernel, rather than only the changes of a config version. */
   async #repair(): Promise<void> {
     const done = this.#queue.then(async () => {
       if (this.#snapshot === undefined || this.#isStopped) return;
@@ -264,17 +282,19 @@ export class RedirectReconciler {
     );
     this.#isRestoringConntrack = false;
     if (!done.ok) {
-      log.error("conntrack forgot connections, which hang now", { reason: done.error });
+      log.error("cannot restore lost conntrack entries; their connections hang", {
+        reason: done.error,
+      });
       return;
     }
     const { redirected, cut } = done.value;
     if (redirected > 0)
-      log.warn("conntrack forgot connections (conntrack -F?); they go on by the redirect", {
+      log.warn("restored lost conntrack entries (conntrack -F?); their connections continue", {
         connections: redirected,
       });
     if (cut > 0)
       log.warn(
-        "conntrack forgot connections that cannot be restored; reset them, so that clients reconnect",
+        "cannot restore some lost conntrack entries; reset their connections so that clients reconnect",
         {
           connections: cut,
         },
@@ -282,7 +302,7 @@ export class RedirectReconciler {
   }
 
   #schedulePoll(snapshot: Snapshot): void {
-    // Uids and gids as numbers are never missing, nor do they change.
+    // Numeric uids and gids are never missing and never change.
     const isNamed = snapshot.workloads.some(({ selector: { is } }) =>
       ["user", "slice", "cgroups", "container"].includes(is),
     );
@@ -297,7 +317,7 @@ export class RedirectReconciler {
     else void this.#applyHostChange(snapshot);
   }
 
-  /** Changes when what the plan asks of this host does. */
+  /** A fingerprint of the host facts that the plan depends on. */
   #hostFingerprint(snapshot: Snapshot): string {
     const hasFirewalld = this.#deps.kernel.chainState(FIREWALLD) !== undefined;
     return `${hasFirewalld} ${ownersText(snapshot, this.#deps.owners)}`;
@@ -306,14 +326,17 @@ export class RedirectReconciler {
   async #applyHostChange(snapshot: Snapshot): Promise<void> {
     const { log } = this.#deps;
     const done = await this.apply(this.#newest ?? snapshot);
-    if (!done.ok) log.error("the redirect is not as it should be", { reason: done.error });
+    if (!done.ok) log.error("failed to apply the redirect rules", { reason: done.error });
     else
-      log.info("a workload's user, slice or cgroup, a container bridge or firewalld came or went", {
-        missing: this.missing,
-      });
+      log.info(
+        "updated the redirect: a workload's user, slice or cgroup, a container bridge or firewalld changed",
+        {
+          missing: this.missing,
+        },
+      );
   }
 
-  /** Gives what the guard does not withstand here, if anything. */
+  /** On success, returns the guard's limitations on this host, if any. */
   async #apply(
     snapshot: Snapshot,
     before: PlannedRedirect | undefined,
@@ -332,7 +355,9 @@ export class RedirectReconciler {
     else if (resolved.missing.join() !== this.missing.join()) this.#taskPollsLeft = TASK_POLLS_MAX;
     this.missing = resolved.missing;
     if (resolved.conflicts.join() !== this.conflicts.join() && resolved.conflicts.length > 0)
-      this.#deps.log.error("a Workload cannot be as it says", { conflicts: resolved.conflicts });
+      this.#deps.log.error("cannot redirect a Workload: its user or port conflicts", {
+        conflicts: resolved.conflicts,
+      });
     this.conflicts = resolved.conflicts;
     if (before === undefined) this.#probed = undefined;
     const able = await this.#withinAbilities(resolved.input);
@@ -354,7 +379,7 @@ export class RedirectReconciler {
     const known = this.#probed?.key === key ? this.#probed.able : undefined;
     if (known !== undefined) return { input: { ...known.input, endpoints } };
     const able = await restrictToSupported({ ...rest, endpoints }, this.#runner);
-    // A probe may have failed by chance, so limits are not cached.
+    // A probe may have failed by chance, so results with limitations are not cached.
     const isFull = able.weakness === undefined && able.input.guardsByIptables === undefined;
     this.#probed = isFull ? { key, able } : undefined;
     return able;
@@ -368,15 +393,16 @@ export class RedirectReconciler {
     const { isRemoved } = this;
     this.#hasChanged = false;
     this.#growth = undefined;
-    if (this.#isStopped) return ok(undefined); // a successor changes the rules now
+    if (this.#isStopped) return ok(undefined); // a successor is responsible for the rules now
     if (this.isWithheld) return ok(undefined);
-    // The operator removed this version's redirect: neither a repair nor a change of the host brings it back.
+    // The operator removed this version's redirect. Neither a repair nor a host change reinstalls
+    // it.
     if (isRemoved && version === this.#version) return ok(undefined);
     this.#version = version;
     const change = planned.changeFrom(isRemoved ? undefined : before);
     if (!change.ok) return change;
     const { plan, known } = change.value;
-    // A port that goes from one table to the other is in both meanwhile.
+    // A port that moves from one table to the other is in both during the change.
     const { openPorts } = plan.guard;
     const isWider = this.#applied?.rules.guard.openPorts.every((port) => openPorts.includes(port));
     const first = isWider === false ? ok(false) : await this.#open.apply(plan);
@@ -394,7 +420,7 @@ export class RedirectReconciler {
     return ok(undefined);
   }
 
-  /** Always the same once it was known. */
+  /** The choice is cached after the first success. */
   async chooseBackend(): Promise<Result<RedirectPlan["backend"], string>> {
     if (this.#backend === undefined) {
       const wanted = this.#settings.backend;

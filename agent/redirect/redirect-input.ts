@@ -1,4 +1,5 @@
-// What the redirect should be for a snapshot: which processes are whose on this host, which ports and endpoints it takes.
+// Builds the redirect's input from a snapshot: which processes belong to which workload on this
+// host, and which ports and endpoints are captured.
 
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../api/schema/constants.ts";
 import { isCgroupPath } from "../base/net/cgroup-path.ts";
@@ -41,13 +42,16 @@ export interface RedirectSettings {
   readonly hasIpv6: boolean;
   readonly exclusions: RedirectInput["exclusions"];
   readonly sshPorts: readonly number[];
-  /** The pipe by which the process that holds the guard is told what to do. */
+  /** Path of the command pipe of the guard's owner process. */
   readonly guardPipe: string;
 }
 
 const OUTBOUND_PORTS = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 
-/** Its process also keeps the agent's ports from other users: one of them taken, and the agent could not go on. */
+/**
+ * The settings of the guard's owner process. It also reserves the agent's ports against other
+ * users, because the agent cannot run if one is taken.
+ */
 export function guardOwnerConfigOf(settings: RedirectSettings): GuardOwnerConfig {
   const { guardPipe, agentUid, hostListenerPort, meshPort, dnsPort } = settings;
   const { inboundPort, containerPort } = settings;
@@ -63,7 +67,7 @@ export function guardOwnerConfigOf(settings: RedirectSettings): GuardOwnerConfig
   };
 }
 
-/** Who of the names in Workloads is on this host. */
+/** Resolves the users, slices, cgroups and containers named in Workloads on this host. */
 export interface HostOwners {
   /** Undefined: the host has no such user. */
   uidOf(user: string): number | undefined;
@@ -72,24 +76,36 @@ export interface HostOwners {
   cgroupOf?(path: string): Owner | undefined;
   /** Undefined, or absent: the container has an address of its own, or does not run. */
   cgroupOfContainer?(name: string): string | undefined;
-  /** True: that workload (`NAMESPACE/NAME`) calls from a container bridge, so it needs no rule of its own. */
+  /**
+   * True if that workload (`NAMESPACE/NAME`) connects from a container bridge, so it needs no rule
+   * of its own.
+   */
   isBridged?(workload: string): boolean;
-  /** Resolves when these users were looked up, or soon after. Absent: uidOf() knows all. */
+  /**
+   * Resolves when these users have been looked up, or after a short timeout. Absent if uidOf()
+   * needs no lookup.
+   */
   prefetchUsers?(users: readonly string[]): Promise<void>;
-  /** Behind which there are containers and no other machines. */
+  /** The bridges that lead only to containers, not to other machines. */
   bridges(): readonly ContainerBridge[];
 }
 
-/** Users that Workloads name. */
+/** The users named in Workloads. */
 export const usersOf = ({ workloads }: Snapshot): readonly string[] =>
   workloads.flatMap(({ selector }) => (selector.is === "user" ? [selector.user] : []));
 
 export interface ResolvedInput {
   readonly input: RedirectInput;
-  /** Workloads whose user or slice is not on this host, a sentence each. The redirect is what it should be for all others; for these,
-   *  of whom no process can be, it takes what comes to their ports and knows nobody. */
+  /**
+   * One message for each workload whose user or slice does not exist on this host. For these
+   * workloads, inbound traffic is still redirected, but no process receives their identity. Other
+   * workloads are unaffected.
+   */
   readonly missing: readonly string[];
-  /** The same for users that cannot be theirs, and for ports that cannot be redirected: a mistake in one Workload opens no port of another. */
+  /**
+   * Messages for users that cannot be assigned, and for ports that cannot be redirected. A mistake
+   * in one Workload never opens a port of another.
+   */
   readonly conflicts: readonly string[];
 }
 
@@ -147,12 +163,15 @@ export function redirectInputOf(
   };
 }
 
-/** Of the services in the snapshot's lists: those of its parts are left out. */
+/**
+ * The endpoints of the services in the snapshot's lists. Those in its packed parts are left out.
+ */
 export function endpointPairsOf(
   snapshot: Snapshot,
   workloads: RedirectInput["workloads"],
 ): readonly AddressPort[] {
-  // This host's own ports are redirected whatever their address; one that may be open must not be listed with those that never are.
+  // This host's own ports are redirected on any address. A port that may be open while the agent is
+  // down must not be listed with those that never are.
   const openHere = new Set(
     workloads.flatMap(({ openPorts = [] }) =>
       openPorts.flatMap((port) => snapshot.host.addresses.map((address) => `${address} ${port}`)),
@@ -171,7 +190,8 @@ export function endpointPairsOf(
       service.ports.map(({ port, protocol }) => pairOf(address, port, protocol === "udp")),
     ),
   );
-  // A virtual IP takes every connection, but only the datagrams that somebody declared: others are refused by the kernel at once.
+  // A virtual IP captures all TCP connections, but only declared UDP ports. The kernel rejects
+  // other datagrams immediately.
   const datagrams = snapshot.services.flatMap(({ vip4, vip6, ports }) =>
     ports
       .filter(({ protocol }) => protocol === "udp")
@@ -182,7 +202,9 @@ export function endpointPairsOf(
   return uniquePairs([...endpoints, ...addresses, ...datagrams]);
 }
 
-/** One that has the host's first address is how it reaches other machines. */
+/**
+ * Excludes a bridge with the host's primary address, because it is the uplink to other machines.
+ */
 const bridgesOf = ({ host }: Snapshot, owners: HostOwners): readonly string[] =>
   owners
     .bridges()
@@ -194,7 +216,7 @@ const pairOf = (address: string, port: number, isUdp: boolean): AddressPort =>
 
 const LISTENER_RANGE = [OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST] as const;
 
-/** Why the processes of this owner cannot be the workload. */
+/** Returns the reason why this owner's processes cannot be the workload, if any. */
 function refuseOwner(
   owner: Owner,
   claimedOwners: ReadonlyMap<string, string>,
@@ -237,7 +259,7 @@ function portsOf(
   };
 }
 
-/** Empty: not on this host. */
+/** Empty if the workload's processes cannot be identified on this host. */
 function ownersFor(workload: LocalWorkload, owners: HostOwners): readonly Owner[] {
   const { selector } = workload;
   const ofContainers = containersOf(workload).flatMap(
@@ -271,7 +293,10 @@ function ownerOf(
   return state.is === "here" ? { ...selector, cgroup: state.cgroup } : selector;
 }
 
-/** What the host lacks for a workload that no rule matches. Undefined: the workload needs no rule. */
+/**
+ * Describes the missing user, slice or cgroup of a workload that no rule matches. Undefined if the
+ * workload needs no rule.
+ */
 function lackOf(workload: LocalWorkload, owners: HostOwners): string | undefined {
   const { selector, namespace, name } = workload;
   if (selector.is === "user") return `user ${selector.user}`;
@@ -292,7 +317,9 @@ const uniquePairs = (pairs: readonly AddressPort[]): readonly AddressPort[] => [
   ...new Map(pairs.map((pair) => [keyOf(pair), pair])).values(),
 ];
 
-/** Changes when a user, a slice or a container bridge comes, goes or is made anew. */
+/**
+ * A fingerprint that changes when a user, slice or container bridge is added, removed or recreated.
+ */
 export const ownersText = (snapshot: Snapshot, owners: HostOwners): string =>
   JSON.stringify([
     bridgesOf(snapshot, owners),

@@ -1,5 +1,6 @@
-// systemd-resolved remembers for up to two hours that a name does not exist. A program that asked for a mesh name too early, before its service was
-// declared or while no agent answered, would not find it for as long.
+// Flushes systemd-resolved's cache, which keeps negative results for up to two hours. Otherwise a
+// mesh name that was queried before its service existed, or while no agent was running, would stay
+// unresolvable for that long.
 import { existsSync } from "node:fs";
 import type { Runner } from "../os/process/exec.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
@@ -16,7 +17,7 @@ export class ResolvedCache {
     this.#isHere = isHere;
   }
 
-  /** Call when the names of this snapshot are answered. */
+  /** Call once the agent serves this snapshot's names. Flushes if they changed. */
   update({ services, parts }: Pick<Snapshot, "services" | "parts">): void {
     const names = `${services.flatMap((service) => service.names)}${parts?.names ?? ""}`;
     if (names === this.#names) return;
@@ -24,7 +25,10 @@ export class ResolvedCache {
     this.flush();
   }
 
-  /** Call when names were not answered for a while. It fails where resolved does not run, which has no cache then. */
+  /**
+   * Call after the agent did not serve DNS for a while. The command fails if resolved is not
+   * running, but there is no cache then.
+   */
   flush(): void {
     if (this.#isHere()) void this.#runner.run(["resolvectl", "flush-caches"]);
   }

@@ -1,5 +1,7 @@
-// Arms the dead-man's switch: writes its record, and waits until a watchdog process has taken it. On a systemd host PID 1 starts the watchdog
-// (ironmesh-undo.path), so it survives the agent's unit and the operator's login session. Elsewhere it is a detached process.
+// Arms the automatic revert (dead-man's switch): writes its record and waits until a watchdog
+// process has picked it up. On a systemd host, PID 1 starts the watchdog (ironmesh-undo.path), so
+// it survives the agent's unit and the operator's login session. Elsewhere it is a detached
+// process.
 import { err, ok, type Result } from "../base/result.ts";
 import type { Runner } from "../os/process/exec.ts";
 import { ownCommand } from "../os/process/successor.ts";
@@ -30,7 +32,10 @@ export interface Arming extends StateDirOwner {
   readonly withinMs: number;
 }
 
-/** An error means that no watchdog runs: the caller must change nothing. Call it within changeAlone(), so that two callers do not both arm. */
+/**
+ * An error means that no watchdog is running, so the caller must change nothing. Call it within
+ * withRedirectLock(), so that two callers cannot both arm.
+ */
 export async function arm(arming: Arming, runner: Runner): Promise<Result<UndoRecord, string>> {
   const { stateDir, kind, order, withinMs } = arming;
   const earlier = readRecords(stateDir);

@@ -1,9 +1,11 @@
-// The dead-man's switch on disk: one file in the agent's state directory for each change that must be confirmed (record 72).
+// Persists the automatic revert (dead-man's switch): one file in the agent's state directory for
+// each change that must be confirmed (ADR 72).
 //
 //   asked --watchdog runs--> armed --confirm--> kept
 //                              +----deadline, undo, reboot--> undoing --rules restored--> undone
 //
-// The state is the end of the file's name. rename(2) is atomic, so exactly one of a confirmation and an undo wins, and neither needs free disk space.
+// The state is the file name's suffix. rename(2) is atomic, so exactly one of a confirmation and an
+// undo wins, and neither needs free disk space.
 import {
   closeSync,
   constants,
@@ -37,20 +39,26 @@ export type UndoState = "asked" | "armed" | "kept" | "undoing" | "undone";
 export interface UndoOrder {
   /** The undo applies the stored snapshot with these options. Absent: it removes all rules. */
   readonly back?: RuleOptions | undefined;
-  /** The options on trial. */
+  /** The options that await confirmation. */
   readonly tried?: RuleOptions | undefined;
-  /** The options of the undone trials just before this one. The agent's file may still hold one of them. */
+  /**
+   * The options of the undone attempts just before this one. The agent's file may still hold one of
+   * them.
+   */
   readonly triedBefore?: readonly RuleOptions[] | undefined;
   /** The undo begins early when this process ends. */
   readonly pid?: number | undefined;
 }
 
 export interface UndoRecord extends UndoOrder {
-  /** Without the state. */
+  /** Without the state suffix. */
   readonly path: string;
   readonly kind: UndoKind;
   readonly state: UndoState;
-  /** Absent on systemd hosts, where `redirect apply --boot` reports a reboot: in a system container, sandboxed units see another boot id. */
+  /**
+   * Absent on systemd hosts, where `redirect apply --boot` reports a reboot. In a system container,
+   * sandboxed units see a different boot id.
+   */
   readonly bootId?: string | undefined;
   /** Milliseconds since boot: steps of the wall clock do not move the deadline. */
   readonly sinceMs: number;
@@ -59,7 +67,7 @@ export interface UndoRecord extends UndoOrder {
 
 export interface StateDirOwner {
   readonly stateDir: string;
-  /** The agent's user, who must be able to read the files. */
+  /** The agent's user, which must be able to read the files. */
   readonly uid: number;
 }
 
@@ -81,7 +89,7 @@ function uptimeMs(): number {
 
 export const isPending = ({ state }: UndoRecord): boolean => state !== "kept" && state !== "undone";
 
-/** Zero: the deadline has passed, or the host has rebooted. */
+/** Milliseconds until the deadline. Zero if it has passed, or the host has rebooted. */
 export function leftMs({ bootId: then = bootId(), sinceMs, dueMs }: UndoRecord): number {
   const nowMs = uptimeMs();
   return then === bootId() && nowMs >= sinceMs ? Math.max(0, dueMs - nowMs) : 0;
@@ -115,7 +123,7 @@ function readRecord(stateDir: string, name: string): UndoRecord {
   };
 }
 
-/** The record as it is now; undefined: it was deleted. */
+/** Reads the record's current state. Undefined if it was deleted. */
 export const reread = (stateDir: string, { path }: UndoRecord): UndoRecord | undefined =>
   readRecords(stateDir).find((one) => one.path === path);
 
@@ -149,7 +157,10 @@ export function transition(record: UndoRecord, state: UndoState): UndoRecord | u
 export const deleteRecord = ({ path, state }: UndoRecord): void =>
   rmSync(`${path}.${state}`, { force: true });
 
-/** The last `redirect apply --confirm-within`, if it was undone or a reboot interrupted it. It holds until an apply is confirmed or needs no confirmation. */
+/**
+ * The last `redirect apply --confirm-within`, if it was undone or interrupted by a reboot. It stays
+ * in effect until an apply is confirmed or needs no confirmation.
+ */
 export function undoneApply(stateDir: string): UndoRecord | undefined {
   const records = readRecords(stateDir).filter(({ kind }) => kind === "redirect");
   if (records.some((one) => one.state === "armed" && leftMs(one) > 0)) return undefined;
@@ -164,13 +175,16 @@ export function isWithheld(stateDir: string): boolean {
   return undone !== undefined && undone.back === undefined;
 }
 
-/** The options of the trials that were undone in a row, oldest first. */
+/** The options of consecutive undone attempts, oldest first. */
 export function undoneOptions(stateDir: string): readonly RuleOptions[] {
   const { tried, triedBefore = [] } = undoneApply(stateDir) ?? {};
   return [...triedBefore, ...(tried === undefined ? [] : [tried])].slice(-ATTEMPTS_MAX);
 }
 
-/** `wanted`, unless an apply of these options was undone: then the options that held before it. */
+/**
+ * Returns `wanted`, unless an apply of these options was undone. It then returns the options from
+ * before that apply.
+ */
 export function optionsInForce<T extends RuleOptions>(stateDir: string, wanted: T): T {
   const back = undoneApply(stateDir)?.back;
   const textOf = ({ mode, exclusions }: RuleOptions): string => JSON.stringify([mode, exclusions]);
@@ -180,7 +194,9 @@ export function optionsInForce<T extends RuleOptions>(stateDir: string, wanted: 
   return { ...wanted, mode: back.mode, exclusions: back.exclusions, resolvers };
 }
 
-/** Only the named fields: the agent's user can edit these files, and root reads them. */
+/**
+ * Copies only the known fields, because the agent's user can edit these files and root reads them.
+ */
 export const ruleOptionsOf = ({ backend, mode, exclusions, resolvers }: RuleOptions) =>
   ({ backend, mode, exclusions, resolvers }) satisfies RuleOptions;
 
@@ -198,7 +214,7 @@ export function saveOptions(state: StateDirOwner, options: RuleOptions): void {
 export const savedOptions = (stateDir: string): RuleOptions | undefined =>
   readJson(`${stateDir}/${OPTIONS_FILE}`) as RuleOptions | undefined;
 
-/** Root calls this in a directory of the agent's user, so it follows no link. */
+/** Follows no symlink, because root calls this in a directory of the agent's user. */
 function writeJson({ stateDir, uid }: StateDirOwner, path: string, value: unknown): void {
   const draft = `${path}.draft`;
   rmSync(draft, { force: true });

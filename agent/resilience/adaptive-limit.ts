@@ -1,31 +1,33 @@
-// Measures how many requests an app can work on at once, by the gradient of its latency, as Envoy's adaptive concurrency filter does.
-// The limit rises while answers take as long as at rest. It falls when they take longer, since requests then queue within the app.
+// Adaptive concurrency limit, based on the gradient of an app's latency, like Envoy's adaptive
+// concurrency filter. The limit rises while latency stays at its baseline (Envoy's minRTT). It
+// falls when latency grows, because requests then queue inside the app.
 //
-// The latency at rest is measured again every minute, with few requests at once, while the others wait. All threads share limit and times.
+// The baseline is measured again every minute at low concurrency, while other requests wait. All
+// threads share the limit and the times.
 import type { Clock } from "../base/clock.ts";
 import type { Slots } from "../base/slots.ts";
 
-/** Of the workload's block (fair-shares.ts has 0 and 1). */
+/** Slot offset in the workload's block (fair-shares.ts uses 0 and 1). */
 const LIMIT = 2;
-/** Milliseconds of an answer at rest, in parts; 0: being measured. */
+/** The baseline latency in 1/PARTS ms. 0 while it is being measured. */
 const BASELINE = 3;
-/** When that was measured, or began to be: milliseconds, 32 bits. */
+/** When the baseline measurement ended or began, as 32-bit milliseconds. */
 const SINCE = 4;
 
 const PARTS = 1_000;
 const FIRST_LIMIT = 20;
-/** Also while the app is measured at rest. */
+/** Also the limit while the baseline is measured. */
 const LIMIT_MIN = 3;
 const LIMIT_MAX = 10_000;
-/** A window ends after as many answers and as much time. */
+/** A window ends once it has this many responses and has lasted WINDOW_MS. */
 const WINDOW_RESPONSES = 25;
 const WINDOW_MS = 100;
 const BASELINE_EVERY_MS = 60_000;
-/** Agents do not measure at the same moment of each minute. */
+/** Jitter, so that agents do not all measure at the same moment. */
 const BASELINE_JITTER_MS = 10_000;
-/** An answer may take that much longer than at rest before the limit falls. */
+/** Latency may exceed the baseline by this factor before the limit falls. */
 const TOLERANCE = 1.5;
-/** More than halving it at once would follow a single pause of the app. */
+/** Limits each decrease to a half, so that a single pause of the app cannot collapse the limit. */
 const GRADIENT_MIN = 0.5;
 
 export class AdaptiveLimit {
@@ -37,7 +39,7 @@ export class AdaptiveLimit {
   #sinceMs: number;
   #peakActive = 0;
 
-  /** `vary`: 0 to 1. */
+  /** `jitter` is between 0 and 1. */
   constructor(slots: Slots, slot: number, clock: Pick<Clock, "nowMs">, jitter: number) {
     this.#slots = slots;
     this.#slot = slot;
@@ -51,11 +53,11 @@ export class AdaptiveLimit {
     return isMeasured ? this.#slots.read(this.#slot + LIMIT) || FIRST_LIMIT : LIMIT_MIN;
   }
 
-  /** An answer began after `ms`; so many requests were under way. */
+  /** Records a response that began after `ms`, with `active` requests in flight. */
   record(ms: number, active: number): void {
     const nowMs = this.#clock.nowMs();
     const isMeasuringBaseline = this.#slots.read(this.#slot + BASELINE) === 0;
-    if (isMeasuringBaseline && this.#msSince(nowMs - ms) < 0) return; // it waited behind others in the app
+    if (isMeasuringBaseline && this.#msSince(nowMs - ms) < 0) return; // it started before the measurement, and may have queued in the app
     this.#times.push(ms);
     this.#peakActive = Math.max(this.#peakActive, active);
     if (this.#times.length < WINDOW_RESPONSES) return;
@@ -82,7 +84,7 @@ export class AdaptiveLimit {
   }
 
   #endWindow(nowMs: number): void {
-    // An app that has little to do needs no quiet to be measured.
+    // A lightly loaded app gives its baseline without throttling.
     if (this.#peakActive <= LIMIT_MIN) {
       this.#setBaseline(nowMs);
       return;
@@ -96,7 +98,8 @@ export class AdaptiveLimit {
     const baselineMs = slots.read(slot + BASELINE) / PARTS;
     const limit = this.current;
     const gradient = (TOLERANCE * baselineMs) / medianOf(this.#times);
-    // Nobody knows what more would do where so many never came.
+    // Raise the limit only if it was nearly used, because otherwise the effect of more load is
+    // unknown.
     const mayRise = this.#peakActive * 2 >= limit;
     const next =
       limit * Math.max(GRADIENT_MIN, Math.min(1, gradient)) + (mayRise ? Math.sqrt(limit) : 0);

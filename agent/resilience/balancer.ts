@@ -1,7 +1,10 @@
-// Picks one endpoint of a cluster. Round robin is smooth weighted (nginx), least request is the power of two choices
-// (Mitzenmacher 2001) over counts that all threads of the agent share, consistent hash is rendezvous.ts. Endpoints whose host is down and ejected ones are passed over,
-// and so are those a request has tried, as long as there are others. Where every host is down, all are used: to try costs less
-// than to believe that wrongly (Envoy's panic mode, with a threshold just above 0).
+// The load balancer: picks one endpoint of a cluster. Round robin is smooth weighted (nginx). Least
+// request is the power of two choices (Mitzenmacher 2001), over counts shared by all threads.
+// Consistent hash is in rendezvous.ts.
+//
+// It skips ejected endpoints and those on hosts that are down. It also skips endpoints that the
+// request has already tried, as long as others remain. If every host is down, all are used, because
+// a false "all down" would cause an outage (Envoy's panic mode, with a threshold just above 0).
 import { unreachable } from "../base/assert.ts";
 import type { Random } from "../base/clock.ts";
 import { HEALTH_GENERATION_SLOT, type Slots } from "../base/slots.ts";
@@ -15,7 +18,7 @@ export interface BalancerConfig {
   readonly endpoints: readonly Endpoint[];
   readonly outlier: Cluster["outlier"];
   readonly hashPlaces?: Cluster["hashPlaces"];
-  /** `since`: when each endpoint came; -Infinity: long ago. */
+  /** `since`: when each endpoint was added; -Infinity for long ago. */
   readonly warmup?: (Warmup & { readonly since: readonly number[] }) | undefined;
 }
 export interface BalancerDeps {
@@ -24,7 +27,9 @@ export interface BalancerDeps {
 }
 
 type WarmupNow = NonNullable<BalancerConfig["warmup"]>;
-/** Of an endpoint that is to begin with nothing: it would never begin. */
+/**
+ * Lower bound during slow start. With a weight of zero, an endpoint would get no traffic at all.
+ */
 const MINIMUM_WEIGHT = 0.001;
 
 export const NONE = -1;
@@ -36,7 +41,10 @@ export class Balancer {
   readonly #outlier: Cluster["outlier"];
   readonly #slots: Slots;
   readonly #random: Random;
-  /** Positions of endpoints on hosts that are up, or of all when none is; the first #upCount count. */
+  /**
+   * Positions of the endpoints on hosts that are up, or of all if none is. Only the first #upCount
+   * are valid.
+   */
   readonly #up: Int32Array;
   #upCount = 0;
   #healthGeneration: number;
@@ -44,7 +52,7 @@ export class Balancer {
   readonly #credit: Float64Array;
   #weightsEqual: boolean;
   readonly #weights: Float64Array;
-  /** Undefined: every endpoint has its full weight. */
+  /** Undefined once every endpoint has its full weight. */
   #warmup: BalancerConfig["warmup"];
   readonly #rendezvous: Rendezvous | undefined;
   #cursor: number;
@@ -66,11 +74,14 @@ export class Balancer {
     this.#weights = Float64Array.from(config.endpoints, ({ weight }) => weight);
     this.#weightsEqual = this.#weights.every((weight) => weight === this.#weights[0]);
     this.#warmup = config.warmup;
-    // Not all agents begin with the same endpoint.
+    // Start at a random endpoint, so that agents do not all pick the same one first.
     this.#cursor = count === 0 ? 0 : Math.floor(deps.random.unit() * count);
   }
 
-  /** A position in the cluster's endpoints, or NONE when every one is ejected. `hash` (32 bits) is what consistent hash goes by. */
+  /**
+   * Returns a position in the cluster's endpoints, or NONE if all are ejected. `hash` is the 32-bit
+   * key for consistent hashing.
+   */
   pick(nowMs: number, tried: readonly number[] = NOTHING_TRIED, hash?: number): number {
     if (this.#slots.read(HEALTH_GENERATION_SLOT) !== this.#healthGeneration) this.#findUp();
     if (this.#warmup !== undefined) this.#warm(this.#warmup, nowMs);
@@ -81,7 +92,7 @@ export class Balancer {
     return this.#pickAmongAvailable(nowMs, tried, hash);
   }
 
-  /** As Envoy's slow start. */
+  /** Updates the weights as in Envoy's slow start. */
   #warm({ since, durationMs, minimumPercent, aggression }: WarmupNow, nowMs: number): void {
     let isOver = true;
     since.forEach((sinceMs, i) => {
@@ -96,7 +107,7 @@ export class Balancer {
   }
 
   #findUp(): void {
-    // The turn first: what changes while we look is looked at again.
+    // Read the generation first, so that a change during the scan causes another scan.
     this.#healthGeneration = this.#slots.read(HEALTH_GENERATION_SLOT);
     let found = 0;
     this.#endpoints.forEach((endpoint, i) => {
@@ -113,7 +124,8 @@ export class Balancer {
     if (this.#outlier !== undefined) {
       for (let i = 0; i < count; i++) if (this.#isEjected(this.#up[i] as number, nowMs)) healthy--;
     }
-    // Below minHealthPercent the outlier counts are believed to be wrong, and all are used (Envoy's panic mode).
+    // Below minHealthPercent the ejections are assumed to be wrong, and all endpoints are used
+    // (Envoy's panic mode).
     const panics =
       this.#outlier !== undefined && (healthy * 100) / count < this.#outlier.minHealthPercent;
     if (healthy === 0 && !panics) return NONE;
@@ -200,7 +212,7 @@ export class Balancer {
     return this.#busyness(b) < this.#busyness(a) ? b : a;
   }
 
-  /** Requests under way, relative to what the endpoint is meant to carry. */
+  /** Active requests relative to the endpoint's weight. */
   #busyness(position: number): number {
     const { slots } = this.#endpoints[position] as Endpoint;
     return this.#slots.read(slots.active) / this.#weightOf(position);

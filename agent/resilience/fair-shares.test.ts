@@ -1,4 +1,5 @@
-// Callers of an app that can answer so many requests at once, in virtual time. Two threads of an agent share the slots.
+// Tests fair sharing of an app's concurrency limit among callers, in virtual time. Two threads of
+// an agent share the slots.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { SeededRandom } from "../base/clock.ts";
@@ -14,15 +15,15 @@ class World {
   readonly clock = new VirtualClock();
   readonly slots = new SharedSlots(new ArrayBuffer((CALLER_SLOTS + 1) * 5 * 4));
   readonly threads: readonly FairShares[];
-  /** What the app works on, and what waits within it. */
+  /** Requests that the app is processing, and those queued inside it. */
   #working = 0;
   readonly #queued: (() => void)[] = [];
-  /** By caller: how long each answered request took, from its arrival. */
+  /** Latency of each served request from its arrival, by caller. */
   readonly took = new Map<string, number[]>();
   readonly refused = new Map<string, number>();
   readonly #capacity: number;
   responseMs = RESPONSE_MS;
-  /** Callers that hang up when the answer would come. */
+  /** Callers that disconnect just before their response. */
   readonly impatient = new Set<string>();
 
   constructor(capacity: number, limit: number | "measured", threads = 1) {
@@ -50,7 +51,7 @@ class World {
     );
   }
 
-  /** The app begins with it when it can. */
+  /** Starts the work as soon as the app has capacity. */
   #work(responseMs: number, done: () => void): void {
     if (this.#working >= this.#capacity) {
       this.#queued.push(() => this.#work(responseMs, done));
@@ -98,7 +99,7 @@ class World {
     share.wait(resume);
   }
 
-  /** Evenly, for so long. */
+  /** Sends requests at an even rate for `forMs`. */
   send(caller: string, perSecond: number, forMs: number, thread = 0, weight = 1): void {
     const share = (this.threads[thread] as FairShares).of(caller, weight);
     for (let i = 0; i < (forMs * perSecond) / 1_000; i++)
@@ -112,9 +113,9 @@ class World {
   served = (caller: string): number => this.took.get(caller)?.length ?? 0;
 }
 
-// 10 at once, 20 ms each: 500 a second.
+// 10 concurrent requests of 20 ms each give 500 per second.
 test.each([1, 2])(
-  "one caller sends 50 times its share, and the others notice little, by %d threads",
+  "a caller that sends 50 times its share barely affects the others, with %d threads",
   (threads) => {
     const world = new World(10, 10, threads);
     world.send("a", 50, 10_000);
@@ -125,13 +126,13 @@ test.each([1, 2])(
     expect([world.served("a"), world.served("b")]).toEqual([500, 500]);
     expect(world.p99("a")).toBeLessThanOrEqual(2 * RESPONSE_MS);
     expect(world.p99("b")).toBeLessThanOrEqual(2 * RESPONSE_MS);
-    // Whatever they leave is used.
+    // The greedy caller uses all remaining capacity.
     expect(world.served("greedy")).toBeGreaterThan(3_500);
     expect(world.slots.read(SLOT) + world.slots.read(SLOT + 1)).toBe(0);
   },
 );
 
-test("capacity is divided by weight among those who want more than there is", () => {
+test("capacity is divided by weight among callers that exceed it", () => {
   const world = new World(12, 12, 2);
   world.send("a", 2_000, 5_000, 0, 1);
   world.send("b", 2_000, 5_000, 1, 2);
@@ -143,7 +144,7 @@ test("capacity is divided by weight among those who want more than there is", ()
   expect(a + b + c).toBeGreaterThan(2_800);
 });
 
-test("who cannot be served in time is refused at once, and told when to come back", () => {
+test("requests that cannot be served in time are rejected, and the others meet the wait limit", () => {
   const world = new World(1, 1);
   const share = (world.threads[0] as FairShares).of("a", 1);
   for (let i = 0; i < 80; i++) {
@@ -156,13 +157,13 @@ test("who cannot be served in time is refused at once, and told when to come bac
   expect(world.p99("a")).toBeLessThanOrEqual(1_000 + 2 * RESPONSE_MS);
 });
 
-test("the limit is found by measuring, and again when the app has become slower", () => {
+test("the adaptive limit finds the app's capacity, and adapts when the app slows down", () => {
   const world = new World(10, "measured");
   const load = (ms: number): void => {
     world.send("greedy", 1_000, ms);
     world.send("a", 25, ms);
     world.clock.pass(ms + 1_000);
-    // At twice what it can work on its answers take twice as long.
+    // At twice the app's capacity its responses take twice as long.
     expect(world.threads[0]?.limit).toBeGreaterThanOrEqual(10);
     expect(world.threads[0]?.limit).toBeLessThanOrEqual(25);
   };
@@ -174,7 +175,7 @@ test("the limit is found by measuring, and again when the app has become slower"
   expect(world.refused.get("a")).toBeUndefined();
 });
 
-test("one place is divided by weight, too", () => {
+test("a single permit is divided by weight too", () => {
   const world = new World(1, 1);
   world.send("a", 100, 20_000, 0, 1);
   world.send("b", 100, 20_000, 0, 3);
@@ -183,11 +184,14 @@ test("one place is divided by weight, too", () => {
   expect(world.served("a") + world.served("b")).toBeGreaterThan(950);
 });
 
-/** Its place is `at`. */
+/** Returns a caller name that hashes to index `at`. */
 const callerAt = (at: number): string => String.fromCharCode(10 * CALLER_SLOTS + at);
 
-/** So many callers always have requests waiting. Beside them one caller asks every two seconds, and every ten seconds one asks that never did before.
- *  Returns how many per cent of their requests these lose, and how much of the app's time the greedy ones get. */
+/**
+ * Simulates `greedy` callers that always have requests waiting. One known caller sends every two
+ * seconds, and a new caller every ten seconds. Returns the percentage of requests that these two
+ * kinds lose, and the greedy callers' share of the app's time.
+ */
 function contend(limit: number, greedy: number, greedyMs: number, threads = 1, hangUp = false) {
   const random = new SeededRandom(1);
   const world = new World(limit, limit, threads);
@@ -222,7 +226,7 @@ function contend(limit: number, greedy: number, greedyMs: number, threads = 1, h
 const CONTENTION_MS = 400_000;
 
 test.each([
-  // places, greedy callers, their answers' ms, threads, least part that these use
+  // Permits, greedy callers, their response time in ms, threads, their minimum utilisation.
   [1, 6, 50, 1, 0.95],
   [4, 6, 50, 2, 0.95],
   [4, 1, 3_000, 1, 0.7],
@@ -230,7 +234,7 @@ test.each([
   [4, 12, 3_000, 1, 0.7],
   [10, 6, 3_000, 2, 0.85],
 ])(
-  "of %p places %p greedy callers with answers of %p ms leave the others theirs, by %p threads",
+  "with %p permits, %p greedy callers with responses of %p ms do not starve others, on %p threads",
   (limit, greedy, greedyMs, threads, least) => {
     const { lost, used } = contend(limit, greedy, greedyMs, threads);
     expect(Math.max(...lost)).toBeLessThanOrEqual(5);
@@ -238,7 +242,7 @@ test.each([
   },
 );
 
-test("a caller that sends one long request after the other is within its part", () => {
+test("a caller that sends long requests one at a time stays within its share", () => {
   const world = new World(4, 4);
   const [greedy, steady] = ["a", "b"].map((name) => (world.threads[0] as FairShares).of(name, 1));
   const repeat = (caller: string, share: Share | undefined, responseMs: number): void =>
@@ -248,15 +252,15 @@ test("a caller that sends one long request after the other is within its part", 
   for (let i = 0; i < 12; i++) repeat("greedy", greedy, 3_000 + 100 * i);
   repeat("steady", steady, 3_000);
   world.clock.pass(CONTENTION_MS);
-  expect(world.refused.get("steady") ?? 0).toBeLessThanOrEqual(3); // until it is known that requests are long
+  expect(world.refused.get("steady") ?? 0).toBeLessThanOrEqual(3); // Until the limiter has learned that requests are long.
   expect(world.p99("steady")).toBeLessThan(3_500);
 });
 
-test("greedy callers that hang up before their answers come have had their places all the same", () => {
+test("greedy callers that disconnect before their responses are still charged for their permits", () => {
   expect(Math.max(...contend(4, 8, 3_000, 1, true).lost)).toBeLessThanOrEqual(5);
 });
 
-test("a caller's requests to two ports take turns", () => {
+test("a caller's requests to two ports alternate", () => {
   const world = new World(1, 1);
   const [one, other] = ["a", "a"].map((name) => (world.threads[0] as FairShares).of(name, 1));
   for (let i = 0; i < 20; i++) {
@@ -268,9 +272,9 @@ test("a caller's requests to two ports take turns", () => {
 });
 
 test.each([
-  [3_000, 3], // one stays free for a caller that may come
+  [3_000, 3], // One permit stays free for a possible new caller.
   [300, 4],
-])("a sole caller with answers of %p ms gets %p places of 4", (responseMs, permits) => {
+])("a sole caller with responses of %p ms gets %p of 4 permits", (responseMs, permits) => {
   const world = new World(4, 4);
   const share = (world.threads[0] as FairShares).of("a", 1);
   const again = (): void =>

@@ -1,31 +1,33 @@
-// Max-min fairness among the callers of one workload, over all threads of the agent. Requests pass at once while the workload has capacity left.
-// Otherwise they queue, and the caller with the fewest requests under way for its weight goes next; of several, the one whose turn was due first.
-// A greedy caller only makes its own queue longer.
+// A concurrency limiter with max-min fairness among the clients of one workload, across all threads
+// of the agent. Requests pass immediately while the workload has capacity. Otherwise they queue,
+// and the client with the fewest active requests for its weight goes next. Ties go to the earliest
+// due time. A greedy client only lengthens its own queue.
 //
-// The threads count in shared slots, without locks: one block for the workload, one for each place. Callers are hashed to places, and two callers
-// in one place share its part. Two threads can see the same free capacity at once, so a limit can be exceeded by one request for each further thread.
+// Threads count in shared slots without locks: one block for the workload and one per bucket.
+// Clients are hashed to buckets, and two clients in one bucket split its share. Two threads can see
+// the same free capacity, so a limit can be exceeded by one request per additional thread.
 import type { Clock, Timer, Timers } from "../base/clock.ts";
 import type { Slots } from "../base/slots.ts";
 import type { AdaptiveLimit } from "./adaptive-limit.ts";
 
-/** Slots of a workload's block. */
+/** Slot offsets in the block of a workload or a bucket. */
 const ACTIVE = 0;
 const WAITING = 1;
-/** Other threads do not tell this one when they free capacity, so it polls. */
+/** Other threads do not notify this one when they free capacity, so it polls. */
 const POLL_EVERY_MS = 16;
-/** Weight of the newest sample in the moving average of answer times. */
+/** Weight of the newest sample in the moving average of response times. */
 const NEWEST = 0.1;
-/** How long it takes to learn whether long requests have the places, if these are all taken. */
+/** Time to learn whether long requests dominate, when all permits are in use. */
 const LEARN_MS = 5_000;
 
 export interface ShareConfig {
-  /** Requests under way at once. */
+  /** Maximum concurrent requests. */
   readonly limit: number | AdaptiveLimit;
-  /** Requests of one caller that may wait. */
+  /** Maximum queued requests per client. */
   readonly queue: number;
-  /** A request that would wait for longer is refused at once. */
+  /** A request that would wait longer is rejected immediately. */
   readonly waitMs: number;
-  /** First slot of the workload's block, and of each place's. */
+  /** First slot of the workload's block, and of each bucket's block. */
   readonly slot: number;
   readonly buckets: readonly number[];
 }
@@ -36,21 +38,23 @@ export interface ShareDeps {
   readonly timers: Timers;
   /** Runs the task after the current events, since a request can end in the middle of one. */
   soon(task: () => void): void;
-  /** The same on all threads, and not to be chosen by callers. */
+  /** Must be the same on all threads, and not controllable by clients. */
   hashOf(caller: string): number;
 }
 
-/** Of one workload, in one thread. */
+/** The limiter of one workload on one thread. */
 export class FairShares {
   readonly config: ShareConfig;
   readonly #deps: ShareDeps;
-  /** Callers with queued requests in this thread. */
+  /** Clients with queued requests on this thread. */
   readonly #waiting = new Set<Share>();
   #pollTimer: Timer | undefined;
   #servesSoon = false;
-  /** Milliseconds until an answer begins; 0: none was measured. */
+  /** Average milliseconds until a response begins; 0 if not measured yet. */
   responseMs = 0;
-  /** Which part of the places' time went to requests that kept a place for longer than others may wait. */
+  /**
+   * The fraction of permit time used by requests that held their permit for longer than `waitMs`.
+   */
   #longFraction = 0;
 
   constructor(config: ShareConfig, deps: ShareDeps) {
@@ -69,12 +73,12 @@ export class FairShares {
     return typeof limit === "number" ? limit : limit.current;
   }
 
-  /** All callers together. */
+  /** Active requests of all clients. */
   get active(): number {
     return this.#deps.slots.read(this.config.slot + ACTIVE);
   }
 
-  /** Another queued caller goes first. */
+  /** Whether another queued client goes first. */
   isBehindOthers(share: Share): boolean {
     const { slots } = this.#deps;
     const { slot, buckets } = this.config;
@@ -89,7 +93,7 @@ export class FairShares {
     });
   }
 
-  /** From now until its next turn is due. Callers that did not come lately are first. */
+  /** Milliseconds until the bucket is next due. Clients without recent requests come first. */
   #dueInMs(bucket: number, nowMs: number): number {
     if (!this.#isRecent(bucket, nowMs)) return Number.NEGATIVE_INFINITY;
     return (this.#deps.slots.read(bucket + DUE) - Math.floor(nowMs)) | 0;
@@ -100,12 +104,15 @@ export class FairShares {
     return seen !== 0 && ((secondOf(nowMs) - seen) | 0) < RECENT_S;
   }
 
-  /** The weight of the caller that queued there last, in any thread. */
+  /** The weight of the client that last queued in this bucket, on any thread. */
   #weightAt(bucket: number): number {
     return (this.#deps.slots.read(bucket + WEIGHT) || WEIGHT_PARTS) / WEIGHT_PARTS;
   }
 
-  /** Requests that it may have under way while all want more than there is. `isThere`: whether the caller at that place is one of them. */
+  /**
+   * The client's fair share of concurrent requests under contention. `isCompeting` tells whether
+   * the client of a bucket takes part.
+   */
   fairShareOf(share: Share, isCompeting = (bucket: number) => this.#isBusy(bucket)): number {
     let others = this.#reservesPermit ? 1 : 0;
     for (const bucket of this.config.buckets)
@@ -118,13 +125,19 @@ export class FairShares {
     return slots.read(bucket + ACTIVE) + slots.read(bucket + WAITING) > 0;
   }
 
-  /** Long requests have most places. A caller that comes anew could not wait until they give one back, so one more caller is counted. */
+  /**
+   * True if long requests hold most permits. A new client could not wait until one is released, so
+   * shares are computed for one extra client.
+   */
   get #reservesPermit(): boolean {
     return this.#longFraction > LONG_FRACTION_MAX && this.limit >= RESERVE_FROM_LIMIT;
   }
 
-  /** For a request of that caller. The last place is only for callers that have less than their part beside all who called lately. Where requests are long,
-   *  the parts leave it free: else several greedy callers would have every place when another comes. */
+  /**
+   * Whether a request of this client can get a permit. The last permit is only for clients below
+   * their share among all recent clients. With long requests the shares leave it free, or several
+   * greedy clients would hold every permit when another arrives.
+   */
   hasPermitFor(share: Share): boolean {
     const free = this.limit - this.active;
     if (free !== 1 || this.limit < RESERVE_FROM_LIMIT) return free > 0;
@@ -159,7 +172,10 @@ export class FairShares {
     this.#waiting.delete(share);
   }
 
-  /** The caller had a place since then. Its next turn is due when that was its part of the time. */
+  /**
+   * Records that the client held a permit since `sinceMs`. It is next due when that duration equals
+   * its share of the elapsed time.
+   */
   recordUse(share: Share, sinceMs: number, hasResponse: boolean): void {
     const { slots, clock } = this.#deps;
     const ms = clock.nowMs() - sinceMs;
@@ -179,7 +195,7 @@ export class FairShares {
     if (typeof limit !== "number") limit.record(ms, this.active);
   }
 
-  /** A request is over. */
+  /** Called when a request has ended. */
   freed(): void {
     if (this.#waiting.size === 0 || this.#servesSoon) return;
     this.#servesSoon = true;
@@ -193,7 +209,7 @@ export class FairShares {
   serve(): void {
     for (let next = this.#next(); next !== undefined; next = this.#next()) {
       next.startNext();
-      if (this.#waiting.delete(next)) this.#waiting.add(next); // a caller's ports take turns
+      if (this.#waiting.delete(next)) this.#waiting.add(next); // rotate, so that a client's ports are served round-robin
     }
     const [some] = this.#waiting;
     if (some !== undefined) this.entered(some);
@@ -216,24 +232,33 @@ export class FairShares {
   }
 }
 
-/** A slot of each place: the weight of who waits there. */
+/** Bucket slot: the weight of the client queued there. */
 const WEIGHT = 2;
 const WEIGHT_PARTS = 1_000;
-/** Another: the second in which its last request began; 0: none did. */
+/** Bucket slot: the second in which its last request began, or 0. */
 const SEEN = 3;
 const RECENT_S = 60;
-/** Another: when its next turn is due, in milliseconds, 32 bits. */
+/** Bucket slot: its next due time, as 32-bit milliseconds. */
 const DUE = 4;
-/** Long requests count so many times: callers that use less than half of their part then go before those that use all of it. */
+/**
+ * Cost factor of long requests. Clients that use less than half of their share then go before those
+ * that use all of it.
+ */
 const LONG_COUNTS = 2;
-/** A thread serves its own callers for so long before it leaves a place to another thread's, since that one has to poll for it. */
+/**
+ * A thread prefers its own clients for this long before it leaves a permit to another thread, which
+ * has to poll for it.
+ */
 const ONE_THREAD_MS = 50;
 const LONG_FRACTION_MAX = 0.5;
-/** With fewer places one that stays empty would cost too much. A limit that is measured has three at least. */
+/**
+ * With fewer permits, reserving one would cost too much. An adaptive limit is always at least
+ * three.
+ */
 const RESERVE_FROM_LIMIT = 3;
 const secondOf = (nowMs: number): number => Math.floor(nowMs / 1_000 + 1) | 0;
 
-/** Of one caller. */
+/** One client's share of the limiter. */
 export class Share {
   readonly bucket: number;
   readonly weight: number;
@@ -251,28 +276,32 @@ export class Share {
   get active(): number {
     return this.#slots.read(this.bucket + ACTIVE);
   }
-  /** In all threads. */
+  /** Queued requests on all threads. */
   get waiting(): number {
     return this.#slots.read(this.bucket + WAITING);
   }
 
-  /** The next request need not wait. */
+  /** Whether the next request can start without waiting. */
   get hasCapacity(): boolean {
     const all = this.#all;
     return this.#queue.length === 0 && all.hasPermitFor(this) && !all.isBehindOthers(this);
   }
 
-  /** How long the next request would wait, as far as that can be known: for the place that is free next, and for its caller's requests before it. */
+  /**
+   * Estimated wait of the next request: for the next free permit, and for the client's earlier
+   * requests.
+   */
   get expectedMs(): number {
     const { responseMs, limit } = this.#all;
     const atOnce = Math.max(this.active, this.#all.fairShareOf(this));
     return responseMs * (1 / (limit + 1) + this.waiting / atOnce);
   }
 
-  /** Whether there is a place in the queue for a request that waits for so long at most, and hope for it. */
+  /** Whether the queue has space for a request, and it can expect to start within `withinMs`. */
   mayWait(withinMs: number): boolean {
     if (this.waiting >= this.#all.config.queue) return false;
-    // The next place may be free at any time, and a caller that has none gets it. Refused at once it would never get one.
+    // A permit may be released at any time, and a client without one gets it. If always rejected
+    // immediately, that client would never get one.
     const isNext = this.waiting === 0 && this.active === 0;
     return (isNext && withinMs >= this.waitMs) || this.expectedMs <= withinMs;
   }
@@ -281,7 +310,10 @@ export class Share {
     return this.#all.config.waitMs;
   }
 
-  /** `goOn` is called once there is room, and claims it within that call, or never. */
+  /**
+   * Queues a request. `resume` is called once there is capacity, and must claim it within that call
+   * or not at all.
+   */
   wait(resume: () => void): void {
     this.#slots.write(this.bucket + WEIGHT, Math.round(this.weight * WEIGHT_PARTS));
     this.#queue.push(resume);
@@ -308,13 +340,13 @@ export class Share {
     resume();
   }
 
-  /** A request is under way. */
+  /** Takes a permit for a request. */
   claim(): void {
     this.#all.seen(this.bucket);
     this.#all.count(this.bucket, ACTIVE, 1);
   }
 
-  /** `isAnswered`: its answer has begun. */
+  /** `hasResponse`: the request's response has begun. */
   release(sinceMs: number, hasResponse: boolean): void {
     this.#all.count(this.bucket, ACTIVE, -1);
     this.#all.recordUse(this, sinceMs, hasResponse);

@@ -1,3 +1,4 @@
+// Tests that the load balancer avoids hosts that gossip marks down.
 import { expect, test } from "bun:test";
 import { SeededRandom } from "../base/clock.ts";
 import {
@@ -40,7 +41,7 @@ class Fixture {
     { slots: this.slots, random: new SeededRandom(1) },
   );
 
-  /** As the gossip session does. */
+  /** Marks a host down or up, as the gossip session does. */
   markDown(i: number, isDown = true): void {
     this.slots.write(healthOf(i), isDown ? 1 : 0);
     this.slots.add(HOSTS_DOWN_SLOT, isDown ? 1 : -1);
@@ -52,7 +53,7 @@ class Fixture {
   }
 }
 
-test("an endpoint whose host is down is picked no more, and again when it is back", () => {
+test("an endpoint is not picked while its host is down", () => {
   const fixture = new Fixture();
   expect(fixture.picked).toEqual([0, 1, 2]);
   fixture.markDown(1);
@@ -62,7 +63,7 @@ test("an endpoint whose host is down is picked no more, and again when it is bac
   expect(fixture.picked).toEqual([0, 1, 2]);
 });
 
-test("a balancer that is made while a host is down leaves it out from the first pick", () => {
+test("a balancer created while a host is down skips it from the first pick", () => {
   const { slots, endpoints } = new Fixture();
   slots.write(healthOf(0), 1);
   const random = new SeededRandom(1);
@@ -73,13 +74,13 @@ test("a balancer that is made while a host is down leaves it out from the first 
   for (let i = 0; i < 30; i++) expect(balancer.pick(0)).not.toBe(0);
 });
 
-test("where every host is down all are tried", () => {
+test("if every host is down, all are tried", () => {
   const fixture = new Fixture();
   for (const i of [0, 1, 2]) fixture.markDown(i);
   expect(fixture.picked).toEqual([0, 1, 2]);
 });
 
-test("an endpoint of no member is nobody's to lower", () => {
+test("an endpoint without a gossip member is never marked down", () => {
   const { slots } = new Fixture();
   const endpoints = [
     endpoint(0),
@@ -94,7 +95,7 @@ test("an endpoint of no member is nobody's to lower", () => {
   expect(new Set(Array.from({ length: 30 }, () => balancer.pick(0)))).toEqual(new Set([0, 1]));
 });
 
-test("a success of ours outweighs what gossip says, on every thread", () => {
+test("a successful request overrides gossip", () => {
   const fixture = new Fixture();
   fixture.markDown(1);
   vouchFor(fixture.slots, fixture.endpoints[1] as Endpoint);
@@ -103,7 +104,7 @@ test("a success of ours outweighs what gossip says, on every thread", () => {
   expect(fixture.slots.read(healthOf(0))).toBe(0);
 });
 
-test("no success outweighs that a host asks for no traffic itself", () => {
+test("a successful request does not override a leaving host", () => {
   const fixture = new Fixture();
   fixture.markDown(1);
   fixture.slots.write(healthOf(1), HOST_LEAVING);

@@ -1,9 +1,10 @@
-// Whether a host takes traffic at all: one shared slot a host, written by the gossip session (agent/control/gossip/gossip-session.ts), read by
-// every balancer of every thread. Gossip only ever lowers it; a connection of ours that succeeds outweighs that.
+// Host-level health, in one shared slot per host. The gossip session writes it
+// (agent/control/gossip/gossip-session.ts), and every balancer on every thread reads it. Gossip
+// only marks a host down, and a successful connection of ours overrides that.
 //
-//   up --gossip--> down --a success of ours--> vouched --VOUCHED_MS later, unless gossip took it back--> down
-//   any --the host asks for no traffic itself (it ends, or its clock is wrong)--> leaving, which no success outweighs
-//   any --the host answers again--> up
+//   up --gossip--> down --our connection succeeds--> vouched --VOUCHED_MS later, unless gossip retracted it--> down
+//   any --the host declines traffic (shutdown, or clock skew)--> leaving, which no success overrides
+//   any --the host replies again--> up
 import {
   HEALTH_GENERATION_SLOT,
   HOST_DOWN,
@@ -20,7 +21,7 @@ export function isDown(slots: Slots, { slots: { hostHealth } }: Endpoint): boole
   return health === HOST_DOWN || health === HOST_LEAVING;
 }
 
-/** A connection to the endpoint succeeded. One read as long as every host is up. */
+/** Records a successful connection to the endpoint. Costs one read while every host is up. */
 export function vouchFor(slots: Slots, endpoint: Endpoint): void {
   if (slots.read(HOSTS_DOWN_SLOT) === 0) return;
   const { hostHealth } = endpoint.slots;

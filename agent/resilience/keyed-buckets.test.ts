@@ -1,3 +1,4 @@
+// Tests the table of per-key token buckets that threads share.
 import { expect, test } from "bun:test";
 import { bucketMemory, halfSipHash, KeyedBuckets } from "./keyed-buckets.ts";
 import { rateOf } from "./token-bucket.ts";
@@ -18,7 +19,7 @@ test("each key has a bucket of its own, and the same one every time", () => {
   expect(indexes.size).toBe(200);
 });
 
-test("two threads that share the memory and the seed mean the same bucket", () => {
+test("two threads that share the memory and the seed use the same bucket", () => {
   const memory = bucketMemory(64);
   const [one, other] = [new KeyedBuckets(SEED, memory), new KeyedBuckets(SEED, memory)];
   const at = one.find("a", 0) ?? -1;
@@ -28,7 +29,7 @@ test("two threads that share the memory and the seed mean the same bucket", () =
   expect(one.take(at, RATE, 0)).toBeGreaterThan(0);
 });
 
-test("a full table has no place for another key until a bucket has filled up again", () => {
+test("a full table accepts no new key until a bucket has refilled", () => {
   const buckets = new KeyedBuckets(SEED, bucketMemory(32));
   const placed: string[] = [];
   for (let i = 0; i < 500; i++) {
@@ -39,11 +40,11 @@ test("a full table has no place for another key until a bucket has filled up aga
   }
   expect(placed).toHaveLength(32);
   expect(buckets.find("late", 900)).toBeUndefined();
-  expect(placed.map((key) => buckets.find(key, 900))).not.toContain(undefined); // nobody's bucket was taken away
+  expect(placed.map((key) => buckets.find(key, 900))).not.toContain(undefined); // No existing bucket was evicted.
   expect(buckets.find("late", 1_100)).toBeDefined();
 });
 
-test("a caller that makes up keys until no place is left takes none from most others, and gets no second bucket for a key", () => {
+test("a caller that fills the table with keys blocks few other callers, and a key keeps one bucket", () => {
   const buckets = new KeyedBuckets(SEED, bucketMemory(2_048), 1_024);
   const spend = (key: string, caller: string, nowMs = 0): number | undefined => {
     const at = buckets.find(key, nowMs, caller);
@@ -54,35 +55,35 @@ test("a caller that makes up keys until no place is left takes none from most ot
   expect(buckets.find("one more", 0, "greedy")).toBeUndefined();
   const others = Array.from({ length: 40 }, (_, i) => `other ${i}`);
   const placed = others.filter((one) => spend(`key of ${one}`, one) !== undefined);
-  expect(placed.length).toBeGreaterThan(25); // eight parts: one in eight shares that of the greedy one
+  expect(placed.length).toBeGreaterThan(25); // The table has eight partitions, so one caller in eight shares the greedy caller's.
   const first = placed[0] ?? "";
   const at = buckets.find(`key of ${first}`, 0, first);
   expect(buckets.find(`key of ${first}`, 900, first)).toBe(at);
 });
 
-test("what was found and not used yet is nobody else's, for a quarter of a second", () => {
+test("a bucket that was found but not yet used is reserved for a quarter of a second", () => {
   const memory = bucketMemory(8);
   const [one, other] = [new KeyedBuckets(SEED, memory), new KeyedBuckets(SEED, memory)];
   const all = Array.from({ length: 8 }, (_, i) => one.find(`key ${i}`, 0));
   expect(new Set(all).size).toBe(8);
-  expect(other.find("late", 0)).toBeUndefined(); // new ones
+  expect(other.find("late", 0)).toBeUndefined(); // The buckets are new.
   for (const at of all) one.take(at ?? -1, RATE, 0);
   for (let i = 0; i < 8; i++) expect(one.find(`key ${i}`, 5_000)).toBe(all[i]);
-  expect(other.find("late", 5_000)).toBeUndefined(); // those that had filled up again
+  expect(other.find("late", 5_000)).toBeUndefined(); // The buckets had refilled, and were just found again.
   expect(other.find("late", 5_300)).toBeDefined();
 });
 
-test("a bucket that two threads use is forgotten when the later of them says so", () => {
+test("a bucket that two threads use expires by the later of their clocks", () => {
   const memory = bucketMemory(8);
   const [one, other] = [new KeyedBuckets(SEED, memory), new KeyedBuckets(SEED, memory)];
   const all = Array.from({ length: 8 }, (_, i) => one.find(`key ${i}`, 5_000));
-  for (const at of all) expect(one.take(at ?? -1, RATE, 8_000)).toBe(0); // its clock is ahead
+  for (const at of all) expect(one.take(at ?? -1, RATE, 8_000)).toBe(0); // This thread's clock is ahead.
   for (const at of all) expect(other.take(at ?? -1, RATE, 5_000)).toBe(0);
   expect(other.find("late", 8_500)).toBeUndefined();
   expect(other.find("late", 9_100)).toBeDefined();
 });
 
-test("a bucket in use is not forgotten, however long it is used", () => {
+test("a bucket in use is never evicted", () => {
   const buckets = new KeyedBuckets(SEED, bucketMemory(8));
   const at = buckets.find("busy", 0) ?? -1;
   let granted = 0;
@@ -94,7 +95,10 @@ test("a bucket in use is not forgotten, however long it is used", () => {
   expect(granted).toBeLessThanOrEqual(2 + 100);
 });
 
-/** vectors_hsip64 of the authors' test vectors, those of an even length: key 00..07, input 00, 01, ... */
+/**
+ * The even-length cases of vectors_hsip64 from the authors' test vectors: key 00..07, input 00, 01,
+ * ...
+ */
 test("the hash is HalfSipHash-2-4", () => {
   const out = new Int32Array(2);
   const hash = (bytes: number): string => {
@@ -109,7 +113,7 @@ test("the hash is HalfSipHash-2-4", () => {
   expect(hash(8)).toBe("edfee820bce4858c");
 });
 
-test("threads that meet a new key at once mean the same bucket: its burst is granted once", async () => {
+test("threads that see a new key concurrently share one bucket, and its burst is granted once", async () => {
   const [keys, burst, threads] = [5_000, 3, 2];
   const memory = bucketMemory(65_536);
   const arrivals = new SharedArrayBuffer(4);

@@ -1,38 +1,49 @@
-// Token buckets by key (a caller's identity, a header's value), for all threads of the agent, in a table of fixed size. A key has a few
-// places where it may lie; the first of them that is free, or whose bucket has filled up again and so remembers nothing, is taken.
+// Token buckets by key (a client's identity, a header's value), in a fixed-size hash table shared
+// by all threads of the agent. A key probes a few entries. It takes the first that is free, or
+// whose bucket is full again and so holds no state.
 //
 //   an entry is four slots: tag | used | last refill | full again at
 //   free (0) -> busy -> tagged -> (full again) busy -> ...           busy -> given up -> left -> (full again) busy -> ...
 //
-// When all places of a key hold buckets in use, it may have one in a part of the table that is reserved for its caller and a few others: one
-// caller that makes up keys fills the rest and its own part. With none there either, the caller of find() says what then. No locks:
-// - Two threads that meet a new key at once go for the same place. The slower waits the few writes until the other's tag is there, and
-//   finds it. If the other does not come to its end, because it does not run, the place is given up and the next one taken; the other
-//   sees that at its last write, leaves the place, and looks again.
-// - Who finds its bucket full says that it is about to be used, and then looks whether it still is its own. Who takes a full bucket over
-//   makes it busy, and then looks whether it still is full. One of the two sees the other.
-// Two keys of the same tag and places would share a bucket: that is one chance in 2^40 or so for any two, and nobody who lacks the seed
-// can look for them.
+// If all of a key's entries are in use, it may use a partition reserved for its client and a few
+// others. A client that invents keys thus fills only the shared area and its own partition. If that
+// is full too, the caller of find() decides.
+//
+// The table is lock-free. Two threads that see a new key at once compete for the same entry. The
+// slower one spins for the few writes until the other's tag appears. If the other thread is
+// descheduled, the entry is given up and the next one is used. The other thread notices that at its
+// last write, leaves the entry and searches again.
+//
+// To use a full bucket, a thread marks it used, then checks that it still owns it. To take one
+// over, a thread marks it busy, then checks that it is still full. At least one of the two notices
+// the conflict.
+//
+// Two keys with the same tag and entries would share a bucket. The chance is about 2^-40 per pair,
+// and finding such a pair requires the seed.
 import { SharedSlots, type Slots } from "../base/slots.ts";
 import { msUntilFull, type Rate, takeToken } from "./token-bucket.ts";
 
 const ENTRY_SLOTS = 4;
-/** Places of a key, one behind the other. */
+/** Number of consecutive entries that a key probes. */
 const PROBES = 8;
 const FREE = 0;
 const BUSY = -1;
-/** A thread may still write there. If it died, the place stays so. */
+/**
+ * A thread may still write to such an entry. If that thread died, the entry stays in this state.
+ */
 const GIVEN_UP = -2;
 const LEFT = -3;
-/** Reads of a place that another thread is making its own, which takes it four writes: a tenth of a millisecond. */
+/**
+ * Spin limit, about 0.1 ms, on an entry that another thread is claiming. A claim takes four writes.
+ */
 const BUSY_READS_MAX = 20_000;
-/** From find() to take(), of a thread that may not be running. */
+/** Time allowed between find() and take(), for a thread that may be descheduled. */
 const FOUND_MS = 250;
 const USED = 1;
 const REFILLED = 2;
 const FULL_AT = 3;
 
-/** Of a part that a caller shares with few others. */
+/** Size of a partition, which a client shares with few others. */
 const PART_BUCKETS = 128;
 
 interface Range {
@@ -45,12 +56,12 @@ interface Wanted {
   readonly now: number;
 }
 
-/** For so many buckets. */
+/** Allocates the shared memory for this many buckets. */
 export const bucketMemory = (buckets: number): SharedArrayBuffer =>
   new SharedArrayBuffer(buckets * ENTRY_SLOTS * Int32Array.BYTES_PER_ELEMENT);
 
 export class KeyedBuckets {
-  /** That any key may have; the reserved ones lie behind them. */
+  /** Number of entries in the shared area. The reserved partitions follow them. */
   readonly #open: number;
   readonly #parts: number;
   readonly #seed: readonly [number, number];
@@ -58,7 +69,10 @@ export class KeyedBuckets {
   readonly slots: Slots;
   readonly #hash = new Int32Array(2);
 
-  /** `seed`: secret, and like the memory and `reserved` (buckets of it, in parts of PART_BUCKETS) the same for all threads. */
+  /**
+   * `seed` is secret. `reserved` is the number of reserved buckets, in partitions of PART_BUCKETS.
+   * All three arguments must be the same on all threads.
+   */
   constructor(seed: readonly [number, number], memory: SharedArrayBuffer, reserved = 0) {
     this.#seed = seed;
     this.slots = new SharedSlots(memory);
@@ -67,14 +81,16 @@ export class KeyedBuckets {
     this.#open = entries - this.#parts * PART_BUCKETS;
   }
 
-  /** The same on all threads, and nobody who lacks the seed can choose it. */
+  /** The same on all threads, and not controllable without the seed. */
   hashOf(key: string): number {
     halfSipHash(key, this.#seed, this.#hash);
     return this.#hash[0] as number;
   }
 
-  /** Where the bucket of `key` is, for takeToken(); undefined: there is no place for it. `caller`: who asks, in no other words than it has
-   *  proven, or cannot choose. */
+  /**
+   * Returns the slot of the key's bucket for takeToken(), or undefined if no entry is available.
+   * `caller` must identify the client by something that it has proven or cannot choose.
+   */
   find(key: string, nowMs: number, caller?: string): number | undefined {
     const [index, tag] = this.#indexAndTagOf(key);
     const wanted = { index, tag, now: Math.floor(nowMs) | 0 };
@@ -92,7 +108,7 @@ export class KeyedBuckets {
   }
 
   #findIn(range: Range, wanted: Wanted, mayClaim: boolean): number | undefined {
-    // Each time that another thread was faster one place less is free.
+    // Each lost race leaves one entry fewer, so the retries are bounded.
     for (let tries = 0; tries <= PROBES; tries++) {
       const found = this.#probe(range, wanted, mayClaim);
       if (found !== "taken meanwhile") return found;
@@ -134,7 +150,10 @@ export class KeyedBuckets {
     return ((this.slots.read(at + FULL_AT) - now) | 0) <= 0;
   }
 
-  /** Nobody takes over for another key what this one found. */
+  /**
+   * Protects a found entry from being taken over for another key. Returns false if that has already
+   * happened.
+   */
   #pin(at: number, tag: number, now: number): boolean {
     if (!this.#isFull(at, now)) return true;
     this.#pinUntil(at, now + FOUND_MS);
@@ -162,14 +181,17 @@ export class KeyedBuckets {
     return this.#settle(at, tag);
   }
 
-  /** Of a place that this thread made busy. False: it took too long. */
+  /**
+   * Finishes an entry that this thread made busy. Returns false if it took too long and the entry
+   * was given up.
+   */
   #settle(at: number, tag: number): boolean {
     const isOurs = this.slots.exchange(at, BUSY, tag) === BUSY;
     if (!isOurs) this.slots.write(at, LEFT);
     return isOurs;
   }
 
-  /** As takeToken(), for what find() gave. */
+  /** Like takeToken(), for a bucket returned by find(). */
   take(bucket: number, rate: Rate, nowMs: number): number {
     const waitMs = takeToken(this.slots, bucket, rate, nowMs);
     this.#pinUntil(bucket - USED, Math.floor(nowMs) + msUntilFull(this.slots, bucket, rate) + 1);
@@ -184,8 +206,11 @@ export class KeyedBuckets {
   }
 }
 
-/** HalfSipHash-2-4 with 64 bits of result (Aumasson and Bernstein 2012; as in the authors' halfsiphash.c), over the text's UTF-16
- *  units, little endian: who does not know the seed can find no two keys of one hash. */
+/**
+ * HalfSipHash-2-4 with a 64-bit result (Aumasson and Bernstein 2012; as in the authors'
+ * halfsiphash.c), over the text's little-endian UTF-16 units. Finding a collision requires the
+ * seed.
+ */
 export function halfSipHash(
   key: string,
   [k0, k1]: readonly [number, number],

@@ -1,4 +1,5 @@
-// Which endpoints a caller prefers for where they are: near ones until these fail, or shares for each place.
+// Locality load balancing: groups endpoints by priority for failover from near to distant ones, or
+// by a weighted distribution.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#LocalityLoadBalancerSetting
 
 import type { Cluster, LocalityPolicy } from "../policy/clusters.ts";
@@ -7,17 +8,20 @@ import { localityMatches, localityOf, withTopology } from "../policy/match/local
 import { sharesByZone } from "./zones.ts";
 
 export interface Group {
-  /** Lower ones first; higher ones take what these cannot. */
+  /** Lower priorities are used first. Higher ones take the overflow. */
   readonly priority: number;
-  /** Relative to others of its priority. */
+  /** Relative to the other groups of the same priority. */
   readonly weight: number;
-  /** In the list of endpoints. */
+  /** Indexes into the list of endpoints. */
   readonly positions: readonly number[];
 }
 
 type Labelled = { readonly labels: Labels };
 
-/** Undefined: all endpoints are alike to the caller. `callers`: all instances of it, this one too. */
+/**
+ * Returns undefined if locality makes no difference for this client. `callers` lists all instances
+ * of the client, including this one.
+ */
 export function groupsFor(
   { locality: setting, outlier }: Pick<Cluster, "locality" | "outlier">,
   caller: Labels,
@@ -47,7 +51,10 @@ const distanceFrom =
 const inOrder = (byDistance: ReadonlyMap<string, readonly number[]>) =>
   [...byDistance].sort(([a], [b]) => Number(a) - Number(b)).map(([, positions]) => positions);
 
-/** Whole regions, or what has the same labels in common, and of the nearest its zones. */
+/**
+ * Zone-aware grouping. Groups by region, or by common labels, and splits the nearest group into
+ * zones.
+ */
 function regionsFor(
   setting: LocalityPolicy,
   endpointsMin: number,
@@ -79,7 +86,10 @@ function regionsFor(
 
 const zoneOf = ({ labels }: Labelled): string => localityOf(labels).split("/", 2).join("/");
 
-/** A place that no share names gets nothing. Places that one share means have parts of it by their endpoints. */
+/**
+ * A locality that no share names gets no traffic. Localities that match the same share split it by
+ * their number of endpoints.
+ */
 function sharesOf(
   shares: readonly { readonly to: string; readonly weight: number }[],
   endpoints: readonly Labelled[],
@@ -97,7 +107,7 @@ function sharesOf(
 const REGION = 2;
 const ELSEWHERE = 3;
 
-/** 0: the same subzone; 1: zone; 2: region. */
+/** 0: same subzone; 1: same zone; 2: same region. */
 function distanceTo(
   here: string,
   there: string,
@@ -111,7 +121,10 @@ function distanceTo(
   return next.length === 0 || next.some(({ to }) => to === b[0]) ? ELSEWHERE : ELSEWHERE + 1;
 }
 
-/** From the first on; `name=value` asks the endpoint alone, `name` for what the caller has. */
+/**
+ * Counts the leading labels that match. `name=value` tests the endpoint alone; `name` compares it
+ * with the client's value.
+ */
 function commonLabels(wanted: readonly string[], caller: Labels, there: Labels): number {
   const [mine, its] = [caller, there].map((one) => new Map(Object.entries(withTopology(one))));
   const differs = wanted.findIndex((text) => {

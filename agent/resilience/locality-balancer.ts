@@ -1,5 +1,6 @@
-// Picks a place first, and then one of its endpoints. A place of which more than two sevenths fail gives the rest of its traffic to the next,
-// as Envoy's priority levels do (overprovisioning factor 1.4).
+// Locality-aware load balancer: picks a locality first, and then one of its endpoints. If more than
+// two sevenths of a locality fail, its excess traffic spills to the next, as with Envoy's priority
+// levels (overprovisioning factor 1.4).
 import type { Slots } from "../base/slots.ts";
 import type { Endpoint } from "../policy/clusters.ts";
 import { Balancer, type BalancerConfig, type BalancerDeps, NONE } from "./balancer.ts";
@@ -32,7 +33,7 @@ export class LocalityBalancer {
     });
   }
 
-  /** As Balancer's. */
+  /** See Balancer.pick(). */
   pick(nowMs: number, tried: readonly number[] = [], hash?: number): number {
     const share = hash === undefined ? this.#deps.random.unit() : (hash >>> 0) / 2 ** 32;
     const healthy = this.#localities.map((locality) =>
@@ -44,7 +45,7 @@ export class LocalityBalancer {
     return locality.positions[locality.balancer.pick(nowMs, own, hash)] ?? NONE;
   }
 
-  /** By what each can take, the nearest first. Undefined: none can take anything. */
+  /** Picks a locality by its healthy capacity, nearest first. Returns undefined if none has any. */
   #choose(healthy: readonly number[], share: number): Locality | undefined {
     const loads = this.#localities.map(() => 0);
     let left = 1;
@@ -76,7 +77,10 @@ export class LocalityBalancer {
   }
 }
 
-/** The share of its endpoints that can be had; of a request that is tried again: that it has not tried. */
+/**
+ * The fraction of a locality's endpoints that are available. For a retry, already tried endpoints
+ * do not count.
+ */
 function healthOf(
   { endpoints, positions }: Locality,
   slots: Slots,

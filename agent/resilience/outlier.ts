@@ -1,23 +1,28 @@
-// Passive health: endpoints that fail several times in a row leave the rotation for a while, longer each time (Envoy's outlier
-// detection with Istio's fields). All counts live in slots, so the threads of an agent see one truth.
+// Outlier detection (passive health checking), as in Envoy, with Istio's fields. An endpoint that
+// fails several times in a row is ejected, for longer each time. All counts are in slots, so the
+// threads of an agent share them.
 import type { Slots } from "../base/slots.ts";
 import type { Endpoint, OutlierPolicy } from "../policy/clusters.ts";
 
-/** Envoy's max_ejection_time. A longer baseEjectionTime is its own bound. */
+/** Envoy's max_ejection_time. A longer baseEjectionTime replaces it. */
 const EJECTION_MS_MAX = 300_000;
 
-/** What a try came to, as far as health goes. `gateway_error`: 502, 503, 504; they count as 5xx too, and so do failures on the way (`no_answer`)
- *  where these are not counted apart. */
+/**
+ * The outcome of an attempt, for health purposes. `gateway_error` is 502, 503 or 504, which also
+ * count as 5xx. So do local origin failures (`no_answer`), unless they are counted separately.
+ */
 export type Verdict = "success" | "server_error" | "gateway_error" | "no_answer";
 
-/** `errorCodes`: which statuses are errors. Undefined: 5xx. */
+/** `errorCodes` are the statuses that count as errors. The default is 5xx. */
 export function verdictOf(status: number, errorCodes?: readonly number[]): Verdict {
   if (errorCodes === undefined ? status < 500 : !errorCodes.includes(status)) return "success";
   return status === 502 || status === 503 || status === 504 ? "gateway_error" : "server_error";
 }
 
-/** Times in slots are the low 32 bits of the monotonic clock: the difference decides, and a difference that no ejection can
- *  have is left over from before the clock wrapped. */
+/**
+ * Slots hold the low 32 bits of the monotonic clock, so times are compared by difference. A
+ * difference longer than any ejection is a leftover from before the clock wrapped.
+ */
 export function isEjected(untilMs: number, nowMs: number): boolean {
   if (untilMs === 0) return false;
   const leftMs = (untilMs - nowMs) | 0;
@@ -25,7 +30,10 @@ export function isEjected(untilMs: number, nowMs: number): boolean {
 }
 const LEFT_MS_MAX = 2 ** 30;
 
-/** One failure on the way, where a slot counts them above gateway errors. */
+/**
+ * The increment for one local origin failure. These are counted in the upper bits of the gateway
+ * error slot.
+ */
 const LOCAL = 2 ** 16;
 
 export interface Ejection {
@@ -93,7 +101,7 @@ export class OutlierDetector {
     const boundMs = Math.max(EJECTION_MS_MAX, this.#policy.baseEjectionMs);
     const forMs = Math.min(this.#policy.baseEjectionMs * ejections, boundMs);
     const untilMs = (nowMs + forMs) | 0 || 1; // 0 means: never ejected
-    // Whoever writes first ejects; the other threads saw the same failures.
+    // The first thread to write performs the ejection. The others saw the same failures.
     if (slots.exchange(endpoint.slots.ejectedUntilMs, before, untilMs) !== before) return;
     slots.write(endpoint.slots.ejections, ejections);
     slots.write(endpoint.slots.consecutive5xx, 0);
@@ -101,7 +109,10 @@ export class OutlierDetector {
     this.#onEject({ endpoint, forMs });
   }
 
-  /** As Envoy since 1.28: the endpoint to be ejected counts too, so a small cluster may never lose one. */
+  /**
+   * As in Envoy since 1.28, the endpoint to be ejected counts too, so a small cluster may never
+   * eject one.
+   */
   #mayEjectAnother(nowMs: number): boolean {
     let ejected = 1;
     for (const endpoint of this.#endpoints) {
@@ -110,7 +121,10 @@ export class OutlierDetector {
     return (ejected * 100) / this.#endpoints.length <= this.#policy.maxEjectionPercent;
   }
 
-  /** Each interval in rotation forgives one ejection; worked out when it is asked for, so nothing has to tick. */
+  /**
+   * Each interval without ejection reduces the count by one. It is computed on demand, so no timer
+   * is needed.
+   */
   #ejectionsNow(endpoint: Endpoint, untilMs: number, nowMs: number): number {
     const ejections = this.#slots.read(endpoint.slots.ejections);
     if (ejections === 0 || untilMs === 0) return 0;

@@ -1,8 +1,9 @@
+// Tests the sliding window of recent requests that threads share.
 import { expect, test } from "bun:test";
 import { SharedSlots } from "../base/slots.ts";
 import { recentRequests, recordRequest } from "./recent-requests.ts";
 
-test("requests count for as long as is said, whichever thread they began on", () => {
+test("requests count for the length of the window, across all threads", () => {
   const memory = new SharedArrayBuffer(64);
   const threads = [new SharedSlots(memory), new SharedSlots(memory)] as const;
   const recent = { first: 1, overMs: 1_000 };

@@ -1,5 +1,6 @@
-// How many requests began within the last so many milliseconds, by all threads together, in three shared numbers: the period that is now,
-// its requests, and those of the period before, which count as far as it still lies within. Threads that meet at a turn may lose a few.
+// A sliding-window count of recent requests across all threads. It uses three slots: the current
+// period, its count, and the previous period's count, which is weighted by its overlap with the
+// window. Threads that race at a period boundary may lose a few counts.
 import type { Slots } from "../base/slots.ts";
 import type { RecentSlots } from "../policy/clusters.ts";
 

@@ -1,3 +1,4 @@
+// Tests weighted rendezvous hashing.
 import { describe, expect, test } from "bun:test";
 import { type Candidate, keyHash, Rendezvous, TABLE_SIZE } from "./rendezvous.ts";
 
@@ -6,7 +7,7 @@ const addresses = (count: number): string[] =>
   Array.from({ length: count }, (_, i) => `10.0.${i >> 8}.${i & 255}:80`);
 const equal = (ids: readonly string[]): Candidate[] => ids.map((id) => ({ id, weight: 1 }));
 
-/** The endpoint of each key, by its id. */
+/** Returns the id of each key's endpoint. */
 function owners(candidates: readonly Candidate[], up = candidates): string[] {
   const table = new Rendezvous(candidates);
   const from = Int32Array.from(up, (one) => candidates.indexOf(one));
@@ -38,12 +39,12 @@ describe("keys", () => {
     expect(of("10.0.0.2:80")).toBe(0);
   });
 
-  test("have the same endpoint for every agent, in whatever order it knows the endpoints", () => {
+  test("map to the same endpoints regardless of the endpoints' order", () => {
     const candidates = equal(addresses(7));
     expect(owners(candidates.toReversed())).toEqual(owners(candidates));
   });
 
-  test("of others do not move when an endpoint leaves or comes, is away or is back", () => {
+  test("of other endpoints do not move when one endpoint is removed, goes down or returns", () => {
     for (const weights of [undefined, [4, 1, 2, 3, 9]]) {
       const all = addresses(5).map((id, i) => ({ id, weight: weights?.[i] ?? 1 }));
       const before = owners(all);
@@ -62,7 +63,7 @@ describe("keys", () => {
     }
   });
 
-  test("that fall into one place are scored once, whatever comes of it", () => {
+  test("with the same table index share one cached result", () => {
     const table = new Rendezvous(equal(addresses(3)));
     const all = Int32Array.of(0, 1, 2);
     const first = table.pick(5, all, 3);

@@ -1,10 +1,16 @@
-// Consistent hashing by highest random weight (Thaler and Ravishankar 1998; weights as in Schindelhauer and Schomaker 2005): a key belongs
-// to the endpoint whose score for it is highest, so an endpoint that leaves moves its own keys only, and one that comes takes no more
-// than its share. A ring or Maglev's table, as Envoy has them, move some keys of the others too. Scores are worked out for PLACES
-// places of a table, each when a key first falls into it, and so a pick costs the same whatever the number of endpoints is. All agents
-// and threads come to the same answers by themselves: only the endpoints' ids and weights count.
+// Consistent hashing by highest random weight (rendezvous hashing: Thaler and Ravishankar 1998;
+// weights as in Schindelhauer and Schomaker 2005). A key belongs to the endpoint with the highest
+// score for it. Removing an endpoint moves only its own keys, and a new one takes only its share.
+// Envoy's ring hash and Maglev also move some other keys.
+//
+// Winners are cached in a table of TABLE_SIZE entries, each computed on first use, so a pick's cost
+// is independent of the number of endpoints. The result depends only on the endpoints' ids and
+// weights, so all agents and threads agree without coordination.
 
-/** Keys are told apart no finer than this, unless a rule wants more. A table is 64 KiB, for each cluster, caller's identity and thread that picks by hash. */
+/**
+ * Default number of table entries, unless a rule asks for more. A table takes 64 KiB per cluster,
+ * client identity and thread that picks by hash.
+ */
 export const TABLE_SIZE = 16_384;
 const UNKNOWN = -1;
 const TWO_32 = 2 ** 32;
@@ -16,15 +22,15 @@ export interface Candidate {
 
 export class Rendezvous {
   readonly #candidates: readonly Candidate[];
-  /** Two hashes of each id: with one, two ids of the same hash would be one. */
+  /** Two hashes per id, so that one hash collision does not merge two endpoints. */
   readonly #first: Int32Array;
   readonly #second: Int32Array;
   readonly #isWeighted: boolean;
-  /** Made at the first pick. */
+  /** Allocated at the first pick. */
   #table: Int32Array | undefined;
   readonly #count: number;
 
-  /** `places`: a power of two. */
+  /** `tableSize` must be a power of two. */
   constructor(candidates: readonly Candidate[], tableSize = TABLE_SIZE) {
     this.#count = tableSize;
     this.#candidates = candidates;
@@ -33,12 +39,15 @@ export class Rendezvous {
     this.#isWeighted = candidates.some(({ weight }) => weight !== candidates[0]?.weight);
   }
 
-  /** Others are up than before. */
+  /** Clears the cache. Call it when the set of available endpoints changes. */
   invalidate(): void {
     this.#table?.fill(UNKNOWN);
   }
 
-  /** One of from[0..count), positions of candidates, which are the same ones until forget(). */
+  /**
+   * Picks one of the candidate positions from[0..count). They must stay the same until
+   * invalidate().
+   */
   pick(hash: number, from: Int32Array, count: number): number {
     this.#table ??= new Int32Array(this.#count).fill(UNKNOWN);
     const index = hash & (this.#count - 1);
@@ -49,7 +58,7 @@ export class Rendezvous {
     return found;
   }
 
-  /** The same for a choice of its own, at a cost that grows with `count`. */
+  /** Like pick(), but uncached, for a one-off set of candidates. The cost grows with `count`. */
   pickOnce(hash: number, from: Int32Array, count: number): number {
     const index = hash & (this.#count - 1);
     let best = from[0] as number;
@@ -72,14 +81,17 @@ export class Rendezvous {
   }
 }
 
-/** 32 bits of a text; the same on every host. Not secret: who may choose a key may choose its endpoint. */
+/**
+ * A 32-bit hash that is the same on every host. It is not secret: a client that controls the key
+ * can choose its endpoint.
+ */
 export function keyHash(text: string): number {
   let hash = 0x811c9dc5;
   for (let i = 0; i < text.length; i++) hash = Math.imul(hash ^ text.charCodeAt(i), 0x01000193);
   return mix(hash);
 }
 
-/** Every bit of the result hangs on every bit of `value` (the end of MurmurHash3). */
+/** MurmurHash3's finalizer: every bit of the result depends on every bit of `value`. */
 function mix(value: number): number {
   let mixed = Math.imul(value ^ (value >>> 16), 0x85ebca6b);
   mixed = Math.imul(mixed ^ (mixed >>> 13), 0xc2b2ae35);

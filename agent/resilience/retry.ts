@@ -1,10 +1,10 @@
-// Whether a failed try may be tried again: Istio's retryOn words, with Envoy's meaning
-// (router_filter.html#x-envoy-retry-on, #x-envoy-retry-grpc-on). A gRPC status counts where it comes before any message, in a response of
-// trailers only.
+// Decides whether a failed attempt may be retried, by Istio's retryOn conditions with Envoy's
+// semantics (router_filter.html#x-envoy-retry-on, #x-envoy-retry-grpc-on). A gRPC status counts
+// only in a trailers-only response, before any message.
 import type { ClusterLimits } from "../policy/clusters.ts";
 import type { RetryPolicy } from "../policy/routing.ts";
 
-/** Retries that may be under way at once while `active` requests are, those that are retried among them. */
+/** Maximum concurrent retries for `active` requests, which include those being retried. */
 export function retriesMax(
   { retryBudget, maxRetries }: Pick<ClusterLimits, "retryBudget" | "maxRetries">,
   active: number,
@@ -14,13 +14,13 @@ export function retriesMax(
   return Math.max(retryBudget.minConcurrency, share);
 }
 
-/** How a try failed without a response. */
+/** How an attempt failed without a response. */
 export type AttemptFailure =
-  /** No connection came about, its timeout included: nothing was sent. */
+  /** The connect failed or timed out, so nothing was sent. */
   | "connect_failure"
-  /** The connection ended before the response was whole. */
+  /** The connection ended before the response was complete. */
   | "reset"
-  /** The upstream said that it did not begin with it (RFC 9113 8.7). */
+  /** The upstream reported that it did not process the request (RFC 9113 8.7). */
   | "refused"
   | "per_try_timeout";
 
@@ -55,14 +55,14 @@ const GRPC_STATUS: { readonly [condition: string]: string } = {
   unavailable: "14",
 };
 
-/** `status` as its number is written; "": there is none. */
+/** `status` is the gRPC status as decimal text, or "" if there is none. */
 export function retriesGrpcStatus(policy: RetryPolicy, status: string): boolean {
   if (status === "") return false;
   for (const condition of policy.on) if (GRPC_STATUS[condition] === status) return true;
   return false;
 }
 
-/** Methods that mean the same when they are sent twice (RFC 9110 9.2.2). */
+/** Whether a method is idempotent (RFC 9110 9.2.2). */
 export const isIdempotent = (method: string): boolean =>
   method === "GET" ||
   method === "HEAD" ||

@@ -1,5 +1,6 @@
-// An agent's own eye on a rollout: it stops sending to a new version that does worse than the old one, before the server can know. Threads
-// share the counts, so they stop together. Only a later step of the rollout lets requests through again.
+// The agent's local circuit breaker for a rollout. It stops sending to a new version that performs
+// worse than the old one, before the server can notice. Threads share the counts, so they stop
+// together. Only a later step of the rollout lets requests through again.
 import type { Slots } from "../base/slots.ts";
 import {
   evaluateCanary,
@@ -12,13 +13,19 @@ import {
 import { COUNTER } from "../policy/rollout-counters.ts";
 import type { Rollout } from "../policy/routing.ts";
 
-/** A version that never answers is not judged by its answers. So no more than this wait for it, beyond some times its share of those that
- *  wait for the old one. */
+/**
+ * A version that never responds cannot be evaluated by its responses. Its pending requests are
+ * therefore limited to this many, plus WAITING_TIMES its share of the old version's pending
+ * requests.
+ */
 const WAITING_MAX = 20;
 const WAITING_TIMES = 3;
-/** Programs are slow when they start: the first answers of each step count as quick. */
+/** The first responses of each step count as fast, because programs are slow after they start. */
 const COLD_RESPONSES = 20;
-/** Then the guard begins anew: a version that was good for days must not live on that. */
+/**
+ * The counts restart after this many requests, so that days of good results cannot hide a new
+ * failure.
+ */
 const WINDOW_REQUESTS = 2_000;
 
 export class RolloutGuard {
@@ -41,7 +48,7 @@ export class RolloutGuard {
     this.now = new VersionCount(this, true);
   }
 
-  /** Whether the new version gets one more request. */
+  /** Whether the new version may get another request. */
   get isOpen(): boolean {
     if (this.read(COUNTER.stopped) !== 0) return false;
     const share = this.percent / (100 - this.percent);
@@ -58,7 +65,7 @@ export class RolloutGuard {
     return this.#slots.add(this.#counterSlots[counter] ?? 0, 1);
   }
 
-  /** Given back when the thread dies. */
+  /** Adjusts a count of pending requests, which is released if the thread dies. */
   wait(counter: number, delta: 1 | -1): void {
     this.#slots.hold(this.#counterSlots[counter] ?? 0, delta);
   }
@@ -106,14 +113,14 @@ export class VersionCount {
     this.#guard.wait(this.#waiting, 1);
   }
 
-  /** Its answer began, or it was given up. */
+  /** Call when the response begins, or the request is abandoned. */
   responded(ms: number): void {
     const isCold = this.#isNew && this.#guard.add(COUNTER.responded) <= COLD_RESPONSES;
     this.#guard.add(this.#group + latencyIndex(isCold ? 0 : ms));
     this.#guard.wait(this.#waiting, -1);
   }
 
-  /** To be called once, after answered(). */
+  /** Call once, after responded(). */
   ended(outcome: "good" | "refused" | "failed"): void {
     if (outcome !== "good")
       this.#guard.add(this.#group + (outcome === "failed" ? FAILED : REFUSED));

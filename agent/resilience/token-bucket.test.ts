@@ -1,3 +1,4 @@
+// Tests the token bucket in shared memory.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { SharedSlots } from "../base/slots.ts";
@@ -5,7 +6,7 @@ import { rateOf, returnToken, takeToken } from "./token-bucket.ts";
 
 const fresh = (): SharedSlots => new SharedSlots(new ArrayBuffer(8));
 
-test("a bucket that nobody used is full, gives its burst at once, and says when there will be more", () => {
+test("a new bucket is full, grants its burst at once, and reports the wait for the next token", () => {
   const slots = fresh();
   const rate = rateOf(10, 1_000, 3);
   expect([0, 1, 2].map(() => takeToken(slots, 0, rate, 5_000))).toEqual([0, 0, 0]);
@@ -15,7 +16,7 @@ test("a bucket that nobody used is full, gives its burst at once, and says when 
   expect(takeToken(slots, 0, rate, 5_100)).toBe(100);
 });
 
-test("a token given back can be taken again", () => {
+test("a returned token can be used again", () => {
   const slots = fresh();
   const rate = rateOf(1, 60_000, 1);
   expect(takeToken(slots, 0, rate, 0)).toBe(0);
@@ -24,8 +25,11 @@ test("a token given back can be taken again", () => {
   expect(takeToken(slots, 0, rate, 0)).toBe(60_000);
 });
 
-/** What `burst` and the rate allow from the first moment to the last, and not one more; nor much less, if one always asks. */
-test("whatever the rate, exactly its tokens are granted in the long run", () => {
+/**
+ * The bucket grants at most `burst` plus the rate over the whole span, and not much less under
+ * constant demand.
+ */
+test("at any rate, the tokens granted over time match that rate", () => {
   fc.assert(
     fc.property(
       fc.integer({ min: 1, max: 100_000 }),
@@ -36,7 +40,8 @@ test("whatever the rate, exactly its tokens are granted in the long run", () => 
         const slots = fresh();
         const rate = rateOf(requests, perMs, burst);
         expect(rate.capacity).toBeLessThanOrEqual(2 ** 30);
-        // 200 askings, each for as many as there are, spread over the time in which 300 tokens come.
+        // 200 attempts, each of which drains the bucket, spread over the time in which 300 tokens
+        // accrue.
         const spanMs = Math.min((300 * perMs) / requests, 2 ** 30);
         let granted = 0;
         for (let i = 0; i <= 200; i++) {
@@ -46,7 +51,8 @@ test("whatever the rate, exactly its tokens are granted in the long run", () => 
         }
         const most = burst + (spanMs * requests) / perMs;
         expect(granted).toBeLessThanOrEqual(most * 1.001 + 1);
-        // Nothing is lost where the bucket holds what comes between two askings, in whole milliseconds.
+        // No token is lost if the bucket can hold all that accrues between two attempts, in whole
+        // milliseconds.
         if (burst >= 10 && burst < 500 && spanMs > 400)
           expect(granted).toBeGreaterThan((most - burst) * 0.99 - 2);
       },
@@ -63,7 +69,7 @@ test("a thread whose clock was read a little earlier neither refills nor empties
   expect(takeToken(slots, 0, rate, 11_000)).toBe(0);
 });
 
-test("threads that take at once are granted the burst together, and not one more", async () => {
+test("concurrent threads are granted exactly the burst in total", async () => {
   const memory = new SharedArrayBuffer(8);
   const burst = 5_000;
   const thread = new URL("../../test/support/threads/bucket-thread.ts", import.meta.url);

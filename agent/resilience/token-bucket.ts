@@ -1,8 +1,12 @@
-// A token bucket that all threads of the agent share, without locks: two slots hold how much is in use and when the last refill was.
-// A zeroed bucket is a full one, so nothing has to be set up, and one that was not used for long is as good as none.
+// A lock-free token bucket shared by all threads of the agent. Two slots hold the amount in use and
+// the time of the last refill. A zeroed bucket is full, so it needs no setup, and a long unused one
+// holds no state.
 import type { Slots } from "../base/slots.ts";
 
-/** A rate in whole parts of a token, so that 32 bits are exact: each stepMs gives back `gain` parts, a token is `cost` of them. */
+/**
+ * A rate in integer parts of a token, so that 32-bit arithmetic is exact. Every `stepMs` refills
+ * `gain` parts, and a token costs `cost` parts.
+ */
 export interface Rate {
   readonly gain: number;
   readonly stepMs: number;
@@ -11,9 +15,12 @@ export interface Rate {
 }
 
 const PARTS_MAX = 2 ** 30;
-/** Where a rate has no exact parts, so many a step make it right to a thousandth. */
+/** If a rate has no exact representation, this many parts per step make it accurate to 0.1 %. */
 const PARTS_A_STEP = 1_000;
-/** Threads read the clock at moments of their own: an earlier reading than the last refill's is none, up to this. */
+/**
+ * Threads read the clock at different moments. A reading up to this much before the last refill
+ * means that no time has passed.
+ */
 const CLOCK_SKEW_MS = 60_000;
 
 /** `burst` at most 1,000,000. */
@@ -31,7 +38,10 @@ export function rateOf(requests: number, perMs: number, burst: number): Rate {
 
 const gcd = (a: number, b: number): number => (b === 0 ? a : gcd(b, a % b));
 
-/** Takes a token of the bucket at slots `at` and `at + 1`. Returns 0, or in how many milliseconds there may be one. */
+/**
+ * Takes a token from the bucket at slots `at` and `at + 1`. Returns 0, or the milliseconds until
+ * one may be available.
+ */
 export function takeToken(slots: Slots, at: number, rate: Rate, nowMs: number): number {
   refill(slots, at, rate, nowMs);
   for (;;) {
@@ -42,24 +52,26 @@ export function takeToken(slots: Slots, at: number, rate: Rate, nowMs: number): 
   }
 }
 
-/** Puts back what takeToken took: the request was refused by another bucket. */
+/** Returns a token from takeToken(), when another bucket rejected the request. */
 export function returnToken(slots: Slots, at: number, rate: Rate): void {
   release(slots, at, rate.cost);
 }
 
-/** In how many milliseconds the bucket is full again, if nobody takes any more. */
+/** Milliseconds until the bucket is full again, if no more tokens are taken. */
 export const msUntilFull = (slots: Slots, at: number, rate: Rate): number =>
   Math.ceil(slots.read(at) / rate.gain) * rate.stepMs;
 
-/** Who moves the time forward gives back what became free since. Between the two another thread may refuse a token too many, never
- *  grant one. */
+/**
+ * The thread that advances the refill time also releases the refilled parts. Between these two
+ * steps another thread may wrongly deny a token, but never wrongly grant one.
+ */
 function refill(slots: Slots, at: number, { gain, stepMs }: Rate, nowMs: number): void {
   const last = slots.read(at + 1);
   const now = Math.floor(nowMs) | 0;
   const passedMs = (now - last) | 0;
   if (passedMs < stepMs && passedMs > -CLOCK_SKEW_MS) return;
   if (passedMs < 0) {
-    // The 32 bits went round: longer ago than any bucket takes to fill.
+    // The 32-bit time wrapped, so more time has passed than any bucket needs to fill.
     if (slots.exchange(at + 1, last, now) === last) slots.write(at, 0);
     return;
   }

@@ -1,15 +1,19 @@
-// How the endpoints of a region are shared out by zones, as Envoy's zone aware routing does it: a caller stays in its zone as far as that has
-// room for all callers there, so that no endpoint gets more than its share of the region's traffic.
+// Zone-aware routing, as in Envoy. A client stays in its zone as far as that zone has capacity for
+// all its clients, so no endpoint gets more than its share of the region's traffic.
 // https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/zone_aware
 
 export interface ZoneShare {
   readonly weight: number;
-  /** In the list of endpoints. */
+  /** Indexes into the list of endpoints. */
   readonly positions: readonly number[];
 }
 
-/** `zones`: positions of endpoints by zone; `callers`: the zone of each instance that calls as this one does. Returns whose turn is first, and who
- *  takes what these cannot. Undefined: the zone decides nothing, because it has no endpoint or nothing is known of its callers. */
+/**
+ * Returns the zones' weights by priority level: the preferred zones, then those that take the
+ * overflow. `zones` has the endpoint positions by zone, and `callers` the zone of each instance of
+ * this client. Returns undefined if zones make no difference, for example if this zone has no
+ * endpoint or no known client.
+ */
 export function sharesByZone(
   here: string,
   zones: ReadonlyMap<string, readonly number[]>,

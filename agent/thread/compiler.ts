@@ -1,4 +1,5 @@
-// The entry of a thread that compiles one version whole. Its owner is agent/control/config/compiler-threads.ts.
+// Entry point of the thread that runs one full compile. agent/control/config/compiler-threads.ts
+// starts it.
 import { type CompileJob, compileParts, type Outcome } from "../control/config/version-compiler.ts";
 import { compile } from "../policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "../policy/compile/inputs/allocators.ts";

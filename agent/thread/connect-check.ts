@@ -1,4 +1,6 @@
-// The first data thread answers for servers while their callers wait in connect(). worker.ts loads this once it serves: until then calls are let in.
+// Wires the connect check on the first data thread: tests whether a server is up while its client
+// waits in connect(). worker.ts loads this once it serves. Until then, all connections are
+// accepted.
 import { ConntrackRestorer, type ConntrackRestorerDeps } from "../os/container-conntrack.ts";
 import { uidOf } from "../os/host/host-facts.ts";
 import type { Loop } from "../os/loop/loop.ts";
@@ -45,7 +47,7 @@ export function startConnectCheck(
   };
 }
 
-/** Undefined also if /etc/passwd cannot be read: the call then counts as the host's. */
+/** Also returns undefined if /etc/passwd is unreadable. The call then counts as the host's. */
 function localUid(user: string): number | undefined {
   try {
     return uidOf(user);

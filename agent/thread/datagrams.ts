@@ -1,4 +1,4 @@
-// A data thread's datagrams, wired. worker.ts loads this when a snapshot first names a UDP port: threads of a mesh without any start without it.
+// Wires a data thread's UDP proxying. Loaded when a snapshot first has a UDP port.
 import type { Log } from "../base/log.ts";
 import type { Stream } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
@@ -16,18 +16,24 @@ import { UdpGateways } from "./udp-gateways.ts";
 
 export interface ThreadDatagrams {
   acceptMesh(stream: Stream): void;
-  /** After DataPlane.swap(). `workloads` undefined: nobody declares UDP any more. Throws CannotListen. */
+  /**
+   * Call after DataPlane.swap(). `workloads` is undefined if no UDP port is declared any more.
+   * Throws CannotListen.
+   */
   update(
     workloads: readonly WorkloadListener[] | undefined,
     gateways: readonly GatewayDatagrams[],
   ): void;
   renewed(identities: ReadonlySet<string>): void;
   hostsChanged(): void;
-  /** Peers' sessions. */
+  /** Number of sessions accepted from peers. */
   readonly accepted: number;
-  /** What a successor has to be given. */
+  /** The sockets to pass to a successor. */
   sockets(): readonly NamedDescriptor[];
-  /** A successor has them: flows go on there, and what is under way is still heard here. */
+  /**
+   * Call once a successor has the sockets. Flows continue there, and replies in flight are still
+   * received here.
+   */
   handOver(): void;
   close(): void;
 }

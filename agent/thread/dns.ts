@@ -1,4 +1,5 @@
-// The sockets on which one data thread is asked for names in the resolvers' place, and those by which it asks them. worker.ts wires it.
+// Wires a data thread's DNS proxy: the listeners for redirected queries, and the sockets that
+// forward to the resolvers.
 import type { CapturedDatagram } from "../base/net/datagrams.ts";
 import type { Network } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
@@ -22,7 +23,10 @@ export const forwardersOf = (loop: Loop, network: Network): Forwarders => ({
 
 export const randomId = (): number => crypto.getRandomValues(new Uint16Array(1))[0] as number;
 
-/** Answers what the redirect brings to `fd` (of openTransparent()), from the address that was asked. */
+/**
+ * Serves the queries that the redirect delivers to `fd` (from openTransparent()). Each response is
+ * sent from the query's original destination.
+ */
 export function serveDnsDatagrams(
   loop: Loop,
   { fd, isIpv6 }: { readonly fd: number; readonly isIpv6: boolean },
@@ -42,15 +46,17 @@ export function serveDnsDatagrams(
 
 export interface ThreadDns {
   update(resolve: ResolveName): void;
-  /** What a successor has to be given. */
+  /** The sockets to pass to a successor. */
   sockets(): readonly NamedDescriptor[];
   handOver(): void;
 }
 
 const DATAGRAMS = { datagramsOf: " names" };
 
-/** Binds what names are asked on; returns how this thread follows snapshots. It answers from the first one on: until then queries
- *  wait in their sockets, since without a snapshot every name of the mesh would be said not to exist. */
+/**
+ * Binds the DNS listeners. They are served only from the first update(). Until then queries wait in
+ * the sockets, because without a snapshot every mesh name would appear not to exist.
+ */
 export function startDns(
   loop: Loop,
   store: ListenerStore,
@@ -59,7 +65,7 @@ export function startDns(
 ): ThreadDns {
   let resolve: ResolveName = () => "not_ours";
   const names = new DnsServer(
-    config, // read at each question
+    config, // read at each query
     {
       resolveName: (name) => resolve(name),
       timers: loop.wheel,
@@ -71,7 +77,7 @@ export function startDns(
   const loopbacks = config.listensIpv6 ? ["127.0.0.1", "::1"] : ["127.0.0.1"];
   const datagrams = loopbacks.map((address) => {
     const fd = store.open(DATAGRAMS, address, port, openTransparent);
-    loop.hold(fd); // so that it is found, and ended, if this thread dies before it begins
+    loop.hold(fd); // so that it is found and closed if this thread dies before it serves
     return { fd, isIpv6: address.includes(":") };
   });
   const listeners: (TcpListener | UdpListener)[] = [];

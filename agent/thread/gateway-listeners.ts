@@ -1,11 +1,12 @@
-// Listeners of ports that this agent serves as a gateway. A port that cannot be had is told and tried again: the rest of the mesh does not wait for it.
+// Reconciles the listeners of this agent's gateway ports. A port that cannot be bound is logged and
+// retried, without blocking the rest of the mesh.
 import type { Timer } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { CannotListen } from "../os/loop/listen-error.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import type { GatewayAddress } from "../proxy/context/gateway-listener.ts";
 
-/** Another program may give the port up. */
+/** Retry interval. The other program may release the port. */
 const TRY_AGAIN_MS = 2_000;
 
 const keyOf = ({ address = "*", port }: GatewayAddress): string => `${address} ${port}`;
@@ -20,7 +21,7 @@ interface Deps<L> {
 export class GatewayListeners<L extends { retire(): void }> {
   readonly #deps: Deps<L>;
   readonly #listeners = new Map<string, L>();
-  /** Ports that another program has, as the log was told of them. */
+  /** Ports that could not be bound and were already logged. */
   readonly #missing = new Set<string>();
   #wanted: readonly GatewayAddress[] = [];
   #retry: Timer | undefined;
@@ -33,7 +34,7 @@ export class GatewayListeners<L extends { retire(): void }> {
     return [...this.#listeners.values()];
   }
 
-  /** Opens what is new and closes what is gone. */
+  /** Opens new listeners and closes removed ones. */
   update(listenAddresses: readonly GatewayAddress[]): void {
     this.#wanted = listenAddresses;
     const keys = new Set(listenAddresses.map(keyOf));
@@ -67,7 +68,7 @@ export class GatewayListeners<L extends { retire(): void }> {
       this.#retry = this.#deps.loop.wheel.after(TRY_AGAIN_MS, () => this.#open());
   }
 
-  /** Opens no more. Returns those that are open, which are the caller's to end. */
+  /** Stops retrying and returns the open listeners, which the caller must close. */
   stop(): readonly L[] {
     this.#retry?.cancel();
     this.#wanted = [];

@@ -1,4 +1,4 @@
-// A gateway's port on real sockets, and real TLS.
+// Tests a gateway's port with real sockets and real TLS.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createServer, type Server } from "node:http";
 import net, { type AddressInfo } from "node:net";
@@ -42,7 +42,7 @@ afterAll(() => {
   app.close();
 });
 
-/** The response to a client that sends `before` and then asks within TLS. */
+/** Sends `before`, then a request over TLS, and returns the response. */
 async function request(options: tls.ConnectionOptions = {}, before = ""): Promise<string> {
   const socket = net.connect(port, "127.0.0.1");
   await new Promise((resolve) => socket.once("connect", resolve));
@@ -54,13 +54,16 @@ async function request(options: tls.ConnectionOptions = {}, before = ""): Promis
   return text;
 }
 
-test("a client is served whatever version of HTTP it offers", async () => {
+test("a client is served with no ALPN, or with HTTP/1.0 or HTTP/1.1 in its ALPN list", async () => {
   for (const ALPNProtocols of [undefined, ["http/1.0"], ["http/1.1"], ["h3", "http/1.1"]])
     expect(await request({ ALPNProtocols })).toStartWith("HTTP/1.1 200 ");
   expect(edge.bugs).toEqual([]);
 });
 
-/** Node's own TLS client, unlike Bun's, has Nagle's algorithm. Prints the shortest time from a handshake to its answer. */
+/**
+ * Prints the shortest time from a handshake to its response. Node's TLS client, unlike Bun's, uses
+ * Nagle's algorithm.
+ */
 const NAGLE = `
 const [port, servername] = process.argv.slice(1);
 const ask = () => new Promise((resolve) => {
@@ -77,13 +80,13 @@ const ask = () => new Promise((resolve) => {
   console.log(leastMs);
 })();`;
 
-test("a client that waits for acknowledgements does not wait for those that the kernel puts off", async () => {
+test("a client with Nagle's algorithm does not wait for a delayed ACK", async () => {
   const { stdout, stderr } = await run(["node", "-e", NAGLE, `${port}`, NAME]);
   expect(stderr).toBe("");
-  expect(Number(stdout)).toBeLessThan(20); // the kernel puts them off for 40
+  expect(Number(stdout)).toBeLessThan(20); // The kernel delays an ACK by 40 ms.
 });
 
-test("clients that give up during their handshake leave nothing behind", async () => {
+test("clients that disconnect during their handshake leak nothing", async () => {
   const hello = await new Promise<Buffer>((resolve) => {
     const listener = net.createServer((socket) => socket.once("data", resolve)).listen(0);
     const { port: at } = listener.address() as AddressInfo;
@@ -103,7 +106,7 @@ test("clients that give up during their handshake leave nothing behind", async (
   expect(edge.bugs).toEqual([]);
 });
 
-test("app and access log are told the address that a load balancer names, also for TLS", async () => {
+test("the app and the access log get the client address from a PROXY header before TLS", async () => {
   const agent = "process: { agent: true }";
   edge.use(resources(), (text) => text.replace(agent, `${agent}, proxyProtocol: true`));
   const text = await request({}, "PROXY TCP4 203.0.113.5 10.0.0.1 4321 443\r\n");

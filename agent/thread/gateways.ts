@@ -1,4 +1,5 @@
-// Listeners of the ports that this agent serves as a gateway, in one data thread.
+// Wires one data thread's TCP listeners and TLS termination for the ports that this agent serves as
+// a gateway.
 
 import type { Log } from "../base/log.ts";
 import type { Loop } from "../os/loop/loop.ts";
@@ -56,7 +57,7 @@ export class ThreadGateways {
     });
   }
 
-  /** Only clients that came by TCP are given to it. */
+  /** The cast is safe, because only TCP clients reach this. */
   readonly #endTls: TerminateTls = (stream, ...rest) =>
     this.#tls.accept(stream as TcpStream, ...rest);
 
@@ -71,7 +72,7 @@ export interface GatewaysDeps {
   readonly plane: DataPlane;
   readonly log: Log;
   readonly listensIpv6: boolean;
-  /** Directories in which credentials lie by their names. */
+  /** Directories that hold credentials by name. */
   readonly credentialDirs: readonly string[];
   fail(error: unknown): void;
 }

@@ -1,5 +1,5 @@
-// The first data thread sends heartbeats to neighbours of the gossip pool, without a turn of its loop. The main thread has the host's seat in the pool
-// (agent/control/gossip/gossip-pool.ts).
+// Sends heartbeats to gossip neighbours from the first data thread, without a full loop iteration.
+// Pool membership itself is on the main thread (agent/control/gossip/gossip-pool.ts).
 import type { HeartbeatEvent } from "../control/supervisor/thread-messages.ts";
 import { type HeartbeatPlan, Heartbeats } from "../membership/heartbeats.ts";
 import type { Loop, Upkeep } from "../os/loop/loop.ts";
@@ -13,7 +13,7 @@ export class HeartbeatSender implements Upkeep {
   #sockets: HeartbeatSockets | undefined;
   #heartbeats: Heartbeats | undefined;
 
-  /** `beat`: tells the main thread that this one is well (agent/control/supervisor/stall-detector.ts). */
+  /** `beat` signals liveness to the main thread (agent/control/supervisor/stall-detector.ts). */
   constructor(
     loop: Loop,
     beat: () => void,
@@ -36,7 +36,7 @@ export class HeartbeatSender implements Upkeep {
     this.#heartbeats?.run();
   }
 
-  /** Undefined: this process has no seat any more. */
+  /** An undefined plan means that this process has left the pool. */
   sendHeartbeats(plan: HeartbeatPlan | undefined): void {
     if (plan === undefined) {
       this.#sockets?.close();

@@ -1,4 +1,5 @@
-// worker-datagrams.ts of one data thread, loaded once a snapshot names a UDP port: a start without any does not pay for it.
+// Lazy wrapper: loads a data thread's UDP support (datagrams.ts) when a snapshot first has a UDP
+// port.
 import type { Log } from "../base/log.ts";
 import type { Stream } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
@@ -38,7 +39,7 @@ export class LazyDatagrams {
     this.#fail = fail;
   }
 
-  /** `isFollowed` is called in the order of the snapshots, when this one's datagrams are taken. */
+  /** Calls `onApplied` once this snapshot's UDP ports are served, in snapshot order. */
   update(snapshot: Snapshot, workloads: readonly WorkloadListener[], onApplied: () => void): void {
     const { udpGateways = [] } = snapshot;
     const isDeclared = hasUdp(snapshot);
@@ -63,7 +64,7 @@ export class LazyDatagrams {
   #warn(): void {
     if (!this.#hasWarned && this.#config.index === 0)
       this.#log.warn(
-        "under Deno no datagram can be sealed: UDP goes to services outside the mesh only, any other is dropped (cannot_seal)",
+        "mesh UDP encryption is unsupported under Deno: only datagrams to services outside the mesh are sent, others are dropped (cannot_seal)",
         { next: "run the Bun build on hosts that serve a UDP port or call one of the mesh" },
       );
     this.#hasWarned = true;
@@ -85,7 +86,7 @@ export class LazyDatagrams {
   hostsChanged(): void {
     this.#loaded?.hostsChanged();
   }
-  /** Peers' sessions. */
+  /** Number of sessions accepted from peers. */
   get accepted(): number {
     return this.#loaded?.accepted ?? 0;
   }
@@ -102,7 +103,7 @@ export class LazyDatagrams {
   }
 }
 
-/** Somebody has declared UDP. */
+/** Whether any service or workload has a UDP port. */
 const hasUdp = ({ services, workloads }: Snapshot): boolean =>
   services.some(speaksUdp) || workloads.some(speaksUdp);
 const speaksUdp = ({ ports }: { readonly ports: readonly { readonly protocol: string }[] }) =>

@@ -12,7 +12,7 @@ export class LazyGateways {
     this.#deps = deps;
   }
 
-  /** `isFollowed` is called in the order of the snapshots, when the agent listens on this one's ports, or cannot. */
+  /** Calls `onApplied` once this snapshot's ports are bound or have failed, in snapshot order. */
   update({ gateways = [], workloads }: Snapshot, onApplied: () => void): void {
     const update = (): void => {
       if (!this.#isClosed) this.#loaded?.update(gateways);

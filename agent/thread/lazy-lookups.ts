@@ -1,5 +1,5 @@
-// worker-lookups.ts of the one data thread that looks up names of endpoints, loaded when the first is used: a start without any does not pay
-// for it.
+// Lazy wrapper: loads lookups.ts, on the one data thread that resolves endpoint host names, when
+// the first name is used.
 import type { Network } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";

@@ -1,4 +1,5 @@
-// Loads a data thread's OTLP exporter and tracer when a snapshot first asks for them. Until then they cost neither code nor timers.
+// Lazy wrapper: loads a data thread's OTLP exporter and tracer when a snapshot first configures
+// them. Until then they cost neither code nor timers.
 import type { ToThread } from "../control/supervisor/thread-messages.ts";
 import type { OpenLogExport } from "../observe/logs/access-outputs.ts";
 import type { Loop } from "../os/loop/loop.ts";
@@ -53,7 +54,10 @@ export class LazyTelemetry {
     });
   }
 
-  /** The metrics of a host are one OTLP resource, and are sent under the identity of programs of no workload. */
+  /**
+   * A host's metrics form one OTLP resource. They are sent with the identity used for programs
+   * outside any workload.
+   */
   async exportMetric({
     collector,
     item,
@@ -61,7 +65,7 @@ export class LazyTelemetry {
   }: Extract<ToThread, { type: "metric" }>): Promise<void> {
     const exporter = await this.exporter();
     const client = this.#plane.view?.client(undefined);
-    if (client === undefined) return; // a thread that has just been replaced; the next export has these counts too
+    if (client === undefined) return; // a freshly replaced thread; the next export includes these counts
     const host = client.mesh.snapshot.host.name;
     const resource = {
       "service.name": "ironmesh-agent",
@@ -71,7 +75,10 @@ export class LazyTelemetry {
     exporter.queue({ collector, signal: "metrics", client, resource }).add(item, points);
   }
 
-  /** For a thread that drains. True: its last connection has ended, and its last exports are sent or counted as lost. */
+  /**
+   * For a draining thread. Returns true once its last connection has ended, and its last exports
+   * are sent or counted as lost.
+   */
   finish(): boolean {
     const exporter = this.#exporter;
     if (this.#plane.context.open.size > (exporter?.openCalls ?? 0)) return false;

@@ -1,6 +1,7 @@
-// The listening sockets of one data thread, in sets: a set is what one thread opens, and is named by that thread's number. A thread that ends
-// gives its set to the first one, and a thread that is started again gets it back. So no socket closes while the agent runs: the kernel
-// would reset the connections that wait in it. worker.ts wires it.
+// Manages a data thread's listening sockets in sets. A set is the listeners that one thread opens,
+// identified by that thread's index. An exiting thread passes its set to the first thread, and gets
+// it back when restarted. No listener closes while the agent runs, because the kernel would reset
+// the connections in its backlog.
 import type { Log } from "../base/log.ts";
 import { CannotListen } from "../os/loop/listen-error.ts";
 import type { Loop } from "../os/loop/loop.ts";
@@ -40,7 +41,7 @@ export class ListenerSets {
     this.#sets.set(set, { ...this.#deps.open(store), store });
   }
 
-  /** Accepts on these sockets from now on, and opens those that are missing. */
+  /** Starts accepting on these sockets, and opens the missing ones. */
   take(set: number, kept: readonly NamedDescriptor[]): void {
     const { loop, notifySocket, log } = this.#deps;
     if (this.#isClosed) {
@@ -60,12 +61,16 @@ export class ListenerSets {
       opened?.gateways.update(snapshot, () => {});
     } catch (error) {
       if (!(error instanceof CannotListen)) throw error;
-      // Other threads have the same ports, and what is open is known.
-      log.warn("a further data thread opens only some of its listeners", { reason: error.message });
+      // Not fatal: other threads listen on the same ports, and the sockets opened so far are
+      // tracked.
+      log.warn("an added data thread could not open all its listeners", { reason: error.message });
     }
   }
 
-  /** Accepts no more on that set, which is for the thread of that epoll. Undefined: they could not be given, and stay. */
+  /**
+   * Stops accepting on the set and transfers it to the thread that owns `epoll`. Returns undefined
+   * if that fails; the set then stays here.
+   */
   give(set: number, epoll: number): readonly NamedDescriptor[] | undefined {
     const given = this.#sets.get(set);
     if (given === undefined) return [];
@@ -83,7 +88,7 @@ export class ListenerSets {
     return sockets;
   }
 
-  /** Goes on with another thread's connection: see ThreadListeners.adopt(). */
+  /** Takes over another thread's connection. See ThreadListeners.adopt(). */
   adopt(fd: number, workload: string, begins: (stream: TcpStream) => void): void {
     for (const { listeners } of this.#sets.values())
       if (listeners.adopt(fd, workload, begins)) return;
@@ -95,7 +100,7 @@ export class ListenerSets {
     for (const { listeners } of this.#sets.values()) listeners.openMesh(keys);
   }
 
-  /** `isFollowed` is called in the order of the snapshots. */
+  /** Calls `onApplied` in snapshot order. */
   update(snapshot: Snapshot, workloads: readonly WorkloadListener[], onApplied: () => void): void {
     this.#served = [snapshot, workloads];
     let left = this.#sets.size;
@@ -108,16 +113,16 @@ export class ListenerSets {
     }
   }
 
-  /** What a successor has to be given. */
+  /** The sockets to pass to a successor. */
   get sockets(): readonly NamedDescriptor[] {
     return [...this.#sets.values()].flatMap(socketsOf);
   }
 
-  /** Accepts no more. */
+  /** Stops accepting. */
   close(): void {
     this.#end("close");
   }
-  /** What waits in the sockets is a successor's. */
+  /** Stops accepting, and leaves the backlog to a successor. */
   handOver(): void {
     this.#end("handOver");
   }

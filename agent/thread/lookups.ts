@@ -1,4 +1,4 @@
-// Looking up names of endpoints, wired: see lazy-lookups.ts.
+// Wires the DNS resolution of endpoint host names. Loaded by lazy-lookups.ts.
 import { SeededRandom } from "../base/clock.ts";
 import type { Network } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
@@ -18,7 +18,7 @@ export function startLookups(
 ): DnsRefresher {
   const deps = { forwarders: forwardersOf(loop, network), timers: loop.wheel, randomId };
   return new DnsRefresher(
-    config, // read at each question
+    config, // read at each query
     {
       lookUp: (question, done) =>
         lookUp(question, config.resolvers, deps, (outcome) => {

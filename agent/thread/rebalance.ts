@@ -1,6 +1,6 @@
-// How one data thread shares its work with others that were started because it was busy, or leaves it to the first one when all is quiet: its
-// listeners (listener-sets.ts), local programs' connections that are between two requests, and those of peers, which are asked to dial
-// anew. What is under way stays where it began. worker.ts wires it.
+// Rebalances a data thread's work to newly started threads, or to the first thread when scaling
+// down. Listeners (listener-sets.ts) and idle connections of local programs are moved, and mesh
+// peers are made to reconnect. Requests in flight stay on their thread.
 import type {
   MovedConnection,
   RebalanceFromThread,
@@ -14,12 +14,15 @@ import type { MuxPool } from "../protocol/mesh/mux/pool.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 import type { ListenerSets } from "./listener-sets.ts";
 
-/** A busy connection is between two requests only for moments: it is looked for so often, and for so long. */
+/**
+ * A busy connection is idle only briefly between requests, so it is polled at this interval, for
+ * SHARES_FOR_MS.
+ */
 const POLL_INTERVAL_MS = 5;
 const SHARES_FOR_MS = 2_000;
-/** The same for a thread that leaves, on which little happens. */
+/** The poll interval of an exiting thread, which has little traffic. */
 const LEAVES_EVERY_MS = 100;
-/** Connections that cost a look a millisecond or less. */
+/** Number of connections that a poll scans in a millisecond or less. */
 const CONNECTIONS_PER_MS = 100;
 
 export interface RebalancerDeps {
@@ -29,9 +32,9 @@ export interface RebalancerDeps {
   readonly sets: ListenerSets;
   readonly calls: ThreadCalls;
   send(message: RebalanceFromThread): void;
-  /** It leaves, and nothing is open any more. */
+  /** Called when the thread is exiting and nothing is open any more. */
   end(): void;
-  /** Beside the connections of the data plane. */
+  /** Whether anything is open besides the data plane's connections. */
   hasOthers(): boolean;
 }
 
@@ -39,7 +42,7 @@ export class Rebalancer {
   readonly #deps: RebalancerDeps;
   #state: "serves" | "shares" | "leaves" | "ends" = "serves";
   #to: readonly ThreadTarget[] = [];
-  /** Connections to give. */
+  /** Connections still to be moved. */
   #left = 0;
   #nextMs = 0;
   #untilMs = 0;
@@ -84,7 +87,10 @@ export class Rebalancer {
     }
   }
 
-  /** A successor is being told what there is: nothing changes hands until `leave` or `share` comes again. */
+  /**
+   * Stops moving connections while the sockets are listed for a successor, until the next `leave`
+   * or `share`.
+   */
   pause(): void {
     if (this.#state !== "ends") this.#state = "serves";
   }
@@ -96,7 +102,7 @@ export class Rebalancer {
     this.#nextMs = 0;
   }
 
-  /** At the end of each turn, when all that it queued was sent. */
+  /** Call at the end of each loop iteration, after its queued writes were sent. */
   poll(): void {
     if (this.#state === "serves" || this.#state === "ends") return;
     const { loop, plane } = this.#deps;
@@ -123,7 +129,7 @@ export class Rebalancer {
       if (connections.length > 0) send({ type: "gave_connections", to, connections });
   }
 
-  /** The other thread finds by the kernel alone where it was going. */
+  /** The target thread must be able to get the original destination from the kernel alone. */
   #canMove(fd: number, to: ThreadTarget): boolean {
     const { loop, plane } = this.#deps;
     const ends = endsOf(loop, fd);

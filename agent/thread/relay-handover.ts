@@ -1,4 +1,5 @@
-// Connects one data thread's RelayMover with its sockets, the main thread and the service manager. worker.ts wires it.
+// Connects a data thread's RelayMover to its sockets, the main thread and systemd, so that TCP
+// relays survive upgrades and restarts.
 import { MESH_ALPN_RESUME } from "../api/session/mesh-wire.ts";
 import type { Log } from "../base/log.ts";
 import { IGNORE, type Network } from "../base/net/net.ts";
@@ -63,7 +64,10 @@ export class RelayHandover {
     );
   }
 
-  /** To be called once: the data plane needs the links, by way of its network. */
+  /**
+   * Call once. Separate from the constructor, because the data plane's network depends on the
+   * links.
+   */
   begin(plane: DataPlane): RelayMover {
     const { notifySocket } = this.#config;
     const { send } = this.#deps;
@@ -131,7 +135,10 @@ export class RelayHandover {
     };
   }
 
-  /** The next thread must know where a redirected connection was going, because conntrack may forget it. */
+  /**
+   * Attaches the original destination of a redirected connection for the next thread, because
+   * conntrack may lose it.
+   */
   #withOriginalDestination(plane: DataPlane, relay: MovedRelay): MovedRelay {
     const { loop, calls } = this.#deps;
     return mapSockets(relay, (socket) => {
@@ -149,7 +156,7 @@ export class RelayHandover {
 
   #open({ fd, peerAddress: address, peerPort: port, call }: MovedSocket): TcpStream {
     const { loop, calls } = this.#deps;
-    loop.unwatch(fd); // held for this thread by the main one
+    loop.unwatch(fd); // the main thread registered it for this thread
     const stream = new TcpStream(loop, fd, IGNORE, { address, port }, false);
     stream.markCheckpointed(); // the previous process may still have it open
     const isOfContainer = call && localEnd(loop, fd).port === this.#config.containerPort;

@@ -1,3 +1,4 @@
+// Tests rate limiting of a data thread's debug log.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import type { FromThread } from "../control/supervisor/thread-messages.ts";

@@ -1,4 +1,5 @@
-// A data thread's logs. The main thread writes them. The code of formats, filters and watches is loaded when one is needed.
+// A data thread's logs, which it sends to the main thread for writing. The code for formats,
+// filters and taps is loaded on demand.
 import type { Watch } from "../api/session/watches.ts";
 import type { Clock } from "../base/clock.ts";
 import { KeyedRateLimiter } from "../base/keyed-rate-limiter.ts";
@@ -13,7 +14,7 @@ import type { Snapshot } from "../policy/snapshot.ts";
 interface ThreadLogsDeps {
   readonly loop: Loop;
   send(message: FromThread): void;
-  /** Ends the thread. */
+  /** Terminates the thread. */
   fail(error: unknown): void;
 }
 
@@ -38,13 +39,13 @@ export class ThreadLogs {
     this.setMode(mode);
   }
 
-  /** A log that is on keeps its last lines for `meshctl logs`. */
+  /** An enabled log also retains its last lines for `meshctl logs`. */
   setMode(mode: AccessLogMode): void {
     this.access.mode = mode;
     if (mode !== "off") this.#withOutputs(() => {});
   }
 
-  /** Calls `serve` once the snapshot's logs are in place, so that its first call is logged too. */
+  /** Calls `serve` once the snapshot's logs are set up, so that its first call is logged too. */
   update(snapshot: Snapshot, loadExports: () => Promise<OpenLogExport>, serve: () => void): void {
     const rules = [snapshot.host, ...snapshot.workloads].flatMap(({ telemetry }) =>
       Object.values(telemetry?.accessLogs ?? {}).flat(),
@@ -90,7 +91,10 @@ export class ThreadLogs {
   }
 }
 
-/** Debug lines of one message and thread. Under load, each connection would otherwise cost several. */
+/**
+ * Rate limit for debug lines, per message and thread. Under load, each connection would otherwise
+ * log several.
+ */
 const DEBUG_LINES = { burst: 100, refillMs: 50 };
 
 function forwardingLog(clock: Clock, send: ThreadLogsDeps["send"]): ThreadLogs["log"] {

@@ -1,4 +1,4 @@
-// The memory that an agent's data threads share, and what each is told when it starts. agent.ts wires it.
+// Allocates the memory that the data threads share, and builds each thread's startup configuration.
 import { MESH_PORT } from "../api/schema/constants.ts";
 import type { Random } from "../base/clock.ts";
 import { SharedSlots } from "../base/slots.ts";
@@ -17,18 +17,27 @@ import { storedOfThread } from "../os/tcp/listener-names.ts";
 import { SLOTS_PER_CALLER } from "../proxy/connection/caller-shares.ts";
 import { bucketMemory } from "../resilience/keyed-buckets.ts";
 
-/** Shared cells: the first are the agent's own, the rest the compiler hands out. 4 MiB, touched only as used. */
+/**
+ * Number of shared slots. Those below SLOT_FIRST are the agent's own; the compiler allocates the
+ * rest. 4 MiB, paged in as used.
+ */
 export const SLOTS = 1 << 20;
 export const SLOT_FIRST = 64;
-/** Callers that rate limits tell apart at a time, in all; see docs/reference/limits.md. 1 MiB, touched only as used. */
+/**
+ * Total number of clients that rate limits can track at a time; see docs/reference/limits.md. 1 MiB, paged
+ * in as used.
+ */
 const RATE_BUCKETS = 65_536;
-/** Of these, for callers that find the others taken by somebody who makes up keys. */
+/** Buckets reserved for clients that find all others occupied by an attacker's invented keys. */
 const RATE_BUCKETS_RESERVED = RATE_BUCKETS / 8;
-/** Behind the slots that the compiler hands out: counts of each caller's connections, for 16,384 callers. 128 KiB, touched only as used. */
+/**
+ * Connection counts for 16,384 clients, stored after the compiler's slots. 128 KiB, paged in as
+ * used.
+ */
 export const CALLER_SLOTS = { first: SLOTS, count: 32_768, step: SLOTS_PER_CALLER };
 const SLOT_BYTES = (SLOTS + CALLER_SLOTS.count) * 4;
 
-/** Of the machine, and of the process before this one. */
+/** Facts about the machine and the predecessor process. */
 export interface ThreadFacts {
   readonly listensIpv6: boolean;
   readonly names: HostDns;
@@ -44,10 +53,10 @@ export class ThreadSetup {
   readonly #slotMemory = new SharedArrayBuffer(SLOT_BYTES);
   readonly slots = new SharedSlots(this.#slotMemory);
   readonly #buckets: ThreadConfig["buckets"];
-  /** Secret of the hash that chooses callers' slots and buckets. */
+  /** Secret seed of the hash that selects clients' slots and buckets. */
   readonly seed: readonly [number, number];
 
-  /** `seed`: the predecessor's. */
+  /** `seed` is the predecessor's seed, if there is one. */
   constructor(options: AgentOptions, random: Random, seed?: readonly [number, number]) {
     this.seed = seed ?? ([...crypto.getRandomValues(new Int32Array(2))] as [number, number]);
     const memory = bucketMemory(RATE_BUCKETS);
@@ -56,7 +65,10 @@ export class ThreadSetup {
     this.#random = random;
   }
 
-  /** `grows`: the first thread serves alone at first, for the others too (agent/control/supervisor/autoscaler.ts). */
+  /**
+   * With `autoscales`, the first thread initially serves alone and holds all listeners
+   * (agent/control/supervisor/autoscaler.ts).
+   */
   configOf(index: number, facts: ThreadFacts, autoscales: boolean): ThreadConfig {
     const isOwn = !autoscales || index === 0;
     const { listensIpv6, names, notifySocket, kept } = facts;

@@ -1,4 +1,4 @@
-// UDP ports of a gateway on real sockets of loopback.
+// Tests a gateway's UDP ports on real loopback sockets.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createSocket, type Socket } from "node:dgram";
 import { once } from "node:events";
@@ -59,7 +59,7 @@ const serve = (...ports: readonly number[]): void =>
     ports.map((one) => ({ workload: 0, at: gatewayPort(one, { is: "agent" }), routes: [] })),
   );
 
-/** `ADDRESS:PORT LENGTH` of the answer; undefined: there was none. */
+/** Sends a datagram and returns `ADDRESS:PORT LENGTH` of the reply, or undefined if none came. */
 async function request(
   address: string,
   length = 10,
@@ -77,7 +77,7 @@ async function request(
   });
 }
 
-test("answers come from the very address that was asked, of either family and any length", async () => {
+test("replies come from the address that the client used, for both families and any length", async () => {
   serve(port);
   for (const address of ["127.0.0.1", "127.0.0.2", "127.77.0.1", "::1"])
     for (const length of [0, 1, 1_400, 9_000, 60_000])
@@ -85,13 +85,13 @@ test("answers come from the very address that was asked, of either family and an
   expect(logged).toEqual([]);
 });
 
-test("an answer of other memory than the datagram's leaves as well", async () => {
+test("a reply from a different buffer than the datagram's is sent too", async () => {
   take = (datagram) => void datagram.replySender().send(new Uint8Array(200).fill(7), 50, 150);
   serve(port);
   expect(await request("127.0.0.2")).toBe(`127.0.0.2:${port} 100`);
 });
 
-test("a port that another program has is told once, and served when it is free", async () => {
+test("a port in use is logged once, and served when it becomes free", async () => {
   const other = await bound("0.0.0.0", port);
   serve(port);
   expect(logged).toEqual([expect.stringContaining(`cannot listen on 0.0.0.0:${port}: EADDRINUSE`)]);
@@ -102,7 +102,7 @@ test("a port that another program has is told once, and served when it is free",
   expect(await request("127.0.0.1")).toBe(`127.0.0.1:${port} 10`);
 });
 
-test("a successor hears what comes from now on, and answers under way still leave", async () => {
+test("after a handover new datagrams are not read, and pending replies are still sent", async () => {
   const pendingReplies: (() => void)[] = [];
   take = (datagram) => {
     const replier = datagram.replySender();
@@ -118,7 +118,7 @@ test("a successor hears what comes from now on, and answers under way still leav
   expect(pendingReplies).toHaveLength(1);
 });
 
-test("a port that no Gateway has any more is free, and late answers go nowhere", async () => {
+test("a port without a Gateway is released, and late replies are dropped", async () => {
   let late: (() => boolean) | undefined;
   take = (datagram) => {
     const replier = datagram.replySender();

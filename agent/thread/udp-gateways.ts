@@ -1,4 +1,5 @@
-// UDP ports that this agent serves as a gateway, in one data thread. Clients keep their thread: the kernel spreads datagrams by both ends.
+// One data thread's listeners for the UDP ports that this agent serves as a gateway. A client stays
+// on one thread, because the kernel distributes datagrams by source and destination.
 
 import type { Log } from "../base/log.ts";
 import type { DirectDatagram } from "../base/net/datagrams.ts";
@@ -15,7 +16,7 @@ export interface UdpGatewaysDeps {
   readonly log: Log;
   readonly listensIpv6: boolean;
   take(datagram: DirectDatagram): void;
-  /** A bug of ours: that datagram is lost, the listener goes on. */
+  /** Reports an internal error. The datagram is lost, and the listener continues. */
   bug(error: unknown): void;
 }
 
@@ -53,7 +54,7 @@ export class UdpGateways {
     return this.#listeners.all.map(({ fd }) => this.#deps.store.describe(fd));
   }
 
-  /** A successor reads from now on. Answers under way still leave here. */
+  /** Stops reading, because a successor does. Replies in flight are still sent from here. */
   handOver(): void {
     for (const listener of this.#listeners.stop()) listener.stopReading();
   }

@@ -1,4 +1,5 @@
-// A data thread: its own loop, arena, listeners and TLS contexts. It wires and decides nothing.
+// Entry point of a data thread. Wires its event loop, arena, listeners and TLS contexts, and
+// dispatches messages from the main thread. Contains no policy logic.
 
 import type { PublicKey } from "../api/security/jwks.ts";
 import {
@@ -304,10 +305,10 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   if (config.watchesHost) new HostChanges(loop, () => send({ type: "host_changed" }));
   const assembly = new SnapshotAssembly();
   const serve = (snapshot: Snapshot): void => {
-    loop.events = Number.POSITIVE_INFINITY; // what came before it is garbage now
+    loop.events = Number.POSITIVE_INFINITY; // triggers a collection: the previous snapshot is garbage now
     plane.swap(snapshot);
     telemetry.update(snapshot);
-    if (plane.isReplaced) return; // its listeners are the successor's
+    if (plane.isReplaced) return; // its listeners belong to the successor
     names?.update(namesOf(snapshot));
     const workloads = snapshot.workloads.map(({ outboundPort: port, namespace, name }) => ({
       port,
@@ -441,7 +442,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       case "fault":
         if (config.allowsTestFaults) injectFault(loop, message.fault);
         return;
-      case "start": // told once, before all others
+      case "start": // sent once, as the first message
         return;
       default:
         rebalancer.handle(message);
@@ -449,7 +450,9 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   };
 }
 
-/** Few hosts have peers that speak it: its code is loaded when the first comes, and that one waits. */
+/**
+ * Few hosts have HBONE peers, so the code is loaded at the first connection, which waits for it.
+ */
 async function acceptHbone(plane: DataPlane, stream: Stream): Promise<void> {
   stream.pause();
   try {
@@ -463,13 +466,13 @@ async function acceptHbone(plane: DataPlane, stream: Stream): Promise<void> {
   }
 }
 
-/** Its package is loaded for the first token. */
+/** Loads the JWT package at the first token. */
 async function verifySignature(token: string, algorithm: string, key: PublicKey): Promise<boolean> {
   const { verifyToken } = await import("../pki/token-signature.ts");
   return verifyToken(token, algorithm, key);
 }
 
-/** See worker-held-calls.ts. */
+/** Lazy wrapper for connect-check.ts. */
 function lazyConnectCheck(
   loop: Loop,
   plane: DataPlane,
@@ -498,13 +501,13 @@ function lazyConnectCheck(
   };
 }
 
-/** A thread that replaces another makes no id a second time. */
+/** Random values, so that a replacement thread does not repeat decision ids. */
 function newDenialLogConfig(): DenialLogConfig {
   const [nonce = 0, hashSeed = 0] = crypto.getRandomValues(new Uint32Array(2));
   return { nonce, hashSeed };
 }
 
-/** What a test asked for. */
+/** Injects the fault that a test requested. */
 function injectFault(loop: Loop, fault: ThreadFault): void {
   if (fault === "throw") throw new Error("a test made this thread throw");
   if (fault === "toil") {
@@ -516,7 +519,10 @@ function injectFault(loop: Loop, fault: ThreadFault): void {
 
 const BUSY_FOR_MS = 2_000;
 const BUSY_SLICE_MS = 20;
-/** Keeps the thread busy, and lets it serve its events in between. A timer would leave it idle for a third of the time. */
+/**
+ * Keeps the thread busy, but lets it handle events in between. A timer would leave it idle for a
+ * third of the time.
+ */
 function busyLoop(loop: Loop, untilMs: number): void {
   const pauseAt = performance.now() + BUSY_SLICE_MS;
   while (performance.now() < pauseAt);
@@ -531,7 +537,10 @@ interface Wire {
   readonly mover: RelayMover;
 }
 
-/** `look` tells, once, that the last connection has ended. Call it after the log lines of a turn are told. */
+/**
+ * `poll` reports once that the last connection has ended. Call it after the loop iteration's log
+ * lines are sent.
+ */
 function drainOf(
   plane: DataPlane,
   { loop, streams, opaque, meshTls, mover }: Wire,
@@ -557,7 +566,7 @@ function drainOf(
       state = "draining";
       connectCheck?.close();
       demoPorts?.close();
-      streams.drain(); // first: what their peers were asked to end is theirs to end
+      streams.drain(); // first, so that peers asked to close their streams do so themselves
       plane.drain(sparesMovable);
       sets.close();
       datagrams.close();
@@ -594,7 +603,10 @@ self.onmessage = ({ data }) => {
   }
 };
 
-/** It cannot go on; another in its place could, unless a port is taken. */
+/**
+ * Rethrows, so that the thread is replaced. A port in use would fail a replacement too, so it is
+ * reported as fatal.
+ */
 function fail(error: unknown): void {
   if (!(error instanceof CannotListen)) throw error;
   handleMessage = undefined;

@@ -1,3 +1,4 @@
+// Tests how `meshctl adopt --apply` handles service accounts that other hosts already use.
 import { expect, test } from "bun:test";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
 import type { Terminal } from "../base/terminal.ts";
@@ -35,7 +36,7 @@ test("--yes grants an account that another host holds only if the operator names
   await expect(apply("vault")).rejects.toThrow("the step begins");
 });
 
-test("--share-accounts is refused where it would limit nothing", async () => {
+test("--share-accounts is rejected where it would have no effect", async () => {
   for (const more of [[], ["--yes", "-f", "mesh.yaml"]]) {
     const { err } = await meshctl(["adopt", "--apply", "--share-accounts", "vault", ...more]);
     expect(err).toContain("--share-accounts has no effect");

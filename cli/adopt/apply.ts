@@ -1,5 +1,5 @@
-// `meshctl adopt --apply`, `--confirm` and `--undo`. This process only starts steps and shows their outcome: hosts and the server keep or undo
-// each step without it.
+// Implements `meshctl adopt --apply`, `--confirm` and `--undo`. This process only starts steps and
+// prints their outcome. The hosts and the server commit or undo each step without it.
 import { createInterface } from "node:readline/promises";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { titleOf } from "../../agent/api/resource.ts";
@@ -19,11 +19,11 @@ import { editedSince } from "./content.ts";
 import { planSteps, type Timing } from "./plan.ts";
 
 const POLL_INTERVAL_MS = 400;
-/** After the step's deadline, the server is asked for this much longer. */
+/** How long polling continues after the step's deadline. */
 const GRACE_MS = 90_000;
 
 export interface ApplyOptions extends Timing {
-  /** None: the server's proposal. */
+  /** If empty, the server's proposal is applied. */
   readonly files: readonly string[];
   readonly isDryRun: boolean;
   readonly isApproved: boolean;
@@ -129,7 +129,10 @@ function planText(step: StepRequest): string {
   return `${stepTitle(step)}: grants ${namespace}/${serviceAccount}${probed}`;
 }
 
-/** Hosts wrote the observations, and a hostile host could claim any user's name. So a person reads the grants first. */
+/**
+ * Hosts wrote the observations, and a hostile host could claim any user's name. An operator must
+ * therefore review the grants first.
+ */
 async function promptForApproval(): Promise<void> {
   if (process.stdin.isTTY !== true)
     throw usage(
@@ -144,13 +147,13 @@ async function promptForApproval(): Promise<void> {
   if (!/^y(es)?$/i.test(response.trim())) throw new CommandFailure("nothing was changed");
 }
 
-/** Prints the notes of a step until it has ended. A server that restarts meanwhile is waited for. */
+/** Prints a step's notes until it has ended. Tolerates a server restart. */
 async function awaitStep(
   client: ServerClient,
   terminal: Terminal,
   started: StepView,
 ): Promise<StepView> {
-  // Each answer renews it, because this machine's clock may jump.
+  // Each response renews the deadline, because this machine's clock may jump.
   const deadlineOf = ({ leftMs }: StepView): number => terminal.nowMs() + leftMs + GRACE_MS;
   let untilMs = deadlineOf(started);
   let printed = 0;
@@ -173,7 +176,7 @@ async function awaitStep(
   }
 }
 
-/** Fails unless the pending step ends as the operator asked. */
+/** Fails unless the pending step ends as the operator requested. */
 export async function decideStep(
   client: ServerClient,
   terminal: Terminal,

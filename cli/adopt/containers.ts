@@ -1,11 +1,12 @@
-// Containers during a watch. The kernel counts by address, and Docker or podman give the names.
+// Attributes observed traffic to containers. The kernel counts by address, and Docker or podman
+// supply the names.
 import type { Listener, Observation } from "../../agent/api/operator/observation.ts";
 import type { ContainersLine } from "../../agent/base/net/containers-line.ts";
 import type { CallCounts, Counted } from "./counters.ts";
 
 export class Containers {
   readonly #watch: (address: string) => void;
-  /** By address: every name that it had during the watch. */
+  /** All names that each address had during the observation. */
   readonly #names = new Map<string, Set<string>>();
 
   /** `watch` is called once for each address. */
@@ -13,7 +14,7 @@ export class Containers {
     this.#watch = watch;
   }
 
-  /** `line`: as `meshctl containers` writes it. */
+  /** `line` is one output line of `meshctl containers`. */
   onLine(line: string): void {
     for (const [name, address] of (JSON.parse(line) as ContainersLine).containers) {
       if (!this.#names.has(address)) this.#watch(address);
@@ -28,13 +29,16 @@ export class Containers {
     });
   }
 
-  /** Undefined if several containers had the address: the counts do not tell which one called. */
+  /**
+   * Returns undefined if several containers had the address, because the counts cannot distinguish
+   * them.
+   */
   #nameOf(address: string): string | undefined {
     const [name, other] = this.#names.get(address) ?? [];
     return other === undefined ? name : undefined;
   }
 
-  /** Published ports with their callers, and the containers' own calls. */
+  /** Published ports with their clients, and the containers' own outbound calls. */
   callsIn({ published, ofContainers }: Counted): {
     readonly listeners: readonly Listener[];
     readonly received: CallCounts["received"];
@@ -55,7 +59,7 @@ export class Containers {
         port,
         count,
       })),
-      // A container without a certain name counts as root, and so is admitted by its host's address.
+      // A container without a unique name counts as root, and so is admitted by its host's address.
       opened: ofContainers.map(({ from, to, protocol, port, count }) => {
         const container = this.#nameOf(from);
         return {

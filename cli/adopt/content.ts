@@ -12,7 +12,10 @@ export const servicesOf = (workload: ResourceDocument | undefined): readonly Ser
 export const hasSameContent = (a: ResourceDocument, b: ResourceDocument): boolean =>
   isWithin(a, b) && isWithin(b, a);
 
-/** A resource of the last of `steps` that is not as the plan expects it. `planned`: the stored resources when the plan was made. */
+/**
+ * Returns a resource of the last step that was edited since planning, if any. `planned` holds the
+ * stored resources at planning time.
+ */
 export function editedSince(
   planned: readonly ResourceDocument[],
   steps: readonly StepRequest[],
@@ -28,7 +31,10 @@ export function editedSince(
   });
 }
 
-/** Replacing `part` by `whole` only adds items to lists: hosts, services, ports, rules, callers. */
+/**
+ * True if replacing `part` by `whole` only adds items to lists: hosts, services, ports, rules,
+ * clients.
+ */
 export function isWithin(part: ResourceDocument, whole: ResourceDocument): boolean {
   const contentOf = (document: ResourceDocument) => {
     const { metadata, spec } = document;

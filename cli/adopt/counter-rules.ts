@@ -1,10 +1,12 @@
-// The rules by which the kernel counts calls. They have no verdict and change no packet. Each text is one line, because nft reads commands line by line.
-// No payload is stored: rules compare a connection's first bytes with constants, and count the port in the set of that protocol.
+// Generates the nftables rules that count connections for `meshctl adopt --observe`. They have no
+// verdict and change no packet. Each text is one line, because nft reads commands line by line. No
+// payload is stored: the rules compare a connection's first bytes with constants, and count the
+// port in the matching protocol's set.
 import { OPENINGS, type Opening } from "../../agent/api/operator/observation.ts";
 
-/** Elements of one set. Further callers are not noted. */
+/** Capacity of one set. Further clients are not recorded. */
 const SIZE = 65_535;
-/** The first of the ports that the kernel gives to clients (ip_local_port_range). */
+/** The first ephemeral port (ip_local_port_range). */
 export const EPHEMERAL_FIRST = 32_768;
 const FAMILIES = [
   { digit: "4", ip: "ip", type: "ipv4_addr" },
@@ -12,7 +14,10 @@ const FAMILIES = [
 ] as const;
 type Family = (typeof FAMILIES)[number];
 const SYN = "tcp flags & (syn | ack) == syn";
-/** In 32-bit words: TCP's header without options, and with timestamps. Data of an established connection rarely has another. */
+/**
+ * TCP header lengths in 32-bit words: without options, and with timestamps. Data packets rarely
+ * have another length.
+ */
 const HEADER_WORDS = [5, 8];
 
 const BEGINS_WITH: readonly (readonly [Opening, string])[] = [
@@ -30,7 +35,7 @@ const each = (rules: (family: Family) => readonly string[]): string =>
 const chain = (name: string, hook: string, priority: number, rules: string): string =>
   `chain ${name} { type filter hook ${hook} priority ${priority}; policy accept; ${rules} };`;
 
-/** `ip`: the family's word in nft. */
+/** `ip` is nft's keyword for the address family. */
 const KEYS = {
   out: (ip: string) => `meta skuid . ${ip} daddr . tcp dport`,
   sent: (ip: string) => `meta skuid . ${ip} daddr . udp dport`,
@@ -44,7 +49,10 @@ const KEYS = {
 const count = (set: keyof typeof KEYS, { digit, ip }: Family): string =>
   `add @${set}${digit} { ${KEYS[set](ip)} counter };`;
 
-/** Calls are counted before and behind all rules that change a packet's addresses, so a caller that the firewall drops does not count. */
+/**
+ * Counts outbound calls before any NAT rule and inbound calls after all rules, so a client that the
+ * firewall drops does not count.
+ */
 export const tableText = (table: string): string =>
   [
     `table inet ${table} { flags owner;`,
@@ -70,13 +78,15 @@ export const tableText = (table: string): string =>
     "}",
   ].join(" ");
 
-/** A server's answers to clients' ports are no calls. */
+/** UDP to an ephemeral port is a server's reply, not a call. */
 const outboundRules = (family: Family): readonly string[] => [
   `${SYN} ${count("out", family)}`,
   `udp dport < ${EPHEMERAL_FIRST} ${count("sent", family)}`,
 ];
 
-/** A load of bytes beyond the packet ends a rule, so this matches packets with data. */
+/**
+ * Matches packets with payload, because a load beyond the end of the packet makes the rule fail.
+ */
 const withData = (words: number): string => `tcp doff ${words} @th,${words * 32},8 <= 255`;
 
 /** A connection is in `fresh` from its first packet until either end sends data. */
@@ -114,8 +124,11 @@ function openingRules(): string {
   return [...rules, "add @began_other { tcp dport counter };"].join(" ");
 }
 
-/** Counts calls that nat leads to a container. The sets `held` note connections that are older than the watch, which the host's list of sockets
- *  does not show. These rules would switch conntrack on, so only hosts with containers get them. */
+/**
+ * Counts calls that NAT forwards to a container. The sets `heldin` and `heldout` record connections
+ * older than the observation, which the host's socket list omits. These rules would enable
+ * conntrack, so only hosts with containers get them.
+ */
 export const publishedText = (table: string): string =>
   [
     `table inet ${table} { flags owner;`,

@@ -1,5 +1,7 @@
-// The kernel counts who calls whom: a table of nftables without a verdict, owned by a process of nft. When that process ends, for whatever reason, the
-// kernel removes the table (`flags owner`, Linux 5.12, nft 1.0). Calls of a millisecond are counted too, which a look at open sockets would miss.
+// Counts connections per client and server in the kernel, with an nftables table that has no
+// verdicts. An nft process owns the table, and the kernel removes it whenever that process exits
+// (`flags owner`, Linux 5.12, nft 1.0). This also counts millisecond connections, which polling
+// open sockets would miss.
 import { type ChildProcess, spawn } from "node:child_process";
 import { OPENINGS, type Opening } from "../../agent/api/operator/observation.ts";
 import { type ListedTable, parseListing } from "../../agent/base/format/nft-listing.ts";
@@ -7,7 +9,7 @@ import { CommandFailure } from "../base/failure.ts";
 import { runProgram } from "../check/reading/program.ts";
 import { publishedText, tableText } from "./counter-rules.ts";
 
-/** Two watches do not meet. */
+/** Includes the pid, so that concurrent observations do not collide. */
 const TABLE = `ironmesh_observed_${process.pid}`;
 
 type Protocol = "tcp" | "udp";
@@ -22,7 +24,7 @@ export interface CallCounts {
   }[];
   readonly opened: readonly {
     readonly uid: number;
-    /** Absent: TCP. */
+    /** Default: TCP. */
     readonly protocol?: Protocol;
     readonly to: string;
     readonly port: number;
@@ -35,7 +37,7 @@ export interface ContainerCall {
   readonly from: string;
   readonly to: string;
   readonly protocol: Protocol;
-  /** As the caller dialled it. */
+  /** The port that the client dialled, before NAT. */
   readonly port: number;
   readonly count: number;
 }
@@ -68,14 +70,15 @@ export class TrafficCounters {
     };
     owner.stderr?.setEncoding("utf8").on("data", note);
     owner.on("error", ({ message }) => note(message));
-    owner.stdin?.on("error", () => {}); // it has ended, which the next question tells
+    owner.stdin?.on("error", () => {}); // nft has exited; the next listing reports that
   }
 
-  /** Resolves when calls are counted. Rejects where this kernel, or its nft, cannot. */
+  /** Resolves when counting has started. Rejects if this kernel or its nft cannot count. */
   static async start(): Promise<TrafficCounters> {
     const PATH = `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin`;
     const env = { ...process.env, PATH };
-    // Ctrl-C and service managers signal all that runs here; this one ends with its input, after the last question.
+    // Ctrl-C and service managers signal the whole process group. nft ignores them and exits when
+    // its input closes, after the last listing.
     const command = ["-c", "trap '' INT TERM; exec nft -i"];
     const counters = new TrafficCounters(
       spawn("sh", command, { stdio: ["pipe", "ignore", "pipe"], env }),
@@ -83,7 +86,7 @@ export class TrafficCounters {
     counters.#send(tableText(TABLE));
     for (let waited = 0; (await counters.#list()) === undefined; waited += 50) {
       const hasFailed = waited >= NFT_TIMEOUT_MS || counters.#stderr !== "";
-      await new Promise((resolve) => setTimeout(resolve, 50)); // the rest of what it says comes, too
+      await new Promise((resolve) => setTimeout(resolve, 50)); // also lets the rest of its error output arrive
       if (!hasFailed) continue;
       counters.stop();
       const [first = "nft does not answer"] = counters.#stderr.trim().split("\n");
@@ -99,7 +102,7 @@ export class TrafficCounters {
     this.#owner.stdin?.write(`${line}\n`);
   }
 
-  /** Ports whose datagrams are counted from now on. */
+  /** Sets the ports whose datagrams are counted. */
   watchDatagrams(ports: readonly number[]): void {
     const text = [...new Set(ports)].sort((a, b) => a - b).join(", ");
     if (text === this.#udp) return;
@@ -108,7 +111,7 @@ export class TrafficCounters {
     if (text !== "") this.#send(`add element inet ${TABLE} datagrams { ${text} }`);
   }
 
-  /** Calls to and from this container are counted from now on. */
+  /** Starts counting calls to and from this container. */
   watchContainer(address: string): void {
     if (!this.#hasContainers) this.#send(publishedText(TABLE));
     this.#hasContainers = true;
@@ -129,7 +132,9 @@ export class TrafficCounters {
   }
 }
 
-/** Lists again after a failure: Ctrl-C ends a running nft too, and a busy host may need longer. */
+/**
+ * Retries once after a failure: Ctrl-C also kills a running nft, and a busy host may need longer.
+ */
 export async function readCounters(
   list: (withinMs: number) => Promise<string | undefined>,
 ): Promise<Counted> {
@@ -146,7 +151,10 @@ export async function readCounters(
 const protocolOf = (word: string | undefined): Protocol =>
   word === "udp" || word === "17" ? "udp" : "tcp";
 
-/** `held` counts packets, so each of them counts as one call, and only if no first packet was seen. */
+/**
+ * `established` counts packets, so each entry counts as one call, and only if no first packet was
+ * seen.
+ */
 function withEstablished(
   begun: readonly ContainerCall[],
   established: readonly ContainerCall[],
@@ -160,7 +168,7 @@ function withEstablished(
 }
 
 function countedIn({ sets }: ListedTable): Counted {
-  /** Of both families. */
+  /** The set's elements of both address families. */
   const elements = (wanted: string) =>
     [wanted, `${wanted}4`, `${wanted}6`]
       .flatMap((name) => sets.get(name) ?? [])

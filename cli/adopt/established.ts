@@ -1,15 +1,16 @@
-// Connections that were there before the kernel began to count: replication and pools of databases hold theirs for weeks, and need them again.
+// Reads the connections that were established before counting began. Database pools and replication
+// keep theirs open for weeks, and must be allowed to reconnect.
 import { addressOf } from "../check/reading/sockets.ts";
 import { readText } from "../host/text.ts";
 import type { CallCounts } from "./counters.ts";
 
 const ESTABLISHED = "01";
-/** A dual-stack socket shows an IPv4 peer behind this prefix (::ffff:0:0/96). */
+/** The prefix of an IPv4 peer on a dual-stack socket (::ffff:0:0/96). */
 const MAPPED = /^0{16}FFFF0000(?=.{8}$)/;
 const ROW =
   /^ *[0-9]+: [0-9A-F]+:([0-9A-F]{4}) ([0-9A-F]+):([0-9A-F]{4}) ([0-9A-F]{2}) \S+ \S+ \S+ +([0-9]+) /gm;
 
-/** `isServed`: a program of this host listens on that port. */
+/** `isServed` returns true if a program of this host listens on that port. */
 export function readEstablished(isServed: (port: number) => boolean): CallCounts {
   return establishedIn(
     ["tcp", "tcp6"].map((table) => readText(`/proc/net/${table}`) ?? "").join("\n"),
@@ -17,7 +18,7 @@ export function readEstablished(isServed: (port: number) => boolean): CallCounts
   );
 }
 
-/** `text`: as /proc/net/tcp has it (proc_net(5)). */
+/** `text` is in the format of /proc/net/tcp (proc_net(5)). */
 export function establishedIn(text: string, isServed: (port: number) => boolean): CallCounts {
   const received: CallCounts["received"][number][] = [];
   const opened: CallCounts["opened"][number][] = [];
@@ -32,7 +33,7 @@ export function establishedIn(text: string, isServed: (port: number) => boolean)
   return { received, opened };
 }
 
-/** What was counted, and once what stood before. */
+/** Adds the previously established connections that were not counted since. */
 export function withEstablished(counted: CallCounts, before: CallCounts): CallCounts {
   const merge = <Call extends { readonly count: number }>(
     calls: readonly Call[],

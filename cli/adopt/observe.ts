@@ -1,4 +1,5 @@
-// Watches this host, and changes nothing: who listens (proc(5)), and who calls whom (counters.ts).
+// Observes this host without changing anything: its listening programs (proc(5)) and their
+// connections (counters.ts).
 import { networkInterfaces } from "node:os";
 import {
   LISTENERS_MAX,
@@ -14,7 +15,9 @@ import { EPHEMERAL_FIRST } from "./counter-rules.ts";
 import type { CallCounts, Counted, TrafficCounters } from "./counters.ts";
 import { readEstablished, withEstablished } from "./established.ts";
 
-/** A look takes some 10 ms on a host with 300 processes; where it takes longer, there are fewer. */
+/**
+ * A poll takes about 10 ms on a host with 300 processes. Where it takes longer, the interval grows.
+ */
 const POLL_INTERVAL_MS = 5_000;
 const SHARE_OF_TIME = 0.02;
 
@@ -22,19 +25,22 @@ export interface ObserveDeps {
   readonly counters: TrafficCounters;
   readonly containers: Containers;
   nowMs(): number;
-  /** Resolves sooner when the watch is to end. */
+  /** Resolves early when the observation is stopped. */
   sleep(ms: number): Promise<void>;
   readonly isOver: () => boolean;
-  /** Ports of this host's apps that Workloads have, as `tcp 8080`. */
+  /** App ports of this host that Workloads already declare, such as `tcp 8080`. */
   declared(): Promise<ReadonlySet<string>>;
-  /** What was seen so far, after each look. */
+  /** Receives the observation so far, after each poll. */
   onProgress(seen: Observation): void;
 }
 
 export interface ObserveConfig {
   readonly host: string;
   readonly forMs: number;
-  /** The agent's own ports and calls need no policy, whatever its executable is named. Undefined: the host has not joined. */
+  /**
+   * The agent's own ports and calls need no policy, regardless of its executable's name. Undefined
+   * if the host has not joined.
+   */
   readonly agentUid: number | undefined;
 }
 
@@ -91,11 +97,14 @@ export async function observe(
   }
 }
 
-/** A UDP socket on such a port is a client's, and has another number next time. */
+/** A UDP socket on an ephemeral port belongs to a client, and has a different port next time. */
 const isServing = ({ protocol, port }: Listening): boolean =>
   protocol === "tcp" || port < EPHEMERAL_FIRST;
 
-/** Adds each port's first bytes. A container stands for the proxy of its published port. `declared`: see ObserveDeps. */
+/**
+ * Adds the protocols detected from each port's first bytes. A container replaces the proxy of its
+ * published port. For `declared`, see ObserveDeps.
+ */
 function described(
   listeners: readonly Listener[],
   counted: Counted,
@@ -117,7 +126,7 @@ function described(
     });
 }
 
-/** What comes for a port on which nobody listens is no call of a service. */
+/** Drops inbound traffic to ports on which nothing listens. */
 function callsAmong(
   { received, opened }: CallCounts,
   listeners: readonly Listener[],
@@ -130,7 +139,7 @@ function callsAmong(
   };
 }
 
-/** One for each port and user. */
+/** Returns one listener for each port and user. */
 export function gather(
   listening: readonly Listening[],
   processes: readonly Process[],
@@ -156,13 +165,13 @@ export function gather(
   return [...found.values()];
 }
 
-/** The innermost one: `postgresql@15-main.service`. */
+/** The process's innermost systemd service, such as `postgresql@15-main.service`. */
 const unitOf = (pid: number): string | undefined =>
   readText(`/proc/${pid}/cgroup`)
     ?.match(/[^/\n]+\.service/g)
     ?.at(-1);
 
-/** getent(1) */
+/** Exit code of getent(1). */
 const NO_SUCH_USER = 2;
 
 class UserNames {
@@ -172,7 +181,8 @@ class UserNames {
     if (!this.#known.has(uid)) {
       const lookUp = () => run("getent", "passwd", `${uid}`);
       const first = lookUp();
-      // Ctrl-C also ends a getent that is running, and the user would then be proposed by number.
+      // Retry once: Ctrl-C also kills a running getent, and the proposal would then name the user
+      // by number.
       const isConclusive = first.out !== "" || first.code === NO_SUCH_USER;
       const [name = ""] = (isConclusive ? first : lookUp()).out.split(":");
       this.#known.set(uid, name === "" ? undefined : name);

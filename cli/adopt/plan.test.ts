@@ -1,3 +1,4 @@
+// Tests how `meshctl adopt` splits a proposal into ordered, resumable steps.
 import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { canonicalJson, refOf } from "../../agent/api/resource.ts";
@@ -52,7 +53,7 @@ function after(steps: readonly StepRequest[]): readonly ResourceDocument[] {
   return [...mesh.values()];
 }
 
-test("callers get their identities first, then services follow host by host", () => {
+test("clients get their identities first, then services are adopted host by host", () => {
   const steps = plan();
   expect(steps.map(stepTitle)).toEqual([
     ...["the identity db on a", "the identity db on b", "the identity app on c"],
@@ -68,7 +69,7 @@ test("a run that stopped at any step resumes with that step", () => {
     expect(plan(after(steps.slice(0, done)))).toEqual(steps.slice(done));
 });
 
-test("a port is probed in its protocol, by the callers that its policy admits", () => {
+test("a port is probed in its protocol, from the clients that its policy allows", () => {
   const [, , , main, stats] = plan();
   expect(main).toMatchObject({
     ports: [{ port: 5432, kind: "postgres" }],
@@ -88,13 +89,13 @@ test("a stored resource with other content is not overwritten", () => {
   expect(() => plan(edited)).toThrow("AuthorizationPolicy default/db exists with other content");
 });
 
-test("a host that is not connected, or a resource of no Workload, stops the plan before its first step", () => {
+test("planning fails for a disconnected host, or a resource that belongs to no Workload", () => {
   expect(() => plan([], TEXT.replace("hosts: [c]", "hosts: [d]"))).toThrow("d, whose agent is not");
   const forAll = TEXT.replace("  selector: { matchLabels: { app: db } }\n", "");
   expect(() => plan([], forAll)).toThrow("cannot adopt AuthorizationPolicy default/db");
 });
 
-test("a proposed name reaches no stored app that the steps do not list", () => {
+test("planning fails if a proposed label or service name matches a stored workload outside the plan", () => {
   const other = (labels: string, service: string) =>
     read(`
 apiVersion: ironmesh.dev/v1

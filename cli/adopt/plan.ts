@@ -1,6 +1,9 @@
-// Cuts a proposal into steps that each change one host. Pure. The steps lead from what the mesh has to exactly the file, so a second run resumes.
-// Callers get their identities first, because the policies admit them by name. Then each Workload's first host takes it service by service. Its other
-// hosts follow one at a time, each with all services, because the hosts of one Workload share its list of services.
+// Splits a proposal into steps that each change one host. Pure. The steps lead from the mesh's
+// current state to exactly the file, so a second run resumes.
+//
+// Clients get their identities first, because the policies admit them by name. Then each Workload's
+// first host is adopted service by service. Its other hosts follow one at a time with all services,
+// because the hosts of a Workload share its list of services.
 
 import {
   canonicalJson,
@@ -51,7 +54,10 @@ export function planSteps(
   return plan.steps;
 }
 
-/** Hosts choose the names in a proposal. A name must not open, close or join an app that the steps do not list and do not probe. */
+/**
+ * Hosts choose the names in a proposal. Throws if a name would open, close or join an app that the
+ * steps neither list nor probe.
+ */
 function checkReach(
   document: ResourceDocument,
   wanted: readonly ResourceDocument[],
@@ -128,7 +134,7 @@ class Plan {
       );
   }
 
-  /** Whether a policy may admit it by its identity. */
+  /** Whether a policy may admit the workload by its identity. */
   isCaller(workload: ResourceDocument): boolean {
     const names = (policy: ResourceDocument): boolean =>
       allowRules([policy]).some(
@@ -180,7 +186,7 @@ class Plan {
     return stored !== undefined && accountOf(stored) === accountOf(workload) ? hostsOf(stored) : [];
   }
 
-  /** `services`: those that are new on the host. */
+  /** `services` are those that are new on the host. */
   #add(host: string, workload: ResourceDocument, services: readonly Service[]): void {
     if (!this.#neighbours.addresses.has(host))
       throw new CommandFailure(
@@ -193,7 +199,7 @@ class Plan {
       this.#hostsOf(placeholder).join() === host &&
       servicesOf(this.#mesh.get(refOf(placeholder))).length === 0;
     const policies = this.#wanted.filter((one) => selects(one, workload));
-    // A port is guarded from the moment it is declared.
+    // A port's policies are applied in the same step that declares it.
     const put = [
       workload,
       ...(services.length === 0 ? [] : policies.filter((one) => !this.has(one))),
@@ -209,7 +215,7 @@ class Plan {
   }
 }
 
-/** The Workload on some of its hosts, in the file's order, with some of its services. */
+/** The Workload restricted to some of its hosts (in the file's order) and some of its services. */
 function partOf(
   workload: ResourceDocument,
   hosts: readonly string[],
@@ -220,7 +226,7 @@ function partOf(
   return { ...workload, spec: services.length === 0 ? spec : { ...spec, services } };
 }
 
-/** Gives a host the Workload's identity until the host takes the Workload's services too. */
+/** A temporary Workload that gives a host the identity until the host also gets the services. */
 function placeholderOf(workload: ResourceDocument, host: string): ResourceDocument {
   const label = hostLabel(host);
   const name = `${workload.metadata.name.slice(0, 59 - label.length)}-on-${label}`;

@@ -1,4 +1,5 @@
-// How one step is checked: which callers probe which port, and in which protocol. All of it is read from the resources, so edits of a proposal count.
+// Derives the checks of one step: which clients probe which port, and in which protocol. Everything
+// is read from the resources, so edits to a proposal take effect.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { readAuthorizationPolicy, readWorkload } from "../../agent/api/resource.ts";
@@ -14,7 +15,7 @@ import {
 } from "../../agent/api/session/adoption.ts";
 import { isLoopback } from "../../agent/base/net/ip-text.ts";
 
-/** Each host that probes costs the mesh two more versions. */
+/** Each probing host costs the mesh two more configuration versions. */
 const OTHER_HOSTS_MAX = 3;
 const PROBES_OF_PORT_MAX = 4;
 const POSTGRES_PORTS = [5432, 5433, 6432];
@@ -36,7 +37,7 @@ export const hostsOf = (workload: ResourceDocument): readonly string[] =>
 export const accountOf = (workload: ResourceDocument): string =>
   `${workload.metadata.namespace}/${readWorkload(workload).serviceAccount}`;
 
-/** `NAMESPACE/ACCOUNT` of the callers that a policy's rule names. */
+/** `NAMESPACE/ACCOUNT` of the clients that a policy's rule names. */
 export const accountsIn = (rule: Rule, namespace: string): readonly string[] =>
   (rule.from ?? [])
     .flatMap(({ source }) => source?.serviceAccounts ?? [])
@@ -47,14 +48,14 @@ const addressesIn = (rule: Rule): readonly string[] =>
     .flatMap(({ source }) => source?.ipBlocks ?? [])
     .map((block) => block.split("/")[0] ?? "");
 
-/** Of the policies that admit callers. */
+/** The rules of all ALLOW policies. */
 export const allowRules = (policies: readonly ResourceDocument[]): readonly Rule[] =>
   policies
     .filter(({ kind }) => kind === "AuthorizationPolicy")
     .map(readAuthorizationPolicy)
     .flatMap(({ action = "ALLOW", rules = [] }) => (action === "ALLOW" ? rules : []));
 
-/** `guards`: the policies that select the workload. */
+/** `policies` are those that select the workload. */
 export function checksOf(
   { host, namespace, services }: { host: string; namespace: string; services: readonly Service[] },
   policies: readonly ResourceDocument[],
@@ -103,7 +104,7 @@ export function checksOf(
   };
 }
 
-/** A rule that also names paths, methods or conditions might refuse a probe on purpose. */
+/** A rule that also names paths, methods or conditions might deny a probe on purpose. */
 function admitsAllOf({ to, when }: Rule, port: number): boolean {
   const hasPort = ({ operation = {} }: NonNullable<Rule["to"]>[number]): boolean =>
     Object.keys(operation).join() === "ports" && (operation.ports ?? []).map(Number).includes(port);

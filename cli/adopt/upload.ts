@@ -1,4 +1,5 @@
-// Sends an observation to the config servers, with the host's own certificate. The dashboard and `meshctl adopt` read the proposal from there.
+// Uploads an observation to the config servers, authenticated by the host's certificate. The
+// dashboard and `meshctl adopt` read the proposal from there.
 import { OBSERVATION_PATH, type Observation } from "../../agent/api/operator/observation.ts";
 import type { ApiError } from "../../agent/api/session/session.ts";
 import { exchange } from "../client/exchange.ts";
@@ -6,12 +7,12 @@ import { dialServer, parseServerUrl } from "../client/server-connection.ts";
 import { readHostFiles } from "../host/state.ts";
 
 const RESPONSE_TIMEOUT_MS = 10_000;
-/** A port with this many callers is proposed as open, so further ones change nothing. */
+/** A port with this many clients is proposed as open, so further ones change nothing. */
 const CALLERS_OF_PORT_MAX = 1_024;
 
-/** Undefined: a server has stored it. Otherwise the reason. Never rejects. */
+/** Resolves to undefined if a server stored it, otherwise to the reason. Never rejects. */
 export async function upload(stateDir: string, seen: Observation): Promise<string | undefined> {
-  const files = readHostFiles(stateDir); // each time: the agent renews the certificate
+  const files = readHostFiles(stateDir); // read each time, because the agent renews the certificate
   if (files?.ok !== true || files.value.own === undefined)
     return `cannot read this host's certificate in ${stateDir}`;
   const { servers, rootsPem, own } = files.value;

@@ -1,4 +1,5 @@
-// `meshctl adopt --observe`: wires the watch to the kernel, the container runtimes, a file and the server.
+// Implements `meshctl adopt --observe`: wires the observation to the kernel, the container
+// runtimes, a file and the server.
 import { renameSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { isHostName, type Observation } from "../../agent/api/operator/observation.ts";
@@ -69,7 +70,7 @@ export async function watch(cli: CommandContext, given: WatchOptions): Promise<O
   }
 }
 
-/** No later upload makes up for this one. */
+/** Retries, because no later upload makes up for the last one. */
 async function uploadLast(stateDir: string, seen: Observation): Promise<string | undefined> {
   for (let tries = 1; ; tries++) {
     const failure = await upload(stateDir, seen);
@@ -95,7 +96,7 @@ function sleep(ms: number, signal: AbortSignal): Promise<void> {
   });
 }
 
-/** None where no agent answers: the host has not joined. */
+/** Empty if no agent responds, as on a host that has not joined. */
 async function declaredPorts(admin: string | undefined): Promise<ReadonlySet<string>> {
   const snapshot = await new AdminClient(admin).snapshot().catch(() => undefined);
   const ports = snapshot?.workloads.flatMap((one) => one.ports) ?? [];
@@ -104,7 +105,7 @@ async function declaredPorts(admin: string | undefined): Promise<ReadonlySet<str
   );
 }
 
-/** Whole, or as it was: a watch of days must not lose all to a full disk. */
+/** Writes atomically, so that a full disk cannot destroy days of observation. */
 function saveObservation(file: string, seen: Observation): void {
   writeFileSync(`${file}.new`, `${JSON.stringify(seen, undefined, 1)}\n`, { mode: 0o600 });
   renameSync(`${file}.new`, file);

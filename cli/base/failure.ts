@@ -1,11 +1,11 @@
-// What ends a command: told in one place (cli/run.ts), with the next action and an exit code.
+// The error that ends a command, with a remedy and an exit code. cli/run.ts prints it.
 
 export const EXIT_FAILED = 1;
 export const EXIT_USAGE = 2;
 
 export class CommandFailure extends Error {
   readonly exitCode: number;
-  /** What to do now; printed on a line of its own. */
+  /** The remedy, printed on its own line. */
   readonly next: string | undefined;
 
   constructor(message: string, next?: string, exitCode = EXIT_FAILED) {

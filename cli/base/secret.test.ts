@@ -1,4 +1,5 @@
-// `meshctl secret` against a real server: the hosts that need a certificate get it, and nobody else ever sees the key.
+// Tests `meshctl secret` against a real server. Only the hosts that need a certificate receive its
+// private key.
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -48,7 +49,7 @@ const gateway = (credentialName: string) => ({
 });
 
 let mesh: ReportingMesh;
-/** What each host holds, as its session told it. */
+/** The secrets that each host last received over its session. */
 const received = new Map<string, readonly HostCredential[]>();
 
 beforeAll(async () => {
@@ -80,7 +81,7 @@ const namesAt = async (host: string): Promise<string[] | undefined> => {
   return received.get(host)?.map(({ name }) => name);
 };
 
-test("only hosts whose agents serve a Gateway that names it get the certificate, and get its successor", async () => {
+test("only hosts that serve a Gateway naming the secret receive it and its replacement", async () => {
   const created = await meshctl("secret", "create", "shop", ...files);
   expect(created.out).toBe("secret shop is created, for edge-1");
   await eventually("it has come", async () => (await namesAt("edge-1"))?.length === 1);
@@ -94,7 +95,7 @@ test("only hosts whose agents serve a Gateway that names it get the certificate,
   expect(await namesAt("edge-1")).toEqual(["shop"]);
 });
 
-test("Secrets of Kubernetes are taken as they are printed, with authorities where Istio looks for them", async () => {
+test("Kubernetes Secrets are imported as printed, including Istio's -cacert secret", async () => {
   const base64 = (text: string): string => Buffer.from(text).toString("base64");
   const secret = (name: string, data: object) => ({
     ...{ apiVersion: "v1", kind: "Secret", metadata: { name, namespace: "istio-system" }, data },
@@ -111,7 +112,7 @@ test("Secrets of Kubernetes are taken as they are printed, with authorities wher
     stdin: JSON.stringify(list),
   });
   expect([exitCode, out.split("\n").length]).toEqual([0, 2]);
-  // The server sends each secret by itself.
+  // The server sends each secret separately.
   await eventually("both have come", async () => (await namesAt("edge-1"))?.length === 2);
   expect(await namesAt("edge-1")).toEqual(["shop", "shop-cacert"]);
   const revoked = secret("shop", { ...list.items[0]?.data, "ca.crl": "" });
@@ -122,7 +123,7 @@ test("Secrets of Kubernetes are taken as they are printed, with authorities wher
   expect([refused.exitCode, refused.err]).toEqual([2, expect.stringContaining("caCrl")]);
 });
 
-test("a ConfigMap of Kubernetes gives authorities, in plain text", async () => {
+test("CA certificates are imported from a Kubernetes ConfigMap in plain text", async () => {
   const map = (name: string, data: object) => ({
     ...{ apiVersion: "v1", kind: "ConfigMap", metadata: { name }, data },
   });
@@ -140,7 +141,7 @@ test("a ConfigMap of Kubernetes gives authorities, in plain text", async () => {
   ]);
 });
 
-test("no list, resource, audit or file of the server shows a key", async () => {
+test("no listing, resource, audit entry or server database contains a private key", async () => {
   await meshctl("secret", "create", "shop", ...files);
   const listed = await meshctl("secret", "list");
   expect(listed.out).toMatch(/^shop +shop\.example\.com +test root +60d +edge-1 +/m);
@@ -159,7 +160,7 @@ test("no list, resource, audit or file of the server shows a key", async () => {
       expect(readFileSync(join(stateDir, name)).includes(secretKey)).toBe(false);
 });
 
-test("a certificate that ends within two weeks is told by status, and one that no host needs is not", async () => {
+test("status warns of a certificate that expires within two weeks, unless no host uses it", async () => {
   expect((await meshctl("status")).err).toBe("");
   const short = await testLeaf(ca, ["shop.example.com"], 9 * DAY);
   const soon = [
@@ -172,7 +173,7 @@ test("a certificate that ends within two weeks is told by status, and one that n
   expect((await meshctl("status")).err).toContain("the certificate of secret shop ends in 9d");
 });
 
-test("hosts give up what is deleted or what no Gateway names any more", async () => {
+test("hosts drop a secret that is deleted or that no Gateway names any more", async () => {
   await meshctl("secret", "create", "shop", ...files);
   // The server sends credentials after the version that needs them.
   const untilIt = (has: boolean): Promise<true> =>

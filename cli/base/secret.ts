@@ -1,12 +1,16 @@
-// Where commands take secrets from: a file, standard input or a prompt without echo; never an argument or the environment.
+// Reads secrets for commands from a file, standard input or a prompt without echo. Never from an
+// argument or the environment.
 import { readFileSync, statSync } from "node:fs";
 import { CommandFailure, usage } from "./failure.ts";
 import type { Terminal } from "./terminal.ts";
 
-/** Of a token that was given where its file's name belongs: it must not be repeated on the terminal or in a log. */
+/**
+ * Matches a token that was passed in place of a file name. It must not be echoed to the terminal or
+ * a log.
+ */
 const LOOKS_SECRET = /^(?:im1\.|[A-Za-z0-9_-]{40,}$)/;
 
-/** `file`: `-` or nothing for standard input. `what` names the secret in the prompt. */
+/** `file` is `-` or undefined for standard input. `label` names the secret in the prompt. */
 export async function readSecret(
   terminal: Terminal,
   label: string,
@@ -21,7 +25,7 @@ export async function readSecret(
           "everyone on this host could read it there: revoke it, then give the new one by a file or standard input",
         )
       : usage(`there is no file ${file}`, "--token-file names a file that holds the token, or -");
-  // A pipe or terminal has no mode that matters.
+  // The mode of a pipe or terminal is irrelevant.
   if (stats.isFile() && (stats.mode & 0o077) !== 0)
     throw new CommandFailure(
       `${file} can be used by others than its owner (mode ${(stats.mode & 0o777).toString(8)})`,

@@ -1,26 +1,26 @@
-// Where a command reads and writes: the process's own streams, or a test's.
+// A command's input and output: the process's own streams, or a test's.
 
 export interface Terminal {
-  /** A line (or several) for standard output. */
+  /** Writes one or more lines to standard output. */
   out(text: string): void;
-  /** A line for standard error: progress, warnings, what went wrong. */
+  /** Writes a line to standard error: progress, warnings and errors. */
   err(text: string): void;
-  /** Standard output has no reader any more. */
+  /** True once standard output has no reader. */
   readonly isOutClosed?: boolean;
   readonly isColour: boolean;
   readonly env: Readonly<Record<string, string | undefined>>;
   readStdin(): Promise<string>;
-  /** A line typed at a prompt that does not show it; all of standard input where that is no terminal. */
+  /** Prompts for a line without echo. If standard input is not a terminal, reads all of it. */
   readSecret(label: string): Promise<string>;
   nowMs(): number;
   sleep(ms: number): Promise<void>;
 }
 
-/** The process's own. Colour only for people: on a TTY, without NO_COLOR (no-color.org). */
+/** The process's own streams. Colour is used only on a TTY without NO_COLOR (no-color.org). */
 export function processTerminal(): Terminal {
   let isOutClosed = false;
   const { stdout, stderr, stdin, env } = process;
-  // The reader of the pipe has left, as in `meshctl tap | head`.
+  // The pipe's reader has exited, as in `meshctl tap | head`.
   stdout.on("error", (cause: NodeJS.ErrnoException) => {
     if (cause.code !== "EPIPE") throw cause;
     isOutClosed = true;
@@ -51,7 +51,10 @@ const ENDS: readonly string[] = ["\r", "\n", "\u0004"];
 const ERASES: readonly string[] = ["\b", "\u007f"];
 const EXIT_INTERRUPTED = 130;
 
-/** In raw mode: the terminal shows nothing, and takes lines longer than the 4,095 bytes of its ordinary mode. */
+/**
+ * Uses raw mode, which disables echo and allows lines longer than the 4,095 bytes of canonical
+ * mode.
+ */
 async function typeSecret(label: string): Promise<string> {
   const { stdin, stderr } = process;
   stderr.write(`${label} (not shown): `);

@@ -1,5 +1,5 @@
-// Written into the executable by build.ts (--define); a run from source says so. Plain `process.env.NAME` reads: only those are
-// replaced.
+// Version and commit, which build.ts embeds with --define. A run from source gets the defaults.
+// Only plain `process.env.NAME` reads are replaced.
 declare global {
   namespace NodeJS {
     interface ProcessEnv {

@@ -1,5 +1,5 @@
-// Runs one wave of a canary upgrade: start the new build on trial, observe it, then keep it or revert.
-// If this process ends or loses the server, each host reverts at its own deadline.
+// Runs one wave of a canary upgrade: starts the new build, observes it, then confirms or reverts
+// it. If this process exits or loses the server, each host reverts at its own deadline.
 import {
   type HostTraffic,
   type HostUpgrade,
@@ -29,10 +29,10 @@ export interface CanaryDeps {
 const SWITCH_WITHIN_MS = 60_000;
 const SWITCH_POLL_MS = 1_000;
 const OBSERVE_POLL_MS = 5_000;
-/** A window of traffic ends up to this long ago. */
+/** A traffic window can end up to this long before now. */
 const TRAFFIC_LAG_MS = 10_000;
 const SILENCE_MAX_MS = 15_000;
-/** A trial lasts this much longer than the observation, so that `keep` arrives in time. */
+/** A canary lasts this much longer than the observation, so that `keep` arrives in time. */
 const CANARY_MARGIN_MS = 120_000;
 const LINES_MAX = 10;
 
@@ -116,7 +116,7 @@ export class CanaryWave {
     return [];
   }
 
-  /** Also records in `heardAtMs` that the host has reported. */
+  /** Returns the host's problems. Also records the time of its report in `reportedAtMs`. */
   #problemsOf(one: HostUpgrade, reportedAtMs: Map<string, number>): readonly string[] {
     const { host, report, error } = one;
     const nowMs = this.#deps.terminal.nowMs();
@@ -139,7 +139,8 @@ export class CanaryWave {
     let ordered = new Set<string>();
     const stuck = new Map<string, string>();
     while (left.length > 0 && terminal.nowMs() < untilMs) {
-      // An order is sent only to a host that answers, because each order is a line in the audit.
+      // `revert` is sent only to a host that responds, because each order adds a line to the audit
+      // log.
       const hosts = await this.#order(
         (_, host) => ({ action: ordered.has(host) ? "revert" : "report" }),
         left,
@@ -181,7 +182,7 @@ export class CanaryWave {
     return this.#deps.client.hostTraffic({ hosts: [...this.#builds.keys()], windowSeconds });
   }
 
-  /** A server that cannot be reached counts as silence of every host. */
+  /** If the server is unreachable, every host counts as silent. */
   async #order(
     orderOf: (build: string, host: string) => UpgradeOrder,
     hosts: readonly string[] = [...this.#builds.keys()],
@@ -193,7 +194,7 @@ export class CanaryWave {
     try {
       return (await this.#deps.client.orderUpgrades({ orders })).hosts;
     } catch (cause) {
-      // A refused start has changed nothing, and the refusal names the next action.
+      // A rejected start has changed nothing, and the rejection includes the remedy.
       if (cause instanceof Refusal && orders[0]?.order.action === "try") throw cause;
       return hosts.map((host) => ({ host, services: [], error: textOf(cause) }));
     }

@@ -1,4 +1,5 @@
-// Waves, verdicts and the command's flow. test/vm/canary.test.ts runs the command against real agents.
+// Tests canary upgrades: waves, verdicts and the command's flow. test/vm/canary.test.ts runs the
+// command against real agents.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -75,8 +76,11 @@ test.each<[string, TrafficRow[], TrafficRow[], string | undefined]>([
 
 type Behaviour = "healthy" | "failing" | "idle" | "silent" | "crashing" | "irreversible";
 
-/** Runs the command on hosts a, b and c, whose new build behaves as given. Returns its failure and each host's state.
- *  `servers`: the ones to ask. Hosts b and c are at server 1. Host a is at server 0, and moves to 1 with its new build. */
+/**
+ * Runs the command on hosts a, b and c, whose new build behaves as given. Returns its failure and
+ * each host's state. `servers` lists the servers to query. Hosts b and c connect to server 1. Host
+ * a connects to server 0, and moves to 1 with its new build.
+ */
 async function upgrade(
   behaviours: Record<string, Behaviour>,
   more: Partial<CanaryPlan> = {},
@@ -86,7 +90,7 @@ async function upgrade(
   const triedAtMs = new Map<string, number>();
   let nowMs = 0;
   const AFTER = { try: "trial", keep: "kept", revert: "old" } as const;
-  /** Faults begin 3 s into a trial. */
+  /** Faults begin 3 s after the new build starts. */
   const faultOf = (host: string): Behaviour | undefined =>
     states[host] === "trial" && nowMs > (triedAtMs.get(host) ?? 0) + 3_000
       ? behaviours[host]
@@ -160,7 +164,7 @@ test.each<[Record<string, Behaviour>, string | undefined, string]>([
   expect(await upgrade(behaviours)).toEqual([failure && expect.stringContaining(failure), states]);
 });
 
-test("an upgrade reaches and judges the hosts of several servers, also one that changes its server", async () => {
+test("an upgrade reaches and evaluates hosts on several servers, including one that changes server", async () => {
   expect(await upgrade({}, {}, [0, 1])).toEqual([undefined, "kept,kept,kept"]);
   const failed = await upgrade({ b: "failing" }, {}, [0, 1]);
   expect(failed).toEqual([expect.stringContaining("b: inbound calls"), "kept,old,old"]);
@@ -168,7 +172,7 @@ test("an upgrade reaches and judges the hosts of several servers, also one that 
   expect(twice).toEqual([expect.stringContaining("name each server once"), "old,old,old"]);
 });
 
-test("a start that every server refuses ends the upgrade with that refusal", async () => {
+test("an upgrade order that every server denies fails with that error", async () => {
   const refusal = new Refusal({ code: "forbidden", message: "this needs the role admin" });
   const server = {
     orderUpgrades: () => Promise.reject(refusal),

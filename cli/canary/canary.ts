@@ -1,4 +1,5 @@
-// `meshctl upgrade --canary`: finds the hosts whose package has a build that is not running, and upgrades them wave by wave (record 74).
+// Implements `meshctl upgrade --canary`: finds the hosts with an installed build that is not
+// running, and upgrades them in waves (ADR 74).
 import {
   type HostUpgrade,
   NOT_CONNECTED,
@@ -65,7 +66,10 @@ function refuseRunningCanary(hosts: readonly HostUpgrade[]): void {
   );
 }
 
-/** Prints the hosts that are skipped. An unhealthy host is one of them, because its trial could prove nothing. */
+/**
+ * Also prints the skipped hosts. Unhealthy hosts are skipped, because they could prove nothing as
+ * canaries.
+ */
 async function candidatesOf(
   hosts: readonly HostUpgrade[],
   { client, terminal }: CanaryDeps,

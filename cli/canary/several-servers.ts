@@ -16,7 +16,10 @@ interface Located {
   readonly server: Client;
 }
 
-/** A server that fails makes its hosts silent, and fails every request for traffic. So a wave reverts rather than passes unobserved. */
+/**
+ * If a server fails, its hosts count as silent and every traffic request fails. A wave then reverts
+ * rather than passing unobserved.
+ */
 export const severalServers = (servers: readonly Client[]): Client => ({
   async upgrades() {
     const lists = await Promise.all(servers.map(async (one) => (await one.upgrades()).hosts));
@@ -28,14 +31,16 @@ export const severalServers = (servers: readonly Client[]): Client => ({
     sumOf(await Promise.all(servers.map((one) => one.hostTraffic(request))), request.windowSeconds),
 });
 
-/** The traffic of a server with two URLs would count twice. */
+/** Rejects two URLs of the same server, whose traffic would count twice. */
 function refuseAliases(results: readonly HostUpgrade[]): void {
   const reports = results.filter(({ report }) => report !== undefined);
   for (const [host, { length }] of Map.groupBy(reports, (one) => one.host))
     if (length > 1) throw usage(`${host} answers at two of the URLs`, "name each server once");
 }
 
-/** Asks where each host is before every order, because an upgraded agent may connect to another server. */
+/**
+ * Locates each host before every order, because an upgraded agent may connect to another server.
+ */
 async function relay(servers: readonly Client[], orders: Orders): Promise<HostUpgrade[]> {
   const reports: Orders = orders.map(({ host }) => ({ host, order: { action: "report" } }));
   const located = locate(servers, await Promise.all(servers.map((one) => send(one, reports))));
@@ -47,13 +52,13 @@ async function relay(servers: readonly Client[], orders: Orders): Promise<HostUp
       server === undefined ? [] : send(server, some, refusals),
     ),
   );
-  // A start that all servers refuse has changed nothing, so the wave needs no revert.
+  // If all servers reject the start, nothing has changed and the wave needs no revert.
   if (changes[0]?.order.action === "try" && refusals.length === done.length) throw refusals[0];
   const results = [...located.map(({ result }) => result), ...done.flat()];
   return [...new Map(results.map((one) => [one.host, one])).values()];
 }
 
-/** Adds the server's refusal to `refusals`. */
+/** Appends the server's rejection, if any, to `refusals`. */
 async function send(
   server: Client,
   orders: Orders,
@@ -68,7 +73,10 @@ async function send(
   }
 }
 
-/** Returns the most informative answer about each host. `lists`: the answers of each server, in the order of `servers`. */
+/**
+ * Returns the most informative result for each host. `lists` holds each server's results, in the
+ * order of `servers`.
+ */
 function locate(servers: readonly Client[], lists: readonly (readonly HostUpgrade[])[]): Located[] {
   const rank = ({ report, error }: HostUpgrade): number =>
     report !== undefined ? 2 : Number(error !== NOT_CONNECTED);

@@ -1,13 +1,14 @@
-// Decides whether errors rose on the hosts of a wave. Pure.
-// The reference is the higher of two error rates: the same host's before the upgrade, and the other hosts' at the same time.
-// So neither a host that always had errors nor an app that fails everywhere counts against the new build.
+// Canary analysis: decides whether errors rose on the hosts of a wave. Pure. The baseline is the
+// higher of two error rates: the same host's before the upgrade, and the other hosts' at the same
+// time. Neither a host that always had errors nor an app that fails everywhere then counts against
+// the new build.
 import type { HostTraffic, TrafficRow } from "../../agent/api/session/upgrades.ts";
 
 export interface Comparison {
   readonly wave: readonly { readonly host: string; readonly services: readonly string[] }[];
   readonly before: HostTraffic;
   readonly during: HostTraffic;
-  /** Percentage points by which an error rate may exceed its reference. */
+  /** Percentage points by which an error rate may exceed its baseline. */
   readonly increasePercentMax: number;
 }
 
@@ -23,7 +24,7 @@ const CALLS_MIN = 20;
 /** Errors must also exceed the expected number by this many standard deviations (Poisson). */
 const DEVIATIONS = 3;
 
-/** Returns one sentence for each rise; none: the wave is as healthy as before. */
+/** Returns one sentence per regression. Empty if the wave is as healthy as before. */
 export const findRegressions = (comparison: Comparison): readonly string[] => [
   ...ownRegressions(comparison),
   ...clientRegressions(comparison),
@@ -46,7 +47,10 @@ function ownRegressions({ before, during, increasePercentMax }: Comparison): str
   });
 }
 
-/** A broken agent may count nothing, but its callers count their errors. They count by service, not by host. */
+/**
+ * A broken agent may count nothing, but its clients count their errors. They count by service, not
+ * by host.
+ */
 function clientRegressions({ wave, before, during, increasePercentMax }: Comparison): string[] {
   return [...new Set(wave.flatMap(({ services }) => services))].flatMap((service) => {
     const isCall = (row: TrafficRow): boolean =>
@@ -61,7 +65,10 @@ function clientRegressions({ wave, before, during, increasePercentMax }: Compari
   });
 }
 
-/** Retries and outlier detection can hide a broken host from its callers. Then it receives no calls. */
+/**
+ * Finds hosts that no longer receive calls. Retries and outlier detection can hide a broken host
+ * from its clients.
+ */
 function hostsWithoutTraffic({ before, during }: Comparison): string[] {
   return before.rows.flatMap(({ host, reporter, service, calls }) => {
     if (host === undefined || reporter !== "destination") return [];

@@ -5,7 +5,7 @@ export interface Candidate {
   /** The build that its package has installed. */
   readonly build: string;
   readonly services: readonly string[];
-  /** Its calls of the last minutes. */
+  /** Number of calls in the last few minutes. */
   readonly calls: number;
 }
 
@@ -19,9 +19,10 @@ export interface WaveLimits {
 }
 
 /**
- * Returns the canaries, then the later waves. Each build (so each architecture) has canaries of its own, and busy hosts go first.
- * A wave that is chosen here never holds all hosts of a service that has several. Hosts whose build has no canary are in no wave.
- * `hostCounts`: the number of hosts of each service, upgraded or not.
+ * Returns the canaries, then the later waves. Each build (and so each architecture) has its own
+ * canaries, and busy hosts go first. A wave chosen here never contains all hosts of a service that
+ * has several. Hosts whose build has no canary are in no wave. `hostCounts` is each service's
+ * number of hosts, upgraded or not.
  */
 export function planWaves(
   candidates: readonly Candidate[],

@@ -1,5 +1,5 @@
-// All that the checks go by, read at one time (read-facts.ts). What could not be looked at says why; a check tells that instead
-// of passing it over.
+// The inputs of `meshctl check`, all read at one time (read-facts.ts). A fact that could not be
+// read carries the reason, which a check reports instead of skipping it.
 import type { AgentCertificate, AgentStatus } from "../../agent/api/session/admin.ts";
 import type { MembersResponse } from "../../agent/api/session/gossip.ts";
 import type { JoinToken } from "../../agent/api/session/session.ts";
@@ -23,11 +23,11 @@ export type Probed<T> = Result<T, NotChecked>;
 
 export interface AgentFacts {
   readonly status: AgentStatus;
-  /** Undefined: it serves nothing yet. */
+  /** Undefined if the agent serves no version yet. */
   readonly snapshot: Snapshot | undefined;
   readonly certificates: readonly AgentCertificate[];
   readonly members: MembersResponse;
-  /** Undefined: the kernel does not show this user the process. */
+  /** Undefined if this user cannot see the process. */
   readonly openFilesMax: number | undefined;
   readonly uid: number | undefined;
 }
@@ -36,42 +36,49 @@ export interface Facts {
   readonly nowMs: number;
   readonly isRoot: boolean;
   readonly version: string;
-  /** Those the agent runs with; if none runs, those it would. */
+  /** The running agent's options, or those that it would start with. */
   readonly options: AgentOptions;
   readonly host: HostFacts;
   readonly kernel: KernelFacts;
-  /** Absent: not probed, because this user is not root or the host has no redirect. */
+  /** Absent if not probed, because this user is not root or the host has no redirect. */
   readonly gaps?: Probed<readonly KernelGap[]> | undefined;
   readonly processes: readonly Process[];
   readonly sockets: readonly Listening[];
   readonly callers: CallerFacts;
-  /** Undefined: nothing listens on its admin socket. */
+  /** Undefined if nothing listens on the admin socket. */
   readonly agent: Probed<AgentFacts> | undefined;
-  /** Processes that listen there: the agent, also while it does not answer. */
+  /**
+   * Processes that listen on the admin socket. This finds the agent even while it is unresponsive.
+   */
   readonly agentPids: readonly number[];
-  /** Undefined: no systemd here, or no units of ours. */
+  /** Undefined without systemd, or without any unit of ours. */
   readonly units: readonly Unit[] | undefined;
-  /** Undefined: this host has not joined. */
+  /** Undefined if this host has not joined. */
   readonly files: Probed<HostFiles> | undefined;
-  /** Of the join token that was given; its secret is not kept. */
+  /** The given join token, without its secret. */
   readonly token: Pick<JoinToken, "host" | "expiresAtMs"> | undefined;
-  /** Empty: it is not known where a server is (no token, no files). */
+  /** Empty if no server address is known (no token, no state files). */
   readonly servers: readonly ServerFacts[];
   readonly names: NamesFacts;
-  /** By which hosts of other networks are called. */
+  /** The gateways through which hosts of other networks are reached. */
   readonly gateways: readonly GatewayFacts[];
   readonly firewall: Probed<Firewall>;
-  /** Compared with the plan; undefined: nothing is planned yet, see `trial`. */
+  /**
+   * The installed rules compared with the plan. Undefined if there is no plan yet; see `dryRun`.
+   */
   readonly redirect: Probed<RedirectOutcome> | undefined;
-  /** How a redirect went in an empty network of its own; undefined: there is a real one to look at. */
+  /**
+   * The result of a dry run in an empty network namespace. Undefined if there is a real redirect to
+   * inspect.
+   */
   readonly dryRun: Probed<RedirectDryRun> | undefined;
 }
 
-/** The pool's and the agent's own words where it answers. */
+/** The agent's own report, or undefined if it did not respond. */
 export const agentOf = ({ agent }: Facts): AgentFacts | undefined =>
   agent?.ok === true ? agent.value : undefined;
 export const filesOf = ({ files }: Facts): HostFiles | undefined =>
   files?.ok === true ? files.value : undefined;
-/** Joined, as far as can be known: files that may not be read are a member's. */
+/** Whether the host has joined. State files that exist but are unreadable count as joined. */
 export const hasJoined = ({ files, agent }: Facts): boolean =>
   files !== undefined || agent !== undefined;

@@ -1,3 +1,4 @@
+// Tests that `meshctl check` reports a failure to read a fact as a finding.
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createServer, type Server, type Socket } from "node:net";
@@ -15,7 +16,7 @@ afterAll(() => {
   rmSync(directory, { recursive: true });
 });
 
-/** What `check -o json` finds on a host whose agent answers so. */
+/** The findings of `check -o json` on a host whose admin socket responds with `respond`. */
 async function findingsWith(respond: (socket: Socket) => void): Promise<readonly Finding[]> {
   const server = createServer((socket) => {
     socket.on("error", () => {});
@@ -35,7 +36,7 @@ for (const [what, response] of [
   ["ends in the middle of its answer", "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{"],
   ["answers nonsense", "HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{"],
 ] as const)
-  test(`an agent that ${what} is a finding, and the report of all else is printed`, async () => {
+  test(`an agent that ${what} becomes a finding, and the rest of the report is printed`, async () => {
     const findings = await findingsWith((socket) => socket.end(response));
     expect(findings.length).toBeGreaterThan(10);
     expect(findings.find(({ check }) => check === "running")).toMatchObject({
@@ -45,9 +46,9 @@ for (const [what, response] of [
     });
   });
 
-// Others are told that only root may.
+// Other users get a finding that this check needs root.
 test.skipIf(isSkipped("inspecting the redirect", NEEDS_ROOT))(
-  "a look at the redirect that fails is a finding too",
+  "a failure to inspect the redirect becomes a finding",
   async () => {
     const findings = await findingsWith((socket) => socket.end());
     expect(findings.filter(({ group }) => group === "redirect")).toMatchObject([

@@ -1,4 +1,5 @@
-// Reads all facts of a check, side by side and each with a deadline: what is slow is told as not looked at, and nothing waits for it.
+// Gathers the facts for `meshctl check` concurrently, each with a timeout. A slow probe is reported
+// as not checked, and delays nothing.
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { parseJoinToken } from "../../agent/api/session/join-token.ts";
@@ -33,15 +34,18 @@ import { readServer, type ServerFacts } from "./reading/server.ts";
 import { listenersAt, readListening } from "./reading/sockets.ts";
 import { readUnits } from "./reading/units.ts";
 
-/** Each look; the agent's words come first, the rest side by side, so that all is done within 3 s. */
+/**
+ * Timeout of each probe. The agent is queried first and the rest concurrently, so that everything
+ * finishes within 3 s.
+ */
 const PROBE_TIMEOUT_MS = 2_000;
 const AGENT_MS = 800;
 const SETTLE_MS = 800;
-/** Longer than the lease of DNS capture by an agent that died just now. */
+/** Longer than the DNS capture lease of an agent that has just died. */
 const RESOLVER_MS = 1_700;
 
 export interface CheckGiven {
-  /** Options of an agent: where to find it. One that answers tells those it runs with. */
+  /** Agent options that locate the agent. If it responds, its actual options are used. */
   readonly args: readonly string[];
   readonly token?: string;
 }
@@ -110,7 +114,10 @@ const late = (): Result<never, NotChecked> =>
     next: "run `meshctl check` again; if it stays so, look at this host's load",
   });
 
-/** The plan is made of the version on disk, which comes there a moment after its rules are in place. */
+/**
+ * Retries once on differences. The plan comes from the version on disk, which is written a moment
+ * after its rules are applied.
+ */
 async function settled(probe: () => Promise<RedirectOutcome>): Promise<RedirectOutcome> {
   const first = await probe();
   if (first.is !== "differences") return first;
@@ -121,7 +128,9 @@ async function settled(probe: () => Promise<RedirectOutcome>): Promise<RedirectO
 const asRoot = <T>(probe: () => Promise<T>): Promise<Probed<T>> | Probed<T> =>
   isRoot() ? probed(PROBE_TIMEOUT_MS, async () => ok(await probe())) : err(AS_ROOT);
 
-/** A look that fails is told, as one that takes too long. The report of the others is printed all the same. */
+/**
+ * Turns a failure or timeout into a reported result, so that the other checks are still printed.
+ */
 const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<T>> =>
   within(ms, probe().catch(failed), late);
 
@@ -141,7 +150,7 @@ function within<T>(ms: number, wanted: Promise<T>, instead: () => T): Promise<T>
   });
 }
 
-/** Most sockets that matter are its own. */
+/** Puts the agent first, because it owns most of the relevant sockets. */
 const agentFirst = (
   processes: readonly Process[],
   agent: number | undefined,
@@ -150,7 +159,7 @@ const agentFirst = (
   return agent === undefined ? pids : [agent, ...pids.filter((pid) => pid !== agent)];
 };
 
-/** Undefined: there is no agent. */
+/** Resolves to undefined if there is no agent. */
 async function readAgent(
   path: string,
   processes: readonly Process[],
@@ -185,12 +194,12 @@ async function queryAgent(
     });
   } catch (error) {
     if (!(error instanceof CommandFailure)) throw error;
-    if (error.message.includes("ECONNREFUSED")) return undefined; // left by one that was killed
+    if (error.message.includes("ECONNREFUSED")) return undefined; // stale socket of a killed agent
     return err({ why: error.message, next: error.next ?? AS_ROOT.next });
   }
 }
 
-/** The words of the process that answers, where the kernel shows them. */
+/** The options of the running agent, if its command line is readable. */
 function optionsOf(
   first: AgentOptions,
   agent: Probed<AgentFacts> | undefined,
@@ -203,7 +212,7 @@ function optionsOf(
   try {
     return parseAgentOptions(args.slice(at + 1));
   } catch (error) {
-    if (error instanceof CommandFailure) return first; // of another version
+    if (error instanceof CommandFailure) return first; // the agent is a different version
     throw error;
   }
 }
@@ -229,7 +238,8 @@ async function readServers(
     within(PROBE_TIMEOUT_MS, readServer({ url, roots, own }, clock), () => late(url));
   if (token === undefined) {
     const { servers = [], rootsPem = "", own } = files ?? {};
-    // Without a root no server can be proven. The fault is on this host, and the group trust reports it.
+    // Without a root, no server can be verified. The fault is on this host, and the `trust` group
+    // reports it.
     return rootsPem === ""
       ? []
       : Promise.all(servers.map((url) => probeServer(url, rootsPem, own)));
@@ -278,7 +288,7 @@ interface MeshService {
   readonly vip4: string;
 }
 
-/** Any that the agent answers for. */
+/** Any service that the agent resolves. */
 function meshService(
   { dns, redirect }: AgentOptions,
   agent: Probed<AgentFacts> | undefined,
@@ -299,7 +309,7 @@ async function resolveMeshName(
   return { name, expected: vip4, result };
 }
 
-/** By a name without a dot, where it has one: systemd-resolved keeps these from DNS by default. */
+/** Prefers a single-label name, because systemd-resolved does not send those to DNS by default. */
 async function resolveByLibc({ names, vip4 }: MeshService): Promise<MeshLookup> {
   const name = names.find((one) => !one.includes(".")) ?? names[0] ?? "";
   return { name, expected: vip4, result: await queryLibc(name, RESOLVER_MS) };

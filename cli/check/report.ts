@@ -1,4 +1,5 @@
-// Findings as people read them: by group, what to do under each, and a line of counts.
+// Formats the findings of `meshctl check` as text: by group, each with its remedy, and a summary
+// line.
 
 import { countsOf, type Finding, GROUPS, type Level } from "../host/finding.ts";
 import { colours } from "../output/output.ts";
@@ -9,7 +10,7 @@ const LEVEL_LABELS: Readonly<Record<Level, string>> = {
   error: "ERROR",
 };
 
-/** `onlyProblems`: what is ok is counted and not told. */
+/** With `onlyProblems`, passed checks are counted but not listed. */
 export async function reportText(
   findings: readonly Finding[],
   { onlyProblems, isColour }: { readonly onlyProblems: boolean; readonly isColour: boolean },
@@ -37,6 +38,9 @@ export function countsText(findings: readonly Finding[]): string {
   return `${ok} ok, ${warning} ${warning === 1 ? "warning" : "warnings"}, ${error} ${error === 1 ? "error" : "errors"}`;
 }
 
-/** Command lines and rules of others must not steer the reader's terminal. */
+/**
+ * Strips control characters, so that other programs' command lines and rules cannot inject terminal
+ * escapes.
+ */
 // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is taken out
 const clean = (text: string): string => text.replaceAll(/[\x00-\x1f\x7f-\x9f]/g, " ");

@@ -1,4 +1,4 @@
-// The local agent, over its admin socket; see agent/api/session/admin.ts.
+// Client for the local agent's admin socket. See agent/api/session/admin.ts.
 import { connect, type Socket } from "node:net";
 import {
   ADMIN_PATHS,
@@ -14,7 +14,7 @@ import { CommandFailure } from "../base/failure.ts";
 import { exchange } from "./exchange.ts";
 
 const RESPONSE_TIMEOUT_MS = 10_000;
-/** The agent itself waits half a minute for its successor. */
+/** The agent itself waits 30 s for its successor. */
 const UPGRADE_TIMEOUT_MS = 45_000;
 
 export class AdminClient {
@@ -53,7 +53,7 @@ export class AdminClient {
     return this.#request("PUT", ADMIN_PATHS.upgrade, UPGRADE_TIMEOUT_MS);
   }
 
-  /** The same with the previous build. */
+  /** Like upgrade(), but starts the previous build. */
   rollBack(): Promise<{ readonly pid: number }> {
     return this.#request("PUT", ADMIN_PATHS.rollback, UPGRADE_TIMEOUT_MS);
   }
@@ -70,7 +70,7 @@ export class AdminClient {
     const socket = await this.#dial();
     const request = { method, path, host: "admin" };
     const { status, body } = await exchange(socket, request, timeoutMs);
-    if (status === 200) return JSON.parse(body) as T; // Both ends are one executable; agent/api/session/admin.ts says the shape.
+    if (status === 200) return JSON.parse(body) as T; // both ends are one executable; agent/api/session/admin.ts defines the shape
     if (status === 404) throw new CommandFailure(body.trim().slice(0, 400));
     throw new CommandFailure(
       `the agent answered ${status}: ${body.trim().slice(0, 200)}`,

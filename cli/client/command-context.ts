@@ -1,4 +1,4 @@
-// What every command is given, and the options that many share.
+// The context that every command receives, and the options that many share.
 import { type Command, Option } from "commander";
 import type { Terminal } from "../base/terminal.ts";
 import type { Programs } from "../options/programs.ts";
@@ -9,7 +9,7 @@ import { ServerClient } from "./server-client.ts";
 export interface CommandContext {
   readonly terminal: Terminal;
   readonly programs: Programs;
-  /** For a command that has done its work and yet does not end in 0, as `diff`. */
+  /** For a command that succeeds but exits with a nonzero code, such as `diff`. */
   setExitCode(code: number): void;
 }
 
@@ -42,10 +42,10 @@ export const withFiles = (command: Command): Command =>
   command.addOption(
     new Option("-f, --filename <path>", "file, directory or - for standard input; may be repeated")
       .argParser<readonly string[]>((path, before) => [...(before ?? []), path])
-      // The second word keeps an empty list out of --help.
+      // The second argument keeps an empty list out of --help.
       .default([], "none"),
   );
 
-/** Shown under `--help`. */
+/** Adds examples to the command's `--help`. */
 export const examples = (command: Command, ...lines: readonly string[]): Command =>
   command.addHelpText("after", `\nExamples:\n${lines.map((line) => `  ${line}`).join("\n")}`);

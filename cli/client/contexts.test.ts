@@ -1,3 +1,4 @@
+// Tests the contexts file, which stores the servers and tokens that meshctl is logged in to.
 import { expect, test } from "bun:test";
 import { chmodSync, mkdtempSync, readdirSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -8,7 +9,7 @@ const context = (server: string) => ({ server, caPem: "PEM", token: "secret-toke
 const freshFile = (): string =>
   join(mkdtempSync(join(tmpdir(), "ironmesh-cli-")), "sub", "contexts.json");
 
-test("contexts are kept in a file only its owner can read, and the last written is current", () => {
+test("contexts are stored in a file that only its owner can read, and the last written is current", () => {
   const file = freshFile();
   writeContext(file, "one", context("https://one:15010"));
   writeContext(file, "two", context("https://two:15010"));
@@ -25,14 +26,14 @@ test("contexts are kept in a file only its owner can read, and the last written 
   expect(() => chooseContext(env, "toString")).toThrow("there is no context");
 });
 
-test("a file that others may read is refused, with the command that mends it", () => {
+test("a contexts file that other users can read is rejected", () => {
   const file = freshFile();
   writeContext(file, "one", context("https://one:15010"));
   chmodSync(file, 0o644);
   expect(() => readContexts(file)).toThrow("others may read it");
 });
 
-test("a damaged file is told, not overwritten with nothing", () => {
+test("a damaged contexts file is reported, not overwritten", () => {
   const file = freshFile();
   writeContext(file, "one", context("https://one:15010"));
   for (const text of ["", "{", "[]", '{"contexts":{"one":{"server":1}}}']) {
@@ -41,7 +42,7 @@ test("a damaged file is told, not overwritten with nothing", () => {
   }
 });
 
-test("the file is where XDG and IRONMESH_CONFIG say", () => {
+test("the contexts file's path follows XDG_CONFIG_HOME and IRONMESH_CONFIG", () => {
   expect(contextsFile({ HOME: "/h" })).toBe("/h/.config/ironmesh/contexts.json");
   expect(contextsFile({ HOME: "/h", XDG_CONFIG_HOME: "/x" })).toBe("/x/ironmesh/contexts.json");
   expect(contextsFile({ HOME: "/h", IRONMESH_CONFIG: "/c.json" })).toBe("/c.json");

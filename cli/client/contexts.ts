@@ -1,5 +1,6 @@
-// Which config server the CLI talks to, whom it trusts there and as whom: ~/.config/ironmesh/contexts.json, 0600, since it
-// holds operator tokens. IRONMESH_CONFIG names another file.
+// Stores the CLI's login contexts (server URL, CA and operator token) in
+// ~/.config/ironmesh/contexts.json. The mode is 0600, because the file holds tokens.
+// IRONMESH_CONFIG overrides the path.
 import { X509Certificate } from "node:crypto";
 import { chmodSync, mkdirSync, readFileSync, renameSync, statSync, writeFileSync } from "node:fs";
 import { homedir } from "node:os";
@@ -20,7 +21,7 @@ export interface Contexts {
   readonly contexts: Readonly<Record<string, Context>>;
 }
 
-/** Of the mesh's root certificate, as `--ca-sha256` takes it. */
+/** SHA-256 of the mesh's root certificate, in the format of `--ca-sha256`. */
 export const caSha256Of = ({ caPem }: Context): string =>
   new X509Certificate(caPem).fingerprint256.replaceAll(":", "").toLowerCase();
 
@@ -34,7 +35,9 @@ export const contextsFile = (env: Env): string =>
     "contexts.json",
   );
 
-/** None if there is no file yet. */
+/**
+ * Returns no contexts if the file does not exist. Throws if it is corrupt or accessible to others.
+ */
 export function readContexts(file: string): Contexts {
   let text: string;
   try {
@@ -83,7 +86,7 @@ const isContext = (value: unknown): value is Context =>
   "token" in value &&
   typeof value.token === "string";
 
-/** Adds or replaces one and makes it current. The file is replaced whole, so a crash leaves the old or the new one. */
+/** Adds or replaces a context and makes it current. The file is replaced atomically. */
 export function writeContext(file: string, name: string, context: Context): void {
   const { contexts } = readContexts(file);
   writeContexts(file, { current: name, contexts: { ...contexts, [name]: context } });
@@ -97,7 +100,10 @@ export function writeContexts(file: string, contexts: Contexts): void {
   renameSync(next, file);
 }
 
-/** That of root on the server's own machine, which the running server leaves in its state directory. */
+/**
+ * The context for root on the server's own machine, which the running server writes to its state
+ * directory.
+ */
 export function localAccess(stateDir: string): Context {
   const file = join(stateDir, LOCAL_ACCESS_FILE);
   try {
@@ -120,7 +126,10 @@ export function localAccess(stateDir: string): Context {
   throw new CommandFailure(`${file} is damaged`, "restart the config server, which writes it anew");
 }
 
-/** The one that --context names, IRONMESH_CONTEXT names, or that is current. */
+/**
+ * Selects the context named by --context, then by IRONMESH_CONTEXT, then the current one. Throws if
+ * there is none.
+ */
 export function chooseContext(env: Env, requested: string | undefined): Context {
   const file = contextsFile(env);
   const { current, contexts } = readContexts(file);

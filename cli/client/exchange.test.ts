@@ -1,8 +1,11 @@
+// Tests the CLI's single HTTP/1.1 exchange over a stream.
 import { expect, test } from "bun:test";
 import { Duplex } from "node:stream";
 import { exchange } from "./exchange.ts";
 
-/** A peer that answers with these pieces, whatever it is asked, and tells what it was asked. */
+/**
+ * A peer that responds to any request with these pieces, and records the bytes that it receives.
+ */
 function peer(pieces: readonly string[], ends = true) {
   const received: string[] = [];
   const stream: Duplex = new Duplex({
@@ -18,7 +21,7 @@ function peer(pieces: readonly string[], ends = true) {
 }
 const GET = { method: "GET", path: "/x", host: "h" };
 
-test("a request carries its length and asks for one answer only", async () => {
+test("a request has Content-Length and Connection: close", async () => {
   const { stream, received } = peer(["HTTP/1.1 204 No Content\r\n\r\n"]);
   await exchange(stream, { ...GET, method: "POST", body: "é" }, 1000);
   expect(received.join("")).toBe(
@@ -26,7 +29,7 @@ test("a request carries its length and asks for one answer only", async () => {
   );
 });
 
-test("an answer is read whole at every split, by length and in chunks", async () => {
+test("a response is read whole at every split point, with Content-Length or chunked", async () => {
   const byLength = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello";
   const inChunks =
     "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n";
@@ -38,12 +41,12 @@ test("an answer is read whole at every split, by length and in chunks", async ()
   }
 });
 
-test("an answer of known length does not wait for the peer to hang up", async () => {
+test("a response of known length completes before the peer closes", async () => {
   const { stream } = peer(["HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\n{}"], false);
   expect(await exchange(stream, GET, 60_000)).toEqual({ status: 404, body: "{}" });
 });
 
-test("a cut answer, and none, are errors", async () => {
+test("a truncated response, a missing response and a timeout are errors", async () => {
   for (const text of [
     "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhell",
     "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhel",

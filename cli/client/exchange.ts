@@ -1,5 +1,6 @@
-// One HTTP/1.1 exchange over a connection that is already there: verified TLS to the config server, or the agent's unix socket.
-// Written by hand because the check of the peer must come before the first byte, which HTTP clients do not promise.
+// Performs one HTTP/1.1 request over an existing connection: verified TLS to the config server, or
+// the agent's Unix socket. Hand-written, because the peer must be verified before the first byte is
+// sent, which HTTP clients do not guarantee.
 import type { Duplex } from "node:stream";
 import { EXPIRES_FIELD } from "../../agent/api/operator/operator-api.ts";
 
@@ -21,7 +22,10 @@ export interface HttpResponse {
   readonly operatorExpires?: string;
 }
 
-/** Ends the connection. Rejects on a cut, an answer that is not HTTP, or silence for `timeoutMs`. */
+/**
+ * Closes the connection afterwards. Rejects on a truncated or non-HTTP response, or after
+ * `timeoutMs`.
+ */
 export async function exchange(
   stream: Duplex,
   request: Request,
@@ -54,7 +58,7 @@ function requestText({ method, path, host, headers = {}, body }: Request): strin
   return `${method} ${path} HTTP/1.1\r\n${lines.join("\r\n")}\r\n\r\n${body ?? ""}`;
 }
 
-/** All bytes until the peer ends, or the length that it announced is there. */
+/** Reads until the end of the stream, or until Content-Length is reached. */
 async function readAll(stream: Duplex): Promise<Buffer> {
   const chunks: Buffer[] = [];
   let size = 0;
@@ -75,7 +79,7 @@ function announcedLength(chunks: readonly Buffer[]): number | undefined {
   const end = text.indexOf("\r\n\r\n");
   if (end < 0) return undefined;
   const length = /\r\ncontent-length: *([0-9]+)/i.exec(text.slice(0, end + 2))?.[1];
-  // Without one (chunked, or until the end): never reached, so the end of the stream decides.
+  // Without Content-Length (chunked or close-delimited), read to the end of the stream.
   return length === undefined ? Number.POSITIVE_INFINITY : end + 4 + Number(length);
 }
 

@@ -43,7 +43,10 @@ const setProvider = (...more: string[]) =>
   );
 const CONFIDENTIAL = ["--client-id", CLIENT.id, "--client-secret-file", "-"];
 
-/** The person opens the printed URL while the CLI waits for the second time, or while it asks for the answer. */
+/**
+ * Runs `meshctl login`. The user opens the printed URL during the CLI's second wait, or when the
+ * CLI prompts for the pasted response.
+ */
 function logIn(name: string, ...words: string[]) {
   let waits = 0;
   const visit = (printed: string) =>
@@ -79,7 +82,7 @@ afterAll(async () => {
   rmSync(directory, { recursive: true });
 });
 
-test("a provider is stored only if the server trusts its certificate and it calls itself the same", async () => {
+test("a provider is stored only if its certificate is trusted and its issuer URL matches", async () => {
   expect((await logIn("ann", ...known, "--oidc")).err).toContain("meshctl oidc set");
   const refusalOf = async (more: object) =>
     (await mesh.request("PUT", "/v1/oidc", { ...issuer.settings, ...more })).body.error;
@@ -97,7 +100,7 @@ test("a provider is stored only if the server trusts its certificate and it call
   expect(settingsJson).not.toContain(CLIENT.secret);
 });
 
-test("the device flow logs in without a local browser, the group gives the role, and the audit names the person", async () => {
+test("the device flow logs in without a local browser, the group gives the role, and the audit names the user", async () => {
   const loggedIn = await logIn("ann", ...known, "--oidc");
   expect(loggedIn.err).toMatch(/confirm the code [A-Z]{4}-[A-Z]{4}/);
   expect(loggedIn.out).toMatch(/as oidc:ann@example\.com;.*\nroles: write:shop$/);
@@ -117,13 +120,13 @@ test("the device flow logs in without a local browser, the group gives the role,
   );
 });
 
-test("a person without a binding is refused and sees what arrived; an unverified address gives no role", async () => {
+test("a user without a binding is denied and sees the received claims; an unverified email gives no role", async () => {
   const refused = await logIn("eve", ...known, "--paste");
   expect(refused.exitCode).toBe(1);
   expect(refused.err).toContain('The provider sent sub:eve, and no groups in the claim "groups"');
 });
 
-test("an answer works once, and only with the handle of its own login", async () => {
+test("an authorization response works once, and only with the handle of its own login", async () => {
   const [one, other] = [await startLogin("ann"), await startLogin("ann")];
   expect((await finish({ ...one, handle: other.handle })).body.error.code).toBe("other_login");
   const stolen = new URL(one.answer);
@@ -138,7 +141,7 @@ test("an answer works once, and only with the handle of its own login", async ()
   expect((await finish(other)).body.error.message).toContain("invalid_grant");
 });
 
-test("an ID token of another key, client, issuer, login or time is refused", async () => {
+test("an ID token with a wrong signature, audience, issuer, nonce or expiry is rejected", async () => {
   const header = { alg: "RS256", kid: issuer.key.kid ?? "" };
   const signed = (more: object) => (claims: JWTPayload) =>
     new SignJWT({ ...claims, ...more }).setProtectedHeader(header).sign(issuer.key);
@@ -163,7 +166,7 @@ test("an ID token of another key, client, issuer, login or time is refused", asy
   expect(statuses).toEqual([200, 502, 502, 502, 502, 502, 502, 502]);
 });
 
-test("an open session follows its bindings, and ends by revoke and by logout", async () => {
+test("binding changes apply to an open session, and revoke and logout end it", async () => {
   await as("admin", "oidc", "unbind", "group:shop-team");
   expect((await as("ann", "whoami")).err).toContain("no binding gives you a role any more");
   await as("admin", "oidc", "bind", "group:shop-team", "admin");
@@ -197,7 +200,7 @@ test("a public client without the device flow falls back to pasting, and groups 
   );
 });
 
-test("without the provider the server starts, and sessions and tokens work; a session and a login end with their time", async () => {
+test("with the provider down, the server starts and sessions and tokens work; sessions and logins expire", async () => {
   const late = await startLogin("bob");
   await issuer.stop();
   await mesh.registry.close();

@@ -1,4 +1,5 @@
-// The CLI's part of a login by OpenID Connect. It opens no port and no browser, so it works over SSH. The person uses a browser anywhere.
+// The CLI's side of an OpenID Connect login. It opens no port and no browser, so it works over SSH.
+// The user can use a browser on any machine.
 import type { FinishResponse, StartResponse } from "../../agent/api/operator/oidc.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
@@ -41,7 +42,10 @@ export async function logInByProvider(
   );
 }
 
-/** The server ends the wait: it refuses the handle after ten minutes. */
+/**
+ * Polls the device flow until it is confirmed. The server ends the wait by rejecting the handle
+ * after ten minutes.
+ */
 async function confirmed(
   terminal: Terminal,
   client: ServerClient,

@@ -55,7 +55,7 @@ afterAll(async () => {
   rmSync(directory, { recursive: true });
 });
 
-test("login keeps the context 0600, and refuses a wrong CA hash before it sends the token", async () => {
+test("login stores the context with mode 0600, and rejects a wrong CA hash", async () => {
   expect(statSync(env.IRONMESH_CONFIG).mode & 0o777).toBe(0o600);
   const before = readFileSync(env.IRONMESH_CONFIG, "utf8");
   expect(before).toContain("BEGIN CERTIFICATE");
@@ -75,7 +75,7 @@ test("login keeps the context 0600, and refuses a wrong CA hash before it sends 
   expect(readFileSync(env.IRONMESH_CONFIG, "utf8")).toBe(before);
 });
 
-test("login with a wrong operator token is refused and keeps nothing", async () => {
+test("login with a wrong operator token fails and stores nothing", async () => {
   const file = join(directory, "wrong-token");
   writeFileSync(file, "not-the-operators-token", { mode: 0o600 });
   const words = [
@@ -93,7 +93,7 @@ test("login with a wrong operator token is refused and keeps nothing", async () 
   expect(readFileSync(env.IRONMESH_CONFIG, "utf8")).not.toContain("wrong");
 });
 
-test("a server of another CA at the context's address is refused before a byte is sent", async () => {
+test("a server with another CA at the context's address is rejected", async () => {
   const other = await start("other");
   const contexts = JSON.parse(readFileSync(env.IRONMESH_CONFIG, "utf8"));
   const file = join(directory, "hijacked.json");
@@ -145,7 +145,7 @@ test("resources are applied, shown, compared and deleted", async () => {
   expect(await meshctl("get", "vs", "reviews")).toMatchObject({ exitCode: 1 });
 });
 
-test("what the server alone can see is told too", async () => {
+test("apply reports warnings and errors that need the server's state", async () => {
   const ran = await runMeshctl(["apply", "-f", "-"], {
     env,
     stdin: readFileSync(join(examples, "workloads.yaml"), "utf8"),
@@ -174,7 +174,7 @@ spec:
   expect(valid.err).not.toContain("bug:");
 });
 
-test("a token is made for a host, and only the token is on standard output", async () => {
+test("token create prints only the join token on standard output", async () => {
   const words = [
     "token",
     "create",
@@ -195,12 +195,12 @@ test("a token is made for a host, and only the token is on standard output", asy
   expect(err).toContain("meshctl join -");
 });
 
-test("status tells an empty mesh what to do, and programs in JSON", async () => {
+test("status of an empty mesh suggests the next step, and prints JSON on request", async () => {
   expect((await meshctl("status")).out).toContain("meshctl token create");
   expect(JSON.parse((await meshctl("status", "-o", "json")).out)).toMatchObject({ hosts: [] });
 });
 
-test("a server that is away is told with its address", async () => {
+test("an unreachable server is reported with its address", async () => {
   const contexts = JSON.parse(readFileSync(env.IRONMESH_CONFIG, "utf8"));
   contexts.contexts.test.server = "https://127.0.0.1:1";
   const file = join(directory, "away.json");
@@ -212,7 +212,7 @@ test("a server that is away is told with its address", async () => {
   });
 });
 
-/** An agent of that host, as far as the server can tell, that runs the newest version. */
+/** Joins a test agent for the host and acknowledges the newest configuration version. */
 async function joinedAgent(host: string, hello: object = {}): Promise<TestAgent> {
   const made = await meshctl("token", "create", "--host", host, "--service-account", "reviews");
   const token = parseJoinToken(made.out);
@@ -228,7 +228,7 @@ async function joinedAgent(host: string, hello: object = {}): Promise<TestAgent>
   return agent;
 }
 
-test("apply names the host and the field that its agent cannot enforce; --force stores it, and status shows where it is closed", async () => {
+test("apply names the host and field that an agent cannot enforce; after --force, status shows it as fail-closed", async () => {
   const lacking = "PeerAuthentication.mtls.mode=STRICT";
   const runs = ENFORCED_BY_ALL.filter((word) => word !== lacking);
   const agent = await joinedAgent("vm-old", { runs });
@@ -255,7 +255,7 @@ test("apply names the host and the field that its agent cannot enforce; --force 
   expect((await meshctl("delete", "-f", everywhere)).exitCode).toBe(0);
 });
 
-test("apply --wait returns when the connected agents run it, and fails when one refuses", async () => {
+test("apply --wait returns when connected agents acknowledge, and fails on a rejection or a timeout", async () => {
   const agent = await joinedAgent("vm-1");
 
   // In the root namespace, so that it concerns this host.
@@ -298,7 +298,7 @@ test("apply --wait returns when the connected agents run it, and fails when one 
   agent.socket.close();
 });
 
-test("operators are made, log in by standard input, are warned before their token ends, and are revoked without a token by root", async () => {
+test("an operator is created, logs in from standard input, is warned before expiry, and is revoked locally by root", async () => {
   const ann = { IRONMESH_CONFIG: join(directory, "ann.json") };
   const made = await meshctl("operator", "create", "ann", "--ttl", "10d");
   expect(made.out).toMatch(/^[A-Za-z0-9_-]{43}$/);
@@ -323,7 +323,7 @@ test("operators are made, log in by standard input, are warned before their toke
   expect((await meshctl("audit")).out).toMatch(/ server\/root +revoke operator ann$/m);
 });
 
-test("whoever revokes the last operator is told how to make one", async () => {
+test("revoking the last operator explains how to create another", async () => {
   const local = ["--state-dir", join(directory, "server")];
   const last = await meshctl("operator", "revoke", "admin");
   expect(last.err).toContain("meshctl operator create NAME --state-dir");

@@ -1,4 +1,5 @@
-// The config server's operator API as functions; see agent/api/operator/operator-api.ts. Every failure names what to do next.
+// Client for the config server's operator API (agent/api/operator/operator-api.ts). Every failure
+// includes a remedy.
 
 import type {
   RolloutRequest,
@@ -78,7 +79,7 @@ import { dialServer, parseServerUrl } from "./server-connection.ts";
 
 const RESPONSE_TIMEOUT_MS = 60_000;
 
-/** The server understood and refused. */
+/** The server rejected the request with an ApiError. */
 export class Refusal extends CommandFailure {
   readonly code: string;
   readonly #error: ApiError["error"];
@@ -91,7 +92,7 @@ export class Refusal extends CommandFailure {
     this.#error = error;
   }
 
-  /** The same, its problems with the file and line they stand in. */
+  /** Returns a copy whose problems have their file and line. */
   located(locate: (problem: Problem) => Problem): Refusal {
     const { problems = [] } = this.#error;
     return new Refusal({ ...this.#error, problems: problems.map(locate) });
@@ -113,7 +114,10 @@ export class ServerClient {
   readonly #timeoutMs: number | undefined;
   #warn: ((text: string) => void) | undefined;
 
-  /** `warn` is told once if the operator's token ends soon. `timeoutMs`: for the handshake, and again for the answer. */
+  /**
+   * `warn` is called once if the operator's token expires soon. `timeoutMs` applies to the
+   * handshake, and again to the response.
+   */
   constructor(context: Context, warn?: (text: string) => void, timeoutMs?: number) {
     this.#timeoutMs = timeoutMs;
     this.#url = parseServerUrl(context.server);
@@ -338,7 +342,7 @@ export class ServerClient {
     return this.#call("POST", "/v1/explain", query);
   }
 
-  /** Where a browser finds the server's page; fails, in words, if there is none at that address. */
+  /** Resolves to the dashboard's URL. Throws a CommandFailure if this server has no dashboard. */
   async dashboard(): Promise<string> {
     const { status, body } = await this.#exchange("GET", "/dashboard/");
     if (status === 200 && body.includes("/dashboard/page.js")) return `https://${this.#url.host}/`;
@@ -408,7 +412,7 @@ function parseResponse<T>({ status, body }: HttpResponse, requestLine: string): 
       "is there a config server of this version at that address? compare `meshctl version`",
     );
   }
-  if (status >= 200 && status < 300) return value as T; // Both ends are one executable; agent/api says the shape.
+  if (status >= 200 && status < 300) return value as T; // both ends are one executable; agent/api defines the shape
   if (isApiError(value)) throw new Refusal(value.error);
   throw new CommandFailure(`${requestLine}: the server answered ${status}`);
 }

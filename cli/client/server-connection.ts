@@ -1,5 +1,6 @@
-// TLS to a config server that is proven before a byte is sent: its chain must end in the context's CA, and its SPIFFE ID must
-// be the config server's (any agent holds a certificate of the same CA). Trust itself begins with the root's SHA-256.
+// Opens TLS to a config server, and verifies it before sending anything. The chain must end in the
+// context's CA, and the SPIFFE ID must be the config server's, because every agent has a
+// certificate from the same CA. Trust starts with the root's SHA-256.
 import { createHash } from "node:crypto";
 import { connect, type DetailedPeerCertificate, type TLSSocket } from "node:tls";
 import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
@@ -15,10 +16,10 @@ export function parseServerUrl(text: string): URL {
   return url;
 }
 
-/** Whoever answers is not the config server of this CA; nothing was sent to it. */
+/** The peer is not the config server of this CA. Nothing was sent to it. */
 export class ServerNotTrusted extends CommandFailure {
   readonly why: string;
-  /** Of its certificate, where this host's time lies outside of it. */
+  /** The certificate's validity period, if this host's time is outside it. */
   readonly validMs: readonly [from: number, to: number] | undefined;
 
   constructor(url: URL, why: string, validMs?: readonly [from: number, to: number]) {
@@ -41,13 +42,16 @@ export class ServerNotTrusted extends CommandFailure {
 export interface DialOptions {
   /** Default CONNECT_TIMEOUT_MS. */
   readonly timeoutMs?: number | undefined;
-  /** PEM: the host's own certificate, for what hosts alone may ask. */
+  /** The host's own certificate in PEM, for host-only endpoints. */
   readonly own?: { readonly cert: string; readonly key: string };
 }
 
 const OUT_OF_TIME = ["CERT_HAS_EXPIRED", "CERT_NOT_YET_VALID"];
 
-/** Proven to be the config server of this CA. */
+/**
+ * Connects and verifies that the peer is the config server of this CA. Throws ServerNotTrusted
+ * otherwise.
+ */
 export async function dialServer(
   url: URL,
   caPem: string,
@@ -60,7 +64,8 @@ export async function dialServer(
     const isLate = OUT_OF_TIME.includes(why);
     throw new ServerNotTrusted(url, why, isLate ? [Date.parse(from), Date.parse(to)] : undefined);
   };
-  // A certificate with a SPIFFE ID and no DNS name always ends in the second word; the chain is right then.
+  // A certificate with a SPIFFE ID and no DNS name always gives the ALTNAME error. The chain is
+  // valid in that case.
   const error = String(socket.authorizationError ?? "");
   if (!socket.authorized && error !== "ERR_TLS_CERT_ALTNAME_INVALID") return refuse(error);
   const names = socket.getPeerCertificate().subjectaltname ?? "";
@@ -72,7 +77,10 @@ export async function dialServer(
   return socket;
 }
 
-/** The root certificate (PEM) that the server shows, if its SHA-256 is the one given; nothing is sent on this connection. */
+/**
+ * Returns the server's root certificate (PEM) if it has the given SHA-256, and throws otherwise.
+ * Nothing is sent on this connection.
+ */
 export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
   const socket = await handshake(url, undefined);
   try {
@@ -126,7 +134,8 @@ function handshake(
         minVersion: "TLSv1.3",
         ca: caPem === undefined ? [] : [caPem],
         ...own,
-        // The checks follow in dialServer: a SPIFFE certificate names no host, which this would refuse.
+        // dialServer() does the checks. The default check would reject a SPIFFE certificate, which
+        // has no host name.
         rejectUnauthorized: false,
       },
       () => {

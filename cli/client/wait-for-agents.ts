@@ -1,4 +1,5 @@
-// `apply --wait`: until every connected agent runs what was applied, or one says why it does not.
+// Implements `apply --wait`: polls until every connected agent runs the applied version, or one
+// rejects it.
 import type { HostStatus } from "../../agent/api/operator/operator-api.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
@@ -10,7 +11,7 @@ const POLL_MS = 50;
 export interface Arrival {
   readonly agents: number;
   readonly tookMs: number;
-  /** Hosts without a session: they get it when they are back. */
+  /** Hosts without a session. They receive the version when they reconnect. */
   readonly disconnected: readonly string[];
 }
 

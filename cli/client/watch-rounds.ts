@@ -11,27 +11,30 @@ import { CommandFailure } from "../base/failure.ts";
 import type { Context } from "./contexts.ts";
 import { Refusal, ServerClient } from "./server-client.ts";
 
-/** Below the agents' lease, so that a silent server does not end the watch at the others' agents. */
+/**
+ * Shorter than the agents' lease, so that an unresponsive server does not end the watch on other
+ * servers' agents.
+ */
 const TIMEOUT_MS = 5_000;
-/** The command fails when no server has answered for this long. */
+/** The command fails when no server has responded for this long. */
 const SILENCE_MS_MAX = 60_000;
 const HOSTS_NAMED_MAX = 10;
 
 interface Server {
-  /** Tried in turn. */
+  /** Tried in rotation. */
   readonly urls: readonly string[];
   failures: number;
-  /** Undefined: its last poll succeeded, or it had none yet. */
+  /** The error of the last poll. Undefined if it succeeded, or there was none yet. */
   failure: string | undefined;
   isPolling: boolean;
 }
 
 export interface Round {
-  /** Each has a field `host`. */
+  /** Each record has a `host` field. */
   readonly calls: readonly AccessRecord[];
   /** Changes since the last round, for standard error. */
   readonly notes: readonly string[];
-  /** Every host answered. */
+  /** True if every host responded. */
   readonly isComplete: boolean;
 }
 
@@ -44,7 +47,7 @@ export class WatchRounds {
   #responses: WatchedCalls[] = [];
   #refusal: Refusal | undefined;
   #respondedAtMs: number;
-  /** Hosts that have answered once. */
+  /** Hosts that have responded at least once. */
   readonly #seen = new Set<string>();
   #noted: readonly string[] = [];
 
@@ -68,7 +71,10 @@ export class WatchRounds {
       this.#servers.set(urls.join(), { urls, failures: 0, failure: undefined, isPolling: false });
   }
 
-  /** Waits only for servers that answered last time. A failed server is tried meanwhile, and its answer counts in a later round. */
+  /**
+   * Waits only for servers that responded last time. A failed server is retried in the background,
+   * and its response counts in a later round.
+   */
   async next(): Promise<Round> {
     const idle = [...this.#servers.values()].filter(({ isPolling }) => !isPolling);
     const polls = idle.map((server) => ({ isAwaited: !server.failure, done: this.#poll(server) }));
@@ -108,7 +114,8 @@ export class WatchRounds {
       this.#learn(response.servers);
       server.failure = undefined;
     } catch (cause) {
-      // Another server may lag behind a new token or service, so its first refusals are not final.
+      // Another server may not have a new token or service yet, so its first rejections are not
+      // final.
       const isFinal = url === this.#context.server || server.failures > 2;
       if (isFinal && cause instanceof Refusal && FINAL.includes(cause.code)) this.#refusal = cause;
       server.failure = cause instanceof Error ? cause.message : String(cause);
@@ -155,7 +162,7 @@ export class WatchRounds {
 
 const FINAL = ["unauthorized", "forbidden", "read_only", "unknown_name"];
 
-/** `answers`: of all servers, about one host. */
+/** `results` holds all servers' results for one host. */
 function reportOf(results: readonly HostCalls[], { kind }: WatchRequest) {
   const response = results.find((one) => "calls" in one);
   if (response === undefined) {

@@ -1,3 +1,5 @@
+// Implements `meshctl completion`: generates the bash and zsh completion script from the command
+// tree.
 import type { Command } from "commander";
 import { usage } from "../base/failure.ts";
 import { type AddCommand, examples } from "../client/command-context.ts";
@@ -18,14 +20,16 @@ export const addCompletion: AddCommand = (program, { terminal }) => {
   );
 };
 
-/** The words that may follow each command path, from the commands themselves. */
+/**
+ * Builds the script, with the completions of each command path taken from the commands themselves.
+ */
 export function completionScript(program: Command, shell: string): string {
   if (shell !== "bash" && shell !== "zsh")
     throw usage(`${JSON.stringify(shell)} is no shell we complete in`, "known are bash, zsh");
   const cases = pathsOf(program, []).map(
     ([path, words]) => `    ${JSON.stringify(path)}) words=${JSON.stringify(words.join(" "))} ;;`,
   );
-  // zsh runs bash's completions through its own layer.
+  // zsh runs bash completions through bashcompinit.
   const layer =
     shell === "zsh" ? "#compdef meshctl\nautoload -U +X bashcompinit && bashcompinit\n" : "";
   return `${layer}${FUNCTION.replace("@CASES@", cases.join("\n"))}`;

@@ -1,6 +1,6 @@
 import type { AddCommand } from "../client/command-context.ts";
 
-/** The demo has options of its own and is loaded only when it is asked for. */
+/** The demo parses its own options, and is loaded only when it runs. */
 export const addDemo: AddCommand = (program, { setExitCode }) => {
   program
     .command("demo")

@@ -1,4 +1,4 @@
-// Labels and removal times of hosts as operators type and read them.
+// Parses and formats host labels and removal times on the command line.
 import { parseDuration } from "../../agent/api/schema/duration.ts";
 import { usage } from "../base/failure.ts";
 import { shortDuration } from "../output/output.ts";

@@ -1,9 +1,10 @@
-// Kinds as people type them: `vs`, `virtualservice`, `VirtualServices`, `reviews` after them.
+// Parses resource kinds and targets on the command line: `vs`, `virtualservice` or
+// `VirtualServices`, optionally with a name.
 import { KIND_NAMES, KINDS, type Kind } from "../../agent/api/resource.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
 import { usage } from "../base/failure.ts";
 
-/** Also `PLURAL.GROUP`, as kubectl takes it. */
+/** All accepted spellings, including `PLURAL.GROUP` as in kubectl. */
 const spellingsOf = (kind: Kind): string[] => {
   const { documentKind: called = kind, group, plural, shortNames } = KINDS[kind];
   const ofGroup = `${called === kind ? plural : `${called.toLowerCase()}s`}.${group}`;
@@ -21,13 +22,13 @@ export function parseKind(word: string): Kind {
   );
 }
 
-/** Every word that `get` and `delete` take, for completion. */
+/** The kinds that `get` and `delete` accept, for completion. */
 export const KIND_WORDS: readonly string[] = [
   "all",
   ...KIND_NAMES.map((name) => KINDS[name].plural),
 ];
 
-/** `vs reviews`, `vs/reviews` or `vs`: as kubectl takes them. */
+/** Accepts `vs reviews`, `vs/reviews` or `vs`, like kubectl. */
 export function parseTarget(
   first: string,
   second: string | undefined,

@@ -1,4 +1,5 @@
-// `-f`: files, directories (their .yaml, .yml and .json files, not their folders') and `-` for standard input.
+// Reads the resources of `-f`: files, directories (their .yaml, .yml and .json files, not
+// recursively) and `-` for standard input.
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -10,11 +11,11 @@ import { colours } from "../output/output.ts";
 export interface FromFiles {
   readonly resources: readonly ResourceDocument[];
   readonly problems: readonly Problem[];
-  /** With file and line, if it is about one of these resources. */
+  /** Adds file and line to a problem that concerns one of these resources. */
   locate(problem: Problem): Problem;
 }
 
-/** All of them, with every problem of every file. */
+/** Reads all resources, and collects the problems of every file. */
 export async function readFiles(paths: readonly string[], terminal: Terminal): Promise<FromFiles> {
   if (paths.length === 0) throw usage("which file?", "give -f FILE, -f DIRECTORY or -f -");
   const {
@@ -34,7 +35,7 @@ export async function readFiles(paths: readonly string[], terminal: Terminal): P
   return { resources, problems, locate: (problem) => locateProblem(problem, locations) };
 }
 
-/** Those that are to be sent: tells warnings, and fails on errors with all of them. */
+/** Reads resources for sending. Prints all problems, and throws if any is an error. */
 export async function readValidFiles(
   paths: readonly string[],
   terminal: Terminal,

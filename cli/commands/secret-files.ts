@@ -1,4 +1,5 @@
-// Certificates as people have them: PEM files, or Secrets and ConfigMaps as `kubectl get -o yaml` prints them.
+// Reads certificates from PEM files, or from Secrets and ConfigMaps as `kubectl get -o yaml` prints
+// them.
 import { readFileSync } from "node:fs";
 import { isMapping } from "../../agent/api/schema/document.ts";
 import type { CredentialRequest } from "../../agent/api/session/credentials.ts";
@@ -20,7 +21,7 @@ export async function readPart(path: string, terminal: Terminal): Promise<string
   }
 }
 
-/** As Kubernetes names the parts, and as Istio's older documents do. */
+/** Key names in Kubernetes, and in Istio's older documents. */
 const KEYS = {
   certificate: ["tls.crt", "cert"],
   key: ["tls.key", "key"],
@@ -28,7 +29,10 @@ const KEYS = {
 } as const;
 const REVOKED = ["ca.crl", "crl"];
 
-/** All Secrets of the text, and ConfigMaps with authorities; other documents are passed over. */
+/**
+ * Returns all Secrets in the text, and the ConfigMaps with CA certificates. Other documents are
+ * skipped.
+ */
 export async function readSecrets(text: string, file: string): Promise<readonly NamedCredential[]> {
   const { parseAllDocuments } = await import("../output/yaml-package.ts");
   const parsed = parseAllDocuments(text);

@@ -1,4 +1,4 @@
-// `meshctl demo`: its words. What they start is in session.ts.
+// Parses the options of `meshctl demo`. session.ts runs it.
 import { Command, Option } from "commander";
 import { meshctlCommand } from "./lab/executable.ts";
 import { servePart } from "./parts/parts.ts";
@@ -26,7 +26,7 @@ export const addDemoOptions = (command: Command): Command =>
     )
     .option("--keep", "after a failure leave everything running, until Ctrl-C");
 
-/** `args`: the words behind `meshctl demo`. Resolves to the exit code. */
+/** `args` are the arguments after `meshctl demo`. Resolves to the exit code. */
 export async function demo(args: readonly string[]): Promise<number> {
   let code = 0;
   const command = addDemoOptions(new Command("meshctl demo"))

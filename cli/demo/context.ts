@@ -1,13 +1,15 @@
-// The CLI context of the demo stands in the operator's own file while the demo runs, so that printed commands work as pasted. Afterwards
-// the file is as it was: whoever has a real mesh finds his own context current again.
+// Saves and restores the operator's CLI contexts around the demo. The demo's context is in the
+// operator's own file while it runs, so that printed commands can be pasted. Afterwards the
+// previous context is current again.
 import { type Contexts, contextsFile, readContexts, writeContexts } from "../client/contexts.ts";
 import { CONTEXT } from "./lab/operator.ts";
 
-/** Returns what undoes it. To be called before the demo logs in. */
+/** Call before the demo logs in. Returns a function that restores the contexts. */
 export function rememberContexts(): () => void {
   const file = contextsFile(process.env);
   const before = readContexts(file);
-  // One that a killed demo left is no context to come back to; where there is but one other, that was it.
+  // Never restore a context left by a killed demo. If there is exactly one other, it was the
+  // current one.
   const others = Object.keys(before.contexts).filter((name) => name !== CONTEXT);
   const current =
     before.current !== CONTEXT ? before.current : others.length === 1 ? others[0] : undefined;

@@ -1,4 +1,5 @@
-// One run of the demo on this machine: whether it may start, and that it ends with nothing left, however it ends.
+// Runs the demo once on this machine: checks the prerequisites, and cleans up everything on any
+// exit.
 
 import { rememberContexts } from "./context.ts";
 import { findConsul, NO_CONSUL } from "./lab/consul.ts";
@@ -20,19 +21,19 @@ export interface SessionOptions {
   /** The command that starts meshctl on this machine. */
   readonly meshctl: readonly string[];
   readonly needsConsul: boolean;
-  /** Where the mesh's state lies. */
+  /** The store for the mesh's state. */
   readonly registry: "embedded" | "consul";
-  /** What config server and agents run under. */
+  /** The runtime of the config server and agents. */
   readonly runtime: "bun" | "deno";
-  /** What failed is left running until a signal. */
+  /** After a failure, leaves everything running until a signal. */
   readonly keepsFailed: boolean;
   /** Runs the tour or the check. Resolves to the exit code. */
   run(makeDemo: MakeDemo, progress: Progress, interrupted: Promise<void>): Promise<number>;
 }
 
-/** The check must not touch the operator's own contexts, the tour has to. */
+/** The check must not touch the operator's own contexts. The tour has to. */
 const CHECK_CONTEXTS = `${RUN_DIRECTORY}/contexts.json`;
-/** As a shell tells it of a command that SIGINT ended. */
+/** The shell's exit code for a command killed by SIGINT. */
 const INTERRUPTED = 130;
 
 /** Resolves to the exit code. */
@@ -54,7 +55,7 @@ export async function runSession(options: SessionOptions): Promise<number> {
   }
   const { promise: interrupted, resolve: interrupt } = Promise.withResolvers<void>();
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) process.on(signal, interrupt);
-  // A terminal that was closed must not keep the rest from being removed.
+  // A closed terminal must not prevent the cleanup.
   process.stdout.on("error", () => undefined);
   const progress = new Progress(process.stdout);
   if (IS_ROOTLESS) progress.line(ROOTLESS_NOTICE);

@@ -1,3 +1,4 @@
+// Tests the demo's status line for the generated load.
 import { expect, test } from "bun:test";
 import { stripVTControlCharacters } from "node:util";
 import type { LoadCounts } from "./parts/load.ts";
@@ -12,7 +13,7 @@ const counts = (more: Partial<LoadCounts>): LoadCounts => ({
   ...more,
 });
 
-test("the load's line tells shares of the last seconds, and everything else since the start", () => {
+test("the load line shows version shares for the last interval, and totals since the start", () => {
   const before = counts({ versions: { v1: 100 } });
   const now = counts({ keptAlive: 60, fresh: 60, echoed: 9, versions: { v1: 118, v2: 2 } });
   expect(stripVTControlCharacters(describe(now, before))).toBe(
@@ -20,7 +21,7 @@ test("the load's line tells shares of the last seconds, and everything else sinc
   );
 });
 
-test("the load's line names each failure with its count", () => {
+test("the load line names each failure with its count", () => {
   const now = counts({ failures: { reset: 2, "status 503": 1 } });
   expect(stripVTControlCharacters(describe(now, counts({})))).toContain("2 reset, 1 status 503");
 });

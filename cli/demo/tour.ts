@@ -1,4 +1,5 @@
-// `meshctl demo` for a person: what stands, what to try, and a load whose counts are shown until Ctrl-C.
+// The interactive `meshctl demo`: prints the running hosts and commands to try, and shows a live
+// load until Ctrl-C.
 
 import { createInterface } from "node:readline";
 import colors from "picocolors";
@@ -11,10 +12,13 @@ import { addressOf, HOSTS, hostNamed, SERVER_HOST } from "./parts/layout.ts";
 import { type LoadCounts, REPORT_INTERVAL_MS } from "./parts/load.ts";
 import { IS_ROOTLESS } from "./parts/privileges.ts";
 
-/** Time over which the shares of the versions are told, and between two lines where there is no terminal. */
+/**
+ * Window for the versions' traffic shares, and the interval between lines when output is not a
+ * terminal.
+ */
 const SHARES_OVER_MS = 10_000;
 const SHARES_OVER = SHARES_OVER_MS / REPORT_INTERVAL_MS;
-/** Pages a second: enough to see shares move, little enough to be forgotten. */
+/** Pages per second: enough to see the shares move, at negligible cost. */
 const LOAD_RATE = 10;
 
 export async function tour(
@@ -64,7 +68,7 @@ export async function tour(
   return 0;
 }
 
-/** Asked for once, over verified TLS: what is printed is there. */
+/** Fetches the page once over verified TLS, so the printed URL is known to work. */
 async function dashboardUrl({ operator }: Demo): Promise<string> {
   const { url } = JSON.parse(await operator.runOrThrow("dashboard", "-o", "json")) as {
     url: string;
@@ -111,7 +115,7 @@ async function showLoad(
     const [before, now] = [seen[0], seen.at(-1)];
     if (seen.length > SHARES_OVER) seen.shift();
     if (before === undefined || now === undefined) return;
-    // What is no terminal gets a line now and then.
+    // Without a terminal, print a line only periodically.
     updates += 1;
     if (process.stdout.isTTY || updates % SHARES_OVER === 0) progress.status(describe(now, before));
   });
@@ -119,7 +123,10 @@ async function showLoad(
   progress.clear();
 }
 
-/** Shares are of what came since `before`, so that a change shows at once; all else is since the start. */
+/**
+ * Shares cover only the time since `before`, so that a change shows at once. All other counts are
+ * since the start.
+ */
 export function describe(now: LoadCounts, before: LoadCounts): string {
   const fresh = Object.entries(now.versions)
     .map(([version, times]) => [version, times - (before.versions[version] ?? 0)] as const)

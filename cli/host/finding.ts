@@ -1,4 +1,4 @@
-// What `meshctl check` says: one sentence about one thing, and, unless all is well with it, what to do.
+// A finding of `meshctl check`: one sentence about one thing, with a remedy unless it is ok.
 
 export const GROUPS = [
   "host",
@@ -18,20 +18,20 @@ export const GROUPS = [
 ] as const;
 export type Group = (typeof GROUPS)[number];
 
-/** `warning`: it works and could stop to, or could not be looked at. `error`: something does not work. */
+/** `warning`: it works but is at risk, or could not be checked. `error`: it does not work. */
 export type Level = "ok" | "warning" | "error";
 
 export interface Finding {
   readonly group: Group;
-  /** Stable words for programs, e.g. `table-full`. */
+  /** A stable id for programs, such as `table-full`. */
   readonly check: string;
   readonly level: Level;
   readonly found: string;
-  /** A command to paste where there is one. Always there unless `level` is `ok`. */
+  /** The remedy, as a command to paste where possible. Always present unless `level` is `ok`. */
   readonly next?: string;
 }
 
-/** Why something could not be looked at. */
+/** Why something could not be checked. */
 export interface NotChecked {
   readonly why: string;
   readonly next: string;

@@ -1,4 +1,5 @@
-// What a member keeps on disk (docs/reference/files.md): who it is, whom it believes, its keys. Keys are looked at, never told.
+// Reads and validates a member's state files for the CLI (docs/reference/limits.md, "Files"): its name,
+// trusted roots and keys. Keys are never printed.
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import {
   closeSync,
@@ -24,7 +25,7 @@ export interface StoredCertificate {
   readonly identity: string;
   readonly notBeforeMs: number;
   readonly notAfterMs: number;
-  /** What is wrong with it, or with its key. */
+  /** The defect of the certificate or its key, if any. */
   readonly flaw: string | undefined;
 }
 
@@ -35,16 +36,16 @@ export interface HostFiles {
   readonly directory: FileMode;
   readonly files: readonly FileMode[];
   readonly roots: readonly Root[];
-  /** Of those that can be read. */
+  /** The roots that could be parsed. */
   readonly rootsPem: string;
   readonly certificates: readonly StoredCertificate[];
-  /** The host's own; undefined: none that can be used. */
+  /** The host's own certificate and key. Undefined if there is no usable one. */
   readonly own: { readonly cert: string; readonly key: string } | undefined;
-  /** Files that are not what they should be. */
+  /** Paths of corrupt files. */
   readonly damaged: readonly string[];
 }
 export interface Root {
-  /** SHA-256 of its DER, hex: what tokens pin. */
+  /** SHA-256 of its DER in hex, as tokens pin it. */
   readonly sha256: string;
   readonly notAfterMs: number;
 }
@@ -52,7 +53,7 @@ export interface Root {
 const FILE_BYTES_MAX = 1_048_576;
 const HOST_ACCOUNT = "/ns/ironmesh-system/sa/host.";
 
-/** Undefined: this host has not joined. */
+/** Returns undefined if this host has not joined. */
 export function readHostFiles(stateDir: string): Result<HostFiles, NotChecked> | undefined {
   try {
     if (statSync(join(stateDir, "host.json"), { throwIfNoEntry: false }) === undefined)
@@ -114,7 +115,10 @@ function modeOf(path: string): FileMode {
   return { path, uid, mode: mode & 0o777 };
 }
 
-/** Root reads these files, and the agent's user owns them. So this throws for a link, a pipe, a device, and a file above 1 MiB. */
+/**
+ * Throws for a symlink, a pipe, a device, or a file above 1 MiB, because root reads these files and
+ * the agent's user owns them.
+ */
 export function readStateFile(path: string): string {
   const fd = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
   try {
@@ -156,11 +160,11 @@ function certificatesIn(pem: string): readonly X509Certificate[] {
   try {
     return [new X509Certificate(pem)];
   } catch {
-    return []; // told by there being no root
+    return []; // reported as a missing root or certificate
   }
 }
 
-/** Chain, key and name; whether it is over is for the checks, which know the time. */
+/** Validates chain, key and name. Expiry is left to the checks, which have the time. */
 function validate({ identity, certificates, keyPem }: Identity, roots: readonly X509Certificate[]) {
   const chain = certificates.flatMap(certificatesIn);
   const [leaf] = chain;

@@ -1,15 +1,15 @@
-// Small files of the kernel and of the host. What is not there, or may not be read, is undefined.
+// Reads small files of the kernel and the host. A missing or unreadable file gives undefined.
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 
 export function readText(path: string): string | undefined {
   try {
     return readFileSync(path, "utf8");
   } catch {
-    return undefined; // each caller knows what a lack of it means
+    return undefined; // each caller interprets the absence
   }
 }
 
-/** Entries of a directory; none if it is not there or may not be read. */
+/** Entries of a directory. Empty if it is missing or unreadable. */
 export function namesIn(path: string): readonly string[] {
   try {
     return readdirSync(path);
@@ -26,7 +26,7 @@ export function readLink(path: string): string | undefined {
   }
 }
 
-/** A number that is all of the text. */
+/** Parses text that is only a non-negative integer. Otherwise returns undefined. */
 export function numberIn(text: string | undefined): number | undefined {
   const trimmed = text?.trim() ?? "";
   return /^[0-9]+$/.test(trimmed) ? Number(trimmed) : undefined;

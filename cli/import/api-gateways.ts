@@ -1,5 +1,6 @@
-// API gateways with their http-route and tcp-route entries. They become VirtualServices, because Consul matches prefixes
-// by bytes and names no ports, unlike the Gateway API. https://developer.hashicorp.com/consul/docs/reference/config-entry/api-gateway
+// Translates Consul API gateways with their http-route and tcp-route entries. They become
+// VirtualServices, because Consul, unlike the Gateway API, matches prefixes by bytes and names no
+// ports. https://developer.hashicorp.com/consul/docs/reference/config-entry/api-gateway
 import { wildcardMatches } from "../../agent/policy/match/hosts.ts";
 import { type Route, servicesIn, type Target, timeoutOf, UNMATCHED } from "./chains.ts";
 import type { Fields } from "./consul/fields.ts";
@@ -46,7 +47,7 @@ export function writeApiGateways(traffic: Traffic): void {
     for (const [name, entry] of draft.entries.of(kind)) credentialOf(entry, "", name);
 }
 
-/** Returns the routes that its listeners take. */
+/** Returns the routes attached to its listeners. */
 function writeApiGateway(
   traffic: Traffic,
   [gateway, entry]: readonly [string, Fields],
@@ -75,7 +76,7 @@ function writeApiGateway(
   return used;
 }
 
-/** Lists those that are set, and returns whether there are any. */
+/** Reports the set ones as losses, and returns whether there are any. */
 function protectionsIn(fields: Fields, names: readonly string[]): boolean {
   const found = names.filter((name) => fields.has(name));
   for (const name of found) fields.lose(name, PROTECTION);
@@ -152,7 +153,7 @@ function readRule(traffic: Traffic, rule: Fields): Ranked[] {
     headers: editsOf(rule),
   };
   const protectedFilters = [filters, ...inner].filter((one) => protectionsIn(one, PROTECTIONS));
-  // A closed rule keeps its place, so that no wider rule gets its requests.
+  // A fail-closed rule keeps its position, so that no wider rule gets its requests.
   const isClosed = protectedFilters.length > 0 || filters.hasUnknown();
   if (isClosed) rule.report("", RULE_CLOSED);
   const route = { ...action, targets: isClosed ? [] : targets };

@@ -1,5 +1,6 @@
-// Consul's discovery chain: router, then splitters, then resolvers. A VirtualService does not route a destination again,
-// so each route holds the final targets. https://developer.hashicorp.com/consul/docs/manage-traffic/discovery-chain
+// Flattens Consul's discovery chain: router, then splitters, then resolvers. A VirtualService does
+// not route a destination again, so each route holds the final targets.
+// https://developer.hashicorp.com/consul/docs/manage-traffic/discovery-chain
 import type { HttpMatchSpec } from "../../agent/api/networking/http-match.ts";
 import type { Fields } from "./consul/fields.ts";
 import type { Advice } from "./consul/losses.ts";
@@ -18,11 +19,11 @@ import {
 /** Envoy's default, which Consul leaves in place. */
 const REQUEST_TIMEOUT_MS = 15_000;
 const TARGETS_MAX = 1_000;
-/** Of nested splitters, and of redirects in a row. */
+/** Limit on nested splitters, and on consecutive redirects. */
 const STEPS_MAX = 32;
 
 export interface Target {
-  /** Undefined: in another datacenter, peer, partition or namespace. */
+  /** Undefined for a target in another datacenter, peer, partition or namespace. */
   readonly service: string | undefined;
   readonly subset: string;
   /** From 0 to 1. */
@@ -32,7 +33,7 @@ export interface Target {
 
 export interface Route {
   readonly match?: HttpMatchSpec | undefined;
-  /** Empty: the route answers 403. */
+  /** If empty, the route responds with 403. */
   readonly targets: readonly Target[];
   readonly rewrite?: object | undefined;
   readonly timeout: string | undefined;
@@ -40,7 +41,7 @@ export interface Route {
   readonly headers?: HeaderEdits | undefined;
 }
 
-/** 0: Consul's default. Negative: none. */
+/** 0 means Consul's default, and a negative value means no timeout. */
 export const timeoutOf = (ms: number): string | undefined => durationText(ms || REQUEST_TIMEOUT_MS);
 
 export class Chains {
@@ -53,7 +54,7 @@ export class Chains {
     this.resolvers = new Map(entries.map(([name, entry]) => [name, readResolver(entry)]));
   }
 
-  /** The services that have an entry of the chain. */
+  /** The services that have a router, splitter or resolver. */
   services(): string[] {
     const kinds = ["service-router", "service-splitter", "service-resolver"] as const;
     return sorted(kinds.flatMap((kind) => this.#draft.entries.of(kind).map(([name]) => name)));
@@ -78,7 +79,7 @@ export class Chains {
     return all.slice(0, all.findIndex((one: Route) => one.match === undefined) + 1);
   }
 
-  /** Through splitters and resolvers. A subset skips the splitter. */
+  /** Expands a service through its splitters and resolvers. A subset skips the splitter. */
   targetsOf(service: string, subset = "", above: readonly string[] = []): Target[] {
     const splitter = subset === "" && this.#draft.entries.find("service-splitter", service);
     if (!splitter) return [this.#resolve(service, subset)];
@@ -110,7 +111,7 @@ export class Chains {
     return this.isLocal(reference) ? this.targetsOf(name) : [REMOTE];
   }
 
-  /** Lists a reference that is not local. */
+  /** Also reports a reference that is not local as a loss. */
   isLocal(reference: Fields): boolean {
     const { entries, input } = this.#draft;
     const isHere = ["", input.datacenter].includes(reference.text("Datacenter"));

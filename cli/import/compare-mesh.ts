@@ -1,5 +1,5 @@
-// Compares an import with the resources that the config server holds: Workloads that the policies miss,
-// resources that applying would replace, and resources of an earlier import that are obsolete.
+// Compares an import with the config server's resources. Finds Workloads that the policies miss,
+// resources that applying would replace, and obsolete resources of an earlier import.
 
 import { readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
@@ -19,7 +19,7 @@ const lossOf = (entry: string, [effect, reason, next]: Advice, path = ""): Loss 
   next,
 });
 
-/** `held`: all resources of the mesh. `namespace`: that of the import. */
+/** `stored` holds all resources of the mesh. `namespace` is the import's namespace. */
 export function compareMesh(
   { resources, services }: Imported,
   stored: readonly ResourceDocument[],

@@ -1,4 +1,5 @@
-// service-defaults, proxy-defaults and mesh: protocols, permissive mTLS, Envoy extensions, rate limits and mesh-wide settings.
+// Translates Consul's service-defaults, proxy-defaults and mesh entries: protocols, permissive
+// mTLS, Envoy extensions, rate limits and mesh-wide settings.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/service-defaults
 import { MESH_CONFIG_NAME, ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { Fields } from "./consul/fields.ts";
@@ -10,14 +11,14 @@ export const PROTOCOLS = ["", "tcp", "http", "http2", "grpc"] as const;
 type Protocol = Exclude<(typeof PROTOCOLS)[number], "">;
 type Own = { readonly protocol: Protocol | ""; readonly mtls: string };
 
-/** Extensions that refuse no request. */
+/** Extensions that never deny a request. */
 const HARMLESS = ["builtin/otel-access-logging", "builtin/aws/lambda"];
 export const mayRefuse = (extension: Fields): boolean => !HARMLESS.includes(extension.text("Name"));
 
 export class Defaults {
-  /** Services with a protection that cannot be imported. ANY_SERVICE: all. */
+  /** Services that fail closed, because a protection cannot be imported. ANY_SERVICE means all. */
   readonly closed = new Set<string>();
-  /** By service; proxy-defaults is at ANY_SERVICE. */
+  /** Keyed by service. proxy-defaults is under ANY_SERVICE. */
   readonly #own = new Map<string, Own>();
 
   constructor(draft: Draft) {
@@ -42,7 +43,7 @@ export class Defaults {
     for (const [, entry] of draft.entries.of("mesh")) writeMesh(draft, entry);
   }
 
-  /** Undefined: no entry of the input sets it. Consul then uses tcp. */
+  /** Undefined if no entry sets it. Consul then uses tcp. */
   protocolOf(service: string): Protocol | undefined {
     return this.#own.get(service)?.protocol || this.#own.get(ANY_SERVICE)?.protocol || undefined;
   }

@@ -1,4 +1,5 @@
-// The result of an import while it grows: resources, losses, and the names that Consul's services get here.
+// Accumulates the result of a Consul import: resources, losses, and the mapping of Consul's service
+// names to ours.
 import { checkResource } from "../../agent/api/parse-resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { CommandFailure } from "../base/failure.ts";
@@ -6,15 +7,15 @@ import { Entries } from "./consul/entries.ts";
 import type { ConsulInput } from "./consul/input.ts";
 import type { Advice, Loss } from "./consul/losses.ts";
 
-/** On every imported resource, with the value `consul`. */
+/** Set on every imported resource, with the value `consul`. */
 export const ORIGIN_LABEL = "ironmesh.dev/imported-from";
 
 export interface ImportOptions {
-  /** Of the resources, and of the Workloads that they mean. */
+  /** Namespace of the resources, and of the Workloads that they refer to. */
   readonly namespace: string;
-  /** `namespace`: the default verdict also holds for services that the import does not know. */
+  /** With `namespace`, the default verdict also applies to services that are not in the import. */
   readonly scope: "namespace" | "services";
-  /** Consul's name to ours. */
+  /** Maps Consul's names to ours. */
   readonly renames: ReadonlyMap<string, string>;
 }
 
@@ -29,7 +30,7 @@ const GROUPS = {
   MeshConfig: "ironmesh.dev",
 } as const;
 type Kind = keyof typeof GROUPS;
-/** Without one of these no additional caller gets in. */
+/** Kinds that can be omitted without admitting any additional client. */
 const DISPENSABLE: readonly Kind[] = ["RequestAuthentication", "Gateway", "RateLimit"];
 
 export class Draft {
@@ -39,7 +40,7 @@ export class Draft {
   readonly entries: Entries;
   /** Our names of the Workloads that resources select by the label `app`. */
   readonly labelled = new Set<string>();
-  /** Our name to Consul's. */
+  /** Maps our names to Consul's. */
   readonly names = new Map<string, string>();
   readonly #resources: ResourceDocument[] = [];
 
@@ -92,7 +93,10 @@ export class Draft {
     this.losses.push({ effect, entry, path: "", reason, next });
   }
 
-  /** Validates the resource. `spec` may hold undefined, which means absent. */
+  /**
+   * Validates and adds a resource. Undefined fields in `spec` are omitted. Throws if an invalid
+   * resource cannot safely be left out.
+   */
   add(kind: Kind, name: string, spec: object, namespace = this.options.namespace): void {
     const metadata = { name, namespace, labels: { [ORIGIN_LABEL]: "consul" } };
     const plain: unknown = JSON.parse(JSON.stringify(spec));
@@ -108,14 +112,14 @@ export class Draft {
     this.report(`${kind} ${name}`, [kind === "RateLimit" ? "differs" : "refuses", reason, next]);
   }
 
-  /** In a stable order. */
+  /** The resources in a stable order. */
   resources(): readonly ResourceDocument[] {
     const keyOf = ({ kind, metadata }: ResourceDocument): string => `${kind} ${metadata.name}`;
     return this.#resources.toSorted((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1));
   }
 }
 
-/** The nearest DNS label (RFC 1123); empty if there is none. */
+/** Converts text to the nearest DNS label (RFC 1123). Empty if there is none. */
 export const labelOf = (text: string): string =>
   text
     .toLowerCase()
@@ -123,11 +127,11 @@ export const labelOf = (text: string): string =>
     .slice(0, 63)
     .replaceAll(/^-+|-+$/g, "");
 
-/** Undefined for an empty list or object, which resources must not hold. */
+/** Returns undefined for an empty list or object, which resources must not contain. */
 export const filled = <T extends object>(value: T): T | undefined =>
   Object.values(value).some((one) => one !== undefined) ? value : undefined;
 
-/** Undefined for zero and less. */
+/** Returns undefined for zero and negative durations. */
 export function durationText(ms: number): string | undefined {
   if (ms <= 0) return undefined;
   return ms % 1_000 === 0 ? `${ms / 1_000}s` : `${ms}ms`;

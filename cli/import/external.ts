@@ -1,5 +1,6 @@
-// Services behind terminating gateways. They have no agent that could enforce a policy, so the callers' agents route
-// only permitted callers to them. https://developer.hashicorp.com/consul/docs/reference/config-entry/terminating-gateway
+// Translates services behind Consul's terminating gateways. They have no agent that could enforce a
+// policy, so the clients' agents route only permitted clients to them.
+// https://developer.hashicorp.com/consul/docs/reference/config-entry/terminating-gateway
 import { isAddress } from "../../agent/api/schema/schema-parts.ts";
 import type { Fields } from "./consul/fields.ts";
 import { type Advice, NO_ACTION } from "./consul/losses.ts";
@@ -7,23 +8,23 @@ import { type Draft, filled, sorted } from "./draft.ts";
 import { ANY_SERVICE, type Intentions, isAllow } from "./intentions.ts";
 
 export interface External {
-  /** The hosts that callers use: those of its Destination, or the service's own. */
+  /** The hosts that clients use: those of its Destination, or the service's own. */
   readonly hosts: readonly string[];
   /** `tls` of its DestinationRule. */
   readonly tls: object | undefined;
-  /** Consul's names of the permitted callers. Undefined: all. */
+  /** Consul's names of the permitted clients. Undefined means all. */
   readonly callers: readonly string[] | undefined;
 }
 
 interface Deps {
   readonly intentions: Intentions;
-  /** All known services, which are the possible callers. */
+  /** All known services, which are the possible clients. */
   readonly services: readonly string[];
   readonly closed: ReadonlySet<string>;
   protocolOf(service: string): string | undefined;
 }
 
-/** By Consul's name. Writes the ServiceEntries of Destinations. */
+/** Returns the external services by Consul name. Also writes the ServiceEntries of Destinations. */
 export function readExternals(draft: Draft, deps: Deps): ReadonlyMap<string, External> {
   const links = readLinks(draft);
   const destinations = new Map(
@@ -83,7 +84,7 @@ function tlsOf(link: Fields): object | undefined {
   return { mode: files.clientCertificate === undefined ? "SIMPLE" : "MUTUAL", ...files, sni };
 }
 
-/** A caller with L7 permissions is left out. */
+/** The permitted clients, or undefined for all. A client with L7 permissions is excluded. */
 function callersOf(service: string, deps: Deps): readonly string[] | undefined {
   const { intentions, services, closed } = deps;
   if (closed.has(service) || closed.has(ANY_SERVICE)) return [];

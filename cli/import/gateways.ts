@@ -1,4 +1,5 @@
-// Ingress gateways, and the parts that API gateways share with them. Each listener becomes a Gateway `consul-NAME.PORT`.
+// Translates Consul's ingress gateways, and has the parts that API gateways share with them. Each
+// listener becomes a Gateway `consul-NAME.PORT`.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/ingress-gateway
 import { cipherSuite } from "../../agent/api/networking/gateway-tls.ts";
 import { type Route, servicesIn, type Target } from "./chains.ts";
@@ -10,7 +11,7 @@ import { readLimits, type UpstreamLimits } from "./resolvers.ts";
 import { mergeEdits, readHeaders } from "./route-parts.ts";
 import { destinationsOf, httpRouteOf, isHttp, type Traffic, writeLimits } from "./routes.ts";
 
-/** Hosts of a listener with the same routes. */
+/** A virtual host: the hosts of a listener that share the same routes. */
 export interface Site {
   readonly hosts: readonly string[];
   readonly tls: object | undefined;
@@ -21,7 +22,7 @@ export interface Site {
 export interface Listener {
   readonly gateway: string;
   readonly port: number;
-  /** Tells listeners of one port apart. */
+  /** Distinguishes listeners on the same port. */
   readonly name?: string;
   readonly isTcp: boolean;
   readonly sites: readonly Site[];
@@ -54,7 +55,10 @@ export function writeListener(traffic: Traffic, listener: Listener): void {
     });
 }
 
-/** A policy for the whole namespace would refuse the gateway's clients, which have no identity. */
+/**
+ * With `admitsClients`, adds an ALLOW policy. A namespace-wide policy would otherwise deny the
+ * gateway's clients, which have no identity.
+ */
 export function writeGateway(
   draft: Draft,
   [gateway, entry]: readonly [string, Fields],
@@ -75,7 +79,10 @@ export function writeGateway(
   });
 }
 
-/** Versions and cipher suites. Absent fields are not set, so that a listener's settings can be spread over the gateway's. */
+/**
+ * Reads TLS versions and cipher suites. Absent fields are omitted, so that a listener's settings
+ * can be spread over the gateway's.
+ */
 export function readTlsLimits(tls: Fields): object {
   const versionOf = (bound: string): string | undefined => {
     const given = tls.text(`TLS${bound}Version`) || tls.text(`${bound}Version`);
@@ -97,7 +104,7 @@ export function readTlsLimits(tls: Fields): object {
   return Object.fromEntries(Object.entries(all).filter(([, value]) => value !== undefined));
 }
 
-/** Lists the certificate that the operator must provide, and returns its name. */
+/** Reports the certificate that the operator must provide, and returns its name. */
 export function credentialOf(fields: Fields, path: string, written: string): string {
   const name = labelOf(written);
   fields.lose(path, [
@@ -108,7 +115,7 @@ export function credentialOf(fields: Fields, path: string, written: string): str
   return name;
 }
 
-/** `services`: all known ones, for a listener's `*`. */
+/** `services` lists all known services, to expand a listener's `*`. */
 export function writeIngress(
   traffic: Traffic,
   [gateway, entry]: readonly [string, Fields],
@@ -150,7 +157,7 @@ export function writeIngress(
 
 const AGAIN = "import again after adding a service";
 
-/** `levels`: the TLS of gateway, listener and service. The innermost setting wins. */
+/** `levels` holds the TLS settings of gateway, listener and service. The innermost setting wins. */
 function tlsOf(gateway: string, levels: readonly Fields[]): object | undefined {
   const limits = Object.assign({}, ...levels.map(readTlsLimits));
   const enabling = levels.filter((one) => one.flag("Enabled"));

@@ -1,4 +1,5 @@
-// Intentions of both forms, and which one decides a call. An exact destination outranks an exact source.
+// Reads Consul intentions (config entries and the legacy form), and determines which one decides a
+// call. An exact destination outranks an exact source.
 // https://developer.hashicorp.com/consul/docs/secure-mesh/intention#precedence-and-match-order
 
 import { ELSEWHERE } from "./consul/entries.ts";
@@ -24,7 +25,7 @@ export interface Intention {
 
 interface Deps {
   readonly tokens: Tokens;
-  /** Whether Consul is known to carry the service as opaque TCP. */
+  /** Whether Consul is known to treat the service as opaque TCP. */
   isTcp(service: string): boolean;
 }
 
@@ -46,7 +47,7 @@ const [GROUP, ALL_SOURCES, ALL_DESTINATIONS] = [1, 2, 8];
 const ANY_SOURCE = 4;
 
 export class Intentions {
-  /** By destination. */
+  /** Keyed by destination. */
   readonly #all = new Map<string, Intention[]>();
   /** Destinations whose entry has an unknown field, which could restrict calls. */
   readonly unknown = new Map<string, Fields>();
@@ -75,12 +76,14 @@ export class Intentions {
     return [...this.#all.keys()];
   }
 
-  /** The sources that the intentions for this destination name, also those for all destinations. */
+  /**
+   * The sources named by the intentions for this destination, and by those for all destinations.
+   */
   sourcesOf(destination: string): string[] {
     return this.#candidates(destination).map(({ source }) => source);
   }
 
-  /** Undefined: the default verdict holds. */
+  /** The intention that decides the pair. Undefined if the default verdict applies. */
   deciding(source: string, destination: string): Intention | undefined {
     return this.#candidates(destination).find((one) => [source, ANY_SERVICE].includes(one.source));
   }
@@ -89,7 +92,8 @@ export class Intentions {
     const { defaultVerdict } = this.#draft.input;
     const found = this.deciding(source, destination);
     if (found === undefined) return [always(defaultVerdict)];
-    // Sidecars also enforce an outranked `source => *` if it differs from the default. The stricter verdict holds here.
+    // Sidecars also enforce an outranked `source => *` if it differs from the default. The import
+    // uses the stricter verdict.
     const wide = found.source === source ? undefined : this.deciding(source, ANY_SERVICE);
     const wideAllows = wide?.permissions.some(isAllow);
     if (wide?.source !== source || wideAllows === (defaultVerdict === "allow"))
@@ -99,7 +103,7 @@ export class Intentions {
     return wideAllows ? found.permissions : wide.permissions;
   }
 
-  /** Whether every call of the pair passes. */
+  /** Whether every call from the source to the destination is allowed. */
   allowsAll(source: string, destination: string): boolean {
     return this.permissionsOf(source, destination).every(isAllow);
   }
@@ -209,7 +213,7 @@ export class Intentions {
   }
 }
 
-/** Every allow also needs one of the tokens. */
+/** Makes every allow also require one of the tokens. */
 function requiringTokens(
   tokens: readonly RequestSet[] | undefined,
   permissions: readonly Permission[],

@@ -1,12 +1,16 @@
-// The L7 permissions of an intention. A condition that policies cannot state is approximated towards refusing:
-// an allow matches fewer requests, and a deny matches more. Consul's semantics are those of agent/xds/rbac.go.
+// Translates the L7 permissions of an intention. A condition that policies cannot express is
+// approximated to fail closed: an allow matches fewer requests, and a deny matches more. Consul's
+// semantics are those of agent/xds/rbac.go.
 import { conditionCapability, HEADER_CAPABILITY } from "../../agent/api/schema/policy-values.ts";
 import type { Fields } from "./consul/fields.ts";
 import type { Verdict } from "./consul/input.ts";
 import type { Advice } from "./consul/losses.ts";
 import { type Condition, METHOD, PATH, type Permission, type RequestSet } from "./request-sets.ts";
 
-/** Every text that `fewer` matches is meant, and `more` matches every text that is meant. Equal lists are exact. */
+/**
+ * `fewer` under-approximates the intended set of values, and `more` over-approximates it. If they
+ * are the same list, it is exact.
+ */
 interface Bounds {
   readonly fewer: readonly string[];
   readonly more: readonly string[];
@@ -16,9 +20,15 @@ const ANY = ["*"];
 const UNKNOWN: Bounds = { fewer: [], more: ANY };
 /** Policies read these as wildcards and templates, and have no escape for them. */
 const SPECIAL = /[*{}]/;
-/** Envoy sets or removes these before it checks intentions. Here a caller could forge or omit them. */
+/**
+ * Envoy sets or removes these headers before it checks intentions. In Ironmesh a client could forge
+ * or omit them.
+ */
 const ENVOY_HEADER = /^x-(?:envoy-.*|forwarded-(?:client-cert|proto)|request-id)$/;
-/** Policies read normalised paths (RFC 3986 6.2.2), in which the text from here on may be spelt differently. */
+/**
+ * Policies match normalised paths (RFC 3986 6.2.2). Matches from the first point at which
+ * normalisation may change the text.
+ */
 const RESPELT =
   /(?:%(?:2[DE]|3\d|[46][1-9A-F]|[57][\dA]|5[CF]|7E|.?[a-f])|\\|(?<=\/)\.\.?(?:\/|$)).*/s;
 const BY_HAND = "write a rule with exact texts, prefixes or `{*}` templates, or a CUSTOM policy";
@@ -27,7 +37,10 @@ const APPROXIMATED: Readonly<Record<Verdict, Advice>> = {
   deny: ["refuses", "policies cannot state this condition, so the deny matches more", BY_HAND],
 };
 
-/** `tokensOf`: the sets of which a request's token must be in one. Undefined: no token is needed. */
+/**
+ * `tokensOf` returns the request sets of which one must match the token, or undefined if no token
+ * is required.
+ */
 export function readPermission(
   permission: Fields,
   tokensOf: (requirement: Fields) => readonly RequestSet[] | undefined,
@@ -49,7 +62,7 @@ export function readPermission(
   return [...allows, { verdict: "deny", requests: rest }];
 }
 
-/** Undefined: no request is sure to match. */
+/** Returns undefined if no request is certain to match. */
 function conditionsOf(
   http: Fields,
   verdict: Verdict,
@@ -139,7 +152,10 @@ const beginningWith = (text: string): Bounds => ({
 
 const LITERAL = /^(?:[\w/~%,;:=@&!'" -]|\\[./+?()[\]^$|-])*/;
 
-/** Envoy matches the whole text. Exact for `.*`, `text`, `text.*` and `.*text`. Otherwise only the literal beginning is known. */
+/**
+ * Envoy matches the whole text. Exact for `.*`, `text`, `text.*` and `.*text`. Otherwise only the
+ * literal prefix is known.
+ */
 function regexBounds(regex: string): Bounds {
   const body = regex.replace(/^\^/, "");
   if (/^\.\*\$?$/.test(body)) return exactly(ANY);

@@ -1,8 +1,8 @@
-// AuthorizationPolicies that decide as Consul's intentions do.
-//   consul-SERVICE        ALLOW: the effective verdict for each caller. Every rule needs an identity, as Connect needs mTLS.
-//   consul.default        ALLOW for the namespace: intentions for `*` and the default verdict, for services that come later.
-//   consul-SERVICE.deny   DENY: the calls that consul.default admits, and the service's own intentions do not.
-//   consul-SERVICE.closed DENY of all calls: stands in for a protection that cannot be imported.
+// Generates AuthorizationPolicies that are equivalent to Consul's intentions.
+//   consul-SERVICE        ALLOW: the effective verdict for each client. Every rule needs an identity, as Connect needs mTLS.
+//   consul.default        ALLOW for the namespace: intentions for `*` and the default verdict, for services added later.
+//   consul-SERVICE.deny   DENY: the calls that consul.default allows but the service's own intentions do not.
+//   consul-SERVICE.closed DENY of all calls: replaces a protection that cannot be imported.
 import type { AuthorizationRuleSpec } from "../../agent/api/security/security.ts";
 import type { Verdict } from "./consul/input.ts";
 import type { Defaults } from "./defaults.ts";
@@ -10,7 +10,7 @@ import { type Draft, filled, sorted } from "./draft.ts";
 import { ANY_SERVICE, type Intentions } from "./intentions.ts";
 import { clausesOf, type RequestSet, requestsWith, SETS_MAX } from "./request-sets.ts";
 
-/** The bound of AuthorizationPolicy's schema. */
+/** The limit in AuthorizationPolicy's schema. */
 const RULES_MAX = 512;
 export const NAMESPACE_POLICY = "consul.default";
 
@@ -20,7 +20,10 @@ interface Known {
   readonly intentions: Intentions;
 }
 
-/** `services`: Consul's names of all known services of its mesh. Returns whether a policy holds for the whole namespace. */
+/**
+ * `services` lists Consul's names of all known services in its mesh. Returns whether a
+ * namespace-wide policy was written.
+ */
 export function writePolicies(known: Known, services: readonly string[]): boolean {
   const { draft, defaults, intentions } = known;
   const closed = closedServices(known);
@@ -44,7 +47,7 @@ export function writePolicies(known: Known, services: readonly string[]): boolea
   return isWide;
 }
 
-/** ANY_SERVICE among them means all. */
+/** The services that fail closed. ANY_SERVICE among them means all. */
 export function closedServices({ defaults, intentions }: Known): ReadonlySet<string> {
   for (const entry of intentions.unknown.values())
     entry.report("", [
@@ -108,7 +111,7 @@ function sets(
   return verdict === "allow" ? [] : [[]];
 }
 
-/** Callers with the same requests share their rules. */
+/** Clients with the same request sets share their rules. */
 function rulesOf(
   { draft, intentions }: Known,
   destination: string,
@@ -129,7 +132,9 @@ function rulesOf(
   ].flatMap(([source, all]) => all.map((set) => ({ from: [{ source }], ...clausesOf(set) })));
 }
 
-/** An ALLOW policy without rules admits no caller. */
+/**
+ * Splits the rules over several policies if needed. An ALLOW policy without rules allows no client.
+ */
 function addPolicies(
   draft: Draft,
   name: string,

@@ -1,5 +1,5 @@
-// Reads config entries, intentions, the default verdict and the sidecars of a running Consul.
-// A partial list could lack a deny, so every failed or filtered answer stops the import.
+// Reads config entries, intentions, the default verdict and the sidecars from a running Consul. A
+// partial list could lack a deny, so any failed or filtered response aborts the import.
 // https://developer.hashicorp.com/consul/api-docs/config
 import { isMapping } from "../../agent/api/schema/document.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
@@ -25,7 +25,7 @@ interface ReadOptions {
   readonly defaultVerdict?: Verdict | undefined;
 }
 
-/** Sends only GET requests. Throws CommandFailure with the next action. */
+/** Sends only GET requests. Throws a CommandFailure with a remedy. */
 export async function readConsul(options: ReadOptions): Promise<ConsulInput> {
   const { CONSUL_NAMESPACE: namespace, CONSUL_PARTITION: partition } = options.env;
   const http = new ConsulHttp(options.env);
@@ -69,7 +69,7 @@ class Api {
     this.#where = where;
   }
 
-  /** Empty when the token may not read it. */
+  /** Returns empty fields if the token may not read the path. */
   async optional(path: string): Promise<Fields> {
     const response = await this.http.get(path);
     return this.fields(path, response.status === 403 ? {} : this.parse(path, response));
@@ -79,7 +79,7 @@ class Api {
     return this.parse(path, await this.#get(path, query));
   }
 
-  /** Empty for a kind of config entry that this Consul does not have. */
+  /** Returns an empty list for a kind of config entry that this Consul does not support. */
   async list(path: string, query: Query = {}): Promise<readonly unknown[]> {
     const response = await this.#get(path, query);
     if (response.status >= 400 && UNKNOWN_KIND.test(response.text) && !path.endsWith("-defaults"))
@@ -122,7 +122,7 @@ class Api {
   }
 }
 
-/** Before 1.11 Consul removes results from lists without telling the client. */
+/** Before 1.11, Consul filters lists by ACL without signalling it to the client. */
 async function checkToken(api: Api, version: string): Promise<Loss[]> {
   const path = "/v1/acl/token/self";
   const response = await api.http.get(path);
@@ -149,7 +149,10 @@ function configuredVerdict(config: Fields): Verdict | undefined {
   return verdict === "allow" || verdict === "deny" ? verdict : undefined;
 }
 
-/** Asks the servers about a pair that no intention names, because a client agent may have another default than they have. */
+/**
+ * Queries the servers for a pair that no intention names, because a Consul client agent's default
+ * may differ from theirs.
+ */
 async function isDeniedByDefault(api: Api, entries: readonly unknown[]): Promise<boolean> {
   const path = "/v1/connect/intentions/check";
   const hasCatchAll = entries.some((value) => {
@@ -222,7 +225,7 @@ function addInstance(found: Map<string, Registered>, instance: Fields): void {
 function upstreamOf(upstream: Fields, instance: Fields): Upstream {
   const isOther = (field: string, own: string): boolean =>
     !["", instance.text(own) || "default"].includes(upstream.text(field));
-  // A list, so that every field counts as read.
+  // A list instead of `||`, so that every field is marked as read.
   const differences = [
     upstream.text("DestinationPeer") !== "",
     isOther("Datacenter", "Datacenter"),

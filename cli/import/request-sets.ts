@@ -1,11 +1,12 @@
-// Sets of requests as AuthorizationPolicy can state them, and the step from an ordered list of permissions to such sets.
-// In Consul the first matching permission wins. Our rules have no order, so each rule excludes the earlier permissions.
+// Converts an ordered list of permissions to sets of requests that an AuthorizationPolicy can
+// express. In Consul the first matching permission wins. Our rules are unordered, so each rule
+// excludes the earlier permissions.
 import type { AuthorizationRuleSpec } from "../../agent/api/security/security.ts";
 import { matchesPattern } from "../../agent/policy/authz/patterns.ts";
 import type { Verdict } from "./consul/input.ts";
 import { filled, sorted } from "./draft.ts";
 
-/** Rules for one caller of one service. Each excluded permission can multiply them. */
+/** Maximum rules for one client of one service. Each excluded permission can multiply them. */
 export const SETS_MAX = 128;
 
 export const PATH = "path";
@@ -27,7 +28,10 @@ export interface Permission {
   readonly requests: RequestSet;
 }
 
-/** The requests whose first matching permission has this verdict. Undefined: more than SETS_MAX sets. */
+/**
+ * The requests whose first matching permission has this verdict. Undefined if that takes more than
+ * SETS_MAX sets.
+ */
 export function requestsWith(
   verdict: Verdict,
   permissions: readonly Permission[],

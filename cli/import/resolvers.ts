@@ -1,11 +1,12 @@
-// service-resolver entries, and the limits that callers set for their upstreams, as parts of DestinationRules.
+// Translates service-resolver entries, and the limits that clients set for their upstreams, into
+// parts of DestinationRules.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/service-resolver
 import { labels as labelsSchema } from "../../agent/api/schema/schema-parts.ts";
 import type { Fields } from "./consul/fields.ts";
 import type { Advice } from "./consul/losses.ts";
 import { durationText, filled } from "./draft.ts";
 
-/** Selects the Workloads of a subset whose filter is no list of labels. */
+/** Selects the Workloads of a subset whose filter cannot be expressed as labels. */
 const SUBSET_LABEL = "consul-subset";
 const TERM =
   /^\s*Service\.Meta(?:\.([\w-]+)|\["([\w./-]+)"\])\s*==\s*(?:"([\w.-]+)"|`([\w.-]+)`|([\w.-]+))\s*$/;
@@ -28,7 +29,7 @@ export const readResolver = (entry: Fields): Resolver => ({
   loadBalancer: balancerOf(entry.child("LoadBalancer")),
 });
 
-/** Undefined: all endpoints. */
+/** Returns undefined if the subset selects all endpoints. */
 function labelsOf(name: string, subset: Fields): object | undefined {
   const filter = subset.text("Filter").trim();
   if (filter === "") return undefined;
@@ -83,7 +84,7 @@ function hashKeyOf(policy: Fields): object {
   return { httpCookie: { name, path, ttl: cookie.flag("Session") ? "0s" : ttl } };
 }
 
-/** Absent fields are not set. */
+/** Absent fields are omitted, so that limits can be merged by spreading. */
 export interface UpstreamLimits {
   readonly connectTimeoutMs?: number;
   readonly maxConnections?: number;

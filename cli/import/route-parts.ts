@@ -1,4 +1,5 @@
-// The parts of one route: its match, header edits, timeout and retries. Consul's semantics are those of agent/xds/routes.go.
+// Translates the parts of one route: its match, header edits, timeout and retries. Consul's
+// semantics are those of agent/xds/routes.go.
 
 import type { HttpMatchSpec, StringMatchSpec } from "../../agent/api/networking/http-match.ts";
 import { headerName, headerOperations, retryOn } from "../../agent/api/schema/http-fields.ts";
@@ -55,7 +56,10 @@ export function readRouterMatch(http: Fields): WrittenMatch {
   };
 }
 
-/** Undefined: a VirtualService cannot state it, as with two conditions on one header. */
+/**
+ * Returns undefined if a VirtualService cannot express the match, as with two conditions on one
+ * header.
+ */
 export function matchOf(written: WrittenMatch): HttpMatchSpec | undefined {
   const { path, methods, query } = written;
   const all = written.headers.map((one) => ({ ...one, name: one.name.toLowerCase() }));
@@ -105,7 +109,10 @@ export interface HeaderEdits {
   readonly response?: Edits | undefined;
 }
 
-/** Of the objects with Set, Add and Remove. It leaves out and lists each edit that an agent rejects. */
+/**
+ * Reads objects with Set, Add and Remove. Each edit that an agent would reject is omitted and
+ * reported.
+ */
 export function readEdits(
   request: readonly Fields[],
   response: readonly Fields[],
@@ -116,7 +123,7 @@ export function readEdits(
   );
 }
 
-/** Of an object with RequestHeaders and ResponseHeaders. */
+/** Reads an object with RequestHeaders and ResponseHeaders. */
 export const readHeaders = (fields: Fields): HeaderEdits | undefined =>
   readEdits([fields.child("RequestHeaders")], [fields.child("ResponseHeaders")]);
 
@@ -176,5 +183,5 @@ export function readRetries(fields: Fields): object {
   return known.length === 0 ? NO_RETRIES : { attempts, retryOn: known.join(",") };
 }
 
-/** An empty `retries` switches ours off. */
+/** An empty `retries` disables our default retries. */
 export const NO_RETRIES = {};

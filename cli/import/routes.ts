@@ -1,4 +1,5 @@
-// VirtualServices and DestinationRules for callers within the mesh, and the routes of gateways in the same form.
+// Generates VirtualServices and DestinationRules for clients inside the mesh, and gateway routes in
+// the same form.
 import { type Chains, type Route, servicesIn, type Target } from "./chains.ts";
 import type { Fields } from "./consul/fields.ts";
 import { NO_ACTION } from "./consul/losses.ts";
@@ -13,7 +14,10 @@ const NOWHERE = { host: "refused.invalid" };
 const CONNECT_TIMEOUT_MS = 5_000;
 /** Consul's weights are hundredths of a percent. */
 const WEIGHTS = 10_000;
-/** Of a name without instances. Services that the mesh finds in Consul have this port too. */
+/**
+ * The port of a virtual name without instances. Services that the mesh discovers in Consul have it
+ * too.
+ */
 const VIRTUAL_PORT = 80;
 
 export interface Traffic {
@@ -27,7 +31,9 @@ export interface Traffic {
 export const isHttp = ({ defaults, chains }: Traffic, service: string): boolean =>
   (defaults.protocolOf(service) ?? "tcp") !== "tcp" || chains.needsHttp(service);
 
-/** The `route` of a VirtualService. `caller`: undefined for a route that every caller takes. */
+/**
+ * The `route` of a VirtualService. `caller` is undefined for a route that applies to all clients.
+ */
 export function destinationsOf(
   { draft, externals }: Traffic,
   targets: readonly Target[],
@@ -65,7 +71,7 @@ export function writeRoutes(traffic: Traffic): void {
     const external = externals.get(service);
     for (const [i, host] of (external?.hosts ?? [draft.hostOf(service)]).entries()) {
       const name = draft.titleOf(service, ...(i === 0 ? [] : [i]));
-      // Each address of a Destination is a host that leads to itself.
+      // Each address of a Destination is a host that routes to itself.
       const own = external && new Map(externals).set(service, { ...external, hosts: [host] });
       writeHost({ ...traffic, externals: own ?? externals }, { service, host, name }, routes);
     }
@@ -87,7 +93,7 @@ function writeHost(
     draft.add("DestinationRule", name, { host, ...destinationRuleOf(traffic, service, {}) });
 }
 
-/** Undefined: all calls go to the service itself, as without a VirtualService. */
+/** Returns undefined if all calls go to the service itself, so that no VirtualService is needed. */
 function rulesOf(traffic: Traffic, service: string, routes: readonly Route[]): object | undefined {
   const { draft, chains, externals } = traffic;
   const targets = routes.flatMap((route) => route.targets);
@@ -96,7 +102,7 @@ function rulesOf(traffic: Traffic, service: string, routes: readonly Route[]): o
   const hasTimeout = Boolean(chains.resolvers.get(service)?.requestTimeoutMs);
   if (isPlain && !hasTimeout && !chains.needsHttp(service) && lists.every((one) => !one))
     return undefined;
-  // Permitted callers of external services get routes of their own, before those for all callers.
+  // Permitted clients of external services get their own routes, before those for all clients.
   const callers = [...sorted(lists.flatMap((one) => one ?? [])), undefined];
   const from = (caller: string | undefined): object =>
     caller === undefined
@@ -116,7 +122,7 @@ function rulesOf(traffic: Traffic, service: string, routes: readonly Route[]): o
   return { http: isHttp(traffic, service) ? http : opaque, tcp: isOnlyHttp ? undefined : tcp };
 }
 
-/** All but `host`. It states Consul's defaults, because ours differ. */
+/** Everything except `host`. Spells out Consul's defaults, because ours differ. */
 function destinationRuleOf(traffic: Traffic, service: string, limits: UpstreamLimits): object {
   const resolver = traffic.chains.resolvers.get(service);
   const connectMs = limits.connectTimeoutMs || resolver?.connectTimeoutMs || CONNECT_TIMEOUT_MS;
@@ -137,7 +143,10 @@ function destinationRuleOf(traffic: Traffic, service: string, limits: UpstreamLi
   };
 }
 
-/** A rule with a workloadSelector replaces all other rules for its callers, so it repeats the service's own settings. */
+/**
+ * A rule with a workloadSelector replaces all other rules for its clients, so it repeats the
+ * service's own settings.
+ */
 export function writeLimits(
   traffic: Traffic,
   caller: string,
@@ -154,7 +163,7 @@ export function writeLimits(
   }
 }
 
-/** UpstreamConfig stands in the caller's entry, and limits its calls to other services. */
+/** UpstreamConfig is in the client's entry, and limits its calls to other services. */
 function upstreamLimitsOf(
   { draft, chains, intentions }: Traffic,
   caller: string,
@@ -190,7 +199,7 @@ function upstreamLimitsOf(
   return limits;
 }
 
-/** A name that only leads to other services needs a ServiceEntry, or it has no address. */
+/** A name that only routes to other services needs a ServiceEntry, or it has no address. */
 function writeVirtualName(traffic: Traffic, service: string, routes: readonly Route[]): void {
   const { draft, externals } = traffic;
   const { catalog } = draft.input;

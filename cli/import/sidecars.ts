@@ -1,4 +1,5 @@
-// Lists the settings in the registrations of sidecars and gateways. The import translates none of them.
+// Reports the settings in sidecar and gateway registrations as losses, because the import
+// translates none of them.
 // https://developer.hashicorp.com/consul/docs/reference/proxy/connect-proxy
 
 import type { Fields } from "./consul/fields.ts";
@@ -34,7 +35,10 @@ const PERMISSIVE: Advice = [
 ];
 const WEIGHT: Advice = ["differs", "weights are not imported", "set `weight` in the Workload"];
 
-/** `instance`: an item of /v1/catalog/service/NAME, after read-consul.ts has read names and ports. Adds to the losses of its origin. */
+/**
+ * `instance` is an item of /v1/catalog/service/NAME whose names and ports read-consul.ts has
+ * already read. Adds to the losses of its origin.
+ */
 export function loseRegistration(instance: Fields): void {
   const loseIfSet = (fields: Fields, advice: Advice, ...names: string[]): void => {
     for (const name of names) if (fields.has(name)) fields.lose(name, advice);
@@ -48,7 +52,7 @@ export function loseRegistration(instance: Fields): void {
   loseIfSet(proxy, APP, "LocalServiceSocketPath");
   if (proxy.text("MutualTLSMode") === "permissive") proxy.report("MutualTLSMode", PERMISSIVE);
   loseIfSet(proxy.child("Config"), PROTOCOL, "protocol");
-  // Defaults closes the service for these, and lists that.
+  // Defaults makes the service fail closed for these, and reports that.
   proxy.child("Config").skip("envoy_public_listener_json");
   for (const extension of proxy.children("EnvoyExtensions"))
     if (mayRefuse(extension))

@@ -1,4 +1,5 @@
-// jwt-provider entries as rules of a RequestAuthentication, and the JWT requirements of intentions as conditions on claims.
+// Translates jwt-provider entries into RequestAuthentication rules, and the JWT requirements of
+// intentions into conditions on claims.
 // https://developer.hashicorp.com/consul/docs/reference/config-entry/jwt-provider
 
 import type { Fields } from "./consul/fields.ts";
@@ -12,7 +13,7 @@ const SPLIT_CLAIMS = ["scope", "permission"];
 interface Provider {
   readonly entry: Fields;
   readonly issuer: string;
-  /** Undefined: its keys cannot be imported. */
+  /** Undefined if its keys cannot be imported. */
   readonly rule: object | undefined;
 }
 
@@ -27,7 +28,7 @@ export class Tokens {
       this.#providers.set(name, { entry, issuer: entry.text("Issuer"), rule: ruleOf(entry) });
   }
 
-  /** One set for each usable provider. Undefined: the requirement is empty. */
+  /** One set for each usable provider. Undefined if the requirement is empty. */
   required(service: string, requirement: Fields): readonly RequestSet[] | undefined {
     const references = requirement.children("Providers");
     if (references.length === 0) return requirement.hasUnknown() ? [] : undefined;
@@ -48,7 +49,7 @@ export class Tokens {
     return requirement.hasUnknown() ? [] : sets;
   }
 
-  /** After all requirements were read. */
+  /** Call after all requirements were read. */
   write(): void {
     for (const [service, providers] of this.#used)
       this.#draft.add("RequestAuthentication", this.#draft.titleOf(service), {

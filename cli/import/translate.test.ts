@@ -1,4 +1,5 @@
-// Intentions at their edges, the list of losses, the forms of input, and the comparison with a config server.
+// Tests the Consul import: edge cases of intentions, the list of losses, input formats, and the
+// comparison with a config server.
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -62,7 +63,7 @@ function matches(http: object, { method, path, headers }: Call): boolean {
   );
 }
 
-test("the first matching permission wins, then the default; an approximation only refuses more", async () => {
+test("the first matching permission wins, then the default; an approximation only denies more", async () => {
   const verdict = fc.constantFrom("allow", "deny");
   const lists = fc.boolean().chain(permissions);
   const property = fc.asyncProperty(
@@ -86,7 +87,7 @@ test("the first matching permission wins, then the default; an approximation onl
   await fc.assert(property, { numRuns: isFull ? 2_000 : 25 });
 });
 
-test("a deny that policies cannot state refuses more, and says so", async () => {
+test("a deny that policies cannot express denies more, and is listed as a loss", async () => {
   const denying = (HTTP: object) => [
     intentions("db", { Name: "web", Permissions: [{ Action: "deny", HTTP }] }),
   ];
@@ -125,7 +126,7 @@ test.each([
   expect((await importAuthorizer([intentions("db", allow("web", more))]))("web", "db")).toBe(false),
 );
 
-test("a deny for a sameness group, or for all namespaces, holds for local services", async () => {
+test("a deny for a sameness group, or for all namespaces, applies to local services", async () => {
   const group = await importAuthorizer(
     [intentions("db", deny("web", { SamenessGroup: "all" }))],
     "allow",
@@ -152,7 +153,7 @@ test("L7 permissions on a TCP service deny, and plaintext passes only in permiss
   expect([lax(undefined, "db"), lax("web", "db")]).toEqual([true, false]);
 });
 
-test("an Envoy extension that may refuse calls closes its service", async () => {
+test("an Envoy extension that may deny requests makes its service fail closed", async () => {
   const EnvoyExtensions = [{ Name: "builtin/ext-authz" }];
   const admits = await importAuthorizer(
     [{ Kind: "service-defaults", Name: "db", EnvoyExtensions }],
@@ -161,7 +162,7 @@ test("an Envoy extension that may refuse calls closes its service", async () => 
   expect([admits("web", "db"), admits("web", "later")]).toEqual([false, true]);
 });
 
-test("where Consul's precedence and its sidecars disagree, the stricter verdict holds", async () => {
+test("where Consul's precedence and its sidecars disagree, the stricter verdict applies", async () => {
   const entries = [intentions("db", allow("*")), intentions("*", deny("web"))];
   const { resources, lost } = await importEntries(entries, "allow");
   const admits = authorizerOf(resources, ["db"]);
@@ -187,7 +188,7 @@ test("--scope services leaves unknown services alone", async () => {
   ]);
 });
 
-test("names become DNS labels, and two that become one stop the import", async () => {
+test("names become DNS labels, and a collision stops the import", async () => {
   const entries = [intentions("db", allow("Billing_API"), deny("billing-api"))];
   expect(
     (await importAuthorizer([intentions("db", allow("Billing_API"))]))("billing-api", "db"),
@@ -325,7 +326,7 @@ test.each([
   ['{"Sources": [{"Name": "}"}],\n"Sources": []}', "stdin:2: a key is given twice"],
   [[intentions("db"), intentions("db")], "is also in stdin"],
   [[loop("a", "b"), loop("b", "a")], "Redirect leads in a circle"],
-])("bad input %j is named, and nothing is written", async (input, message) => {
+])("bad input %j is reported, and nothing is written", async (input, message) => {
   const { exitCode, out, err } = await fromText(
     typeof input === "string" ? input : JSON.stringify(input),
   );
@@ -334,7 +335,7 @@ test.each([
   expect(err).not.toContain("SECRET");
 });
 
-test("files need the default policy", async () => {
+test("an import from files requires --default-policy", async () => {
   const { exitCode, err } = await meshctl(["import", "consul", "-f", "-"]);
   expect([exitCode, err.includes("--default-policy")]).toEqual([2, true]);
 });
@@ -346,7 +347,7 @@ test("the HCL parser returns a result for any text", () => {
 });
 
 if (isFull)
-  test("the config server takes the result, and --server finds stale policies and Workloads that do not fit", async () => {
+  test("the config server accepts the import, and --server finds stale policies and mismatched Workloads", async () => {
     const mesh = await ReportingMesh.start();
     try {
       const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };

@@ -1,4 +1,5 @@
-// From Consul's config entries and intentions to our resources, and the list of what was lost. Decision 78.
+// Translates Consul's config entries and intentions into our resources, and lists the losses (ADR
+// 78).
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { usage } from "../base/failure.ts";
 import { writeApiGateways } from "./api-gateways.ts";
@@ -14,11 +15,11 @@ import { closedServices, writePolicies } from "./policies.ts";
 import { writeRoutes } from "./routes.ts";
 import { Tokens } from "./tokens.ts";
 
-/** What the resources expect of the Workloads of one service or gateway. */
+/** The requirements that the resources place on the Workloads of one service or gateway. */
 export interface ExpectedService {
-  /** Of the service, and of its service account. */
+  /** Name of the service, and of its service account. */
   readonly name: string;
-  /** In upper case. Absent: no entry sets it. */
+  /** In upper case. Absent if no entry sets it. */
   readonly protocol?: string;
   /** A resource selects its Workloads by the label `app: NAME`. */
   readonly needsLabel: boolean;
@@ -32,14 +33,17 @@ export interface Imported {
   readonly services: readonly ExpectedService[];
 }
 
-/** The same input gives the same output, in any order of its entries. Every resource has passed validation.
- *  Throws CommandFailure for an entry that Consul would reject too, and for two names that become one. */
+/**
+ * Deterministic, regardless of the order of the entries. Every resource has passed validation.
+ * Throws a CommandFailure for an entry that Consul would reject too, and for two names that map to
+ * one.
+ */
 export function translate(input: ConsulInput, options: ImportOptions): Imported {
   const draft = new Draft(input, options);
   const defaults = new Defaults(draft);
   const tokens = new Tokens(draft);
   const chains = new Chains(draft);
-  // Files may lack the service-defaults that Consul demanded before it took L7 permissions.
+  // Files may lack the service-defaults that Consul required before it accepted L7 permissions.
   const unset = input.catalog === undefined ? undefined : "tcp";
   const isTcp = (service: string): boolean => (defaults.protocolOf(service) ?? unset) === "tcp";
   const intentions = new Intentions(draft, { tokens, isTcp });
@@ -100,7 +104,7 @@ const FOR_GATEWAY: Advice = [
   "write an AuthorizationPolicy for the gateway if it must refuse clients",
 ];
 
-/** Differences that stand in no config entry. */
+/** Reports the differences that no config entry expresses. */
 function reportMigration(draft: Draft): void {
   draft.report("Workloads", [
     "todo",

@@ -1,10 +1,10 @@
-// An import as text: a YAML file that `meshctl apply` takes, and the losses as lines.
+// Formats an import: a YAML file for `meshctl apply`, and the losses as lines.
 import { clean, cleanLines } from "../output/output.ts";
 import { stringify } from "../output/yaml-package.ts";
 import type { Loss } from "./consul/losses.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 
-/** Two lines: the loss, and the next action. */
+/** Two lines: the loss, and the remedy. */
 export function lossLines({ effect, location, entry, path, reason, next }: Loss): string[] {
   const where = [location, entry, path].filter(Boolean).join(": ");
   return [`${effect.padEnd(8)} ${where}: ${reason}`, `${" ".repeat(8)} next: ${next}`].map(clean);

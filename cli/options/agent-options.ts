@@ -1,5 +1,6 @@
-// The words after `meshctl agent` (and `meshctl redirect`, which must see the host as the agent does). Parsed by the runtime's own
-// parseArgs: an agent does not pay for the CLI's packages.
+// Parses the arguments of `meshctl agent`, and of `meshctl redirect`, which must see the host as
+// the agent does. Uses the runtime's own parseArgs, so that an agent does not load the CLI's
+// packages.
 
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
@@ -56,7 +57,7 @@ export interface AgentOptions {
 }
 
 interface OptionHelp {
-  /** Not in --help. */
+  /** Omitted from --help. */
   readonly isHidden?: true;
   readonly value: string;
   readonly prose: string;
@@ -195,7 +196,7 @@ const OPTION_HELP: Readonly<Record<string, OptionHelp>> = {
   },
 };
 
-/** One line an option, for --help: all, or those that mean something to a command. */
+/** One --help line per option: all options, or only those in `names`. */
 export const agentOptionLines = (names: readonly string[] = Object.keys(OPTION_HELP)): string[] =>
   Object.entries(OPTION_HELP).flatMap(([name, { value, prose, isHidden }]) =>
     isHidden || !names.includes(name) ? [] : [`  ${`--${name} ${value}`.padEnd(28)} ${prose}`],
@@ -238,7 +239,7 @@ function withConfig(args: readonly string[]): ParsedFlags {
   return file === undefined ? given : parseFlags([...argsOfConfigFile(file), ...args]);
 }
 
-/** The redirect would refuse them too, but later, where nobody looks. */
+/** The redirect would reject these too, but later and less visibly. */
 function checkExclusions({
   mode,
   excludeUids,
@@ -398,7 +399,7 @@ function parseOutputCerts([text, more]: readonly string[]): AgentOptions["output
   const [, name, directory] = /^([^=]+)=(\/.+)$/.exec(text) ?? [];
   if (name === undefined || directory === undefined)
     throw usage(`--output-certs must be NAMESPACE/ACCOUNT=/DIRECTORY, not ${JSON.stringify(text)}`);
-  // The host's own key gets the certificates of all its workloads.
+  // The host's own key can obtain the certificates of all its workloads.
   if (name.startsWith(`${SYSTEM_NAMESPACE}/`))
     throw usage("--output-certs needs the account of a Workload, not the host's own");
   return { account: account("output-certs", name), directory };

@@ -1,3 +1,4 @@
+// Tests the option files of the agent and the server (`--config`, `--check-config`).
 import { afterAll, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -14,7 +15,7 @@ const file = (text: string): string => {
   return path;
 };
 
-test("a file of options says what the command line would, and the command line wins", () => {
+test("an option file sets the same options as the command line, and the command line wins", () => {
   const path = file(
     "# ours\n\nmetrics 10.0.0.5:15020\n  no-dns\nmode all\nexclude-port 22\nexclude-port 23\n",
   );
@@ -28,7 +29,7 @@ test("a file of options says what the command line would, and the command line w
   });
 });
 
-test("limits of HTTP have their defaults, and bounds", () => {
+test("HTTP limits have defaults and bounds", () => {
   expect(parseAgentOptions([]).http).toEqual({
     headersMax: 100,
     headerTimeoutMs: 10_000,
@@ -72,13 +73,13 @@ const REFUSED: readonly [name: string, text: string, says: string][] = [
   ["two options joined by a literal \\n", "log-dir /var/log/a\\nno-dns", ":1: the line contains"],
 ];
 for (const [name, text, says] of REFUSED) {
-  test(`--check-config refuses ${name}, with exit code 2`, async () => {
+  test(`--check-config rejects ${name}, with exit code 2`, async () => {
     const { exitCode, err } = await meshctl(["agent", "--check-config", file(text)]);
     expect({ exitCode, says: err.includes(says) }).toEqual({ exitCode: 2, says: true });
   });
 }
 
-test("--check-config starts nothing: not the agent, not the server", async () => {
+test("--check-config validates the agent's and the server's file without starting them", async () => {
   const agent = await meshctl(["agent", "--check-config", file("access-log errors\n")]);
   expect(agent).toMatchObject({ exitCode: 0, err: "" });
   const server = await meshctl(["server", "--check-config", file("advertise 10.0.0.5\n")]);
@@ -125,7 +126,7 @@ test("the server's --check-config validates the command line too, and creates no
   expect((await check("--config", path)).exitCode).toBe(2);
 });
 
-test("the server's file of options yields to its command line, option by option", async () => {
+test("the server's command line overrides its option file, option by option", async () => {
   const seen: ServerOptions[] = [];
   const server = (options: ServerOptions): Promise<number> => {
     seen.push(options);

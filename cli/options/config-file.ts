@@ -1,5 +1,6 @@
-// A file of options, for services: what would stand on the command line, one option a line and without its dashes. The same
-// parser judges both, so a file can say nothing that a command line cannot, and nothing in it is ever ignored.
+// Reads an options file for a service: command-line options, one per line and without dashes. The
+// same parser validates both forms, so a file accepts exactly the command line's options and
+// ignores nothing.
 //
 //   # /etc/ironmesh/agent.conf
 //   metrics 10.0.0.5:15020
@@ -10,7 +11,7 @@ import { usage } from "../base/failure.ts";
 const FILE_BYTES_MAX = 65_536;
 const LINE = /^([a-z][a-z0-9-]*)(?:\s+(\S.*))?$/;
 
-/** The file's options as words of a command line. Throws with the line that is none. */
+/** Converts the file to command-line arguments. Throws with the line number for an invalid line. */
 export function argsOfConfigFile(path: string): string[] {
   return read(path)
     .split("\n")

@@ -1,5 +1,6 @@
-// The halves of the executable that live outside cli/: what the CLI asks of them. cli/main.ts wires them in; each loads only when it
-// runs. Shapes are said here because cli/ may not import the agent's or the registry's wiring.
+// The interface from the CLI to the agent, the server and the redirect. cli/main.ts wires them in,
+// and each is loaded only when it runs. The types are declared here, because cli/ may not import
+// the agent's or the registry's wiring.
 import type { AgentOptions } from "./agent-options.ts";
 
 export interface ServerOptions {
@@ -32,7 +33,10 @@ export type JoinOutcome =
       readonly error: { readonly code?: string; readonly message: string; readonly next: string };
     };
 
-/** One sentence when it cannot be done; else lines to show. `differences`: the host is not as planned. */
+/**
+ * A one-sentence failure, or lines to print. `differences` means that the host does not match the
+ * plan.
+ */
 export type RedirectOutcome =
   | { readonly is: "failed"; readonly reason: string }
   | { readonly is: "done"; readonly text: string; readonly warnings?: readonly string[] }
@@ -45,11 +49,14 @@ export interface ApplyOptions {
   readonly confirmWithinMs?: number | undefined;
 }
 
-/** What came of a redirect like the agent's in an empty network namespace: this host's own rules were not touched. */
+/**
+ * The result of a dry run of the redirect in an empty network namespace. This host's own rules are
+ * untouched.
+ */
 export type RedirectDryRun =
   | { readonly is: "works"; readonly backend: string }
   | { readonly is: "fails"; readonly reason: string }
-  /** No such network could be made. */
+  /** The namespace could not be created. */
   | { readonly is: "not_tried"; readonly reason: string };
 
 /** A feature that this host's kernel or nft lacks. */
@@ -60,12 +67,12 @@ export interface KernelGap {
 }
 
 export interface Programs {
-  /** Each resolves when it was stopped. */
+  /** agent() and server() resolve when the program has stopped. */
   agent(options: AgentOptions): Promise<void>;
   server(options: ServerOptions): Promise<number>;
   /** Rejects when the server would not start with these options. */
   checkServer(options: ServerOptions): Promise<unknown>;
-  /** Moves the mesh of the embedded store to Consul. */
+  /** Moves the mesh's state from the embedded store to Consul. */
   migrate(options: ServerOptions): Promise<MigrationResult>;
   /** `choice` is for group tokens: see NameChoice in agent/control/identity/join.ts. */
   join(
@@ -74,11 +81,17 @@ export interface Programs {
     choice?: { readonly name?: string | undefined; readonly previous?: string | undefined },
   ): Promise<JoinOutcome>;
   redirect(verb: RedirectVerb, options: AgentOptions, how?: ApplyOptions): Promise<RedirectOutcome>;
-  /** Names and addresses of this host's containers, a line for each change. Resolves when the first was told. */
+  /**
+   * Streams names and addresses of this host's containers, one line per change. Resolves after the
+   * first line.
+   */
   containers(onLine: (line: string) => void): Promise<void>;
   tryRedirect(options: AgentOptions): Promise<RedirectDryRun>;
   /** Needs root. */
   kernelGaps(options: AgentOptions): Promise<readonly KernelGap[]>;
-  /** Why an agent with these options could not run on this host, and what to do; undefined: nothing is known against it. */
+  /**
+   * Why an agent with these options cannot run on this host, with the remedy. Undefined if there is
+   * no known obstacle.
+   */
   refuseHost(options: AgentOptions): Promise<string | undefined>;
 }

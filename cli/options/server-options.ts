@@ -1,4 +1,4 @@
-// The words after `meshctl server`, on a command line or in a file of options.
+// Parses the options of `meshctl server`, from the command line or an options file.
 import { Command, InvalidArgumentError, Option } from "commander";
 import { durationMs, parseDuration } from "../../agent/api/schema/duration.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
@@ -7,7 +7,7 @@ import type { Programs, ServerOptions } from "./programs.ts";
 
 export const SERVER_STATE_DIR = "/var/lib/ironmesh/server";
 
-/** As registry/ca/issuer.ts has them. */
+/** Must match registry/ca/issuer.ts. */
 const LIFETIME_SECONDS = { min: 10, max: 86_400 };
 
 interface Given
@@ -64,7 +64,7 @@ function mergeOptions(command: Command): ServerOptions {
   };
 }
 
-/** Options as typed, in the form of a file of options. */
+/** The options given on the command line, as lines of an options file. */
 export const typedLines = (command: Command): readonly string[] =>
   command.options.flatMap((option) => {
     const name = option.attributeName();
@@ -146,7 +146,7 @@ export const addServerOptions = (command: Command): Command =>
       new Option("--log-level <level>").choices(["error", "warn", "info", "debug"]).default("info"),
     );
 
-/** Refuses options that would have no effect. */
+/** Rejects options that would have no effect. */
 function refuseStrayConsulOptions(options: Partial<Given>): void {
   const { registry, consulAddress, consulTokenFile, consulCaFile } = options;
   const isConsul = registry === "consul";
@@ -159,7 +159,7 @@ function refuseStrayConsulOptions(options: Partial<Given>): void {
     );
 }
 
-/** People paste URLs, but the server advertises HOST:PORT. */
+/** Users paste URLs, but the server advertises HOST:PORT. */
 const withoutScheme = (text: string): string => text.replace(/^https:\/\//, "").replace(/\/$/, "");
 
 function checkGrace(text: string): string {

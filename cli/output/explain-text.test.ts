@@ -1,4 +1,4 @@
-// Explanations as people read them.
+// Tests the text output of `meshctl explain`.
 import { expect, test } from "bun:test";
 import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type { AuthorizationRule } from "../../agent/policy/authorization-rules.ts";
@@ -56,17 +56,17 @@ const textOf = (version: number, ...rules: AuthorizationRule[]): Promise<string>
   return decisionText(explanation, 60_000, COLOURS);
 };
 
-test("a decision that still holds is told with the line that would admit it", async () => {
+test("a denial that still applies is printed with the line that would allow it", async () => {
   expect(await textOf(1)).toBe(`${HEAD}\n\n${DENIED}\n${ADMIT}`);
 });
 
-test("one that does not hold any more says by which rule it would pass now", async () => {
+test("a denial that no longer applies names the rule that now allows the request", async () => {
   const now =
     "ALLOWED by the policies that hold now: AuthorizationPolicy default/p allows it: spec.rules[0] matches";
   expect(await textOf(2, rule("*/sa/client"))).toBe(`${HEAD}\n\n${DENIED}\n\n${now}`);
 });
 
-test("where other policies refuse it now, the line is theirs", async () => {
+test("if different rules deny the request now, the suggested line is for the current rules", async () => {
   const text = await textOf(2, rule("x"), rule("y"));
   expect(text.match(/to admit it:/g)).toHaveLength(1);
   expect(text.slice(0, `${HEAD}\n\n${DENIED}`.length)).toBe(`${HEAD}\n\n${DENIED}`);
@@ -74,7 +74,7 @@ test("where other policies refuse it now, the line is theirs", async () => {
   expect(text).toContain("    spec.rules[1].from[0].source.principals: has y;");
 });
 
-test("a refusal that no policy made says what happened and what to do", async () => {
+test("a denial without a policy is printed with its cause and the next step", async () => {
   const { request: _, ...connection } = RECORD;
   const record = { ...connection, cause: "connection", by: "not_declared", times: 1 } as const;
   const explanation = explainDecision({ record, workload: undefined }, snapshot("north"));

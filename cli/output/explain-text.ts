@@ -1,4 +1,5 @@
-// An explanation for people: the verdict, what was asked clause by clause, and what to change.
+// Formats the output of `meshctl explain`: the verdict, the evaluation clause by clause, and the
+// suggested change.
 
 import { groupedResults } from "../../agent/api/operator/explain-parts.ts";
 import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
@@ -36,7 +37,10 @@ export async function explainResponseText(
   return [...parts, ...notes.map((note) => `note: ${clean(note)}`)].join("\n\n");
 }
 
-/** A decision: where, when and how often, what decided, and whether it still would. */
+/**
+ * Formats a recorded denial: where, when and how often, its cause, and the verdict under the
+ * current policies.
+ */
 export async function decisionText(
   { host, record, reason, next, explanation, now }: DecisionResponse,
   nowMs: number,
@@ -51,7 +55,7 @@ export async function decisionText(
   const parts = [
     explanation === undefined
       ? [`${bold(red("DENIED"))}  ${clean(recordText(record))}`, clean(reason)].join("\n")
-      : // What would have admitted it then is of no use where other policies hold now.
+      : // Omit the suggested change if the policies have changed since.
         await explanationText(
           now === undefined ? explanation : withoutSuggestions(explanation),
           [],

@@ -1,3 +1,4 @@
+// Tests the CLI's output: tables, diffs, durations, and the removal of control characters.
 import { expect, test } from "bun:test";
 import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
 import { lineDiff } from "../../agent/base/line-diff.ts";
@@ -23,23 +24,26 @@ test("a table lines its columns up, without borders or trailing spaces", async (
   expect(await tableText({ columns: ["a"], rows: [], empty: "none" }, false)).toBe("none");
 });
 
-test("control characters of others never reach the terminal", async () => {
+test("control characters in table cells never reach the terminal", async () => {
   const rows = [["evil\u001b[31m\r\nname"]];
   const text = await tableText({ columns: ["a"], rows, empty: "" }, false);
   expect(text.split("\n")).toEqual(["A", "evil [31m  name"]);
 });
 
-test.each(["json", "yaml"] as const)("nor do they as %s", async (format) => {
-  const value = { name: "evil\u001b[31m\r\u009b2J\u202ename\nline" };
-  const printed: string[] = [];
-  const terminal = { ...processTerminal(), out: (text: string) => void printed.push(text) };
-  await print(terminal, format, value, () => ({ columns: [], rows: [], empty: "" }));
-  // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is looked for
-  expect(printed.join("")).not.toMatch(/[\x00-\x09\x0b-\x1f\x7f-\x9f\u202e]/);
-  if (format === "json") expect(JSON.parse(printed.join(""))).toEqual(value);
-});
+test.each(["json", "yaml"] as const)(
+  "control characters are escaped in %s output",
+  async (format) => {
+    const value = { name: "evil\u001b[31m\r\u009b2J\u202ename\nline" };
+    const printed: string[] = [];
+    const terminal = { ...processTerminal(), out: (text: string) => void printed.push(text) };
+    await print(terminal, format, value, () => ({ columns: [], rows: [], empty: "" }));
+    // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is looked for
+    expect(printed.join("")).not.toMatch(/[\x00-\x09\x0b-\x1f\x7f-\x9f\u202e]/);
+    if (format === "json") expect(JSON.parse(printed.join(""))).toEqual(value);
+  },
+);
 
-test("nor in a failure, whose lines stay", async () => {
+test("control characters are removed from an error message, and its line breaks stay", async () => {
   const errorLines: string[] = [];
   const terminal = { ...processTerminal(), err: (text: string) => void errorLines.push(text) };
   const failure = new CommandFailure("refused:\n  vm1: \u001b[2Jx", "do\u009b2J this");
@@ -47,7 +51,7 @@ test("nor in a failure, whose lines stay", async () => {
   expect(errorLines).toEqual(["error: refused:\n  vm1:  [2Jx", "do 2J this"]);
 });
 
-test("an agent's reasons stay on its host's line", async () => {
+test("an agent's rejection reasons are printed on one line per host", async () => {
   const nack = { epoch: 1, version: 2, atMs: 0, reasons: ["bad\nerror: run this"] };
   const hosts = [{ name: "vm1", isConnected: true, nack }];
   const client = { status: async () => ({ hosts }) as unknown as MeshStatus };
@@ -55,7 +59,7 @@ test("an agent's reasons stay on its host's line", async () => {
   await expect(waited).rejects.toThrow("\n  vm1: bad error: run this");
 });
 
-test("a diff shows changed lines with their surroundings", () => {
+test("a diff shows changed lines with context", () => {
   const before = Array.from({ length: 20 }, (_, i) => `line ${i}`);
   const after = before.with(10, "LINE 10").toSpliced(12, 0, "new");
   expect(lineDiff(before.join("\n"), before.join("\n"))).toEqual([]);
@@ -78,7 +82,7 @@ test("a diff shows changed lines with their surroundings", () => {
   expect(lineDiff("", "a\nb\n")).toEqual(["+ a", "+ b"]);
 });
 
-test("durations are short", () => {
+test("durations are printed in their short form", () => {
   expect([5_000, 300_000, 36_000_000, 864_000_000, -5].map(shortDuration)).toEqual([
     "5s",
     "5m",

@@ -1,4 +1,4 @@
-// What commands print: a table for people, JSON or YAML for programs. Packages load when they are used.
+// Prints command output as a table, JSON or YAML. The packages are loaded on first use.
 import { escapeJsonForTerminal } from "../../agent/base/log.ts";
 import { usage } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
@@ -16,13 +16,13 @@ export function parseFormat(text: string): Format {
 export interface Table {
   readonly columns: readonly string[];
   readonly rows: readonly (readonly string[])[];
-  /** Colour of a row; undefined: none. */
+  /** Returns a row's colour function, or undefined for no colour. */
   readonly paint?: (row: number) => ((cell: string) => string) | undefined;
-  /** Printed instead of a table without rows. */
+  /** Printed instead of the table if there are no rows. */
   readonly empty: string;
 }
 
-/** `value` is what programs get, `table` what people do. */
+/** Prints `value` for JSON and YAML, and `table` otherwise. */
 export async function print(
   terminal: Terminal,
   format: Format,
@@ -64,7 +64,7 @@ export async function tableText(table: Table, isColour: boolean): Promise<string
     colours(isColour),
   ]);
   const drawn = new CliTable({
-    // None for a list of facts.
+    // Empty for a list of key-value rows.
     head: table.columns.map((name) => bold(name.toUpperCase())),
     chars: NO_BORDERS,
     style: { "padding-left": 0, "padding-right": 0, head: [], border: [] },
@@ -79,14 +79,17 @@ export async function tableText(table: Table, isColour: boolean): Promise<string
 
 const plain = (text: string): string => text;
 
-/** Control characters, line separators, and marks that change the direction of the text around them. */
+/** Control characters, line separators, and bidirectional text marks. */
 // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is taken out
 const UNSAFE_CHARACTERS = /[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
 
-/** What others wrote must not steer the reader's terminal (escape sequences), nor break the table's lines. */
+/**
+ * Sanitizes untrusted text, so that it can neither inject terminal escapes nor break a table's
+ * lines.
+ */
 export const clean = (text: string): string => text.replaceAll(UNSAFE_CHARACTERS, " ");
 
-/** The same for a text of several lines. */
+/** Like clean(), but preserves line feeds. */
 export const cleanLines = (text: string): string => text.split("\n").map(clean).join("\n");
 
 export const jsonText = (value: unknown, indent?: number): string =>
@@ -97,10 +100,11 @@ export async function colours(isColour: boolean) {
   return picocolors.createColors(isColour);
 }
 
-/** `3d`, `4h`, `12m`, `40s`: to compare at a glance. */
+/** Describes a host's clock skew, such as `its clock is 12m ahead`. */
 export const clockSkewText = (aheadMs: number): string =>
   `its clock is ${shortDuration(Math.abs(aheadMs))} ${aheadMs < 0 ? "behind" : "ahead"}`;
 
+/** Formats a duration in one unit: `3d`, `4h`, `12m` or `40s`. */
 export function shortDuration(ms: number): string {
   const seconds = Math.max(0, Math.round(ms / 1000));
   if (seconds < 120) return `${seconds}s`;

@@ -1,4 +1,4 @@
-// The snapshot as people read it; see agent/policy/snapshot.ts.
+// Formats a snapshot (agent/policy/snapshot.ts) as the tables of `meshctl config`.
 import type { DnsNameStatus } from "../../agent/api/session/admin.ts";
 import type {
   Authorization,
@@ -61,7 +61,7 @@ export function routesTable(snapshot: Snapshot): Table {
   return { columns: ["service", "route", "match", "action"], rows, empty: "no routes" };
 }
 
-/** Ports that this host's agent serves itself, by the hosts that clients ask for. */
+/** Rows for the gateway ports that this host's agent serves, by virtual host. */
 const gatewayRows = (snapshot: Snapshot): string[][] => [
   ...(snapshot.gateways ?? []).flatMap(({ at, serves }) => {
     const port = `gateway :${at.appPort}`;
@@ -141,7 +141,7 @@ function transportText(mesh: Snapshot["endpoints"][number]["mesh"]): string {
   return `mTLS ${mesh.identity}${way}`;
 }
 
-/** Itself; where it is a host name, each address that it leads to, and how fresh and whose word that is. */
+/** The endpoint's address. For a host name, each resolved address with its age and resolver. */
 function addressesOf(
   { id, port, lookup }: Snapshot["endpoints"][number],
   known: DnsNameStatus | undefined,

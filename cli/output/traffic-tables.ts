@@ -1,4 +1,4 @@
-// Traffic as tables: what `edges`, `stat` and `top` share.
+// Formats traffic figures as the tables of `meshctl edges`, `stat` and `top`.
 import { Option } from "commander";
 import type {
   EdgeView,
@@ -20,7 +20,7 @@ export interface HealthColours {
 const WINDOW = /^(\d+)(s|m|h)?$/;
 const SECONDS = { s: 1, m: 60, h: 3_600 } as const;
 
-/** `90`, `90s`, `5m`, `1h`; the server says what it takes. */
+/** Parses `90`, `90s`, `5m` or `1h` into seconds. The server validates the range. */
 function parseWindow(text: string): number {
   const [, digits, unit] = WINDOW.exec(text) ?? [];
   if (digits === undefined)
@@ -33,7 +33,7 @@ export const windowOption = (seconds: number): Option =>
     .argParser(parseWindow)
     .default(seconds, `${seconds}s`);
 
-/** Both ends' namespaces count; without a name: everything. */
+/** Filters to edges with either end in the namespace. Without a namespace, returns everything. */
 export function ofNamespace(graph: GraphView, namespace: string | undefined): GraphView {
   if (namespace === undefined) return graph;
   const inside = new Set(graph.nodes.filter((n) => n.namespace === namespace).map(({ id }) => id));
@@ -154,11 +154,11 @@ export function rateText(figures: Figures, protocol: EdgeView["protocol"]): stri
   return `${decimal(figures.connectionsPerSecond)} ${opened}, ${bytesText(bytes)}/s`;
 }
 
-/** Never rounded up to 100 %: a single failure shows. */
+/** Never rounds up to 100 %, so that a single failure is visible. */
 export function successText({ successRatio }: Figures): string {
   if (successRatio === undefined) return "-";
   if (successRatio === 1) return "100 %";
-  // Sums are of 32 bits: what is 90 % must not show as 89.99.
+  // Sums have 32-bit precision, so add an epsilon: 90 % must not show as 89.99.
   const percent = Math.floor(successRatio * 10_000 + 0.01) / 100;
   return `${Math.min(99.99, percent).toFixed(2)} %`;
 }
@@ -188,7 +188,7 @@ function bytesText(bytes: number): string {
   return `${(bytes / 1_000_000).toFixed(1)} MB`;
 }
 
-/** How to ask why calls are refused, one line for each edge where some are. */
+/** One `meshctl explain` command for each edge with denied calls. */
 export const whyRefused = ({ edges }: GraphView): string[] =>
   edges.flatMap(({ explain }) =>
     explain === undefined
@@ -196,7 +196,7 @@ export const whyRefused = ({ edges }: GraphView): string[] =>
       : [`why refused: meshctl explain --from ${explain.from} --to ${explain.to}`],
   );
 
-/** What the numbers leave out, one line each; none: they leave out nothing. */
+/** One line for each kind of data missing from the figures. Empty if they are complete. */
 export function notesOf({ notes }: GraphView): string[] {
   const { omitted, evicted, refused } = notes;
   const lines = [...(notes.missing ?? [])];

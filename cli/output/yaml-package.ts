@@ -1,2 +1,3 @@
-// In a file of its own because it is loaded late: the minifier of a split build breaks `await import()` of a CommonJS package.
+// Re-exports yaml for lazy loading. The minifier of a split build breaks a direct `await import()`
+// of a CommonJS package.
 export { parseAllDocuments, stringify } from "yaml";

@@ -1,4 +1,4 @@
-// Against a whole config server on loopback.
+// Tests how `meshctl leave` deregisters a host, against a real config server on loopback.
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -58,7 +58,7 @@ const leave = (stateDir: string, ...words: readonly string[]) => {
   return meshctl(["leave", ...words, ...pathOptions], { programs: { redirect } });
 };
 
-test("a host that leaves is forgotten by its server, and says so", async () => {
+test("leave removes the host from its server and reports that", async () => {
   const [first, second] = [await joined("vm-1"), await joined("vm-2")];
   expect(await members()).toEqual(["vm-1", "vm-2"]);
   const left = await leave(first, "--purge");
@@ -72,12 +72,12 @@ test("a host that leaves is forgotten by its server, and says so", async () => {
   expect(await members()).toEqual(["vm-2"]);
   expect((await leave(second)).exitCode).toBe(0);
   expect(await members()).toEqual([]);
-  const again = await leave(second, "--purge"); // its files are still there, and the server knows it no more
+  const again = await leave(second, "--purge"); // The host's files still exist, but the server has already removed it.
   expect(again.exitCode).toBe(0);
   expect(again.err).toContain("this host is not a member any more");
 });
 
-test("without its server a host leaves all the same, and an operator is told what is left to do", async () => {
+test("leave succeeds with an unreachable server, and prints the command that an operator must run", async () => {
   const stateDir = await joined("vm-3");
   const state = JSON.parse(readFileSync(`${stateDir}/host.json`, "utf8"));
   writeFileSync(
@@ -102,11 +102,11 @@ test("without its server a host leaves all the same, and an operator is told wha
   });
 });
 
-test("a host that never joined tells nobody", async () => {
+test("leave on a host that never joined prints no warning", async () => {
   expect((await leave(`${directory}/nowhere`)).err).toBe("");
 });
 
-test("a machine that may be a copy asks the next server, and names the command that removes the host", async () => {
+test("leave on a possible clone tries the next server, and names the command that removes the host", async () => {
   const stateDir = await joined("vm-4");
   const state = JSON.parse(readFileSync(`${stateDir}/host.json`, "utf8"));
   const servers = [registry.url, registry.url];

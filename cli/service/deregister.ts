@@ -1,4 +1,5 @@
-// A host that leaves says so to its config server, by its own certificate. What cannot be told is left to an operator, by name.
+// Deregisters a leaving host at its config server, authenticated by the host's certificate. On
+// failure, the result names the host so that an operator can remove it.
 import type { ApiError } from "../../agent/api/session/session.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { exchange } from "../client/exchange.ts";
@@ -9,13 +10,16 @@ export type DeregisterResult =
   /** This host never joined. */
   | { readonly is: "nobody" }
   | { readonly is: "told"; readonly host: string }
-  /** This machine is a copy: the host it says it is serves elsewhere, and stays a member. */
+  /** This machine is a clone. The original host serves elsewhere and stays a member. */
   | { readonly is: "copy"; readonly host: string; readonly why: string }
-  /** The host stays a member, because a server lists a session of it. That is the original's, or a stale entry of this machine's. */
+  /**
+   * The host stays a member, because a server lists a session for it. That session is the
+   * original's, or a stale one of this machine.
+   */
   | { readonly is: "kept"; readonly host: string; readonly why: string }
   | { readonly is: "untold"; readonly host: string; readonly why: string };
 
-/** Each server, from connect to answer. */
+/** Timeout per server, from connect to response. */
 const RESPONSE_TIMEOUT_MS = 5_000;
 
 export async function deregisterHost(stateDir: string): Promise<DeregisterResult> {
@@ -30,14 +34,14 @@ export async function deregisterHost(stateDir: string): Promise<DeregisterResult
     const refusal = await sendDelete(server, rootsPem, own);
     if (refusal === undefined) return { is: "told", host };
     if (refusal.code === "serves_elsewhere") return { is: "copy", host, why: refusal.why };
-    hasOtherSession ||= refusal.code === "session_elsewhere"; // The server with that session may be next, and can decide.
+    hasOtherSession ||= refusal.code === "session_elsewhere"; // the server with that session may be next, and can decide
     reasons.push(`${server}: ${refusal.why}`);
   }
   if (hasOtherSession) return { is: "kept", host, why: reasons.join("; ") };
   return { is: "untold", host, why: reasons.join("; ") || "its files name no server" };
 }
 
-/** Undefined: it knows. Else why not. */
+/** Resolves to undefined on success, otherwise to the reason. */
 async function sendDelete(
   server: string,
   roots: string,

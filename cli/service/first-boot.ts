@@ -1,12 +1,13 @@
-// `meshctl join --wait`, which ironmesh-join.service runs at each boot and then once a minute (record 75).
+// Implements `meshctl join --wait`, the unattended join that ironmesh-join.service runs at each
+// boot and then once a minute (ADR 75).
 //
 //   member, or no verdict ----------------------------------------------> exit 0
 //   expelled -----------------------------------------------------------> exit 1
-//   never joined, removed or a copy --> wait for the token file --> join --> install the keys, start the agent, exit 0
-//                                            ^--- may pass by itself ----+--> refused for good: exit 1
+//   never joined, removed or a clone -> wait for the token file --> join --> install the keys, start the agent, exit 0
+//                                            ^--- temporary failure -----+--> permanent failure: exit 1
 //
-// The join runs in a directory beside the state directory. An agent that is still running keeps serving meanwhile, and root follows no
-// link that the agent's user has planted.
+// The join runs in a staging directory next to the state directory. A running agent continues to
+// serve meanwhile, and root follows no symlink that the agent's user has planted.
 import { randomInt } from "node:crypto";
 import { existsSync, mkdirSync, renameSync, rmSync, statSync } from "node:fs";
 import { join, resolve } from "node:path";
@@ -27,25 +28,31 @@ export interface FirstBoot {
   readonly tokenFile: string;
   readonly stateDir: string;
   readonly name: string | undefined;
-  /** Installs the agent's service. Undefined: the caller runs the agent. */
+  /** Installs the agent's service. Undefined if the caller runs the agent itself. */
   readonly prepare: (() => Promise<void>) | undefined;
 }
 
 const FILE_POLL_MS = 1_000;
 const RETRY = { baseMs: 1_000, maxMs: 30_000 };
-/** Refusals that a retry with the same token can overcome. */
+/** Errors that a retry with the same token can overcome. */
 const TEMPORARY = ["unreachable", "wrong_clock", "group_full", "name_taken"];
-/** The result of a join. `host.json` comes last, because it marks the host as joined. */
+/** The files that a join produces. `host.json` comes last, because it marks the host as joined. */
 const JOIN_RESULT = ["identities", "trust.json", "host.json"];
 const AGAIN = "correct that; the next run goes on from here";
 
-/** The directory of a join under way, and of one whose result is not yet installed. */
+/**
+ * The staging directories: for a join in progress, and for a finished join that is not yet
+ * installed.
+ */
 export const stagingOf = (stateDir: string): readonly [joining: string, joined: string] => [
   `${resolve(stateDir)}.joining`,
   `${resolve(stateDir)}.joined`,
 ];
 
-/** Resolves when the host is a member, however long that takes. Throws CommandFailure if only an operator can help. */
+/**
+ * Resolves when the host is a member, however long that takes. Throws a CommandFailure if only an
+ * operator can help.
+ */
 export async function joinWhenReady(cli: CommandContext, boot: FirstBoot): Promise<void> {
   const [joining, joined] = stagingOf(boot.stateDir);
   const hasResult = existsSync(joined) || existsSync(join(joining, "host.json"));
@@ -54,7 +61,7 @@ export async function joinWhenReady(cli: CommandContext, boot: FirstBoot): Promi
   installResult(joined, boot);
 }
 
-/** False: there is nothing to do. */
+/** Resolves to false if no join is needed. */
 async function joinIfNeeded(cli: CommandContext, boot: FirstBoot): Promise<boolean> {
   const { terminal, programs } = cli;
   const [joining] = stagingOf(boot.stateDir);
@@ -66,7 +73,7 @@ async function joinIfNeeded(cli: CommandContext, boot: FirstBoot): Promise<boole
     return terminal.sleep(ms);
   };
   for (;;) {
-    // Asked again before each attempt: an operator may have joined this host by hand meanwhile.
+    // Checked again before each attempt, because an operator may have joined this host by hand.
     const need = await needOf(boot);
     if (need === undefined) return false;
     const token = await readToken(cli, boot.tokenFile);
@@ -93,11 +100,11 @@ interface Need {
   readonly reason: string;
   /** The name that this machine had before. */
   readonly host?: string;
-  /** Between two looks for the token file. Each look of a former member costs the server a request. */
+  /** Poll interval for the token file. Each poll by a former member costs the server a request. */
   readonly pollMs: number;
 }
 
-/** Undefined: this host needs no join, as far as can be known. */
+/** Resolves to undefined if this host needs no join, or that cannot be determined. */
 async function needOf({ stateDir, prepare }: FirstBoot): Promise<Need | undefined> {
   if (prepare !== undefined && (await isAgentConnected())) return undefined;
   const membership = await readMembership(stateDir);
@@ -120,14 +127,17 @@ async function needOf({ stateDir, prepare }: FirstBoot): Promise<Need | undefine
   }
 }
 
-/** An admin has stopped the agent. After `meshctl leave` it is inactive too, but then none of the units is enabled. */
+/**
+ * True if an admin has stopped the agent. After `meshctl leave` it is inactive too, but then none
+ * of the units is enabled.
+ */
 const isAgentKeptStopped = (): boolean =>
   run("systemctl", "is-active", AGENT_UNIT).out === "inactive" &&
   [AGENT_UNIT, REDIRECT_UNIT, CONTAINERS_UNIT].some(
     (unit) => run("systemctl", "is-enabled", unit).out === "enabled",
   );
 
-/** Spares the servers a request a minute from every healthy host. */
+/** Saves the servers one request per minute from every healthy host. */
 const isAgentConnected = (): Promise<boolean> =>
   new AdminClient().status().then(
     ({ server, snapshotFrom, warnings = [] }) =>
@@ -135,7 +145,10 @@ const isAgentConnected = (): Promise<boolean> =>
     () => false, // No agent runs.
   );
 
-/** `text`: the token, or else why there is none yet. A file that is empty or half written is read again later. */
+/**
+ * `text` is the token, or the reason why there is none yet. An empty or half-written file is read
+ * again later.
+ */
 async function readToken(
   { terminal }: CommandContext,
   file: string,
@@ -143,7 +156,7 @@ async function readToken(
   const stats = statSync(file, { throwIfNoEntry: false });
   if (stats === undefined) return { isReady: false, text: `${file} does not exist` };
   if (stats.size === 0) return { isReady: false, text: `${file} is empty` };
-  // The token names the server and the CA that this host will obey.
+  // The token names the server and the CA that this host will trust.
   if (!stats.isFile() || (stats.uid !== 0 && stats.uid !== process.getuid?.()))
     throw new CommandFailure(`${file} is not a regular file of root`, `chown root ${file}`);
   const text = await readSecret(terminal, "join token", file);
@@ -151,12 +164,12 @@ async function readToken(
   return parsed.ok ? { isReady: true, text } : { isReady: false, text: `${file}: ${parsed.error}` };
 }
 
-/** Can be repeated after a crash at any point. */
+/** Idempotent, so it can be repeated after a crash at any point. */
 function installResult(joined: string, { stateDir, prepare }: FirstBoot): void {
   if (prepare !== undefined) runOrFail(AGAIN, "systemctl", "stop", AGENT_UNIT);
   mkdirSync(stateDir, { recursive: true, mode: 0o700 });
   for (const name of JOIN_RESULT.filter((one) => existsSync(join(joined, one)))) {
-    // coreutils follow no link here, and move across file systems.
+    // coreutils follow no symlink here, and can move across file systems.
     if (name === "identities") runOrFail(AGAIN, "rm", "-rf", "--", join(stateDir, name));
     runOrFail(AGAIN, "mv", "-fT", "--", join(joined, name), join(stateDir, name));
   }

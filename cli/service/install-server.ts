@@ -1,4 +1,5 @@
-// Makes this machine's config server a service of systemd. It can be run again, and then changes only missing or different parts.
+// Installs the config server as a systemd service. Idempotent: a second run changes only missing or
+// different parts.
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { basename } from "node:path";
 import { CommandFailure } from "../base/failure.ts";
@@ -18,8 +19,10 @@ const CONFIG_HEAD = `# Options of the config server, one a line, as \`meshctl se
 # Check with \`meshctl server --check-config ${SERVER_CONFIG}\`; then \`systemctl restart ${SERVER_UNIT}\`.
 `;
 
-/** Resolves to the URL under which hosts reach the server. `lines`: its options, as they stand in its file. `secret`: a file that it must
- *  be able to read. */
+/**
+ * Returns the URL at which hosts reach the server. `lines` are the lines of its options file.
+ * `secret` is a file that the service must be able to read.
+ */
 export function installServer(lines: readonly string[], secret: string | undefined): string {
   preflight(lines);
   installExecutable();
@@ -56,7 +59,7 @@ function preflight(lines: readonly string[]): void {
     );
 }
 
-/** Only its owner may read the file of Consul's token, so the service must own it. */
+/** Only its owner may read Consul's token file, so the service must own it. */
 function refuseSecret(file: string): void {
   const owner = statSync(file).uid;
   if (`${owner}` === run("id", "-u", SERVER_USER).out) return;

@@ -1,5 +1,5 @@
-// Makes this host's agent a service of systemd: executable, units, user, state directory, then started. Everything can be done
-// again: what is as it should be stays as it is.
+// Installs this host's agent as a systemd service (executable, units, user and state directory),
+// and starts it. Every step is idempotent.
 import {
   chmodSync,
   closeSync,
@@ -39,7 +39,10 @@ const SEE_JOURNAL = `\`journalctl -u ${AGENT_UNIT} -n 50\` says why`;
 const AGAIN = "mend it, then join with the same token: it was not used";
 const START = `mend it, then: systemctl enable --now ${REDIRECT_UNIT} ${AGENT_UNIT}; the host has joined, and needs no new token`;
 
-/** Undefined: this program is one file, which can be copied. */
+/**
+ * Returns a failure when running from source, or undefined for the built executable, which can be
+ * copied.
+ */
 export function refuseSources(instead: string): CommandFailure | undefined {
   const [, script = ""] = process.argv;
   if (script.startsWith("/$bunfs/")) return undefined;
@@ -49,7 +52,10 @@ export function refuseSources(instead: string): CommandFailure | undefined {
   );
 }
 
-/** Why this host cannot have the service, before anything is changed; undefined: it can. */
+/**
+ * Checks, before any change, whether this host can run the service. Returns the obstacle, or
+ * undefined.
+ */
 export function refuseInstall(): CommandFailure | undefined {
   const refusal = refuseSources("join with --no-service and run the agent yourself");
   if (refusal !== undefined) return refusal;
@@ -62,7 +68,10 @@ export function refuseInstall(): CommandFailure | undefined {
   );
 }
 
-/** All that can fail before the token is used. A host that has not joined runs nothing of it. */
+/**
+ * Does everything that can fail before the token is used. Nothing that it installs runs until the
+ * host has joined.
+ */
 export function installService(): void {
   installExecutable();
   const usesResolved = usesNssResolve();
@@ -77,8 +86,11 @@ export function installService(): void {
   runOrFail(AGAIN, "systemctl", "daemon-reload");
 }
 
-/** Enables the unit that joins at boot, and starts it where systemd runs. It also works in the chroot of an image. Does not wait for the
- *  unit: cloud-init calls this from a unit of its own, during the boot. */
+/**
+ * Enables the unit that joins at boot, and starts it if systemd is running. Also works in an
+ * image's chroot. Does not wait for the unit, because cloud-init calls this from its own unit
+ * during boot.
+ */
 export function installJoinUnit(): void {
   const refusal = refuseSources("run `meshctl join --wait` from a unit of your own");
   if (refusal !== undefined) throw refusal;
@@ -92,21 +104,25 @@ export function installJoinUnit(): void {
   if (isSystemdHost()) runOrFail(again, "systemctl", "start", "--no-block", JOIN_UNIT);
 }
 
-/** The state directory must be filled: the host has joined. Ends when the agent says that it is up. */
+/** Requires a joined state directory. Returns when the agent reports that it is ready. */
 export function startService(stateDir: string): void {
-  // Does not follow links: the agent's user may write in this directory, and could point root to other files.
+  // Does not follow symlinks: the agent's user can write to this directory, and could point root to
+  // other files.
   runOrFail(START, "chown", "-hR", `${AGENT_USER}:${AGENT_USER}`, stateDir);
   runOrFail(START, "systemctl", "enable", "--quiet", REDIRECT_UNIT, AGENT_UNIT);
   runOrFail(START, "systemctl", "enable", "--quiet", "--now", CONTAINERS_UNIT);
   runOrFail(SEE_JOURNAL, "systemctl", "restart", AGENT_UNIT);
 }
 
-/** Files of a package stay the only ones of their name. */
+/** Skips files that a package provides, so that they are not shadowed. */
 export function writeMissing(files: readonly UnitFile[]): void {
   for (const { path, text } of files) if (!isPackagedFile(path)) writeAtomically(path, text);
 }
 
-/** By rename: a running executable keeps its file, and no moment has half of one. */
+/**
+ * Installs by atomic rename, so a running executable retains its file and no partial file is ever
+ * visible.
+ */
 export function installExecutable(): void {
   if (isPackaged()) return;
   if (existsSync(EXECUTABLE) && realpathSync(EXECUTABLE) === realpathSync(process.execPath)) return;

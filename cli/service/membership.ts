@@ -1,4 +1,5 @@
-// Whether this machine is still a member of its mesh, as its config servers see it, and whether its agent serves.
+// Determines whether the config servers still consider this machine a member, and whether its agent
+// serves.
 import { join } from "node:path";
 import type { AgentStatus } from "../../agent/api/session/admin.ts";
 import { EXPELLED_FILE, type MembershipResponse } from "../../agent/api/session/session.ts";
@@ -11,13 +12,18 @@ export type Membership =
   | { readonly is: "member"; readonly host: string }
   /** No server gave a verdict, or the host's files cannot be read. */
   | { readonly is: "unknown" }
-  /** `expelled`: the server ended the membership while the agent was connected. `removed`: in any other way, or this machine is a copy. */
+  /**
+   * `expelled`: the server ended the membership while the agent was connected. `removed`: it ended
+   * in any other way, or this machine is a clone.
+   */
   | { readonly is: "removed" | "expelled"; readonly host: string; readonly reason: string };
 
-/** For each server, from connect to answer. */
+/** Timeout per server, from connect to response. */
 const RESPONSE_TIMEOUT_MS = 10_000;
 
-/** Asks every server. One that knows the host outweighs the others, which may be behind. */
+/**
+ * Queries every server. One that confirms the membership outweighs the others, which may be behind.
+ */
 export async function readMembership(stateDir: string): Promise<Membership> {
   const files = readHostFiles(stateDir);
   if (files === undefined) return { is: "never_joined" };
@@ -30,7 +36,7 @@ export async function readMembership(stateDir: string): Promise<Membership> {
   return { is: wasExpelled(stateDir) ? "expelled" : "removed", host, reason: `${refusal.reason}` };
 }
 
-/** Undefined: the server is unreachable, untrusted, or too old for the question. */
+/** Resolves to undefined if the server is unreachable, untrusted, or too old for this request. */
 async function queryServer(server: string, { rootsPem, own }: HostFiles) {
   if (own === undefined) return undefined;
   try {
@@ -53,7 +59,9 @@ function wasExpelled(stateDir: string): boolean {
   }
 }
 
-/** Undefined: the agent has a configuration, and its redirect is in place. */
+/**
+ * Returns the reason, or undefined if the agent has a configuration and its redirect is in place.
+ */
 export function whyNotServing({ version, redirect, server }: AgentStatus): string | undefined {
   if (version !== undefined && (redirect.isApplied || redirect.backend === "none"))
     return undefined;

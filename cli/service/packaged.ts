@@ -1,4 +1,5 @@
-// Whether this host has the service from a package. What a package has brought stays its own: `join` and `leave` add and remove the rest.
+// Detects whether a package installed the service. `join` and `leave` never touch a package's
+// files, and manage only the rest.
 import { existsSync } from "node:fs";
 import { AGENT_FILES, packagedPath } from "./unit-files.ts";
 

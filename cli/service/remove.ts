@@ -1,5 +1,5 @@
-// The way back: an agent stopped, its redirect cleared, its files gone. On a systemd host the units too; elsewhere the process is
-// found by its admin socket.
+// Stops the agent and removes its files for `meshctl leave`. On a systemd host that includes the
+// units. Elsewhere the process is found through its admin socket.
 import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from "node:fs";
 import { dirname } from "node:path";
 import { LOG_DIR } from "../../agent/api/session/admin.ts";
@@ -26,13 +26,13 @@ import {
   UNDO_UNITS,
 } from "./unit-files.ts";
 
-/** Beyond the agent's own drain. */
+/** Added to the agent's own drain timeout. */
 const STOP_GRACE_MS = 10_000;
 
 const hasUnits = (): boolean =>
   isSystemdHost() && (isPackaged() || AGENT_FILES.some(({ path }) => existsSync(path)));
 
-/** First of all: a running agent would put its redirect back. Resolves when there is none. */
+/** Call first, because a running agent would restore its redirect. Resolves when no agent runs. */
 export async function stopAgent(options: AgentOptions, terminal: Terminal): Promise<boolean> {
   if (hasUnits()) {
     const hint = `\`systemctl status ${AGENT_UNIT}\` shows what holds it`;
@@ -53,7 +53,10 @@ export async function stopAgent(options: AgentOptions, terminal: Terminal): Prom
   throw new CommandFailure(`the agent (pid ${pid}) does not end`, "end it, then leave again");
 }
 
-/** The process behind the admin socket. It says its own pid, so it is believed only of a process of the state's owner. */
+/**
+ * The pid behind the admin socket. The agent reports it itself, so it is trusted only if that
+ * process runs as the state directory's owner.
+ */
 async function pidOfAgent({ adminSocket, stateDir }: AgentOptions): Promise<number | undefined> {
   if (!existsSync(adminSocket)) return undefined;
   let pid: number;
@@ -81,11 +84,14 @@ async function hasEnded(pid: number, withinMs: number, terminal: Terminal): Prom
   }
 }
 
-/** Ended, and not yet asked about by its parent. */
+/** Exited, but not yet reaped by its parent. */
 const isZombie = (pid: number): boolean =>
   run("grep", "-q", "^State:.Z", `/proc/${pid}/status`).code === 0;
 
-/** Units and sockets; returns what was removed. State, user and executable go only with `isPurged`. */
+/**
+ * Removes units and sockets, and returns the removed items. State, user and executable are removed
+ * only with `isPurged`.
+ */
 export function removeFiles(options: AgentOptions, isPurged: boolean): readonly string[] {
   const removed: string[] = [];
   const remove = (path: string): void => {
@@ -107,12 +113,12 @@ export function removeFiles(options: AgentOptions, isPurged: boolean): readonly 
   remove(options.stateDir);
   removeIfEmpty(dirname(options.stateDir));
   if (!hadUnits) return removed;
-  remove(LOG_DIR); // the unit made it; a --log-dir is the operator's
+  remove(LOG_DIR); // the unit created it; a custom --log-dir belongs to the operator
   remove(AGENT_CONFIG);
   remove(JOIN_TOKEN_FILE);
   remove(HOLD_FILE);
   removeIfEmpty(dirname(AGENT_CONFIG));
-  if (isPackaged()) return removed; // user and executable go with the package
+  if (isPackaged()) return removed; // the package owns the user and the executable
   if (run("getent", "passwd", AGENT_USER).code === 0) {
     runOrFail("what still runs as it? `ps -u ironmesh`", "userdel", AGENT_USER);
     removed.push(`user ${AGENT_USER}`);

@@ -1,4 +1,4 @@
-// The host's own programs, run to their end in the installer's name.
+// Runs the host's programs synchronously for the installer.
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import { CommandFailure } from "../base/failure.ts";
@@ -15,7 +15,7 @@ export interface RunResult {
   readonly out: string;
 }
 
-/** A unit that does not come up is told after its own TimeoutStartSec, so this is longer. */
+/** Longer than a unit's TimeoutStartSec, after which systemd reports a failed start. */
 const RUN_MAX_MS = 60_000;
 
 export function run(...command: readonly string[]): RunResult {
@@ -37,9 +37,12 @@ export function runOrFail(next: string, ...command: readonly string[]): void {
     throw new CommandFailure(`${command.join(" ")} ended with ${code}: ${stderr}`, next);
 }
 
-/** Programs of this host ask systemd-resolved without DNS (nss-resolve(8)). As the agent reads it (agent/os/host/host-resolvers.ts). */
+/**
+ * Whether programs query systemd-resolved through NSS instead of DNS (nss-resolve(8)). Matches the
+ * agent's check (agent/os/host/host-resolvers.ts).
+ */
 export const usesNssResolve = (): boolean =>
   /^\s*hosts:.*\sresolve(\s|$)/m.test(readText("/etc/nsswitch.conf") ?? "");
 
-/** So that it reads its options again, where it runs. */
+/** Restarts systemd-resolved if it is running, so that it rereads its options. */
 export const restartResolved = (): RunResult => run("systemctl", "try-restart", "systemd-resolved");

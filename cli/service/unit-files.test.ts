@@ -1,3 +1,5 @@
+// Tests the systemd units and the other files that the executable, the packages and Ansible
+// install.
 import { afterAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -21,18 +23,18 @@ if (!hasSystemd) console.error("no systemd-analyze here: its judgement of the un
 const root = mkdtempSync(join(tmpdir(), "im-units-"));
 afterAll(() => rmSync(root, { recursive: true }));
 
-test("what the executable carries is what systemd/ says", () => {
+test("the files embedded in the executable match systemd/", () => {
   const carried = [...AGENT_FILES, ...SERVER_FILES];
-  // Its folder packages/ is for the build.
+  // The packages/ folder is only for the build.
   const files = readdirSync("systemd", { withFileTypes: true }).filter((entry) => entry.isFile());
   expect(carried.map(({ source }) => source).sort()).toEqual(files.map(({ name }) => name).sort());
   for (const { source, text } of carried) expect(text).toBe(textOf(source));
 });
 
-test("units start the installed executable with the file of options that join writes", () => {
+test("units start the installed executable with the option file that join writes", () => {
   for (const name of UNITS) {
     expect(textOf(name)).toContain(`ExecStart=${EXECUTABLE} `);
-    // It would switch the runtime's JIT off without a word.
+    // MemoryDenyWriteExecute would silently disable the runtime's JIT.
     expect(textOf(name)).not.toMatch(/^MemoryDenyWriteExecute/m);
   }
   expect(textOf("ironmesh-agent.service")).toContain(`--config ${AGENT_CONFIG}\n`);
@@ -50,7 +52,7 @@ test("the agent's log directory does not hold the exported audit log", () => {
   );
 });
 
-test("a package's files lie under /usr/lib, start its own executable and change nothing of a host that has not joined", () => {
+test("packaged files are under /usr/lib, and refer to neither /usr/local nor /etc outside /etc/ironmesh", () => {
   for (const { path, text } of PACKAGED_FILES) {
     expect(path).toMatch(/^\/usr\/lib\/(?:systemd\/system|sysusers\.d|tmpfiles\.d)\/ironmesh-/);
     expect(text).not.toMatch(/\/usr\/local|\/etc\/(?!ironmesh\/)/);
@@ -72,7 +74,7 @@ test("the Ansible roles install the same files as join and server install", () =
   expect(paths.filter((path) => !tasks.includes(`dest: ${path}\n`))).toEqual([]);
 });
 
-/** A root that has what the units name, and systemd's own units. */
+/** Creates a root directory with the files that the units name, and systemd's own units. */
 function makeRoot(): void {
   for (const path of [EXECUTABLE, "/bin/kill", "/bin/systemd-tmpfiles"]) {
     mkdirSync(dirname(join(root, path)), { recursive: true });
@@ -85,7 +87,7 @@ function makeRoot(): void {
 }
 
 for (const name of UNITS) {
-  test(`systemd understands every line of ${name} and exposes it below 3`, () => {
+  test(`systemd-analyze accepts every line of ${name} and rates its exposure below 3`, () => {
     if (!hasSystemd) return;
     makeRoot();
     const verify = ["verify", `--root=${root}`, `/etc/systemd/system/${name}`];

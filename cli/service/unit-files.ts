@@ -1,6 +1,7 @@
-// The files of agent and config server for a systemd host, as text inside the executable: one file is enough to install them. The folder
-// systemd/ is the only source; packages and the Ansible roles have the same files.
-// The bundler hands over a file's text, which the type checker does not know of these names: hence the expected errors.
+// The systemd files of the agent and the config server, embedded as text, so that the executable
+// alone can install them. systemd/ is the only source; the packages and the Ansible roles have the
+// same files. The bundler imports each file as text, which the type checker does not support; hence
+// the expected errors.
 
 // @ts-expect-error text, not module
 import agentUnit from "../../systemd/ironmesh-agent.service" with { type: "text" };
@@ -35,27 +36,27 @@ import undoUnit from "../../systemd/ironmesh-undo.service" with { type: "text" }
 
 export const EXECUTABLE = "/usr/local/bin/meshctl";
 export const AGENT_CONFIG = "/etc/ironmesh/agent.conf";
-/** While it exists, a package does not start its build (systemd/packages/on-host.sh). */
+/** While this file exists, a package does not start its build (systemd/packages/on-host.sh). */
 export const HOLD_FILE = "/etc/ironmesh/hold-upgrades";
 export const AGENT_UNIT = "ironmesh-agent.service";
 export const REDIRECT_UNIT = "ironmesh-redirect.service";
-/** Tells the agent names of containers. */
+/** Reports container names to the agent. */
 export const CONTAINERS_UNIT = "ironmesh-containers.socket";
 /** Joins at boot with the token in JOIN_TOKEN_FILE. */
 export const JOIN_UNIT = "ironmesh-join.service";
 export const JOIN_TOKEN_FILE = "/etc/ironmesh/join-token";
-/** The dead-man's switch and its watchdog. */
+/** The auto-revert trigger and its watchdog. */
 export const UNDO_UNITS = ["ironmesh-undo.path", "ironmesh-undo.service"] as const;
 export const SERVER_CONFIG = "/etc/ironmesh/server.conf";
 export const SERVER_UNIT = "ironmesh-server.service";
-/** Whoever runs it needs the executable after the agent has left. */
+/** If this file exists, the executable must stay after the agent has left. */
 export const SERVER_UNIT_FILE = `/etc/systemd/system/${SERVER_UNIT}`;
 export const SERVER_USER = "ironmesh-server";
 export const SERVER_SYSUSERS = "/etc/sysusers.d/ironmesh-server.conf";
 export const SERVER_TMPFILES = "/etc/tmpfiles.d/ironmesh-server.conf";
 export const AGENT_USER = "ironmesh";
 export const SYSUSERS = "/etc/sysusers.d/ironmesh-agent.conf";
-/** Set by systemd at boot, before the redirect. */
+/** Applied by systemd at boot, before the redirect. */
 export const SYSCTLS = "/etc/sysctl.d/ironmesh-agent.conf";
 export const RESOLVED_OPTIONS = "/etc/systemd/resolved.conf.d/ironmesh.conf";
 export const TMPFILES = "/etc/tmpfiles.d/ironmesh-agent.conf";
@@ -112,19 +113,28 @@ export const SERVER_FILES: readonly UnitFile[] = [
   { path: SERVER_TMPFILES, source: "ironmesh-server.tmpfiles.conf", text: serverTmpfiles },
 ];
 
-/** Where a package has a file that `join` would write: a copy under /etc would shadow it, and its later versions. */
+/**
+ * The package's path for a file that `join` would write. A copy under /etc would shadow it and its
+ * later versions.
+ */
 export const packagedPath = (path: string): string => path.replace("/etc/", "/usr/lib/");
 
 /** A package's script that starts the pinned build (systemd/packages/launcher.sh). */
 export const LAUNCHER = "/usr/libexec/ironmesh/meshctl";
 
-/** Only the units of the agent's user follow the pin, because that user writes it. */
+/**
+ * Only units that run as the agent's user use the pinned build, because that user can write the
+ * pin.
+ */
 const withLauncher = ({ text }: UnitFile): string =>
   text.includes(`\nUser=${AGENT_USER}\n`)
     ? text.replace(`ExecStart=${EXECUTABLE} `, `ExecStart=${LAUNCHER} `)
     : text;
 
-/** What a package installs beside its executable, /usr/bin/meshctl. Settings that concern the whole host are left to `join`. */
+/**
+ * The files that a package installs besides /usr/bin/meshctl. Host-wide settings are left to
+ * `join`.
+ */
 export const PACKAGED_FILES: readonly UnitFile[] = [...AGENT_FILES, ...SERVER_FILES]
   .filter(({ path }) => path !== SYSCTLS && path !== RESOLVED_OPTIONS)
   .map((file) => ({
@@ -133,7 +143,7 @@ export const PACKAGED_FILES: readonly UnitFile[] = [...AGENT_FILES, ...SERVER_FI
     text: withLauncher(file).replaceAll("/usr/local/bin", "/usr/bin"),
   }));
 
-/** Begins empty: every default is the agent's own. */
+/** Only comments, so that every default is the agent's own. */
 export const AGENT_CONFIG_TEXT = `# Options of this host's agent, one a line, as \`meshctl agent --help\` lists them but without the dashes:
 #   access-log errors
 # Check with \`meshctl agent --check-config ${AGENT_CONFIG}\`; then \`systemctl restart ${AGENT_UNIT}\`.

@@ -1,5 +1,6 @@
-// Keeps the rules for writers true after they wrote. An admin's change of a Gateway, a Workload or a ServiceEntry can give a writer's
-// stored route a meaning that the writer could not have written. Pure.
+// Checks that an admin's change does not escalate a namespace writer's stored resources. Changing a
+// Gateway, Workload or ServiceEntry can give a stored route an effect that its writer was not
+// allowed. Pure.
 
 import { writerOf } from "../../agent/api/operator/roles.ts";
 import { refOf, titleOf } from "../../agent/api/resource.ts";
@@ -10,8 +11,9 @@ import { NamespaceView, sharedBy } from "./namespace-view.ts";
 import { PROBLEMS_MAX, specViolations } from "./writer-rules.ts";
 
 /**
- * The check for an admin's edits. It names the resources that a writer could have written before the edits, and could not afterwards.
- * The server does not record authors, so every such resource of the `written` namespaces counts. Edited resources are exempt.
+ * The check for an admin's edits. Reports resources that a writer may write before the edits but
+ * not after them. The server does not record authors, so all resources in the `written` namespaces
+ * count. The edited resources are exempt.
  */
 export const escalationCheck =
   (written: ReadonlySet<string>): EditCheck =>

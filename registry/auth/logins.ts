@@ -1,5 +1,6 @@
-// One login by OpenID Connect, from start to session. The server keeps nothing in between: the client holds the login's secrets in a sealed
-// handle, so any server of the mesh can finish a login, and strangers fill no table. The provider accepts each code once.
+// Runs an OpenID Connect login from start to session. The server stores nothing in between: the
+// client holds the login's secrets in a sealed handle. So any server can finish a login, and
+// unauthenticated clients cannot fill a table. The provider accepts each code only once.
 import {
   CALLBACK_PATH,
   CLI_STATE_PREFIX,
@@ -18,7 +19,7 @@ import type { CodeChecks, ProviderClient, VerifiedLogin } from "./provider-clien
 import type { Provider, SessionStore } from "./session-store.ts";
 
 export const LOGIN_LIFETIME_MS = 10 * 60_000;
-/** Each login is a version in the bounded audit. */
+/** Rate limited because each login adds a version to the bounded audit log. */
 const LOGINS_PER_USER: Budget = { burst: 30, refillMs: 60_000 };
 const HANDLE = "login/handle";
 const SUBJECTS_LISTED_MAX = 30;
@@ -30,7 +31,7 @@ export interface LoginFailure {
   readonly next: string;
 }
 
-/** The page at an origin, or the CLI. */
+/** The client that logs in: the dashboard at an origin, or the CLI. */
 export type LoginClient = { readonly origin: string } | { readonly isPasted: boolean };
 
 interface Handle {
@@ -66,7 +67,7 @@ export class Logins {
     this.#rateLimiter = new KeyedRateLimiter(LOGINS_PER_USER, deps.clock);
   }
 
-  /** Reads the provider's discovery document, as a login would. */
+  /** Checks the settings by fetching the provider's discovery document, as a login would. */
   check(settings: ProviderRequest): Promise<Result<unknown, LoginFailure>> {
     return this.#callProvider(settings, () => Promise.resolve());
   }
@@ -93,7 +94,7 @@ export class Logins {
       );
     return this.#callProvider(provider, async (client) => {
       if (!isPage && !loginClient.isPasted && provider.hasDeviceFlow) {
-        // Many providers offer the device flow to some clients only. The code flow then serves.
+        // Many providers allow the device flow only for some clients. Fall back to the code flow.
         const started = await client.startDevice().catch(() => undefined);
         if (started !== undefined) {
           const { deviceCode, url, ...device } = started;
@@ -110,7 +111,10 @@ export class Logins {
     });
   }
 
-  /** `from`: the client's address, for the audit; undefined for loopback. */
+  /**
+   * Completes a login and creates the session. `from` is the client's address for the audit log;
+   * undefined for loopback.
+   */
   async finish(
     { handle: text, answer: callbackUrl = "" }: FinishRequest,
     isPage: boolean,
@@ -186,7 +190,10 @@ export class Logins {
   }
 }
 
-/** Shows the person what the provider sent, since a missing claim is the usual mistake. */
+/**
+ * The error for a user without a role. It lists the subjects that the provider sent, because a
+ * missing claim is the usual mistake.
+ */
 function noRoleFailure(
   { user, hasGroupsElsewhere }: VerifiedLogin,
   { groupsClaim }: Provider,

@@ -1,4 +1,5 @@
-// What one namespace owns, and what admins have shared with it. Pure: writer-rules.ts asks these questions.
+// Looks up which services a namespace owns and which hosts admins have shared with it. Pure; used
+// by writer-rules.ts.
 import {
   kindOf,
   readGateway,
@@ -15,9 +16,9 @@ import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authenti
 import { isExportedTo } from "../../agent/policy/match/exported.ts";
 import { HostResolver, meshHost, wildcardMatches } from "../../agent/policy/match/hosts.ts";
 
-/** These forms mean the same service, whatever the mesh declares later. */
+/** Fully qualified names. Later declarations cannot change which service they mean. */
 const FULL_NAME = /\.(?:mesh|svc\.cluster\.local)\.?$/i;
-/** No namespace can have this name. A listener that takes it takes strangers. */
+/** An invalid namespace name. A listener that accepts it accepts routes from any namespace. */
 const UNRELATED_NAMESPACE = "-";
 
 export interface ServerHost {
@@ -27,7 +28,10 @@ export interface ServerHost {
   readonly namespace: string | undefined;
 }
 
-/** The part of a resource by which admins give services and hosts to a namespace, as text. Empty: the resource gives none. */
+/**
+ * Serializes the part of a resource that grants services and hosts to a namespace. Empty if the
+ * resource grants none.
+ */
 export function sharedBy(document: ResourceDocument | undefined): string {
   if (document === undefined) return "";
   const kind = kindOf(document);
@@ -59,12 +63,18 @@ export class NamespaceView {
     this.#allowsDangling = allowsDangling;
   }
 
-  /** For a writer's change. `documents`: all resources of the mesh, before the change. */
+  /**
+   * The view for checking a writer's change. `documents` holds all resources of the mesh before the
+   * change.
+   */
   static forWriting(name: string, documents: readonly ResourceDocument[]): NamespaceView {
     return new NamespaceView(name, indexOf(documents), false);
   }
 
-  /** For stored resources. The short name of a deleted service stays the namespace's own until a ServiceEntry takes it. */
+  /**
+   * The view for checking stored resources. The namespace still owns a deleted service's short name
+   * until a ServiceEntry claims it.
+   */
   static forStored(documents: readonly ResourceDocument[]): (name: string) => NamespaceView {
     const index = indexOf(documents);
     return (name) => new NamespaceView(name, index, true);
@@ -75,8 +85,10 @@ export class NamespaceView {
     return this.namespaceOf(host) === this.name;
   }
 
-  /** The namespace of the mesh service that a rule in `within` means by `host`. Undefined: the host is no such service, or a later
-   *  ServiceEntry could change its meaning. */
+  /**
+   * The namespace of the mesh service that `host` refers to in a rule of namespace `within`.
+   * Undefined: it is no mesh service, or a later ServiceEntry could change its meaning.
+   */
   namespaceOf(host: string, within = this.name): string | undefined {
     const isStable = FULL_NAME.test(host) || this.#hosts.find(host, within) !== undefined;
     if (!isStable && !this.#allowsDangling) return undefined;
@@ -96,7 +108,7 @@ export class NamespaceView {
     );
   }
 
-  /** True if `exportTo` keeps a resource from all other namespaces. */
+  /** True if `exportTo` hides a resource from all other namespaces. */
   isPrivate(exportTo: readonly string[] = []): boolean {
     return exportTo.length > 0 && exportTo.every((to) => to === "." || to === this.name);
   }
@@ -113,12 +125,15 @@ export class NamespaceView {
     );
   }
 
-  /** The canonical host that a rule of this namespace means. */
+  /** Resolves a host in a rule of this namespace to its canonical name. */
   resolve(host: string): string {
     return this.#hosts.resolve(host, this.name);
   }
 
-  /** True if that listener of a Gateway of the Gateway API takes routes of chosen namespaces only, and of this one. */
+  /**
+   * True if this Gateway API listener accepts routes only from selected namespaces, including this
+   * one.
+   */
   hasListener(gateway: string, listener: string): boolean {
     const found = this.#find("KubernetesGateway", gateway);
     const spec = found && readKubernetesGateway(found).listeners.find((l) => l.name === listener);

@@ -1,8 +1,9 @@
-// Claims in the shapes that providers document.
+// Tests how OIDC claims, in the shapes that providers document, map to user names, subjects and
+// roles.
 import { expect, test } from "bun:test";
 import { boundRoles, userFromClaims } from "./oidc-user.ts";
 
-test("an address counts only if the provider says that it verified it", () => {
+test("an email address counts only if the provider has verified it", () => {
   const email = "Ann@Example.com";
   expect(userFromClaims({ sub: "1", email, email_verified: true }, "groups")).toEqual({
     name: "oidc:ann@example.com",
@@ -17,14 +18,14 @@ test("an address counts only if the provider says that it verified it", () => {
   expect(userFromClaims(kelvin, "groups").subjects).toEqual(["sub:3"]);
 });
 
-test("two people with one user name have different names, and no name holds control characters", () => {
+test("two users with the same user name get different names, and no name contains control characters", () => {
   const nameOf = (sub: string, preferred_username: string) =>
     userFromClaims({ sub, preferred_username }, "groups").name;
   expect(nameOf("1", "admin")).not.toBe(nameOf("2", "admin"));
   expect(nameOf("a|b", "\u001b[2J\n=cmd()")).toMatch(/^oidc:user~[0-9a-f]{12}$/);
 });
 
-test("groups are a list or one text, in a claim with a plain name, a URL or a path", () => {
+test("groups are read from a list or a string, in a claim named plainly, by URL or by path", () => {
   const groupsOf = (claims: object, name: string) =>
     userFromClaims({ sub: "1", ...claims }, name).subjects.slice(1);
   expect(groupsOf({ groups: ["/a/b", 7, "", null] }, "groups")).toEqual(["group:/a/b"]);

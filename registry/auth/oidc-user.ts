@@ -1,28 +1,35 @@
-// A person as the provider's claims describe them, and the roles that bindings give them. Pure.
+// Derives a user from OpenID Connect claims, and the user's roles from role bindings. Pure.
 
 import { type Binding, isSubject } from "../../agent/api/operator/oidc.ts";
 import { normalizeRoles, type Role } from "../../agent/api/operator/roles.ts";
 import { isMapping, type Mapping } from "../../agent/api/schema/document.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 
-/** Each session stores its subjects. Later groups are ignored, which can only take roles away. */
+/**
+ * Limit on groups, because each session stores its subjects. Further groups are ignored, which can
+ * only remove roles.
+ */
 export const GROUPS_MAX = 500;
 const PLAIN_NAME = /^[A-Za-z0-9._@+-]{1,128}$/;
 
 export interface OidcUser {
-  /** For the audit. It begins with `oidc:`, which no token's name can. */
+  /** The name in the audit log. It starts with `oidc:`, which is not allowed in a token's name. */
   readonly name: string;
-  /** As bindings write them; `sub:` first. */
+  /** Subjects in the form that bindings use, with `sub:` first. */
   readonly subjects: readonly string[];
 }
 
-/** `claims`: of a verified ID token, with those of the UserInfo endpoint (OpenID Connect Core 5.1). */
+/**
+ * Builds the user from the claims of a verified ID token, merged with those from UserInfo (OpenID
+ * Connect Core 5.1).
+ */
 export function userFromClaims(
   claims: Mapping & { readonly sub: string },
   groupsClaim: string,
 ): OidcUser {
   const { sub, email, email_verified: isVerified, preferred_username: username } = claims;
-  // Lower-casing outside ASCII would make two addresses one (the Kelvin sign becomes `k`).
+  // ASCII only: lower-casing other characters could merge two addresses (the Kelvin sign becomes
+  // `k`).
   const address =
     isVerified === true && typeof email === "string" && /^[\x21-\x7e]+$/.test(email)
       ? email.toLowerCase()
@@ -35,14 +42,17 @@ export function userFromClaims(
   ].filter(isSubject);
   if (address !== undefined && PLAIN_NAME.test(address))
     return { name: `oidc:${address}`, subjects };
-  // People can often choose these claims, so a hash of `sub` keeps one person from passing for another.
+  // Users can often choose these claims, so a hash of `sub` is appended to prevent impersonation.
   const label = [username, email, sub].find(
     (one) => typeof one === "string" && PLAIN_NAME.test(one),
   );
   return { name: `oidc:${label ?? "user"}~${hashOfSecret(sub).slice(0, 12)}`, subjects };
 }
 
-/** The claim of that whole name, as Auth0 writes URLs there; else a path such as Keycloak's `realm_access.roles`. */
+/**
+ * Reads a claim by its literal name (Auth0 uses URLs), or else by a dotted path such as Keycloak's
+ * `realm_access.roles`.
+ */
 export function claimAt(claims: Mapping, name: string): unknown {
   const path = Object.hasOwn(claims, name) ? [name] : name.split(".");
   return path.reduce<unknown>(
@@ -51,7 +61,7 @@ export function claimAt(claims: Mapping, name: string): unknown {
   );
 }
 
-/** Empty: the person has no access. */
+/** The roles that the bindings grant. Empty: the user has no access. */
 export const boundRoles = ({ subjects }: OidcUser, bindings: readonly Binding[]): Role[] =>
   normalizeRoles(
     bindings.flatMap(({ subject, roles }) => (subjects.includes(subject) ? roles : [])),

@@ -1,4 +1,5 @@
-// What an operator's request means for the list of operators and join tokens. Pure: the store calls these within its transaction.
+// Computes changes to operators and join tokens: create, set roles, extend, revoke. Pure: the store
+// calls these functions inside its transaction.
 import type { RevokedGroupTokens } from "../../agent/api/operator/operator-api.ts";
 import { isAdmin, type Role } from "../../agent/api/operator/roles.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
@@ -17,7 +18,7 @@ export const OPERATOR_TTL_DEFAULT_MS = 90 * 86_400_000;
 export const OPERATOR_TTL_MIN_MS = 1_000;
 export const OPERATOR_TTL_MAX_MS = 366 * 86_400_000;
 
-/** Who asks, and when. */
+/** The operator making the change, and the time. */
 export interface Actor {
   readonly who: string;
   readonly atMs: number;
@@ -26,9 +27,9 @@ export interface Actor {
 export interface NewOperator {
   readonly name: string;
   readonly ttlMs: number;
-  /** Undefined: those of the operator whose token this replaces; for a new operator, admin. */
+  /** Undefined: keep the existing roles when replacing a token; admin for a new operator. */
   readonly roles: readonly Role[] | undefined;
-  /** An operator of that name gets this token in place of the old one, which ends. */
+  /** True: an existing operator of that name gets this token, and the old token is revoked. */
   readonly replaces: boolean;
   readonly secretSha256: string;
 }
@@ -61,7 +62,8 @@ export const createOperator =
     };
     const verb = before === undefined ? "create operator" : "replace the token of operator";
     const limits = isAdmin(roles) ? "" : ` (${rolesOf(operator).join(", ")})`;
-    // Operator tokens are rotated routinely, and that must not stop a fleet from scaling. After a leak the operator is revoked.
+    // An admin's group tokens survive, because routine rotation must not stop a fleet from scaling.
+    // After a leak, revoke the operator instead.
     const joinTokens = joinTokensCreatedBy(name, tokens, atMs).filter(
       ({ group }) => group === undefined || !isAdmin(roles),
     );
@@ -75,7 +77,10 @@ export const createOperator =
     });
   };
 
-/** Keeps the token. An operator who is no admin any more loses the unused join tokens that the operator made. */
+/**
+ * Changes the roles and keeps the token. If the operator is no longer an admin, their unused join
+ * tokens are revoked.
+ */
 export const setRoles =
   (name: string, roles: readonly Role[], { who, atMs }: Actor) =>
   ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
@@ -98,7 +103,7 @@ export const setRoles =
     });
   };
 
-/** Never shortens. */
+/** Extends the token's expiry. Never shortens it. */
 export const extendOperator =
   (name: string, ttlMs: number, { who, atMs }: Actor) =>
   ({ operators }: Access): Result<AccessChange, "not_found"> => {
@@ -109,7 +114,7 @@ export const extendOperator =
     return ok({ ...NOTHING, putOperators: [{ ...before, expiresAtMs }], who, what, atMs });
   };
 
-/** Also revokes the unused join tokens that the operator made. */
+/** Revokes the operator and the unused join tokens that they created. */
 export const revokeOperator =
   (name: string, { who, atMs }: Actor) =>
   ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
@@ -136,7 +141,7 @@ export const revokeToken =
     return ok({ ...NOTHING, removeTokens: [found.secretSha256], who, what, atMs });
   };
 
-/** Revokes the unused join tokens that the operator made. */
+/** Revokes the unused join tokens that the operator created. */
 export function revokeJoinTokensOf(
   name: string,
   tokens: readonly TokenRecord[],
@@ -149,7 +154,7 @@ export function revokeJoinTokensOf(
   };
 }
 
-/** `tokens`: as they were before the change. */
+/** The groups whose tokens a change revokes. `tokens` is the list before the change. */
 export function revokedGroupTokens(
   tokens: readonly TokenRecord[],
   { removeTokens }: AccessChange,
@@ -165,7 +170,10 @@ export const groupTokensOf = (name: string, tokens: readonly TokenRecord[], nowM
     group === undefined ? [] : secretSha256.slice(0, TOKEN_ID_CHARS),
   );
 
-/** Whoever had the operator's token may have kept these. */
+/**
+ * The usable join tokens that the operator created. Anyone who had the operator's token may have
+ * copied these.
+ */
 const joinTokensCreatedBy = (name: string, tokens: readonly TokenRecord[], nowMs: number) =>
   tokens.filter((one) => one.createdBy === name && isUsable(one, nowMs));
 

@@ -1,4 +1,5 @@
-// Whose token a secret is. Tokens are 256 random bits and kept as hashes: there is nothing to guess, and nothing to slow down.
+// Authenticates operator tokens. Tokens are 256 random bits and stored as hashes, so they cannot be
+// guessed and need no slow hash.
 import {
   isAdmin,
   normalizeRoles,
@@ -22,7 +23,10 @@ export const rolesOf = ({ readOnlySha256, writes = [], taps = [] }: OperatorReco
     ? ["admin"]
     : normalizeRoles(["read", ...writes.map(writerOf), ...taps.map(tapperOf)]);
 
-/** The stored form of a token with these roles. An older server takes a writer's token for a read-only one. */
+/**
+ * The stored form of a token with these roles. An older server treats a writer's token as
+ * read-only.
+ */
 export function tokenFields(
   sha256: string,
   roles: readonly Role[],
@@ -43,7 +47,10 @@ export function tokenFields(
 export const isExpired = ({ expiresAtMs }: OperatorRecord, wallMs: number): boolean =>
   expiresAtMs !== undefined && wallMs >= expiresAtMs;
 
-/** Asked for at every request, so that a token that is revoked or expires ends at once. */
+/**
+ * Finds the operator for a token. Called on every request, so revocation and expiry take effect at
+ * once.
+ */
 export async function operatorOf(
   store: Store,
   secret: string | undefined,
@@ -62,6 +69,6 @@ export const OPERATOR_REFUSALS: Readonly<Record<OperatorRefusal, string>> = {
   expired: "this operator's token has expired",
 };
 
-/** What leads out of it, whoever is locked out. */
+/** Recovery hint that works even when all operators are locked out. */
 export const NEW_OPERATOR_TOKEN =
   "another operator makes a new token (`meshctl operator create NAME`), or root on the server's machine, who needs none (`--state-dir`); then `meshctl login`";

@@ -1,6 +1,7 @@
-// The config server as a client of the OpenID provider, by openid-client: the code flow with PKCE (OpenID Connect Core 3.1, RFC 7636) and
-// the device flow (RFC 8628). Loaded at the first login. Each step reads discovery and keys anew, so a rotated key works at once and a
-// withdrawn key does not. Functions reject when the provider fails or refuses; reasonOf() words that.
+// OpenID Connect client, built on openid-client: the code flow with PKCE (OpenID Connect Core 3.1,
+// RFC 7636) and the device flow (RFC 8628). Loaded at the first login. Each step refetches
+// discovery and keys, so key rotation and withdrawal take effect at once. Methods reject if the
+// provider fails or denies; reasonOf() formats the error.
 import * as oidc from "openid-client";
 import type { ProviderRequest } from "../../agent/api/operator/oidc.ts";
 import { isMapping } from "../../agent/api/schema/document.ts";
@@ -21,7 +22,7 @@ export interface CodeChecks {
 }
 export interface VerifiedLogin {
   readonly user: OidcUser;
-  /** Entra ID sends a pointer in place of more than 200 groups. */
+  /** Entra ID replaces a list of more than 200 groups with a reference. */
   readonly hasGroupsElsewhere: boolean;
 }
 type Tokens = oidc.TokenEndpointResponse & Pick<oidc.TokenEndpointResponseHelpers, "claims">;
@@ -45,7 +46,7 @@ export class ProviderClient {
     const found: unknown = response.ok ? await response.json().catch(() => undefined) : undefined;
     if (!isMapping(found))
       throw new Error(`${document} answered ${response.status} without a discovery document`);
-    // Not oidc.discovery(): it accepts every tenant of Entra ID's `common` issuer.
+    // oidc.discovery() is avoided because it accepts every tenant of Entra ID's `common` issuer.
     if (found["issuer"] !== issuer)
       throw new Error(
         `the provider calls itself ${JSON.stringify(found["issuer"])}, not "${issuer}"`,
@@ -75,7 +76,9 @@ export class ProviderClient {
     return checkedLoginUrl(url.href);
   }
 
-  /** `query`: of the URL at which the browser ended. */
+  /**
+   * Exchanges the authorization code for tokens. `query` is the query string of the callback URL.
+   */
   async redeem(checks: CodeChecks, query: string): Promise<VerifiedLogin> {
     const url = new URL(checks.redirectUri);
     url.search = query;
@@ -87,7 +90,7 @@ export class ProviderClient {
     return this.#verifiedLoginOf(tokens);
   }
 
-  /** Undefined: the provider has no device flow. */
+  /** Starts the device flow. Undefined: the provider does not support it. */
   async startDevice() {
     if (this.#config.serverMetadata().device_authorization_endpoint === undefined) return undefined;
     const started = await oidc.initiateDeviceAuthorization(this.#config, { scope: this.#scope });
@@ -99,7 +102,7 @@ export class ProviderClient {
     };
   }
 
-  /** Asks once. */
+  /** Polls the token endpoint once. */
   async pollDevice(deviceCode: string): Promise<VerifiedLogin | "pending" | "slow_down"> {
     try {
       const parameters = { device_code: deviceCode };
@@ -118,7 +121,10 @@ export class ProviderClient {
     return [...new Set(["openid", ...this.#settings.scopes])].join(" ");
   }
 
-  /** Some providers keep groups and address out of the ID token. If their UserInfo endpoint fails, the person has fewer subjects. */
+  /**
+   * Some providers omit groups and email from the ID token, so UserInfo is queried too. If that
+   * fails, the user has fewer subjects.
+   */
   async #verifiedLoginOf(tokens: Tokens): Promise<VerifiedLogin> {
     const claims = tokens.claims();
     if (claims === undefined) throw new Error("the provider sent no ID token");
@@ -129,7 +135,7 @@ export class ProviderClient {
       : await oidc
           .fetchUserInfo(this.#config, tokens.access_token, claims.sub)
           .catch(() => undefined);
-    // An address and its verification must come from the same answer.
+    // `email` and `email_verified` must come from the same response.
     const { email, email_verified } = info?.email_verified === undefined ? claims : info;
     return {
       user: userFromClaims({ ...info, ...claims, email, email_verified }, groupsClaim),
@@ -138,21 +144,27 @@ export class ProviderClient {
   }
 }
 
-/** Basic is the default (OpenID Connect Discovery 3), but providers disagree about its encoding. */
+/**
+ * Prefers client_secret_post. Basic is the default (OpenID Connect Discovery 3), but providers
+ * disagree about its encoding.
+ */
 function authOf(metadata: oidc.ServerMetadata, secret: string | undefined): oidc.ClientAuth {
   if (secret === undefined) return oidc.None();
   const isPosted = metadata.token_endpoint_auth_methods_supported?.includes("client_secret_post");
   return isPosted === true ? oidc.ClientSecretPost(secret) : oidc.ClientSecretBasic(secret);
 }
 
-/** The page navigates to this URL. */
+/** Throws unless the URL is safe to open, because the dashboard navigates to it. */
 function checkedLoginUrl(text: string): string {
   const url = new URL(text);
   if (!isSafeUrl(url)) throw new Error("the provider's login page is not https");
   return url.href;
 }
 
-/** The provider's own error, else the library's with its causes. No token is part of these. */
+/**
+ * Formats the provider's error, or else the library's error with its causes. The text never
+ * contains a token.
+ */
 export function reasonOf(cause: unknown): string {
   const parts: string[] = [];
   if (cause instanceof oidc.ResponseBodyError || cause instanceof oidc.AuthorizationResponseError)

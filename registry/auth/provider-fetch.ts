@@ -1,4 +1,5 @@
-// HTTP to the OpenID provider: HTTPS only (but for loopback), with the provider's own CAs, and bounded in size.
+// fetch() for the OpenID provider: HTTPS only (except on loopback), optional private CAs, and a
+// response size limit.
 import type { IncomingMessage } from "node:http";
 import { request } from "node:https";
 import { readSystemCas } from "../../agent/pki/fetch-keys.ts";
@@ -18,7 +19,10 @@ interface FetchOptions {
   readonly signal?: AbortSignal;
 }
 
-/** `caPem`: undefined for the CAs that this machine trusts. The result follows no redirect, and rejects with an Error that names the URL. */
+/**
+ * Creates the fetch function. An undefined `caPem` means the system's CAs. The function follows no
+ * redirects and rejects with an Error that names the URL.
+ */
 export const providerFetch =
   (issuer: string, caPem: string | undefined) =>
   async (url: string, options: FetchOptions): Promise<Response> => {
@@ -36,7 +40,10 @@ export const providerFetch =
     }
   };
 
-/** By fetch(), which follows HTTPS_PROXY and NO_PROXY. Deno ignores `tls`, and has its own list of CAs. */
+/**
+ * Uses fetch(), which honours HTTPS_PROXY and NO_PROXY. Deno ignores `tls` and uses its own CA
+ * list.
+ */
 async function fetchPublic(target: URL, options: FetchOptions): Promise<Response> {
   const ca = await readSystemCas();
   const init = { ...options, redirect: "manual", ...(ca === undefined ? {} : { tls: { ca } }) };
@@ -44,7 +51,7 @@ async function fetchPublic(target: URL, options: FetchOptions): Promise<Response
   return new Response(body && (await bytesOf(body)), { status, headers });
 }
 
-/** By node:https, which takes a CA under every runtime. */
+/** Uses node:https, which accepts a custom CA on every runtime. */
 async function fetchPrivate(target: URL, options: FetchOptions, ca: string): Promise<Response> {
   const { body, method, headers: sent, signal } = options;
   const response = await new Promise<IncomingMessage>((resolve, reject) =>

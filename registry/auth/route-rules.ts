@@ -1,5 +1,6 @@
-// The routes that a writer may write. A route runs in the caller's agent or in a gateway, with the identity of that caller or gateway.
-// So a route that other namespaces use must start and end at the writer's own services.
+// Limits the routes that a namespace writer may write. A route runs in the client's agent or in a
+// gateway, with that client's or gateway's identity. So a route used by other namespaces must start
+// and end at the writer's own services.
 import type { SpecOfKind } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import {
@@ -11,7 +12,9 @@ import { qualifiedGateway } from "../../agent/policy/compile/routes/routes.ts";
 import { wildcardMatches } from "../../agent/policy/match/hosts.ts";
 import type { NamespaceView, ServerHost } from "./namespace-view.ts";
 
-/** A field that needs an admin. `reason` continues a sentence that begins with the path. */
+/**
+ * A field that requires the admin role. `reason` continues a sentence that begins with the path.
+ */
 export type Violation = readonly [path: string, reason: string];
 type VirtualService = SpecOfKind["VirtualService"];
 
@@ -60,7 +63,10 @@ function* destinationViolations(
 const covers = (pattern: string, host: string): boolean =>
   pattern === host || wildcardMatches(pattern, host);
 
-/** An agent rejects its whole configuration for such a name. The server's trial compile misses that on hosts and ports that it does not see. */
+/**
+ * An SNI name outside the resource's hosts makes an agent reject its whole configuration. The
+ * server's dry compile misses this for hosts and ports that it does not see.
+ */
 function* serverNameViolations(
   { hosts = [], tls = [] }: VirtualService,
   own: NamespaceView,
@@ -76,11 +82,14 @@ function* serverNameViolations(
           ];
 }
 
-/** True if routes for `name` would take traffic of `other`, which the wildcard `share` does not give away. */
+/**
+ * True if routes for `name` would capture traffic of `other` that the wildcard `share` does not
+ * grant.
+ */
 function capturesTrafficOf(other: ServerHost, name: string, share: ServerHost): boolean {
   const isOpen = other.namespace === undefined;
   const isNarrower = other.host !== share.host && covers(share.host, other.host);
-  // A server host `*` says nothing about names, so it counts only at its own port.
+  // A server host `*` names no hosts, so it counts only on its own port.
   const isOtherPort = share.host === "*" && other.port !== share.port;
   if (isOpen)
     return (isNarrower || isOtherPort) && (covers(other.host, name) || covers(name, other.host));
@@ -143,7 +152,7 @@ interface Filtered {
       }[]
     | undefined;
 }
-/** The fields that all five kinds of routes of the Gateway API share. */
+/** The fields common to all five Gateway API route kinds. */
 interface AttachedRoute {
   readonly parentRefs?: readonly ParentRefSpec[] | undefined;
   readonly rules?:
@@ -164,7 +173,8 @@ export function* attachedRouteViolations(
   }
   for (const [path, ref] of backendsOf(spec)) {
     const { group = "", kind = "Service", namespace = own.name, name } = ref;
-    // Agents demand a ReferenceGrant for another namespace. A name with dots, or a Hostname, would avoid that check.
+    // Agents require a ReferenceGrant for another namespace. A name with dots, or a Hostname, would
+    // bypass that check.
     if (group !== "" || kind !== "Service" || own.namespaceOf(name, namespace) !== namespace)
       yield [path, `must name a Service that exists in namespace ${namespace}`];
   }
@@ -201,10 +211,16 @@ function* mirrorsOf(
       yield [`${path}.filters[${i}].requestMirror.backendRef`, requestMirror.backendRef];
 }
 
-/** Agents compile a wildcard's routes for every service that it matches, and the mesh grows after the write. */
+/**
+ * The number of hosts that a wildcard counts as. Agents compile its routes for every matching
+ * service, and the mesh can grow after the write.
+ */
 export const WILDCARD_HOSTS = 100;
 
-/** How many routes agents compile from a resource for one port. Each match has its own copy of the destinations, and each service of all routes. */
+/**
+ * The number of routes that agents compile from a resource for one port. Each match copies the
+ * destinations, and each service copies all routes.
+ */
 export function routeCountOf({ kind, spec }: ResourceDocument): number {
   const product = (...factors: readonly (number | undefined)[]): number =>
     factors.reduce<number>((all, one = 1) => all * Math.max(1, one), 1);

@@ -1,5 +1,5 @@
-// The provider, its bindings and people's sessions, kept among the store's sealed secrets. So all servers of a mesh share them, a reader
-// of Consul sees none of them, and an older server ignores them.
+// Stores the OpenID provider's settings, role bindings and user sessions as sealed secrets. So all
+// servers share them, readers of Consul cannot see them, and an older server ignores them.
 import type { Binding, ProviderRequest } from "../../agent/api/operator/oidc.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
@@ -13,7 +13,7 @@ const PREFIX = "login/";
 const PROVIDER = `${PREFIX}provider`;
 const SESSION = `${PREFIX}session/`;
 export const USER_SESSIONS_MAX = 2_000;
-/** One more login ends the person's oldest session. */
+/** A further login ends the user's oldest session. */
 export const SESSIONS_PER_USER_MAX = 10;
 
 export const isLoginSecret = ({ name }: SealedSecret): boolean => name.startsWith(PREFIX);
@@ -24,7 +24,7 @@ export interface Provider extends ProviderRequest {
 }
 
 export interface Session extends OidcUser {
-  /** The page's sessions only read, and the operator API refuses them. */
+  /** A dashboard session. It is read-only, and the operator API rejects it. */
   readonly isPage: boolean;
   readonly createdAtMs: number;
   readonly expiresAtMs: number;
@@ -58,7 +58,10 @@ export class SessionStore {
     return this.#seal(PROVIDER, provider);
   }
 
-  /** With expired ones, oldest first. `key` names the session's secret in the store. */
+  /**
+   * All sessions, including expired ones, oldest first. `key` is the name of the session's secret
+   * in the store.
+   */
   sessionsIn(secrets: readonly SealedSecret[]): (Session & { readonly key: string })[] {
     return secrets
       .filter(({ name }) => name.startsWith(SESSION))
@@ -69,7 +72,10 @@ export class SessionStore {
       .sort((a, b) => a.createdAtMs - b.createdAtMs);
   }
 
-  /** Called for every request, so that a changed binding or an ended session holds at once. */
+  /**
+   * Looks up a session and its roles. Called on every request, so a changed binding or an ended
+   * session takes effect at once.
+   */
   async find(token: string, isPage: boolean): Promise<Result<LiveSession, SessionRefusal>> {
     const session = this.#open<Session>(await this.#deps.store.secret(keyOf(token)));
     if (session?.isPage !== isPage) return err("unknown");
@@ -78,7 +84,10 @@ export class SessionStore {
     return roles.length === 0 ? err("unbound") : ok({ ...session, roles });
   }
 
-  /** Stores a session and its audit record. `vouching`: the provider that named the person; `from`: the client's address. */
+  /**
+   * Stores a session and its audit record. `authenticatedBy` is the provider that authenticated the
+   * user; `from` is the client's address.
+   */
   async create(
     user: OidcUser,
     authenticatedBy: Provider,
@@ -111,7 +120,7 @@ export class SessionStore {
     return stored.ok ? ok({ ...session, roles, token }) : stored;
   }
 
-  /** False: the token is no person's session. */
+  /** Logs a session out. False: the token belongs to no user session. */
   async end(token: string): Promise<boolean> {
     const session = this.#open<Session>(await this.#deps.store.secret(keyOf(token)));
     if (session === undefined) return false;
@@ -135,6 +144,9 @@ export class SessionStore {
 
 const keyOf = (token: string): string => SESSION + hashOfSecret(token);
 
-/** True if subjects mean the same under both settings. Entra ID gives each client another `sub`. */
+/**
+ * True if subjects mean the same under both settings. Entra ID issues a different `sub` for each
+ * client.
+ */
 export const haveSameSubjects = (a: ProviderRequest, b: ProviderRequest): boolean =>
   a.issuer === b.issuer && a.clientId === b.clientId && a.groupsClaim === b.groupsClaim;

@@ -1,4 +1,5 @@
-// The fields of a Telemetry that reach beyond its namespace. All workloads of a host share one scrape and one export for each collector.
+// Finds Telemetry fields that affect other namespaces and so require an admin. All workloads of a
+// host share one scrape, and one export per collector.
 import type { TelemetrySpec } from "../../agent/api/telemetry/telemetry.ts";
 import type { Violation } from "./route-rules.ts";
 

@@ -1,5 +1,6 @@
-// The changes that a writer may make to a Workload. A Workload redirects processes and ports of hosts, and its service names resolve on
-// every host. So an admin creates and deletes it, and a writer changes only the fields that this file names.
+// Limits the changes that a namespace writer may make to a Workload. A Workload redirects processes
+// and ports on hosts, and its service names resolve everywhere. So only an admin creates or deletes
+// one, and a writer may change only the fields listed here.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { NETWORK } from "../../agent/api/networks.ts";
@@ -9,7 +10,7 @@ import { isUdpPort } from "../../agent/api/schema/port-protocol.ts";
 import { LOCATIONS_ANNOTATION, TASK_LABEL } from "../../agent/base/task-mark.ts";
 import type { Violation } from "./route-rules.ts";
 
-/** A field that a later version adds needs an admin until it stands here. */
+/** An allowlist, so that a field added in a later version requires an admin by default. */
 const WRITABLE = ["services", "probe", "weight", "numTrustedProxies"];
 const REACH = "decides how other hosts reach the workload's hosts";
 const PROCESSES = "marks a task, which can name further processes";

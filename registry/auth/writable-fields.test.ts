@@ -1,4 +1,5 @@
-// The rules for writers name the fields that they refuse, so they allow a new field. This test fails until its author has judged it.
+// The rules for writers are a deny list, so they allow any new field. This test fails until the
+// field's author has reviewed it.
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { workloadSpec } from "../../agent/api/ironmesh/workload.ts";
@@ -6,7 +7,10 @@ import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
 import { isMapping } from "../../agent/api/schema/document.ts";
 import { WRITABLE_KINDS } from "./writer-rules.ts";
 
-/** Can the new field reach a host, a secret, a URL or another namespace? Then refuse it in writer-rules.ts. Add its name here in any case. */
+/**
+ * Can the new field reach a host, a secret, a URL or another namespace? Then deny it in
+ * writer-rules.ts. Add its name here in any case.
+ */
 const REVIEWED = `
 abort accessLogging action add address aggression allowCredentials allowHeaders allowMethods allowOrigin allowOrigins
 attempts attributes audiences authority backendRef backendRefs backendRequest backoff baseEjectionTime bind body
@@ -49,7 +53,7 @@ function* namesIn(schema: unknown): Iterable<string> {
     for (const inner of Object.values(schema)) yield* namesIn(inner);
 }
 
-test("each field name that a writer can write was judged", () => {
+test("every field that a writer can set has been reviewed", () => {
   const { services, probe } = workloadSpec.shape;
   const names = [...WRITABLE_KINDS.map((kind) => SPEC_SCHEMAS[kind]), services, probe].flatMap(
     (schema) => [...namesIn(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" }))],

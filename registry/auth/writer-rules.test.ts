@@ -91,7 +91,7 @@ const overriding = (count: number, how: object, copies = 1): string => {
   return JSON.stringify({ metrics: [{ overrides }] });
 };
 
-/** Kind, spec, and the path that is refused; none: the writer may apply it. */
+/** Kind, spec, and the denied field path. Without a path, the writer may apply the resource. */
 const CASES: readonly (readonly [Kind, string, string?])[] = [
   ["AuthorizationPolicy", "{}"],
   ["PeerAuthentication", "{mtls: {mode: STRICT}}"],
@@ -242,12 +242,12 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
   ["GatewayClass", "{controllerName: example.com/other}", "kind"],
 ];
 
-test("a writer may apply what stays within the namespace, and each refusal names the field", () => {
+test("a writer may apply resources that stay within its namespace, and each denial names the field", () => {
   const found = CASES.map(([kind, spec]) => [kind, spec, ...refusedPaths(resource(kind, spec))]);
   expect(found).toEqual(CASES.map((one) => [...one] as string[]));
 });
 
-test("a kind without a case here is refused", () => {
+test("a kind without a case in this test is denied to writers", () => {
   for (const kind of KIND_NAMES.filter((one) => !CASES.some(([k]) => k === one))) {
     const document = { ...typeOf(kind), metadata: { name: "x", namespace: "shop" }, spec: {} };
     expect([kind, refusedPaths(document)]).toEqual([kind, ["kind"]]);
@@ -261,7 +261,7 @@ test("a writer changes nothing in other namespaces, also with a similar name", (
     ]);
 });
 
-test("a writer tunes a Workload, and moves it to no other process, host, port or name", () => {
+test("a writer can tune a Workload, but cannot move it to another process, host, port or name", () => {
   const edited = (spec: string, labels?: string): string[] =>
     refusedPaths(resource("Workload", `{${spec}}`, "shop/web", labels));
   const whole = `${WEB}, ${SERVICES}`;
@@ -300,7 +300,7 @@ test("a writer routes the services of the namespace's TaskWorkloads, and cannot 
   expect(refusedPaths(after)).toEqual(["spec.parentRefs[0]"]);
 });
 
-test("a writer neither replaces nor deletes what only an admin could write", () => {
+test("a writer neither replaces nor deletes a resource that only an admin could write", () => {
   expect(refusedPaths(resource("DestinationRule", "{host: web}", "shop/by-admin"))).toEqual([
     "spec.host",
   ]);
@@ -319,7 +319,7 @@ test("a namespace that is full accepts no more resources from a writer, but may 
   expect(refusedPaths(large)).toEqual([""]);
 });
 
-test("a writer cannot multiply what every agent compiles: routes, ports and labels are bounded", () => {
+test("a writer's routes, ports and labels are bounded, because every agent compiles them", () => {
   const many = (count: number, one: (i: number) => string): string =>
     Array.from({ length: count }, (_, i) => one(i)).join(", ");
   const routes = (count: number): string =>
@@ -369,7 +369,7 @@ test("an admin's change cannot give a writer's stored route another namespace's 
   const narrowed = resource("Gateway", `{servers: [${server}]}`, "edge/wide");
   expect(affected(narrowed)).toEqual(["VirtualService shop/outside"]);
   expect(affected(narrowed, false, MESH, "bank")).toEqual([]);
-  // A deleted service does no harm until something else takes its name.
+  // A deleted service does no harm until another resource takes its name.
   const web = named("Workload shop/web");
   expect(affected(web, true)).toEqual([]);
   const taken = resource("ServiceEntry", entry("web"), "bank/web");
@@ -378,7 +378,10 @@ test("an admin's change cannot give a writer's stored route another namespace's 
   expect(affected(taken, false, without)).toEqual(["VirtualService shop/short"]);
 });
 
-/** What the agents' own compiler makes of the mesh for the bank's host, without the routes of the shop's services. */
+/**
+ * The snapshot that the agent's compiler produces for the bank's host, without the routes of the
+ * shop's services.
+ */
 function bankSnapshot(...more: readonly ResourceDocument[]): unknown {
   const resources = [...MESH, ...more];
   const hosts = ["shop/web", "bank/pay"].map((account, i) => ({

@@ -1,5 +1,6 @@
-// The resources that a writer of a namespace may create, change and delete. A kind without a rule here needs an admin.
-// Pure: Mesh calls the check with the state that it is about to change. docs/operations/operators.md has the table.
+// Authorizes a namespace writer's edits: which resources the writer may create, change and delete.
+// A kind without a rule here requires an admin. Pure: Mesh runs the check on the state that it is
+// about to change. docs/operations/operators.md has the table.
 import type { TrafficPolicySpec } from "../../agent/api/networking/destination-rule.ts";
 import {
   isAdmin,
@@ -26,7 +27,10 @@ import {
 import { telemetryViolations } from "./telemetry-rules.ts";
 import { workloadViolations } from "./workload-rules.ts";
 
-/** Every agent compiles every route, so a writer cannot grow a namespace beyond these. Workloads do not count as resources. */
+/**
+ * Per-namespace quotas for writers, because every agent compiles every route. Workloads do not
+ * count as resources.
+ */
 export const NAMESPACE_RESOURCES_MAX = 500;
 export const NAMESPACE_CHARS_MAX = 1_048_576;
 const NAMESPACE_ROUTES_MAX = 2_000;
@@ -71,7 +75,10 @@ const RULES: { readonly [K in Kind]?: Rule<K> } = {
 /** The kinds that a writer may create. */
 export const WRITABLE_KINDS: readonly Kind[] = Object.keys(RULES).filter(isKind);
 
-/** The check for an operator with these roles. Its problems name the fields that need another role. Undefined: an admin needs none. */
+/**
+ * The check for an operator with these roles. It reports the fields that require another role.
+ * Undefined for an admin.
+ */
 export function writerCheck(roles: readonly Role[]): EditCheck | undefined {
   if (isAdmin(roles)) return undefined;
   const written = writableNamespaces(roles);
@@ -105,7 +112,10 @@ const problem = ({ subject }: Edit, path: string, reason: string): Problem => ({
   severity: "error",
 });
 
-/** The stored form counts too: a writer cannot replace or delete a resource that only an admin could write. */
+/**
+ * Also checks the stored version: a writer cannot replace or delete a resource that only an admin
+ * could write.
+ */
 function* violationsOf({ before, after, subject }: Edit, own: NamespaceView): Iterable<Violation> {
   const kind = kindOf(subject);
   if (kind === "Workload") return yield* workloadViolations(before, after);
@@ -121,7 +131,7 @@ function* violationsOf({ before, after, subject }: Edit, own: NamespaceView): It
 /** The fields of a resource that need an admin. Empty for a kind that writers cannot create. */
 export function specViolations(document: ResourceDocument, own: NamespaceView): Violation[] {
   const kind = kindOf(document);
-  // checkResource() has held each spec to the schema of its kind.
+  // checkResource() has validated each spec against the schema of its kind.
   const rule = (isKind(kind) ? RULES[kind] : undefined) as Rule<Kind> | undefined;
   return [...(rule?.(document.spec as SpecOfKind[Kind], own) ?? [])];
 }

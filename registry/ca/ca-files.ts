@@ -1,4 +1,5 @@
-// Where the authority's keys lie: STATE/ca, 0700, each file 0600 and written whole or not at all.
+// Stores the CA's certificates and keys in STATE/ca (mode 0700). Each file has mode 0600 and is
+// written atomically.
 import {
   closeSync,
   existsSync,
@@ -22,7 +23,10 @@ export class CaFiles {
     mkdirSync(this.#directory, { recursive: true, mode: 0o700 });
   }
 
-  /** Certificate and key are one file, so that they are never of different pairs. */
+  /**
+   * Certificate and key share one file, so they always match. Undefined: the file does not exist.
+   * Throws if it is damaged.
+   */
   read(name: CaName): CaKeyPair | undefined {
     const path = this.#path(name);
     if (!existsSync(path)) return undefined;
@@ -54,7 +58,7 @@ export class CaFiles {
   }
 }
 
-/** 0600, whole or not at all, and on disk when it returns. */
+/** Writes a file atomically with mode 0600, and syncs it to disk before returning. */
 export function writePrivateFile(path: string, text: string): void {
   const draft = `${path}.new`;
   const fd = openSync(draft, "w", 0o600);

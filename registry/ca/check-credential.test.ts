@@ -1,4 +1,4 @@
-// Certificates as people really give them to `meshctl secret create`.
+// Tests the validation of the certificates and keys that users pass to `meshctl secret create`.
 import "reflect-metadata";
 import { expect, test } from "bun:test";
 import { generateKeyPairSync } from "node:crypto";
@@ -20,7 +20,7 @@ const flawOf = (given: Parameters<typeof checkCredential>[0], nowMs = NOW): stri
   return checked.ok ? "" : checked.error;
 };
 
-test("a chain with its key is kept as one text, key first, and its names and dates are known", () => {
+test("a chain and its key are stored as one PEM text, key first, with the names and dates extracted", () => {
   const checked = checkCredential({ certificate: `Subject: shop\n${full}`, key }, NOW);
   if (!checked.ok) throw new Error(checked.error);
   const { pair = "", certificate: view, warnings } = checked.value;
@@ -32,7 +32,7 @@ test("a chain with its key is kept as one text, key first, and its names and dat
   expect(warnings).toEqual([]);
 });
 
-test("what clients would refuse is refused, with what to do", () => {
+test("a certificate or key that clients would not accept is rejected with advice", () => {
   const short = generateKeyPairSync("rsa", { modulusLength: 1_024 }).privateKey;
   const locked = short.export({
     ...{ type: "pkcs8", format: "pem" },
@@ -52,12 +52,12 @@ test("what clients would refuse is refused, with what to do", () => {
   expect(flawOf({ authorities: "x" })).toContain("the authorities of clients");
 });
 
-test("an empty file is refused: it would take away what is there", () => {
+test("an empty file is rejected, because it would erase the stored secret", () => {
   expect(flawOf({ certificate: "", key: "" })).toContain("not PEM");
   expect(flawOf({ authorities: "" })).toContain("not PEM");
 });
 
-test("keys that gateways cannot use, and certificates that are not for servers, are refused", async () => {
+test("keys that gateways cannot use, and certificates that are not for servers, are rejected", async () => {
   const self = async (usage?: string) => {
     const name = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
     const keys = (await crypto.subtle.generateKey(name, true, ["sign", "verify"])) as CryptoKeyPair;
@@ -76,13 +76,13 @@ test("keys that gateways cannot use, and certificates that are not for servers, 
   expect(flawOf({ certificate: P224, key: P224 })).toContain("gateways cannot use this key");
 });
 
-test("authorities of clients have to be some, and are told of when they are over", () => {
+test("a client CA must be a CA certificate, and an expired one gives a warning", () => {
   expect(flawOf({ authorities: certificate })).toContain("is no authority");
   const checked = checkCredential({ authorities: root.pem }, NOW + 2 * DAY);
   expect(checked.ok && checked.value.warnings.join()).toMatch(/^authority Root 7 ended on /);
 });
 
-test("what only some clients refuse is a warning", async () => {
+test("a missing chain, near expiry and missing alternative names are warnings", async () => {
   const warningsOf = (text: string, keyPem: string, nowMs = NOW) => {
     const checked = checkCredential({ certificate: text, key: keyPem }, nowMs);
     return checked.ok ? checked.value.warnings.join() : checked.error;
@@ -95,7 +95,7 @@ test("what only some clients refuse is a warning", async () => {
   );
 });
 
-/** Of a curve that TLS has no more. */
+/** A key and certificate on P-224, a curve that TLS no longer supports. */
 const P224 = `-----BEGIN PRIVATE KEY-----
 MHgCAQAwEAYHKoZIzj0CAQYFK4EEACEEYTBfAgEBBBz3tCvNKWgv/R97hWO8Ubcu
 +uMrmWqRCdpQtxVXoTwDOgAEcnfhjvf4M0n6OZknjYzLzJlQ7c3bGZA4/ZV/PLie

@@ -1,4 +1,5 @@
-// A certificate of a gateway as an operator gives it: what browsers and our agents would refuse is refused here, in words.
+// Validates a gateway certificate uploaded by an operator. Rejects, with an explanation, anything
+// that browsers or agents would reject.
 import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
 import { createSecureContext } from "node:tls";
 import {
@@ -21,10 +22,13 @@ const FOR_ALL = "2.5.29.37.0";
 const KINDS = "get a certificate for one of RSA (2048 bits or more), P-256 or P-384";
 const isSelfSigned = (one: X509Certificate): boolean => one.verify(one.publicKey);
 
-/** As browsers have it (CA/Browser Forum, Baseline Requirements 6.1.5). */
+/** The browsers' minimum (CA/Browser Forum, Baseline Requirements 6.1.5). */
 const RSA_BITS_MIN = 2_048;
 
-/** The error says what is wrong and what to do. */
+/**
+ * Validates a certificate with its key, client CAs, or both. The error states the problem and the
+ * fix.
+ */
 export function checkCredential(
   given: CredentialRequest,
   nowMs: number,
@@ -34,7 +38,7 @@ export function checkCredential(
     return err("a certificate and its key belong together: give both");
   if (certificate === undefined && authorities === undefined)
     return err("nothing is given: a certificate with its key, authorities of clients, or both");
-  // An empty file is a mistake, and must not take away what is there.
+  // An empty file is a mistake, and must not remove the stored value.
   const pair =
     certificate !== undefined && key !== undefined ? checkPair(certificate, key, nowMs) : undefined;
   if (pair?.ok === false) return pair;
@@ -73,7 +77,7 @@ function checkPair(
   const pair =
     key.value.export({ type: "pkcs8", format: "pem" }) + chain.value.map(String).join("");
   try {
-    createSecureContext({ key: pair, cert: pair }); // as gateways will
+    createSecureContext({ key: pair, cert: pair }); // the same call that gateways make
   } catch {
     return err(`gateways cannot use this key: ${KINDS}`);
   }
@@ -137,7 +141,7 @@ function warningsOf(
 
 const dateOf = (ms: number): string => new Date(ms).toISOString().slice(0, 10);
 
-/** Of a subject or an issuer. */
+/** The CN or O of a subject or issuer. */
 const nameIn = (text: string | undefined): string | undefined =>
   /^(?:CN|O)=(.+)$/m.exec((text ?? "").split("\n").reverse().join("\n"))?.[1];
 
@@ -157,7 +161,10 @@ export function viewOf(leaf: X509Certificate): CertificateView {
 const BLOCK = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
 const CHAIN_MAX = 256;
 
-/** Text between the blocks is left out: some tools write what a certificate says. */
+/**
+ * Parses PEM certificates. Ignores text between the blocks, because some tools write a certificate
+ * dump there.
+ */
 function readChain(pem: string): Result<readonly X509Certificate[], string> {
   const blocks = pem.match(BLOCK) ?? [];
   if (blocks.length === 0)

@@ -1,3 +1,4 @@
+// Tests the daily rotation of gossip keys, which are derived from one secret.
 import { expect, test } from "bun:test";
 import { gossipKeys, KEY_LIFETIME_MS } from "./gossip-keys.ts";
 
@@ -5,7 +6,7 @@ const SECRET = new Uint8Array(32).fill(7);
 const DAY = 20_000;
 const at = (days: number): readonly string[] => gossipKeys(SECRET, (DAY + days) * KEY_LIFETIME_MS);
 
-test("keys are 32 bytes, differ from day to day, and are the same for whoever has the secret", () => {
+test("gossip keys are 32 bytes, distinct, and determined by the secret and the day", () => {
   const keys = at(0.5);
   expect(keys.map((key) => Buffer.from(key, "base64").length)).toEqual([32, 32, 32]);
   expect(new Set(keys).size).toBe(3);
@@ -13,7 +14,7 @@ test("keys are 32 bytes, differ from day to day, and are the same for whoever ha
   expect(gossipKeys(new Uint8Array(32), DAY * KEY_LIFETIME_MS)).not.toContain(keys[0]);
 });
 
-test("at the turn of the day each side opens what the other seals, a day early or late", () => {
+test("members whose clocks are one day apart can decrypt each other's gossip", () => {
   for (const [one, other] of [
     [at(0.99), at(1)],
     [at(0), at(1.99)],

@@ -1,3 +1,5 @@
+// Tests the CA: which identities it issues, certificate lifetimes, and rotation of the
+// intermediate.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -63,7 +65,7 @@ test("certificates of a test mesh live as short as 10 seconds, counted from thei
   expect(openWith(9_999)).rejects.toThrow("must live 10 s at least");
 });
 
-test("a request that is not PKCS#10 or not proven by its key is refused", async () => {
+test("a CSR that is not PKCS#10 or has a bad signature is rejected", async () => {
   const issuer = await open();
   expect(await issuer.issue("hello", GRANT)).toEqual({ ok: false, error: "csr_malformed" });
   const { csrPem } = await createCsr(hostIdentity(TD, "vm-1"));
@@ -75,7 +77,7 @@ test("a request that is not PKCS#10 or not proven by its key is refused", async 
   expect(await issuer.issue(forged, GRANT)).toMatchObject({ ok: false });
 });
 
-test("the authority is the same after a restart, its files are private and no draft is left", async () => {
+test("the CA survives a restart, its files are private, and no temporary file is left", async () => {
   const first = await open();
   const again = await open();
   expect(again.caSha256).toBe(first.caSha256);
@@ -87,12 +89,12 @@ test("the authority is the same after a restart, its files are private and no dr
   }
 });
 
-test("a state directory of another trust domain is refused at start, naming both", async () => {
+test("a state directory of another trust domain is rejected at start, naming both", async () => {
   await open();
   expect(open("other.test")).rejects.toThrow("belongs to trust domain mesh.test, not other.test");
 });
 
-test("the intermediate is replaced at half its life, and both old and new certificates are believed", async () => {
+test("the intermediate is replaced at half its lifetime, and new certificates verify against the same root", async () => {
   const issuer = await open();
   const identity = hostIdentity(TD, "vm-1");
   const before = await issue(issuer, identity);

@@ -1,5 +1,6 @@
-// The certificate authority: a root that signs intermediates and an intermediate that signs everything else, made at the first
-// start and kept 0600 in the state directory. It gives a host its own identity and what its grant names, and nothing more.
+// The mesh's certificate authority (CA). The root signs intermediates, and the intermediate signs
+// everything else. Both are created at first start and stored with mode 0600 in the state
+// directory. A host gets only its own identity and those in its grant.
 import { createHmac, X509Certificate } from "node:crypto";
 import { hostIdentity, parseSpiffeId, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { METRICS_SERVER_NAME } from "../../agent/api/session/session.ts";
@@ -21,17 +22,20 @@ import { serialFor } from "./membership-serial.ts";
 
 const DAY_MS = 86_400_000;
 export const LEAF_LIFETIME_MS = DAY_MS;
-/** Below this a renewal that has to be tried again may come too late. */
+/** With a shorter lifetime, a retried renewal may come too late. */
 export const LEAF_LIFETIME_MIN_MS = 10_000;
 export const INTERMEDIATE_LIFETIME_MS = 365 * DAY_MS;
 export const ROOT_LIFETIME_MS = 10 * INTERMEDIATE_LIFETIME_MS;
 
-/** Whom a certificate is for, and what it may be. */
+/** The requesting host, and the identities that it may hold. */
 export interface Grant {
   readonly name: string;
   /** `NAMESPACE/ACCOUNT` */
   readonly serviceAccounts: readonly string[];
-  /** The host's own certificate is dated no earlier: earlier ones are another machine's, which had the name before. */
+  /**
+   * The host certificate is never dated before this time. Earlier certificates belong to a previous
+   * machine with the same name.
+   */
   readonly memberSinceMs?: number;
   /** The host's own certificate carries the membership id: see membership-serial.ts. */
   readonly group?: { readonly membership: string } | undefined;
@@ -41,7 +45,7 @@ export interface Issued {
   readonly identity: string;
   /** PEM, leaf first, then the intermediate. */
   readonly certificates: readonly string[];
-  /** When it was signed. It begins earlier: notBefore is backdated, so half a life is counted from here. */
+  /** Signing time. The half-life is counted from here, because notBefore is backdated. */
   readonly issuedAtMs: number;
   readonly notAfterMs: number;
 }
@@ -55,9 +59,12 @@ export type IssueRefusal = CsrRefusal | "identity_not_granted";
 export interface IssuerDeps {
   readonly files: CaFiles;
   readonly nowMs: () => number;
-  /** Of all certificates but the authority's own. Default LEAF_LIFETIME_MS; shorter is for tests. */
+  /**
+   * Lifetime of all certificates except the CA's own. Default: LEAF_LIFETIME_MS; shorter values are
+   * for tests.
+   */
   readonly leafLifetimeMs?: number;
-  /** Called for each certificate request. Undefined: it was signed. */
+  /** Called for each certificate request, with undefined if it was signed. */
   readonly onRequest?: (refusal: IssueRefusal | undefined) => void;
 }
 
@@ -85,7 +92,10 @@ export class Issuer {
     this.leafLifetimeMs = deps.leafLifetimeMs ?? LEAF_LIFETIME_MS;
   }
 
-  /** Opens the authority of the state directory, or makes it there. Throws when it belongs to another trust domain. */
+  /**
+   * Opens the CA in the state directory, or creates it. Throws if it belongs to another trust
+   * domain, or if the leaf lifetime is too short.
+   */
   static async open(trustDomain: string, deps: IssuerDeps): Promise<Issuer> {
     const { leafLifetimeMs = LEAF_LIFETIME_MS } = deps;
     if (leafLifetimeMs < LEAF_LIFETIME_MIN_MS) {
@@ -121,34 +131,40 @@ export class Issuer {
     return [this.#root.certificatePem];
   }
 
-  /** What tokens and `meshctl login` pin: SHA-256, hex, of the root certificate. */
+  /** Hex SHA-256 of the root certificate. Join tokens and `meshctl login` pin it. */
   get caSha256(): string {
     return sha256OfCertificate(this.#root.certificatePem) ?? "";
   }
 
-  /** What the mesh's servers seal their state with in a store that others can write to: whoever has the root's key has it. */
+  /**
+   * Key that seals the servers' state in a store that others can write to. Derived from the root
+   * key.
+   */
   get storeSealKey(): Uint8Array {
     return createHmac("sha256", this.#root.keyPem)
       .update("ironmesh store seal, version 1")
       .digest();
   }
 
-  /** What secrets that the servers keep are sealed with (vault.ts). */
+  /** Key that encrypts stored secrets (vault.ts). */
   get vaultKey(): Uint8Array {
     return createHmac("sha256", this.#root.keyPem).update("ironmesh vault, version 1").digest();
   }
 
-  /** What the gossip keys are derived from. */
+  /** Secret from which the gossip keys are derived. */
   get gossipSecret(): Uint8Array {
     return createHmac("sha256", this.#root.keyPem).update("ironmesh gossip, version 1").digest();
   }
 
-  /** PEM of the intermediate that signs now. */
+  /** PEM of the current signing intermediate. */
   get intermediatePem(): string {
     return this.#intermediate.certificatePem;
   }
 
-  /** Signs if the request proves the key and asks for nothing beyond the grant. `isForMetrics`: see CertificateRequest. */
+  /**
+   * Signs a CSR if it proves possession of the key and its identity is within the grant.
+   * `isForMetrics`: see CertificateRequest.
+   */
   async issue(
     csrPem: string,
     grant: Grant,
@@ -175,7 +191,10 @@ export class Issuer {
     return ok(await this.#sign(identity, publicKey, { notBeforeMinMs, serial, dns }));
   }
 
-  /** The server's own certificate: serves HTTPS and signs manifests. The key lives in memory only. */
+  /**
+   * Issues the server's own certificate, which serves HTTPS and signs manifests. The key exists
+   * only in memory.
+   */
   async issueServer(names: {
     readonly dns: readonly string[];
     readonly ips: readonly string[];
@@ -187,7 +206,7 @@ export class Issuer {
     return { ...(await this.#sign(identity, csr.value.publicKey, names)), keyPem };
   }
 
-  /** To be called daily: a long-lived server replaces its intermediate at half its life. */
+  /** Replaces the intermediate once half its lifetime has passed. Call it daily. */
   async renew(): Promise<void> {
     const nowMs = this.#nowMs();
     if (!isPastHalfLife(this.#intermediate, nowMs)) return;
@@ -207,7 +226,7 @@ export class Issuer {
       dns = [],
       ips = [],
     }: {
-      /** Valid from then on at the earliest. */
+      /** The earliest allowed notBefore. */
       readonly notBeforeMinMs?: number;
       readonly serial?: string | undefined;
       readonly dns?: readonly string[];

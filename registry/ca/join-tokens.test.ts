@@ -1,3 +1,4 @@
+// Tests the creation of join tokens and the hashing of their secrets.
 import { expect, test } from "bun:test";
 import { parseJoinToken } from "../../agent/api/session/join-token.ts";
 import { makeJoinToken, TOKEN_TTL_DEFAULT_MS, TOKEN_TTL_MAX_MS } from "./join-tokens.ts";
@@ -11,7 +12,7 @@ const GRANT = {
 };
 const FROM = { servers: ["https://mesh-1:15010"], caSha256: "ab".repeat(32), who: "ann", nowMs: 0 };
 
-test("the record keeps the hash of the secret that the text carries, and not the secret", () => {
+test("a token's record stores the hash of its secret, not the secret", () => {
   const made = makeJoinToken(GRANT, FROM);
   if (!made.ok) throw new Error("refused");
   const token = parseJoinToken(made.value.text);
@@ -26,7 +27,7 @@ test("the record keeps the hash of the secret that the text carries, and not the
   });
 });
 
-test("every wrong part of a grant is told at once, the reserved namespace by name", () => {
+test("every invalid field of a grant is reported at once, including the reserved namespace", () => {
   const made = makeJoinToken(
     {
       host: "VM 1",
@@ -47,7 +48,7 @@ test("every wrong part of a grant is told at once, the reserved namespace by nam
   expect(made.error[1]?.reason).toContain("ironmesh-system");
 });
 
-test("hashes are equal only when they are whole and the same", () => {
+test("hashes compare equal only if they are identical and not empty", () => {
   const hash = hashOfSecret(makeSecret());
   expect(areEqualHashes(hash, hash)).toBe(true);
   expect(areEqualHashes(hash, hashOfSecret(makeSecret()))).toBe(false);

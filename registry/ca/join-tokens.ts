@@ -1,4 +1,5 @@
-// Join tokens: an operator's grant to one host, or to a group of hosts. The host gets the text; the store gets a record without the secret.
+// Creates and validates join tokens, which admit one host or a group of hosts. The host gets the
+// token text; the store gets a record without the secret.
 
 import { isIP } from "node:net";
 import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
@@ -19,10 +20,12 @@ export const TOKEN_TTL_MIN_MS = 1_000;
 export const TOKEN_TTL_MAX_MS = 7 * 86_400_000;
 /** A group token stays in a launch template for months. */
 export const GROUP_TOKEN_TTL_MAX_MS = 366 * 86_400_000;
-/** Service accounts of one host, by all its tokens and operators together. */
+/** Limit on one host's service accounts, summed over all tokens and operator grants. */
 export const HOST_ACCOUNTS_MAX = 1_024;
 
-/** Optional parts, which go from the grant into the record unchanged. The HTTP route validates them. */
+/**
+ * Optional fields, copied unchanged from the grant to the record. The HTTP route validates them.
+ */
 interface Extras {
   readonly labels?: { readonly [name: string]: string };
   readonly removeAfterMs?: number;
@@ -34,7 +37,7 @@ export interface JoinGrant extends Extras {
   readonly host: string;
   /** `NAMESPACE/ACCOUNT` */
   readonly serviceAccounts: readonly string[];
-  /** Where the host is reached; empty: wherever its agent connects from. */
+  /** The host's addresses. Empty: use the address from which its agent connects. */
   readonly addresses: readonly string[];
   readonly ttlMs: number;
 }
@@ -50,7 +53,7 @@ export interface JoinTokenRecord extends Extras {
 }
 
 export interface CreatedToken {
-  /** `im1....`: shown once. */
+  /** The token text (`im1....`). It is shown only once. */
   readonly text: string;
   readonly record: JoinTokenRecord;
 }
@@ -62,7 +65,7 @@ export function makeJoinToken(
     readonly caSha256: string;
     readonly who: string;
     readonly nowMs: number;
-    /** Accounts that the host holds already. */
+    /** Service accounts that the host already has. */
     readonly existingAccounts?: readonly string[];
   },
 ): Result<CreatedToken, readonly Problem[]> {
@@ -87,7 +90,10 @@ export function makeJoinToken(
   });
 }
 
-/** `held`: accounts that the host holds already. They count for the limits. */
+/**
+ * Validates service accounts for a grant. `existingAccounts` are those that the host already has;
+ * they count towards the limits.
+ */
 export function problemsOfAccounts(
   serviceAccounts: readonly string[],
   existingAccounts: readonly string[],

@@ -1,5 +1,6 @@
-// A group member's own certificate carries its membership id in the serial number (record 75). Names of a group are reused, so the
-// server accepts such a certificate only for the membership that it was issued to. No clock takes part in that decision.
+// Encodes a group member's membership id in its host certificate's serial number (ADR 75). A group
+// reuses host names, so the server accepts such a certificate only for the membership it was issued
+// to. The check does not depend on clocks.
 //
 //   1 byte 0x6d | 10 bytes membership id | 9 random bytes        20 bytes, the most that RFC 5280 4.1.2.2 allows
 //

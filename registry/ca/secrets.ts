@@ -1,5 +1,5 @@
-// Secrets that are handed out once and kept only as SHA-256: join tokens and operators' tokens. 256 random bits need no salt and
-// no slow hash: there is nothing to guess.
+// Generates, hashes and compares the secrets of join tokens and operator tokens. Only the SHA-256
+// is stored. 256 random bits cannot be guessed, so they need no salt or slow hash.
 import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
 
 /** 32 random bytes, base64url. */
@@ -9,7 +9,9 @@ export const makeSecret = (): string => randomBytes(32).toString("base64url");
 export const hashOfSecret = (secret: string): string =>
   createHash("sha256").update(secret).digest("hex");
 
-/** In constant time, so that no answer's delay tells how much of a hash was right. */
+/**
+ * Compares in constant time, so that response timing does not reveal how much of a hash matched.
+ */
 export function areEqualHashes(a: string, b: string): boolean {
   const left = Buffer.from(a, "hex");
   const right = Buffer.from(b, "hex");

@@ -1,5 +1,6 @@
-// Secrets that the mesh's servers keep for others: sealed with AES-256-GCM under a key that is derived from the authority's. Whoever reads the
-// store, a copy of it or Consul learns nothing, and cannot put one secret in the place of another.
+// Encrypts stored secrets with AES-256-GCM under a key derived from the CA's. A reader of the
+// store, a backup or Consul learns nothing. The name is authenticated too, so secrets cannot be
+// swapped.
 import { createCipheriv, createDecipheriv, randomBytes } from "node:crypto";
 
 const CIPHER = "aes-256-gcm";
@@ -9,12 +10,12 @@ const TAG_BYTES = 16;
 export class Vault {
   readonly #key: Uint8Array;
 
-  /** 32 bytes, the same for all servers of a mesh. */
+  /** `key`: 32 bytes, the same for all servers of a mesh. */
   constructor(key: Uint8Array) {
     this.#key = key;
   }
 
-  /** `name`: what it will lie under. */
+  /** Encrypts `text` to base64, bound to the `name` under which it will be stored. */
   seal(name: string, text: string): string {
     const nonce = randomBytes(NONCE_BYTES);
     const cipher = createCipheriv(CIPHER, this.#key, nonce).setAAD(Buffer.from(name));
@@ -22,7 +23,9 @@ export class Vault {
     return Buffer.concat([nonce, cipher.getAuthTag(), sealed]).toString("base64");
   }
 
-  /** Undefined: sealed by another mesh's servers, for another name, or damaged. */
+  /**
+   * Decrypts a secret. Undefined: it was sealed by another mesh or for another name, or is damaged.
+   */
   open(name: string, sealed: string): string | undefined {
     const bytes = Buffer.from(sealed, "base64");
     if (bytes.length < NONCE_BYTES + TAG_BYTES) return undefined;

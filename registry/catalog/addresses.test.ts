@@ -1,7 +1,8 @@
+// Tests which addresses can be endpoints for other hosts.
 import { expect, test } from "bun:test";
 import { advertisableAddress } from "./addresses.ts";
 
-test("addresses that mean something else on every host, or are the mesh's own, are left out", () => {
+test("loopback, unspecified, link-local, multicast, virtual and malformed addresses are excluded", () => {
   for (const text of [
     "127.0.0.1",
     "127.9.9.9",
@@ -22,7 +23,7 @@ test("addresses that mean something else on every host, or are the mesh's own, a
     expect([text, advertisableAddress(text)]).toEqual([text, undefined]);
 });
 
-test("an address is written in one way", () => {
+test("an address is converted to its canonical form", () => {
   expect(advertisableAddress("10.0.0.1")).toBe("10.0.0.1");
   expect(advertisableAddress("FD00:0:0::0001")).toBe("fd00::1");
   expect(advertisableAddress("::ffff:10.0.0.1")).toBe("10.0.0.1");

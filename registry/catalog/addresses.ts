@@ -1,4 +1,5 @@
-// Addresses that one host can tell another: what they mean must not depend on who dials them.
+// Validates addresses that are advertised to other hosts. Such an address must mean the same on
+// every host.
 import { isIP } from "node:net";
 import ipaddr from "ipaddr.js";
 
@@ -9,15 +10,21 @@ const UNADVERTISABLE_RANGES = new Set([
   "multicast",
   "broadcast",
 ]);
-/** The mesh's own: a service that is behind another's virtual address would be dialled in circles. */
+/**
+ * The mesh's virtual IP ranges. An endpoint at another service's virtual IP would cause a
+ * connection loop.
+ */
 const VIRTUAL4 = ipaddr.IPv4.parseCIDR("240.240.0.0/16");
 const VIRTUAL6 = ipaddr.IPv6.parseCIDR("2001:2::/48");
 
-/** The one way an address is written; undefined: no IP address, or none that other hosts can mean. */
+/**
+ * The canonical form of an address. Undefined: it is no IP address, or other hosts cannot use it.
+ */
 export function advertisableAddress(text: string): string | undefined {
-  // Not `10.1`, which some take for an address, and no zone, which only one host knows.
+  // Reject short forms such as `10.1`, which some parsers accept, and zone ids, which are local to
+  // one host.
   if (isIP(text) === 0 || text.includes("%")) return undefined;
-  // An IPv4 address written as IPv6 is that IPv4 address.
+  // Converts an IPv4-mapped IPv6 address to IPv4.
   const address = ipaddr.process(text);
   if (UNADVERTISABLE_RANGES.has(address.range())) return undefined;
   const isVirtual =

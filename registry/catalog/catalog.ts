@@ -1,5 +1,6 @@
-// Where the mesh's services and endpoints come from, behind an interface: Workload resources and the hosts that joined declare them;
-// sources (registry/sources) only add services that no resource declares.
+// Interface of the service catalog, which computes the mesh's services and endpoints. Workload
+// resources and joined hosts declare them. Discovery sources (registry/sources) only add services
+// that no resource declares.
 
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -7,7 +8,7 @@ import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/se
 import type { Problem, Result } from "../../agent/base/result.ts";
 import type { Reservation } from "./virtual-addresses.ts";
 
-/** A host that joined, and what its token granted it. */
+/** A joined host and its grant. */
 export interface CatalogHost {
   readonly name: string;
   /** `NAMESPACE/ACCOUNT` */
@@ -34,13 +35,16 @@ export interface CatalogView {
   readonly services: readonly CatalogService[];
   /** By the service's host; a service without endpoints has an empty list. */
   readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
-  /** Virtual addresses that changed hands: to be stored with the change that caused it. */
+  /** Changed virtual IP reservations. Store them with the change that caused them. */
   readonly reservationsChanged: readonly Reservation[];
-  /** Warnings: what is declared and has no effect yet, and why. */
+  /** Declarations that have no effect yet, each with the reason. */
   readonly warnings: readonly Problem[];
 }
 
 export interface Catalog {
-  /** An error refuses the change that led here: it names the resources that contradict each other. */
+  /**
+   * Computes the catalog. An error names the conflicting resources, and rejects the change that
+   * produced this input.
+   */
   view(input: CatalogInput): Result<CatalogView, readonly Problem[]>;
 }

@@ -1,3 +1,5 @@
+// Tests that service discovery from Consul keeps known services when Consul's responses are
+// incomplete.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
@@ -16,7 +18,7 @@ const service = (name: string, ...addresses: readonly string[]): DiscoveredServi
 const byName = (...services: readonly DiscoveredService[]) =>
   new Map(services.map((one) => [one.name, one]));
 
-test("a service that Consul lists no more is kept for ten minutes, counted anew each time it was back", () => {
+test("a service that Consul stops listing is kept for ten minutes, restarted each time it reappears", () => {
   const missing = new Map<string, number>();
   const web = service("web", "10.0.0.1");
   const poll = (seen: ReadonlyMap<string, DiscoveredService>, nowMs: number) =>
@@ -43,7 +45,7 @@ beforeAll(async () => {
 }, 60_000);
 afterAll(() => consul.stop());
 
-test("a token that may no more read gets 200 and nothing, which takes nothing away", async () => {
+test("a token that loses its read permission gets an empty list, which removes no service", async () => {
   const token = await consul.tokenFor("mesh", RULES);
   const client = new ConsulClient({ url: consul.url, token });
   const api = new ConsulCatalogApi(client);

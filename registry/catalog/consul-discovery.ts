@@ -1,10 +1,10 @@
-// What Consul knows of services, as the mesh believes it. Never taken as truth:
-// - an answer that fails, and one in which Consul's own service is not to be seen (a token that may not read gets 200 and less):
-//   everything stays as it was;
-// - a service without a healthy instance: its last ones stay, since nobody is served better by none (its callers fail either way);
-//   it is forgotten once Consul has not listed it for FORGET_AFTER_MS.
-// Instances at addresses that other hosts cannot mean (loopback and the like) are left out: who registers there could else
-// make every host dial its own services.
+// Discovers services from Consul's catalog. Three kinds of results are distrusted:
+// - A read fails, or Consul's own service is missing (a token without read access gets 200 and a
+//   filtered list). Nothing changes.
+// - A service has no healthy instance. Its last instances stay, since clients fail either way. It
+//   is removed once Consul has not listed it for FORGET_AFTER_MS.
+// - An instance has a host-local address such as loopback. It is dropped, or a registration could
+//   make every host dial its own local services.
 
 import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -14,31 +14,34 @@ import { type WatchDeps, watch } from "../consul/watch.ts";
 import { advertisableAddress } from "./addresses.ts";
 
 export const FORGET_AFTER_MS = 600_000;
-/** Services and instances of each; more are left out, and that is logged. */
+/**
+ * Limits on services, and on instances per service. The excess is dropped; too many services are
+ * logged.
+ */
 export const DISCOVERED_SERVICES_MAX = 2_000;
 export const DISCOVERED_INSTANCES_MAX = 1_000;
-/** All services are read again at most this often. */
+/** Minimum interval between two reads of all services. */
 export const REFRESH_INTERVAL_MS = 1_000;
 const CONCURRENT_READS = 8;
-/** On every node of ours, and in the meta of all we register. */
+/** Meta key that marks every node and service that the mesh registers. */
 export const MESH_META_KEY = "ironmesh";
 const CANARY = "consul";
-/** `localhost` is each host's own (RFC 6761 6.3), whoever registers it. */
+/** Names that are never imported. `localhost` always means the local host (RFC 6761 6.3). */
 const IGNORED_NAMES = [CANARY, "localhost"];
 const NAME = /^(?!.*--)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 
 export interface DiscoveryDeps extends WatchDeps {
   readonly api: ConsulCatalogApi;
   readonly log: Log;
-  /** What the mesh believes now. */
+  /** The discovered services that are currently stored. */
   known(): Promise<readonly DiscoveredService[]>;
-  /** Stores what differs. */
+  /** Stores the difference between `found` and the known services. */
   discover(found: readonly DiscoveredService[]): Promise<void>;
-  /** Each failed read; the discovery goes on. */
+  /** Called for each failed read. Discovery continues. */
   onFailure?(cause: Error): void;
 }
 
-/** Runs until the returned function is called. */
+/** Watches Consul's catalog until the returned function is called. */
 export function discoverServices(deps: DiscoveryDeps): () => void {
   const discovery = new Discovery(deps);
   const onFailure = (cause: Error): void => discovery.reportFailure(cause);
@@ -67,10 +70,13 @@ class Discovery {
     this.#deps = deps;
   }
 
-  /** Rejects when Consul's answers were not to be had or not to be believed; then nothing changed. */
+  /**
+   * Rereads all services, one refresh at a time. Rejects, and changes nothing, if Consul is
+   * unavailable or its response is filtered.
+   */
   refresh(): Promise<void> {
     const done = this.#serial.then(() => this.#refresh());
-    this.#serial = done.catch(() => undefined); // its caller is told
+    this.#serial = done.catch(() => undefined); // the caller gets the error through `done`
     return done;
   }
 
@@ -78,7 +84,7 @@ class Discovery {
     this.#deps.onFailure?.(cause);
     if (this.#lastError === cause.message) return;
     this.#lastError = cause.message;
-    this.#deps.log.warn("services in Consul are not to be had: the mesh keeps those it knows", {
+    this.#deps.log.warn("cannot read services from Consul; keeping the last known ones", {
       cause: cause.message,
       next: "next" in cause ? cause.next : undefined,
     });
@@ -91,7 +97,7 @@ class Discovery {
     const valid = names.filter((name) => !IGNORED_NAMES.includes(name) && NAME.test(name));
     const wanted = (await withoutMeshServices(api, valid)).sort();
     if (wanted.length > DISCOVERED_SERVICES_MAX)
-      log.warn("Consul has more services than the mesh takes from it", {
+      log.warn("too many services in Consul; ignoring the excess", {
         services: wanted.length,
         taken: DISCOVERED_SERVICES_MAX,
       });
@@ -100,18 +106,20 @@ class Discovery {
       const instances = (await api.instances(name)).filter(
         ({ meta }) => meta[MESH_META_KEY] === undefined,
       );
-      // One that only we registered is ours, not found.
+      // A service with only our own registrations is not a discovered service.
       if (instances.length > 0) seen.set(name, serviceOf(name, instances));
     });
     const before = new Map((await this.#deps.known()).map((one) => [one.name, one]));
     await this.#deps.discover(mergeDiscovered(before, seen, this.#missingSinceMs, clock.nowMs()));
-    if (this.#lastError !== undefined) log.info("services in Consul are to be had again");
+    if (this.#lastError !== undefined) log.info("reading services from Consul works again");
     this.#lastError = undefined;
   }
 }
 
-/** Leaves out the services that only the mesh has published, if that takes fewer requests than reading them all.
- *  Each change in the catalog causes a refresh, so thousands of the mesh's own services would be read again and again. */
+/**
+ * Filters out services that only the mesh has published, if that takes fewer requests than reading
+ * them all. Otherwise every catalog change would reread thousands of the mesh's own services.
+ */
 async function withoutMeshServices(api: ConsulCatalogApi, names: string[]): Promise<string[]> {
   if (names.length <= CONCURRENT_READS) return names;
   const nodes = await api.nodes(`${MESH_META_KEY} not in Meta`);
@@ -126,7 +134,10 @@ async function withoutMeshServices(api: ConsulCatalogApi, names: string[]): Prom
   return names.filter((name) => found.has(name));
 }
 
-/** What the mesh is to believe. `missingSinceMs` remembers from one call to the next since when Consul has not listed what. */
+/**
+ * Merges a fresh read into the known services. `missingSinceMs` persists between calls and records
+ * when Consul stopped listing each service.
+ */
 export function mergeDiscovered(
   before: ReadonlyMap<string, DiscoveredService>,
   seen: ReadonlyMap<string, DiscoveredService>,
@@ -150,7 +161,7 @@ export function mergeDiscovered(
   return [...merged.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
 }
 
-/** Consul answered, and hid itself. */
+/** Consul's response omits its own service, so the token lacks read access. */
 class FilteredResponseError extends Error {
   readonly next =
     'give the server\'s Consul token `service_prefix "" { policy = "read" }` and `node_prefix "" { policy = "read" }`';
@@ -160,7 +171,10 @@ class FilteredResponseError extends Error {
   }
 }
 
-/** Healthy instances, in an order of their own; what they say of who they are is not kept. */
+/**
+ * Builds a service from its healthy instances, sorted. Identity claims of the instances are
+ * discarded.
+ */
 function serviceOf(name: string, instances: readonly Instance[]): DiscoveredService {
   const endpoints = new Map<string, DiscoveredEndpoint>();
   const protocols = new Set<DiscoveredService["protocol"]>();

@@ -1,5 +1,6 @@
-// The mesh's nodes in Consul's catalog, as the publishing server last read or wrote them. Each write is an entry in Consul's Raft log,
-// so only differences are written, also after a restart or a takeover.
+// Reconciles the mesh's nodes in Consul's catalog against a cache of what the publishing server
+// last read or wrote. Each write is an entry in Consul's Raft log, so only differences are written,
+// even after a restart or failover.
 import { canonicalJson } from "../../agent/api/resource.ts";
 import type {
   CheckRegistration,
@@ -31,7 +32,7 @@ type Api = Pick<
   "nodes" | "statusesOf" | "servicesOn" | "register" | "deregister"
 >;
 
-/** Methods reject with ConsulFailure; call forget() then. */
+/** Methods reject with ConsulFailure. Call forget() after a failure. */
 export class ConsulNodes {
   readonly #api: Api;
   #cached = new Map<string, CachedNode>();
@@ -40,7 +41,7 @@ export class ConsulNodes {
     this.#api = api;
   }
 
-  /** write() has read all nodes of the last comparison. */
+  /** True once write() has read the services of all nodes in the last comparison. */
   get isCompared(): boolean {
     return [...this.#cached.values()].every(({ services }) => services !== undefined);
   }
@@ -64,7 +65,10 @@ export class ConsulNodes {
     return ours.length;
   }
 
-  /** Makes Consul hold `wanted`, node by node, while `hasTime`. False: the time ran out. `keepsPassing`: no check changes to critical. */
+  /**
+   * Reconciles Consul to `desired`, node by node, while `hasTime` is true. Returns false if time
+   * ran out. With `keepsPassing`, no check changes to critical.
+   */
   async write(
     desired: ReadonlyMap<string, DesiredNode>,
     keepsPassing: boolean,

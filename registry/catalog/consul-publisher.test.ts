@@ -1,4 +1,5 @@
-// What publishing and discovery cost a real Consul, and what a lost server does to its hosts' checks. Time is virtual.
+// Tests the load that publishing and discovery put on a real Consul, and how a lost server affects
+// its hosts' checks. Time is virtual.
 import { expect, spyOn } from "bun:test";
 import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
@@ -29,7 +30,7 @@ const endpointOf = (host: string): CatalogEndpoint => ({
   ports: [{ port: 80, targetPort: 8080 }],
 });
 
-/** A server's publisher, whose turns the test takes. */
+/** A server's publisher. The test triggers each of its sync rounds. */
 function serverOf(consul: ConsulClient, hosts: string[]) {
   const clock = new VirtualClock();
   const api = new ConsulCatalogApi(consul);
@@ -44,7 +45,7 @@ function serverOf(consul: ConsulClient, hosts: string[]) {
     ...{ services: () => SERVICES, endpointsOf: () => ["vm-1", "vm-2", "vm-3"].map(endpointOf) },
     ...{ version: () => "1", connectedHosts: () => hosts, known: async () => [] },
   });
-  /** Returns the number of registrations. */
+  /** Runs one sync round and returns the number of registrations. */
   const sync = async (afterMs: number): Promise<number> => {
     writes.mockClear();
     clock.pass(afterMs);
@@ -58,7 +59,7 @@ function serverOf(consul: ConsulClient, hosts: string[]) {
 }
 
 fullTierTest()(
-  "servers write only differences, spare the hosts of a lost server, and do not read their own services",
+  "servers write only differences, give a lost server's hosts a grace period, and do not read their own services",
   async () => {
     const running = await TestConsul.start();
     const consul = new ConsulClient({ url: running.url });

@@ -1,7 +1,9 @@
-// The mesh's services in Consul's catalog, for whoever looks there: each host is a node `ironmesh-HOST` (one of its own: a Consul agent
-// removes from its node what it does not know), each endpoint a service on it, healthy while its host's agent is connected to a
-// server. One server writes at a time, the one that holds a lock; each tells under its session which hosts it sees. What we write is
-// for others to read: nothing of it is ever read back as truth.
+// Publishes the mesh's services to Consul's catalog for other Consul clients. Each host gets a
+// separate node `ironmesh-HOST`, because a Consul agent removes unknown services from its own node.
+// Each endpoint is a service on that node, healthy while the host's agent is connected to a server.
+//
+// Only the server that holds a lock writes. Every server lists its connected hosts under its Consul
+// session. The mesh never trusts the published data when reading it back.
 import { createHash } from "node:crypto";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
@@ -13,14 +15,17 @@ import type { WatchDeps } from "../consul/watch.ts";
 import { MESH_META_KEY } from "./consul-discovery.ts";
 import { CHECK_ID, ConsulNodes, type DesiredNode } from "./consul-nodes.ts";
 
-/** How late Consul may learn of a change. */
+/** Interval of the publish loop, and so the delay before Consul sees a change. */
 export const PUBLISH_INTERVAL_MS = 1_000;
-/** A server that dies is noticed after at most twice this; Consul's least is 10 s. */
+/** A dead server is noticed after at most twice this time. Consul's minimum is 10 s. */
 const SESSION_TTL_MS = 10_000;
 const RENEW_EVERY_MS = 4_000;
-/** What Consul holds is compared anew this often: somebody may have removed it. */
+/** Interval of the full comparison with Consul, which repairs entries that others have removed. */
 const COMPARE_EVERY_MS = 60_000;
-/** One turn writes for this long at most, so that the session is renewed in time. The next turn goes on. */
+/**
+ * Time limit on writing in one iteration, so that the session is renewed in time. The next
+ * iteration continues.
+ */
 const WRITE_SLICE_MS = 2_000;
 /** After a server is lost, its hosts have this long to reach another before their check fails. */
 const FAILOVER_GRACE_MS = 15_000;
@@ -35,7 +40,7 @@ export interface PublisherDeps extends WatchDeps {
   readonly log: Log;
   services(): Iterable<CatalogService>;
   endpointsOf(host: string): readonly CatalogEndpoint[];
-  /** Rises with every change of services and endpoints. */
+  /** Changes whenever services or endpoints change. */
   version(): string;
   /** Hosts whose agents are connected to this server. */
   connectedHosts(): readonly string[];
@@ -46,16 +51,16 @@ export class ConsulPublisher {
   readonly #prefix: string;
   readonly #deps: PublisherDeps;
   readonly #nodes: ConsulNodes;
-  /** The keys of the other servers at the last turn. */
+  /** The keys of the other servers in the last iteration. */
   #others: readonly string[] = [];
   #graceUntilMs = Number.NEGATIVE_INFINITY;
   #session: string | undefined;
   #renewedAtMs = Number.NEGATIVE_INFINITY;
   #comparedAtMs = Number.NEGATIVE_INFINITY;
   #publishedHosts = "";
-  /** Holds the lock, as of the last renewal. */
+  /** This server held the lock at the last session renewal. */
   #isWriter = false;
-  /** What was wanted of, when all of it was written. */
+  /** Fingerprint of the inputs of the last complete write. */
   #writtenFor = "";
   #lastError: string | undefined;
   #timer: Timer | undefined;
@@ -80,24 +85,24 @@ export class ConsulPublisher {
       });
   }
 
-  /** Lets another server write at once. */
+  /** Stops and releases the lock, so that another server can write at once. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#timer?.cancel();
     await this.#iteration;
     const session = this.#session;
     if (session !== undefined)
-      await this.#deps.consul.destroySession(session).catch(() => undefined); // it ends by itself
+      await this.#deps.consul.destroySession(session).catch(() => undefined); // the session expires anyway
   }
 
   #onFailure(cause: unknown): void {
-    // Whatever was under way is written again from the start.
+    // Restart any write in progress from the beginning.
     this.#forget();
     const message = cause instanceof Error ? cause.message : String(cause);
     if (this.#lastError === message) return;
     this.#lastError = message;
     const next = cause instanceof Error && "next" in cause ? String(cause.next) : undefined;
-    this.#deps.log.warn("the mesh's services are not written to Consul's catalog", {
+    this.#deps.log.warn("failed to publish services to Consul's catalog", {
       cause: message,
       next,
     });
@@ -120,7 +125,8 @@ export class ConsulPublisher {
     const seen = await this.#seenHosts();
     if (this.#nodes.isCompared && clock.nowMs() - this.#comparedAtMs >= COMPARE_EVERY_MS) {
       const count = await this.#nodes.startComparison();
-      // The previous writer was lost, or Consul was: hosts may be on their way to another server.
+      // The previous writer or Consul itself was lost, so hosts may be reconnecting to another
+      // server.
       if (count > 0 && this.#comparedAtMs === Number.NEGATIVE_INFINITY) this.#startGrace();
       this.#comparedAtMs = clock.nowMs();
       this.#writtenFor = "";
@@ -138,7 +144,7 @@ export class ConsulPublisher {
     this.#graceUntilMs = this.#deps.clock.nowMs() + FAILOVER_GRACE_MS;
   }
 
-  /** Whatever we knew of Consul may not be so any more. */
+  /** Drops the cached Consul state, which may be stale. */
   #forget(): void {
     this.#nodes.forget();
     this.#writtenFor = "";
@@ -164,7 +170,7 @@ export class ConsulPublisher {
     return session;
   }
 
-  /** Looked at first: each attempt to take it is a write that all of Consul's servers agree upon. */
+  /** Reads the lock before acquiring it, because each attempt to acquire is a Raft write. */
   async #holdsLock(session: string): Promise<boolean> {
     const key = `${this.#prefix}/publisher`;
     const holder = (await this.#deps.consul.getKey(key)).value?.session;
@@ -172,7 +178,7 @@ export class ConsulPublisher {
     return this.#deps.consul.acquire(key, session, session);
   }
 
-  /** Hosts that any living server sees. */
+  /** Hosts connected to any live server. */
   async #seenHosts(): Promise<ReadonlySet<string>> {
     const others = await this.#readOthers();
     if (this.#others.some((key) => !others.has(key))) this.#startGrace();
@@ -180,8 +186,10 @@ export class ConsulPublisher {
     return new Set([...this.#deps.connectedHosts(), ...[...others.values()].flat()]);
   }
 
-  /** Hosts that other servers have a session with, a few seconds late at most. Not sealed: good for a question, never for a
-   *  right. Rejects with ConsulFailure. */
+  /**
+   * Hosts connected to other servers, at most a few seconds stale. The data is unauthenticated:
+   * never use it to grant access. Rejects with ConsulFailure.
+   */
   async seenByOthers(): Promise<ReadonlySet<string>> {
     return new Set([...(await this.#readOthers()).values()].flat());
   }
@@ -195,7 +203,7 @@ export class ConsulPublisher {
   }
 }
 
-/** By node. */
+/** The desired catalog entries, by node name. */
 function desiredNodes(
   { services, endpointsOf }: Pick<PublisherDeps, "services" | "endpointsOf">,
   seen: ReadonlySet<string>,
@@ -209,15 +217,15 @@ function desiredNodes(
   );
   const hostByName = new Map<string, string>();
   for (const service of services()) {
-    if (service.name.includes(".")) continue; // a ServiceEntry's host: Consul answers no such name
+    if (service.name.includes(".")) continue; // a ServiceEntry's host: Consul cannot resolve such a name
     for (const endpoint of endpointsOf(service.host)) {
       if (!endpoint.hasAgent || endpoint.calledAs !== undefined) continue;
       numbersOf(endpoint).forEach(({ port, targetPort }, i) => {
         const name = consulName(service, i === 0 ? undefined : port);
-        // Consul's names are flat: the first service by host keeps one.
+        // Consul's names are flat. On a collision, the first service in host order wins.
         if ((hostByName.get(name) ?? service.host) !== service.host) return;
         hostByName.set(name, service.host);
-        if (registered.has(`${name} ${endpoint.address} ${targetPort}`)) return; // its own Consul agent registered it
+        if (registered.has(`${name} ${endpoint.address} ${targetPort}`)) return; // already registered by its own Consul agent
         const on = nodeOf(desired, endpoint, seen);
         const registration = registrationOf(name, service, endpoint, targetPort);
         on.services.set(registration.id, registration);
@@ -227,7 +235,7 @@ function desiredNodes(
   return desired;
 }
 
-/** Consul knows no protocols: a TCP and a UDP port of one number are one there. */
+/** Deduplicates ports by number, because Consul does not distinguish TCP from UDP. */
 const numbersOf = ({ ports }: CatalogEndpoint): CatalogEndpoint["ports"] =>
   ports.filter(({ port }, i) => ports.findIndex((one) => one.port === port) === i);
 
@@ -254,7 +262,7 @@ function nodeOf(
   return made;
 }
 
-/** NAME in `default`, NAME-NAMESPACE elsewhere; further ports have theirs at the end. */
+/** NAME in `default`, NAME-NAMESPACE elsewhere. Ports after the first get the suffix -PORT. */
 function consulName({ name, namespace }: CatalogService, port: number | undefined): string {
   const base = namespace === "default" ? name : `${name}-${namespace}`;
   return port === undefined ? base : `${base}-${port}`;
@@ -274,7 +282,7 @@ function registrationOf(
     "ironmesh-workload": workload,
     "ironmesh-service-account": serviceAccount,
   };
-  // Consul's meta takes no dots or slashes in names.
+  // Consul does not allow dots or slashes in meta keys.
   for (const [label, value] of Object.entries(labels).slice(0, META_LABELS_MAX))
     if (/^[A-Za-z0-9_-]{1,100}$/.test(label))
       meta[`label-${label}`] = value.slice(0, META_VALUE_CHARS_MAX);
@@ -291,6 +299,6 @@ function namesOf(text: string): readonly string[] {
     const names: unknown = JSON.parse(text);
     return Array.isArray(names) ? names.filter((name) => typeof name === "string") : [];
   } catch {
-    return []; // not ours: it says nothing
+    return []; // not written by a server: ignore it
   }
 }

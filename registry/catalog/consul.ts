@@ -1,4 +1,5 @@
-// Writes the mesh's services into Consul's catalog (consul-publisher.ts). The other direction is a source: registry/sources/consul.ts.
+// Starts publishing the mesh's services to Consul's catalog (consul-publisher.ts). The opposite
+// direction is a source: registry/sources/consul.ts.
 import { ConsulCatalogApi } from "../consul/catalog-api.ts";
 import type { ConsulClient } from "../consul/client.ts";
 import { ConsulPublisher, type PublisherDeps } from "./consul-publisher.ts";
@@ -7,7 +8,10 @@ export interface ConsulCatalogLink extends Pick<ConsulPublisher, "seenByOthers">
   end(): Promise<void>;
 }
 
-/** `prefix`: where servers tell each other what they see. It goes on by itself while Consul is away. */
+/**
+ * Starts the publisher, which retries while Consul is unavailable. `prefix` is the KV path under
+ * which servers list their connected hosts.
+ */
 export function publishToConsul(
   prefix: string,
   deps: Omit<PublisherDeps, "api"> & { readonly consul: ConsulClient },

@@ -1,3 +1,4 @@
+// Tests how the catalog merges services from Consul and other sources with declared Workloads.
 import { expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -43,7 +44,7 @@ function view(
   return made.value;
 }
 
-test("a service that only Consul knows is callable at its port and at 80, in plaintext", () => {
+test("a service that exists only in Consul is reachable on its port and on 80, in plaintext", () => {
   const { services, endpoints } = view(
     [found("web", at("10.0.0.8", 8080), at("10.0.0.9", 8081))],
     [],
@@ -68,7 +69,7 @@ test("a service that only Consul knows is callable at its port and at 80, in pla
   ]);
 });
 
-test("a program that has a workload's port at an address of its own is an instance by itself", () => {
+test("a program on a workload's port at its own address is a separate instance", () => {
   const host = { ...HOST, taken: ["10.9.9.9 9080", "10.9.9.9 22"] };
   const { endpoints } = view([found("other", at("10.9.9.9", 9080))], [PAY], host);
   expect(endpoints.get("other.default.mesh")).toMatchObject([
@@ -77,7 +78,7 @@ test("a program that has a workload's port at an address of its own is an instan
   expect(endpoints.get("pay.default.mesh")).toMatchObject([{ taken: ["10.9.9.9 9080"] }]);
 });
 
-test("an instance at a workload's port is that workload, on any address of its host, as the resource says who it is", () => {
+test("an instance on a workload's port, at any address of its host, gets that workload's identity", () => {
   const { endpoints } = view(
     [found("payments", at("10.9.9.9", 9080), at("10.0.0.1", 9081))],
     [PAY],
@@ -98,7 +99,7 @@ test("an instance at a workload's port is that workload, on any address of its h
   ]);
 });
 
-test("what Consul says of a declared service adds nothing to it, and the operator is told", () => {
+test("Consul's instances are not added to a declared service, and the operator gets a warning", () => {
   const alone = view([], [PAY]);
   const both = view([found("pay", at("10.0.0.1", 9080), at("10.6.6.6", 80))], [PAY]);
   expect(both.services).toEqual(alone.services);
@@ -106,7 +107,7 @@ test("what Consul says of a declared service adds nothing to it, and the operato
   expect(both.warnings[0]?.reason).toContain("10.6.6.6:80");
 });
 
-test("who registers a declared service's name in Consul gets none of its calls, whatever its namespace", () => {
+test("a Consul service with a declared service's name gets none of its traffic, in any namespace", () => {
   const inTeam = { ...PAY, metadata: { ...PAY.metadata, namespace: "team-a" } };
   const { services } = view([found("pay", at("10.6.6.6", 9080))], [inTeam]);
   const names = dnsNames(services, ["team-a"]);

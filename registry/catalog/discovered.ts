@@ -1,8 +1,9 @@
-// Services of sources in the mesh's view. Each one that no resource declares becomes NAME in its namespace. Only operators decide
-// which identity is behind a name:
-// - an instance at a port that a Workload declares is that workload, dialled by mesh under the identity the resource gives it;
-// - any other instance is dialled in plaintext, and only under a name that no resource declares. What a catalog says of a declared
-//   service adds nothing to it.
+// Adds discovered services to the catalog. Each one that no resource declares becomes NAME in its
+// namespace. Only operators decide which identity is behind a name:
+// - An instance at a port that a Workload declares is that workload. It is dialled over mTLS with
+//   the Workload's identity.
+// - Any other instance is dialled in plaintext, and only under an undeclared name. A source cannot
+//   add endpoints to a declared service.
 
 import {
   type DiscoveredEndpoint,
@@ -16,9 +17,12 @@ import type { CatalogHost } from "./catalog.ts";
 import { type Draft, type Gathered, serviceHostOf } from "./draft.ts";
 
 const NAMESPACE = "default";
-/** Means each instance at whatever port it has, so that callers need not know it. */
+/**
+ * A service port that reaches each instance at its own port, so that clients need not know that
+ * port.
+ */
 const ANY_PORT = 80;
-/** Ports of one service that can be meant by number. */
+/** Limit on the instance ports of one service that clients can address by number. */
 export const DISCOVERED_PORTS_MAX = 32;
 
 interface Declared {
@@ -53,7 +57,7 @@ export function addDiscovered(
   }
 }
 
-/** Where each declared port of each workload is, on all addresses its host is known by. */
+/** Indexes every declared workload port by address and port, over all addresses of its host. */
 function declaredAddresses(
   drafts: Iterable<Draft>,
   hosts: readonly CatalogHost[],

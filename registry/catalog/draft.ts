@@ -1,4 +1,5 @@
-// Services as they are being gathered from resources and other catalogs, before they have virtual addresses.
+// Intermediate form of services, collected from resources and sources before virtual IPs are
+// allocated.
 import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
 import type { Problem } from "../../agent/base/result.ts";
 
@@ -12,12 +13,12 @@ export interface Draft {
     { port: number; name: string; protocol: string; from: string }
   >;
   readonly endpoints: CatalogEndpoint[];
-  /** Known by a server name of TLS alone: no virtual address leads to it. */
+  /** Matched only by its TLS server name (SNI). It has no virtual IP. */
   isNameOnly?: boolean;
-  /** As CatalogService has it. */
+  /** See CatalogService. */
   readonly isFound?: true;
   readonly isForeign?: true;
-  /** Of a service that no resource declares. */
+  /** The discovery source, for a service that no resource declares. */
   readonly source?: string;
 }
 
@@ -25,9 +26,9 @@ export interface Gathered {
   readonly drafts: Map<string, Draft>;
   readonly errors: Problem[];
   readonly warnings: Problem[];
-  /** As CatalogInput has it. */
+  /** See CatalogInput. */
   readonly unready: ReadonlySet<string>;
-  /** Of hosts. */
+  /** The network of each host. */
   readonly networks: ReadonlyMap<string, string>;
 }
 

@@ -1,3 +1,5 @@
+// Tests how the embedded catalog derives services, virtual addresses and endpoints from resources
+// and hosts.
 import { expect, test } from "bun:test";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { CatalogHost } from "./catalog.ts";
@@ -78,7 +80,7 @@ test("a ServiceEntry's hosts get virtual addresses and their ports", () => {
   });
 });
 
-test("what is known by a server name alone gets no virtual address, unless somebody declares it otherwise", () => {
+test("a TLS host with resolution NONE or a wildcard gets no virtual address, unless another entry requires one", () => {
   const entry = (name: string, spec: object): ResourceDocument => ({
     apiVersion: "networking.istio.io/v1",
     kind: "ServiceEntry",
@@ -103,7 +105,7 @@ test("what is known by a server name alone gets no virtual address, unless someb
   expect(found.ok && found.value.reservationsChanged).toHaveLength(1);
 });
 
-test("two workloads that declare one port with different protocols are refused, naming both", () => {
+test("two workloads that declare one port with different protocols are rejected, naming both", () => {
   const tcp = { name: "reviews", ports: [{ port: 80, protocol: "TCP" }] };
   const found = view(
     [
@@ -119,7 +121,7 @@ test("two workloads that declare one port with different protocols are refused, 
   }
 });
 
-test("two namespaces may call the protocol of one outside port by different names", () => {
+test("two namespaces may use equivalent protocol names for one external port", () => {
   const entry = (namespace: string, protocol: string): ResourceDocument => ({
     apiVersion: "networking.istio.io/v1",
     kind: "ServiceEntry",
@@ -148,7 +150,7 @@ test("a workload with a probe has endpoints where its app is ready", () => {
   expect(found.value.warnings).toEqual([]);
 });
 
-test("a host that took over a dead host's address is listed first, so agents follow its health", () => {
+test("a host that took over a dead host's address is listed before it, so agents use its health", () => {
   const found = view(
     [
       workload("v1", { hosts: ["dead", "other"], services: [HTTP] }),

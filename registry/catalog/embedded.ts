@@ -1,5 +1,6 @@
-// The embedded catalog: pure. A Workload on a joined host is an endpoint only if that host's grant holds the Workload's
-// service account; so neither a host nor a Workload alone can put an address behind a service.
+// Computes services and endpoints from resources, hosts and discovered services. Pure. A Workload
+// becomes an endpoint on a host only if the host's grant includes its service account. So neither a
+// host nor a Workload alone can put an address behind a service.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { NETWORK, networksOfHosts } from "../../agent/api/networks.ts";
@@ -90,7 +91,10 @@ function bytesOf(endpoint: CatalogEndpoint): number {
   return bytes;
 }
 
-/** The endpoints that fit into one unit. Every agent would refuse a larger unit, and with it all later versions. */
+/**
+ * Truncates the endpoints to fit one config unit. Every agent would reject a larger unit, and with
+ * it all later versions.
+ */
 function truncateToUnit(
   host: string,
   endpoints: readonly CatalogEndpoint[],
@@ -112,7 +116,9 @@ function truncateToUnit(
   return endpoints.slice(0, count);
 }
 
-/** All that a host has is in the host's network, whichever of its Workloads says so. */
+/**
+ * Labels all endpoints of a host with the host's network, whichever of its Workloads declares it.
+ */
 const inNetworks = (
   endpoints: readonly CatalogEndpoint[],
   networks: ReadonlyMap<string, string>,
@@ -140,7 +146,7 @@ const serviceOf = (draft: Draft, index: number | undefined): CatalogService => (
 
 function gather(input: CatalogInput): Gathered {
   const hosts = new Map(withoutShared(input.hosts).map((host) => [host.name, host]));
-  // Workloads first: what the mesh runs itself decides a port's protocol, whatever a ServiceEntry says of it.
+  // Workloads come first, so that their port protocol takes precedence over a ServiceEntry's.
   const workloads = input.resources.filter(({ kind }) => kind === "Workload");
   const networks = networksOfHosts(workloads);
   const { unready = new Set<string>() } = input;
@@ -151,12 +157,15 @@ function gather(input: CatalogInput): Gathered {
     addServiceEntry(gathered, document);
     addSelected(gathered, document, workloads, hosts);
   }
-  // Last: what is declared decides, what is found only adds.
+  // Discovered services come last: they only add to the declared ones.
   addDiscovered(gathered, input.discovered, input.hosts);
   return gathered;
 }
 
-/** An address that two hosts have, as behind one translation, means neither, unless it is the first of one. */
+/**
+ * Drops addresses that several hosts share, for example behind one NAT. A host's first address is
+ * always retained.
+ */
 function withoutShared(hosts: readonly CatalogHost[]): readonly CatalogHost[] {
   const uses = new Map<string, number>();
   for (const { addresses } of hosts)
@@ -167,16 +176,16 @@ function withoutShared(hosts: readonly CatalogHost[]): readonly CatalogHost[] {
   });
 }
 
-/** A Workload's share of the catalog, with all that it was computed from beside the document. */
+/** A Workload's cached part of the catalog, with all inputs other than the document. */
 interface Placement {
   readonly hosts: readonly (CatalogHost | undefined)[];
   readonly isUnready: boolean;
   readonly warnings: readonly Problem[];
-  /** For each of its services. */
+  /** One list for each of the Workload's services. */
   readonly endpoints: readonly (readonly CatalogEndpoint[])[];
 }
 
-/** Documents and hosts are immutable, so a change computes only the Workloads that it touches. */
+/** Documents and hosts are immutable, so a change recomputes only the Workloads that it touches. */
 const placements = new WeakMap<ResourceDocument, Placement>();
 
 function addWorkload(
@@ -242,7 +251,7 @@ function placementOf(
   return placement;
 }
 
-/** A Workload with a probe waits for its host's report, and a task for its platform's. */
+/** A Workload with a probe is ready once its host reports so, and a task once its platform does. */
 const isReady = (
   { metadata: { namespace, name } }: ResourceDocument,
   { probe }: WorkloadSpec,
@@ -290,8 +299,10 @@ function endpointsOn(
   });
 }
 
-/** The Workloads that a ServiceEntry picks and that back no service of their own, or say where they listen for it. Agents find the others where those
- *  run already. */
+/**
+ * Adds endpoints for the Workloads that a ServiceEntry selects, if they back no service of their
+ * own or set `ports`. Agents find the other Workloads through their existing endpoints.
+ */
 function addSelected(
   gathered: Gathered,
   entry: ResourceDocument,
@@ -340,7 +351,7 @@ function portConflictsOf(
   return taken.length === 0 ? {} : { taken };
 }
 
-/** Why a workload has no endpoint on a host. */
+/** The reason why a workload has no endpoint on a host. Undefined: it can have one. */
 function noEndpointReason(
   host: CatalogHost | undefined,
   name: string,
@@ -365,7 +376,7 @@ function addServiceEntry(gathered: Gathered, document: ResourceDocument): void {
     const isNew = !gathered.drafts.has(host);
     const draft = draftOf(gathered, host, host, document.metadata.namespace);
     const isNameOnly = host.startsWith("*") || (spec.resolution ?? "NONE") === "NONE";
-    // Whoever else declares it gives it an address.
+    // It gets a virtual IP if any other declaration needs one.
     if (isNew && isNameOnly) draft.isNameOnly = true;
     else if (!isNameOnly) delete draft.isNameOnly;
     for (const port of spec.ports) addPort(gathered, draft, document, port);
@@ -386,7 +397,10 @@ interface DeclaredPort {
   readonly protocol?: string | undefined;
 }
 
-/** Several resources may declare a port of one service, but not with different protocols: callers cannot know which holds. */
+/**
+ * Several resources may declare the same service port, but only with the same protocol. Clients
+ * could not know which one applies.
+ */
 function addPort(
   gathered: Gathered,
   draft: Draft,

@@ -1,4 +1,5 @@
-// Divides a limited resource so that one large demand cannot crowd out the small ones (max-min fairness). Pure.
+// Divides a limited resource so that one large demand cannot starve the small ones (max-min
+// fairness). Pure.
 
 /** The share of each demand, in the same order. Small demands are met in full, and the large ones divide the rest evenly. */
 export function fairShares(demands: readonly number[], total: number): number[] {

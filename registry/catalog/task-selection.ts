@@ -1,11 +1,13 @@
-// Which tasks a TaskWorkload selects.
+// Matches discovered tasks against a TaskWorkload's selector.
 
 import type { TaskWorkloadSpec } from "../../agent/api/ironmesh/task-workload.ts";
 import type { DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 
 type Selector = { readonly [name: string]: string | undefined };
 
-/** Mesos and Nomad have no fact in common, so a rule for one platform selects no task of the other. */
+/**
+ * Mesos and Nomad share no attribute, so a selector for one platform matches no task of the other.
+ */
 export const selectsTask = (
   { source, mesos, nomad, matchLabels = {} }: TaskWorkloadSpec,
   task: DiscoveredTask,

@@ -1,3 +1,4 @@
+// Tests the allocation and reuse of services' virtual IP addresses.
 import { expect, test } from "bun:test";
 import { isIP } from "node:net";
 import {
@@ -19,7 +20,7 @@ test("a service keeps its address while others come and go", () => {
   expect(indices([{ service: "b", index: 2 }], ["a", "b", "c"])).toEqual({ b: 2, a: 3, c: 4 });
 });
 
-test("a service that went is marked with the time and gets the same address when it comes back", () => {
+test("a removed service's address is marked with the time, and reused when the service returns", () => {
   const gone = allocateVirtualIps([{ service: "a", index: 1 }], [], 5000);
   expect(gone.ok && gone.value.changed).toEqual([{ service: "a", index: 1, freedAtMs: 5000 }]);
   const back = allocateVirtualIps([{ service: "a", index: 1, freedAtMs: 5000 }], ["a"], 6000);

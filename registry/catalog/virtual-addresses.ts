@@ -1,31 +1,40 @@
-// Stable virtual addresses: each service has one number, and with it one address in 240.240.0.0/16 and one in 2001:2::/48.
-// A service that goes keeps its number reserved for a day, since clients and resolvers may still hold it; if it comes back it
-// gets the same one.
+// Allocates stable virtual IPs. Each service gets one index, which maps to an address in
+// 240.240.0.0/16 and one in 2001:2::/48. A removed service's index stays reserved for a day,
+// because clients and resolvers may have cached it. If the service returns, it gets the same index.
 import { err, ok, type Result } from "../../agent/base/result.ts";
 
 export const REUSE_AFTER_MS = 86_400_000;
-/** 0.0 and 255.255 of the range stay unused: some stacks take them for network and broadcast addresses. 255.254 is
- *  no service's: apps see it where they cannot see their callers (agent/redirect/plan/rules.ts). */
+/**
+ * 0.0 and 255.255 are unused, because some stacks treat them as network and broadcast addresses.
+ * 255.254 is the source address that apps see when the client's cannot be preserved
+ * (agent/redirect/plan/rules.ts).
+ */
 export const VIRTUAL_ADDRESSES_MAX = 65_533;
 
 export interface Reservation {
   readonly service: string;
   readonly index: number;
   readonly freedAtMs?: number;
-  /** The source whose service took it. Absent: a resource declared it, or an older server stored it. */
+  /**
+   * The discovery source of the service. Absent: a resource declared it, or an older server stored
+   * it.
+   */
   readonly source?: string;
 }
 
 export interface VirtualIpAllocation {
   readonly indexOf: ReadonlyMap<string, number>;
-  /** What differs from before and must be stored with the change that caused it. */
+  /** The changed reservations. Store them with the change that caused them. */
   readonly changed: readonly Reservation[];
 }
 
 export const vip4Of = (index: number): string => `240.240.${index >> 8}.${index & 255}`;
 export const vip6Of = (index: number): string => `2001:2::${index.toString(16)}`;
 
-/** Pure: the same reservations and services give the same answer. `sourceOf`: undefined for a declared service. */
+/**
+ * Allocates an index for each service. Pure and deterministic. `sourceOf` returns undefined for a
+ * declared service.
+ */
 export function allocateVirtualIps(
   before: readonly Reservation[],
   services: Iterable<string>,
@@ -58,7 +67,7 @@ export function allocateVirtualIps(
   return ok({ indexOf, changed });
 }
 
-/** Never used ones first, then the longest free. */
+/** Yields never-used indices first, then those that have been free the longest. */
 function* freeIndices(
   before: readonly Reservation[],
   wanted: ReadonlySet<string>,

@@ -1,5 +1,7 @@
-// Tells a removal for absence from an expulsion, for hosts that have a session when the removal arrives. That happens if a host returns
-// during the commit, or if its server was cut off from Consul. An expelled host stays out; one that was absent must join again.
+// Distinguishes automatic removal of an absent host from removal by an operator, for hosts that are
+// connected when the removal arrives. That happens if a host returns during the commit, or its
+// server was cut off from Consul. A host removed by an operator stays out; an absent one must
+// rejoin.
 import type { Log } from "../../agent/base/log.ts";
 import type { Publication } from "../model/units.ts";
 import type { Hub } from "../push/hub.ts";
@@ -30,13 +32,17 @@ export async function removedForAbsence(
     const { records } = await store.auditAfter(hub.latest?.position.version ?? 0, VERSIONS_MAX);
     for (const { what } of records) {
       const [, name = "", absence] = REMOVAL.exec(what) ?? [];
-      // Only the first removal of a name counts: a later one is that of a successor.
+      // Only the first removal of a name counts. A later one concerns a successor with the same
+      // name.
       if (open.delete(name) && absence !== undefined) absent.add(name);
     }
   } catch (cause) {
-    log.warn("cannot read why connected hosts were removed; they count as expelled", {
-      cause: String(cause),
-    });
+    log.warn(
+      "cannot read why connected hosts were removed; treating them as removed by an operator",
+      {
+        cause: String(cause),
+      },
+    );
   }
   return absent;
 }

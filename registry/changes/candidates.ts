@@ -1,5 +1,5 @@
-// From a stored state to the mesh that agents would get: derived Workloads, the catalog and the units.
-// Each step reuses what it made for an unchanged document or host, and finds that by the object's identity.
+// Builds a candidate configuration from a stored state: derived Workloads, the catalog and the
+// config units. Each step caches its results for unchanged documents and hosts by object identity.
 
 import { refOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -32,7 +32,9 @@ export class Candidates {
   readonly #settings: MeshSettings;
   readonly #deps: CandidatesDeps;
   readonly #units: UnitBuilder;
-  /** The last candidate's documents that are not stored as they are, by refOf(). */
+  /**
+   * The last candidate's derived documents (those that differ from the stored ones), by refOf().
+   */
   #derived: ReadonlyMap<string, ResourceDocument> = new Map();
   #published: Candidate | undefined;
 
@@ -42,12 +44,15 @@ export class Candidates {
     this.#units = new UnitBuilder(deps.forms);
   }
 
-  /** The store holds this candidate's state. */
+  /** Records that this candidate's state is now stored. */
   markStored(candidate: Candidate): void {
     this.#published = candidate;
   }
 
-  /** As make(), for a state that the store returned. */
+  /**
+   * Like make(), for a state read from the store. Reuses the stored candidate if the version is the
+   * same.
+   */
   ofStored(stored: MeshState): Result<Candidate, readonly Problem[]> {
     const known = this.#published;
     const isKnown =
@@ -58,7 +63,7 @@ export class Candidates {
     return isKnown ? ok(known) : this.make(stored);
   }
 
-  /** An error names the resources that contradict each other. */
+  /** Builds a candidate. An error names the conflicting resources. */
   make(stored: MeshState): Result<Candidate, readonly Problem[]> {
     const { state: fresh, unready, warnings } = withAllWorkloads(stored);
     const state = this.#withKnownDocuments(fresh, stored);

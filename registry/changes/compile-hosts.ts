@@ -1,5 +1,5 @@
-// The last question before a change is stored: does every agent's compiler take it? Asked with the compiler the agents run, on
-// what each host would be sent if it knew all of it.
+// Dry compile: the last check before a change is stored. Runs the agents' compiler on the
+// configuration that each host would receive if it supported every field.
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { MeshSettings } from "../../agent/api/session/session.ts";
@@ -16,10 +16,12 @@ import type { MeshState } from "../store/store.ts";
 import type { Slice } from "./dry-compile-slice.ts";
 import { isLocal, isLocalProblem, serviceScopeKeys } from "./host-classes.ts";
 
-/** Compiling for every host of a large mesh would block the server: beyond this many, those the change touches and the first
- *  of the others stand for all, since hosts differ only in the workloads they run. */
+/**
+ * Compiling for every host of a large mesh would block the server. Beyond this limit, the affected
+ * hosts and the first others represent all, since hosts differ only in their workloads.
+ */
 export const COMPILED_HOSTS_MAX = 32;
-/** As many slots as an agent's default. */
+/** An agent's default number of slots. */
 export const SLOTS_MAX = 1 << 20;
 
 export interface Candidate {
@@ -29,23 +31,34 @@ export interface Candidate {
   readonly mesh: MeshSettings;
 }
 
-/** Writers leave the other half to admins and to hosts that join. */
+/**
+ * Namespace writers may use half of the slots. The rest is reserved for admins and joining hosts.
+ */
 export const WRITER_SLOTS_MAX = SLOTS_MAX / 2;
 
 export interface DryCompileResult {
-  /** Those of all hosts, each once. */
+  /** The problems of all hosts, deduplicated. */
   readonly problems: readonly Problem[];
   /** The shared counters that each host needs. */
   readonly slotCounts: ReadonlyMap<string, number>;
 }
 
-/** Services and documents that a trial compiles before it lets the event loop answer pings. */
+/**
+ * Services and documents to compile before yielding to the event loop, so that pings are still
+ * served.
+ */
 const ITEMS_PER_ITERATION_MAX = 2_000;
 
-/** Beyond this many services, one host of each outlook is compiled with them, and the others only with their own Workloads and policies. */
+/**
+ * Beyond this many services, only one host per service scope compiles them. The others compile only
+ * their own Workloads and policies.
+ */
 const FEW_SERVICES_MAX = 200;
 
-/** Without a slice it compiles all that each host is sent. */
+/**
+ * Dry-compiles the candidate for each host. Without a slice, it compiles each host's whole
+ * configuration.
+ */
 export async function dryCompile(
   candidate: Candidate,
   hosts: readonly string[],
@@ -84,7 +97,7 @@ export async function dryCompile(
   return { problems: [...found.values()], slotCounts };
 }
 
-/** One host's compile. */
+/** Dry-compiles the candidate for one host. */
 export function dryCompileHost(
   { state, mesh, catalog, publication }: Candidate,
   name: string,
@@ -108,7 +121,10 @@ export function dryCompileHost(
 export const problemKey = ({ document, path, reason }: Problem): string =>
   JSON.stringify([document, path, reason]);
 
-/** A mesh without hosts is compiled for a caller that runs nothing. */
+/**
+ * Picks the hosts to dry-compile for, affected ones first. A mesh without hosts gets a placeholder
+ * host that runs nothing.
+ */
 export function hostsToCompile(state: MeshState, changed: readonly ResourceDocument[]): string[] {
   const namespaces = new Set(changed.map(({ metadata }) => metadata.namespace));
   const hosts = new Set<string>();

@@ -1,8 +1,12 @@
-// When each resource was first stored: of two rules for one thing the older holds, so that a new one cannot take over what runs.
+// Sets each resource's creationTimestamp. Of two conflicting rules the older wins, so a new rule
+// cannot take over from a running one.
 import { refOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 
-/** Those that are stored keep their time, or keep having none. What a file says of it was never read. */
+/**
+ * Stored resources retain their timestamp, or their lack of one. A timestamp in an applied file is
+ * ignored.
+ */
 export const withCreationTimes = (
   documents: readonly ResourceDocument[],
   stored: ReadonlyMap<string, ResourceDocument>,

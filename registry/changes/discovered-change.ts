@@ -1,9 +1,10 @@
-// A change of a source's part, as the mesh plans it before the store has it. Pure.
+// Describes and applies a change to a source's discovered services and tasks, before it is stored.
+// Pure.
 import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
 import { withRows } from "../store/sorted-rows.ts";
 import type { DiscoveredChange, MeshState } from "../store/store.ts";
 
-/** Empty: the change changes nothing. */
+/** Summary lines for the change. Empty: it changes nothing. */
 export function linesOfDiscovered(change: DiscoveredChange): string[] {
   const { putDiscovered, removeDiscovered, putTasks = [], removeTasks = [] } = change;
   const tasks = putTasks.length + removeTasks.length;
@@ -14,7 +15,10 @@ export function linesOfDiscovered(change: DiscoveredChange): string[] {
   ];
 }
 
-/** In the store's order, so that a version is the same before and after a restart. */
+/**
+ * Applies the change. Rows are in the store's order, so that a version is identical before and
+ * after a restart.
+ */
 export const afterDiscovered = (
   { discovered, tasks = [] }: MeshState,
   change: Partial<DiscoveredChange>,

@@ -1,6 +1,7 @@
-// The part of a mesh that a change can affect, so that the trial compile need not cover the rest.
-// Rules find services and each other by name. The slice follows every word of a rule that could be such a name, and so errs towards too much.
-// A change that can affect all services has no slice.
+// Computes the slice of the mesh that a change can affect, so that the dry compile can skip the
+// rest. Rules refer to services and to each other by name. Every string in a rule that could be
+// such a name is followed, so the slice errs on the large side. A change that can affect all
+// services has no slice.
 
 import { canonicalJson, kindOf, readWorkload, titleOf } from "../../agent/api/resource.ts";
 import {
@@ -41,32 +42,34 @@ const MEMBERS: ReadonlySet<string> = new Set([
   "WorkloadGroup",
   "TaskWorkload",
 ]);
-/** Kinds that rules name, beside services. */
+/** Kinds, other than services, that rules refer to by name. */
 const NAMED: ReadonlySet<string> = new Set(["VirtualService", "Gateway", "ListenerSet"]);
 const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 
 export interface Slice {
-  /** Hosts that stand for all. */
+  /** Hosts that represent all hosts. */
   readonly hosts: readonly string[];
   hasService(service: CatalogService): boolean;
-  /** Of the documents that all hosts are sent, those in the slice. */
+  /** Filters the documents that all hosts receive down to those in the slice. */
   sharedOf(all: readonly ResourceDocument[]): ResourceDocument[];
-  /** Of one host's documents, all but the policies whose selectors match none of its Workloads. */
+  /**
+   * Filters one host's documents, dropping policies whose selectors match none of its Workloads.
+   */
   documentsOf(host: string, all: readonly ResourceDocument[]): ResourceDocument[];
 }
 
 export interface SliceInput {
-  /** The units that differ, from both sides. */
+  /** The config units that differ, in both their old and new form. */
   readonly changed: readonly ScopedUnit[];
   readonly before: Publication;
   readonly after: Publication;
   readonly services: readonly CatalogService[];
-  /** The hosts that a whole trial would compile. */
+  /** The hosts that a full dry compile would use. */
   readonly sample: readonly string[];
   readonly hostsMax: number;
 }
 
-/** Undefined: the change can affect all services. */
+/** Computes the slice. Undefined: the change can affect all services. */
 export function sliceOf(input: SliceInput): Slice | undefined {
   const { changed, after } = input;
   const documents = changed.flatMap(({ resource }) => resource ?? []);
@@ -82,7 +85,7 @@ export function sliceOf(input: SliceInput): Slice | undefined {
   const seeds = [...documents, ...awakened];
   const { labels, hosts, rules } = findAffected(input, seeds, routing);
   const mentioned = new Set([...labels, ...[...hosts].map(labelOf)]);
-  // Each version has its own objects of the same resources.
+  // Compare by title, because each version has its own objects for the same resources.
   const byName = Map.groupBy([...seeds, ...rules], ({ metadata }) => metadata.name);
   const isAmong = (one: ResourceDocument): boolean =>
     byName.get(one.metadata.name)?.some((it) => titleOf(it) === titleOf(one)) === true;
@@ -97,9 +100,10 @@ export function sliceOf(input: SliceInput): Slice | undefined {
         all,
       ),
     documentsOf: (host, all) => {
-      // The same policies on both sides of the change, so that an old warning does not look new.
+      // Use the same policies before and after the change, so that an old warning does not look
+      // new.
       const local = [...input.before.workloadsOn(host), ...after.workloadsOn(host)];
-      // Policies without a selector contend with each other also on a host without Workloads.
+      // Policies without a selector can conflict even on a host without Workloads.
       const labelSets = [{}, ...local.map(labelsOf)];
       return all.filter(
         (one) =>
@@ -116,9 +120,9 @@ function affectsAll(document: ResourceDocument): boolean {
 }
 
 interface Affected {
-  /** The slice has all services with these first labels. */
+  /** The slice includes all services with these first labels. */
   readonly labels: ReadonlySet<string>;
-  /** Further services, without their namesakes in other namespaces. */
+  /** Further services, excluding same-named ones in other namespaces. */
   readonly hosts: ReadonlySet<string>;
   /** The rules that the change can affect. */
   readonly rules: ReadonlySet<ResourceDocument>;
@@ -134,7 +138,7 @@ function findAffected(
   const allNames = (some: readonly ResourceDocument[]) =>
     some.flatMap((one) => [...referencedNames(one)]);
   const hosts = new Set(changed.flatMap(({ service }) => service ?? []));
-  // A service's name and ports can concern its namesakes. Its endpoints cannot.
+  // A service's name and ports can affect same-named services. Its endpoints cannot.
   const renamed = changed.flatMap((one) => (one.isEndpoints ? [] : (one.service ?? [])));
   const seedRules = seeds.filter(({ kind }) => ROUTING_KINDS.has(kind) || POLICY_KINDS.has(kind));
   const sought = [
@@ -150,7 +154,8 @@ function findAffected(
   const parents = routing.filter((one) => isParent(one) && mentions(one, delegates));
   const rules = withDelegates([...direct, ...parents], routing);
   const reached = [...sought, ...allNames(rules)].filter((name) => known.has(name));
-  // Some warnings are about a namespace. An unchanged service of it shows that they are not new.
+  // Some warnings concern a whole namespace. Including one unchanged service from it shows that
+  // they are not new.
   const spaces = new Set(
     services.filter(({ host }) => hosts.has(host)).map((one) => one.namespace),
   );
@@ -164,7 +169,7 @@ function findAffected(
   };
 }
 
-/** One host for each way in which hosts can differ with respect to the change. */
+/** Picks one host from each group of hosts that the change affects in the same way. */
 function hostsOf(
   { before, after, sample, hostsMax }: SliceInput,
   documents: readonly ResourceDocument[],
@@ -208,11 +213,14 @@ function hostsOf(
   return [...new Set(all)];
 }
 
-/** A Workload that gains another host is the same on those that it had. */
+/** Ignores `hosts`, because a Workload that gains a host is unchanged on its existing hosts. */
 const withoutHosts = (publication: Publication, host: string) =>
   publication.workloadsOn(host).map((one) => [one.metadata, { ...readWorkload(one), hosts: [] }]);
 
-/** The compiler is likely to refuse these, so such a host is tried even if many others come first. */
+/**
+ * Too many Workloads, or two for the same process. The compiler will probably reject these, so such
+ * a host is compiled first.
+ */
 const isLikelyRejected = (workloads: readonly ResourceDocument[]): boolean =>
   workloads.length > WORKLOADS_PER_HOST_MAX ||
   new Set(workloads.map((one) => canonicalJson(readWorkload(one).process))).size < workloads.length;
@@ -229,7 +237,7 @@ const appliesTo = (policy: ResourceDocument, workload: ResourceDocument): boolea
   [namespaceOf(workload), ROOT_NAMESPACE].includes(namespaceOf(policy)) &&
   selects(policy, labelsOf(workload));
 
-/** The rule names services by a wildcard, or picks their endpoints or callers by labels. */
+/** True if the rule names services by wildcard, or selects endpoints or clients by label. */
 export const isWide = (rule: ResourceDocument): boolean =>
   (rule.spec as { readonly workloadSelector?: unknown }).workloadSelector !== undefined ||
   hostsIn(rule).some((one) => one.includes("*"));

@@ -1,5 +1,7 @@
-// Decides what a change breaks, and compiles as little as possible for that: a slice of the mesh where one exists (dry-compile-slice.ts).
-// The number of shared counters is a property of the whole mesh. A whole trial measures it, and each slice adds its growth to that figure.
+// Finds the problems that a change introduces, by dry-compiling as little as possible: only the
+// affected slice of the mesh where one exists (dry-compile-slice.ts). The number of shared counters
+// depends on the whole mesh. A full compile measures it, and each slice adds its growth to that
+// figure.
 import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
@@ -15,9 +17,15 @@ import {
 } from "./compile-hosts.ts";
 import { type Slice, sliceOf } from "./dry-compile-slice.ts";
 
-/** Up to this many units an operator's change is tried on the whole mesh, which is cheap there. */
+/**
+ * Up to this many config units, an operator's change is compiled with the whole mesh, which is
+ * cheap at that size.
+ */
 const SMALL_UNITS_MAX = 200;
-/** A whole trial includes this many of the hosts that need the most counters, so that the estimate cannot lose sight of them. */
+/**
+ * A full compile includes this many of the hosts that need the most counters, so that the estimate
+ * always covers them.
+ */
 const HEAVY_HOSTS_MAX = 4;
 
 export interface ProposedChange {
@@ -29,18 +37,21 @@ export interface ProposedChange {
 }
 
 export interface ValidationResult {
-  /** Problems of the documents that the change puts, and all others that are new. */
+  /** All problems of the changed documents, plus new problems of other documents. */
   readonly problems: readonly Problem[];
-  /** Call it when the change is committed. */
+  /** Makes this change the baseline. Call it once the change is committed. */
   adopt(): void;
 }
 
-/** The last committed change that was tried. Later joins and other servers' changes become part of the next slice. */
+/**
+ * The last committed change that was dry-compiled. Later joins and other servers' changes become
+ * part of the next slice.
+ */
 interface Baseline {
   readonly candidate: Candidate;
-  /** An estimate of the counters of the host that needs most. */
+  /** Estimated number of counters on the host that needs the most. */
   readonly slotCount: number;
-  /** By host: the measured counters of the heaviest ones, and the growth of any since then. */
+  /** By host: the measured counters of the heaviest hosts, plus any host's growth since then. */
   readonly weights: ReadonlyMap<string, number>;
 }
 
@@ -59,7 +70,7 @@ export class DryCompiler {
     };
   }
 
-  /** Undefined: only a whole trial can decide. */
+  /** Compiles only the affected slice. Undefined: a full compile is needed. */
   async #compileSlice(change: ProposedChange, sample: readonly string[]) {
     const { current, candidate, put, removed, isByWriter } = change;
     const last = this.#baseline;
@@ -89,11 +100,12 @@ export class DryCompiler {
       growth = Math.max(growth, more);
     }
     const slotCount = last.slotCount + growth;
-    // The estimate is not exact, so it decides only far from the limit.
+    // The estimate is inexact, so it is trusted only far from the limit.
     if (growth > 0 && slotCount > (isByWriter ? WRITER_SLOTS_MAX : SLOTS_MAX) / 2) return undefined;
     const known = bases.size === 1 ? then : await dryCompileBefore(change, now, slice.hosts, slice);
     const found = { ...now, problems: newProblems(now, known, put) };
-    // Another document's warning may exist already outside of the slice. Only an operator's change shows warnings.
+    // Another document's warning may already exist outside the slice. Only an operator's change
+    // displays warnings.
     const hasReader = put.length + removed.length > 0;
     const elsewhere = hasReader ? await dryCompileBefore(change, found, sample) : EMPTY_RESULT;
     return {
@@ -128,7 +140,10 @@ export class DryCompiler {
 
 const EMPTY_RESULT: DryCompileResult = { problems: [], slotCounts: new Map() };
 
-/** The trial of the mesh before the change, if a problem could be older than the change. */
+/**
+ * Dry-compiles the mesh as it was before the change, but only if a problem could predate the
+ * change.
+ */
 async function dryCompileBefore(
   { current, put }: ProposedChange,
   now: DryCompileResult,

@@ -1,5 +1,6 @@
-// Changes of hosts' records, each with its line for the audit. Pure: the mesh computes them within its transaction. Undefined: there is no
-// such host. No line: nothing changes.
+// Computes changes to host records, each with its audit lines. Pure: Mesh runs them inside its
+// transaction. A result of undefined means that the host does not exist; no audit line means no
+// change.
 import type { HostRecord, HostSettings } from "../store/store.ts";
 
 export interface HostChange {
@@ -58,7 +59,7 @@ const labelsText = ({ labels = {} }: HostSettings): string =>
 const afterText = ({ removeAfterMs }: HostSettings): string =>
   removeAfterMs === undefined ? "never" : `${removeAfterMs / 1_000} s`;
 
-/** Where its workloads are reached from now on, unless an operator stated it. */
+/** Sets the host's primary address, unless an operator pinned its addresses. */
 export const setHostAddress = (name: string, address: string): ComputeHosts =>
   changing(name, (host) => {
     if (host.areAddressesPinned) return NOTHING;
@@ -67,7 +68,7 @@ export const setHostAddress = (name: string, address: string): ComputeHosts =>
     return { putHosts: [{ ...host, addresses }], what: [`host ${name} is at ${address}`] };
   });
 
-/** Where it is called beside its first address, and what of that other programs have. */
+/** Sets the host's additional addresses, and the declared ports that other programs have bound. */
 export const setOtherAddresses = (
   name: string,
   others: readonly string[],
@@ -90,7 +91,7 @@ export const setOtherAddresses = (
       : { putHosts: [{ ...host, addresses, taken: portConflicts }], what };
   });
 
-/** Which of its workloads' apps are ready, of those with a probe. */
+/** Sets which of the host's workloads with a probe are ready. */
 export const setReadyWorkloads = (name: string, ready: readonly string[]): ComputeHosts =>
   changing(name, (host) => {
     const before = host.ready ?? [];
@@ -105,7 +106,10 @@ export const setReadyWorkloads = (name: string, ready: readonly string[]): Compu
     return what.length === 0 ? NOTHING : { putHosts: [{ ...host, ready }], what };
   });
 
-/** `compute` gets the service accounts that it holds. */
+/**
+ * Replaces the host's service accounts with the result of `compute`, which receives the current
+ * ones.
+ */
 export const setServiceAccounts = (
   name: string,
   compute: (current: readonly string[]) => readonly string[],
@@ -124,7 +128,10 @@ export const setServiceAccounts = (
     return what.length === 0 ? NOTHING : { putHosts: [{ ...host, serviceAccounts }], what };
   });
 
-/** With an expired certificate that was issued then. Older ones no longer count. */
+/**
+ * Records that the host returned with an expired certificate issued at `issuedAtMs`. Older
+ * certificates are no longer accepted.
+ */
 export const recordHostReturn = (name: string, issuedAtMs: number, from: string): ComputeHosts =>
   changing(name, (host) => ({
     putHosts: [{ ...host, memberSinceMs: Math.max(host.memberSinceMs ?? 0, issuedAtMs) }],

@@ -1,5 +1,6 @@
-// Which hosts see the mesh's services and routes alike. One of them can stand for the others when all services must be compiled.
-// A host's outlook depends only on its gateways, and on those of its namespaces that have rules of their own.
+// Groups hosts by service scope: hosts that see the same services and routes. One host can
+// represent its group when all services must be compiled. The scope depends only on a host's
+// gateways, and on those of its namespaces that have their own rules.
 import { titleOf } from "../../agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -14,7 +15,7 @@ interface Reach {
   readonly parentRefs?: readonly { readonly namespace?: string }[];
 }
 
-/** Returns a function that gives equal texts for hosts of the same outlook. */
+/** Returns a function that yields the same key for hosts with the same service scope. */
 export function serviceScopeKeys(publication: Publication): (host: string) => string {
   const rules = publication.resources.filter(
     ({ kind }) => ROUTING_KINDS.has(kind) || kind === "Sidecar",
@@ -39,7 +40,7 @@ export function serviceScopeKeys(publication: Publication): (host: string) => st
   };
 }
 
-/** Stands for all namespaces. */
+/** Marker for all namespaces. */
 const ANY = "/any";
 
 /** The namespaces that may see a service differently from the others because of this rule. */
@@ -56,13 +57,19 @@ function viewersOf(rule: ResourceDocument): readonly string[] {
   return isPlain ? [] : [namespace, ...owners, ...(exportTo ?? [])];
 }
 
-/** Whether a host's own Workloads and policies need the document. A ServiceEntry that selects Workloads gives them ports. */
+/**
+ * Whether a host's own Workloads and policies depend on the document. A ServiceEntry that selects
+ * Workloads gives them ports.
+ */
 export const isLocal = (document: ResourceDocument): boolean =>
   document.kind === "ServiceEntry"
     ? isWide(document)
     : !ROUTING_KINDS.has(document.kind) && document.kind !== "Sidecar";
 
-/** Whether the problem is one of a Workload or of its policies, and so does not come from the services that are left out. */
+/**
+ * Whether the problem concerns a Workload or its policies, and so is not caused by the omitted
+ * services.
+ */
 export function isLocalProblem({ document = "" }: Problem): boolean {
   const [kind = ""] = document.split(" ", 1);
   return kind === "Workload" || POLICY_KINDS.has(kind);

@@ -1,5 +1,6 @@
-// Gathers what hosts report about themselves (readiness, addresses) into one version, so that churn costs one commit for many reports.
-// A lone report is committed at once. Each commit is followed by a pause in proportion to its duration.
+// Batches hosts' reports (readiness, addresses) into one config version, so that churn costs one
+// commit for many reports. A single report is committed at once. Each commit is followed by a pause
+// proportional to its duration.
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import type { HostRecord } from "../store/store.ts";
 import type { ComputeHosts, HostChange } from "./host-changes.ts";
@@ -7,15 +8,18 @@ import type { ComputeHosts, HostChange } from "./host-changes.ts";
 /** Reports take at most a quarter of the server's time, unless the pause reaches its bound. */
 const PAUSE_PER_WORK = 3;
 const PAUSE_MAX_MS = 100;
-/** The audit's author of a version with several hosts' reports. Each of its lines names its host. */
+/**
+ * The audit author of a version that batches several hosts' reports. Each audit line names its
+ * host.
+ */
 const SEVERAL_HOSTS = "host/*";
 
 export interface HostReportsDeps<Outcome> {
-  /** Runs the task when no other change is under way. */
+  /** Runs the task when no other change is in progress. */
   serialize(task: () => Promise<void>): Promise<void>;
   commit(who: string, compute: ComputeHosts): Promise<Outcome>;
   readonly clock: Clock;
-  /** Absent: no pauses, and only reports that wait for the same turn are gathered. */
+  /** Absent: no pauses. Only reports that queue behind the same change are batched. */
   readonly timers?: Timers | undefined;
 }
 
@@ -34,7 +38,10 @@ export class HostReports<Outcome extends { readonly ok: boolean }> {
     this.#deps = deps;
   }
 
-  /** Resolves with the outcome of the commit that holds the report. `compute` must not remove hosts. Rejects when the store is away. */
+  /**
+   * Resolves with the outcome of the commit that contains the report. `compute` must not remove
+   * hosts. Rejects if the store is unavailable.
+   */
   add(who: string, compute: ComputeHosts): Promise<Outcome> {
     const { serialize, clock, timers } = this.#deps;
     const outcome = Promise.withResolvers<Outcome>();
@@ -61,7 +68,10 @@ export class HostReports<Outcome extends { readonly ok: boolean }> {
     this.#freeAtMs = endMs + Math.min(PAUSE_MAX_MS, (endMs - startMs) * PAUSE_PER_WORK);
   }
 
-  /** Returns the reports that need a commit of their own: those of unknown hosts, or all if the commit is refused. */
+  /**
+   * Commits the reports as one batch. Returns those that need their own commit: reports of unknown
+   * hosts, or all if the batch is rejected.
+   */
   async #commitTogether(reports: readonly Report<Outcome>[]): Promise<readonly Report<Outcome>[]> {
     let unknown = new Set<Report<Outcome>>();
     const together = await this.#deps.commit(SEVERAL_HOSTS, (stored): HostChange => {

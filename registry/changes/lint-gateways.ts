@@ -1,4 +1,4 @@
-// Finds probable mistakes between Gateways, the rules that name them, and the hosts that serve them.
+// Lints Gateways, the routes that reference them, and the hosts that serve them.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import {
@@ -22,7 +22,10 @@ const MESH = "mesh";
 const qualifiedNameOf = ({ metadata }: ResourceDocument): string =>
   `${metadata.namespace}/${metadata.name}`;
 
-/** A VirtualService for a Gateway that is missing, or that has other hosts, gets no request there. */
+/**
+ * Warns about a VirtualService that would get no traffic because its Gateway is missing or serves
+ * other hosts.
+ */
 export function lintGatewayBindings(
   document: ResourceDocument,
   all: readonly ResourceDocument[],
@@ -41,7 +44,7 @@ export function lintGatewayBindings(
     const advice = meant === undefined ? "" : `: did you mean \`${meant}\`?`;
     return warn(`spec.gateways[${i}]`, `is ${name}, and there is no such Gateway${advice}`);
   });
-  // A host may be for callers within the mesh alone.
+  // A host may be meant only for clients inside the mesh.
   if (missing.length > 0 || names.length === 0 || names.includes(MESH)) return missing;
   const named = known.filter((one) => names.includes(qualifiedNameOf(one)));
   const offered = named.flatMap((one) => hostsFor(document.metadata.namespace, one));
@@ -67,7 +70,10 @@ const RULES = ["http", "tls", "tcp"] as const;
 const hasRules = ({ spec }: ResourceDocument, kind: (typeof RULES)[number]): boolean =>
   (spec as VirtualServiceSpec)[kind] !== undefined;
 
-/** Which rules of a VirtualService lead the server's clients: what passes on unread has nothing but a server name. */
+/**
+ * The kind of VirtualService rule that routes this server's traffic. TLS passthrough can be routed
+ * only by server name.
+ */
 function rulesFor({ port: { protocol }, tls }: GatewayServerSpec): (typeof RULES)[number] {
   if (isHttpProtocol(protocol)) return "http";
   if (!isTlsProtocol(protocol)) return "tcp";
@@ -75,7 +81,7 @@ function rulesFor({ port: { protocol }, tls }: GatewayServerSpec): (typeof RULES
   return isHttps(protocol) ? "http" : "tcp";
 }
 
-/** Of the Gateway's servers, as far as VirtualServices of the namespace may serve them. */
+/** The hosts of the Gateway's servers that VirtualServices in this namespace may route. */
 const hostsFor = (namespace: string, { metadata, spec }: ResourceDocument): string[] =>
   (spec as GatewaySpec).servers.flatMap(({ hosts }) =>
     hosts.map(readServerHost).flatMap(({ host, namespace: only }) => {
@@ -89,7 +95,10 @@ const isOffered = (host: string, namespace: string, offered: readonly string[]):
     offered.some((one) => one === name || wildcardMatches(one, name) || wildcardMatches(name, one)),
   );
 
-/** A Gateway of the Gateway API takes any host at the edge, unless labels say otherwise. */
+/**
+ * Warns about a Gateway API Gateway that no host serves. By default any gateway workload serves it,
+ * unless labels restrict that.
+ */
 export function lintListeners(
   document: ResourceDocument,
   workloads: readonly ResourceDocument[],

@@ -1,5 +1,5 @@
-// Finds probable mistakes in resources that the mesh accepts. A policy that is for no Workload has no effect, most often because of a
-// typing error.
+// Lints valid resources for probable mistakes. For example, a policy that selects no Workload has
+// no effect, usually because of a typo.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
@@ -18,7 +18,10 @@ import { lintGatewayBindings, lintListeners } from "./lint-gateways.ts";
 
 const LABELS_LISTED_MAX = 5;
 
-/** `titles`: the resources that somebody applies; `candidate`: the mesh with them. */
+/**
+ * Returns warnings for the applied resources, named by `titles`. The candidate is the mesh with
+ * those resources applied.
+ */
 export function lint(
   titles: readonly string[],
   { catalog, state }: Pick<Candidate, "catalog" | "state">,
@@ -43,7 +46,7 @@ export function lint(
   ];
 }
 
-/** What becomes of a kind of which no Workload has the labels. */
+/** By kind: the consequence when a selector matches no Workload. */
 const WITHOUT: { readonly [kind: string]: string } = {
   ServiceEntry: "finds no endpoint",
   Gateway: "is served by no host",
@@ -72,7 +75,10 @@ function unmatchedSelector(
   return [{ document: titleOf(document), path, reason, severity: "warning" }];
 }
 
-/** Members of a group stand as a Workload of its name. */
+/**
+ * Warns about a WorkloadGroup without members. A group's members appear as a Workload with the
+ * group's name.
+ */
 function memberless(document: ResourceDocument, workloads: readonly ResourceDocument[]): Problem[] {
   if (document.kind !== "WorkloadGroup") return [];
   const { namespace, name } = document.metadata;
@@ -97,7 +103,10 @@ const TARGETS: Readonly<Record<TargetRef["kind"], string>> = {
   GatewayClass: "GatewayClass of a Gateway",
 };
 
-/** A policy for a service that no Workload backs, or for a Gateway that is not there, guards nobody. */
+/**
+ * Warns about a policy without effect because it targets a service that no Workload backs, or a
+ * missing Gateway.
+ */
 function unknownTargets(
   document: ResourceDocument,
   all: readonly ResourceDocument[],
@@ -147,7 +156,7 @@ function targetsIn(document: ResourceDocument): readonly Pick<TargetRef, "kind" 
   }
 }
 
-/** Where it stands; empty: the document selects nothing by labels. */
+/** The selector's field path and labels. No labels: the document does not select by label. */
 function selectorOf({ kind, spec }: ResourceDocument): readonly [path: string, wanted: Labels] {
   const { selector, workloadSelector } = spec as {
     readonly selector?: { readonly matchLabels?: Labels };
@@ -159,7 +168,7 @@ function selectorOf({ kind, spec }: ResourceDocument): readonly [path: string, w
     : ["spec.selector.matchLabels", selector?.matchLabels ?? {}];
 }
 
-/** A WorkloadEntry has them in its spec, too. */
+/** A WorkloadEntry also has labels in its spec. */
 const labelsOf = ({ metadata, spec }: ResourceDocument): Labels => ({
   ...metadata.labels,
   ...(spec as { readonly labels?: Labels }).labels,

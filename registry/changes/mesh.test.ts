@@ -1,3 +1,4 @@
+// Tests how the config server validates, stores and distributes changes to resources and hosts.
 import { beforeEach, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { parseAllDocuments } from "yaml";
@@ -35,7 +36,9 @@ const example = (name: string): unknown[] =>
 const apply = (documents: readonly unknown[], isDryRun = false) =>
   mesh.apply({ documents, who: "ann", isDryRun });
 
-/** Without an address its sessions tell where it is. */
+/**
+ * Joins a host. With an empty `address`, the server learns the address from the host's sessions.
+ */
 async function join(host: string, serviceAccounts: readonly string[], address = "10.0.0.1") {
   const secretSha256 = `hash of ${host}`;
   const expiresAtMs = clock.wallMs() + 1000;
@@ -85,7 +88,7 @@ test("every example of the documentation is accepted after the workloads it is a
   expect(await apply(example("rollout"))).toMatchObject({ ok: true, value: { warnings } });
 });
 
-test("what the compiler refuses is not stored, and the answer names the resource and the field", async () => {
+test("a change that the compiler rejects is not stored, and the error names the resource and the field", async () => {
   const before = await store.position();
   const other = workload("other", ["vm-1"]);
   const sameUser = { ...other, spec: { ...other.spec, process: { user: "reviews" } } };
@@ -104,7 +107,7 @@ test("what the compiler refuses is not stored, and the answer names the resource
   expect((await store.state()).resources).toEqual([]);
 });
 
-test("what is probably not meant is accepted with a warning", async () => {
+test("an unjoined host and an unknown subset are accepted with warnings", async () => {
   const applied = await apply([
     workload("reviews", ["vm-1"]),
     {
@@ -166,7 +169,7 @@ test("a policy for a Gateway that is not there, or for a class outside the root 
   );
 });
 
-test("a Gateway that no host serves, and rules for one that is not there, are accepted with a warning", async () => {
+test("an unserved Gateway, and rules for a missing Gateway, are accepted with a warning", async () => {
   const apiVersion = "networking.istio.io/v1";
   const port = { number: 80, name: "http", protocol: "HTTP" };
   const gateway = (istio: string) => ({
@@ -238,7 +241,7 @@ test("rules for a host that their Gateway does not have are accepted with a warn
   expect(await reasons(["shop.example.com"], ["shop"], within)).toEqual([]);
 });
 
-test("rules of a kind that their Gateway's servers do not follow are accepted with a warning", async () => {
+test("rules of a kind that their Gateway's servers do not use are accepted with a warning", async () => {
   const apiVersion = "networking.istio.io/v1";
   const route = [{ destination: { host: "a.example.com" } }];
   const rules = {
@@ -266,7 +269,7 @@ test("rules of a kind that their Gateway's servers do not follow are accepted wi
   expect(await kindsUsed("TCP")).toEqual(["tcp"]);
 });
 
-test("a Gateway of the Gateway API that no host serves, and an HTTPRoute for none, are told when they are applied", async () => {
+test("an unserved Gateway API Gateway, and an HTTPRoute without its Gateway, are accepted with a warning", async () => {
   const apiVersion = "gateway.networking.k8s.io/v1";
   const metadata = { name: "public" };
   const listeners = [{ name: "http", port: 80, protocol: "HTTP" }];
@@ -368,7 +371,7 @@ test("a host is sent its own workloads and the policies of their namespaces, and
   expect(unitsOf("a").filter((unit) => unit.is === "endpoints")).toHaveLength(2);
 });
 
-test("a version has the same units after a restart", async () => {
+test("a version has the same config units after a restart", async () => {
   await join("a", ["default/web"]);
   await apply([workload("web", ["a"]), workload("api", ["a"]), workload("db", ["b"])]);
   const before = hub.latest?.unitsFor("a").map(({ hash }) => hash);
@@ -380,7 +383,7 @@ test("a version has the same units after a restart", async () => {
   expect(hub.latest?.unitsFor("a").map(({ hash }) => hash)).toEqual(before ?? []);
 });
 
-test("applies at the same time are all kept, each its own version", async () => {
+test("concurrent applies are all stored, each as its own version", async () => {
   const applied = await Promise.all(
     Array.from({ length: 20 }, (_, i) => apply([workload(`w${i}`, ["a"])])),
   );
@@ -390,7 +393,7 @@ test("applies at the same time are all kept, each its own version", async () => 
   expect((await store.state()).resources).toHaveLength(20);
 });
 
-test("another server's change between reading and writing is computed upon, not lost", async () => {
+test("a change is recomputed when another server commits between its read and its write", async () => {
   const commit = store.commit.bind(store);
   let isFirst = true;
   store.commit = async (change) => {
@@ -405,7 +408,7 @@ test("another server's change between reading and writing is computed upon, not 
   expect(applied).toMatchObject({ ok: true, value: { version: 2 } });
 });
 
-test("a host that moved is reached at its new address, unless its token stated one", async () => {
+test("a host keeps the address that its token pinned, even if it connects from another", async () => {
   await join("pinned", ["default/web"], "10.0.0.9");
   await apply([workload("web", ["pinned"])]);
   const before = await store.position();
@@ -414,7 +417,7 @@ test("a host that moved is reached at its new address, unless its token stated o
   expect((await store.host("pinned"))?.addresses).toEqual(["10.0.0.9"]);
 });
 
-test("an address whose store answer was lost is pushed once it is asked for again, and makes one version", async () => {
+test("an address change whose store reply was lost is pushed on retry, and makes one version", async () => {
   await join("mobile", ["default/web"], "");
   await apply([workload("web", ["mobile"])]);
   const before = await store.position();
@@ -431,7 +434,7 @@ test("an address whose store answer was lost is pushed once it is asked for agai
   expect((await store.position()).version).toBe(before.version + 1);
 });
 
-test("the audit tells who changed what", async () => {
+test("the audit records the operator and the change", async () => {
   await apply([workload("web", ["a"])]);
   const key = { apiVersion: "ironmesh.dev/v1", kind: "Workload", namespace: "default" };
   await mesh.remove({ ...key, name: "web" }, "bob");
@@ -441,7 +444,7 @@ test("the audit tells who changed what", async () => {
   ]);
 });
 
-test("a host that is removed takes its endpoints and its grant with it, and its name is free", async () => {
+test("removing a host removes its endpoints and its grant, and frees its name", async () => {
   await join("vm-1", ["default/reviews"], "10.0.0.1");
   await join("vm-2", ["default/reviews"], "10.0.0.2");
   await apply([workload("reviews", ["vm-1", "vm-2"])]);
@@ -470,10 +473,10 @@ test("a host that is removed takes its endpoints and its grant with it, and its 
     observedAddress: undefined,
   };
   expect((await mesh.join(use))[0]?.ok).toBe(true);
-  expect(endpoints()).toEqual(["vm-2"]); // it was granted nothing this time
+  expect(endpoints()).toEqual(["vm-2"]); // The new token granted no service account.
 });
 
-test("an older VirtualService keeps its host, whatever a newer one is called and whatever files say", async () => {
+test("the oldest VirtualService keeps its host, regardless of names and of timestamps in the files", async () => {
   await apply([workload("reviews", ["vm-1"])]);
   const rule = (name: string, timeout: string) => ({
     apiVersion: "networking.istio.io/v1",
@@ -503,7 +506,7 @@ test("an older VirtualService keeps its host, whatever a newer one is called and
   expect(await takenBy("z-old")).toEqual(["default/a-new"]);
 });
 
-test("a WorkloadGroup without members is accepted with a word on how hosts join it", async () => {
+test("a WorkloadGroup without members is accepted with a hint on how hosts join it", async () => {
   const group = {
     apiVersion: "networking.istio.io/v1",
     kind: "WorkloadGroup",

@@ -1,5 +1,6 @@
-// The mesh as the server knows it, and the only way to change it: read, compute, check, commit, publish. One change at a time
-// here, and compare-and-set in the store against other servers; so what agents get is what the store acknowledged.
+// The only write path to the mesh's state: read, compute, validate, commit, publish. Changes run
+// one at a time on each server, and commit by compare-and-set against other servers. So agents
+// receive only state that the store has acknowledged.
 
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { AppliedResource, ApplyResponse } from "../../agent/api/operator/operator-api.ts";
@@ -48,8 +49,11 @@ import { versionSkewProblems } from "./version-skew.ts";
 
 export const DOCUMENTS_PER_APPLY_MAX = 20_000;
 const CONFLICT_RETRIES_MAX = 32;
-/** With other servers, a commit is followed by a pause of this many times its duration. A server that lost the race needs that time
- *  to read and compute again; without it, the winner's next commit would always come first. */
+/**
+ * With several servers, each commit is followed by a pause of this many times its duration. A
+ * server that lost the race needs that time to reread and recompute. Otherwise the winner's next
+ * commit would always come first.
+ */
 const YIELD_PER_WORK = 2;
 const YIELD_MAX_MS = 1_000;
 
@@ -68,15 +72,22 @@ export interface ApplyRequest {
   readonly documents: readonly unknown[];
   readonly who: string;
   readonly isDryRun: boolean;
-  /** Store it although connected agents cannot enforce all of it: those refuse more than it says. */
+  /**
+   * Store the change even if connected agents cannot enforce all of it. Those agents fail closed.
+   */
   readonly isForced?: boolean;
   /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
   readonly check?: EditCheck | undefined;
   readonly isByWriter?: boolean;
-  /** For operators who may not read the headers of providers. The answer then does not depend on the values in `documents`, so it
-   *  confirms no guess. It needs a dry run, or a `check` that refuses the MeshConfig. */
+  /**
+   * For operators who may not read provider headers. The response then does not depend on the
+   * header values in `documents`, so it cannot confirm a guess. Requires a dry run, or a `check`
+   * that denies the MeshConfig.
+   */
   readonly ignoresProviderHeaders?: boolean;
-  /** The change that this one undoes. `documents` are then its earlier resources. */
+  /**
+   * The change that this one undoes. `documents` then holds the resources from before that change.
+   */
   readonly undoes?: RecordedChange | undefined;
 }
 
@@ -86,7 +97,7 @@ interface Change extends Partial<DiscoveredChange> {
   readonly putHosts: readonly HostRecord[];
   readonly removeHosts?: readonly string[];
   readonly what: readonly string[];
-  /** It makes a version and no line of the audit. */
+  /** Creates a version, but no audit line. */
   readonly isUnaudited?: boolean;
 }
 
@@ -122,17 +133,20 @@ export class Mesh {
     });
   }
 
-  /** Publishes what the store holds; to be called before agents are let in. What other servers write to it follows. */
+  /**
+   * Publishes the stored state, and from then on the changes of other servers. Call it before
+   * accepting agents.
+   */
   open(): Promise<void> {
     this.#deps.store.onForeignWrite(() => {
       this.#oneAtATime(() => this.#publishStored()).catch((cause: unknown) =>
-        this.#deps.log.error("another server's change is not published", { cause: String(cause) }),
+        this.#deps.log.error("failed to publish another server's change", { cause: String(cause) }),
       );
     });
     return this.#oneAtATime(() => this.#publishStored());
   }
 
-  /** All documents or none. `isDryRun` does everything but store it. */
+  /** Applies all documents or none. A dry run does everything except the commit. */
   apply(request: ApplyRequest): Promise<Result<ApplyResponse, Refusal>> {
     const checked = checkDocuments(request.documents);
     const { problems } = checked;
@@ -149,7 +163,7 @@ export class Mesh {
         const { earlier, deleted, lines } = undo.value;
         const before = storedAs(state.resources, documents.map(keyOf));
         const nowMs = this.#deps.clock.wallMs();
-        // A restored resource keeps its age, which decides between two rules for one thing.
+        // A restored resource retains its creation time, which decides between conflicting rules.
         const aged = withCreationTimes(documents, new Map([...earlier, ...before]), nowMs);
         const dated = withStatuses(aged, before, nowMs);
         const results: AppliedResource[] = dated.map((document) => ({
@@ -161,7 +175,8 @@ export class Mesh {
         const remove = deleted.map(keyOf);
         const edits = editsOf(state, put, remove);
         const refused = refusedEdits(request.check, edits, state);
-        // Warnings may quote the earlier resources of an undo, so its dry run needs the role too.
+        // Warnings may quote the earlier resources of an undo, so its dry run requires the role
+        // too.
         if (refused.length > 0 && (!request.isDryRun || request.undoes))
           return err({ code: "forbidden", problems: refused });
         const skewProblems = versionSkewProblems(
@@ -187,7 +202,9 @@ export class Mesh {
     );
   }
 
-  /** All that is wrong or doubtful with the documents, were they added to the mesh as it is. */
+  /**
+   * Returns the errors and warnings that applying the documents to the current mesh would produce.
+   */
   async validate(
     documents: readonly unknown[],
     options: Pick<ApplyRequest, "ignoresProviderHeaders"> = {},
@@ -214,7 +231,10 @@ export class Mesh {
     );
   }
 
-  /** Moves a Rollout on. `compute` sees it as it is stored at that moment; undefined: it stays as it is. */
+  /**
+   * Updates a Rollout's status. `compute` receives the currently stored Rollout and returns
+   * undefined for no change.
+   */
   updateRollout(
     name: string,
     who: string,
@@ -240,7 +260,10 @@ export class Mesh {
     );
   }
 
-  /** Resources and hosts in one transaction. `compute` is called again if another server's write came first. */
+  /**
+   * Changes resources and hosts in one transaction. `compute` is called again if another server
+   * commits first.
+   */
   change(
     by: { readonly who: string; readonly isDryRun: boolean },
     compute: (state: MeshState) => Change,
@@ -252,7 +275,7 @@ export class Mesh {
     );
   }
 
-  /** `what`: the audit's line. */
+  /** Stores a join token. `what` is the audit line. */
   addToken(token: TokenRecord, what: string): Promise<void> {
     return this.#oneAtATime(async () => {
       await this.#deps.store.addToken(token, what);
@@ -260,7 +283,7 @@ export class Mesh {
     });
   }
 
-  /** As Store.useTokens(). */
+  /** Redeems join tokens; see Store.useTokens(). */
   join(...uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]> {
     return this.#oneAtATime(async () => {
       const verdicts = await this.#deps.store.useTokens(uses);
@@ -269,7 +292,7 @@ export class Mesh {
     });
   }
 
-  /** Agents see nothing of it but a version, which the audit names. */
+  /** Changes operators, tokens or secrets, with an audit record. Agents see only a new version. */
   changeAccess<E extends string>(
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>> {
@@ -280,12 +303,15 @@ export class Mesh {
     });
   }
 
-  /** Resolves when all agents are told. Rejects when the store is away. */
+  /** Resolves once the change is published to agents. Rejects if the store is unavailable. */
   changeHosts(who: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
     return this.#oneAtATime(() => this.#changeHosts(who, compute));
   }
 
-  /** A host's report about itself. Several hosts' reports may share one version. Rejects when the store is away. */
+  /**
+   * Commits a host's report about itself. Several hosts' reports may share one version. Rejects if
+   * the store is unavailable.
+   */
   report(host: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
     return this.#reports.add(`host/${host}`, compute);
   }
@@ -299,23 +325,28 @@ export class Mesh {
     });
   }
 
-  /** It is a member no more: its grant, its endpoints and its session end, and its name is free. Certificates that it holds are good
-   *  at other hosts until they expire. */
+  /**
+   * Removes a host: its grant, endpoints and session end, and its name becomes free. Other hosts
+   * accept its certificates until they expire.
+   */
   removeHost(name: string, who: string): Promise<Result<ApplyResponse, Refusal>> {
     return this.changeHosts(who, removeHost(name));
   }
 
-  /** Rejects when the store is away. */
+  /** Sets a host's primary address. Rejects if the store is unavailable. */
   moveHost(name: string, address: string): Promise<void> {
     return this.#oneAtATime(async () => {
       const isThere = (await this.#deps.store.host(name))?.addresses[0] === address;
       if (isThere)
-        await this.#publishStored(); // its answer was lost
+        await this.#publishStored(); // an earlier commit succeeded, but its reply was lost
       else await this.#changeHosts(`host/${name}`, setHostAddress(name, address));
     });
   }
 
-  /** Stores a change of one source's part. `compute` sees the state of that moment; undefined: nothing changes. */
+  /**
+   * Stores a change to one source's discovered data. `compute` receives the current state and
+   * returns undefined for no change.
+   */
   discover(
     source: string,
     compute: (state: MeshState) => DiscoveredChange | undefined,
@@ -324,7 +355,7 @@ export class Mesh {
       this.#change({ who: source, isDryRun: false }, (state) => {
         const found = compute(state) ?? { putDiscovered: [], removeDiscovered: [] };
         const what = linesOfDiscovered(found);
-        // Tasks come and go all day, and would push the operators' changes out of the audit.
+        // Tasks change constantly, and would push operators' changes out of the audit log.
         const isUnaudited = source !== REGISTRY_SOURCE;
         const change = { put: [], remove: [], putHosts: [], ...found, what, isUnaudited };
         return ok({ change, results: [], titles: [], problems: [] });
@@ -374,7 +405,7 @@ export class Mesh {
         atMs,
       });
       if (!committed.ok) {
-        // Another server was faster. Agents get its change now, and this one is computed again.
+        // Another server committed first. Publish its change now, then recompute this one.
         await this.#publishStored();
         continue;
       }
@@ -393,7 +424,10 @@ export class Mesh {
     return sealEdits(editsOf(state, put, remove), { version: state.version + 1, atMs }, vault);
   }
 
-  /** A change must also fit the mesh without the pending step. Otherwise the server would refuse that step's undo. */
+  /**
+   * A change must also be valid without the pending adopt step. Otherwise the server would later
+   * reject that step's undo.
+   */
   async #blocksUndo(state: MeshState, computed: Computed): Promise<Refusal | undefined> {
     const { change } = computed;
     const undo = laterUndo(state, change);
@@ -407,7 +441,7 @@ export class Mesh {
     return { code, problems: [{ path: "", reason, severity: "error" }, ...problems] };
   }
 
-  /** What the mesh would be, or why it may not be that. */
+  /** Builds and validates the candidate for a change, or returns the reason to reject it. */
   async #plan(
     state: MeshState,
     { change, titles, problems, isByWriter = false }: Computed,
@@ -440,7 +474,7 @@ export class Mesh {
     return ok({ candidate, warnings, adopt: verdict.adopt });
   }
 
-  /** Why selected tasks have no identity. */
+  /** Warnings that explain why selected tasks have no identity. */
   taskWarnings(stored: MeshState): readonly Problem[] {
     return withAllWorkloads(stored).warnings;
   }
@@ -450,7 +484,7 @@ export class Mesh {
     if (candidate.ok) await this.#publish(candidate.value);
     else {
       const reasons = candidate.error.map(({ reason }) => reason);
-      this.#deps.log.error("stored resources contradict each other", { reasons });
+      this.#deps.log.error("stored resources conflict with each other", { reasons });
     }
   }
 
@@ -464,7 +498,7 @@ export class Mesh {
     const done = this.#serial.then(task);
     this.#serial = done.then(
       () => undefined,
-      () => undefined, // Its caller is told; the next change does not depend on it.
+      () => undefined, // The caller gets the error; the next change does not depend on it.
     );
     return done;
   }
@@ -473,7 +507,7 @@ export class Mesh {
 interface Computed {
   readonly change: Change;
   readonly results: readonly AppliedResource[];
-  /** Whose warnings the asker wants to know. */
+  /** The resources for which the client wants warnings. */
   readonly titles: readonly string[];
   readonly problems: readonly Problem[];
   readonly isByWriter?: boolean;
@@ -487,7 +521,10 @@ const storable = ({ isUnaudited, ...change }: Change) => ({
   removeDiscovered: change.removeDiscovered ?? [],
 });
 
-/** What an undo adds to an apply: the earlier resources by refOf(), those to delete, and a line for the audit. */
+/**
+ * The additions of an undo to an apply: the earlier resources by refOf(), the resources to delete,
+ * and an audit line.
+ */
 function undoPlan(undone: RecordedChange | undefined, state: MeshState) {
   const { pending = [], conflicts = [] } = undone ? undoStatus(undone.edits, state) : {};
   if (conflicts.length > 0) return err<Refusal>({ code: "changed_since", problems: conflicts });
@@ -506,7 +543,10 @@ function changeOf(
   return canonicalJson(before) === canonicalJson(now) ? "unchanged" : "configured";
 }
 
-/** Skipped kinds (Kubernetes) are warnings; everything else that is wrong refuses the whole. */
+/**
+ * Validates documents against their schemas. Skipped Kubernetes kinds produce warnings; any other
+ * problem is an error that rejects the whole apply.
+ */
 export function checkDocuments(values: readonly unknown[]): {
   readonly documents: readonly ResourceDocument[];
   readonly problems: readonly Problem[];

@@ -1,7 +1,8 @@
-// The names by which a rule can refer to services and to other rules. The trial's slice follows them (dry-compile-slice.ts).
+// Extracts the names by which a rule could refer to services and other rules. dry-compile-slice.ts
+// uses them to find what a change affects.
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 
-/** The hosts that an Istio rule is for, as it writes them. */
+/** The hosts of an Istio rule, as written. */
 export function hostsIn({ spec }: ResourceDocument): readonly string[] {
   const { host, hosts = [] } = spec as {
     readonly host?: string;
@@ -15,11 +16,14 @@ export function mentions(document: ResourceDocument, names: ReadonlySet<string>)
   return false;
 }
 
-/** Among a rule's words if it has the field `delegate`. No DNS label looks like it. */
+/** Marker among a rule's names if it has a `delegate` field. It cannot collide with a DNS label. */
 const DELEGATE = "/delegate";
 const namesCache = new WeakMap<ResourceDocument, ReadonlySet<string>>();
 
-/** The first label of the document's name, and of each part between slashes of each text in its spec. */
+/**
+ * The first DNS label of the document's name, and of every slash-separated part of every string in
+ * its spec.
+ */
 export function referencedNames(document: ResourceDocument): ReadonlySet<string> {
   const known = namesCache.get(document);
   if (known !== undefined) return known;

@@ -1,5 +1,5 @@
-// The resources before and after a change, for diffs and `meshctl undo` (record 92). They are compressed, encrypted and stored in the
-// change's transaction, beside its audit record.
+// Records the resources before and after each change, for diffs and `meshctl undo` (ADR 92). They
+// are compressed, encrypted and stored with the audit record in the change's transaction.
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import { canonicalJson, refOf, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -8,20 +8,29 @@ import type { Edit } from "../model/edits.ts";
 import { secretsOf } from "../model/redact.ts";
 import type { AuditRecord, MeshState, Store } from "../store/store.ts";
 
-/** Of one version, as JSON and as stored. A larger change is not kept, and cannot be undone. */
+/**
+ * Size limits per version, as JSON and as stored. A larger change is not recorded and cannot be
+ * undone.
+ */
 const JSON_CHARS_MAX = 2_000_000;
 const SEALED_CHARS_MAX = 64_000;
-/** A writer has just seen the values that its own change removed. Later the token may be in other hands. */
+/**
+ * How long a writer may restore secrets that its own change removed. It has just seen them, but
+ * later its token may be in other hands.
+ */
 export const OWN_SECRETS_MS = 3_600_000;
 
-/** As registry/ca/vault.ts. */
+/** See registry/ca/vault.ts. */
 export interface Sealing {
   seal(name: string, text: string): string;
   open(name: string, sealed: string): string | undefined;
 }
 
 export interface RecordedChange {
-  /** `VERSION-CHECK`. The check keeps a copied command from undoing the same version of another mesh, or of a restored store. */
+  /**
+   * `VERSION-CHECK`. The check prevents a copied command from undoing the same version of another
+   * mesh or of a restored store.
+   */
   readonly id: string;
   readonly version: number;
   /** At least one. */
@@ -34,7 +43,10 @@ type Pair = readonly [before: ResourceDocument | null, after: ResourceDocument |
 
 type Moment = Pick<AuditRecord, "version" | "atMs">;
 
-/** The time keeps a left-over text from opening for the same version of a store that began anew. */
+/**
+ * Includes the time, so that a leftover entry cannot be decrypted for the same version of a
+ * recreated store.
+ */
 const nameOf = ({ version, atMs }: Moment): string => `edits/${version}/${Math.floor(atMs)}`;
 
 /** The part of a resource that its author wrote, as canonical JSON. Empty: there is no such resource. */
@@ -44,7 +56,10 @@ function writtenJson(document: ResourceDocument | undefined): string {
   return canonicalJson({ ...document, metadata, status: undefined });
 }
 
-/** For Commit.sealedEdits. Undefined: the edits are too large, or there are none. A Rollout's next step is no edit. */
+/**
+ * Builds Commit.sealedEdits. Undefined: there are no edits, or they are too large. A Rollout's
+ * status change is not an edit.
+ */
 export function sealEdits(edits: readonly Edit[], at: Moment, vault: Sealing): string | undefined {
   const pairs = edits
     .filter(({ before, after }) => writtenJson(before) !== writtenJson(after))
@@ -55,7 +70,10 @@ export function sealEdits(edits: readonly Edit[], at: Moment, vault: Sealing): s
   return sealed.length > SEALED_CHARS_MAX ? undefined : sealed;
 }
 
-/** Undefined: the audit has no record of that version. Rejects if the store is away. */
+/**
+ * Reads a recorded change. Undefined: the audit log has no such version. Rejects if the store is
+ * unavailable.
+ */
 export async function readChange(
   version: number,
   {
@@ -80,8 +98,11 @@ export async function readChange(
   return { id: `${version}-${check}`, version, records, edits };
 }
 
-/** Compares a change with the stored resources. `pending`: the edits that are still in effect. `conflicts`: resources that are neither
- *  as the change found them nor as it left them. An undo would discard those later changes. */
+/**
+ * Compares a change with the stored resources. `pending` lists the edits that are still in effect.
+ * `conflicts` lists resources that match neither their state before nor after the change. An undo
+ * would discard those later changes.
+ */
 export function undoStatus(
   edits: readonly Edit[],
   { resources }: Pick<MeshState, "resources">,
@@ -102,8 +123,11 @@ export function undoStatus(
   return { pending, conflicts };
 }
 
-/** True if an undo would show this writer a secret of the past: every role can read a restored resource, and none can read its history.
- *  It ignores the stored resources, so that the answer confirms no guess. */
+/**
+ * True if an undo would reveal a past secret to this writer. Every role can read a restored
+ * resource, but none can read its history. The stored resources are ignored, so that the result
+ * cannot confirm a guess.
+ */
 export function revealsSecrets(
   { edits, records }: RecordedChange,
   who: string,

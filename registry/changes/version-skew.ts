@@ -1,4 +1,5 @@
-// Which connected agents cannot enforce what is to be applied. The operator decides: upgrade them, or store it all the same.
+// Finds connected agents that cannot enforce a change (version skew). The operator can upgrade them
+// or force the change.
 import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
@@ -8,7 +9,10 @@ import type { Hub } from "../push/hub.ts";
 const HOSTS_LISTED_MAX = 10;
 const FAIL_CLOSED = "they refuse more than the resource says until they are upgraded";
 
-/** `isForced`: told as warnings, with what those hosts are sent. */
+/**
+ * Returns errors. With `isForced` it returns warnings instead, which state how those hosts will
+ * behave.
+ */
 export const versionSkewProblems = (
   documents: readonly ResourceDocument[],
   hub: Hub,

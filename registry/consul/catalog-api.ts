@@ -1,5 +1,6 @@
-// Consul's catalog as far as we use it: who is there and healthy, and what we register ourselves. Answers are parsed at the door.
-// https://developer.hashicorp.com/consul/api-docs/catalog and /health
+// Typed client for Consul's catalog and health APIs: reads instances and their health, and
+// registers the mesh's own. Responses are validated on receipt. See
+// https://developer.hashicorp.com/consul/api-docs/catalog and /health.
 import * as z from "zod";
 import {
   type Blocking,
@@ -9,19 +10,19 @@ import {
   type Indexed,
 } from "./client.ts";
 
-/** One instance of a service with the state of its checks and its node's. */
+/** One service instance, with the combined status of its own and its node's checks. */
 export interface Instance {
   readonly node: string;
   readonly nodeAddress: string;
   readonly id: string;
-  /** Empty: its node's. */
+  /** Empty: use the node's address. */
   readonly address: string;
   readonly port: number;
   readonly tags: readonly string[];
   readonly meta: { readonly [name: string]: string };
-  /** Of its present status. */
+  /** The weight for its current status. */
   readonly weight: number;
-  /** The worst of all its checks; without any it is passing. */
+  /** The worst status of all its checks. Passing if it has none. */
   readonly status: "passing" | "warning" | "critical";
 }
 
@@ -95,19 +96,23 @@ export class ConsulCatalogApi {
     return response.value;
   }
 
-  /** Answers when the state of any check changed. */
+  /** Blocking query that returns when the state of any check changes. */
   async anyCheck(blocking: Blocking): Promise<Indexed<undefined>> {
     return this.#query(
       "watch checks",
       (consul) => consul.health.state.bind(consul.health) as unknown as Call,
-      // What the checks are is asked for by service; here only that they changed counts.
+      // The filter matches nothing, because only the index matters here. Checks are read per
+      // service.
       { state: "any", filter: 'CheckID == "ironmesh-none"' },
       () => undefined,
       blocking,
     );
   }
 
-  /** Answers when a node came, went or changed its address, which neither services nor checks tell. */
+  /**
+   * Blocking query that returns when a node is added, removed or readdressed. The service and check
+   * queries miss those changes.
+   */
   async anyNode(blocking: Blocking): Promise<Indexed<undefined>> {
     return this.#query(
       "watch nodes",
@@ -157,7 +162,10 @@ export class ConsulCatalogApi {
     }));
   }
 
-  /** Node, and on it a service or a check of the node; each replaces what had its name. */
+  /**
+   * Registers a node, optionally with a service or a node check. Each replaces an existing entry of
+   * the same name.
+   */
   async register(
     node: NodeRegistration,
     what: { readonly service?: ServiceRegistration; readonly check?: CheckRegistration },
@@ -176,7 +184,7 @@ export class ConsulCatalogApi {
     );
   }
 
-  /** Without a service: the node with all it has. */
+  /** Deregisters a service, or without `serviceId` the node and everything on it. */
   async deregister(node: string, serviceId?: string): Promise<void> {
     await this.#client.execute(
       "deregister from the catalog",

@@ -1,3 +1,4 @@
+// Tests the Consul client against a real Consul with ACLs and TLS.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -9,7 +10,7 @@ import { Cancel, ConsulClient, ConsulFailure, parseConsulUrl } from "./client.ts
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-consul-client-"));
 let consul: TestConsul;
 let rootPem: string;
-/** Of an authority that vouches for nothing here. */
+/** The root of a CA that signed nothing in this test. */
 let otherRootPem: string;
 
 beforeAll(async () => {
@@ -43,7 +44,7 @@ const failureOf = async (work: Promise<unknown>): Promise<ConsulFailure> => {
   throw cause;
 };
 
-test("https is verified: our root is believed, another is not, and nothing is sent to what is not believed", async () => {
+test("HTTPS is verified against the given CA, and nothing is sent to an untrusted server", async () => {
   const token = consul.managementToken;
   const url = consul.httpsUrl;
   const trusting = new ConsulClient({ url, token, caPem: rootPem });
@@ -59,7 +60,7 @@ test("https is verified: our root is believed, another is not, and nothing is se
   trusting.close();
 });
 
-test("a token that may not is told from a Consul that is away, and is in no message", async () => {
+test("a token without permission fails as denied, and appears in no message", async () => {
   const token = await consul.tokenFor("reader", 'key_prefix "" { policy = "read" }');
   const reader = as(token);
   const unknownToken = as("00000000-1111-2222-3333-444444444444");
@@ -76,7 +77,7 @@ test("a token that may not is told from a Consul that is away, and is in no mess
   }
 });
 
-test("a compare-and-set on another index writes nothing, and one on the right index tells the new one", async () => {
+test("a compare-and-set with a wrong index writes nothing, and a successful one returns the new index", async () => {
   const client = as(consul.managementToken);
   const made = await client.transact([{ verb: "cas", key: "cas/a", value: "1", index: 0 }]);
   expect(made).toBeGreaterThan(0);
@@ -99,7 +100,7 @@ test("one request reads several keys with the documented rights, and leaves out 
   expect((await failureOf(unknownToken.getKeys(["many/a"]))).is).toBe("refused");
 });
 
-test("a blocking query answers at the next change, and can be given up", async () => {
+test("a blocking query returns at the next change, and can be cancelled", async () => {
   const client = as(consul.managementToken);
   await client.putKey("block", "1");
   const { index = 0 } = await client.getKey("block");
@@ -113,7 +114,7 @@ test("a blocking query answers at the next change, and can be given up", async (
   expect((await givenUp).is).toBe("unreachable");
 });
 
-test("a lock is one session's until that ends, and what a `delete` session held goes with it", async () => {
+test("a lock belongs to one session, and a `delete` session's key is deleted when the session ends", async () => {
   const client = as(consul.managementToken);
   const options = { name: "test", ttlMs: 10_000, behavior: "delete" } as const;
   const [first, second] = [
@@ -129,7 +130,7 @@ test("a lock is one session's until that ends, and what a `delete` session held 
   await client.destroySession(second);
 });
 
-test("addresses with secrets, paths or other schemes are refused", () => {
+test("Consul addresses with credentials, paths or other schemes are rejected", () => {
   expect(parseConsulUrl("https://[::1]:8501")).toEqual({
     hostname: "::1",
     port: 8501,

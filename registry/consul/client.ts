@@ -1,17 +1,21 @@
-// Consul's HTTP API as far as we use it, through the npm `consul` client, with what that client leaves open decided here: a
-// timeout on every request, blocking queries that can be given up, failures in three kinds with the next action, no token in any
-// text. https://developer.hashicorp.com/consul/api-docs
+// Client for Consul's HTTP API (KV, sessions, transactions), built on the npm `consul` package.
+// Adds a timeout to every request, cancellable blocking queries, and three failure kinds with a
+// hint for the operator. No message contains the token. See
+// https://developer.hashicorp.com/consul/api-docs
 import { EventEmitter } from "node:events";
 import { Agent as HttpAgent } from "node:http";
 import { Agent as HttpsAgent } from "node:https";
 import Consul from "consul";
 
-/** A server without a leader holds a request for 7 s before it answers 500: ours ends first, and says the same. */
+/**
+ * A Consul server without a leader stalls a request for 7 s, then returns 500. This timeout fires
+ * first and reports the same failure.
+ */
 export const REQUEST_TIMEOUT_MS = 5_000;
-/** How long Consul may hold a blocking query; it adds up to a sixteenth of jitter. */
+/** Wait time of a blocking query. Consul adds up to a sixteenth as jitter. */
 export const BLOCKING_WAIT_MS = 30_000;
 const BLOCKING_TIMEOUT_MS = BLOCKING_WAIT_MS * (1 + 1 / 16) + REQUEST_TIMEOUT_MS;
-/** Operations of one transaction. */
+/** Limit on operations per transaction. */
 export const TRANSACTION_OPERATIONS_MAX = 64;
 const SOCKETS_MAX = 64;
 
@@ -23,11 +27,16 @@ export interface ConsulConfig {
   readonly caPem?: string | undefined;
 }
 
-/** `unreachable`: nobody answered, or a server that cannot reach its leader: what was asked may have been done all the same.
- *  `refused`: the token may not do this. `unexpected`: an answer that a Consul of our kind does not give. */
+/**
+ * A failed Consul request, of one of these kinds:
+ * - `unreachable`: no response, or the server has no leader. The request may still have taken
+ *   effect.
+ * - `refused`: the token lacks permission.
+ * - `unexpected`: a response that a supported Consul does not send.
+ */
 export class ConsulFailure extends Error {
   readonly is: "unreachable" | "refused" | "unexpected";
-  /** What the operator does next. */
+  /** A hint for the operator. */
   readonly next: string;
 
   constructor(is: ConsulFailure["is"], message: string, next: string) {
@@ -47,7 +56,7 @@ export interface Entry {
 
 export interface Indexed<T> {
   readonly value: T;
-  /** X-Consul-Index: what a blocking query is to wait beyond; undefined when the answer names none. */
+  /** X-Consul-Index, to pass to the next blocking query. Undefined if the response has none. */
   readonly index: number | undefined;
 }
 
@@ -56,7 +65,7 @@ export type KvOperation =
   | { readonly verb: "set"; readonly key: string; readonly value: string }
   | { readonly verb: "delete"; readonly key: string };
 
-/** Ends a blocking query that is under way. */
+/** Cancels a blocking query in progress. */
 export class Cancel {
   readonly emitter = Object.assign(new EventEmitter(), {
     includeResponse: true,
@@ -73,7 +82,7 @@ export class Cancel {
   }
 }
 
-/** What the package's own types leave out. */
+/** Types that the package's own declarations lack. */
 export type Options = Readonly<Record<string, unknown>>;
 export type Call = (options: Options) => Promise<unknown>;
 interface WireResponse {
@@ -83,7 +92,7 @@ interface WireResponse {
 }
 
 export class ConsulClient {
-  /** As given, for messages: it holds no secret. */
+  /** The configured URL, for messages. It contains no secret. */
   readonly url: string;
   readonly #consul: Consul;
   readonly #agent: HttpAgent | HttpsAgent;
@@ -106,13 +115,18 @@ export class ConsulClient {
     });
   }
 
-  /** `index`: blocks until the key changed beyond it, or BLOCKING_WAIT_MS. */
+  /**
+   * Reads one key. With `blocking`, waits until the key changes past that index, or for
+   * BLOCKING_WAIT_MS.
+   */
   getKey(key: string, blocking?: Blocking): Promise<Indexed<Entry | undefined>> {
     const { kv } = this.#consul;
     return this.#indexed("read", kv.get.bind(kv) as unknown as Call, { key }, blocking, entryOf);
   }
 
-  /** Every entry below a prefix. A token that may not read some is not told so: they are missing. */
+  /**
+   * Reads every entry under a prefix. Consul silently omits entries that the token may not read.
+   */
   getBelow(key: string, blocking?: Blocking): Promise<Indexed<readonly Entry[]>> {
     const { kv } = this.#consul;
     const options = { key, recurse: true };
@@ -142,7 +156,7 @@ export class ConsulClient {
     );
   }
 
-  /** Names only. */
+  /** Lists the key names under a prefix. */
   async keysBelow(key: string): Promise<readonly string[]> {
     const { kv } = this.#consul;
     try {
@@ -164,15 +178,21 @@ export class ConsulClient {
     });
   }
 
-  /** False: another session holds the lock, or its delay has not passed. A held lock's value may be written again. */
+  /**
+   * Acquires a lock and sets its value; the holder may call it again. False: another session holds
+   * the lock, or its lock delay has not passed.
+   */
   async acquire(key: string, value: string, session: string): Promise<boolean> {
     const { kv } = this.#consul;
     const options = { key, value, acquire: session };
-    // A refused lock is `undefined` here, not false.
+    // The package returns `undefined`, not false, if the lock is not acquired.
     return (await this.#plain("lock", kv.set.bind(kv) as unknown as Call, options)) === true;
   }
 
-  /** `ttlMs`: 10 s at least; Consul takes up to twice that to notice the end. `delete`: keys it holds go with it. */
+  /**
+   * Creates a session and returns its id. `ttlMs` must be at least 10 s; Consul takes up to twice
+   * that to expire it. With `delete`, its locked keys are deleted when it ends.
+   */
   async createSession(options: {
     readonly name: string;
     readonly ttlMs: number;
@@ -194,7 +214,7 @@ export class ConsulClient {
     return id;
   }
 
-  /** False: the session is over, and its locks with it. */
+  /** False: the session has expired, and its locks are lost. */
   async renewSession(id: string): Promise<boolean> {
     const { session } = this.#consul;
     try {
@@ -211,8 +231,10 @@ export class ConsulClient {
     await this.#plain("end a session", session.destroy.bind(session) as unknown as Call, { id });
   }
 
-  /** All operations or none; undefined: a `cas` found another index. At most TRANSACTION_OPERATIONS_MAX. Resolves to the index
-   *  of what they wrote. */
+  /**
+   * Runs up to TRANSACTION_OPERATIONS_MAX operations atomically and resolves with the index of the
+   * write. Undefined: a `cas` found a different index.
+   */
   async transact(operations: readonly KvOperation[]): Promise<number | undefined> {
     const body = operations.map((operation) => ({ KV: wireOf(operation) }));
     try {
@@ -222,10 +244,11 @@ export class ConsulClient {
         fieldOf(Array.isArray(results) ? results[0] : undefined, "KV"),
         "ModifyIndex",
       );
-      // One that only deletes writes nothing.
+      // A transaction that only deletes returns no index.
       return typeof index === "number" ? index : 0;
     } catch (cause) {
-      // Also when an ACL refuses one of the operations: the body tells.
+      // Consul also returns 409 when an ACL denies an operation. Only the body distinguishes the
+      // two.
       if (statusOf(cause) === 409 && !errorsOf(cause).some((what) => /denied/i.test(what)))
         return undefined;
       throw this.#failure("write in a transaction", cause);
@@ -236,12 +259,12 @@ export class ConsulClient {
     this.#agent.destroy();
   }
 
-  /** A call of the package that this file has no method for, with our timeout and our failures. */
+  /** Runs any other call of the package, with this client's timeout and failure mapping. */
   execute(what: string, pick: (consul: Consul) => Call, options: Options): Promise<unknown> {
     return this.#plain(what, pick(this.#consul), options);
   }
 
-  /** The same for reads, which may block. */
+  /** Like execute(), for reads, which may be blocking queries. */
   query<T>(
     what: string,
     pick: (consul: Consul) => Call,
@@ -324,12 +347,15 @@ export class ConsulClient {
 }
 
 export interface Blocking {
-  /** From the answer before; 0 asks at once. */
+  /** The index of the previous response. 0 returns immediately. */
   readonly index: number;
   readonly cancel: Cancel;
 }
 
-/** Throws in words for an address that is none. Userinfo, paths and queries are refused: a secret there would be logged. */
+/**
+ * Parses --consul-address, or throws with a hint. Rejects userinfo, paths and queries, because a
+ * secret there would be logged.
+ */
 export function parseConsulUrl(text: string): { hostname: string; port: number; protocol: string } {
   const url = URL.canParse(text) ? new URL(text) : undefined;
   const isPlain =
@@ -386,14 +412,14 @@ function statusOf(cause: unknown): number | undefined {
   return typeof status === "number" ? status : undefined;
 }
 
-/** What a refused transaction says of its operations; Consul's own words, without values. */
+/** Consul's per-operation error messages for a failed transaction. They contain no values. */
 function errorsOf(cause: unknown): readonly string[] {
   const response = cause instanceof Error && "response" in cause ? cause.response : undefined;
   const errors = fieldOf(fieldOf(response, "body"), "Errors");
   return Array.isArray(errors) ? errors.map((error) => String(fieldOf(error, "What"))) : [];
 }
 
-/** ECONNREFUSED and the like; never the request. */
+/** Describes a network error, such as ECONNREFUSED. Never includes the request. */
 function describeNetworkError(cause: unknown): string {
   if (cause instanceof Error && "isTimeout" in cause) return "no answer in time";
   const code = fieldOf(cause, "code");

@@ -1,14 +1,14 @@
-// Follows something in Consul by blocking queries, as its documentation asks: from index 0 at first, after every failure and when
-// the index goes backwards (a query that waits beyond the server's own index would learn nothing for its whole wait).
-// https://developer.hashicorp.com/consul/api-docs/features/blocking
+// Watches Consul with blocking queries. As its documentation requires, the index resets to 0 after
+// a failure and when it goes backwards. A query with an index beyond the server's would miss
+// changes for its whole wait. See https://developer.hashicorp.com/consul/api-docs/features/blocking
 import { Backoff } from "../../agent/base/backoff.ts";
 import type { Clock, Random, Timer, Timers } from "../../agent/base/clock.ts";
 import { type Blocking, Cancel, type ConsulFailure, type Indexed } from "./client.ts";
 
 const RETRY_BASE_MS = 200;
-/** A Consul that came back is noticed within this. */
+/** Maximum backoff, and so the delay before a recovered Consul is noticed. */
 const RETRY_MAX_MS = 2_000;
-/** An answer without an index cannot be waited beyond: it is asked for again after this. */
+/** Polling interval when a response has no index to block on. */
 const UNINDEXED_INTERVAL_MS = 1_000;
 
 export interface WatchDeps {
@@ -19,15 +19,21 @@ export interface WatchDeps {
 
 export interface Watched<T> {
   read(blocking: Blocking): Promise<Indexed<T>>;
-  /** An answer with another index than the last. The next question waits for it; a rejection counts as a failed answer. */
+  /**
+   * Called when the index has changed. The next query waits for it, and a rejection counts as a
+   * failed query.
+   */
   onValue(value: T): Promise<void> | void;
-  /** Each failed answer; the watch goes on. */
+  /** Called for each failed query. The watch continues. */
   onFailure(cause: ConsulFailure | Error): void;
-  /** Questions begin at least this far apart, so that what changes all the time costs a bounded number. */
+  /**
+   * Minimum interval between the starts of two queries, which bounds the load from constantly
+   * changing data.
+   */
   readonly intervalMinMs: number;
 }
 
-/** Runs until the returned function is called. */
+/** Starts a watch, which runs until the returned function is called. */
 export function watch<T>(watched: Watched<T>, deps: WatchDeps): () => void {
   const one = new Watch(watched, deps);
   void one.poll();
@@ -66,7 +72,7 @@ class Watch<T> {
     this.#cancel.cancel();
   }
 
-  /** Resolves to how long to wait before the next question. */
+  /** Runs one query and resolves with the delay before the next. */
   async #once(): Promise<number> {
     const { clock } = this.#deps;
     const startedMs = clock.nowMs();

@@ -1,3 +1,5 @@
+// Tests the automatic removal of hosts that stay disconnected, and its safeguards against mass
+// removal.
 import { expect, test } from "bun:test";
 import type { MemberReport } from "../../agent/api/session/gossip.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
@@ -67,7 +69,7 @@ class World {
   }
 }
 
-test("a host is removed after its own time and not before; one without a time stays", async () => {
+test("an absent host is removed after its timeout and not before; a host without a timeout stays", async () => {
   const world = new World("a", "b", "pet");
   world.connected = ["a"];
   expect(await world.pass(AFTER_MS)).toBe("a b pet");
@@ -76,7 +78,7 @@ test("a host is removed after its own time and not before; one without a time st
   expect(await world.pass(2 * HELD_MAX_MS)).toBe("a pet");
 });
 
-test("a return starts the time again, and a successor of the same name inherits none", async () => {
+test("a reconnect resets the absence timer, and a new host with the same name starts from zero", async () => {
   const world = new World("a", "b", "x", "y");
   world.connected = ["x", "y"];
   await world.pass(AFTER_MS - MINUTE_MS);
@@ -88,7 +90,7 @@ test("a return starts the time again, and a successor of the same name inherits 
   expect(await world.pass(2 * MINUTE_MS)).toBe("x y");
 });
 
-test("a host that another server sees, or that answers gossip, is not away", async () => {
+test("a host that is connected to another server, or alive in gossip, is not absent", async () => {
   const world = new World("a", "b", "c");
   world.connected = [];
   world.elsewhere = ["a"];
@@ -109,7 +111,7 @@ test("time in which the server stalled or could not reach its store does not cou
   expect(await world.pass(2 * MINUTE_MS)).toBe("a");
 });
 
-test("a server that has just started lets agents reconnect, however short their time", async () => {
+test("a server that has just started lets agents reconnect, however short their timeout", async () => {
   const world = new World("a");
   world.hosts = [{ ...hostOf("a"), removeAfterMs: 10_000 }];
   world.connected = [];
@@ -128,7 +130,7 @@ test("a server that is cut off removes no host, also while the hosts return one 
   expect(await world.pass(2 * MINUTE_MS)).toBe("a b c pet");
 });
 
-test("hosts that announced their shutdown are removed even if they are all", async () => {
+test("hosts that announced their shutdown are removed even when all hosts are absent", async () => {
   const world = new World("a", "b", "c", "d", "e");
   world.connected = [];
   world.pool = { a: "left", b: "left", c: "left" };
@@ -137,7 +139,7 @@ test("hosts that announced their shutdown are removed even if they are all", asy
   expect(await world.pass(AFTER_MS)).toBe("d e");
 });
 
-test("held hosts go when a new host needs the place, when an operator prunes, and when they could not return anyway", async () => {
+test("deferred removals happen when a new host needs the capacity, on prune, and after the maximum delay", async () => {
   const world = new World("a", "b", "c", "d", "e");
   world.connected = ["a", "d", "e"];
   await world.pass(MINUTE_MS);

@@ -1,11 +1,14 @@
-// Removes hosts that have been away for longer than their `removeAfterMs` (record 75).
+// Removes hosts that have been absent for longer than their `removeAfterMs` (ADR 75).
 //
-//   present --no server has its session, and gossip gets no answer--> away --removeAfterMs--> overdue --> removed
-//                                                                                               \--most hosts are away--> held
+//   present --no session on any server, no gossip reply--> absent --removeAfterMs--> overdue --> removed
+//                                                                                      \--most hosts are absent--> deferred
 //
-// A missing host and a server that cannot hear it look the same. So absence is counted in memory, on the monotonic clock, and only while
-// this server runs and reaches its store. Kubernetes' node controller and Eureka also stop evicting when most members go missing.
-// A host that announced its shutdown to the gossip pool proves no partition, so an orderly scale-in of any size is never held.
+// A server cannot distinguish a missing host from a network partition. So absence is counted in
+// memory, on the monotonic clock, and only while this server runs and reaches its store.
+// Kubernetes' node controller and Eureka also stop evicting when most members go missing.
+//
+// A host that announced its shutdown by gossip is no sign of a partition. So an orderly scale-in of
+// any size is never deferred.
 import type { MemberReport } from "../../agent/api/session/gossip.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -14,11 +17,13 @@ import { type ComputeHosts, removeHostsWhere } from "../changes/host-changes.ts"
 import type { HostRecord } from "../store/store.ts";
 
 export const ABSENCE_CHECK_MS = 2_000;
-/** A longer gap between two looks means that this server stalled, and may have lost its sessions. */
+/**
+ * A longer gap between two checks means that this server stalled, and may have lost its sessions.
+ */
 const STALL_MS = 15_000;
 /** After an outage no host is overdue for this long: an agent retries every 10 s, and may try other servers first. */
 export const RECONNECT_GRACE_MS = 60_000;
-/** The audit's name for the author of a removal. No operator can have it. */
+/** The audit author of these removals. No operator can have this name. */
 const AUTHOR = "server/absence";
 
 export interface AbsentHostsDeps {
@@ -53,13 +58,16 @@ export class AbsentHosts {
   #absences = new Map<string, Absence>();
   #checkedAtMs: number;
   #listeningSinceMs: number;
-  /** The last look at which most hosts were away. */
+  /** Time of the last check at which most hosts were absent. */
   #massAbsenceAtMs = Number.NEGATIVE_INFINITY;
   #isDeferralLogged = false;
   #isFailing = false;
   #timer: Timer | undefined;
 
-  /** `heldMaxMs`: after so long a host can no longer renew its certificate, so holding its removal protects nothing. */
+  /**
+   * `deferMaxMs`: after this long a host can no longer renew its certificate, so deferring its
+   * removal protects nothing.
+   */
   constructor(config: { readonly deferMaxMs: number }, deps: AbsentHostsDeps) {
     this.#deferMaxMs = config.deferMaxMs;
     this.#deps = deps;
@@ -80,26 +88,35 @@ export class AbsentHosts {
     this.#timer = undefined;
   }
 
-  /** Milliseconds up to the last look. Undefined: the host is present, or has no removal time. */
+  /**
+   * How long the host had been absent at the last check. Undefined: it is present, or has no
+   * removal time.
+   */
   absentMs(host: HostRecord): number | undefined {
     const sinceMs = this.#absences.get(keyOf(host))?.sinceMs;
     return sinceMs === undefined ? undefined : this.#checkedAtMs - sinceMs;
   }
 
-  /** Overdue hosts that stay because most hosts are away. */
+  /** Overdue hosts whose removal is deferred because most hosts are absent. */
   get deferred(): readonly HostRecord[] {
     return this.#deps.hosts().filter((host) => this.#isOverdue(host) && this.#isDeferred(host));
   }
 
-  /** Removes all overdue hosts, held or not. Returns their names. Rejects while the store is unreachable. */
+  /**
+   * Removes all overdue hosts, including deferred ones, and returns their names. Rejects while the
+   * store is unreachable.
+   */
   prune(who: string): Promise<readonly string[]> {
     return this.#remove(who, (host) => this.#isOverdue(host));
   }
 
-  /** Removes one overdue host that is in the way of a join, held or not: the one that has been away longest. False: there is none. */
+  /**
+   * Evicts the longest-absent overdue host that blocks a join, even a deferred one. False: there is
+   * none.
+   */
   async evictForJoin(blocksJoin: (host: HostRecord) => boolean): Promise<boolean> {
     let chosen: string | undefined;
-    // Chosen inside the change, so that hosts which join at the same time each get another seat.
+    // Chosen inside the transaction, so that concurrent joins each evict a different host.
     const choose: ComputeHosts = (hosts) => {
       const connected = new Set(this.#deps.connected());
       const [oldest] = hosts
@@ -157,7 +174,7 @@ export class AbsentHosts {
   #logDeferral(): void {
     const { length: hosts } = this.deferred;
     if (hosts > 0 && !this.#isDeferralLogged)
-      this.#deps.log.warn("most hosts are away; holding their removal", {
+      this.#deps.log.warn("most hosts are absent; deferring their removal", {
         hosts,
         next: "check this server's network; if the hosts are gone, run `meshctl host prune`",
       });
@@ -166,7 +183,7 @@ export class AbsentHosts {
 
   async #present(): Promise<ReadonlySet<string>> {
     const withSession = new Set([...(await this.#deps.seenByOthers()), ...this.#deps.connected()]);
-    // The pool's report costs time for each member.
+    // Skip the gossip report if possible, because its cost grows with the pool.
     if (this.#deps.hosts().every(({ name }) => withSession.has(name))) return withSession;
     const alive = this.#deps
       .members()
@@ -186,7 +203,10 @@ export class AbsentHosts {
     return isSettled && absentMs >= host.removeAfterMs;
   }
 
-  /** When a partition heals, hosts return one by one. Each gets its whole removal time again after the hold has ended. */
+  /**
+   * When a partition heals, hosts return one by one. So each gets its full removal time again after
+   * the mass absence ends.
+   */
   #isDeferred(host: HostRecord): boolean {
     const waitMs = Math.max(host.removeAfterMs ?? 0, RECONNECT_GRACE_MS);
     const isHopeless = (this.absentMs(host) ?? 0) >= this.#deferMaxMs;
@@ -197,7 +217,7 @@ export class AbsentHosts {
   async #remove(who: string, isDue: (host: HostRecord) => boolean): Promise<readonly string[]> {
     let names: readonly string[] = [];
     const changed = await this.#deps.changeHosts(who, (hosts) => {
-      const connected = new Set(this.#deps.connected()); // A host may have returned since the last look.
+      const connected = new Set(this.#deps.connected()); // A host may have returned since the last check.
       const change = removeHostsWhere((host) =>
         isDue(host) && !connected.has(host.name) ? this.#reason(host) : undefined,
       )(hosts);

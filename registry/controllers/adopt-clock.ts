@@ -1,5 +1,6 @@
-// The time that a pending step has left, on the monotonic clock. The stored deadline is on the wall clock, which may jump or differ between servers.
-// So it counts in full only for a step that the server finds at its start.
+// Tracks a pending adopt step's remaining time on the monotonic clock. The stored deadline is
+// wall-clock time, which may jump or differ between servers. So it is fully trusted only for a step
+// that was already pending at startup.
 import { isPendingPhase, undoAfterMs } from "../../agent/api/session/adoption.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import { PREPARES_MAX_MS } from "../model/adoption-steps.ts";
@@ -7,7 +8,10 @@ import type { StepRecord } from "../store/store.ts";
 
 /** A running server sees a new deadline within this time. */
 const SEES_WITHIN_MS = 1_000;
-/** Deadlines of the pending step's two phases. A reader with an older state must not replace the newer one. */
+/**
+ * Retains the deadlines of both phases of the pending step, so that a reader with older state
+ * cannot evict the newer one.
+ */
 const DEADLINES_MAX = 4;
 
 export class StepClock {
@@ -20,7 +24,10 @@ export class StepClock {
     if (found !== undefined) this.#startCountdown(found, Number.POSITIVE_INFINITY);
   }
 
-  /** 0: the step is overdue or has ended. The first call for a deadline starts its count. */
+  /**
+   * Time remaining; 0 if the step is overdue or has ended. The first call for a deadline starts its
+   * countdown.
+   */
   leftMs(step: StepRecord): number {
     if (!isPendingPhase(step.phase)) return 0;
     const dueAtMs = this.#dueAtMs.get(keyOf(step)) ?? this.#startCountdown(step, SEES_WITHIN_MS);

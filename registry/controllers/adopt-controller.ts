@@ -1,5 +1,5 @@
-// Starts, moves and ends the steps of `meshctl adopt --apply`. Every server undoes an overdue step, also after its own restart, because the
-// deadline is stored.
+// Starts, advances and ends the steps of `meshctl adopt --apply`. The deadline is stored, so any
+// server undoes an overdue step, even after a restart.
 
 import { sourceOf } from "../../agent/api/operator/discovered.ts";
 import { refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
@@ -65,7 +65,7 @@ export class AdoptController {
   #isUndoing = false;
   readonly #time: StepClock;
 
-  /** Call it after the mesh is opened. */
+  /** Construct it after Mesh.open(). */
   constructor(deps: AdoptControllerDeps) {
     this.#deps = deps;
     this.#time = new StepClock(deps.clock, this.#published);
@@ -88,7 +88,10 @@ export class AdoptController {
       .map((host) => viewOf(host, this.#time.leftMs(host.step)));
   }
 
-  /** Checks the step as `apply` would, then asks its host to prepare. No resource changes yet. */
+  /**
+   * Validates the step as `apply` would, then requests its host to prepare. No resource changes
+   * yet.
+   */
   async start(request: StepRequest, by: string): Promise<Result<StepView, StepRefusal>> {
     const { mesh, hub, store, clock } = this.#deps;
     const { put: given, remove: names, ...checks } = request;
@@ -139,7 +142,10 @@ export class AdoptController {
     });
   }
 
-  /** An operator's word. A confirmed step is kept only when its host has reached the server. */
+  /**
+   * Confirms or undoes a step for an operator. A confirmed step becomes permanent only once its
+   * host has reached the server.
+   */
   decide(id: string, action: "confirm" | "undo", by: string) {
     return this.#commit(by, id, ({ hosts }) => {
       const host = hosts.find((one): one is StepHost => one.step?.id === id);
@@ -147,7 +153,8 @@ export class AdoptController {
       const { phase, checks, notes } = host.step;
       if (!isPendingPhase(phase)) return `too late: ${stepTitle(checks)} is already ${phase}`;
       if (action === "undo") return undoStep(host, [`undone by ${by}`]);
-      // A confirmation turns the checks off. One that was meant for the previous step must not reach this one.
+      // Confirming disables the checks, so a confirmation meant for the previous step must not
+      // apply to this one.
       if (phase === "preparing")
         return `too early: ${stepTitle(checks)} is not applied yet; try it, then confirm it`;
       if (host.step.confirmedBy !== undefined) return NO_CHANGE;
@@ -156,7 +163,10 @@ export class AdoptController {
     });
   }
 
-  /** `from`: as the host's certificate proves it. A step that it has no part in counts as undone. */
+  /**
+   * Handles a host's report. `from` is the host name from its certificate. A step that does not
+   * involve the host is reported as undone.
+   */
   async onReport(from: string, report: StepReport): Promise<StepReportResponse> {
     const { store, clock } = this.#deps;
     if (report.event === "running") return this.#timeOf(report.id);
@@ -180,7 +190,7 @@ export class AdoptController {
     };
   }
 
-  /** Every agent asks once in a step, so the answer comes from memory. */
+  /** Every agent sends this query once per step, so it is served from memory. */
   #timeOf(id: string): StepReportResponse {
     const step = this.#published;
     if (step?.id !== id) return { phase: "undone", mayProceed: false };
@@ -188,7 +198,7 @@ export class AdoptController {
     return { phase: step.phase, mayProceed: false, leftMs };
   }
 
-  /** `compute` returns the change, or why there is none. */
+  /** `compute` returns the change, or the reason to reject it. */
   async #commit(
     who: string,
     id: string,

@@ -1,3 +1,5 @@
+// Tests how the server updates a host's stored address from its sessions, with rate limits and
+// clone detection.
 import { beforeEach, expect, test } from "bun:test";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
@@ -22,7 +24,7 @@ let versions: string[];
 let refused: string[];
 let isElsewhere: boolean;
 let isSilent: boolean;
-/** What the store answers to the next move, which it does not write. */
+/** If set, the store rejects the next address change with this error and writes nothing. */
 let storeError: Error | undefined;
 
 beforeEach(() => {
@@ -65,7 +67,7 @@ async function connect(
   await addresses.reconcile(active);
 }
 
-test("a host that moved is followed at once, a few times in a row", async () => {
+test("a host's new address is stored at once, several times in a row", async () => {
   await pass(RETURN_MS);
   for (const address of [B, A, "10.0.0.3", B]) {
     await connect(address);
@@ -74,7 +76,7 @@ test("a host that moved is followed at once, a few times in a row", async () => 
   expect(addresses.restless("a")).toBeUndefined();
 });
 
-test("a host that keeps changing its address keeps the old one, is told of, and is followed once it stays somewhere", async () => {
+test("a flapping host keeps its old address and is reported, until its address settles", async () => {
   await pass(RETURN_MS);
   const begunMs = clock.wallMs();
   for (let i = 0; i < 300; i++) {
@@ -92,7 +94,7 @@ test("a host that keeps changing its address keeps the old one, is told of, and 
   expect(addresses.restless("a")).toBeUndefined();
 });
 
-test("a host that moves each minute for an hour makes no more versions than its budget regains", async () => {
+test("a host that moves each minute for an hour makes no more versions than its rate limit allows", async () => {
   await pass(RETURN_MS);
   for (let minute = 0; minute < 60; minute++) {
     await connect(`10.0.1.${minute}`);
@@ -101,7 +103,7 @@ test("a host that moves each minute for an hour makes no more versions than its 
   expect(versions.length).toBeLessThanOrEqual(MOVES.burst + 3_600_000 / MOVES.refillMs);
 });
 
-test("an operator's address, loopback and a host that is none are left alone; a host without an address gets its first", async () => {
+test("a pinned address and a loopback session change nothing; a host without an address gets its first", async () => {
   stored = { addresses: [A], areAddressesPinned: true };
   await connect(B);
   stored = { addresses: [A], areAddressesPinned: false };
@@ -113,20 +115,21 @@ test("an operator's address, loopback and a host that is none are left alone; a 
   expect(versions).toEqual([B]);
 });
 
-test("an address that the store refused, or whose answer was lost, is mended without a new session", async () => {
+test("a failed or overwritten address update is repaired without a new session", async () => {
   await pass(RETURN_MS);
   storeError = new Error("no leader");
   await connect(B);
   expect(stored.addresses).toEqual([A]);
   await pass(CHECK_EVERY_MS);
   expect(stored.addresses).toEqual([B]);
-  // Another's address was written before its session was refused: what earlier servers did.
+  // Simulates an earlier server version, which stored another machine's address before denying its
+  // session.
   stored = { addresses: ["10.0.0.66"], areAddressesPinned: false };
   await pass(CHECK_EVERY_MS);
   expect(stored.addresses).toEqual([B]);
 });
 
-test("after a start of the server a host gets time to come back from where it was, unless the pool says that nobody is there", async () => {
+test("after a server start, a host gets time to return from its old address, unless gossip finds that address silent", async () => {
   await connect(B);
   await pass(RETURN_MS - 2_000);
   expect(versions).toEqual([]);
@@ -135,7 +138,7 @@ test("after a start of the server a host gets time to come back from where it wa
   expect(versions).toEqual([B]);
 });
 
-test("a copy that connects to another server is refused there, and its address is never stored", async () => {
+test("a clone that connects to another server is denied there, and its address is never stored", async () => {
   await pass(RETURN_MS);
   isElsewhere = true;
   await connect(B);
@@ -146,7 +149,7 @@ test("a copy that connects to another server is refused there, and its address i
   expect(versions).toEqual([]);
 });
 
-test("a host that moved from another server, which notices it late, is followed as soon as that one does", async () => {
+test("a host that moved from another server gets its new address once that server drops the old session", async () => {
   await pass(RETURN_MS);
   isElsewhere = true;
   await connect(B);
@@ -156,7 +159,7 @@ test("a host that moved from another server, which notices it late, is followed 
   expect([versions, refused]).toEqual([[B], []]);
 });
 
-test("an agent that starts again and calls from another address has not moved: the pool still speaks of the one before it", async () => {
+test("an agent that restarts and connects from another of its addresses has not moved, despite stale gossip", async () => {
   await pass(RETURN_MS);
   isSilent = true;
   await connect(B, [A, B]);
@@ -166,7 +169,7 @@ test("an agent that starts again and calls from another address has not moved: t
   expect(versions).toEqual([]);
 });
 
-test("a host that calls from another of its addresses has not moved, unless nobody answers at the stored one", async () => {
+test("a host that connects from another of its addresses has not moved, unless the stored one is silent", async () => {
   await pass(RETURN_MS);
   for (let i = 0; i < 20; i++)
     await connect(i % 2 === 0 ? "2001:db8::1" : B, [A, B, "2001:db8::1"]);

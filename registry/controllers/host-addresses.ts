@@ -1,9 +1,10 @@
-// Where hosts are reached, as their sessions show it. An address is stored only for a session that speaks for its host, and looked at
-// again and again, so that neither a lost answer of the store nor a machine that came and went leaves a wrong one behind.
+// Updates each host's stored address from the source address of its active session. It rechecks
+// periodically, so that neither a lost store reply nor a short-lived machine leaves a wrong address
+// behind.
 //
-//   at home --its session comes from elsewhere--> moving --nobody answers for it at the old address--> moved
-//                                                   \--moved too often: the old address is kept, until it has been at one for a while
-//                                                   \--another server has a session of it at the old address: this one is a copy's
+//   stable --session from another address--> moving --host is gone from the old address--> moved
+//                                              \--moved too often (flapping): the old address stays until it settles
+//                                              \--another server has its session at the old address: this one is a clone
 import type { SeenAt } from "../../agent/api/operator/operator-api.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
@@ -11,21 +12,33 @@ import type { Log } from "../../agent/base/log.ts";
 import type { Candidate } from "../push/clone-detector.ts";
 import type { HostRecord } from "../store/store.ts";
 
-/** Each move is a version that every agent gets. A failover or a new lease is one or a few. */
+/**
+ * Rate limit on moves, because each is a config version that every agent receives. A failover or
+ * new lease needs only a few.
+ */
 export const MOVES: Budget = { burst: 4, refillMs: 120_000 };
-/** A host that used up its moves has to be at an address for this long before it counts. */
+/** A host that exhausted its moves must stay at an address this long before it is stored. */
 export const SETTLED_MS = 30_000;
 export const CHECK_EVERY_MS = 2_000;
-/** After a start of this server every host gets this long to come back to it from where it was: a copy may be faster. */
+/**
+ * After startup, each host gets this long to reconnect from its stored address, because a clone may
+ * connect first.
+ */
 export const RETURN_MS = 15_000;
-/** How long another server may take to notice that a session of its own is dead (PING_INTERVAL_MS, twice) and to say so. */
+/**
+ * Time for another server to detect that one of its sessions is dead (twice PING_INTERVAL_MS) and
+ * publish that.
+ */
 export const ELSEWHERE_MS = 30_000;
 
-/** An agent that just started is heard of in the gossip pool after its session began: until then the pool's silence is about the one before it. */
+/**
+ * A new agent appears in the gossip pool only after its session starts. For this long, gossip
+ * silence may still concern its predecessor.
+ */
 export const POOLED_MS = 10_000;
 
 export interface ActiveSession extends Candidate {
-  /** Addresses that the machine says it has. */
+  /** The addresses that the machine reports as its own. */
   readonly ownAddresses: readonly string[];
 }
 
@@ -33,16 +46,19 @@ export interface HostAddressesDeps {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
-  /** Sessions that speak for their host now. */
+  /** The sessions that currently represent their hosts. */
   activeSessions(): Iterable<ActiveSession>;
   recordOf(host: string): Pick<HostRecord, "addresses" | "areAddressesPinned"> | undefined;
-  /** It is a copy of the host, which another server has a session with, at that address. */
+  /**
+   * Rejects a session as a clone of the host that another server is connected to at address
+   * `first`.
+   */
   refuse(copy: Candidate, first: string): void;
-  /** Stores it; rejects when the store is away. */
+  /** Stores the new address. Rejects if the store is unavailable. */
   move(host: string, address: string): Promise<void>;
-  /** Another server of this mesh has a session of the host. */
+  /** Whether another server has a session with the host. */
   isElsewhere(host: string): Promise<boolean>;
-  /** The gossip pool got no answer at the host's stored address. */
+  /** Whether gossip probes to the host's stored address get no reply. */
   isSilent(host: string): boolean;
 }
 
@@ -60,7 +76,7 @@ export class HostAddresses {
   readonly #startedMs: number;
   readonly #moving = new Map<string, PendingMove>();
   readonly #flapping = new Map<string, SeenAt>();
-  /** Session -> when it was first looked at, monotonic. */
+  /** When each session was first checked, on the monotonic clock. */
   readonly #sinceMs = new WeakMap<ActiveSession, number>();
   #timer: Timer | undefined;
   #isStopped = false;
@@ -77,21 +93,21 @@ export class HostAddresses {
     this.#timer?.cancel();
   }
 
-  /** Where a host that keeps changing its address was seen last. */
+  /** The last seen address of a host whose address is flapping. */
   restless(host: string): SeenAt | undefined {
     return this.#flapping.get(host);
   }
 
-  /** A session got its host's seat. Never rejects. */
+  /** Reconciles the stored address with an active session. Never rejects. */
   async reconcile(session: ActiveSession): Promise<void> {
     const moving = this.#movingOf(session);
     if (moving === undefined) return;
     try {
       await this.#settle(moving);
     } catch (cause) {
-      // Looked at again: what the store did with it shows then.
+      // The next check retries, and shows whether the write took effect.
       if (!moving.isFailureLogged)
-        this.#deps.log.warn("a host's new address is not stored yet", {
+        this.#deps.log.warn("failed to store a host's new address; will retry", {
           host: session.host,
           address: moving.to,
           cause: cause instanceof Error ? cause.message : String(cause),
@@ -100,7 +116,7 @@ export class HostAddresses {
     }
   }
 
-  /** Undefined: the host is where the store says. */
+  /** The pending move of the session's host. Undefined: the stored address is correct. */
   #movingOf(session: ActiveSession): PendingMove | undefined {
     const { host, remoteAddress } = session;
     const record = this.#deps.recordOf(host);
@@ -110,7 +126,8 @@ export class HostAddresses {
       record === undefined ||
       record.areAddressesPinned ||
       stored === remoteAddress ||
-      // It called from another of its addresses. Where nobody answers at the stored one, the other counts.
+      // The host connected from another of its own addresses. That one is used only if the stored
+      // address is unreachable.
       (session.ownAddresses.includes(stored) && !this.#isUnreachable(session));
     if (isUnchanged) {
       this.#moving.delete(host);
@@ -124,7 +141,10 @@ export class HostAddresses {
     return moving;
   }
 
-  /** Whether nobody answers at the stored address though this session's agent had time to. */
+  /**
+   * Whether the stored address is unreachable by gossip, although this session's agent has had time
+   * to join the pool.
+   */
   #isUnreachable(session: ActiveSession): boolean {
     const sinceMs = this.#sinceMs.get(session) ?? this.#nowMs;
     this.#sinceMs.set(session, sinceMs);
@@ -135,7 +155,7 @@ export class HostAddresses {
     const { host } = moving.session;
     const stored = this.#storedAddress(host);
     if (stored !== undefined && !(await this.#hasLeft(moving, stored))) return;
-    // Others may have changed it while this asked.
+    // The state may have changed during the await.
     if (this.#moving.get(host) !== moving || this.#storedAddress(host) !== stored) return;
     const restless = this.#flapping.get(host);
     const isSettled = restless === undefined || this.#nowMs - moving.sinceMs >= SETTLED_MS;
@@ -148,7 +168,7 @@ export class HostAddresses {
     this.#flapping.delete(host);
   }
 
-  /** Whether no other machine answers for the host where it was. */
+  /** Whether no other machine is running as this host at the stored address. */
   async #hasLeft({ session, sinceMs }: PendingMove, stored: string): Promise<boolean> {
     if (this.#deps.isSilent(session.host)) return true;
     if (this.#nowMs - this.#startedMs < RETURN_MS) return false;
@@ -163,7 +183,7 @@ export class HostAddresses {
     before: SeenAt | undefined,
   ): void {
     if (before === undefined) {
-      this.#deps.log.warn("a host keeps changing its address: the old one is kept", {
+      this.#deps.log.warn("host address is flapping; keeping the old address", {
         host: session.host,
         kept: stored,
         seen: to,

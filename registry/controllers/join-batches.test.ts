@@ -1,3 +1,4 @@
+// Tests the batching of concurrent joins into shared commits.
 import { expect, test } from "bun:test";
 import { err } from "../../agent/base/result.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";

@@ -1,26 +1,29 @@
-// Gathers joins into batches, so that a burst costs one commit and one version for many hosts (record 85). A lone join is committed at
-// once. Each join has its own verdict.
+// Batches joins, so that a burst costs one commit and one config version for many hosts (ADR 85). A
+// single join is committed at once. Each join gets its own verdict.
 
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
 import type { JoinVerdict, TokenUse } from "../store/store.ts";
 
-/** The pause after a batch of several joins is this multiple of its duration, so other changes get their turn. */
+/**
+ * The pause after a batch of several joins is this multiple of its duration, so that other changes
+ * can run.
+ */
 const PAUSE_PER_WORK = 3;
 const PAUSE_MIN_MS = 100;
 const PAUSE_MAX_MS = 500;
 /** Each version is pushed to all agents after the commit. Without this pause the pushes would leave no time for the next hosts' handshakes. */
 const PAUSE_MS_PER_SESSION = 0.8;
 const SESSIONS_PAUSE_MAX_MS = 800;
-/** Lone joins that no pause follows. */
+/** Allowance of single joins that are not followed by a pause. */
 const UNPAUSED: Budget = { burst: 8, refillMs: 250 };
 /** Bounds the time for which one transaction blocks the server. */
 const BATCH_MAX = 256;
 
 export interface JoinBatchesDeps {
-  /** Stores and publishes them. Returns a verdict for each. */
+  /** Stores and publishes the joins. Returns a verdict for each. */
   commit(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]>;
-  /** Of connected agents. Absent: none. */
+  /** The number of connected agents. Absent: 0. */
   sessionCount?(): number;
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
@@ -34,7 +37,7 @@ interface Waiting {
 
 export class JoinBatches {
   readonly #deps: JoinBatchesDeps;
-  /** The listener's limit of connections bounds it. */
+  /** Bounded by the listener's connection limit. */
   readonly #waiting: Waiting[] = [];
   readonly #unpaused: KeyedRateLimiter;
   #isBusy = false;
@@ -44,7 +47,10 @@ export class JoinBatches {
     this.#unpaused = new KeyedRateLimiter(UNPAUSED, deps.clock);
   }
 
-  /** `creator`: of the token. A batch has one, because the audit names one author for a version. Rejects when the store is away. */
+  /**
+   * Queues a join. `creator` is the token's creator; each commit has only one, because a version
+   * has one audit author. Rejects if the store is unavailable.
+   */
   add(use: TokenUse, creator: string): Promise<JoinVerdict> {
     const verdict = Promise.withResolvers<JoinVerdict>();
     this.#waiting.push({ use, creator, verdict });
@@ -61,7 +67,8 @@ export class JoinBatches {
     for (const creator of new Set(batch.map((one) => one.creator)))
       await this.#commit(batch.filter((one) => one.creator === creator));
     if (batch.length === 1 && this.#unpaused.take("") === 0) return this.#commitWaiting();
-    // After a lone join the pause is short. It lets the joins that arrived meanwhile form a batch.
+    // The pause after a single join is short. It lets the joins that arrived meanwhile form a
+    // batch.
     const [minMs, maxMs] = batch.length === 1 ? [0, PAUSE_MIN_MS] : [PAUSE_MIN_MS, PAUSE_MAX_MS];
     const pauseMs = Math.min(maxMs, Math.max(minMs, (clock.nowMs() - startMs) * PAUSE_PER_WORK));
     const pushMs = (this.#deps.sessionCount?.() ?? 0) * PAUSE_MS_PER_SESSION;

@@ -1,4 +1,5 @@
-// Rollouts as config servers move them, over one store, by what hosts tell.
+// Tests how config servers that share one store advance Rollouts, based on the figures that hosts
+// report.
 import { beforeEach, describe, expect, test } from "bun:test";
 import type { RolloutFigures, RolloutStatus } from "../../agent/api/ironmesh/rollout-status.ts";
 import { readResources } from "../../agent/api/read-yaml.ts";
@@ -52,10 +53,10 @@ const group = (requests: number, { failed = 0, ms = 20 } = {}): number[] => {
 
 let clock: VirtualClock;
 let store: SqliteStore;
-/** The board on which servers show each other their counts. */
+/** The counts that each server publishes for the other servers. */
 let published: Map<Server, string>;
 
-/** A config server and its agents, which tell again and again. */
+/** A config server and its agents, which repeat their reports. */
 class Server {
   readonly mesh: Mesh;
   readonly controller: RolloutController;
@@ -110,7 +111,9 @@ class Server {
   }
 }
 
-/** Second by second, each until what the servers began is done. */
+/**
+ * Advances the clock second by second, and lets the servers finish their pending work after each.
+ */
 async function pass(ms: number): Promise<void> {
   for (let left = ms; left > 0; left -= 1_000) {
     clock.pass(Math.min(left, 1_000));
@@ -132,21 +135,21 @@ beforeEach(async () => {
 const GOOD = { before: group(900), now: group(100) };
 
 describe("a rollout", () => {
-  test("goes on when its time is over and enough requests were good, until all are the new version's", async () => {
+  test("advances after the step's duration and enough good requests, until the new version has all traffic", async () => {
     expect(server.status).toMatchObject({ phase: "running", weight: 10 });
     server.report("vm1", GOOD);
     await pass(58_000);
     expect(server.status.weight).toBe(10);
     await pass(3_000);
     expect(server.status).toMatchObject({ phase: "running", weight: 50 });
-    await pass(61_000); // what was told is of the step before
+    await pass(61_000); // The last report is for the previous step.
     expect(server.status.weight).toBe(50);
     server.report("vm1", GOOD);
     await pass(1_000);
     expect(server.status).toMatchObject({ phase: "done", weight: 100 });
   });
 
-  test("waits for requests, as many as all connected hosts together have sent", async () => {
+  test("waits until the connected hosts together have reported enough requests", async () => {
     const half = { before: group(450), now: group(50) };
     server.report("vm1", half);
     await pass(100_000);
@@ -166,7 +169,7 @@ describe("a rollout", () => {
     ["fails more", { before: group(900), now: group(100, { failed: 20 }) }, "it failed more"],
     ["is slower", { before: group(900), now: group(100, { ms: 60 }) }, "it was slower"],
     ["was stopped by one agent", { ...GOOD, isStopped: true }, "the agent of vm1 saw it do worse"],
-  ])("returns at once when the new version %s", async (_what, figures, reason) => {
+  ])("rolls back at once when the new version %s", async (_what, figures, reason) => {
     server.report("vm1", figures);
     await pass(1_000);
     expect(server.status).toMatchObject({ phase: "returned", weight: 0 });
@@ -175,7 +178,7 @@ describe("a rollout", () => {
     expect(server.status.weight).toBe(0);
   });
 
-  test("stands as it is when it is applied again, and begins anew when it is changed", async () => {
+  test("keeps its status when it is applied again, and restarts when it is changed", async () => {
     server.report("vm1", GOOD);
     await pass(61_000);
     const before = server.status;
@@ -191,7 +194,7 @@ describe("a rollout", () => {
     expect(server.status.sinceMs).toBeGreaterThan(before.sinceMs);
   });
 
-  test("waits when agents fall silent, and says so", async () => {
+  test("waits when agents stop reporting, and shows the reason", async () => {
     server.report("vm1", GOOD);
     await pass(20_000);
     server.connectedHosts = [];
@@ -205,7 +208,7 @@ describe("a rollout", () => {
     expect(server.status.weight).toBe(10);
   });
 
-  test("is judged by what it did of late, too", async () => {
+  test("is also evaluated on its recent requests alone", async () => {
     await server.apply("  stepDuration: 24h");
     for (let hour = 1; hour <= 20; hour++) {
       server.report("vm1", { before: group(90_000 * hour), now: group(10_000 * hour) });
@@ -226,7 +229,7 @@ describe("a rollout", () => {
     expect(server.status.weight).toBe(50);
   });
 
-  test("what a host tells of other rollouts is not kept", async () => {
+  test("ignores a host's figures for unknown rollouts", async () => {
     server.report("vm1", { ...GOOD, name: "default/made-up" });
     await pass(2_000);
     expect(published.get(server)).toContain('"rollouts":[]');
@@ -235,7 +238,7 @@ describe("a rollout", () => {
     expect(published.get(server)).toContain(NAME);
   });
 
-  test("several servers see the sum of their agents, and one of them takes the step", async () => {
+  test("is evaluated on the sum over all servers, and one server takes the step", async () => {
     const other = new Server();
     await other.mesh.open();
     const third = { before: group(300), now: group(40) };
@@ -244,14 +247,14 @@ describe("a rollout", () => {
     await pass(100_000);
     for (const one of [server, other])
       expect(one.controller.views()).toMatchObject([{ weight: 10, now: { requests: 80 } }]);
-    other.report("vm1", third); // it calls that one now
+    other.report("vm1", third); // The host has moved to the other server.
     server.connectedHosts = [];
     other.report("vm2", { before: group(600), now: group(80) });
     await pass(2_000);
     expect((await store.audit(9)).filter(({ who }) => who === "rollout")).toHaveLength(1);
   });
 
-  test("a server that restarts takes no step before agents had time to tell it all", async () => {
+  test("takes no step after a server restart until agents have had time to report", async () => {
     server.report("vm1", GOOD);
     server.report("vm2", { now: group(100, { failed: 3 }) });
     await pass(55_000);
@@ -267,7 +270,7 @@ describe("a rollout", () => {
     expect(restarted.status).toMatchObject({ phase: "returned" });
   });
 
-  test("takes one step when several servers see the same, and goes on after a restart", async () => {
+  test("takes one step when several servers see the same figures, and continues after a restart", async () => {
     const other = new Server();
     await other.mesh.open();
     for (const one of [server, other]) one.report("vm1", GOOD);
@@ -289,7 +292,7 @@ describe("an operator", () => {
       return next.ok ? next.value : undefined;
     });
 
-  test("pauses it, which a bad version does not outlive, and promotes it", async () => {
+  test("pauses and promotes a rollout, and a paused rollout still rolls back", async () => {
     await act("pause");
     server.report("vm1", GOOD);
     await pass(100_000);
@@ -304,7 +307,7 @@ describe("an operator", () => {
     expect(server.status).toMatchObject({ phase: "running", weight: 10 });
   });
 
-  test("aborts it", async () => {
+  test("aborts a rollout", async () => {
     await act("abort");
     expect(server.status).toMatchObject({ phase: "returned", reason: "aborted by ann at 10 %" });
   });

@@ -1,5 +1,6 @@
-// Moves Rollouts by what agents tell of them. Several servers may do so at once: each sees the sum of all, and each step is computed from the
-// stored status in one commit, so one of them takes it. A server that restarts is told everything again.
+// Advances Rollouts from the request counts that agents report. Several servers may run this at
+// once. Each sees the total of all servers, and computes a step from the stored status in one
+// commit, so only one applies it. Agents resend their counts to a restarted server.
 
 import type {
   RolloutReport,
@@ -26,7 +27,7 @@ import { serverNote } from "../push/rollout-message.ts";
 import type { Store } from "../store/store.ts";
 
 const CHECK_MS = 1_000;
-/** After a start agents get this long to come back and tell before a step is taken. */
+/** After startup, agents get this long to reconnect and report before a Rollout advances. */
 const RETURN_MS = 15_000;
 
 export interface RolloutControllerDeps {
@@ -53,7 +54,7 @@ export class RolloutController {
   readonly #deps: RolloutControllerDeps;
   readonly #sums = new RolloutSums();
   readonly #startedMs: number;
-  /** Of this run, among the mesh's servers. */
+  /** Identifies this server process among the mesh's servers. */
   readonly #id = crypto.randomUUID();
   #timer: Timer;
   #published: Publication | undefined;
@@ -68,7 +69,7 @@ export class RolloutController {
   }
 
   onReport(host: string, { rollouts }: RolloutReport): void {
-    // Names that hosts make up must not be kept.
+    // Drop unknown names, so that hosts cannot fill memory with invented ones.
     const known = rollouts.filter(({ name, sinceMs }) =>
       this.#stored.some((one) => one.name === name && one.status.sinceMs === sinceMs),
     );
@@ -79,7 +80,7 @@ export class RolloutController {
     this.#timer.cancel();
   }
 
-  /** Of all hosts of the mesh, since the step began. */
+  /** Returns a function that gives a Rollout's mesh-wide counts since its step began. */
   #seen(): (one: Stored) => RolloutCounts {
     const { hub, clock } = this.#deps;
     const own = this.#sums.own(hub.connectedHosts, clock.nowMs());
@@ -142,7 +143,7 @@ export class RolloutController {
     } catch (cause) {
       const text = String(cause);
       if (text !== this.#lastError)
-        this.#deps.log.warn("rollouts stay as they are until the store answers", { cause: text });
+        this.#deps.log.warn("cannot advance rollouts; waiting for the store", { cause: text });
       this.#lastError = text;
     } finally {
       this.#isMoving = false;
@@ -162,20 +163,20 @@ export class RolloutController {
     const { name, document, status, knownSinceMs } = one;
     const { mesh, clock, log } = this.#deps;
     const nowMs = clock.wallMs();
-    // A clock that was set back must not hold a step up.
+    // A wall clock that was set back must not delay a step.
     const lastedMs = Math.max(nowMs - status.sinceMs, clock.nowMs() - knownSinceMs);
     const isComplete = clock.nowMs() - this.#startedMs >= RETURN_MS;
     const next = advance(readRollout(document), status, seen, { nowMs, lastedMs, isComplete });
     if (next === undefined) return;
-    // The counts are void for another step, which another server or an operator may have begun.
+    // The counts are invalid if another server or an operator has started a different step.
     let isOurs = false;
     const moved = await mesh.updateRollout(name, "rollout", (_spec, stored) => {
       isOurs = stored.sinceMs === status.sinceMs && stored.phase === status.phase;
       return isOurs ? next : undefined;
     });
     const { phase, weight, reason } = next;
-    if (!moved.ok) log.warn("rollout not moved", { rollout: name, code: moved.error.code });
-    else if (isOurs) log.info("rollout moved", { rollout: name, phase, weight, reason });
+    if (!moved.ok) log.warn("failed to advance rollout", { rollout: name, code: moved.error.code });
+    else if (isOurs) log.info("rollout advanced", { rollout: name, phase, weight, reason });
   }
 }
 

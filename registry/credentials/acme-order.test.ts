@@ -1,4 +1,5 @@
-// An authority that means ill, or has lost its way: what comes of it is a refusal with its reason, in bounded time and memory.
+// Tests ACME orders against a hostile or broken ACME server. Each must fail with a reason, in
+// bounded time and memory.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createServer, type Server } from "node:https";
 import type { AddressInfo } from "node:net";
@@ -13,7 +14,7 @@ interface StubResponse {
 let server: Server;
 let url: string;
 let roots: string;
-/** By path. */
+/** The ACME server's responses, by path. */
 let responses: Record<string, StubResponse>;
 let published: string[];
 
@@ -79,19 +80,19 @@ const order = async () => {
   return refused as { readonly message: string; readonly retryAfterMs?: number };
 };
 
-test("its terms are told, and why it refuses a host", async () => {
+test("the ACME server's terms and its reason for rejecting a host are reported", async () => {
   expect(await termsOf({ directory: `${url}/dir`, roots })).toBe("https://acme.test/terms");
   expect((await order()).message).toBe("nobody answers at port 80");
   expect(published[0]).toStartWith(`${TOKEN}.`);
 });
 
-test("a token that would be a path on the hosts at the edge is refused", async () => {
+test("a challenge token that would be a path on the gateway hosts is rejected", async () => {
   responses["/proof"] = { body: authorization("../../../etc/cron.d/x") };
   expect((await order()).message).toContain("not base64url");
   expect(published).toEqual([]);
 });
 
-test("proofs without end, URLs without TLS, answers without end and other places are refused", async () => {
+test("excess authorizations, URLs without TLS, oversized responses and redirects are rejected", async () => {
   const made = responses["/order"] as StubResponse;
   const ordered = (more: object) => ({
     "/order": { ...made, body: { ...Object(made.body), ...more } },
@@ -109,12 +110,12 @@ test("proofs without end, URLs without TLS, answers without end and other places
   }
 });
 
-test("an authority that does not answer is named", async () => {
+test("an unreachable ACME server is named in the error", async () => {
   const nowhere = { directory: "https://127.0.0.1:1/dir" };
   expect(await termsOf(nowhere).catch(String)).toContain("127.0.0.1:1");
 });
 
-test("a wait that it asks for is kept, a week at most", async () => {
+test("the ACME server's Retry-After is honoured, up to one week", async () => {
   const { message, retryAfterMs } = await (async () => {
     const fields = { "retry-after": "99999999999999" };
     responses["/order"] = { status: 429, body: { detail: "too many orders" }, fields };

@@ -1,19 +1,20 @@
-// One certificate ordered by ACME (RFC 8555), with the HTTP-01 challenge. The package speaks the protocol; whoever calls says where answers lie.
+// Orders one certificate by ACME (RFC 8555) with the HTTP-01 challenge. The acme-client package
+// implements the protocol; the caller publishes the challenge responses.
 import { Agent } from "node:https";
 import { rootCertificates } from "node:tls";
 import type { Authorization } from "acme-client";
 import { CHALLENGE_TOKEN } from "../../agent/base/net/acme-challenge.ts";
 
-/** Where certificates are ordered, and as whom. */
+/** The ACME server to order from. */
 export interface AcmeServer {
   /** URL of its directory. */
   readonly directory: string;
-  /** PEM roots of its own TLS; absent: those that browsers know. */
+  /** PEM roots for verifying its TLS certificate. Absent: the public roots. */
   readonly roots?: string | undefined;
 }
 export interface AcmeAccount {
   readonly keyPem: string;
-  /** Absent: it is made with the first order. */
+  /** Absent: the account is created with the first order. */
   readonly url?: string | undefined;
   readonly email?: string | undefined;
 }
@@ -23,7 +24,7 @@ export interface Challenge {
   readonly keyAuthorization: string;
 }
 export interface OrderDeps {
-  /** Resolves when every host at the edge answers them. */
+  /** Resolves when every gateway host serves the challenge responses. */
   publish(challenges: readonly Challenge[]): Promise<void>;
 }
 export interface Ordered {
@@ -33,9 +34,9 @@ export interface Ordered {
   readonly accountUrl: string;
 }
 
-/** The authority refused or did not answer. The message is its own. */
+/** The ACME server rejected a request or did not respond. The message comes from the server. */
 export class AcmeFailure extends Error {
-  /** As it said; absent: it did not. */
+  /** The server's Retry-After, if it sent one. */
   readonly retryAfterMs: number | undefined;
 
   constructor(message: string, retryAfterMs?: number) {
@@ -45,9 +46,12 @@ export class AcmeFailure extends Error {
 }
 
 const REQUEST_TIMEOUT_MS = 30_000;
-/** No request begins later in an order: a claim (certificate-orders.ts) must outlast it. */
+/**
+ * No request starts later than this into an order, because the claim (certificate-orders.ts) must
+ * outlast the order.
+ */
 const REQUESTS_FOR_MS = 300_000;
-/** How often the authority is asked how far it is: for a minute in all. */
+/** Backoff for polling the ACME server's status: about a minute in total. */
 const POLLS = { backoffAttempts: 10, backoffMin: 1_000, backoffMax: 10_000 } as const;
 const RESPONSE_BYTES_MAX = 1_048_576;
 const RETRY_AFTER_MAX_MS = 7 * 86_400_000;
@@ -57,7 +61,7 @@ export async function makeAccountKey(): Promise<string> {
   return String(await acme.crypto.createPrivateEcdsaKey());
 }
 
-/** Undefined: it has none. */
+/** The URL of the server's terms of service. Undefined: it has none. */
 export async function termsOf(server: AcmeServer): Promise<string | undefined> {
   return withServer(server, async ({ Client }) => {
     const client = new Client({
@@ -68,7 +72,7 @@ export async function termsOf(server: AcmeServer): Promise<string | undefined> {
   });
 }
 
-/** The terms of service are agreed to. Rejects with AcmeFailure. */
+/** Orders a certificate for `hosts`, agreeing to the terms of service. Rejects with AcmeFailure. */
 export async function orderCertificate(
   hosts: readonly string[],
   server: AcmeServer,
@@ -117,7 +121,7 @@ function httpChallenge({ identifier, challenges }: Authorization) {
   const found = challenges.find(({ type }) => type === "http-01");
   if (found === undefined)
     throw new AcmeFailure(`the authority offers no HTTP-01 challenge for ${identifier.value}`);
-  // It becomes the name of a file on the hosts at the edge.
+  // The token becomes a file name on the gateway hosts.
   if (!CHALLENGE_TOKEN.test(found.token))
     throw new AcmeFailure("the authority gave a token that is not base64url (RFC 8555 8.3)");
   return found;
@@ -125,14 +129,15 @@ function httpChallenge({ identifier, challenges }: Authorization) {
 
 type Package = typeof import("./acme-package.ts")["acme"];
 
-/** One at a time: the package has one set of options for all clients. */
+/** Serializes orders, because the package shares one set of options among all clients. */
 let serial: Promise<unknown> = Promise.resolve();
 
 function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>): Promise<T> {
   const done = serial.then(async () => {
     const { acme } = await import("./acme-package.ts");
     const { defaults, interceptors } = acme.axios;
-    // The package's own retries lose the reason if the authority did not answer. The order is tried again later.
+    // Disable the package's retries, which lose the reason when the server does not respond. The
+    // whole order is retried later.
     interceptors.request.clear();
     interceptors.response.clear();
     let retryAfter: string | undefined;
@@ -159,11 +164,11 @@ function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>
       throw new AcmeFailure(text, waitOf(retryAfter));
     }
   });
-  serial = done.catch(() => undefined); // its caller is told
+  serial = done.catch(() => undefined); // the caller gets the error through `done`
   return done;
 }
 
-/** RFC 9110 10.2.3: seconds or a date. */
+/** Parses Retry-After, which is seconds or a date (RFC 9110 10.2.3). */
 function waitOf(text: string | undefined): number | undefined {
   if (text === undefined) return undefined;
   const ms = /^\d+$/.test(text) ? Number(text) * 1_000 : Date.parse(text) - Date.now();

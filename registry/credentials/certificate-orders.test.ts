@@ -1,4 +1,5 @@
-// Orders over a real store; the authority is a function, and time is the test's.
+// Tests certificate orders and renewals over a real store, with a stub ACME server and a virtual
+// clock.
 import { beforeEach, expect, test } from "bun:test";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
@@ -18,10 +19,10 @@ const DAY = 86_400_000;
 const SERVER = { directory: "https://acme.test/dir" };
 const secretCodec = new SecretCodec(new Vault(new Uint8Array(32).fill(1)));
 
-/** The wall clock is real at first, since certificates are. */
+/** The wall clock starts at the real time, because the certificates are real. */
 class Clock extends VirtualClock {
   readonly #beganMs = Date.now() - super.nowMs();
-  /** Since the test began. */
+  /** Virtual time since the test began. */
   get passedMs(): number {
     return this.wallMs() - Date.now();
   }
@@ -33,13 +34,13 @@ class Clock extends VirtualClock {
 let clock: Clock;
 let store: SqliteStore;
 let ca: TestCa;
-/** Hosts of each order. */
+/** The host names of each order. */
 let ordered: string[];
 let refusal: Error | undefined;
-/** The authority's certificates: names that differ from the order, and their lifetime. */
+/** Overrides for issued certificates: names that differ from the order, and the lifetime. */
 let given: readonly string[] | undefined;
 let lifeMs: number;
-/** While the authority looks. */
+/** Runs while the ACME server validates the challenges. */
 let duringValidation: () => Promise<unknown>;
 
 const change = (parts: Partial<AccessChange>) =>
@@ -86,7 +87,7 @@ const makeOrders = () =>
     agents: () => [],
   });
 
-/** One look, and none later. */
+/** Runs one poll of the orders, and schedules no further one. */
 async function poll(): Promise<void> {
   const orders = makeOrders();
   await orders.reconcile();
@@ -117,7 +118,7 @@ test("a certificate is ordered once, and again only in the last third of its lif
   expect(audit[0]).toBe("get certificate for secret shop by ACME");
 });
 
-test("another host is a reason to order again, with the same account", async () => {
+test("a new host name causes a new order, with the same account", async () => {
   await putOrder();
   await poll();
   const accounts = async () =>
@@ -128,7 +129,7 @@ test("another host is a reason to order again, with the same account", async () 
   expect(await accounts()).toBe(1);
 });
 
-test("answers for the authority are there while it looks, and gone after it, also if it refuses", async () => {
+test("challenge responses exist during validation and are removed afterwards, also on failure", async () => {
   const challengeCount = async () =>
     (await secrets()).filter(({ name }) => name.startsWith(challengeOf("shop", ""))).length;
   await putOrder();
@@ -144,7 +145,7 @@ test("answers for the authority are there while it looks, and gone after it, als
   }
 });
 
-test("after a refusal it waits longer each time, and as long as the authority says", async () => {
+test("failed orders are retried with backoff, and Retry-After is honoured", async () => {
   await putOrder();
   const waits: number[] = [];
   for (const retryAfterMs of [undefined, undefined, undefined, 2 * DAY]) {
@@ -163,7 +164,7 @@ test("after a refusal it waits longer each time, and as long as the authority sa
   expect(retryAfter).toBe(2 * 24 * 60);
 });
 
-test("of two servers one orders, and an order that is deleted meanwhile leaves nothing", async () => {
+test("only one of two servers orders, and an order that is deleted meanwhile stores nothing", async () => {
   await putOrder();
   let other: Promise<void> | undefined;
   duringValidation = async () => {
@@ -176,7 +177,7 @@ test("of two servers one orders, and an order that is deleted meanwhile leaves n
   expect(await certificate()).toBeUndefined();
 });
 
-test("a certificate that would be due at once is refused, so that no authority is asked for ever", async () => {
+test("a certificate that would need renewal at once is rejected, so orders do not loop", async () => {
   for (const wrong of [["other.example.com"], undefined]) {
     await putOrder();
     given = wrong;

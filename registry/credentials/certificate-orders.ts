@@ -1,10 +1,12 @@
-// Certificates that the server gets by ACME: ordered when an operator asks, and again from two thirds of their life on, or when the hosts change.
+// Orders and renews certificates by ACME: on an operator's request, after two thirds of their
+// lifetime, and when their hosts change.
 //
-//   due --claim--> ordering --answers lie at the edge--> validated --> kept, given to hosts
+//   due --claim--> ordering --gateways serve the challenges--> validated --> stored, sent to hosts
 //    ^                |
-//    +--- back-off ---+ refused
+//    +--- backoff ----+ failed
 //
-// Several servers over one store order each certificate once: who has its claim does.
+// Servers that share a store order each certificate only once, because a server must claim the
+// order first.
 import type { CertificateView } from "../../agent/api/session/credentials.ts";
 import type { Clock, Random, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -27,21 +29,21 @@ import {
   type StoredCredential,
 } from "./stored-secrets.ts";
 
-/** How often it is looked whether one is due. */
+/** Interval at which to check for due orders. */
 export const CHECK_MS = 30_000;
-/** Let's Encrypt lets an account fail five times an hour for each host. */
+/** Let's Encrypt allows an account five failures per hour for each host. */
 const BACKOFF_MS = [60_000, 300_000, 1_500_000, 7_200_000, 21_600_000] as const;
 const CLAIM_MS = 600_000;
-/** Hosts at the edge that are not there by then are not waited for. */
+/** Maximum wait for gateway hosts to acknowledge the challenges. */
 const PROPAGATION_MAX_MS = 15_000;
 const PROPAGATION_POLL_MS = 50;
-/** As the audit names it. No operator can have this name. */
+/** The audit author. No operator can have this name. */
 const AUTHOR = "server/acme";
 const REASON_CHARS_MAX = 512;
 
 export interface OrdersDeps {
   readonly store: Pick<Store, "state" | "access" | "changeAccess" | "position">;
-  /** Every agent is told of what it changes. */
+  /** Like store.changeAccess(), but also publishes the change to agents. */
   changeAccess<E extends string>(
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>>;
@@ -64,13 +66,16 @@ export class CertificateOrders {
     this.#deps = deps;
   }
 
-  /** Now, and from time to time. Resolves when what is due was tried. */
+  /**
+   * Processes due orders now, and then periodically. Resolves once each due order has been
+   * attempted.
+   */
   reconcile(): Promise<void> {
     this.#timer?.cancel();
     this.#work = this.#work.then(async () => {
       if (this.#isStopped) return;
       await this.#reconcileOnce().catch((cause: unknown) =>
-        this.#deps.log.error("cannot look after ordered certificates", { cause: String(cause) }),
+        this.#deps.log.error("failed to check ACME orders", { cause: String(cause) }),
       );
       this.#timer?.cancel();
       if (!this.#isStopped)
@@ -93,7 +98,7 @@ export class CertificateOrders {
     }
   }
 
-  /** Hosts to order for; undefined: not now. */
+  /** The hosts to order a certificate for. Undefined: no order is due. */
   #dueOf(name: string, state: MeshState): readonly string[] | undefined {
     const { secretCodec, clock } = this.#deps;
     const nowMs = clock.wallMs();
@@ -107,7 +112,7 @@ export class CertificateOrders {
   async #get(name: string, hosts: readonly string[]): Promise<void> {
     const { secretCodec, clock, log, order: orderNow } = this.#deps;
     const order = await this.#claim(name);
-    if (order === undefined) return; // another server is at it, or it was deleted
+    if (order === undefined) return; // another server has claimed it, or it was deleted
     try {
       const account = await this.#accountFor(order);
       const got = await orderNow(
@@ -143,7 +148,7 @@ export class CertificateOrders {
         ],
         what: [`get certificate for secret ${name} by ACME`],
       });
-      log.info("got a certificate by ACME", { name, hosts });
+      log.info("obtained a certificate by ACME", { name, hosts });
     } catch (cause) {
       await this.#fail(name, order, cause);
     }
@@ -164,7 +169,10 @@ export class CertificateOrders {
     return claimed;
   }
 
-  /** Its key is stored before it is used: an account that is forgotten cannot be ended. */
+  /**
+   * Stores a new account key before using it, because an account whose key is lost cannot be
+   * deactivated.
+   */
   async #accountFor({ server }: Order): Promise<Account> {
     const { secretCodec, clock, store } = this.#deps;
     const secret = accountOf(server);
@@ -202,7 +210,9 @@ export class CertificateOrders {
       await new Promise<void>((resolve) => timers.after(PROPAGATION_POLL_MS, resolve));
   }
 
-  /** Unless it was deleted meanwhile. Answers to challenges are not needed any more. */
+  /**
+   * Commits the order's outcome and removes its challenges, unless the order was deleted meanwhile.
+   */
   #end(
     name: string,
     change: OrdersDeps["changeAccess"],
@@ -226,7 +236,7 @@ export class CertificateOrders {
     const text = cause instanceof Error ? cause.message : "no reason given";
     const reason = text.replace(/\p{C}+/gu, " ").slice(0, REASON_CHARS_MAX);
     const nextMs = Math.round(clock.wallMs() + waitMs);
-    log.warn("cannot get a certificate by ACME: it is tried again", {
+    log.warn("failed to obtain a certificate by ACME; will retry", {
       ...{ name, reason, tries, next: new Date(nextMs).toISOString() },
     });
     const { claimedUntilMs: _, ...rest } = order;
@@ -237,7 +247,9 @@ export class CertificateOrders {
   }
 }
 
-/** A certificate that is due at once would be ordered for ever. */
+/**
+ * Validates an issued certificate. One that is due for renewal at once would be reordered forever.
+ */
 function flawOf(got: CertificateView, hosts: readonly string[], nowMs: number): string | undefined {
   const missing = hosts.filter((host) => !got.names.includes(host));
   if (missing.length > 0) return `the authority's certificate is not for ${missing.join(", ")}`;

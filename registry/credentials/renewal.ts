@@ -1,14 +1,17 @@
-// When a certificate that is got by ACME is due, and for which hosts.
+// Decides when an ACME certificate is due for renewal, and for which hosts.
 import type { CertificateView } from "../../agent/api/session/credentials.ts";
 import { gatewayHostsOf } from "../model/gateway-secrets.ts";
 import type { MeshState } from "../store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
 
-/** Of the certificate's life; jitter comes on top, so that those of one day are not renewed at once. */
+/**
+ * Fraction of the certificate's lifetime. Jitter is added, so that certificates issued on one day
+ * are not renewed together.
+ */
 const RENEWED_AFTER = 2 / 3;
 const JITTER = 0.05;
 
-/** Hosts to order for; undefined: what is there will do. */
+/** The hosts to order a certificate for. Undefined: the current certificate is sufficient. */
 export function hostsDue(
   name: string,
   order: Pick<Order, "hosts" | "isFirst">,
@@ -23,25 +26,25 @@ export function hostsDue(
   return hosts.length > 0 && (isOver || !isForAll) ? hosts : undefined;
 }
 
-/** The same on every server. */
+/** The wall-clock time at which renewal is due. It is the same on every server. */
 export function renewalMs({ notBeforeMs, notAfterMs }: CertificateView): number {
   const jitter = ((notAfterMs / 1_000) % 97) / 97;
   return notBeforeMs + (notAfterMs - notBeforeMs) * (RENEWED_AFTER + JITTER * jitter);
 }
 
-/** That the server gets the certificate itself, and renews it. */
+/** An instruction to the server to obtain and renew a certificate by ACME. */
 export interface Order {
-  /** Absent: those of the Gateways that name the credential. */
+  /** Absent: the hosts of the Gateways that reference the credential. */
   readonly hosts?: readonly string[] | undefined;
   readonly server: AcmeServer;
   readonly email?: string | undefined;
-  /** Of clients, for MUTUAL: they stay when the certificate is renewed. */
+  /** Client CAs for MUTUAL mode. They are retained when the certificate is renewed. */
   readonly authorities?: string | undefined;
   readonly atMs: number;
   readonly who: string;
-  /** Nothing came of it yet: what is there was given by somebody else. */
+  /** The order has not produced a certificate yet. Any stored certificate came from elsewhere. */
   readonly isFirst?: true;
-  /** A server is at it until then. */
+  /** A server has claimed the order until this time. */
   readonly claimedUntilMs?: number;
   readonly failed?: { readonly tries: number; readonly nextMs: number; readonly reason: string };
 }

@@ -1,4 +1,4 @@
-// Sealed secrets for gateways, as text and as operators see them: certificates, and orders for certificates by ACME.
+// Encrypts, decrypts and summarizes the stored secrets for gateways: certificates and ACME orders.
 import { createHash, X509Certificate } from "node:crypto";
 import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
 import type { CredentialView } from "../../agent/api/session/credentials.ts";
@@ -9,7 +9,7 @@ import type { MeshState, SealedSecret } from "../store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
 import { hostsDue, type Order } from "./renewal.ts";
 
-/** A certificate. */
+/** A stored certificate with its key, client CAs, or both. */
 export interface StoredCredential extends Pick<CredentialView, "certificate"> {
   readonly pair?: string;
   readonly authorities?: string;
@@ -31,7 +31,7 @@ interface CaExpiry {
 
 export class SecretCodec {
   readonly #vault: Vault;
-  /** By the start of the sealed text, which is a random nonce. */
+  /** Cache keyed by the start of the sealed text, which is a random nonce. */
   #caExpiries = new Map<string, CaExpiry | undefined>();
 
   constructor(vault: Vault) {
@@ -43,7 +43,10 @@ export class SecretCodec {
     return { name, sealed: this.#vault.seal(name, text) };
   }
 
-  /** Undefined: it is not there, or cannot be opened. Its name says what it is. */
+  /**
+   * Decrypts a secret, whose name determines its type. Undefined: it is missing or cannot be
+   * decrypted.
+   */
   read<T extends StoredCredential | Order | Account>(
     secrets: readonly SealedSecret[],
     name: string,
@@ -53,7 +56,7 @@ export class SecretCodec {
     return text === undefined ? undefined : (JSON.parse(text) as T);
   }
 
-  /** Sorted by name, without anything secret. */
+  /** Summaries for operators, sorted by name. They contain no secret material. */
   views(
     state: Pick<MeshState, "resources" | "hosts" | "secrets">,
     nowMs: number,
@@ -89,7 +92,10 @@ export class SecretCodec {
     });
   }
 
-  /** By the credential's name: the first to expire among the issuers in its chain and its authorities. Each credential is parsed once. */
+  /**
+   * By credential name: the first CA certificate to expire, among its chain's issuers and its
+   * client CAs. Each credential is parsed once.
+   */
   earliestCaExpiries(secrets: readonly SealedSecret[]): ReadonlyMap<string, CaExpiry | undefined> {
     const [known, found] = [this.#caExpiries, new Map<string, CaExpiry | undefined>()];
     this.#caExpiries = new Map();
@@ -104,7 +110,7 @@ export class SecretCodec {
     return found;
   }
 
-  /** Only those that some host needs: others harm nobody by ending. */
+  /** Certificates that expire soon. Only those that some host needs are listed. */
   expiringSoon(
     state: Pick<MeshState, "resources" | "hosts" | "secrets">,
     nowMs: number,

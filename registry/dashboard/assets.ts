@@ -1,4 +1,5 @@
-// The page's files by path. From source, a runtime that knows no macros refuses a file that asks for one, so that one is not loaded there.
+// The dashboard's static files. A runtime without macros rejects a module that imports one, so it
+// builds the files from source instead.
 const hasMacros = process.versions.bun !== undefined;
 const isBuilt = process.env["IRONMESH_VERSION"] !== undefined;
 const { HTML, SCRIPT, STYLE, ICON } =
@@ -11,7 +12,7 @@ export interface Asset {
   readonly body: string;
 }
 
-/** By path. */
+/** By URL path. */
 export const ASSETS: { readonly [path: string]: Asset } = {
   "/dashboard/": { type: "text/html; charset=utf-8", body: HTML },
   "/dashboard/page.js": { type: "text/javascript; charset=utf-8", body: SCRIPT },

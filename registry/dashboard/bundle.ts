@@ -1,3 +1,3 @@
-// page-texts.ts as a macro: a file of its own, since a runtime that knows no macros also refuses every other import of what was asked for
-// as one.
+// Re-exports page-texts.ts for use as a Bun macro. A runtime without macros rejects every import of
+// a module that is also imported as a macro, hence this separate file.
 export { bundled, styles, textOf } from "./page-texts.ts";

@@ -1,11 +1,15 @@
-// What keeps the page ours: a policy that lets the browser load and run nothing but what this server serves, and the checks that a
-// request which opens or changes something came from that page. The page runs no inline script, style or handler.
+// Security headers and CSRF checks for the dashboard. The Content Security Policy allows only
+// resources from this server, and no inline script, style or handler. The checks verify that a
+// request which opens or changes something comes from the dashboard.
 import { timingSafeEqual } from "node:crypto";
 import { createMiddleware } from "hono/factory";
 import type { Bindings } from "../http/peer.ts";
 
 export const COOKIE = "ironmesh-session";
-/** Browsers take a cookie of this prefix only when it is Secure, without a domain and for the whole host (RFC 6265bis 4.1.3.2). */
+/**
+ * Browsers accept a `__Host-` cookie only if it is Secure, has no Domain and covers the whole host
+ * (RFC 6265bis 4.1.3.2).
+ */
 export const COOKIE_NAME = `__Host-${COOKIE}`;
 export const CSRF_FIELD = "x-ironmesh-csrf";
 
@@ -22,7 +26,7 @@ export const CONTENT_SECURITY_POLICY = [
   "trusted-types 'none'",
 ].join("; ");
 
-/** On every answer under /dashboard, refusals included. */
+/** Set on every response under /dashboard, including errors. */
 export const securityHeaders: { readonly [name: string]: string } = {
   "content-security-policy": CONTENT_SECURITY_POLICY,
   "cross-origin-opener-policy": "same-origin",
@@ -39,7 +43,10 @@ export const withSecurityHeaders = createMiddleware<{ Bindings: Bindings }>(asyn
   if (!c.res.headers.has("cache-control")) c.header("cache-control", "no-store");
 });
 
-/** The page's own origin, as the browser states it on what is not a plain navigation. */
+/**
+ * True if Origin and Sec-Fetch-Site show that the request comes from the dashboard. Browsers send
+ * Origin on everything but plain navigations.
+ */
 export function isSameOrigin(fields: {
   readonly origin: string | undefined;
   readonly host: string | undefined;
@@ -50,6 +57,7 @@ export function isSameOrigin(fields: {
   return host !== undefined && origin === `https://${host}`;
 }
 
+/** Compares two strings in constant time. */
 export function areEqualTexts(a: string, b: string | undefined): boolean {
   const left = Buffer.from(a);
   const right = Buffer.from(b ?? "");

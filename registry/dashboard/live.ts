@@ -1,6 +1,7 @@
-// The page's live view: one WebSocket, on which the server pushes the graph of the window that the page asked for. The upgrade needs
-// the page's origin and a session's cookie, the first message that session's CSRF word: another site can bring the cookie along, but
-// neither of the others. The word is in no URL, since proxies log those.
+// Pushes the traffic graph for the requested time window to the dashboard over a WebSocket. The
+// upgrade requires the dashboard's Origin and a session cookie, and the first message that
+// session's CSRF token. Another site can send the cookie, but not the other two. The token is never
+// in a URL, because proxies log URLs.
 import type { IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
 import { parse } from "hono/utils/cookie";
@@ -17,19 +18,22 @@ import type { OperatorSessions } from "./sessions.ts";
 
 const LIVE_PATH = "/dashboard/live";
 export const LIVE_INTERVAL_MS = 2_000;
-/** A page that shows only the bar, or is hidden, skips this many pushes after each one that it gets. */
+/**
+ * A dashboard that is hidden, or shows only the bar, skips this many pushes after each one that it
+ * gets.
+ */
 const RESTING_SKIPS = 4;
-/** Open pages; one more is told to try later. */
+/** Limit on open dashboards. Further ones get 503. */
 export const LIVE_MAX = 64;
-/** The page is no list of all: `meshctl rollout status` is. */
+/** The dashboard lists only this many. `meshctl rollout status` lists all. */
 const ROLLOUTS_LISTED_MAX = 50;
 const MESSAGE_BYTES_MAX = 1_024;
-/** A page that takes no more than this misses pushes until it does. */
+/** A client with more unsent data than this misses pushes until it catches up. */
 const UNSENT_BYTES_MAX = 1_048_576;
 
-/** WebSocket close codes of ours. */
+/** Application WebSocket close codes. */
 export const LIVE_CLOSE = { badMessage: 4400, loggedOut: 4401, badCsrf: 4403 } as const;
-/** For the first message. */
+/** Timeout for the first message. */
 const OPENING_MS = 10_000;
 
 export const isLive = ({ url }: IncomingMessage): boolean => url === LIVE_PATH;
@@ -47,7 +51,7 @@ interface Viewer {
   readonly ws: WebSocket;
   readonly secret: string;
   readonly csrf: string;
-  /** Undefined until the page has shown its CSRF word. */
+  /** Undefined until the client has sent its CSRF token. */
   windowSeconds: number | undefined;
   isResting?: boolean;
   skips: number;
@@ -65,12 +69,16 @@ export class LiveFeed {
 
   upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer): void {
     this.#admit(request, socket, head).catch((cause: unknown) => {
-      this.#deps.log.error("a page could not be served: this is a bug", { cause: String(cause) });
+      this.#deps.log.error("internal error while accepting a dashboard WebSocket", {
+        cause: String(cause),
+      });
       socket.destroy();
     });
   }
 
-  /** Pages whose operator's token has ended are closed now, not at the next push. */
+  /**
+   * Rechecks sessions now, so that dashboards with a revoked token are closed before the next push.
+   */
   recheckSessions(): void {
     if (this.#viewers.size > 0) this.#pushSoon(0);
   }
@@ -129,7 +137,7 @@ export class LiveFeed {
     this.#timer = this.#deps.timers.after(afterMs, () => {
       this.#push()
         .catch((cause: unknown) =>
-          this.#deps.log.warn("open pages were not told; tried again", { cause: String(cause) }),
+          this.#deps.log.warn("failed to push to dashboards; will retry", { cause: String(cause) }),
         )
         .finally(() => {
           if (this.#viewers.size > 0) this.#pushSoon(LIVE_INTERVAL_MS);
@@ -137,7 +145,9 @@ export class LiveFeed {
     });
   }
 
-  /** Each page waits for its own window only, so a silent server delays a push once. */
+  /**
+   * Each client waits only for its own window, so an unresponsive server delays a push only once.
+   */
   async #push(): Promise<void> {
     const texts = new Map<number, Promise<string>>();
     const pushed = [...this.#viewers].map(async (viewer) => {
@@ -149,13 +159,13 @@ export class LiveFeed {
       const pending = texts.get(windowSeconds) ?? this.#textOf(windowSeconds);
       texts.set(windowSeconds, pending);
       const text = await pending;
-      // A page that has changed its window meanwhile has a push of its own.
-      if (viewer.windowSeconds === windowSeconds) ws.send(text, () => undefined); // a connection that is gone tells by its close
+      // A client that changed its window meanwhile gets a separate push.
+      if (viewer.windowSeconds === windowSeconds) ws.send(text, () => undefined); // a failed connection is handled by its close event
     });
     await Promise.all(pushed);
   }
 
-  /** Closes the page of an operator who was logged out. */
+  /** Checks the session, and closes the WebSocket if it has ended. */
   async #isLoggedIn({ ws, secret }: Viewer): Promise<boolean> {
     if ((await this.#deps.sessions.find(secret)) !== undefined) return true;
     ws.close(LIVE_CLOSE.loggedOut, "log in again");
@@ -172,7 +182,10 @@ export class LiveFeed {
   }
 }
 
-/** `{"window": SECONDS, "resting": BOOLEAN}`, the first one with `"csrf": WORD`. `resting` is optional. */
+/**
+ * Parses `{"window": SECONDS, "resting": BOOLEAN}`. The first message also has `"csrf": TOKEN`.
+ * `resting` is optional.
+ */
 function parseMessage(
   text: string,
 ): { windowSeconds: number; isResting: boolean; csrf: string | undefined } | undefined {

@@ -1,4 +1,4 @@
-// The page's files as text, made when this loads: for runtimes that know no macros.
+// The dashboard's files as text, built when this module loads. For runtimes without macros.
 import { bundled, styles, textOf } from "./page-texts.ts";
 
 export const HTML = textOf("index.html");

@@ -1,4 +1,4 @@
-// The page's files as text inside the executable: no file beside it is read, whatever directory it runs in.
+// The dashboard's files as text, embedded in the executable so that no file is read at run time.
 import { bundled, styles, textOf } from "./bundle.ts" with { type: "macro" };
 
 export const HTML = textOf("index.html");

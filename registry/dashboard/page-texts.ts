@@ -1,11 +1,11 @@
-// Makes one script for browsers of the page's modules and the layout library, and hands over the other files' text. In the Bun build
-// it is a macro: it runs while the server's own code is bundled, and nothing of it is in the executable. From source under
-// another runtime it runs once, when the server loads (page-from-source.ts).
+// Bundles the dashboard's modules and the layout library into one browser script, and reads its
+// other files. In the Bun build this is a macro: it runs at build time and is not part of the
+// executable. From source under another runtime, it runs once at load (page-from-source.ts).
 import { execFileSync } from "node:child_process";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 
 const pathOf = (file: string): string => `${import.meta.dirname}/page/${file}`;
-/** `npm ci` brings it. */
+/** Installed by `npm ci`. */
 const BUNDLER = `${import.meta.dirname}/../../node_modules/.bin/bun`;
 
 export function bundled(entry: string): string {
@@ -22,7 +22,10 @@ export function bundled(entry: string): string {
 
 export const textOf = (file: string): string => readFileSync(pathOf(file), "utf8");
 
-/** Every style sheet of the page. page.css is last, because its rules for narrow windows override the others. */
+/**
+ * All style sheets of the dashboard, concatenated. page.css is last, because its rules for narrow
+ * windows override the others.
+ */
 export function styles(): string {
   const others = readdirSync(pathOf("")).filter((file) => /(?<!^page)\.css$/.test(file));
   const charts = "../../../node_modules/uplot/dist/uPlot.min.css";

@@ -1,5 +1,6 @@
-// The page's routes for recordings and refused calls (record 93). Every operator sees that an edge failed, and who was refused.
-// Single calls need the tap role, which is checked at each request, and the audit records who read them.
+// Dashboard routes for recordings and denied requests (ADR 93). Every operator can see that an edge
+// failed and which client was denied. Individual requests require the tap role, checked on every
+// read, and the audit log records the reader.
 import { type Context, Hono } from "hono";
 import { getCookie } from "hono/cookie";
 import { createMiddleware } from "hono/factory";
@@ -101,7 +102,7 @@ export function recorderRoutes(deps: RecorderDeps) {
     });
 }
 
-/** What other servers may ask. The answers hold only this server's own data. */
+/** The queries that other servers may send. The responses contain only this server's own data. */
 export const recorderTopics = (deps: RecorderDeps) => ({
   recordings: topic(recordingsQuery, ({ edge }) => recordingShareOf(deps.recordings, edge)),
   refusals: topic(z.strictObject({}), async () =>
@@ -132,7 +133,10 @@ const onlySessions = ({ sessions, limits }: RecorderDeps) =>
     return waitMs > 0 ? tooSoon(c, waitMs, "too many requests by this operator") : next();
   });
 
-/** The server's own copies come first, because the host may have dropped the decision. The error says what to do. */
+/**
+ * Finds a denial by id. The server's own copies come first, because the host may have dropped the
+ * record. The error includes a hint.
+ */
 async function findRefusal(
   { hub, mesh, recordings }: RecorderDeps,
   refusals: DenialCollector,

@@ -1,4 +1,5 @@
-// The page and what it asks for over HTTP. The page itself is public, as its code is; everything it shows needs a session.
+// HTTP routes of the dashboard: static files, login and data. The files are public, like their
+// source; all data requires a session.
 import { type Context, Hono } from "hono";
 import { deleteCookie, getCookie, setCookie } from "hono/cookie";
 import { etag } from "hono/etag";
@@ -90,11 +91,11 @@ function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
         return refuse(c, 401, "unauthorized", OPERATOR_REFUSALS[operator.error], {
           next: NEW_OPERATOR_TOKEN,
         });
-      // A token must open the page while Consul is away, too. The old session then ends by its time.
+      // Token login must work while Consul is unavailable. The old session then simply expires.
       await sessions.close(getCookie(c, COOKIE, "host")).catch(() => undefined);
       const { secret, session } = sessions.open(operator.value);
       setSessionCookie(c, secret, SESSION_LIFETIME_MS);
-      log.info("an operator logged in to the page", { operator: operator.value.name });
+      log.info("operator logged in to the dashboard", { operator: operator.value.name });
       return c.json(sessionView(session));
     })
     .post("/logout", async (c) => {
@@ -113,7 +114,10 @@ function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
     });
 }
 
-/** The provider returns to the page itself, which posts the answer. So the cookie stays SameSite=Strict, and no route redirects. */
+/**
+ * OpenID Connect routes. The provider redirects to the dashboard, which posts the callback URL. So
+ * the cookie can stay SameSite=Strict, and no route redirects.
+ */
 function providerRoutes({ userSessions, logins, limits, sessions, clock }: DashboardDeps) {
   const budget = withinLoginBudget(limits);
   return new Hono<Env>()

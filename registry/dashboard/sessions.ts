@@ -1,6 +1,7 @@
-// Who is logged in to the page: in memory, bounded. The browser holds a random secret in a cookie that scripts cannot read; here is
-// its hash. A session ends with its time, with the operator's token, and with the server. People who log in by OpenID Connect have
-// their session in the store instead (registry/auth/session-store.ts), so every server of the mesh knows it.
+// Dashboard sessions of operators, in a bounded in-memory table. The browser has a random secret in
+// an HttpOnly cookie, and the table has its hash. A session ends on expiry, with the operator's
+// token, or when the server stops. OpenID Connect sessions live in the store instead
+// (registry/auth/session-store.ts), so all servers share them.
 import { createHash } from "node:crypto";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
@@ -10,20 +11,22 @@ import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
 
 export const SESSION_LIFETIME_MS = 12 * 3_600_000;
-/** Without a request or an open page. */
+/** Idle timeout. A request or an open dashboard resets it. */
 export const SESSION_IDLE_MS = 3_600_000;
-/** One more ends the one that was silent for longest. */
+/** A further login evicts the least recently used session. */
 export const SESSIONS_MAX = 256;
 
 export interface OperatorSession {
   readonly operator: string;
-  /** What a page of ours knows and a page of others does not: asked for where something is opened or changed. */
+  /**
+   * CSRF token, which other sites cannot read. Required on requests that open or change something.
+   */
   readonly csrf: string;
   readonly expiresAtMs: number;
 }
 
 interface FoundSession extends OperatorSession {
-  /** As they are now. */
+  /** The operator's current roles. */
   readonly roles: readonly Role[];
 }
 
@@ -43,14 +46,14 @@ export const csrfOf = (secret: string): string =>
 
 export class OperatorSessions {
   readonly #deps: SessionsDeps;
-  /** By the hash of the cookie's secret; the one that was silent for longest comes first. */
+  /** By the hash of the cookie's secret, least recently used first. */
   readonly #sessions = new Map<string, SessionEntry>();
 
   constructor(deps: SessionsDeps) {
     this.#deps = deps;
   }
 
-  /** Returns the cookie's secret. */
+  /** Creates a session and returns it with the cookie's secret. */
   open(operator: OperatorRecord): { readonly secret: string; readonly session: OperatorSession } {
     const nowMs = this.#deps.clock.nowMs();
     for (const [hash, entry] of this.#sessions) {
@@ -69,7 +72,10 @@ export class OperatorSessions {
     return { secret, session };
   }
 
-  /** Undefined: there is none, it is over, or its operator's token is not valid any more. Finding it keeps it from idling. */
+  /**
+   * Looks up a session and resets its idle timeout. Undefined: it is unknown or expired, or its
+   * operator's token is no longer valid.
+   */
   async find(secret: string | undefined): Promise<FoundSession | undefined> {
     if (secret === undefined) return undefined;
     const hash = hashOfSecret(secret);
@@ -88,7 +94,7 @@ export class OperatorSessions {
     return { ...entry, roles: rolesOf(operator) };
   }
 
-  /** Rejects if the session is in the store, and the store is away. */
+  /** Ends a session. Rejects if it is in the store and the store is unavailable. */
   async close(secret: string | undefined): Promise<void> {
     if (secret !== undefined && !this.#sessions.delete(hashOfSecret(secret)))
       await this.#deps.userSessions.end(secret);

@@ -1,5 +1,6 @@
-// The data of the dashboard's views of hosts, policies, certificates, changes and `explain`. Each needs a session. Every session has a
-// role, and the API gives the same data to every role (http/route-roles.ts).
+// Data routes for the dashboard's views of hosts, policies, certificates, changes and `explain`.
+// Each requires a session but no specific role, because the API gives the same data to every role
+// (http/route-roles.ts).
 import { type Context, Hono } from "hono";
 import { getCookie } from "hono/cookie";
 import type { NamesPage } from "../../agent/api/operator/page-views.ts";
@@ -80,10 +81,16 @@ export function viewRoutes(deps: ViewDeps) {
 const found = (c: Context, page: object | undefined, otherwise: string): Response =>
   page === undefined ? refuse(c, 404, "not_found", otherwise) : send(c, page);
 
-/** Marks that reorder or break the text around them. JSON.stringify has escaped the other control characters. */
+/**
+ * Control and bidirectional characters that reorder or break text. JSON.stringify already escapes
+ * the other control characters.
+ */
 const SPOOFING_CHARS = /[\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
 
-/** Writes those marks out as `\u202e`, so that a host's or author's text cannot pose as another. */
+/**
+ * Sends JSON with those characters spelled out, as in `\u202e`, so that text from a host or author
+ * cannot spoof other text.
+ */
 function send(c: Context, page: object): Response {
   const text = JSON.stringify(page).replace(
     SPOOFING_CHARS,

@@ -1,3 +1,4 @@
+// Tests the dashboard's view of denied requests, and the policy edits that it suggests.
 import { beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
 import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
@@ -21,7 +22,7 @@ const policy = (name: string, action: string, rules: readonly object[]) =>
 const pay = () => compiledOn("vm2", "bank/pay", mesh.latest, mesh.mesh.settings);
 const pageOf = (record: DecisionRecord) => refusalPage({ host: "vm2", record }, pay(), 0);
 
-/** All calls of a small universe that the data path's own decision admits. */
+/** The requests of a small fixed set that the data path's authorization allows. */
 function admitted(): string[] {
   const { authorization = { deny: [], allow: [] } } = pay() ?? {};
   const calls = ["shop/cart", "shop/web", "bank/cart", "plaintext"].flatMap((who) =>
@@ -49,7 +50,7 @@ test.each([
     [{ from: from("shop/web", "shop/cart"), to: TO_A }],
   ],
   ["a rule of all callers with a condition", [{ when: WITH_HEADER }]],
-])("beside %s, the shown line admits that call and no other", async (_, rules) => {
+])("next to %s, the suggested rule allows that request and no other", async (_, rules) => {
   await mesh.put(policy("callers", "ALLOW", rules));
   const before = admitted();
   const { edits, now } = pageOf(refusalOf("POST", "/b"));
@@ -61,7 +62,7 @@ test.each([
   expect(pageOf(refusalOf("POST", "/b"))).toMatchObject({ now: { isAdmitted: true }, edits: [] });
 });
 
-test("a caller cannot shape the line into a pattern or a second rule", async () => {
+test("a client cannot turn the suggested rule into a pattern or a second rule", async () => {
   await mesh.put(policy("callers", "ALLOW", []));
   for (const path of ["/*", "/{**}"]) expect(pageOf(refusalOf("GET", path)).edits).toEqual([]);
   const path = `/x"]],#'&a:`;
@@ -69,7 +70,7 @@ test("a caller cannot shape the line into a pattern or a second rule", async () 
   expect(parse(edit?.yaml ?? "")).toMatchObject([{ to: [{ operation: { paths: [path] } }] }]);
 });
 
-test("a DENY rule gets an exception for that caller alone", async () => {
+test("a DENY rule gets an exception for that client alone", async () => {
   await mesh.put(policy("callers", "ALLOW", [{}]), policy("never", "DENY", [{ to: TO_A }]));
   const before = admitted();
   const { edits } = pageOf(refusalOf("GET", "/a"));
@@ -82,12 +83,12 @@ test("a DENY rule gets an exception for that caller alone", async () => {
   expect(added.filter((call) => !call.startsWith("shop/cart "))).toEqual([]);
 });
 
-test("an invalid token gets advice and no line", () => {
+test("an invalid JWT gets advice and no suggested edit", () => {
   const page = pageOf(refusalOf("GET", "/b", { cause: "authentication", by: "Jwt is expired" }));
   expect(page).toMatchObject({ reason: expect.stringContaining("expired"), edits: [] });
 });
 
-test("a scanner hides no other refusal, forged ones are dropped, and paths need the tap role", async () => {
+test("a scanner hides no other denial, forged denials are dropped, and paths need the tap role", async () => {
   const scans = Array.from({ length: 90 }, (_, i) =>
     refusalOf("GET", `/scan/${i}`, { from: { address: `192.0.2.${i}` }, lastAtMs: 9e15 }),
   );

@@ -1,5 +1,6 @@
-// Refused calls as the page shows them: a list with reasons, and one refusal with the edit that would admit it.
-// The server works out the edit from its own policies, and never takes one from a host.
+// Builds the dashboard's data on denied requests: a list with reasons, and one denial with the edit
+// that would allow it. The server computes the edit from its own policies and never accepts one
+// from a host.
 import { stringify } from "yaml";
 import { mayTap, type Role, tapperOf } from "../../agent/api/operator/roles.ts";
 import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
@@ -10,10 +11,10 @@ import type { LocalWorkload } from "../../agent/policy/local-workload.ts";
 import { kindOf, type Refusal, summed } from "./denials.ts";
 import { sanitized } from "./recall.ts";
 
-/** The namespace whose tap role shows the call. `*`: it reached no workload. */
+/** The namespace whose tap role is required to see the request. `*`: it reached no workload. */
 export const namespaceOf = ({ to }: DecisionRecord): string => to.workload?.split("/")[0] ?? "*";
 
-/** Without the tap role, each kind of refusal is one row that names no single call. */
+/** Without the tap role, each kind of denial is one row with no details of individual requests. */
 export function refusalRows(refusals: readonly Refusal[], roles: readonly Role[]): RefusalRow[] {
   const isOpen = ({ record }: Refusal): boolean => mayTap(roles, namespaceOf(record));
   const closed = refusals.filter((one) => !isOpen(one));
@@ -23,7 +24,7 @@ export function refusalRows(refusals: readonly Refusal[], roles: readonly Role[]
   ].sort((a, b) => b.lastAtMs - a.lastAtMs);
 }
 
-/** `workload`: the called one, as its host would compile it now. */
+/** `workload` is the destination workload, as its host would compile it now. */
 export function refusalPage(
   refusal: Refusal,
   workload: LocalWorkload | undefined,
@@ -49,7 +50,7 @@ export function refusalPage(
   };
 }
 
-/** What refused the call at that time. */
+/** Describes what denied the request at the time. */
 export function reasonOf({ cause, by, version }: DecisionRecord): string {
   const then = `in version ${version}`;
   const reasons = {

@@ -1,4 +1,5 @@
-// The refusals of all hosts, for the page (record 93). Hosts are asked only while a page asks, and all pages share one round.
+// Collects recent denials from all hosts for the dashboard (ADR 93). Hosts are queried only while a
+// dashboard is polling, and all dashboards share one round of queries.
 import type { DecisionRecord } from "../../agent/api/session/decisions.ts";
 import { type HostGap, RECORDING_LINES_MAX } from "../../agent/api/session/recordings.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
@@ -8,11 +9,15 @@ import type { Hub } from "../push/hub.ts";
 import { type RecallHub, recallRefusals } from "./recall.ts";
 
 const WITHIN_MS = 3_600_000;
-/** Of all hosts in one round. Each host gets an equal share, and at least LINES_PER_HOST_MIN. */
+/**
+ * Limit for all hosts in one round. Each host gets an equal share, and at least LINES_PER_HOST_MIN.
+ */
 const LINES_MAX = 4_000;
 const LINES_PER_HOST_MIN = 4;
 export const REFUSALS_MAX = 200;
-/** Different requests of one kind. A scanner's paths would otherwise fill the list. */
+/**
+ * Limit on distinct requests per kind of denial. A scanner's paths would otherwise fill the list.
+ */
 export const REFUSALS_PER_KIND_MAX = 5;
 /** A round is reused for this long, and for longer in a large mesh. */
 const FRESH_MS = 2_000;
@@ -21,7 +26,7 @@ export const GAPS_MAX = 5;
 
 export interface Refusal {
   readonly host: string;
-  /** The newest of the equal ones, with `times` of all. */
+  /** The newest of the equal records, with `times` summed over all of them. */
   readonly record: DecisionRecord;
 }
 
@@ -33,7 +38,10 @@ export interface Round {
   readonly gaps: readonly HostGap[];
 }
 
-/** The same for refusals of one caller by one target for one reason. Callers without an identity count as one. */
+/**
+ * A key that is equal for denials of one client by one target for one reason. Clients without an
+ * identity count as one.
+ */
 export const kindOf = ({ record: { cause, by, from, to } }: Refusal): string =>
   JSON.stringify([cause, by, from.identity, to.workload, to.service]);
 
@@ -44,7 +52,7 @@ type Reply = Result<DecisionRecord[], string>;
 
 interface PendingRound {
   readonly linesMax: number;
-  /** By host. Filled in as the agents answer. */
+  /** By host. Filled in as the agents reply. */
   readonly replies: ReadonlyMap<string, Reply>;
 }
 
@@ -53,7 +61,7 @@ export class DenialCollector {
   readonly #clock: Clock;
   #round: (PendingRound & { readonly whole: Promise<Round> }) | undefined;
   #freshUntilMs = 0;
-  /** Of the last round. */
+  /** The denials of the last round. */
   last: readonly Refusal[] = [];
 
   constructor(hub: RecallHub & Pick<Hub, "connectedHosts">, clock: Clock) {
@@ -65,7 +73,7 @@ export class DenialCollector {
     return this.#current().whole;
   }
 
-  /** As read(), but an agent that needs longer becomes a gap. */
+  /** Like read(), but an agent that takes longer than `withinMs` is reported as a gap. */
   async readWithin(withinMs: number, timers: Timers): Promise<Round> {
     const round = this.#current();
     const late = Promise.withResolvers<undefined>();
@@ -113,7 +121,7 @@ export class DenialCollector {
   }
 }
 
-/** Sums equal refusals, and gives each host and each kind a fair share of the list. */
+/** Sums equal denials, and gives each host and each kind a fair share of the list. */
 export function mergedRound(
   byHost: readonly (readonly Refusal[])[],
 ): Pick<Round, "refusals" | "isCut"> {
@@ -127,10 +135,10 @@ export function mergedRound(
 
 const byNewest = (a: Refusal, b: Refusal): number => b.record.lastAtMs - a.record.lastAtMs;
 
-/** The newest one, with the count of all. */
+/** Merges equal denials into the newest one, with their total count. */
 export function summed(equal: readonly Refusal[]): Refusal[] {
   const sum = equal.reduce((before, { record }) => before + record.times, 0);
-  // Another server rejects an answer with an unsafe integer.
+  // Another server would reject a response with an unsafe integer.
   const times = Math.min(sum, Number.MAX_SAFE_INTEGER);
   return equal
     .toSorted(byNewest)

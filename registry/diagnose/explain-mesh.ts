@@ -1,5 +1,5 @@
-// The whole mesh for questions of operators: who is who by resources and grants, and who may call a workload as its host's agent
-// would compile it from what that host is sent.
+// The mesh-wide directory for operators' `explain` queries. It resolves identities from resources
+// and grants, and compiles a workload's policies as its host's agent would.
 
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
 import type { MeshSettings } from "../../agent/api/session/session.ts";
@@ -10,7 +10,7 @@ import { SLOTS_MAX } from "../changes/compile-hosts.ts";
 import type { MeshIndex } from "../model/mesh-index.ts";
 import type { Publication } from "../model/units.ts";
 
-/** Of one version; hosts are compiled when they are asked for, once each. */
+/** The directory for one config version. Each host is compiled on first use and then cached. */
 export function meshDirectory(publication: Publication, mesh: MeshSettings): Directory {
   const { facts, hosts, position } = publication;
   const { trustDomain } = mesh;

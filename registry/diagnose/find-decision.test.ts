@@ -1,4 +1,5 @@
-// From an operator's question to the host that made the decision and back, over real sessions.
+// Tests the lookup of a denial by its id: from the operator to the host that made the decision and
+// back, over real sessions.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type {
   AuditResponse,
@@ -27,7 +28,7 @@ const idOf = (host: string): string => `${hostTag(host)}-0a1b2-c`;
 
 const DENY_ALL: Authorization = { deny: [], allow: [{ policy: "default/told", rules: [] }] };
 
-/** As the agent of `web`'s host would answer that ran these policies. */
+/** The reply that the agent of `web`'s host would send if it ran these policies. */
 function replyOf(host: string, position: Position, authorization = DENY_ALL): DecisionResponse {
   const workload = serverWorkload({ name: "web", authorization });
   const denials = new DenialLog({ nonce: 1, hashSeed: 1 }, { wallMs: () => 1, log: SILENT_LOG });
@@ -57,7 +58,7 @@ function replyOf(host: string, position: Position, authorization = DENY_ALL): De
 }
 const webPorts = serverWorkload().ports.map((port) => ({ ...port, appPort: 20_000 }));
 
-/** Asks the server, and answers in the host's place. */
+/** Queries the server for the decision, and replies as the host. */
 async function lookUpWith(reply: DecisionResponse) {
   const pending = decision(idOf("vm1"));
   const { turn } = await mesh.nextDecisionQuery("vm1");
@@ -75,7 +76,8 @@ beforeAll(async () => {
   await mesh.declare("vm1", "web");
   await mesh.declare("vm2", "shop");
   await mesh.joinAs("vm1", "10.0.0.1", { speaks: [SPEAKS_DECISIONS] }, "web");
-  // The first reading makes a version for the audit. It comes early, so that vm1 runs the newest number in the tests.
+  // The first lookup creates a version for its audit record. It runs here, so that vm1 has the
+  // newest version in the tests.
   await lookUpWith(replyOf("vm1", await position()));
   await mesh.apply([
     {
@@ -89,7 +91,7 @@ beforeAll(async () => {
 });
 afterAll(() => mesh.close());
 
-test("the host that made it is asked, under its certified name, and what policies say of it is the server's own word", async () => {
+test("a decision is fetched from its host, under the certified name, and the server evaluates the policies itself", async () => {
   const reply = replyOf("vm1", await position());
   expect(reply.explanation?.admit).toHaveLength(1);
   const body = await lookUpWith({ ...reply, host: "somebody-else" });
@@ -99,7 +101,7 @@ test("the host that made it is asked, under its certified name, and what policie
   expect(JSON.stringify(body.explanation)).not.toContain("default/told");
 });
 
-test("a host cannot make the server offer a block of addresses", async () => {
+test("a host cannot make the server suggest an address block", async () => {
   const reply = replyOf("vm1", await position());
   const offered = async (address: string) => {
     const body = await lookUpWith({ ...reply, record: { ...reply.record, from: { address } } });
@@ -109,7 +111,7 @@ test("a host cannot make the server offer a block of addresses", async () => {
   for (const block of ["0.0.0.0/0", "::/0"]) expect(await offered(block)).toBe("[]");
 });
 
-test("of an older version the host explains what held, and offers no edit; the server says what holds now", async () => {
+test("for an older version the host's explanation has no edit, and the server adds the current verdict", async () => {
   const { epoch, version } = await position();
   const body = await lookUpWith(replyOf("vm1", { epoch, version: version - 1 }));
   expect(body.explanation).toMatchObject({ verdict: "denied", admit: [] });
@@ -117,7 +119,7 @@ test("of an older version the host explains what held, and offers no edit; the s
   expect(body.now).toMatchObject({ verdict: "denied", admit: [{ name: "default/real" }] });
 });
 
-test("a change that did not concern the host does not make its decision an older one", async () => {
+test("a change that did not concern the host does not make its decision outdated", async () => {
   const untilCurrent = () =>
     eventually("vm1 is current", async () => {
       const { version, hosts } = (await mesh.request<MeshStatus>("GET", "/v1/status")).body;
@@ -132,7 +134,7 @@ test("a change that did not concern the host does not make its decision an older
   expect(body.now).toBeUndefined();
 });
 
-test("of a workload that is not its own a host is told to offer nothing", async () => {
+test("no edit is suggested for a workload that the host does not run", async () => {
   const reply = replyOf("vm1", await position());
   const { to } = reply.record;
   const record = { ...reply.record, to: { ...to, workload: "default/shop" } };
@@ -143,7 +145,7 @@ test("of a workload that is not its own a host is told to offer nothing", async 
   expect([body.reason, body.next]).toEqual(["its agent says: run `x`", undefined]);
 });
 
-test("an answer for another decision is none", async () => {
+test("a reply for another decision is rejected", async () => {
   const reply = replyOf("vm1", await position());
   const pending = decision(idOf("vm1"));
   const { turn } = await mesh.nextDecisionQuery("vm1");
@@ -152,7 +154,7 @@ test("an answer for another decision is none", async () => {
   expect((await pending).body.error.next).toContain("for another decision");
 });
 
-test("a decision that is gone is told in the host's words, and as its words", async () => {
+test("the host's error for an expired decision is passed on, attributed to its agent", async () => {
   const pending = decision(idOf("vm1"));
   const { turn } = await mesh.nextDecisionQuery("vm1");
   mesh.agent("vm1").send({ type: "decision", turn, error: "gone: ask anew" });
@@ -162,13 +164,13 @@ test("a decision that is gone is told in the host's words, and as its words", as
   });
 });
 
-test("no id, nobody's id, and a host that cannot be asked say what to do", async () => {
+test("an invalid id, an unknown id and an agent that is too old each give a specific error", async () => {
   expect((await decision("nonsense")).body.error.code).toBe("invalid_id");
   expect((await decision("000000-0a1b2-c")).body.error.message).toContain("no host of this mesh");
   expect((await decision(idOf("vm2"))).body.error.next).toContain("upgrade it");
 });
 
-test("only operators may ask", async () => {
+test("only operators may look up a decision", async () => {
   const path = `/v1/decisions/${idOf("vm1")}`;
   expect((await apiRequest(mesh.registry, "GET", path)).status).toBe(401);
   expect((await apiRequest(mesh.registry, "GET", path, undefined, { operator: "x" })).status).toBe(
@@ -176,7 +178,7 @@ test("only operators may ask", async () => {
   );
 });
 
-test("a decision needs the tap role of the called namespace, and the audit names its reader once", async () => {
+test("a decision needs the tap role of the destination's namespace, and the audit names its reader once", async () => {
   const reply = replyOf("vm1", await position());
   const operator = async (name: string, ...roles: string[]) => {
     const { token } = (
@@ -204,7 +206,7 @@ test("a decision needs the tap role of the called namespace, and the audit names
   ]);
 });
 
-test("an answer of another form ends the session, and the question with it; then the host is away", async () => {
+test("a malformed reply ends the session and the pending query, and the host is then unavailable", async () => {
   const pending = decision(idOf("vm1"));
   const { turn } = await mesh.nextDecisionQuery("vm1");
   mesh.agent("vm1").send({

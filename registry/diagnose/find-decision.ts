@@ -1,4 +1,4 @@
-// From a decision's id to its host, and the host's own answer.
+// Looks up a decision by id: finds the host that made it and queries that host's agent.
 import * as z from "zod";
 import { type DecisionResponse, hostTag, tagOf } from "../../agent/api/session/decisions.ts";
 import type { MeshSettings } from "../../agent/api/session/session.ts";
@@ -21,11 +21,11 @@ export interface NotFound {
 export interface FindDeps {
   readonly hub: Hub;
   readonly mesh: MeshSettings;
-  /** They are asked for a host that has no session here. */
+  /** Queried for a host that has no session on this server. */
   readonly others?: OtherServers;
 }
 
-/** Hosts whose names have the same tag. */
+/** Limit on hosts whose names hash to the same tag. */
 const NAMESAKES_MAX = 8;
 const advice = z.string().max(8_192);
 const count = z.int().nonnegative();
@@ -66,7 +66,10 @@ export async function findDecision(
   return err(all.find((one) => "code" in one) ?? { ...absent, message });
 }
 
-/** What the hosts with a session here say, and the version that is current for each. The asking server works out the explanation. */
+/**
+ * The replies of the matching hosts connected to this server, with each host's current config
+ * version. The requesting server computes the explanation.
+ */
 export async function decisionShareOf(hub: Hub, id: string) {
   const queries = hostsOf(hub, id).map(async (host) => {
     const reply = await queryHost(hub, host, id);
@@ -83,8 +86,11 @@ export async function decisionShareOf(hub: Hub, id: string) {
 const hostsOf = ({ latest }: Hub, id: string): string[] =>
   (latest?.hosts ?? []).map(({ name }) => name).filter((name) => hostTag(name) === tagOf(id));
 
-/** Who was refused what is the host's word; what policies say of it, and above all the edit that an operator may paste, is worked out here.
- *  Of policies that hold no more only the host knows: their explanation is its word, and offers nothing. */
+/**
+ * Recomputes the explanation from the server's own policies, especially the edit that an operator
+ * may paste. The host is trusted only for the record of the denial. For outdated policies only the
+ * host has an explanation: it is attributed to the host and offers no edit.
+ */
 function byOwnPolicies(
   reply: DecisionResponse,
   current: Position | undefined,
@@ -135,7 +141,7 @@ export function compiledOn(
   return meshDirectory(latest, mesh).compiled(host, { ...known, hosts: [host] })?.workload;
 }
 
-/** Undefined: the host has no session here. */
+/** Undefined: the host has no session on this server. */
 async function queryHost(
   hub: Hub,
   host: string,
@@ -145,7 +151,7 @@ async function queryHost(
   if (pending === undefined) return undefined;
   if (pending === "too_old") return err(tooOld(host));
   const found = await pending;
-  // Who answers is who the session's certificate names, whatever it says itself.
+  // The host name comes from the session's certificate, not from the reply.
   if (found.ok && found.value.record.id === id) return ok({ ...found.value, host });
   return err({
     code: "unknown_decision",

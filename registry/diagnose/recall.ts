@@ -1,5 +1,6 @@
-// Asks an agent for its last failed calls or refusals (agent/api/session/recordings.ts), and checks each line of the answer.
-// The lines are the host's own word, so they count only for its own workloads.
+// Fetches an agent's recent failed requests or denials (agent/api/session/recordings.ts), and
+// validates each line. The lines are unverified claims of the host, so they are accepted only for
+// its own workloads.
 import * as z from "zod";
 import { type DecisionRecord, hostTag, tagOf } from "../../agent/api/session/decisions.ts";
 import {
@@ -16,7 +17,7 @@ import type { Hub } from "../push/hub.ts";
 
 export type RecallHub = Pick<Hub, "watch" | "latest">;
 
-/** Control and format characters, such as those that reverse the text, become visible. */
+/** Replaces control and format characters, such as bidirectional overrides, with U+FFFD. */
 export const sanitized = (text: string): string => text.replace(/[\p{Cc}\p{Cf}]/gu, "\uFFFD");
 
 const text = z.string().max(RECORDED_CHARS_MAX).transform(sanitized);
@@ -45,7 +46,10 @@ export const failedCall = z.strictObject({
   decision: decisionRecord.optional(),
 });
 
-/** The error says why the host gave no answer. Malformed lines are left out. */
+/**
+ * Fetches a host's recent failed requests, skipping malformed lines. The error states why the host
+ * did not reply.
+ */
 export async function recallFailures(
   hub: RecallHub,
   host: string,
@@ -57,7 +61,7 @@ export async function recallFailures(
   return ok(recent.filter(({ decision }) => !decision || isOwnDecision(hub, host, decision)));
 }
 
-/** As recallFailures(). */
+/** Like recallFailures(), for denials. */
 export async function recallRefusals(
   hub: RecallHub,
   host: string,
@@ -87,7 +91,11 @@ async function query<T>(
   return ok(reply.value.lines.slice(0, recall.linesMax).flatMap(parse));
 }
 
-/** Operators paste the caller and the request into a policy. So an address must be no block, and the texts must be bytes of a head. */
+/**
+ * Checks that a record belongs to this host and is well-formed. Operators paste its client and
+ * request into a policy. So the address must not be a CIDR block, and the texts may contain only
+ * bytes valid in a request head.
+ */
 export function isOwnDecision(
   { latest }: Pick<Hub, "latest">,
   host: string,

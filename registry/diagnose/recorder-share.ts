@@ -1,4 +1,5 @@
-// Recordings and refusals of all config servers (record 94). Other servers send them whole, and the reader's server applies the roles.
+// Merges the recordings and denials of all config servers (ADR 94). Other servers send them
+// unfiltered, and the reader's server applies the roles.
 import * as z from "zod";
 import { withoutParameters } from "../../agent/api/session/recordings.ts";
 import { fitting, type OtherServers } from "../peers/other-servers.ts";
@@ -50,7 +51,10 @@ const recordingShare = z.strictObject({
   recordings: z.array(recording).max(RECORDINGS_MAX),
   isFull: z.boolean(),
 });
-/** With `edge`: its recordings and their calls. Without: all recordings, and no calls. */
+/**
+ * With `edge`: that edge's recordings with their requests. Without: all recordings, but no
+ * requests.
+ */
 export const recordingsQuery = z.strictObject({ edge: edgeId.optional() });
 
 const refusal = z.strictObject({
@@ -92,7 +96,7 @@ export function roundShareOf({ refusals: all, isCut, hostsAnswered, gaps }: Roun
   };
 }
 
-/** Oldest first. The other servers' calls are left out. */
+/** The recordings of all servers, oldest first, without the other servers' requests. */
 export async function meshRecordings({ recordings, others }: Deps) {
   const { shares, missing } = await others.query({
     topic: "recordings",
@@ -108,7 +112,7 @@ export async function meshRecordings({ recordings, others }: Deps) {
   };
 }
 
-/** By the id that any server gave it, or else the newest of the edge. */
+/** Finds a recording by the id that any server gave it, or else the newest of the edge. */
 export async function meshRecording(
   deps: Deps,
   id: string | undefined,
@@ -119,7 +123,7 @@ export async function meshRecording(
   const list = await meshRecordings(deps);
   const edge = list.all.findLast(isWanted)?.edge.id;
   if (edge === undefined) return { recording: undefined, missing: list.missing };
-  // Only the servers that answered, so that a frozen one delays the reader once.
+  // Query only the servers that responded, so that a hung server delays the reader only once.
   const query = { topic: "recordings", body: { edge }, schema: recordingShare };
   const { shares, missing } = await deps.others.query(query, list.responders);
   const all = [...deps.recordings.all, ...shares.flatMap(({ share }) => share.recordings)];
@@ -128,7 +132,10 @@ export async function meshRecording(
 
 type Joined = Recording & { readonly ids: readonly string[] };
 
-/** Each server records the end of an edge that reports to it. Recordings of one edge and one period become one, under the first one's id. */
+/**
+ * Each server records the end of an edge that reports to it. Recordings of the same edge and period
+ * are merged under the first one's id.
+ */
 function joined(all: readonly Recording[]): Joined[] {
   const result: Joined[] = [];
   const newest = new Map<string, number>();
@@ -150,7 +157,10 @@ function joined(all: readonly Recording[]): Joined[] {
   return result;
 }
 
-/** A host that moved may be in two rounds. The first server that lists it counts. */
+/**
+ * Merges the denials of all servers. A host that moved may appear twice; the first server that
+ * lists it wins.
+ */
 export async function meshRefusals(own: Promise<Round>, others: OtherServers, hub: RecallHub) {
   const [round, { shares, missing }] = await Promise.all([
     own,
@@ -172,7 +182,7 @@ export async function meshRefusals(own: Promise<Round>, others: OtherServers, hu
   };
 }
 
-/** Asks the other servers for one refusal. */
+/** Queries the other servers for one denial. */
 export async function refusalElsewhere(id: string, others: OtherServers, hub: RecallHub) {
   if (!refusalQuery.safeParse({ id }).success) return { found: undefined, missing: [] };
   const schema = z.array(refusal).max(1);
@@ -184,7 +194,10 @@ export async function refusalElsewhere(id: string, others: OtherServers, hub: Re
   return { found: all.find(({ record }) => record.id === id), missing };
 }
 
-/** Operators paste a refusal's texts into policies, so this server checks them as if its own agent had sent them. */
+/**
+ * Operators paste a denial's texts into policies, so this server validates them as if its own agent
+ * had sent them.
+ */
 const checked = (all: readonly Refusal[], hub: RecallHub): Refusal[] =>
   all
     .filter(({ host, record }) => isOwnDecision(hub, host, record))

@@ -1,3 +1,4 @@
+// Tests the automatic recording of failed requests on failing edges of the graph.
 import { expect, test } from "bun:test";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import { EDGES_FORMAT, type EdgeSample } from "../../agent/api/session/edges.ts";
@@ -66,13 +67,13 @@ const bothEnds = (failed: number) => ({
   vm2: [edge(failed, { reporter: "destination" })],
 });
 
-test("an edge with few failures, or one that a host may not report, asks no agent", async () => {
+test("an edge with few failures, or one that a host may not report, queries no agent", async () => {
   const { mesh, recordings, run } = await start();
   await run(30, { vm1: [edge(4)], vm2: [edge(100)] });
   expect([recordings.all, mesh.queried]).toEqual([[], []]);
 });
 
-test("one burst is recorded with no page open, and stays for a day after the edge is green", async () => {
+test("a burst of failures is recorded with no dashboard open, and kept for a day after the edge recovers", async () => {
   const { mesh, recordings, run, page } = await start();
   const traceId = "ab".repeat(16);
   mesh.reply = (host) => [call("/a", { requestId: "1", ...(host === "vm1" && { traceId }) })];
@@ -87,7 +88,7 @@ test("one burst is recorded with no page open, and stays for a day after the edg
   expect([recordings.all, mesh.queried.length]).toEqual([[], length]);
 });
 
-test("an edge that flaps has one recording, with its first and its last calls", async () => {
+test("a flapping edge has one recording, with its first and its last requests", async () => {
   const { mesh, recordings, run, page } = await start();
   let count = 0;
   mesh.reply = () => Array.from({ length: 10 }, (_, i) => call(`/${count++}`, { agoMs: 10 - i }));
@@ -107,7 +108,7 @@ test("an edge that flaps has one recording, with its first and its last calls", 
   expect(recordings.all).toHaveLength(RECORDINGS_PER_EDGE_MAX);
 });
 
-test("recorded calls need the tap role that shows them live", async () => {
+test("recorded requests need the same tap role as a live tap", async () => {
   const { mesh, run, page } = await start();
   mesh.reply = (host) => [call(`/of-${host}`)];
   await run(15, bothEnds(50));
@@ -120,7 +121,7 @@ test("recorded calls need the tap role that shows them live", async () => {
   expect(seen("tap:bank")).toEqual(["/of-vm1", "/of-vm2"]);
 });
 
-test("a host without an answer is named, and a hostile host's lines are left out", async () => {
+test("a host that fails to reply is named, and a hostile host's records are dropped", async () => {
   const { mesh, run, page } = await start();
   const forged = [
     ...[null, { ...call("/extra"), more: 1 }, call(`/${"x".repeat(300)}`)],
@@ -170,7 +171,7 @@ test.each(["source", "destination"] as const)(
   },
 );
 
-test("in a mass outage questions are paced, and one caller displaces no other's recording", async () => {
+test("in a mass outage queries are rate limited, and one source displaces no other's recording", async () => {
   const { mesh, recordings, run } = await start();
   const names = Array.from({ length: RECORDINGS_MAX + 10 }, (_, i) => `s${i}`);
   const ports = [{ number: 80, name: "http", protocol: "HTTP" }];

@@ -1,5 +1,6 @@
-// The server's part of the flight recorder (record 93). When an edge turns red, it fetches the last failed calls from hosts at both ends.
-// It keeps them in memory, within bounds. A mesh without failures costs one comparison for each reported edge, and no timer.
+// Server side of the flight recorder (ADR 93). When an edge turns red, it fetches the last failed
+// requests from hosts at both ends and stores them in bounded memory. Without failures it costs one
+// comparison per reported edge, and no timer.
 import { randomBytes } from "node:crypto";
 import {
   DENIAL_STATUSES,
@@ -19,24 +20,26 @@ import { type RecallHub, recallFailures } from "./recall.ts";
 export const RECORDINGS_MAX = 100;
 export const RECORDINGS_PER_EDGE_MAX = 3;
 export const RETENTION_MS = 24 * 3_600_000;
-/** A recording ends after this time without red. So an edge that flaps has one recording. */
+/**
+ * A recording ends after the edge has not been red for this long, so a flapping edge has only one.
+ */
 export const ENDS_AFTER_MS = 120_000;
-/** Hosts at each end of an edge, and the calls that each contributes: its first ones and its last ones. */
+/** Hosts at each end of an edge, and how many of its first and last requests each contributes. */
 export const HOSTS_PER_END_MAX = 2;
 export const FIRST_CALLS = 8;
 export const LAST_CALLS = 16;
-/** Of one look. An agent takes 16 questions at once, and taps need some of them. */
+/** Queries per check. An agent accepts 16 concurrent queries, and taps need some of them. */
 export const QUERIES_MAX = 12;
 const REQUERY_MS = 15_000;
-/** A report stays in the judged window for this long. */
+/** How long a report stays in the window that determines an edge's health. */
 const SUSPECT_MS = 4 * EDGE_REPORT_INTERVAL_MS;
 /** The failures that turned an edge red are at most this old when the server notices. */
 const LEAD_MS = 30_000;
-/** Both rings of one thread. */
+/** The capacity of both ring buffers of one data thread. */
 const LINES_MAX = 32;
 
 export interface StoredCall extends FailedCall {
-  /** Its end, by the server's wall clock. */
+  /** When the request ended, on the server's wall clock. */
   readonly atMs: number;
 }
 
@@ -47,7 +50,7 @@ export interface Witness {
   readonly facts: EdgeFacts;
   /** Oldest first. */
   calls: readonly StoredCall[];
-  /** Why the last question got no answer. */
+  /** Why the last query failed. */
   error: string | undefined;
   /** Monotonic. */
   queriedAtMs: number;
@@ -76,13 +79,13 @@ export const isOngoing = ({ lastRedAtMs }: Recording, wallMs: number): boolean =
 
 export class Recordings {
   readonly #deps: RecordingsDeps;
-  /** Services with reported failures, and until when to look at their edges. */
+  /** Services with reported failures, each with the time until which its edges are checked. */
   readonly #suspects = new Map<string, number>();
   /** Oldest first. */
   #recordings: Recording[] = [];
   #timer: Timer | undefined;
   #isStopped = false;
-  /** At the last look, some red edge found no place. */
+  /** True if the last check had no capacity to record some red edge. */
   isFull = false;
 
   constructor(deps: RecordingsDeps) {
@@ -96,7 +99,10 @@ export class Recordings {
     return this.#recordings;
   }
 
-  /** A report only directs the attention. The history, which checked it, decides whether an edge is red. */
+  /**
+   * Marks services with failures for checking. Only the validated history decides whether an edge
+   * is red.
+   */
   onReport({ edges }: EdgeReport): void {
     for (const { failed, broken, answers, service } of edges) {
       if (failed + broken === 0 && !answers.some(({ status }) => DENIAL_STATUSES.includes(status)))
@@ -139,7 +145,7 @@ export class Recordings {
       .slice(0, QUERIES_MAX);
     for (const { recording, witness } of selected)
       this.#fetchCalls(recording, witness).catch((cause: unknown) =>
-        this.#deps.log.error("a recording failed: this is a bug", { cause: String(cause) }),
+        this.#deps.log.error("internal error while fetching a recording", { cause: String(cause) }),
       );
     if (this.#suspects.size > 0 || due.length > selected.length) this.#scheduleCheck();
   }
@@ -175,7 +181,10 @@ export class Recordings {
     return recording;
   }
 
-  /** The caller with the most recordings loses one first, so one caller cannot erase those of the others. */
+  /**
+   * Picks a recording to evict. The client with the most recordings loses one first, so one client
+   * cannot erase those of others.
+   */
   #displacedBy(caller: string, wallMs: number): Recording | undefined {
     const groups = Map.groupBy(this.#recordings, ({ edge }) => edge.source.id);
     const own = groups.get(caller) ?? [];
@@ -207,8 +216,10 @@ export class Recordings {
   }
 }
 
-/** A host with several workloads at one end holds a second place only until another host needs it. Otherwise a hostile host
- *  could keep all other witnesses out. False: no place was freed for `host`. */
+/**
+ * Evicts a host's second witness at one end to admit another host. Otherwise a hostile host with
+ * several workloads could exclude all other witnesses. False: nothing was evicted.
+ */
 function evictDuplicateWitness(
   { witnesses }: Recording,
   end: readonly Witness[],

@@ -1,4 +1,5 @@
-// What a watch means in one version of the mesh: the hosts to ask, the filter for each, and the namespaces whose role it needs. Pure.
+// Plans a tap for one config version: the hosts to query, the CEL filter for each, and the
+// namespaces whose tap role it requires. Pure.
 
 import { accountOf } from "../../agent/api/schema/spiffe.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
@@ -27,7 +28,7 @@ export interface WatchPlan {
   warnings(): string[];
 }
 
-/** Requests hold printable ASCII only, for which JSON's strings are CEL's. */
+/** Requests contain only printable ASCII, for which a JSON string is also a valid CEL string. */
 const quoted = (text: string | readonly string[]): string => JSON.stringify(text);
 
 export function planWatch(
@@ -61,7 +62,8 @@ export function planWatch(
       workloads: [],
       direction: "outbound",
     } as const;
-    // Only a service's own workloads would receive these calls anyway. A ServiceEntry must not open other namespaces' calls.
+    // The service's own role suffices only if its workloads would receive these requests anyway. A
+    // ServiceEntry must not expose other namespaces' requests.
     const isOwn =
       workloads.length > 0 && facts.endpointsOf(service.host).every((one) => one.hasAgent);
     const hosts = new Map(directory.hosts.map(({ name }) => [name, hostWatch]));
@@ -87,14 +89,20 @@ export function planWatch(
   return ok({ ...plan, hosts: new Map(hosts) });
 }
 
-/** The port counts too: an agent records a plaintext call under the port's first service, and a call to a discovered service under the Workload's. */
+/**
+ * Also matches by port. An agent records a plaintext request under the port's first service, and
+ * one to a discovered service under the Workload's.
+ */
 function serviceCondition(service: string, endpoints: readonly CatalogEndpoint[]): string {
   const ports = new Set(endpoints.flatMap((one) => one.ports.map(({ targetPort }) => targetPort)));
   const byPort = [...ports].map((port) => ` || destination.address.endsWith(":${port}")`);
   return `(ironmesh.service in ${quoted([service, "unknown"])}${byPort.join("")})`;
 }
 
-/** Only fields that a tap shows: a filter on a query or a header would reveal it bit by bit. */
+/**
+ * Builds conditions only on fields that a tap shows. A filter on a query string or header would
+ * reveal it bit by bit.
+ */
 function conditionsOf(request: WatchRequest, directory: Directory): Result<string[], ExplainError> {
   const { statuses, isFailed, minDurationMs, from, method, pathPrefix } = request;
   const caller = from === undefined ? undefined : findCaller(directory, from);
@@ -114,7 +122,10 @@ function conditionsOf(request: WatchRequest, directory: Directory): Result<strin
   return ok(conditions.filter((one) => typeof one === "string"));
 }
 
-/** An unknown identity is no error: its workload may come later, or be gone and still have lines in the log. */
+/**
+ * An unknown identity is only a warning: its workload may appear later, or be gone but still have
+ * log lines.
+ */
 function warningsOf({ from }: WatchRequest, directory: Directory): string[] {
   const caller = from === undefined ? undefined : findCaller(directory, from);
   const identity = caller?.ok ? caller.value.identity : undefined;

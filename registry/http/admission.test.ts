@@ -1,8 +1,9 @@
+// Tests the queue that admits new connections a few at a time.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { ADMITTED_PER_ITERATION, Admission } from "./admission.ts";
 
-test("a crowd is admitted in order, a few per turn, without the clients that gave up", () => {
+test("queued clients are admitted in order, a few per loop iteration, skipping those that disconnected", () => {
   const clock = new VirtualClock();
   const admission = new Admission(clock);
   const admitted: number[] = [];

@@ -1,5 +1,6 @@
-// Lets new sessions in a few at a time. Between two batches the event loop answers pings and operators.
-// Without it, a thousand arrivals would stall the server for seconds, and its seated agents would take it for dead.
+// Admits new sessions a few per event loop iteration, so that pings and operator requests are
+// served in between. Otherwise a thousand arrivals would stall the server for seconds, and
+// connected agents would consider it dead.
 import type { Timers } from "../../agent/base/clock.ts";
 
 export const ADMITTED_PER_ITERATION = 4;
@@ -10,18 +11,18 @@ export interface Arrival {
   admit(): void;
 }
 
-/** The listener's limit of connections bounds the queue. */
+/** The queue is bounded by the listener's connection limit. */
 export class Admission {
   readonly #timers: Timers;
   readonly #waiting = new Set<Arrival>();
-  /** In this turn of the event loop. */
+  /** Sessions admitted in this event loop iteration. */
   #admitted = 0;
 
   constructor(timers: Timers) {
     this.#timers = timers;
   }
 
-  /** First come, first served. Admits at once if this turn has room. */
+  /** Queues an arrival in FIFO order. Admits it at once if this iteration has capacity left. */
   add(arrival: Arrival): void {
     this.#waiting.add(arrival);
     this.#admit();

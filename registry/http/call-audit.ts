@@ -1,4 +1,5 @@
-// The audit's record of who reads single calls that agents have kept: on the page, and by `meshctl explain ID` (record 93).
+// Writes an audit record when an operator reads individual recorded requests, in the dashboard or
+// with `meshctl explain ID` (ADR 93).
 import type { Context } from "hono";
 import type { Clock } from "../../agent/base/clock.ts";
 import { ok } from "../../agent/base/result.ts";
@@ -14,7 +15,10 @@ export interface CallAuditDeps {
   readonly clock: Clock;
 }
 
-/** Undefined: the audit has the reading, so `who` may get the calls. It rejects if the store is away, so nothing is read unrecorded. */
+/**
+ * Returns undefined once the read is audited and may proceed, or else a 429 response. Rejects if
+ * the store is unavailable, so no read goes unrecorded.
+ */
 export async function auditReading(
   c: Context,
   who: string,

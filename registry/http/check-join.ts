@@ -1,5 +1,6 @@
-// Decides whether a token admits a host, before the server signs anything, and words each refusal. The store checks the name and the
-// group's size again in the transaction that adds the host.
+// Checks whether a token admits a host, before the server signs anything, and formats each
+// rejection. The store rechecks the name and the group's size in the transaction that adds the
+// host.
 import type { Context } from "hono";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -27,11 +28,17 @@ export interface JoinCheckDeps {
   readonly log: Log;
 }
 
-/** Refusals that a host with a good token meets. They do not count against its address, and a retry may succeed. */
+/**
+ * Rejections that can happen with a valid token. They do not count against the address's rate
+ * limit, and a retry may succeed.
+ */
 const isTemporary = (refusal: JoinRefusal): boolean =>
   refusal === "name_taken" || refusal === "group_full";
 
-/** Returns the token, and the host that the use would create. The caller has charged Limits.join(), which this refunds for a good token. */
+/**
+ * Returns the token and the host that this join would create. The caller has charged Limits.join(),
+ * which is refunded here for a valid token.
+ */
 export async function checkJoin(
   use: TokenUse,
   deps: JoinCheckDeps,
@@ -44,7 +51,7 @@ export async function checkJoin(
   if (checked.ok || isTemporary(checked.error))
     deps.limits.joined(use.observedAddress, use.secretSha256);
   if (!checked.ok && token.group !== undefined && checked.error !== "name_taken")
-    deps.log.warn("refused a join with a group token", {
+    deps.log.warn("rejected a join with a group token", {
       group: token.group.name,
       token: token.secretSha256.slice(0, TOKEN_ID_CHARS),
       address: use.observedAddress,
@@ -76,7 +83,10 @@ async function checkGroupJoin(
   return (await absent.evictForJoin(blocksJoin)) ? store.checkToken(use) : first;
 }
 
-/** An operator means one particular machine by this name: it has an unused token of its own, or a Workload lists it. */
+/**
+ * Whether the name is reserved for a particular machine: it has its own unused token, or a Workload
+ * lists it.
+ */
 async function isReserved({ use }: GroupJoin, store: Store): Promise<boolean> {
   const { tokens } = await store.access();
   if (tokens.some((one) => one.host === use.host && isUsable(one, use.atMs))) return true;
@@ -109,7 +119,7 @@ const REFUSALS: Readonly<Record<JoinRefusal, string>> = {
 
 function nextAfter(refusal: JoinRefusal, host: string): string {
   switch (refusal) {
-    case "token_used": // Its reader now holds the host's certificate.
+    case "token_used": // The party that used the token now holds the host's certificate.
       return `${NEW_TOKEN.next}. If ${host} did not use this one, somebody else did: first run \`meshctl expel ${host}\``;
     case "token_wrong_address":
       return "`meshctl token list` shows the address blocks that the token admits";

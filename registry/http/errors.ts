@@ -1,4 +1,4 @@
-// Answers that are not 2xx, all of one shape, and bodies parsed at the door.
+// Error responses in one common JSON shape, and request body limits and validation.
 import type { Context } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
@@ -6,7 +6,9 @@ import type * as z from "zod";
 import type { ApiError } from "../../agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
 
-/** Join, certificates, tokens; an operator's apply has OPERATOR_BODY_BYTES_MAX. */
+/**
+ * Body limit for joins, certificates and tokens. An operator's apply uses OPERATOR_BODY_BYTES_MAX.
+ */
 export const BODY_BYTES_MAX = 1_048_576;
 
 export function refuse(
@@ -19,7 +21,10 @@ export function refuse(
   return c.json({ error: { code, message, ...more } } satisfies ApiError, status);
 }
 
-/** Also ends the connection: another one costs a handshake, which has a budget of its own. */
+/**
+ * Responds with 429 and Retry-After, and closes the connection. Reconnecting needs a handshake,
+ * which has its own rate limit.
+ */
 export function tooSoon(c: Context, waitMs: number, what: string): Response {
   const seconds = Math.ceil(waitMs / 1_000);
   c.header("retry-after", String(seconds));
@@ -36,6 +41,7 @@ export const bounded = (bytesMax: number) =>
       }),
   });
 
+/** Parses and validates a JSON body. The error is a ready 400 response. */
 export async function readBody<T>(c: Context, schema: z.ZodType<T>): Promise<Result<T, Response>> {
   let value: unknown;
   try {

@@ -1,5 +1,6 @@
-// A host that was off for longer than its certificate lives may renew with it all the same, for a while (record 55). The
-// certificate proves which host it was. This file judges whether it may be that host again, more strictly than for a valid certificate.
+// Lets a host renew with an expired certificate during a grace period, for example after being
+// powered off (ADR 55). The certificate proves which host it was. The checks on whether it may be
+// that host again are stricter than for a valid certificate.
 import type { Clock } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { readCertificate, verifyChain } from "../../agent/pki/verify-chain.ts";
@@ -10,13 +11,15 @@ import { hostOf, issuedAt } from "./host-of.ts";
 import type { Peer } from "./peer.ts";
 
 export const RETURN_GRACE_DEFAULT_MS = 7 * 86_400_000;
-/** After a start of this server its hosts come back first: a copy of one must not be faster. */
+/**
+ * After startup, running hosts get this long to reconnect first, so that a clone cannot beat them.
+ */
 export const HOSTS_FIRST_MS = 15_000;
 
 export interface ReturningLimits {
-  /** How long after its certificate's end a host may renew; 0: never. */
+  /** How long after its certificate expired a host may renew. 0 disables it. */
   readonly returnGraceMs: number;
-  /** Of this server; monotonic. */
+  /** This server's start time, on the monotonic clock. */
   readonly startedMs: number;
 }
 
@@ -25,13 +28,13 @@ export interface ReturningDeps extends ReturningLimits {
   readonly hub: Hub;
   readonly issuer: Issuer;
   readonly clock: Clock;
-  /** Another server of this mesh has a session of the host. */
+  /** Whether another server has a session with the host. */
   isElsewhere(host: string): Promise<boolean>;
 }
 
 export interface Returning {
   readonly host: HostRecord;
-  /** Of the certificate that it shows. */
+  /** Issue time of the presented certificate. */
   readonly issuedAtMs: number;
 }
 
@@ -39,6 +42,9 @@ export type ReturnRefusal =
   | { readonly is: "too_soon"; readonly waitMs: number }
   | { readonly is: "refused"; readonly why: string };
 
+/**
+ * Checks whether the holder of an expired certificate may renew it, and returns its host record.
+ */
 export async function returningHost(
   { chain }: Extract<Peer, { is: "expired" }>,
   deps: ReturningDeps,
@@ -52,7 +58,8 @@ export async function returningHost(
   const date = new Date(notAfterMs).toISOString();
   if (expiredForMs > returnGraceMs)
     return refuse(`the host's certificate expired on ${date}, which is too long ago`);
-  // TLS says "expired" of a certificate from any CA. At its last moment the whole chain must have held.
+  // TLS reports "expired" for a certificate from any CA. So verify the whole chain as of its last
+  // valid moment.
   const trust = { trustDomain: issuer.trustDomain, roots: issuer.trustBundle };
   const identity = await verifyChain(chain, trust, notAfterMs, "client");
   if (!identity.ok) return refuse(`the client certificate is refused: ${identity.error}`);
@@ -62,15 +69,16 @@ export async function returningHost(
   const { name } = host.value;
   const waitMs = deps.startedMs + HOSTS_FIRST_MS - clock.nowMs();
   if (waitMs > 0) return err({ is: "too_soon", waitMs });
-  // A host that has a valid one was not off for long: it may be rebooting. And of one that was, only the last certificate counts, or the
-  // one before, since a renewal may have been lost on its way.
+  // A host that has a valid certificate was not off for long, and may be rebooting. Otherwise only
+  // its last certificate is accepted, or the one before, because a renewal's response may have been
+  // lost.
   const newestMs = hub.certificateExpiryOf(name) ?? notAfterMs;
   if (newestMs > clock.wallMs() || newestMs - notAfterMs > notAfterMs - notBeforeMs)
     return refuse(
       `${name} has had newer certificates: this machine is a copy of it, or was restored`,
     );
-  // Also one at the same address: a host that has a session has renewed over it.
-  const isSeenByOthers = deps.isElsewhere(name).catch(() => true); // Consul is away: later
+  // Any session counts, even from the same address: a connected host would have renewed over it.
+  const isSeenByOthers = deps.isElsewhere(name).catch(() => true); // Consul is unavailable: deny for now
   if ((await hub.cloneDetector.liveSession(name)) !== undefined || (await isSeenByOthers))
     return refuse(`another machine serves as ${name}: this one is a copy of it`);
   return ok({ host: host.value, issuedAtMs: issuedAt(presented) });

@@ -1,3 +1,4 @@
+// Tests how the server creates its first operator and token file at start, also after a crash.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -42,7 +43,7 @@ const put = (operator: OperatorRecord, ...removeOperators: string[]) =>
   );
 const ANN = { name: "ann", secretSha256: hashOfSecret("ann"), createdAtMs: 0 };
 
-test("a start without any valid operator makes one, and one with another valid operator does not", async () => {
+test("the server creates an operator at start only if no valid one exists", async () => {
   await start();
   const first = tokenInFile();
   nowMs += OPERATOR_TTL_DEFAULT_MS;
@@ -57,7 +58,7 @@ test("a start without any valid operator makes one, and one with another valid o
   expect(tokenInFile()).toBe(second);
 });
 
-test("removing the file of a token that was revoked before makes no new one", async () => {
+test("removing the file of a revoked token creates no new token", async () => {
   await start();
   await put(ANN, "admin");
   rmSync(file());
@@ -65,14 +66,14 @@ test("removing the file of a token that was revoked before makes no new one", as
   expect(existsSync(file())).toBe(false);
 });
 
-test("a server that shares its store and never had a token file replaces nobody's token", async () => {
+test("a server that shares its store and never had a token file replaces no token", async () => {
   await put({ name: "admin", secretSha256: hashOfSecret("first"), createdAtMs: 0 });
   await start(false);
   expect(existsSync(file())).toBe(false);
   expect(await nameOf("first")).toBe("admin");
 });
 
-test("a server that died between store and file finds the token it had made", async () => {
+test("a server that crashed after storing the token, before renaming its file, recovers the token", async () => {
   writeFileSync(`${file()}.next`, "drafted\n");
   await put({ name: "admin", secretSha256: hashOfSecret("drafted"), createdAtMs: 0 });
   await start();
@@ -80,7 +81,7 @@ test("a server that died between store and file finds the token it had made", as
   expect(existsSync(`${file()}.next`)).toBe(false);
 });
 
-test("a server that died before the store knew the token makes another", async () => {
+test("a server that crashed before storing the token creates another", async () => {
   writeFileSync(`${file()}.next`, "drafted\n");
   await start();
   expect(await nameOf("drafted")).toBe("unknown");

@@ -1,5 +1,6 @@
-// Ways in that need no operator: the token file in the server's state directory, and local access while the server runs. Whoever can read
-// that directory has the CA's keys already, so neither gives away more.
+// Bootstrap access that needs no operator: the token file in the state directory, and local access
+// while the server runs. Anyone who can read that directory already has the CA's keys, so neither
+// grants more.
 import { existsSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { LOCAL_ACCESS_FILE, type LocalAccess } from "../../agent/api/operator/operator-api.ts";
@@ -14,7 +15,7 @@ import type { OperatorRecord, Store } from "../store/store.ts";
 import { LOCAL_OPERATOR } from "./require-operator.ts";
 
 const TOKEN_FILE = "operator-token";
-/** The hash of what the token file held last, so that its removal is noticed. */
+/** Stores the hash of the token file's last content, so that its removal is detected. */
 const SEEN_FILE = "operator-token-sha256";
 const FIRST_NAME = "admin";
 
@@ -24,8 +25,11 @@ interface Deps {
   readonly log: Log;
 }
 
-/** To be called at each start; returns the token file's path. A new token is made for a new mesh, where no valid operator is left, and
- *  where the file was removed: then the token that it held ends. `ownsStore`: no other server keeps operators in it. */
+/**
+ * Call at each start; returns the token file's path. Creates a token for a new mesh, if no valid
+ * admin is left, or if the file was removed. In the last case the file's old token is revoked.
+ * `ownsStore`: no other server stores operators in this store.
+ */
 export async function ensureTokenFile(
   stateDir: string,
   ownsStore: boolean,
@@ -36,7 +40,8 @@ export async function ensureTokenFile(
   const seenFile = join(stateDir, SEEN_FILE);
   const nowMs = clock.wallMs();
   const operators = await store.operators();
-  // The store first, then the file: after a crash in between the draft holds the token that the store knows.
+  // The store is written before the file. After a crash in between, the draft contains the token
+  // that the store has.
   if (existsSync(draft)) {
     const hash = hashOfSecret(readFileSync(draft, "utf8").trim());
     if (operators.some(({ secretSha256 }) => secretSha256 === hash)) renameSync(draft, file);
@@ -78,11 +83,14 @@ export async function ensureTokenFile(
   renameSync(draft, file);
   writePrivateFile(seenFile, `${secretSha256}\n`);
   if (operators.length > 0)
-    log.warn("a new operator token was made, the old one has ended", { operator: name, file });
+    log.warn("created a new operator token; the old one is revoked", { operator: name, file });
   return file;
 }
 
-/** Before it was noted, the file's token was that of the only operator there could be. */
+/**
+ * Matches the token file's operator. Without a recorded hash (older versions), that is the only
+ * operator there could be.
+ */
 const isOf =
   (seen: string | undefined, ownsStore: boolean) =>
   (operator: OperatorRecord): boolean =>
@@ -93,7 +101,7 @@ const isOf =
 function warnOfEndless(operators: readonly OperatorRecord[], log: Log): void {
   for (const { name, expiresAtMs } of operators)
     if (expiresAtMs === undefined)
-      log.warn("an operator's token never expires: an earlier version made it", {
+      log.warn("operator token never expires; it was created by an older version", {
         operator: name,
         next: `meshctl operator extend ${name}, which gives it an end`,
       });
@@ -101,7 +109,7 @@ function warnOfEndless(operators: readonly OperatorRecord[], log: Log): void {
 
 export interface LocalAccessFile {
   readonly sha256: string;
-  /** Writes the file by which root on this machine finds the server. */
+  /** Writes the file through which root on this machine finds the server. */
   open(access: Omit<LocalAccess, "token">): void;
   close(): void;
 }

@@ -1,4 +1,4 @@
-// The host that a connection's certificate proves.
+// Authenticates a host by its client certificate.
 import { parseSpiffeId, SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { BACKDATE_MS } from "../../agent/pki/x509.ts";
@@ -6,13 +6,16 @@ import { membershipIn } from "../ca/membership-serial.ts";
 import type { HostRecord, Store } from "../store/store.ts";
 import type { Peer } from "./peer.ts";
 
-/** Certificates say their times in whole seconds. */
+/** Certificate times have a resolution of one second. */
 const SECOND_MS = 1_000;
 const EARLIER_MEMBER = "the client certificate is of an earlier host of this name";
 export const NOT_A_MEMBER = "this host is not a member any more";
 const HOST_ACCOUNT = "host.";
 
-/** Workloads of the mesh and strangers are none. */
+/**
+ * Returns the member host that the certificate identifies, or the reason for rejection. Workload
+ * and foreign certificates are rejected.
+ */
 export async function hostOf(
   peer: Peer,
   trustDomain: string,
@@ -39,6 +42,6 @@ export async function hostOf(
     : ok(host);
 }
 
-/** It begins earlier, for clocks that are behind. */
+/** A certificate's issue time. notBefore is backdated for clocks that are behind. */
 export const issuedAt = ({ notBeforeMs }: { readonly notBeforeMs: number }): number =>
   notBeforeMs + BACKDATE_MS;

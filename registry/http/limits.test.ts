@@ -1,3 +1,4 @@
+// Tests the config server's rate limits on connections, requests, sessions, joins and certificates.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
@@ -9,21 +10,21 @@ const peer = (identity: string) =>
   ({ is: "verified", identity, notBeforeMs: 0, notAfterMs: 1, serial: "01" }) as const;
 const ANONYMOUS = { is: "none" } as const;
 
-test("one address that keeps connecting is refused, others and the server's own machine are not", () => {
+test("an address that keeps connecting is limited, but not other addresses or the server's own machine", () => {
   const limits = new Limits(new VirtualClock());
   for (let i = 0; i < CONNECTIONS.burst; i++) expect(limits.connection("10.0.0.1")).toBe(0);
   expect(limits.connection("10.0.0.1")).toBe(CONNECTIONS.refillMs);
   expect([limits.connection("10.0.0.2"), limits.connection(undefined)]).toEqual([0, 0]);
 });
 
-test("one machine with a whole network of IPv6 addresses is one asker", () => {
+test("addresses in one IPv6 /64 share one limit", () => {
   const limits = new Limits(new VirtualClock());
   for (let i = 0; i < CONNECTIONS.burst; i++) limits.connection(`2001:db8::${i.toString(16)}`);
   expect(limits.connection("2001:db8::1:2:3:4")).toBeGreaterThan(0);
   expect(limits.connection("2001:db8:0:1::1")).toBe(0);
 });
 
-test("a host's requests count for the host wherever it asks from, and no stranger at its address uses them up", () => {
+test("a host's requests share one limit across addresses, separate from anonymous clients at its address", () => {
   const limits = new Limits(new VirtualClock());
   const at = (identity: string, remoteAddress: string) => ({ peer: peer(identity), remoteAddress });
   for (let i = 0; i < REQUESTS.burst; i++) limits.request(at("a", `10.0.0.${i % 4}`));
@@ -35,7 +36,7 @@ test("a host's requests count for the host wherever it asks from, and no strange
   expect(limits.request(at("b", "10.0.0.1"))).toBe(0);
 });
 
-test("a host with 64 workloads that joins, is refused one identity, and renews all of them at half of a day meets no limit", () => {
+test("a host with 64 workloads can fetch and renew its certificates, also one by one, without being limited", () => {
   const clock = new VirtualClock();
   const limits = new Limits(clock);
   const request = (...counts: readonly number[]) =>
@@ -47,14 +48,14 @@ test("a host with 64 workloads that joins, is refused one identity, and renews a
   expect(CERTIFICATES.burst).toBeGreaterThanOrEqual(3 * 64 + 1);
 });
 
-test("a copy that keeps calling does not use up the sessions of its original", () => {
+test("a clone that keeps reconnecting does not use up the original's session limit", () => {
   const limits = new Limits(new VirtualClock());
   for (let i = 0; i <= SESSIONS.burst; i++) limits.session("a", "10.0.0.2");
   expect(limits.session("a", "10.0.0.2")).toBeGreaterThan(0);
   expect(limits.session("a", "10.0.0.1")).toBe(0);
 });
 
-test("hosts that join with good tokens from one address are not counted, guesses are", () => {
+test("successful joins from one address are not limited, but token guesses are", () => {
   const limits = new Limits(new VirtualClock());
   for (let i = 0; i < 200; i++) {
     expect(limits.join("10.0.0.1")).toBe(0);
@@ -64,7 +65,7 @@ test("hosts that join with good tokens from one address are not counted, guesses
   expect(limits.join("10.0.0.1")).toBeGreaterThan(0);
 });
 
-test("two waves of 1,000 hosts join from one address at 100 a second; a holder that goes on and on is stopped", () => {
+test("two waves of 1,000 hosts join from one address at 100 a second; further joins are limited", () => {
   const clock = new VirtualClock();
   const limits = new Limits(clock);
   const remoteAddress = "10.0.0.1";
@@ -80,7 +81,7 @@ test("two waves of 1,000 hosts join from one address at 100 a second; a holder t
   expect(waits.filter((ms) => ms > 0).length).toBeGreaterThan(500);
 });
 
-test("after one join an address may be 1,000 joins ahead of the server, but not without end and not for long", () => {
+test("one successful join raises an address's connection limit for 1,000 joins, for a short time", () => {
   const clock = new VirtualClock();
   const limits = new Limits(clock);
   const accepted = (): number => {
@@ -94,7 +95,7 @@ test("after one join an address may be 1,000 joins ahead of the server, but not 
   expect(accepted()).toBe(CONNECTIONS.burst);
 });
 
-test("a host that does not keep to retry-after soon gets no handshake any more", () => {
+test("a host that ignores Retry-After soon has its connections rejected", () => {
   const limits = new Limits(new VirtualClock());
   let refusals = 0;
   while (limits.connection("10.0.0.1") === 0) {
@@ -104,7 +105,7 @@ test("a host that does not keep to retry-after soon gets no handshake any more",
   expect(limits.connection("10.0.0.2")).toBe(0);
 });
 
-test("hosts behind one address that wake up with expired certificates do not spend the budget of their joins", async () => {
+test("hosts with expired certificates do not use up the join limit of their address", async () => {
   const limits = new Limits(new VirtualClock());
   const routes = agentRoutes({ limits } as AgentRoutesDeps);
   const from = { peer: { is: "expired", chain: [] }, remoteAddress: "10.0.0.1" };

@@ -1,56 +1,93 @@
-// What this server does for one host, or for one address that shows no certificate, however often it is asked: so that what one asks
-// costs the others nothing. All budgets are here. Requests from the server's own machine (loopback) that show no host's certificate have
-// none: whoever is there can stop the server anyway.
+// Rate limits of the HTTP API and agent sessions: per host, per operator, and per address for
+// clients without a certificate. They prevent one client from degrading service for others.
+// Loopback requests without a host certificate are unlimited, since a local user can stop the
+// server anyway.
 
 import type { Clock } from "../../agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
 import { networkOf } from "../../agent/base/net/ip-text.ts";
 import type { Bindings } from "./peer.ts";
 
-/** New connections of one network, refused before TLS, which costs a millisecond or two. Hosts behind one translated address share it. */
+/**
+ * New connections per network, rejected before the TLS handshake, which costs one or two
+ * milliseconds. Hosts behind one NAT share this limit.
+ */
 export const CONNECTIONS: Budget = { burst: 500, refillMs: 20 };
-/** Connections that a 429 counts as, for it costs a handshake and a request. Agents keep to retry-after and meet few. */
+/**
+ * A 429 is charged as this many connections, because it costs a handshake and a request. Agents
+ * honour Retry-After and get few.
+ */
 const REFUSAL_COST = 20;
 export const REQUESTS: Budget = { burst: 500, refillMs: 20 };
-/** A host with 64 workloads asks for 65, and for each of them once more if one is refused. */
+/** A host with 64 workloads requests 65 certificates, and each of them again if one is rejected. */
 export const CERTIFICATES: Budget = { burst: 256, refillMs: 2_000 };
-/** Refused joins of one address, each of which costs a request to Consul. Each stored token has its own budget; all others share one. */
+/**
+ * Rejected joins per address, each of which costs a request to Consul. Each stored token has its
+ * own limit; unknown tokens share one.
+ */
 export const REFUSED_JOINS: Budget = { burst: 30, refillMs: 2_000 };
-/** Membership checks with an expired certificate. Each costs signatures. They must not spend the budget of the join that follows. */
+/**
+ * Membership checks with an expired certificate, which cost signature verifications. They must not
+ * consume the limit of the join that follows.
+ */
 const EXPIRED_CHECKS: Budget = { burst: 30, refillMs: 2_000 };
-/** Connections that an admitted host gives back to its network: two for the join, and those of its agent's start. */
+/**
+ * Connections refunded to a network when a host joins: two for the join, plus those of its agent's
+ * startup.
+ */
 const ADMITTED_CONNECTIONS = 8;
-/** A network is joining for one to two minutes after one of its hosts was admitted. */
+/** A network counts as joining for one to two minutes after one of its hosts was admitted. */
 const JOINING: Budget = { burst: 1, refillMs: 60_000 };
-/** Further connections and requests of a joining network. Refunds come too late if the server is seconds behind a burst. */
+/**
+ * Extra connections and requests for a joining network. Refunds come too late if the server lags
+ * seconds behind a burst.
+ */
 const JOINING_EXTRA: Budget = { burst: 4_000, refillMs: 100 };
-/** Joins with one group token, whose holder must not join and leave without end. It grows with the group: see groupJoin(). */
+/**
+ * Joins per group token, so that its holder cannot join and leave endlessly. It grows with the
+ * group: see groupJoin().
+ */
 export const GROUP_JOINS: Budget = { burst: 1_000, refillMs: 500 };
-/** Steps of logins by OpenID Connect. Each calls the provider; a waiting device flow takes one every 5 s. */
+/**
+ * Steps of OpenID Connect logins. Each calls the provider; a pending device flow uses one every 5
+ * s.
+ */
 export const LOGINS: Budget = { burst: 60, refillMs: 500 };
-/** Changed resources of one writer. The audit is bounded, so a writer's loop must need hours to push older records out of it. */
+/**
+ * Changed resources per writer. The audit log is bounded, so a looping writer must need hours to
+ * push older records out.
+ */
 export const WRITES: Budget = { burst: 2_000, refillMs: 1_000 };
-/** Each request makes a version, and counts as this many resources. */
+/** Each request creates a version, and counts as this many resources. */
 const WRITE_REQUEST_COST = 10;
-/** Polls of one operator's watches, each of which asks agents. A watch polls twice a second. */
+/** Polls of one operator's taps, each of which queries agents. A tap polls twice a second. */
 const POLLS: Budget = { burst: 100, refillMs: 50 };
-/** As for a tap, the audit gets one record for each hour in which an operator reads single calls. */
+/**
+ * As for taps, the audit log gets one record per hour in which an operator reads individual
+ * requests.
+ */
 const READINGS: Budget = { burst: 1, refillMs: 3_600_000 };
-/** A session begins with all that the agent lacks. */
+/** New sessions. Each starts by sending all configuration that the agent lacks. */
 export const SESSIONS: Budget = { burst: 30, refillMs: 2_000 };
-/** Each is a version that every agent gets. */
+/** Address changes. Each creates a version that every agent receives. */
 export const ADDRESSES: Budget = { burst: 8, refillMs: 120_000 };
-/** The same. An app that comes and goes all the time soon stays away for as long as this says. */
+/**
+ * Readiness changes, each of which also creates a version. A flapping app soon stays unready until
+ * this limit refills.
+ */
 export const READINESS: Budget = { burst: 30, refillMs: 10_000 };
-/** Each is parsed and written to disk. A host sends one a minute. */
+/** Observations, each of which is parsed and written to disk. A host sends one a minute. */
 const OBSERVATIONS: Budget = { burst: 10, refillMs: 20_000 };
-/** KiB that an agent says over its session; each message counts as one more. A hello with all units is 1,700, a full report 300 every 5 s. */
+/**
+ * KiB that an agent sends over its session, plus one per message. A hello with all units is 1,700,
+ * and a full report is 300 every 5 s.
+ */
 export const SESSION_KIB: Budget = { burst: 8_192, refillMs: 10 };
 
 const messageCost = (bytes: number): number => 1 + Math.floor(bytes / 1_024);
 
 export class Limits {
-  /** By operator. A whole budget means that the next reading needs an audit record. */
+  /** By operator. A full bucket means that the next read needs an audit record. */
   readonly readings: KeyedRateLimiter;
   readonly #connections: KeyedRateLimiter;
   readonly #requests: KeyedRateLimiter;
@@ -89,7 +126,7 @@ export class Limits {
     this.#sessionKib = new KeyedRateLimiter(SESSION_KIB, clock);
   }
 
-  // Each returns 0, or after how many milliseconds to ask again.
+  // Each check returns 0 if allowed, or else the milliseconds to wait.
 
   connection(remoteAddress: string | undefined): number {
     return remoteAddress === undefined ? 0 : this.#takeFrom(this.#connections, remoteAddress);
@@ -100,7 +137,9 @@ export class Limits {
     if (remoteAddress === undefined) return 0;
     return this.#chargeRejection(this.#takeFrom(this.#requests, remoteAddress), remoteAddress);
   }
-  /** joined() refunds this if the token is good. `token`: the hash of a token that the store has. */
+  /**
+   * joined() refunds this if the token is valid. `token` is the hash of a token that the store has.
+   */
   join(remoteAddress: string | undefined, token = ""): number {
     if (remoteAddress === undefined) return 0;
     return this.#refusedJoins.take(`${networkOf(remoteAddress)} ${token}`);
@@ -112,14 +151,17 @@ export class Limits {
   expiredCheck(remoteAddress: string | undefined): number {
     return remoteAddress === undefined ? 0 : this.#expiredChecks.take(networkOf(remoteAddress));
   }
-  /** A new host has joined. Many may share a translated address, and tokens bound their number. */
+  /**
+   * Refunds limits after a new host joined. Many hosts may share a NAT address, and tokens bound
+   * their number.
+   */
   admitted(remoteAddress: string | undefined): void {
     if (remoteAddress === undefined) return;
     this.#joining.charge(networkOf(remoteAddress), 1);
     this.#connections.refund(networkOf(remoteAddress), ADMITTED_CONNECTIONS);
     this.#requests.refund(networkOf(remoteAddress));
   }
-  /** On top of GROUP_JOINS, the whole group may join twice in a row. */
+  /** In addition to GROUP_JOINS, the whole group may join twice in a row. */
   groupJoin(tokenId: string, hostsMax = 0): number {
     return this.#groupJoins.take(tokenId, GROUP_JOINS.burst / (GROUP_JOINS.burst + 2 * hostsMax));
   }
@@ -139,7 +181,10 @@ export class Limits {
   certificates(host: string, remoteAddress: string | undefined, count: number): number {
     return this.#chargeRejection(this.#certificates.take(host, count), remoteAddress);
   }
-  /** A copy of the host, at another address, does not use up what the host has. */
+  /**
+   * Limited per host and network, so that a clone at another address cannot use up the host's
+   * limit.
+   */
   session(host: string, remoteAddress: string | undefined): number {
     return this.#sessions.take(`${host} ${networkOf(remoteAddress ?? "")}`);
   }
@@ -155,7 +200,9 @@ export class Limits {
   sessionMessage(host: string, remoteAddress: string | undefined, bytes: number): number {
     return this.#sessionKib.take(`${host} ${networkOf(remoteAddress ?? "")}`, messageCost(bytes));
   }
-  /** Refunds said() for an answer that an operator's watch asked for, so that a watch cannot end a session. */
+  /**
+   * Refunds sessionMessage() for a reply to an operator's tap, so that a tap cannot end a session.
+   */
   refundTapReply(host: string, remoteAddress: string | undefined, bytes: number): void {
     this.#sessionKib.refund(`${host} ${networkOf(remoteAddress ?? "")}`, messageCost(bytes));
   }

@@ -1,3 +1,4 @@
+// Tests the config server's TLS listener: timeouts, connection limits and certificate rotation.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { connect as connectTcp, type Socket } from "node:net";
@@ -71,7 +72,7 @@ const closed = (socket: Socket): Promise<string> =>
     socket.on("close", () => resolve(text));
   });
 
-test("a client that never finishes its request is cut, in the head, in the body and between requests", async () => {
+test("a client that stalls is disconnected in the head, in the body and between requests", async () => {
   await listener.close();
   await listen(TIMEOUT_MS, { handshakeTimeoutMs: NEVER_MS });
   const head = "POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 5\r\n";
@@ -85,9 +86,9 @@ test("a client that never finishes its request is cut, in the head, in the body 
   expect(await closed(patient)).toContain("200 OK");
 });
 
-test("no session ticket is given, for a resumed session would outlive the certificate that made it", async () => {
+test("no session ticket is issued, because a resumed session would outlive its certificate", async () => {
   await listener.close();
-  await listen(10_000); // a handshake on a loaded machine may take longer than TIMEOUT_MS
+  await listen(10_000); // A handshake on a loaded machine may take longer than TIMEOUT_MS.
   const socket = await dial();
   let tickets = 0;
   socket.on("session", () => tickets++);
@@ -96,11 +97,11 @@ test("no session ticket is given, for a resumed session would outlive the certif
   expect(tickets).toBe(0);
 });
 
-test("a client that never begins its handshake is cut", async () => {
+test("a client that never begins its handshake is disconnected", async () => {
   expect(await closed(connectTcp(port, "127.0.0.1"))).toBe("");
 });
 
-test("an address that connects and asks nothing keeps no host out", async () => {
+test("idle connections from one address do not lock other hosts out", async () => {
   await listener.close();
   await listen(10_000, { connectionsMax: 16 });
   const silent = await Promise.all(
@@ -119,7 +120,7 @@ test("an address that connects and asks nothing keeps no host out", async () => 
   for (const socket of silent) socket.destroy();
 });
 
-test("an address that had its share is cut before any handshake, and its open connections live on", async () => {
+test("an address over its limit is disconnected before the handshake, and its open connections survive", async () => {
   await listener.close();
   await listen(10_000);
   const before = await dial();
@@ -134,9 +135,9 @@ test("an address that had its share is cut before any handshake, and its open co
   expect(await closed(before)).toContain("200 OK");
 });
 
-test("a renewed certificate is shown to new connections at once, and open ones live on", async () => {
+test("a renewed certificate is served to new connections at once, and open ones survive", async () => {
   await listener.close();
-  await listen(10_000); // making a certificate on a loaded machine takes longer than TIMEOUT_MS
+  await listen(10_000); // Issuing a certificate on a loaded machine takes longer than TIMEOUT_MS.
   const before = await dial();
   const next = await credentials();
   listener.rotate(next);

@@ -1,6 +1,9 @@
-// The server's socket: TLS 1.3 only, client certificates asked for and judged by the routes, HTTP and WebSocket upgrades on the same
-// port. node:https of this runtime shows no peer certificate and cannot rotate its own, so node:tls accepts and hands each
-// connection to a node:http server. That server's own timeouts do not run for handed-over connections: the deadline here does.
+// The server's listener: TLS 1.3 only, with HTTP and WebSocket upgrades on one port. Client
+// certificates are requested here and evaluated by the routes.
+//
+// Bun's node:https exposes no peer certificate and cannot rotate its own. So node:tls accepts each
+// connection and hands it to a node:http server. That server's timeouts do not apply to such
+// connections, so this file has its own deadline.
 import { constants } from "node:crypto";
 import { createServer, type IncomingMessage, type Server, type ServerResponse } from "node:http";
 import type { AddressInfo, Socket } from "node:net";
@@ -12,25 +15,34 @@ import { networkOf } from "../../agent/base/net/ip-text.ts";
 import { type Bindings, peerOf, remoteAddressOf } from "./peer.ts";
 
 export const HANDSHAKE_TIMEOUT_MS = 10_000;
-/** From one answer to the next complete request, idle time included: silence and slow senders end here. */
+/**
+ * Time from one response to the next complete request, including idle time. It ends idle
+ * connections and slow senders.
+ */
 export const REQUEST_TIMEOUT_MS = 60_000;
-/** One more ends the oldest that waits for a request, of the address that has most. */
+/**
+ * A further connection evicts the oldest one that is waiting for a request, from the address with
+ * the most connections.
+ */
 export const CONNECTIONS_MAX = 20_000;
-/** Client certificates that are remembered for resumed sessions. */
+/** Limit on the client certificates cached for resumed sessions. */
 const PROVEN_MAX = 20_000;
 
 export interface TlsCredentials {
   readonly keyPem: string;
-  /** Leaf, intermediate and root: a host that joins knows only the root's hash, so it must see the root. */
+  /**
+   * Leaf, intermediate and root. A joining host has only the root's hash, so it must receive the
+   * root.
+   */
   readonly chainPem: readonly string[];
-  /** Roots that client certificates must come from. */
+  /** Roots that client certificates must chain to. */
   readonly trustBundle: readonly string[];
 }
 
 export interface ListenerDeps {
   fetch(request: Request, bindings: Bindings): Response | Promise<Response>;
   upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer): void;
-  /** False: this address has had its share of connections, and gets no handshake. */
+  /** False: the address has exceeded its connection rate, and gets no handshake. */
   admits?(remoteAddress: string | undefined): boolean;
 }
 
@@ -41,10 +53,10 @@ export class Listener {
   readonly #sockets: FairSet<TLSSocket>;
   readonly #deadlines = new WeakMap<TLSSocket, Deadline>();
   readonly #requestTimeoutMs: number;
-  /** Fingerprints of client certificates that held in a full handshake, under the roots of now. */
+  /** Fingerprints of client certificates that passed a full handshake under the current roots. */
   readonly #proven = new Set<string>();
 
-  /** The time-outs default to the constants above. */
+  /** The timeouts default to the constants above. */
   constructor(
     config: {
       readonly credentials: TlsCredentials;
@@ -76,8 +88,8 @@ export class Listener {
       },
       (socket) => this.#accept(socket),
     );
-    // This runtime has no handshake timeout of its own, but shows a connection before its handshake; where the option above
-    // works, what is shown is no TLSSocket.
+    // Bun has no handshake timeout, but emits the TLSSocket before its handshake. On runtimes where
+    // the option above works, the emitted socket is no TLSSocket.
     this.#tls.on("connection", (socket: Socket) => {
       if (deps.admits?.(remoteAddressOf(socket)) === false) {
         socket.destroy();
@@ -86,7 +98,7 @@ export class Listener {
       if (!(socket instanceof TLSSocket)) return;
       this.#track(socket).start(config.handshakeTimeoutMs ?? HANDSHAKE_TIMEOUT_MS);
     });
-    // node:tls tells of a handshake that took too long, and leaves its connection open.
+    // node:tls reports a handshake timeout but leaves the connection open.
     this.#tls.on("tlsClientError", (_error, socket) => socket.destroy());
   }
 
@@ -123,8 +135,11 @@ export class Listener {
     this.#http.emit("connection", socket);
   }
 
-  /** Deno resumes sessions in spite of SSL_OP_NO_TICKET, and calls the client authorized whatever its certificate was worth. A client that is
-   *  cut here makes a full handshake next, since its ticket is used up. */
+  /**
+   * Deno resumes sessions despite SSL_OP_NO_TICKET, and then reports any client certificate as
+   * authorized. A client that is disconnected here makes a full handshake next, because its ticket
+   * is used up.
+   */
   #isProven(socket: TLSSocket): boolean {
     const certificate = socket.getPeerX509Certificate();
     if (certificate === undefined) return true;
@@ -163,7 +178,7 @@ export class Listener {
   }
 }
 
-/** Ends its connection unless cleared in time. */
+/** Closes its connection unless it is cleared in time. */
 class Deadline {
   readonly #socket: TLSSocket;
   #timer: ReturnType<typeof setTimeout> | undefined;
@@ -179,7 +194,7 @@ class Deadline {
     this.#timer.unref();
   }
 
-  /** Its client has to say something. */
+  /** True while the server is waiting for the client. */
   get isRunning(): boolean {
     return this.#timer !== undefined;
   }
@@ -197,12 +212,14 @@ export const bindingsOf = (socket: TLSSocket): Bindings => ({
 
 const tlsOptions = ({ keyPem, chainPem, trustBundle }: TlsCredentials) => ({
   minVersion: "TLSv1.3" as const,
-  // A resumed session shows the certificate it was made with and checks it no more: a ticket would outlive the certificate.
+  // A resumed session reports its original certificate without rechecking it, so a ticket would
+  // outlive the certificate.
   secureOptions: constants.SSL_OP_NO_TICKET,
   key: keyPem,
   cert: chainPem.join(""),
   ca: [...trustBundle],
   requestCert: true,
-  // Hosts that join and operators have no certificate; who needs one is refused by the route, with a reason.
+  // Joining hosts and operators have no certificate. Routes that need one reject the request with a
+  // reason.
   rejectUnauthorized: false,
 });

@@ -1,5 +1,6 @@
-// What `meshctl adopt --observe` saw on joined hosts: one file a host in the server's state directory. Observations are large and change every
-// minute, so they stay out of the store, whose every write is a version for all agents. A host sends its observation to each server.
+// Stores the results of `meshctl adopt --observe`, one file per host in the state directory.
+// Observations are large and change every minute, so they stay out of the store, where every write
+// is a version for all agents. A host sends its observation to each server.
 import {
   existsSync,
   mkdirSync,
@@ -23,7 +24,7 @@ type Proposed = Omit<ProposalView, "yaml" | "warnings">;
 
 export class Observations {
   readonly #directory: string;
-  /** Open dashboards ask every few seconds. */
+  /** Cached because open dashboards poll every few seconds. */
   #cached: { readonly key: string; readonly view: Proposed } | undefined;
 
   constructor(stateDir: string) {
@@ -43,7 +44,7 @@ export class Observations {
       if (!wanted.has(file)) rmSync(file, { force: true });
   }
 
-  /** From the observations of the mesh's hosts. */
+  /** Computes the proposal from the observations of the mesh's hosts. */
   proposal(state: MeshState): ProposalView {
     const { hosts, resources } = state;
     const reserved = undeclaredServices(state).map(({ name }) => name);
@@ -64,7 +65,7 @@ export class Observations {
   #propose(hosts: readonly HostRecord[], reserved: readonly string[]): Proposed {
     const owners = new Map(hosts.flatMap((host) => host.addresses.map((one) => [one, host.name])));
     const seen = hosts.flatMap((host) => this.#read(host) ?? []);
-    // A host that claimed another host's address would be credited with that host's calls.
+    // A host that claimed another host's address would be credited with that host's connections.
     const trusted = seen.map((one) => ({
       ...one,
       addresses: one.addresses.filter((address) => (owners.get(address) ?? one.host) === one.host),
@@ -74,7 +75,7 @@ export class Observations {
     return { ...proposal, observed };
   }
 
-  /** Undefined: there is none, or it is of an earlier host of this name. */
+  /** Undefined: there is none, or it belongs to an earlier host of this name. */
   #read(host: HostRecord): Observation | undefined {
     const path = this.#pathOf(host);
     if (!existsSync(path)) return undefined;

@@ -1,12 +1,15 @@
-// Where a host is reached beside its first address.
+// Computes a host's additional addresses, besides its primary one.
 import { advertisableAddress } from "../catalog/addresses.ts";
 import type { HostRecord } from "../store/store.ts";
 
-/** Beside the first. */
+/** Excludes the primary address. */
 const OTHER_ADDRESSES_MAX = 7;
 
-/** Those that it still has, and the one that it calls from. Both it and the network must say so: a translated address is not its own, and neither is
- *  what is called from this server's own machine, where every address answers. */
+/**
+ * The stored addresses that the host still has, plus the one it connects from. A new address must
+ * be both reported by the host and observed as the source. That excludes NAT addresses. Requests
+ * from the server's own machine prove nothing, because any address is reachable there.
+ */
 export function otherAddresses(
   { addresses, areAddressesPinned }: Pick<HostRecord, "addresses" | "areAddressesPinned">,
   own: readonly string[],

@@ -1,4 +1,4 @@
-// Who is at the other end of a connection, as TLS proved it; handed to the routes by whoever owns the socket.
+// The peer identity of a TLS connection, which the listener passes to the routes.
 import type { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
 import { parseSpiffeId } from "../../agent/api/schema/spiffe.ts";
@@ -6,11 +6,14 @@ import { CHAIN_LENGTH_MAX } from "../../agent/pki/chain-length.ts";
 import { type CertificateFacts, readCertificate } from "../../agent/pki/verify-chain.ts";
 
 export type Peer =
-  /** No client certificate: operators, and hosts that join. */
+  /** No client certificate: operators and joining hosts. */
   | { readonly is: "none" }
-  /** Leaf first, PEM. Proves only that the peer has its key: TLS says "expired" of a stranger's certificate, too (expired-renewal.ts). */
+  /**
+   * PEM, leaf first. Proves only that the peer has the key, because TLS also reports "expired" for
+   * a foreign certificate (expired-renewal.ts).
+   */
   | { readonly is: "expired"; readonly chain: readonly string[] }
-  /** A certificate our root does not vouch for now. */
+  /** A certificate that does not verify against the current root. */
   | { readonly is: "refused"; readonly reason: string }
   | {
       readonly is: "verified";
@@ -23,11 +26,14 @@ export type Peer =
 
 export interface Bindings {
   readonly peer: Peer;
-  /** Undefined for loopback: that is nobody's address. */
+  /** Undefined for loopback, which identifies no host. */
   readonly remoteAddress: string | undefined;
 }
 
-/** Without a certificate the runtime reports an issuer error too, so its presence decides. */
+/**
+ * Classifies the peer. Checks for a certificate first, because the runtime also reports an issuer
+ * error when there is none.
+ */
 export function peerOf(socket: TLSSocket): Peer {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return { is: "none" };
@@ -42,7 +48,10 @@ export function peerOf(socket: TLSSocket): Peer {
   return { is: "verified", ...facts, identity: facts.identity };
 }
 
-/** For a verified certificate whose only name is a SPIFFE ID, as hosts have. readCertificate() takes 3 ms, and each request needs this. */
+/**
+ * Fast path for a verified certificate whose only name is a SPIFFE ID, as for hosts.
+ * readCertificate() takes 3 ms, and every request needs this.
+ */
 function plainFactsOf(certificate: X509Certificate): CertificateFacts | undefined {
   const [, identity] = /^URI:([\w.:/-]+)$/.exec(certificate.subjectAltName ?? "") ?? [];
   if (identity === undefined || !parseSpiffeId(identity).ok) return undefined;

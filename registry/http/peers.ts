@@ -1,4 +1,5 @@
-// What one config server asks another (record 94). Only the servers' identity may ask, and no route changes anything.
+// Routes for queries between config servers (ADR 94). They require the servers' identity and are
+// all read-only.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { serverIdentity } from "../../agent/api/schema/spiffe.ts";
@@ -8,7 +9,7 @@ import type { Bindings } from "./peer.ts";
 const BODY_BYTES_MAX = 4_096;
 
 type Env = { Bindings: Bindings };
-/** Reads the question of a request. The result is the share, or the Response that refuses the question. */
+/** Handles one query. Resolves with this server's data, or with an error Response. */
 type Topic = (c: Context<Env>) => Promise<unknown>;
 
 export const topic =

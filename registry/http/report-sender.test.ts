@@ -1,3 +1,5 @@
+// Tests how the server decides whether a report comes from a host or from a clone with its
+// certificate.
 import { beforeEach, expect, test } from "bun:test";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
@@ -41,7 +43,7 @@ function setActive(sender: Candidate): void {
   holder = { ...sender, isAlive: () => Promise.resolve(true) };
 }
 const claim = (sender: Candidate) => new Promise((resolve) => clones.claim(sender, resolve));
-/** The clock stands still, so a test hangs if this waits. */
+/** The clock does not advance by itself, so a test hangs if this waits. */
 const senderOf = (sender: Candidate) =>
   senderOfReport(record, sender, {
     ...{ cloneDetector: clones, clock, timers: clock, startedMs },
@@ -56,7 +58,7 @@ test("the host reports at once from any of its addresses, also from a new one", 
 });
 
 test.each([false, true])(
-  "a copy's report does not count before its session has exposed it (stated address: %p)",
+  "a clone's report is unproven until its session exposes it (pinned address: %p)",
   async (areAddressesPinned) => {
     record = { ...record, areAddressesPinned };
     setActive(from(ORIGINAL[0], ORIGINAL));
@@ -65,7 +67,7 @@ test.each([false, true])(
   },
 );
 
-test("a copy that was refused over IPv6 is a copy over IPv4 too, also while the original restarts", async () => {
+test("a clone detected over IPv6 is a clone over IPv4 too, also while the original restarts", async () => {
   setActive(from(ORIGINAL[0], ORIGINAL));
   expect(await claim(from(COPY[1], COPY))).toBe("copy");
   expect(await senderOf(from(COPY[0], COPY))).toBe("copy");
@@ -75,7 +77,7 @@ test("a copy that was refused over IPv6 is a copy over IPv4 too, also while the 
   expect(await senderOf(from(COPY[0], COPY))).toBe("copy");
 });
 
-test("a copy cannot lock the original out by listing the original's addresses", async () => {
+test("a clone cannot lock the original out by listing the original's addresses", async () => {
   setActive(from(ORIGINAL[0], ORIGINAL));
   expect(await claim(from(COPY[0], [...COPY, ...ORIGINAL]))).toBe("copy");
   holder = undefined;
@@ -83,7 +85,7 @@ test("a copy cannot lock the original out by listing the original's addresses", 
   for (const address of ORIGINAL) expect(await claim(from(address, ORIGINAL))).toBe("seated");
 });
 
-test("a copy does not report through another server, with or without a session there", async () => {
+test("a clone cannot report through another server, with or without a session there", async () => {
   isElsewhere = true;
   expect(await senderOf(from(COPY[0], COPY))).toBe("unproven");
   expect(await senderOf(from(ORIGINAL[1], ORIGINAL))).toBe("host");
@@ -91,7 +93,7 @@ test("a copy does not report through another server, with or without a session t
   expect(await senderOf(from(COPY[0], COPY))).toBe("unproven");
 });
 
-test("a host that moved reports once its new session stands", async () => {
+test("a host that moved can report once its new session is established", async () => {
   const moved = from("10.0.0.7", ["10.0.0.7"]);
   setActive(from(ORIGINAL[0], ORIGINAL));
   expect(await senderOf(moved)).toBe("unproven");
@@ -99,7 +101,7 @@ test("a host that moved reports once its new session stands", async () => {
   expect(await senderOf(moved)).toBe("host");
 });
 
-test("behind address translation, a report from another address waits for a copy's session", async () => {
+test("behind NAT, a report from another address waits in case a clone opens a session", async () => {
   record = { addresses: [PUBLIC], areAddressesPinned: false };
   setActive(from(PUBLIC, ORIGINAL));
   expect(await senderOf(from(ORIGINAL[1], ORIGINAL))).toBe("host");
@@ -109,7 +111,7 @@ test("behind address translation, a report from another address waits for a copy
   expect([await pooled, await copy]).toEqual(["host", "copy"]);
 });
 
-test("an older agent with its session over IPv6 reports over translated IPv4", async () => {
+test("an older agent with its session over IPv6 can report over IPv4 through NAT", async () => {
   record = { ...record, addresses: [ORIGINAL[1]] };
   setActive(from(ORIGINAL[1], ORIGINAL));
   const [own, copy] = [senderOf(from(PUBLIC)), senderOf(from(COPY[0]))];
@@ -118,37 +120,37 @@ test("an older agent with its session over IPv6 reports over translated IPv4", a
   expect([await own, await copy]).toEqual(["host", "copy"]);
 });
 
-test("a host with a stated address reports through a load balancer to a server without its session", async () => {
+test("a host with a pinned address can report through a load balancer to a server without its session", async () => {
   record = { ...record, areAddressesPinned: true };
   isElsewhere = true;
   expect(await senderOf(from(PUBLIC, ORIGINAL))).toBe("host");
   expect(await senderOf(from(PUBLIC, COPY))).toBe("unproven");
 });
 
-test("a copy of a host with a stated address does not report through its session at another server", async () => {
+test("a clone of a host with a pinned address cannot report through its session at another server", async () => {
   record = { ...record, areAddressesPinned: true };
   isElsewhere = true;
   setActive(from(COPY[0], COPY));
   expect(await senderOf(from(COPY[0], COPY))).toBe("unproven");
 });
 
-test("a host that does not have its stated address reports through its session", async () => {
+test("a host that does not own its pinned address can report through its session", async () => {
   record = { addresses: [PUBLIC], areAddressesPinned: true };
   setActive(from(ORIGINAL[0], ORIGINAL));
   expect(await senderOf(from(ORIGINAL[0], ORIGINAL))).toBe("host");
 });
 
-test("after a restart of the server, a copy does not report before the original is back", async () => {
+test("after a server restart, a clone cannot report until the original has had time to return", async () => {
   startedMs = clock.nowMs();
   expect(await senderOf(from(COPY[0], COPY))).toBe("unproven");
   setActive(from(COPY[0], COPY));
   expect(await senderOf(from(COPY[0], COPY))).toBe("unproven");
   expect(await senderOf(from(ORIGINAL[1], ORIGINAL))).toBe("host");
   clock.pass(RETURN_MS);
-  expect(await senderOf(from(COPY[0], COPY))).toBe("host"); // It has moved, as far as the server can tell.
+  expect(await senderOf(from(COPY[0], COPY))).toBe("host"); // The server now assumes that the host has moved.
 });
 
-test("a copy that keeps the original's addresses behind address translation waits for its session", async () => {
+test("a clone with the original's addresses behind NAT is detected once it opens a session", async () => {
   setActive(from(ORIGINAL[0], ORIGINAL));
   const copy = senderOf(from(PUBLIC, ORIGINAL));
   await claim(from(PUBLIC, ORIGINAL));
@@ -156,7 +158,7 @@ test("a copy that keeps the original's addresses behind address translation wait
   expect(await copy).toBe("copy");
 });
 
-test("the original can use the addresses of a copy that is long gone", async () => {
+test("the original can use the addresses of a clone that is long gone", async () => {
   setActive(from(ORIGINAL[0], ORIGINAL));
   await claim(from(COPY[1], COPY));
   clock.pass(RESERVATION_MS + 1);

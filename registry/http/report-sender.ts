@@ -1,28 +1,35 @@
-// Decides whether a report with a host's certificate comes from that host, or perhaps from a copy of its machine (record 43).
-// A copy can report before its session exposes it, from another of its addresses, or to another server. So the sender must show a link to the host.
+// Decides whether a report with a host's certificate comes from that host or from a clone of its
+// machine (ADR 43). A clone can report before its session exposes it, from another of its
+// addresses, or to another server. So the sender must show a link to the host.
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { RETURN_MS } from "../controllers/host-addresses.ts";
 import type { Candidate, CloneDetector } from "../push/clone-detector.ts";
 import type { HostRecord } from "../store/store.ts";
 
-/** A copied machine usually opens its session within this time after its first report. */
+/** A clone usually opens its session within this time after its first report. */
 export const CLONE_APPEARS_MS = 3_000;
 
-/** `unproven`: a copy, or the host at a new address that is not stored yet. Agents repeat such a report. */
+/**
+ * `unproven`: a clone, or the host at a new address that is not stored yet. Agents retry such a
+ * report.
+ */
 export type Sender = "host" | "copy" | "unproven";
 
 export interface SenderDeps {
   readonly cloneDetector: Pick<CloneDetector, "isCopy" | "holderOf">;
   readonly clock: Clock;
   readonly timers: Timers;
-  /** Of this server; monotonic. */
+  /** This server's start time, on the monotonic clock. */
   readonly startedMs: number;
-  /** Another server of this mesh has a session of the host. Rejects when the store is away. */
+  /** Whether another server has a session with the host. Rejects if the store is unavailable. */
   isElsewhere(host: string): Promise<boolean>;
 }
 
-/** `ownAddresses` of the sender are those in its report. A hostile copy can lie there, but it can also take the host's place. */
+/**
+ * Classifies the sender, whose `ownAddresses` come from its report. A hostile clone can lie about
+ * them, but it could also take over the host's session.
+ */
 export async function senderOfReport(
   { addresses, areAddressesPinned }: Pick<HostRecord, "addresses" | "areAddressesPinned">,
   sender: Candidate,
@@ -34,19 +41,20 @@ export async function senderOfReport(
   const [home = ""] = addresses;
   if (remoteAddress === undefined || addresses.includes(remoteAddress)) return "host";
   const hasHome = ownAddresses.includes(home);
-  // Several machines may have a stated address (a failover pair), or any address behind address translation. The session decides then.
+  // Several machines may share a pinned address (a failover pair), or any address behind NAT. Then
+  // the session decides.
   if (hasHome && ownAddresses.includes(remoteAddress) && !areAddressesPinned) return "host";
   const bySession = await senderBySession(sender, home, deps);
   if (bySession !== undefined) return bySession;
-  // A load balancer may never lead the report to the server with the session.
+  // A load balancer may never route the report to the server that has the session.
   if (hasHome) return "host";
-  // A restarted server has forgotten the copies, and they may call before their originals.
+  // A restarted server has forgotten the clones, and they may connect before their originals.
   if (clock.nowMs() - startedMs < RETURN_MS) return "unproven";
-  // An agent takes a refused report to the next server, so it reaches the one with its session.
+  // An agent retries a rejected report at the next server, so it reaches the one with its session.
   return (await isElsewhere(host)) ? "unproven" : "host";
 }
 
-/** Undefined: this server has no session of the host, or that session may be a copy's too. */
+/** Undefined: this server has no session with the host, or that session may also be a clone's. */
 async function senderBySession(
   sender: Candidate,
   home: string,
@@ -63,7 +71,10 @@ async function senderBySession(
   return addressesOf(holder, home).includes(home) ? "host" : undefined;
 }
 
-/** Compares the sender with the session's machine. `unknown`: one of them may be behind address translation, or the session lists no addresses. */
+/**
+ * Compares the sender with the session's machine. `unknown`: one of them may be behind NAT, or the
+ * session lists no addresses.
+ */
 function machineOf(
   sender: Candidate,
   holder: Candidate,
@@ -74,13 +85,13 @@ function machineOf(
   if (addressesOf(holder, home).includes(from)) return "same";
   if (ownAddresses?.includes(sessionAddress))
     return ownAddresses.includes(from) ? "same" : "unknown";
-  // An older agent lists no addresses, and its IPv4 is often translated where its IPv6 is not.
+  // An older agent lists no addresses, and its IPv4 is often behind NAT while its IPv6 is not.
   if (ownAddresses === undefined && ipFamily(from) === 4 && ipFamily(sessionAddress) === 6)
     return "unknown";
   return holder.ownAddresses?.includes(sessionAddress) === true ? "other" : "unknown";
 }
 
-/** A call by loopback comes from the host's first address. */
+/** A loopback connection counts as coming from the host's primary address. */
 const addressesOf = (who: Candidate, home: string): readonly string[] => [
   who.remoteAddress ?? home,
   ...(who.ownAddresses ?? []),

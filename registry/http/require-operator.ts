@@ -1,5 +1,5 @@
-// The door of the operator API: a valid operator's token, asked for again once a body has come, since a slow sender could otherwise
-// act by a token that was revoked meanwhile.
+// Authentication and authorization middleware for the operator API. The token is checked again
+// after the body arrives, or a slow sender could act with a token that was revoked meanwhile.
 import type { Context } from "hono";
 import { createMiddleware } from "hono/factory";
 import type * as z from "zod";
@@ -22,11 +22,11 @@ import type { Limits } from "./limits.ts";
 import type { Bindings } from "./peer.ts";
 import { meets, type Need, needOf } from "./route-roles.ts";
 
-/** Operators are warned this long before their token ends. */
+/** Operators are warned this long before their token expires. */
 const WARNED_BEFORE_MS = 14 * 86_400_000;
-/** As the audit calls root on the server's machine. No operator can have this name. */
+/** The audit name of root on the server's machine. No operator can have this name. */
 export const LOCAL_OPERATOR = "server/root";
-/** What local access is for. */
+/** The only paths that local access may use. */
 const LOCAL_PATHS = /^\/v1\/operators(?:\/|$)/;
 
 const SESSION_REFUSALS: Readonly<Record<SessionRefusal, string>> = {
@@ -44,7 +44,7 @@ export interface OperatorAuthDeps {
   readonly log: Log;
   readonly store: Store;
   readonly clock: Clock;
-  /** Of the secret in LOCAL_ACCESS_FILE, SHA-256. */
+  /** SHA-256 of the secret in LOCAL_ACCESS_FILE. */
   readonly localSha256: string;
 }
 
@@ -68,7 +68,7 @@ export const onlyOperators = (deps: OperatorAuthDeps) =>
     return waitMs > 0 ? tooSoon(c, waitMs, "too many changes by this writer") : next();
   });
 
-/** As readBody(), and the sender must still be an operator. */
+/** Like readBody(), and then checks that the sender is still authorized. */
 export async function readOperatorsBody<T>(
   c: Context<OperatorEnv>,
   schema: z.ZodType<T>,
@@ -81,7 +81,7 @@ export async function readOperatorsBody<T>(
 export const bearerOf = (c: Context): string | undefined =>
   /^Bearer ([A-Za-z0-9_-]{1,256})$/.exec(c.req.header("authorization") ?? "")?.[1];
 
-/** Undefined: come in. */
+/** Returns the error response, or undefined if the request is authorized. */
 async function admit(
   c: Context<OperatorEnv>,
   deps: OperatorAuthDeps,
@@ -93,7 +93,7 @@ async function admit(
   if (need === undefined && !meets(roles, "admin")) return c.notFound();
   if (need !== undefined && !meets(roles, need)) {
     const { method, path } = c.req;
-    deps.log.warn("request refused: the operator lacks the role", { operator, need, method, path });
+    deps.log.warn("request denied: the operator lacks the role", { operator, need, method, path });
     return refuseRoles(c, operator, roles, need);
   }
   c.set("operator", operator);
@@ -102,7 +102,10 @@ async function admit(
   return undefined;
 }
 
-/** The local secret, an operator's token, or a person's session. The error says why the request has none of these. */
+/**
+ * Authenticates by the local secret, an operator token or a user session. The error states why none
+ * applies.
+ */
 async function identify(
   c: Context,
   { store, userSessions, clock, localSha256 }: OperatorAuthDeps,

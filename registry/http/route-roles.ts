@@ -1,5 +1,5 @@
-// The role that each route of the operator API needs. A route that this table does not name is for admins only.
-// registry/tests/roles.test.ts tries every route with every role.
+// The role that each route of the operator API requires. A route that is not listed requires admin.
+// registry/tests/roles.test.ts tests every route with every role.
 import type { Context } from "hono";
 import { matchedRoutes } from "hono/route";
 import {
@@ -18,7 +18,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/resources": "read",
   "POST /v1/validate": "read",
   "POST /v1/explain": "read",
-  // The route then asks for the tap role of the namespace that the decision names.
+  // The route then requires the tap role of the decision's namespace.
   "GET /v1/decisions/:id": "read",
   "GET /v1/status": "read",
   "GET /v1/members": "read",
@@ -45,7 +45,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "POST /v1/rollouts/:namespace/:name": "write",
 };
 
-/** The strictest need of the routes that the router matched. Undefined: it matched none. */
+/** The strictest requirement among the matched routes. Undefined: no route matched. */
 export function needOf(c: Context): Need | undefined {
   const needs = matchedRoutes(c)
     .filter(({ method, path }) => method !== "ALL" || !path.endsWith("*"))
@@ -55,7 +55,7 @@ export function needOf(c: Context): Need | undefined {
 
 function needAt({ req }: Context, route: string): Need {
   if (route === "POST /v1/apply" && req.query("dryRun") === "1") return "read";
-  // A forced apply makes older agents refuse traffic.
+  // A forced apply makes older agents deny traffic.
   const applies = route === "POST /v1/apply" || route === "POST /v1/changes/:id/undo";
   if (applies && req.query("force") === "1") return "admin";
   return NEEDS[route] ?? "admin";

@@ -1,4 +1,5 @@
-// Under which names and addresses hosts reach this server. Where none are advertised they are the machine's own, which may come after the start.
+// The names and addresses at which hosts reach this server. If none are advertised, the machine's
+// own are used, which may appear only after startup.
 import { isIP } from "node:net";
 import { hostname } from "node:os";
 
@@ -7,7 +8,9 @@ export interface CertificateNames {
   readonly ips: readonly string[];
 }
 
-/** A machine with many containers has hundreds of addresses, and each token carries these. */
+/**
+ * A machine with many containers has hundreds of addresses, and each join token includes this list.
+ */
 const OWN_ADDRESSES_MAX = 8;
 
 export class ServerNames {
@@ -26,12 +29,15 @@ export class ServerNames {
     return own.length > 0 ? own : [hostname()];
   }
 
-  /** At least one. */
+  /** The server's URLs; at least one. */
   urls(port: number): readonly string[] {
     return this.#now.map((name) => urlOf(name, port));
   }
 
-  /** For the certificate that is made next. Loopback names are always in: the operator's CLI on the server itself. */
+  /**
+   * Returns the names for the next certificate, and records them. Loopback names are always
+   * included, for the CLI on the server itself.
+   */
   certify(): CertificateNames {
     const names = this.#now;
     this.#certified = names.join();
@@ -44,7 +50,7 @@ export class ServerNames {
     return { dns: all.filter((h) => isIP(h) === 0), ips: all.filter((h) => isIP(h) !== 0) };
   }
 
-  /** The last certificate has other names. */
+  /** True if the current names differ from the last certificate's. */
   get haveChanged(): boolean {
     return this.#now.join() !== this.#certified;
   }

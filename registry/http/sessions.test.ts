@@ -1,3 +1,4 @@
+// Tests the keepalive of agents' WebSocket sessions.
 import { expect, mock, test } from "bun:test";
 import { EventEmitter } from "node:events";
 import type { WebSocket } from "ws";

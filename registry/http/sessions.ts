@@ -1,4 +1,5 @@
-// WebSocket upgrades on /v1/session: the door between the listener and the hub. Only a member host's own certificate opens it.
+// Accepts agents' WebSocket upgrades on /v1/session and connects them to the hub. Requires a member
+// host's own certificate.
 import type { IncomingMessage } from "node:http";
 import type { TLSSocket } from "node:tls";
 import { type WebSocket, WebSocketServer } from "ws";
@@ -17,7 +18,7 @@ import { bindingsOf } from "./listener.ts";
 import { textFrame } from "./text-frame.ts";
 
 export const SESSION_PATH = "/v1/session";
-/** A dead agent is noticed after at most twice this. */
+/** A dead agent is detected after at most twice this interval. */
 export const PING_INTERVAL_MS = 10_000;
 
 export interface SessionsDeps {
@@ -47,7 +48,7 @@ export class Sessions {
 
   upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer): void {
     const admit = (): void => this.#open(request, socket, head);
-    // A client without a certificate of the mesh is refused at once, so it takes no place in the queue.
+    // A client without a mesh certificate is rejected at once, so it does not occupy the queue.
     if (!socket.authorized) admit();
     else this.#admission.add({ admit, isGone: () => socket.destroyed });
   }
@@ -55,11 +56,11 @@ export class Sessions {
   #open(request: IncomingMessage, socket: TLSSocket, head: Buffer): void {
     this.#admit(request, socket, head).catch((cause: unknown) => {
       if (cause instanceof StoreUnavailable) {
-        this.#deps.log.warn("a session waits for the store", { cause: cause.message });
+        this.#deps.log.warn("session rejected: the store is unavailable", { cause: cause.message });
         refuse(socket, 503, "store_unavailable", cause.message);
         return;
       }
-      this.#deps.log.error("a session could not start: this is a bug", { cause: String(cause) });
+      this.#deps.log.error("internal error while starting a session", { cause: String(cause) });
       socket.destroy();
     });
   }
@@ -127,7 +128,7 @@ export class Sessions {
     });
   }
 
-  /** Whatever a message does ends its own session at most. */
+  /** Handles a message. An exception ends only this session. */
   #receive(session: AgentSession, data: Buffer): void {
     try {
       const repliesBefore = session.watchReplyCount;
@@ -136,7 +137,7 @@ export class Sessions {
         this.#deps.limits.refundTapReply(session.host, session.remoteAddress, data.length);
     } catch (cause) {
       const { host } = session;
-      this.#deps.log.error("an agent's message failed: this is a bug", {
+      this.#deps.log.error("internal error while handling an agent's message", {
         host,
         cause: String(cause),
       });
@@ -150,9 +151,12 @@ const addressesIn = (header: string | string[] | undefined): readonly string[] =
     .split(",", ADDRESSES_MAX)
     .filter((text) => ipFamily(text) !== 0);
 
-/** What shows that an agent is there; they ping every second. */
+/** Events that prove an agent is alive. Agents ping every second. */
 const SIGNS_OF_LIFE = ["ping", "pong", "message"] as const;
-/** Also where the last sign is old: what came while this process was busy is read first. */
+/**
+ * Minimum wait even after a long silence, so that data that arrived while this process was busy is
+ * read first.
+ */
 const PROBE_WAIT_MIN_MS = 250;
 
 /** Returns a function that gives the time since the last sign of life. */
@@ -175,7 +179,7 @@ function socketOf(
     send: (text) =>
       new Promise((resolve, reject) => {
         if (ws.readyState !== ws.OPEN) return reject(new Error("the connection is closing"));
-        // All messages of one turn share one TLS record and one system call.
+        // All messages of one event loop iteration share one TLS record and one system call.
         socket.cork();
         process.nextTick(() => socket.uncork());
         // Without compression `ws` writes each of its own frames at once, so frames cannot interleave.
@@ -201,8 +205,11 @@ function socketOf(
   };
 }
 
-/** Returns how to stop. An unanswered ping ends the connection without a closing handshake.
- *  `silentMs`: the time since the peer's last frame. A peer that keeps sending gets no ping. */
+/**
+ * Pings the peer and returns a function that stops it. A missing pong ends the connection without a
+ * closing handshake. `silentMs` is the time since the peer's last frame; a peer that keeps sending
+ * gets no ping.
+ */
 export function keepAlive(
   ws: WebSocket,
   timers: Timers,

@@ -1,3 +1,4 @@
+// Tests the encoding of WebSocket text frames (RFC 6455).
 import { expect, test } from "bun:test";
 import { textFrame } from "./text-frame.ts";
 

@@ -1,5 +1,6 @@
-// A server's WebSocket text frame (RFC 6455 5.2). Sessions write these to the socket themselves: Bun's `ws` keeps a buffer of the
-// largest message for the life of each connection. That was 128 KiB for each agent (record 83).
+// Encodes a server's WebSocket text frame (RFC 6455 5.2). Sessions write frames directly, because
+// Bun's `ws` retains a buffer of the largest message for each connection's lifetime. That cost 128
+// KiB per agent (ADR 83).
 
 const FINAL_TEXT = 0x81;
 /** These lengths announce a field of two or eight bytes. */
@@ -15,6 +16,6 @@ export function textFrame(text: string): Buffer {
   frame[1] = headerBytes === 2 ? length : headerBytes === 4 ? LENGTH_16 : LENGTH_64;
   if (headerBytes === 4) frame.writeUInt16BE(length, 2);
   if (headerBytes === 10) frame.writeBigUInt64BE(BigInt(length), 2);
-  // The buffer is not zeroed, so only written bytes may leave.
+  // The buffer is not zeroed, so only the written bytes may be sent.
   return frame.subarray(0, headerBytes + frame.write(text, headerBytes));
 }

@@ -1,3 +1,4 @@
+// Tests the config server's Prometheus metrics and its HTTP service discovery of hosts.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
@@ -46,7 +47,7 @@ test("only the host's own certificate gets the name of the metrics port, and onl
   expect(await hasName(`spiffe://${TRUST_DOMAIN}/ns/default/sa/web`, true)).toBe(false);
 });
 
-test("the server counts validations, refused certificates and requests by their declared route", async () => {
+test("the server counts validations, rejected CSRs, and requests by route pattern", async () => {
   await mesh.declare("north", "web");
   await mesh.request("POST", "/v1/apply", { documents: [{ kind: "Nonsense" }] });
   await mesh.requestAs("north", "POST", "/v1/certificates", { csrs: ["nonsense"] });
@@ -67,7 +68,7 @@ test("the server counts validations, refused certificates and requests by their 
   expect(text).not.toContain("made-up");
 });
 
-test("a host stays a target without a session, and leaves the list when it is expelled", async () => {
+test("a host stays a target without a session, and leaves the list when it is removed", async () => {
   const targets = async (query = "") =>
     ((await (await get(`/v1/prometheus/targets${query}`)).json()) as TargetGroup[]).flatMap(
       (one) => one.targets,
@@ -87,7 +88,7 @@ test("a host stays a target without a session, and leaves the list when it is ex
   expect(await targets()).toEqual([]);
 });
 
-test("a target's address is the operator's label, else one in the asked network, else the first", () => {
+test("a target's address is the operator's label, else one in the requested network, else the first", () => {
   const host = (name: string, addresses: string[], labels = {}) => ({
     ...{ name, addresses, labels },
     ...{ serviceAccounts: [], areAddressesPinned: false, joinedAtMs: 0 },
@@ -114,7 +115,7 @@ test("a target's address is the operator's label, else one in the asked network,
   });
 });
 
-test("the size of a push does not tell the length of a secret in it", () => {
+test("the push size metric does not reveal the length of a secret in the push", () => {
   const after = (bytes: number) => {
     const meter = new ServerMeter();
     meter.pushed(bytes, 1);

@@ -1,4 +1,5 @@
-// What Prometheus asks a config server: its metrics, and the list of agents. Both need an operator token with the role `read`.
+// Prometheus endpoints of the config server: its metrics, and service discovery of agents. Both
+// require an operator token with the role `read`.
 import { X509Certificate } from "node:crypto";
 import { Hono } from "hono";
 import { METRICS_PORT } from "../../agent/api/schema/constants.ts";
@@ -29,14 +30,17 @@ export interface MetricsRoutesDeps extends OperatorAuthDeps {
   readonly meter: ServerMeter;
   readonly secrets: SecretCodec;
   readonly version: string;
-  /** This server reaches its store. */
+  /** Whether this server can reach its store. */
   isReady(): boolean;
 }
 
-/** Each host names its own version. Rarer ones count as `(other)`. */
+/**
+ * Bounds label cardinality, because each host reports its own version. Rarer versions count as
+ * `(other)`.
+ */
 const VERSIONS_MAX = 16;
 
-/** Mount it after operatorRoutes(), whose check of the token covers all of /v1. */
+/** Mount these after operatorRoutes(), whose token check covers all of /v1. */
 export function metricsRoutes(deps: MetricsRoutesDeps) {
   return new Hono<OperatorEnv>()
     .get("/metrics", onlyOperators(deps), async (c) => {
@@ -67,7 +71,7 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
           "invalid_query",
           "network must be an address block such as 10.0.0.0/8",
         );
-      // An empty list would make Prometheus drop all targets. After an error it keeps them.
+      // An empty list would make Prometheus drop all targets. After an error it retains them.
       const hosts = deps.hub.latest?.hosts;
       if (hosts === undefined) return refuse(c, 503, "starting", "the server has no state yet");
       return c.json(targetsOf(hosts, { port: Number(port), path, network: addressBlocks(blocks) }));
@@ -86,7 +90,7 @@ function hostFamilies({ hub, isReady }: MetricsRoutesDeps): Family[] {
   const gauge = (name: string, help: string, value: number): Family =>
     familyOf(name, "gauge", help, value);
   return [
-    // No version has brackets.
+    // No real version contains parentheses.
     familyOf("pilot_xds", "gauge", "Agents connected to this server.", [
       ...named,
       [{ version: "(other)" }, others],

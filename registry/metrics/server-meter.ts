@@ -1,15 +1,19 @@
-// The counters of a config server. They have istiod's names where they mean the same, so Istio's control plane dashboard works.
+// The config server's metrics. They use istiod's names where the meaning is the same, so Istio's
+// control plane dashboard works.
 import { type Family, sumFamilies } from "../../agent/observe/metrics/prometheus.ts";
 import { type SeriesAnnouncement, SeriesTable } from "../../agent/observe/metrics/series.ts";
 import type { IssueRefusal } from "../ca/issuer.ts";
 import type { PushMeter } from "../push/agent-session.ts";
 
-/** As istiod's. */
+/** The same histogram buckets as istiod. */
 const SECONDS = [0.01, 0.1, 0.5, 1, 3, 5, 10, 20, 30];
 const BYTES = [1, 10_000, 1_000_000, 4_000_000, 10_000_000, 40_000_000];
-/** Readers see the sum of sizes. An exact one would tell the length of a provider's header, and how well it compresses with a guess. */
+/**
+ * Sizes are rounded up, because readers see their sum. An exact size would leak the length of a
+ * provider's header, and how well it compresses with a guess.
+ */
 const SIZE_STEP_BYTES = 1_000;
-/** Holds every route with every status that it returns. */
+/** Enough for every route with every status that it returns. */
 const CELLS = 4_096;
 
 const HELP = {
@@ -40,7 +44,7 @@ const REFUSALS: { readonly [refusal in IssueRefusal]?: Name } = {
 export class ServerMeter implements PushMeter {
   readonly #series: SeriesAnnouncement[] = [];
   readonly #table = new SeriesTable({ cells: CELLS }, (one) => this.#series.push(one));
-  // Prometheus sees no increase in a series that first appears with a count, so these begin at 0.
+  // Prometheus sees no increase in a series that first appears with a count, so these start at 0.
   readonly #pushes = this.#counter("pilot_xds_pushes", { type: "config" });
   readonly #triggers = this.#counter("pilot_push_triggers", { type: "version" });
   readonly #rejects = this.#counter("pilot_total_xds_rejects", { type: "config" });
@@ -89,7 +93,10 @@ export class ServerMeter implements PushMeter {
     if (status === 400) this.#counter("galley_validation_failed").add();
   }
 
-  /** istiod's counters lack the suffix `_total`, which Prometheus demands of that type. They are exported as untyped. */
+  /**
+   * istiod's counters lack the `_total` suffix that Prometheus requires for counters, so they are
+   * exported as untyped.
+   */
   get families(): Family[] {
     return sumFamilies([{ memory: this.#table.memory, series: this.#series }]).map((family) => ({
       ...family,

@@ -1,5 +1,6 @@
-// Prometheus' HTTP service discovery (prometheus.io/docs/prometheus/latest/http_sd): one target for each member host.
-// The list comes from the store alone. So all servers give the same list, a dead host stays in it, and no host can name a third party.
+// Prometheus HTTP service discovery (prometheus.io/docs/prometheus/latest/http_sd): one target for
+// each member host. The list comes only from the store. So all servers return the same list, a dead
+// host stays in it, and no host can name a third party.
 import { isIpv6Text } from "../../agent/base/net/ip-text.ts";
 import type { AddressBlocks } from "../../agent/policy/match/address-block.ts";
 import type { HostRecord } from "../store/store.ts";
@@ -12,7 +13,7 @@ export interface TargetGroup {
 export interface TargetQuery {
   readonly port: number;
   readonly path: string;
-  /** Of a host's addresses, one in these blocks is preferred. */
+  /** A host's address within these blocks is preferred. */
   readonly network: AddressBlocks;
 }
 
@@ -35,7 +36,7 @@ export function targetsOf(
     return [
       {
         targets: [`${isIpv6Text(address) ? `[${address}]` : address}:${port}`],
-        // The name outlives a change of address, so the host's series go on.
+        // Use the name, so that the host's series survive a change of address.
         labels: {
           instance: name,
           __metrics_path__: path,

@@ -1,6 +1,7 @@
-// The server's half of a step of `meshctl adopt --apply`. Pure: the mesh computes each change within its transaction.
-// A pending step is stored in its host's record, and its resources are laid over the stored ones. They are stored only when the step is kept, so
-// an undo deletes no resource and overwrites no operator's edit.
+// The server's state machine for a step of `meshctl adopt --apply`. Pure: Mesh computes each change
+// inside its transaction. A pending step is stored in its host's record, and its resources overlay
+// the stored ones. They are stored only once the step is kept, so an undo deletes no resource and
+// overwrites no operator's edit.
 
 import { readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
@@ -27,9 +28,9 @@ import {
 import { editLines } from "./edit-lines.ts";
 import { editsOf } from "./edits.ts";
 
-/** For the host to record its answers and arm its switch. */
+/** Time for the host to record its baseline probe results and arm its dead-man's switch. */
 export const PREPARES_MAX_MS = 60_000;
-/** Callers' hosts that are not ready by then do not probe: their agents may be too old. */
+/** Client hosts that are not ready by then do not probe, because their agents may be too old. */
 const CALLERS_READY_MAX_MS = 25_000;
 
 export type StepHost = HostRecord & { readonly step: StepRecord };
@@ -38,17 +39,17 @@ export interface StepChange {
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];
-  /** For the audit. Empty: nothing changes. */
+  /** Audit lines. Empty: nothing changes. */
   readonly what: readonly string[];
 }
 
 export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], what: [] };
 
-/** The mesh has one pending step at most. */
+/** The host with the pending step. The mesh has at most one. */
 export const pendingIn = (hosts: readonly HostRecord[]): StepHost | undefined =>
   hosts.find((host): host is StepHost => !!host.step && isPendingPhase(host.step.phase));
 
-/** The state as agents are to run it. */
+/** Overlays the pending step's resources, which gives the state that agents run. */
 export function withPendingStep(state: MeshState): MeshState {
   const step = pendingIn(state.hosts)?.step;
   if (step === undefined || step.phase === "preparing") return state;
@@ -60,7 +61,7 @@ export function withPendingStep(state: MeshState): MeshState {
   return { ...state, resources: sorted.map(([, resource]) => resource) };
 }
 
-/** As agents are sent it. */
+/** The pending step in the form that agents receive. */
 export function stepUnitOf(hosts: readonly HostRecord[]): PendingStep | undefined {
   const host = pendingIn(hosts);
   if (host === undefined || !isPendingPhase(host.step.phase)) return undefined;
@@ -95,7 +96,7 @@ export function updateStep(host: StepHost, change: Partial<StepRecord>, what: st
   return { put: [], remove: [], putHosts: [{ ...host, step }], what: [line] };
 }
 
-/** Also revokes the grant that the step made. */
+/** Undoes a step, and revokes the grant that it made. */
 export function undoStep(host: StepHost, notes: readonly string[]): StepChange {
   const serviceAccounts = host.serviceAccounts.filter((one) => one !== host.step.granted);
   const change = { phase: "undone", put: [], remove: [], notes } as const;
@@ -103,8 +104,9 @@ export function undoStep(host: StepHost, notes: readonly string[]): StepChange {
 }
 
 /**
- * The undo that must be committed with this change of resources, if any. The step would hide an edit of its own resources, and a policy for its
- * Workload changes what its probes compare. Agents store every other change during the step (agent/control/config/without-step.ts).
+ * The undo that must be committed with this resource change, if any. The step would hide an edit of
+ * its own resources, and a policy for its Workload changes what its probes compare. Agents persist
+ * every other change during the step (agent/control/config/without-step.ts).
  */
 export function undoForEdit(
   { hosts, resources }: MeshState,
@@ -149,7 +151,7 @@ function concerns(document: ResourceDocument, { put, remove, content }: StepReco
   );
 }
 
-/** Why the step's time ran out. */
+/** Notes that explain why the step timed out. */
 export function overdueNotes({ name, step }: StepHost): readonly string[] {
   if (step.phase === "preparing")
     return [`${name} did not arm its dead-man's switch: its agent is not connected, or too old`];
@@ -158,14 +160,14 @@ export function overdueNotes({ name, step }: StepHost): readonly string[] {
   return [`${name} did not confirm the step in time${others}`, ...step.notes].slice(0, NOTES_MAX);
 }
 
-/** Other hosts that probe. */
+/** The other hosts that probe the step's host. */
 export const callersOf = ({ checks }: Pick<StepRecord, "checks">): readonly string[] =>
   [...new Set(checks.probes.map(({ host }) => host))].filter((host) => host !== checks.host);
 
 export const isParty = (step: StepRecord, host: string): boolean =>
   step.checks.host === host || callersOf(step).includes(host);
 
-/** Whether the step's host may go on after this event. */
+/** Whether the step's host may continue after this event. */
 export function mayProceed(step: StepRecord, event: StepReport["event"], leftMs: number): boolean {
   const haveAll = (hosts: readonly string[]) => callersOf(step).every((one) => hosts.includes(one));
   if (!isPendingPhase(step.phase)) return false;
@@ -173,7 +175,10 @@ export function mayProceed(step: StepRecord, event: StepReport["event"], leftMs:
   return haveAll(step.ready) || PREPARES_MAX_MS - leftMs > CALLERS_READY_MAX_MS;
 }
 
-/** `from`: a party of the pending step. A repeated or untimely report changes nothing, so a host can cause only a few versions. */
+/**
+ * Applies a report from a party of the pending step. A repeated or out-of-order report changes
+ * nothing, so a host can cause only a few versions.
+ */
 export function applyStepReport(
   state: MeshState,
   host: StepHost,
@@ -201,7 +206,10 @@ export function applyStepReport(
   return NO_CHANGE;
 }
 
-/** Other hosts probe only addresses that the host has proven to be its own, so a hostile host cannot aim them at a third party. */
+/**
+ * Records the app's addresses. Other hosts probe only addresses proven to be the host's, so a
+ * hostile host cannot aim them at a third party.
+ */
 function located(host: StepHost, listenAddresses: NonNullable<StepReport["places"]>): StepChange {
   const { checks } = host.step;
   const ports = checks.ports.map((one) => {
@@ -218,7 +226,7 @@ function located(host: StepHost, listenAddresses: NonNullable<StepReport["places
   return updateStep(host, { ...change, isLocating: false }, "found the app's addresses");
 }
 
-/** An operator's confirmation overrules other hosts' probes. */
+/** Handles a failure report. An operator's confirmation overrules other hosts' probes. */
 function failed(host: StepHost, from: string, notes: readonly string[]): StepChange {
   if (from === host.name) return undoStep(host, notes);
   if (host.step.confirmedBy !== undefined) return NO_CHANGE;

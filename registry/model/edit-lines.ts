@@ -1,4 +1,5 @@
-// The audit's lines for changed resources: which fields changed, from what to what. They hide values that often hold secrets.
+// Builds the audit lines for changed resources: which fields changed, with old and new values.
+// Values that often hold secrets are redacted.
 import type { FieldChange } from "../../agent/api/operator/audit.ts";
 import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -9,7 +10,10 @@ import { HIDDEN, isRegex, isSecret, withoutUrlSecrets } from "./redact.ts";
 
 const VALUE_CHARS_MAX = 400;
 const CHANGES_PER_RESOURCE_MAX = 12;
-/** Of all changes in one version. Later resources of a large apply get their sentence only. */
+/**
+ * Limit for all field changes in one version. Later resources of a large apply get only their
+ * summary line.
+ */
 const CHANGE_CHARS_MAX = 32_000;
 
 export function editLines(edits: readonly Edit[]): string[] {

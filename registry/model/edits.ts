@@ -1,4 +1,4 @@
-// One resource before and after a change. The operator's role is checked on these.
+// An edit is one resource before and after a change. Role checks run on edits.
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { keyOf, keyText, type MeshState, type ResourceKey } from "../store/store.ts";
@@ -8,17 +8,23 @@ export interface Edit {
   readonly before: ResourceDocument | undefined;
   /** Undefined: the change deletes the resource. */
   readonly after: ResourceDocument | undefined;
-  /** One of the two, for kind and name. */
+  /** Whichever of the two exists, for its kind and name. */
   readonly subject: ResourceDocument;
 }
 
-/** Returns why the operator may not make the edits; none: they are allowed. `documents`: all resources before the change. */
+/**
+ * Returns the reasons why the operator may not make the edits; empty if allowed. `documents` holds
+ * all resources before the change.
+ */
 export type EditCheck = (
   edits: readonly Edit[],
   documents: readonly ResourceDocument[],
 ) => readonly Problem[];
 
-/** By keyText(), which equals refOf(). It holds at least the stored documents of these keys. */
+/**
+ * Stored documents by keyText(), which equals refOf(). The map contains at least those with the
+ * given keys.
+ */
 export function storedAs(
   resources: MeshState["resources"],
   keys: readonly ResourceKey[],
@@ -28,7 +34,7 @@ export function storedAs(
   return new Map(found.map(({ document }) => [keyText(keyOf(document)), document]));
 }
 
-/** A key that names no stored resource makes no edit. */
+/** The edits of a change. Removing a resource that is not stored yields no edit. */
 export function editsOf(
   { resources }: MeshState,
   put: readonly ResourceDocument[],

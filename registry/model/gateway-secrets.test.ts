@@ -1,4 +1,4 @@
-// Which hosts get which certificates of Gateways.
+// Tests which hosts receive which certificates and keys of Gateways.
 import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { credentialsByHost, gatewayHostsOf } from "./gateway-secrets.ts";
@@ -57,7 +57,7 @@ test("a Gateway of the Gateway API gives its certificates to the hosts that serv
   expect(given(gateways + otherNamespace + GRANT)).toEqual(["one", "two"]);
 });
 
-test("hosts that ask clients for certificates get the authorities that a Gateway names", () => {
+test("hosts that request client certificates get the CAs that a Gateway names", () => {
   const validation = "{ caCertificateRefs: [{ kind: ConfigMap, name: shop }] }";
   const clientValidation = `\n  tls: { frontend: { default: { validation: ${validation} } } }`;
   const gateways = GATEWAY_WORKLOAD("one", "app: a") + GATEWAY_WORKLOAD("three", "app: a");
@@ -65,7 +65,7 @@ test("hosts that ask clients for certificates get the authorities that a Gateway
   expect(given(gateways + GATEWAY("{ name: other }", clientValidation))).toEqual(["one"]);
 });
 
-test("hosts that serve a Gateway get its certificate for backends, and the authorities of backends", () => {
+test("hosts that serve a Gateway get its client certificate for backends, and the backends' CAs", () => {
   const gateways = GATEWAY_WORKLOAD("one", "app: a") + GATEWAY_WORKLOAD("three", "app: a");
   const client = "\n  tls: { backend: { clientCertificateRef: { name: shop } } }";
   expect(given(gateways + GATEWAY("{ name: other }", client))).toEqual(["one"]);
@@ -81,7 +81,7 @@ spec:
   expect(given(gateways + policy)).toEqual([]);
 });
 
-test("a private key goes only where its certificate is shown", () => {
+test("a private key goes only to hosts that present its certificate", () => {
   const gateway = GATEWAY_WORKLOAD("one", "app: a");
   const partOf = (yaml: string) =>
     credentialsByHost(stateOf(gateway + yaml))
@@ -115,7 +115,7 @@ spec:
   expect(given(gateways + GATEWAY("{ name: other }") + set)).toEqual([]);
 });
 
-test("a DestinationRule gives its credential to the callers that it picks, and else to gateways", () => {
+test("a DestinationRule's credential goes to the clients that it selects, or else to gateways", () => {
   const app = GATEWAY_WORKLOAD("two", "app: b").replace(
     "process: { agent: true }",
     "process: { user: b }",

@@ -1,5 +1,5 @@
-// Which hosts need which secrets: those whose agent serves a Gateway that names them, or calls by a DestinationRule that does. No other host ever
-// gets one.
+// Computes which hosts need which secrets. A host needs one if it serves a Gateway, or uses a
+// DestinationRule, that references it. No other host ever receives it.
 import type { DestinationRuleSpec } from "../../agent/api/networking/destination-rule.ts";
 import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
@@ -14,11 +14,13 @@ import { normalizedGateways } from "./gateways.ts";
 import { withSelectedHosts } from "./selected-hosts.ts";
 
 const CREDENTIAL = "credential/";
-/** What a credential is called among the server's secrets. */
+/** The name of a credential among the server's secrets. */
 export const secretOf = (credential: string): string => `${CREDENTIAL}${credential}`;
-/** That the server gets the certificate itself. */
+/** The secret name of a credential's ACME order. */
 export const orderOf = (credential: string): string => `order/${credential}`;
-/** The answer of the hosts that need the credential to an authority that asks for the token. */
+/**
+ * The secret name of an HTTP-01 challenge response, which the hosts that need the credential serve.
+ */
 export const challengeOf = (credential: string, token: string): string =>
   `challenge/${credential}/${token}`;
 export const tokenOf = (secret: string): string | undefined =>
@@ -26,7 +28,9 @@ export const tokenOf = (secret: string): string | undefined =>
 export const credentialOf = (secret: string): string | undefined =>
   secret.startsWith(CREDENTIAL) ? secret.slice(CREDENTIAL.length) : undefined;
 
-/** What a host needs of a credential. Only hosts that show the certificate get its key. */
+/**
+ * The part of a credential that a host needs. Only hosts that present the certificate get its key.
+ */
 export type CredentialPart = "all" | "authorities";
 /** By the credential's name. */
 export type NeededCredentials = ReadonlyMap<string, CredentialPart>;
@@ -36,7 +40,10 @@ export interface NeededSecret {
 }
 type Need = readonly [name: string, part: CredentialPart];
 
-/** By host. A host that may not hold the Workload's account serves nothing. */
+/**
+ * The credentials that each host needs. A host whose grant lacks the Workload's account gets none
+ * for it.
+ */
 export function credentialsByHost({
   resources,
   hosts,
@@ -91,7 +98,10 @@ interface Calling {
   }) => boolean;
 }
 
-/** As in Istio: of a DestinationRule that picks its callers by labels for those, and of any other for gateways alone. */
+/**
+ * As in Istio, a DestinationRule with a workloadSelector gives its credentials to the selected
+ * clients. Any other gives them only to gateways.
+ */
 function callingCredentials(document: ResourceDocument): readonly Calling[] {
   if (document.kind !== "DestinationRule") return [];
   const {
@@ -130,7 +140,7 @@ export function gatewayIdentities(
   return [...new Set(found)].sort();
 }
 
-/** Hosts that clients ask for at Gateways that name the credential. */
+/** The host names of the Gateway servers that reference the credential. */
 export function gatewayHostsOf(credential: string, resources: MeshState["resources"]): string[] {
   const hosts = normalizedGateways(resources)
     .flatMap(({ servers }) => servers)

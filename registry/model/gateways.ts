@@ -1,4 +1,5 @@
-// Gateways of Istio's API and of the Gateway API, both as servers and Workloads that may serve them.
+// Converts Istio and Gateway API Gateways to one form: their servers, and a predicate for the
+// Workloads that may serve them.
 import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
 import { kindOf } from "../../agent/api/resource.ts";
 import { ReferenceGrants } from "../../agent/policy/compile/inputs/reference-grants.ts";
@@ -30,9 +31,9 @@ export interface NormalizedGateway {
   readonly servers: readonly GatewayServerSpec[];
   /** Names of credentials for TLS with backends. */
   readonly forBackends: {
-    /** That the gateway shows. */
+    /** Client certificates that the gateway presents. */
     readonly certificates: readonly string[];
-    /** Whose certificates it believes. */
+    /** CAs that the gateway trusts. */
     readonly authorities: readonly string[];
   };
   readonly isFor: (workload: Parameters<typeof serves>[0]) => boolean;
@@ -40,7 +41,7 @@ export interface NormalizedGateway {
 
 export function normalizedGateways(resources: MeshState["resources"]): NormalizedGateway[] {
   const documents = resources.map(({ document }) => document);
-  // The operator was warned when he applied them.
+  // Problems are ignored here: the operator was warned at apply time.
   const problems = new ProblemList();
   const sources = sortSources(
     documents.filter((one) => KINDS.includes(kindOf(one))),

@@ -1,3 +1,4 @@
+// Tests how a WorkloadGroup becomes a Workload on the hosts that hold its service account.
 import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
@@ -54,7 +55,7 @@ function meshOf(yaml: string, ...hosts: readonly HostRecord[]) {
   };
 }
 
-test("each host with the group's account is an endpoint of what picks the group's labels", () => {
+test("each host with the group's account is an endpoint of services that select the group's labels", () => {
   const hosts = [host("b", "default/web"), host("a", "default/web"), host("c", "other/web")];
   const { workloads, endpoints } = meshOf(GROUP.replace("PROBE", ""), ...hosts);
   expect(workloads.map(readWorkload)).toMatchObject([
@@ -71,7 +72,7 @@ test("each host with the group's account is an endpoint of what picks the group'
   ]);
 });
 
-test("where a Workload has the account, or the group's name, the group has no say", () => {
+test("a Workload with the group's account or name takes precedence over the group", () => {
   const workload = (name: string, account: string): string => `---
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -92,7 +93,7 @@ test("with a probe, only hosts whose app is ready are endpoints", () => {
   expect(endpoints.map(({ address }) => address)).toEqual(["10.0.0.2"]);
 });
 
-test("a host is in one group: the oldest, and in none where a Workload has all its programs", () => {
+test("a host is in at most one group, and in none if a Workload covers all its other processes", () => {
   const group = (name: string): string => `---
 apiVersion: networking.istio.io/v1
 kind: WorkloadGroup

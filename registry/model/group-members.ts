@@ -1,4 +1,5 @@
-// Members of WorkloadGroups. Agents know Workloads alone, so each group stands beside them as the Workload that its member hosts run.
+// Expands WorkloadGroups. Agents support only Workloads, so each group gets a derived Workload that
+// its member hosts run.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { KINDS, kindOf, readWorkload, readWorkloadGroup } from "../../agent/api/resource.ts";
@@ -20,7 +21,7 @@ export function withGroupMembers(state: MeshState): MeshState {
   if (groups.length === 0) return state;
   const workloads = documents.filter(({ kind }) => kind === "Workload");
   const names = new Set(workloads.map(nameOf));
-  // All programs of a host can be one workload alone.
+  // Only one workload per host can claim all remaining processes (`others`).
   const claimedHosts = new Set(
     workloads.map(readWorkload).flatMap(({ hosts, process }) => (process.others ? hosts : [])),
   );
@@ -38,11 +39,13 @@ export function withGroupMembers(state: MeshState): MeshState {
 
 const nameOf = ({ metadata }: ResourceDocument): string => `${metadata.namespace}/${metadata.name}`;
 
-/** The older first, then by name, as for rules. */
+/** Sort key: oldest first, then by name, as for rules. */
 const ageOf = (group: ResourceDocument): string =>
   `${group.metadata.creationTimestamp ?? ""} ${nameOf(group)}`;
 
-/** Hosts that may hold the group's account, and on which no Workload has it. */
+/**
+ * The hosts whose grant includes the group's account, and on which no Workload uses that account.
+ */
 function membersOf(
   group: ResourceDocument,
   workloads: readonly ResourceDocument[],

@@ -1,3 +1,5 @@
+// Tests how the server handles agents that cannot enforce a field: it rejects the change, or sends
+// a fail-closed form.
 import { beforeEach, expect, test } from "bun:test";
 import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -37,7 +39,10 @@ beforeEach(async () => {
   await mesh.open();
 });
 
-/** Resolves when the host's session before it is known to be gone. */
+/**
+ * Opens a session with these capabilities. Resolves once the host's previous session has been
+ * replaced.
+ */
 async function connect(host: string, runs: readonly string[]): Promise<void> {
   const answers = () => Promise.resolve(false);
   const socket = { send: () => Promise.resolve(), close: () => undefined, isAlive: answers };
@@ -60,12 +65,12 @@ const sentTo = (host: string) =>
   (hub.latest?.unitsFor(host) ?? []).flatMap(({ body }) => {
     const unit = JSON.parse(body) as UnitBody;
     if (unit.is !== "resource") return [];
-    const { creationTimestamp: _, ...metadata } = unit.resource.metadata; // of the moment
+    const { creationTimestamp: _, ...metadata } = unit.resource.metadata; // It varies between runs.
     return { ...unit.resource, metadata };
   });
 const hashesOf = (host: string) => hub.latest?.unitsFor(host).map(({ hash }) => hash);
 
-test("apply stops and names the hosts and fields that cannot be enforced; forced, those hosts are sent the closed form", async () => {
+test("apply names the hosts and fields that cannot be enforced; if forced, those hosts get the fail-closed form", async () => {
   await connect("new", ANNOUNCED);
   await connect(
     "old",
@@ -100,11 +105,11 @@ test("apply stops and names the hosts and fields that cannot be enforced; forced
     unknown: ["spec.rules[0].to[0].operation.methods"],
   };
   expect([hub.latest?.failClosedAt("old"), hub.latest?.failClosedAt("new")]).toEqual([[part], []]);
-  // Stored as it is, it is no change, and asks for nothing again.
+  // The document is already stored, so applying it again changes nothing and needs no force.
   expect(await apply(policy(GET))).toMatchObject({ ok: true, value: { version: 1 } });
 });
 
-test("a host that connects later is sent the closed form, and the document itself once it is upgraded", async () => {
+test("an old agent that connects later gets the fail-closed form, and the full document once it is upgraded", async () => {
   await apply(policy(GET));
   const before = hashesOf("late");
   await connect(
@@ -116,7 +121,7 @@ test("a host that connects later is sent the closed form, and the document itsel
   expect(hashesOf("late")).toEqual(before ?? []);
 });
 
-test("a host that claims to run nothing keeps no policy from anybody, and is sent what every agent can run", async () => {
+test("a host that claims no capabilities cannot block a forced policy, and still receives the baseline kinds", async () => {
   await connect("hostile", []);
   await connect("other", SUPPORTED_KINDS);
   const stopped = await apply(policy({}));
@@ -127,7 +132,7 @@ test("a host that claims to run nothing keeps no policy from anybody, and is sen
   expect([sentTo("hostile"), sentTo("other")]).toEqual([[policy({})], [policy({})]]);
 });
 
-test("an agent that names no fields enforces those of 0.1.0; what a newer server stored is closed for it and for nobody who knows it", async () => {
+test("an agent that lists no fields enforces those of 0.1.0; a newer field fails closed only for agents that lack it", async () => {
   const spec = {
     action: "DENY",
     rules: [{ from: [{ source: { namespaces: ["shop"], requestPrincipals: ["*"] } }] }],
@@ -149,7 +154,7 @@ test("an agent that names no fields enforces those of 0.1.0; what a newer server
   ]);
 });
 
-test("a host that says something new in each session has the policies looked at a few times only", async () => {
+test("a host that changes its capabilities in each session causes a bounded number of recomputations", async () => {
   const capabilitiesOf = (i: number): string[] => [...NOW, `Kind.field${i}`];
   const distinct = new Set<unknown>();
   for (let i = 0; i < 30; i++) {

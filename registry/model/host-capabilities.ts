@@ -1,5 +1,6 @@
-// What each host can enforce, as its agent last said, and what it is therefore sent: the document itself, or its closed form in fields
-// that it knows (docs/decisions/0040-closed-forms.md). A form is made once for all hosts that know the same.
+// Tracks the capabilities that each host's agent last reported. A host receives either a document
+// itself, or its fail-closed form in the fields that the host supports (ADR 40). Each form is
+// computed once for all hosts with the same capabilities.
 import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { ConfigUnit, FailClosedResource, UnitBody } from "../../agent/api/session/session.ts";
@@ -8,9 +9,9 @@ import { failClosedForm } from "../../agent/policy/fail-closed/closed-form.ts";
 import { Capabilities } from "../../agent/policy/fail-closed/document-reader.ts";
 import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
 
-/** What a host is sent in place of a document that it knows only in part. */
+/** The replacement for a document that a host supports only in part. */
 export interface FailClosedUnit {
-  /** Undefined: the document guards nothing, and the host is not sent it. */
+  /** Undefined: the document restricts nothing, so the host does not receive it. */
   readonly sent: { readonly unit: ConfigUnit; readonly resource: ResourceDocument } | undefined;
   readonly part: FailClosedResource;
 }
@@ -18,7 +19,7 @@ export interface FailClosedUnit {
 interface CapabilityGroup {
   readonly key: string;
   readonly capabilities: Capabilities;
-  /** `APIVERSION/KIND` that its agents say they run. */
+  /** The `APIVERSION/KIND` values that these agents support. */
   readonly kinds: ReadonlySet<string>;
   readonly hosts: Set<string>;
 }
@@ -26,12 +27,15 @@ interface CapabilityGroup {
 export class HostCapabilities {
   readonly #byHost = new Map<string, CapabilityGroup>();
   readonly #byKey = new Map<string, CapabilityGroup>();
-  /** Of hosts that were not heard yet: what every agent enforces. */
+  /** The baseline that every agent enforces, assumed for hosts that have not reported yet. */
   readonly #baseline = new Capabilities(ENFORCED_BY_ALL);
-  /** Keyed by units, which stay the same from one version to the next. */
+  /** Keyed by config unit, which is stable from one version to the next. */
   readonly #forms = new WeakMap<Capabilities, WeakMap<ConfigUnit, FailClosedUnit | "whole">>();
 
-  /** `runs`: of the agent's hello. Without `mayBeNew` what no host has said yet is ignored, and the host keeps what it said before. */
+  /**
+   * Records the capabilities from an agent's hello. If `mayBeNew` returns false, a set that no host
+   * has reported yet is ignored, and the host retains its previous one.
+   */
   record(host: string, runs: readonly string[], mayBeNew: () => boolean = () => true): void {
     const key = sha256Hex(runs.join("\n"));
     if (!this.#byKey.has(key) && !mayBeNew()) return;
@@ -55,7 +59,7 @@ export class HostCapabilities {
     if (known.hosts.size === 0) this.#byKey.delete(known.key);
   }
 
-  /** Hosts whose agents say that they do not run this `APIVERSION/KIND`. */
+  /** The hosts whose agents do not support this `APIVERSION/KIND`. */
   without(kind: string): string[] {
     return [...this.#byKey.values()].flatMap(({ kinds, hosts }) =>
       kinds.has(kind) ? [] : [...hosts],
@@ -66,7 +70,10 @@ export class HostCapabilities {
     return this.#byHost.get(host)?.capabilities ?? this.#baseline;
   }
 
-  /** Undefined: hosts of this vocabulary enforce the document as it is. */
+  /**
+   * The fail-closed form of a document. Undefined: hosts with these capabilities enforce it as it
+   * is.
+   */
   failClosedUnit(
     unit: ConfigUnit,
     resource: ResourceDocument,
@@ -80,7 +87,10 @@ export class HostCapabilities {
     return known === "whole" ? undefined : known;
   }
 
-  /** Paths of the document that some hosts cannot enforce, with these hosts; without those that do not run its kind at all. */
+  /**
+   * The document's paths that some hosts cannot enforce, each with those hosts. Excludes hosts that
+   * do not support its kind at all.
+   */
   unableTo(document: ResourceDocument): Map<string, string[]> {
     const found = new Map<string, string[]>();
     for (const { kinds, capabilities, hosts } of this.#byKey.values()) {
@@ -94,8 +104,11 @@ export class HostCapabilities {
 
 const isKind = (entry: string): boolean => entry.includes("/");
 
-/** An agent that names no field of a kind is 0.1.0, or says less than every agent can. Its word changes what it is sent, and what the
- *  operator is told; it cannot keep a policy from others. */
+/**
+ * Adds the baseline for kinds of which the agent lists no field. Such an agent is 0.1.0, or
+ * under-reports. Its claim affects only what it receives and what the operator sees; it cannot
+ * withhold a policy from other hosts.
+ */
 function withBaseline(runs: readonly string[]): string[] {
   const kindOf = (field: string): string => field.split(".", 1)[0] ?? "";
   const kindsWithFields = new Set(runs.filter((entry) => !isKind(entry)).map(kindOf));

@@ -1,13 +1,14 @@
-// One host's list of units in one version, and the edit that leads to it from an earlier list.
-// A list is a row of segments: the units of all hosts, those of each of the host's namespaces, and its own.
-// Hosts share segments, so a segment is compared, hashed and compressed once. A host then costs only a step for each of its segments.
+// One host's list of config units in one version, and the delta from an earlier list. A list is a
+// sequence of segments: the units for all hosts, those for each of the host's namespaces, and its
+// own. Hosts share segments, so each is compared, hashed and compressed once. A host then costs
+// only one step per segment.
 import { createHash, type Hash } from "node:crypto";
 import type { Piece } from "../../agent/api/session/deltas.ts";
 import type { ConfigUnit } from "../../agent/api/session/session.ts";
 import { chunkName, endsChunk, splitChunks, unitsInChunk } from "../../agent/pki/version-digest.ts";
 import { hashesOf, packsOf } from "./unit-packs.ts";
 
-/** Builds a list from a base. */
+/** A delta that builds a list from a base list. */
 export interface Edit {
   readonly pieces: readonly Piece[];
   /** The units that the base lacks, in their order. */
@@ -15,7 +16,7 @@ export interface Edit {
   readonly isEmpty: boolean;
 }
 
-/** Consecutive units. All that is derived from them is computed at its first use. */
+/** Consecutive config units. Derived values are computed on first use. */
 export class Run {
   readonly units: readonly ConfigUnit[];
   #packs: readonly string[] | undefined;
@@ -37,7 +38,7 @@ export class Run {
 }
 
 export class Segment {
-  /** The same for the segment that takes this one's place in the next version. */
+  /** Identifies the corresponding segment in other versions. */
   readonly key: string;
   readonly units: readonly ConfigUnit[];
   #edits: WeakMap<Segment, Edit> | undefined;
@@ -49,7 +50,7 @@ export class Segment {
     this.units = units;
   }
 
-  /** The last one may continue in the next segment. */
+  /** The segment's chunks. The last one may continue in the next segment. */
   get chunks(): readonly Run[] {
     this.#chunks ??= splitChunks(this.units, ({ hash }) => hash).map((units) => new Run(units));
     return this.#chunks;
@@ -74,7 +75,7 @@ export class Segment {
 const SHORT_UNITS_MAX = 8;
 const NO_SEGMENT = new Segment("", []);
 
-/** The segments that several hosts have in common, with the state of the hash after them. */
+/** The segments that several hosts have in common, with the hash state after them. */
 export class SharedSegments {
   readonly segments: readonly Segment[];
   readonly #before: SharedSegments | undefined;
@@ -85,7 +86,7 @@ export class SharedSegments {
     this.#before = before;
   }
 
-  /** A copy, for the caller to continue. */
+  /** A copy of the hash state, for the caller to continue. */
   hash(): Hash {
     this.#hash ??= (this.#before?.hash() ?? createHash("sha256")).update(
       hashesOf(this.segments.at(-1)?.units ?? []).join(""),
@@ -105,12 +106,12 @@ export class HostView {
     this.#own = own;
   }
 
-  /** In the manifest's order. Costs the whole list. */
+  /** All units in the manifest's order. Takes time linear in the whole list. */
   get units(): ConfigUnit[] {
     return this.#segments.flatMap(({ units }) => units);
   }
 
-  /** As digestOf() of all hashes. */
+  /** Equal to digestOf() of all hashes. */
   get digest(): string {
     return this.#shared.hash().update(hashesOf(this.#own.units).join("")).digest("hex");
   }
@@ -135,7 +136,10 @@ export class HostView {
     return { pieces, added, isEmpty };
   }
 
-  /** From the list that an agent describes by the names of its chunks. A chunk that differs is sent whole. */
+  /**
+   * The delta from a list that an agent describes by its chunk names. A chunk that differs is sent
+   * whole.
+   */
   editFromChunks(names: readonly string[]): Edit {
     const offsets = new Map<string, number>();
     let length = 0;
@@ -155,7 +159,10 @@ export class HostView {
     return { pieces, added, isEmpty: isWhole(pieces, length) };
   }
 
-  /** From the list of an agent that reads flat manifests. Such an agent finds units by their hashes, so the edit has no pieces. */
+  /**
+   * The delta for an agent that uses flat manifests. Such an agent finds units by hash, so the
+   * delta has no pieces.
+   */
   editFromHashes(hashes: readonly string[]): Edit {
     const known = new Set(hashes);
     const { units } = this;

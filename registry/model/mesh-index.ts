@@ -1,5 +1,6 @@
-// What the server itself knows of one version of the mesh, looked up by name: whose word on traffic counts, and what a name on
-// a graph stands for. Made from resources and grants only; nothing here comes from what a host says.
+// Name index of one config version. The server uses it to validate hosts' traffic reports and to
+// resolve names in the graph. It is built only from resources and grants, never from what a host
+// reports.
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { hostIdentity, spiffeIdOf } from "../../agent/api/schema/spiffe.ts";
@@ -13,7 +14,7 @@ export interface WorkloadFacts {
   readonly identity: string;
   readonly labels: { readonly [name: string]: string };
   readonly declaredOn: readonly string[];
-  /** Those of them whose grant holds its account. */
+  /** The declared hosts whose grant includes the workload's account. */
   readonly hosts: ReadonlySet<string>;
   /** Canonical hosts, sorted. */
   readonly services: readonly string[];
@@ -55,7 +56,7 @@ export class MeshIndex {
   workloadsOf(identity: string): readonly WorkloadFacts[] {
     return this.#byIdentity.get(identity) ?? [];
   }
-  /** The member host whose own identity it is. */
+  /** The member host with this identity. */
   hostOf(identity: string): string | undefined {
     return this.#hostByIdentity.get(identity);
   }
@@ -74,7 +75,7 @@ export class MeshIndex {
   }
 }
 
-/** Before the first version: nobody is anybody. */
+/** The empty index, used before the first version. */
 export const EMPTY_MESH_INDEX = new MeshIndex(
   { resources: [], hosts: [] },
   { services: [], endpoints: new Map() },

@@ -1,4 +1,4 @@
-// What hosts of two networks are told of each other, and what their agents make of it: from the text of resources to snapshots.
+// Tests cross-network routing, from YAML resources to the snapshots of hosts in two networks.
 import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
@@ -87,7 +87,10 @@ function meshOf(text: string) {
   return { gateways, at, networks: new HostNetworks(state, gateways), problems: read.problems };
 }
 
-/** [where it is, the server name, by which gateway] of each endpoint of the service's port 80. */
+/**
+ * For each endpoint of the service's port 80: its id, its server name (SNI) and its gateway
+ * addresses.
+ */
 const routesIn = ({ clusters, endpoints }: Snapshot) =>
   (clusters.find(({ name }) => name === "outbound|80||web.default.mesh")?.endpoints ?? []).map(
     (index) => {
@@ -101,7 +104,7 @@ const DIRECT = [
 ];
 const CROSS_NETWORK = ["there/10.0.0.1:80", "80.web.on-b.default.b.ironmesh", "203.0.113.9"];
 
-test("hosts of another network are called by its gateways, those of one's own and of none directly", () => {
+test("hosts in another network are reached through its gateways, and other hosts directly", () => {
   const { at, gateways } = meshOf(resources());
   expect(gateways).toEqual([
     {
@@ -110,12 +113,13 @@ test("hosts of another network are called by its gateways, those of one's own an
     },
   ]);
   expect(routesIn(at("a").snapshot).sort()).toEqual([...DIRECT, CROSS_NETWORK].sort());
-  // A network without a gateway is reached directly, as in Istio; and so is every host from one of no network.
+  // A network without a gateway is reached directly, as in Istio. A host in no network also reaches
+  // every host directly.
   for (const host of ["gate", "free"])
     expect(routesIn(at(host).snapshot).every(([, , gateway]) => gateway === undefined)).toBe(true);
 });
 
-test("each part of a gateway's declaration counts", () => {
+test("a network gateway's address, TLS mode, labels and hosts each affect routing", () => {
   const ways = (changes: Changes) => routesIn(meshOf(resources(changes)).at("a").snapshot);
   const [, , address] = ways({ publicAddress: "" }).find(([id]) => id === CROSS_NETWORK[0]) ?? [];
   expect(address).toBe("10.0.0.9");
@@ -139,7 +143,7 @@ test("each part of a gateway's declaration counts", () => {
     ]);
 });
 
-test("what a gateway cannot pass on is left out, and told", () => {
+test("endpoints that a gateway cannot forward to are omitted, with a warning", () => {
   const more = `
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
@@ -160,7 +164,7 @@ spec: { mtls: { mode: DISABLE } }
   );
 });
 
-test("a gateway passes on the names of its own network's hosts, and no others", () => {
+test("a gateway forwards only the server names of its own network's hosts", () => {
   const { snapshot } = meshOf(resources()).at("gate");
   const [{ serves } = { serves: undefined }] = snapshot.gateways ?? [];
   if (serves?.is !== "tls") throw new Error("no port with TLS");
@@ -178,7 +182,7 @@ test("a gateway passes on the names of its own network's hosts, and no others", 
   );
 });
 
-test("members of networks with a gateway between them do not ask each other how they are", () => {
+test("members of networks with a gateway between them are not gossip neighbours", () => {
   const { networks } = meshOf(resources());
   expect(
     [
@@ -193,7 +197,7 @@ test("members of networks with a gateway between them do not ask each other how 
   expect([open.areNeighbours("a", "b"), open.isSameAs(networks)]).toEqual([true, false]);
 });
 
-test("a host that two Workloads put in two networks is in the first one's, and told", () => {
+test("a host that two Workloads put in two networks is in the first one's, with a warning", () => {
   const more = workload("b", "topology.istio.io/network: elsewhere", "process: { uid: 1001 }");
   const { at } = meshOf(resources({ more: more.replace("on-b", "later-on-b") }));
   expect(at("b").problems.map(({ reason }) => reason)).toContainEqual(

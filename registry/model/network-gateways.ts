@@ -1,4 +1,5 @@
-// Gateways between networks, as all agents are told of them: hosts with a Workload that an AUTO_PASSTHROUGH server of a Gateway selects.
+// Computes the cross-network gateways that all agents receive: hosts with a Workload that an
+// AUTO_PASSTHROUGH server of a Gateway selects.
 import { networksOfHosts } from "../../agent/api/networks.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { NetworkGateway } from "../../agent/api/session/session.ts";
@@ -6,7 +7,7 @@ import { exposedBy, needsGateway } from "../../agent/policy/networks.ts";
 import type { MeshState } from "../store/store.ts";
 import { normalizedGateways } from "./gateways.ts";
 
-/** A host that may not hold the Workload's account serves nothing. */
+/** A host whose grant lacks the Workload's account is not a gateway. */
 export function networkGateways({
   resources,
   hosts,
@@ -67,13 +68,13 @@ export class HostNetworks {
     return this.#networks.get(host);
   }
 
-  /** By name. */
+  /** Whether two hosts, given by name, reach each other directly in both directions. */
   areNeighbours(one: string, other: string): boolean {
     const [here, there] = [this.#networks.get(one), this.#networks.get(other)];
     return !needsGateway(here, there, this.#gateways) && !needsGateway(there, here, this.#gateways);
   }
 
-  /** None: one reaches the other directly. */
+  /** Empty if `from` reaches `to` directly. */
   gatewaysBetween(from: string, to: string): readonly NetworkGateway[] {
     const there = this.#networks.get(to);
     if (!needsGateway(this.#networks.get(from), there, this.#gateways)) return [];

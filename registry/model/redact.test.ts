@@ -1,3 +1,4 @@
+// Tests the redaction of secrets in resources, for the audit and the dashboard.
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
@@ -27,7 +28,7 @@ function* visibleNames(schema: unknown): Iterable<string> {
   }
 }
 
-test("each field with a name like a secret's is hidden, or was judged public", () => {
+test("each field with a secret-like name is hidden, or listed as public", () => {
   const names = Object.values(SPEC_SCHEMAS).flatMap((schema) => [
     ...visibleNames(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" })),
   ]);
@@ -39,11 +40,13 @@ test.each([
   ["https://idp?user=a@b.example&key=s3cret", "https://idp?(hidden)"],
   ["https://ann:p@s3cret@idp/keys", "https://(hidden)@idp/keys"],
   ["https://ann:s3cret@idp/a@b?key=s3cret", "https://(hidden)@idp/a@b?(hidden)"],
-])("an @ in %s uncovers no secret", (url, redacted) => {
+])("an @ in %s reveals no secret", (url, redacted) => {
   expect(withoutUrlSecrets(url)).toBe(redacted);
 });
 
-/** The audit's text for a new field, a changed field and a new mapping, and the page's text. */
+/**
+ * The audit's text for a new field, a changed field and a new mapping, and the dashboard's text.
+ */
 function redactedTexts(spec: Record<string, string>, field: string): string[] {
   const [metadata, kind] = [{ name: "a", namespace: "default" }, "VirtualService"] as const;
   const of = (inner: unknown) => ({ apiVersion: "v1", kind, metadata, spec: { inner } });
@@ -60,7 +63,7 @@ test.each([
   ["jwksUri", "https://idp:8443?a@s3cret"],
   ["regex", "/in\\?s3cret"],
   ["regex", "/in?key=s3cret"],
-])("the audit and the page hide the secret of %s: %s", (field, text) => {
+])("the audit and the dashboard hide the secret of %s: %s", (field, text) => {
   for (const redacted of redactedTexts({ [field]: text }, field)) {
     expect(redacted).toContain("(hidden)");
     expect(redacted).not.toContain("s3cret");

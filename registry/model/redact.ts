@@ -1,4 +1,4 @@
-// The values of resources that often hold secrets. The audit and the dashboard hide them by these rules.
+// Redacts resource values that often hold secrets, for the audit log and the dashboard.
 
 import { isMapping } from "../../agent/api/schema/document.ts";
 import { DRY_RUN } from "../../agent/api/schema/policy-values.ts";
@@ -21,28 +21,34 @@ export const isSecret = (name: string, holder: unknown): boolean =>
 export const isSecretPath = (path: string): boolean =>
   path.split(/[.[]/).some((name) => SECRET_FIELD.test(name) || CONDITION_VALUES.test(name));
 
-/** True if the field holds a regular expression. `match` is a text only in `uriRegexRewrite`. */
+/** True if the field holds a regular expression. `match` is a string only in `uriRegexRewrite`. */
 export const isRegex = (name: string, holder: unknown): boolean =>
   name === "regex" ||
   name === "match" ||
   (isMapping(holder) && holder["type"] === "RegularExpression");
 
-/** A question in a sentence ends before a space. */
+/** Matches a URL query, but not a question mark in prose, which is followed by a space. */
 const QUERY = /\?(?:\S|[^?=]*=).*/s;
 /** In a regular expression, `?` is an operator unless it is escaped or a parameter follows. */
 const QUERY_OF_REGEX = /\?(?:(?<=\\\?)\S|[^?=]*=).*/s;
 /** In `//a:b?c@d`, the secret may be the password `b?c` or the query `c@d`. */
 const PASSWORD_OR_QUERY = /\/\/[^/?:]*:[^/?]*\?[^/]*@.*/s;
 
-/** A URL or a path in any field may carry a password, or a key in its query. Both may contain `@`, so the query goes first. */
+/**
+ * Redacts passwords and queries, which a URL or path in any field may carry. Both may contain `@`,
+ * so the query is removed first.
+ */
 export const withoutUrlSecrets = (text: string, isOfRegex = false): string =>
   text
     .replace(PASSWORD_OR_QUERY, `//${HIDDEN}`)
     .replace(isOfRegex ? QUERY_OF_REGEX : QUERY, `?${HIDDEN}`)
     .replace(/\/\/[^/]*@/g, `//${HIDDEN}@`);
 
-/** Returns a copy of a JSON value with its secret texts hidden. Names of fields stay. A hidden text is marked if `earlier` has
- *  another text in its place, so that a diff shows the change. */
+/**
+ * Returns a copy of a JSON value with its secret strings redacted; field names stay. A redacted
+ * string is marked if `earlier` has a different one at that position, so that a diff shows the
+ * change.
+ */
 export function withoutSecrets(
   value: unknown,
   earlier?: unknown,
@@ -68,7 +74,7 @@ export function withoutSecrets(
   );
 }
 
-/** The texts of a JSON value that withoutSecrets() hides, in whole or in part. */
+/** The strings of a JSON value that withoutSecrets() redacts, in whole or in part. */
 export function secretsOf(value: unknown, redacted = withoutSecrets(value)): string[] {
   if (typeof value === "string") return value === redacted ? [] : [value];
   if (Array.isArray(value) && Array.isArray(redacted))
@@ -77,7 +83,7 @@ export function secretsOf(value: unknown, redacted = withoutSecrets(value)): str
   return Object.entries(value).flatMap(([name, inner]) => secretsOf(inner, redacted[name]));
 }
 
-/** Hides the values with which a step of an explanation compares a header. */
+/** Redacts the values that an explanation's step compares a header with. */
 export const withoutHeaderValues = (step: ExplainStep): ExplainStep => ({
   ...step,
   rules: step.rules.map((rule) => ({

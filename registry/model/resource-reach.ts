@@ -1,5 +1,6 @@
-// Finds the workloads, services and gateways that each policy or route names, with the functions that agents compile by.
-// It does not tell which of two resources for the same target wins: `meshctl explain` and `meshctl config` do.
+// Finds the workloads, services and gateways that each policy or route applies to, using the
+// agents' compiler functions. It does not determine which of two resources for the same target
+// wins: `meshctl explain` and `meshctl config` do.
 import type { Reach, ResourceName } from "../../agent/api/operator/page-views.ts";
 import {
   isKind,

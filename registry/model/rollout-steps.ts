@@ -1,4 +1,5 @@
-// How a Rollout goes from one status to the next. Pure: the spec, the status, what was counted and the time in, the next status out.
+// The Rollout state machine. Pure: computes the next status from the spec, the current status, the
+// request counts and the time.
 
 import type { RolloutSpec } from "../../agent/api/ironmesh/rollout.ts";
 import type { RolloutAction, RolloutStatus } from "../../agent/api/ironmesh/rollout-status.ts";
@@ -21,16 +22,16 @@ const STEPS: readonly number[] = [1, 5, 25, 50];
 const STEP_MS = 60_000;
 const STEP_REQUESTS = 100;
 
-/** Undefined: it stays as it is. */
+/** Computes a Rollout's next status. Undefined: no change. */
 export type RolloutUpdate = (spec: RolloutSpec, status: RolloutStatus) => RolloutStatus | undefined;
 
-/** When it is. */
+/** The time inputs of a transition. */
 export interface Moment {
   /** Wall clock. */
   readonly nowMs: number;
-  /** For how long the step has lasted. */
+  /** How long the current step has lasted. */
   readonly lastedMs: number;
-  /** Agents had time to tell: what is not known yet is not there. */
+  /** Agents have had time to report, so the counts are complete. */
   readonly isComplete: boolean;
 }
 
@@ -38,7 +39,10 @@ export interface Moment {
 export const isRollout = ({ kind, metadata }: ResourceDocument, name: string): boolean =>
   kind === "Rollout" && `${metadata.namespace}/${metadata.name}` === name;
 
-/** One that is stored as it is written goes on where it stands; a new or changed one begins. */
+/**
+ * Sets the status of applied Rollouts. One with an unchanged spec retains its status; a new or
+ * changed one starts at the first step.
+ */
 export const withStatuses = (
   documents: readonly ResourceDocument[],
   stored: ReadonlyMap<string, ResourceDocument>,
@@ -55,7 +59,7 @@ export const withStatuses = (
     };
   });
 
-/** Later than the one before it, whatever the clocks of several servers say: it is the step's name. */
+/** The start time identifies a step, so it must increase even if the servers' clocks disagree. */
 const after = (nowMs: number, before: RolloutStatus | undefined): number =>
   Math.max(nowMs, (before?.sinceMs ?? 0) + 1);
 
@@ -82,7 +86,7 @@ const rolledBack = (before: RolloutStatus, nowMs: number, reason: string): Rollo
   reason,
 });
 
-/** The next state by these counts; undefined: no change. */
+/** The next status for these counts. Undefined: no change. */
 export function advance(
   spec: RolloutSpec,
   status: RolloutStatus,
@@ -122,7 +126,7 @@ function groupText(group: Group): string {
   return `${group[FAILED]} of ${requestsOf(group)} failed${refused}${latency}`;
 }
 
-/** In words; undefined: it waits for nothing. */
+/** Describes what a running Rollout is waiting for. Undefined: it is not running. */
 export function waitsFor(
   spec: RolloutSpec,
   { phase }: RolloutStatus,
@@ -139,13 +143,13 @@ export function waitsFor(
   return `more requests: the new version answered ${requestCount} of ${stepRequests}`;
 }
 
-/** Recent counts weigh as much as the totals since the step began. */
+/** Either the recent counts or the totals since the step began can trigger a rollback. */
 function verdictOn({ stepRequests = STEP_REQUESTS }: RolloutSpec, seen: RolloutCounts): Verdict {
   const recent = evaluateCanary(seen.recent.before, seen.recent.now, 0);
   return recent.is === "return" ? recent : evaluateCanary(seen.before, seen.now, stepRequests);
 }
 
-/** Applies an operator's command. The error says why it cannot hold. */
+/** Applies an operator's command. The error states why it is not possible. */
 export function applyRolloutAction(
   action: RolloutAction,
   {
@@ -163,7 +167,7 @@ export function applyRolloutAction(
       if (phase === "paused") return err("it is paused already: `promote` goes on");
       if (phase === "returned")
         return err("the old version has all requests: `promote` begins anew");
-      // Its counters go on.
+      // `sinceMs` is unchanged, so the counters continue.
       return ok({ ...status, phase: "paused", reason: `paused by ${who} at ${status.weight} %` });
     case "promote":
       return ok(atStep(spec, phase === "returned" ? 0 : status.step + 1, nowMs, status));

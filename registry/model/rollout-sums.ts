@@ -1,11 +1,12 @@
-// Agents' reports of rollouts, summed up: of this server's hosts, and of other servers for theirs. In all since a step began, and of late: a version that
-// was good for days must not live on that.
+// Sums the Rollout counts that this server's agents and other servers report. It tracks both the
+// totals since a step began and a recent window, so that days of good results cannot mask new
+// failures.
 import type { RolloutFigures } from "../../agent/api/ironmesh/rollout-status.ts";
 import { type Group, NO_REQUESTS, requestsOf } from "../../agent/policy/canary-analysis.ts";
 
-/** An agent tells all again every 10 s, changed or not. */
+/** An agent resends all its counts every 10 s, changed or not. */
 const FRESH_MS = 30_000;
-/** Of the new version: then what is seen of late begins anew. */
+/** The recent window resets after this many requests to the new version. */
 const RECENT_MAX = 2_000;
 
 export interface Pair {
@@ -15,7 +16,7 @@ export interface Pair {
 
 export interface RolloutCounts extends Pair {
   readonly recent: Pair;
-  /** Agents that tell of it. */
+  /** The number of agents that report on it. */
   readonly agents: number;
   /** A host whose agent has stopped sending to the new version. */
   readonly stoppedAt?: string | undefined;
@@ -30,7 +31,7 @@ export interface SharedSum extends Pair {
 }
 
 export interface ServerNote {
-  /** Of this run of the server. */
+  /** Identifies this server process. */
   readonly server: string;
   readonly rollouts: readonly SharedSum[];
 }
@@ -45,7 +46,10 @@ export class RolloutSums {
   #servers: ReadonlyMap<string, Report> = new Map();
   readonly #recent = new Map<string, Pair & { readonly sinceMs: number }>();
 
-  /** True: its agent has stopped a version since it told last. */
+  /**
+   * Records a host's report. True: its agent has stopped sending to a version since its last
+   * report.
+   */
   recordHost(host: string, rollouts: readonly RolloutFigures[], nowMs: number): boolean {
     const before = this.#hosts.get(host);
     const sums = rollouts.map(({ isStopped, ...rest }) => ({
@@ -60,7 +64,7 @@ export class RolloutSums {
     return stops({ atMs: nowMs, rollouts: sums }) > (before === undefined ? 0 : stops(before));
   }
 
-  /** All that other servers tell now. */
+  /** Replaces the other servers' reports with their current ones. */
   recordServers(notes: readonly ServerNote[], nowMs: number): void {
     for (const { server, rollouts } of notes) this.#grow(this.#servers.get(server), rollouts);
     this.#servers = new Map(notes.map(({ server, ...rest }) => [server, { ...rest, atMs: nowMs }]));
@@ -71,7 +75,7 @@ export class RolloutSums {
     this.#recent.clear();
   }
 
-  /** Of hosts that are connected and tell, for other servers. */
+  /** The sums over connected hosts with a fresh report, to share with other servers. */
   own(connected: readonly string[], nowMs: number): readonly SharedSum[] {
     const sums = new Map<string, SharedSum>();
     for (const host of connected) {
@@ -96,7 +100,7 @@ export class RolloutSums {
     return { ...sum, recent: recent?.sinceMs === sinceMs ? recent : NOTHING };
   }
 
-  /** The increase since the last report of a sender that reports totals. */
+  /** Adds the increase since a sender's last report to the recent window. Senders report totals. */
   #grow(before: Report | undefined, rollouts: readonly SharedSum[]): void {
     for (const one of rollouts) {
       const { name, sinceMs } = one;
@@ -104,7 +108,7 @@ export class RolloutSums {
         (other) => other.name === name && other.sinceMs === sinceMs,
       );
       const known = this.#recent.get(name);
-      if (known !== undefined && known.sinceMs > sinceMs) continue; // of a step that is over
+      if (known !== undefined && known.sinceMs > sinceMs) continue; // belongs to a step that has ended
       const isFull = requestsOf(known?.now ?? NO_REQUESTS) >= RECENT_MAX;
       const sum = known?.sinceMs === sinceMs && !isFull ? known : NOTHING;
       this.#recent.set(name, {
@@ -120,7 +124,7 @@ const NOTHING: Pair = { before: NO_REQUESTS, now: NO_REQUESTS };
 
 const plus = (a: Group, b: Group): Group => a.map((count, i) => count + (b[i] ?? 0));
 
-/** A teller that started anew counts from 0. */
+/** A sender that restarted counts from 0 again. */
 function growth(last: Group | undefined, now: Group): Group {
   if (last === undefined || now.some((count, i) => count < (last[i] ?? 0))) return now;
   return now.map((count, i) => count - (last[i] ?? 0));

@@ -1,3 +1,4 @@
+// Tests how a Workload's `hostSelector` resolves to hosts.
 import { expect, test } from "bun:test";
 import { checkResource } from "../../agent/api/parse-resource.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
@@ -38,7 +39,7 @@ test("a selector adds the hosts that have all of its labels to those that are na
   expect(hostsOf(workload("a", both))).toEqual([["w1"]]);
 });
 
-test("an agent of 0.1.0 knows every field of a resolved Workload", () => {
+test("an agent of 0.1.0 supports every field of a resolved Workload", () => {
   const written = workload("a", WEB);
   const first = new Capabilities(ENFORCED_BY_ALL);
   const [{ document } = { document: written }] = withSelectedHosts(stateOf(written)).resources;
@@ -64,7 +65,7 @@ test.each([
   [{ hostSelector: { matchLabels: {} } }, "spec.hostSelector.matchLabels"],
   [{ hostSelector: { matchLabels: { role: "*" } } }, "spec.hostSelector.matchLabels.role"],
   [{ ...WEB, process: { agent: true }, publicAddress: "192.0.2.1" }, "spec.publicAddress"],
-])("a Workload with %j is refused at %s", (spec, path) => {
+])("a Workload with %j is rejected at %s", (spec, path) => {
   const { problems } = checkResource(workload("a", spec), "test");
   expect(problems).toMatchObject([{ path, severity: "error" }]);
 });

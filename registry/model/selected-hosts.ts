@@ -1,4 +1,5 @@
-// Resolves `hostSelector` of Workloads into `hosts`. Agents of every version therefore receive the Workload that they always knew. Pure.
+// Resolves a Workload's `hostSelector` into `hosts`, so that agents of every version receive a form
+// that they support. Pure.
 import { canonicalJson, readWorkload, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { addTo } from "../../agent/base/add-to.ts";
@@ -11,7 +12,10 @@ type State = Pick<MeshState, "resources" | "hosts">;
 /** Two Workloads claim the same processes of a host. An agent would reject its whole configuration, so the loser skips that host. */
 export interface Clash {
   readonly host: string;
-  /** Titles. A Workload that names the host wins over a selector, and an older selector wins over a newer one. */
+  /**
+   * Resource titles. A Workload that lists the host wins over a selector, and an older selector
+   * wins over a newer one.
+   */
   readonly winner: string;
   readonly loser: string;
 }
@@ -25,7 +29,10 @@ interface Selection {
 const hasSelector = (document: ResourceDocument): boolean =>
   document.kind === "Workload" && readWorkload(document).hostSelector !== undefined;
 
-/** The state in which every Workload lists all of its hosts. One that matches no host has an empty list, and keeps its services. */
+/**
+ * Returns the state with every Workload listing all its hosts. One that matches no host gets an
+ * empty list, and retains its services.
+ */
 export function withSelectedHosts<S extends State>(state: S): S {
   const { added } = select(state);
   if (added.size === 0) return state;
@@ -79,7 +86,10 @@ function select({ resources, hosts }: State): Selection {
   return { added, clashes };
 }
 
-/** Returns a lookup of the hosts that have a selector's rarest label, so that no selector looks at all hosts. */
+/**
+ * Returns a lookup of the hosts that have a selector's rarest label, so that no selector scans all
+ * hosts.
+ */
 function labelIndex(hosts: State["hosts"]): (document: ResourceDocument) => State["hosts"] {
   const byLabel = new Map<string, HostRecord[]>();
   for (const host of hosts)
@@ -97,7 +107,10 @@ function matching(document: ResourceDocument, hosts: State["hosts"]): State["hos
 
 const processKeys = new WeakMap<ResourceDocument, string>();
 
-/** Equal for Workloads that cannot share a host. Gateways have no processes, so they never clash. */
+/**
+ * A key that is equal for Workloads that cannot share a host. Gateways have no processes, so they
+ * never clash.
+ */
 function processesOf(document: ResourceDocument): string {
   const known = processKeys.get(document);
   if (known !== undefined) return known;
@@ -110,7 +123,10 @@ function processesOf(document: ResourceDocument): string {
 const ageOf = (document: ResourceDocument): string =>
   `${document.metadata.creationTimestamp ?? ""} ${titleOf(document)}`;
 
-/** Problems of an apply. `titles`: all documents of it. `put`: those that it changes; a clash that involves one of them is an error. */
+/**
+ * Selector problems of an apply. `titles` names all its documents, and `put` those that change. A
+ * clash that involves a changed one is an error.
+ */
 export function selectionProblems(
   state: State,
   titles: readonly string[],

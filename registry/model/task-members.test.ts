@@ -1,3 +1,4 @@
+// Tests how a TaskWorkload turns a scheduler's tasks into Workloads with identities.
 import { expect, test } from "bun:test";
 import type { DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import { checkResource } from "../../agent/api/parse-resource.ts";
@@ -102,7 +103,7 @@ test("a task gets no identity from its own name or labels, or from another sourc
   expect(byName.problems[0]?.reason).toContain("principal or frameworkId");
 });
 
-test("a task on a host without the grant, or without an agent, is no endpoint at all", () => {
+test("a task on a host without the grant, or without an agent, is not an endpoint", () => {
   const { endpoints, reasons } = meshOf(
     [rule()],
     [task(1, { address: "10.0.0.2" }), task(2, { address: "10.0.0.3" })],
@@ -114,13 +115,13 @@ test("a task on a host without the grant, or without an agent, is no endpoint at
   ]);
 });
 
-test("policies see only the labels of a task that the operator lets it choose", () => {
+test("policies see only the task labels that copyLabels allows", () => {
   const labels = { version: "v2", app: "admin", debug: "yes" };
   const { sent } = meshOf([rule("api", { copyLabels: ["version", "app"] })], [task(1, { labels })]);
   expect(sent[0]?.metadata.labels).toEqual({ app: "api", version: "v2", [TASK_LABEL]: "api" });
 });
 
-test("a task cannot lead its callers to the port of another workload", () => {
+test("a task cannot direct its clients to another workload's port", () => {
   const db = ours("Workload", "db", {
     ...{ hosts: ["vm1"], serviceAccount: "db", process: { user: "db" } },
     services: [{ name: "db", ports: [{ port: 5432, targetPort: 31_001 }] }],
@@ -146,7 +147,7 @@ test("tasks that share a container share an identity, and never have two", () =>
   ]);
 });
 
-test("a host takes 99 workloads; further tasks are named and break nothing", () => {
+test("a host accepts 99 workloads; further tasks get a warning and break nothing", () => {
   const { sent, reasons } = meshOf(
     [rule()],
     Array.from({ length: 100 }, (_, i) => task(i)),
@@ -190,7 +191,7 @@ test("an agent accepts a version that replaces most of its tasks at once", () =>
   }
 });
 
-test("agents read a task's further places, and never those of another Workload", () => {
+test("agents read a task's additional cgroups and containers, but never another Workload's or invalid ones", () => {
   const moreLocations = { cgroups: ["nomad/a.t"], containers: ["t-a"], networkNamespace: "a" };
   const { metadata } = meshOf([rule()], [task(1, { moreSelectors: moreLocations })])
     .sent[0] as ResourceDocument;

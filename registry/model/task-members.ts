@@ -1,5 +1,6 @@
-// Tasks that TaskWorkloads select. Agents know only Workloads, so each task becomes a Workload on its host. A platform never grants
-// an identity: an operator's TaskWorkload selects the task, and an operator's grant lets the host hold the account.
+// Expands TaskWorkloads. Agents support only Workloads, so each selected task becomes a Workload on
+// its host. A platform never grants an identity: an operator's TaskWorkload selects the task, and
+// an operator's grant gives the host the account.
 import { createHash } from "node:crypto";
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import {
@@ -24,21 +25,24 @@ import { selectsTask } from "../catalog/task-selection.ts";
 import type { HostRecord, MeshState, StoredResource } from "../store/store.ts";
 
 const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
-/** The endpoints of a service must fit into one unit, and all Workloads into one version. */
+/** A service's endpoints must fit into one config unit, and all Workloads into one version. */
 const TASKS_PER_RULE_MAX = 1_000;
 const TASKS_MAX = 10_000;
 const WARNINGS_PER_RULE_MAX = 10;
 
 export interface TaskMembers {
-  /** With a Workload for each task that has an identity. */
+  /** The state plus a Workload for each task that has an identity. */
   readonly state: MeshState;
-  /** Those Workloads that get no calls, as `NAMESPACE/NAME`. */
+  /** The Workloads that get no traffic, as `NAMESPACE/NAME`. */
   readonly unready: ReadonlySet<string>;
-  /** Selected tasks that have no identity or lack a port, and why. */
+  /** Why selected tasks have no identity or lack a port. */
   readonly warnings: readonly Problem[];
 }
 
-/** Pure. The oldest TaskWorkload that selects a task decides. A task that does not fit its host is left out with a warning. */
+/**
+ * Pure. The oldest TaskWorkload that selects a task wins. A task that does not fit its host is
+ * skipped with a warning.
+ */
 export function withTaskMembers(state: MeshState): TaskMembers {
   const rules = state.resources
     .filter(({ document }) => document.kind === "TaskWorkload")
@@ -64,7 +68,7 @@ const accountOf = (rule: ResourceDocument): string =>
 const ageOf = (rule: ResourceDocument): string =>
   `${rule.metadata.creationTimestamp ?? ""} ${nameOf(rule)}`;
 
-/** What a host's Workloads occupy. */
+/** The resources that a host's Workloads occupy. */
 interface Occupied {
   count: number;
   /** How many more tasks of each TaskWorkload fit. */
@@ -94,7 +98,10 @@ class Members {
       if (document.kind === "Workload") this.#occupy(document, titleOf(document));
   }
 
-  /** One TaskWorkload's tasks must not fill a host: the tasks of the others would lose their identities and policies. */
+  /**
+   * Divides each host's capacity fairly. If one TaskWorkload filled a host, the other tasks would
+   * lose their identities and policies.
+   */
   divideHosts(all: readonly { rule: StoredResource; selected: readonly DiscoveredTask[] }[]): void {
     const claims = all.flatMap(({ rule: { document: rule }, selected }) =>
       selected.flatMap(({ address }) => {
@@ -129,7 +136,7 @@ class Members {
       this.#occupy(document, titleOf(rule));
       this.workloads.push({ document, revision });
     };
-    // This Workload has no hosts. It keeps the services declared while no task runs.
+    // This Workload has no hosts. It declares the services even while no task runs.
     addWorkload(workloadOf(rule, { name: rule.metadata.name }, declarationOf(rule)));
     const capacity = Math.max(0, Math.min(TASKS_PER_RULE_MAX, TASKS_MAX - this.workloads.length));
     if (tasks.length > capacity)
@@ -163,8 +170,9 @@ class Members {
       return undefined;
     }
     const { ports, processes, capacity } = this.#occupiedOn(host.name);
-    // Tasks of one executor share its cgroup. The first one's Workload gives it the identity.
-    // The later one still gets a Workload: an executor that claims its container must not leave its ports without policies.
+    // Tasks of one executor share its cgroup, and the first task's Workload gives it the identity.
+    // A later task still gets a Workload, so that an executor that claims its container does not
+    // leave its ports without policies.
     const holders = processesOf(task).flatMap((one) => processes.get(one) ?? []);
     const rival = holders.find((title) => title !== titleOf(rule));
     if (rival !== undefined) warn(`has no identity: its container belongs to ${rival}`);
@@ -193,7 +201,8 @@ class Members {
         services: servicesOf(rule, task, warn),
       },
     );
-    // A shared port would let the task's callers reach the other app past that app's policies.
+    // A shared port would let the task's clients reach the other app, bypassing that app's
+    // policies.
     const shared = this.#portsOf(workload).find((port) => ports.has(port));
     if (shared === undefined) {
       capacity.set(rule, (capacity.get(rule) ?? 0) - 1);
@@ -203,7 +212,10 @@ class Members {
     return undefined;
   }
 
-  /** `hosts`: those that have the task's address. */
+  /**
+   * The reason why the task gets no identity, if any. The last argument lists the hosts that have
+   * the task's address.
+   */
   #refuse(
     rule: ResourceDocument,
     task: DiscoveredTask,
@@ -244,7 +256,9 @@ class Members {
     return found;
   }
 
-  /** Where its app listens: for its own services, and for ServiceEntries that select it. */
+  /**
+   * The ports that the app listens on: for its own services, and for ServiceEntries that select it.
+   */
   #portsOf(workload: ResourceDocument): number[] {
     const { namespace, labels = {} } = workload.metadata;
     const { services = [], ports = {} } = readWorkload(workload);

@@ -1,4 +1,5 @@
-// Services that only a source knows. A Workload that declares such a name takes all of its calls, so `meshctl adopt` avoids these names.
+// Lists services that are only discovered, not declared. A Workload that declared such a name would
+// take all its traffic, so `meshctl adopt` avoids these names.
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
@@ -15,7 +16,8 @@ export function undeclaredServices({
       ),
     ),
   );
-  // A bare name means the service of `default` first, so a declaration there hides those of all namespaces.
+  // A bare name resolves to the service in `default` first, so a declaration there shadows those of
+  // all namespaces.
   return discovered.filter(
     ({ name, namespace = DEFAULT_NAMESPACE }) =>
       !declared.has(`${namespace}/${name}`) && !declared.has(`${DEFAULT_NAMESPACE}/${name}`),

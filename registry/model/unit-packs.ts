@@ -1,4 +1,5 @@
-// Units in portions for the wire. A portion is compressed once, and all hosts that need it share the result.
+// Batches and compresses config units for the wire. Each pack is compressed once and shared by all
+// hosts that need it.
 import { deflateRawSync } from "node:zlib";
 import {
   type ConfigUnit,
@@ -7,7 +8,10 @@ import {
 } from "../../agent/api/session/session.ts";
 import { digestOf } from "../../agent/pki/version-digest.ts";
 
-/** Keyed by a run's first unit, so an entry ends with that unit. It holds no other unit, and so keeps no replaced one in memory. */
+/**
+ * Keyed by a run's first unit, so an entry is collected with that unit. It references no other
+ * unit, so replaced ones are not retained.
+ */
 const packed = new WeakMap<
   ConfigUnit,
   { readonly digest: string; readonly packs: readonly string[] }
@@ -33,7 +37,7 @@ export function packsOf(units: readonly ConfigUnit[]): readonly string[] {
 export const unitBatches = (units: readonly ConfigUnit[]): ConfigUnit[][] =>
   batches(units, ({ body }) => body.length, UNIT_BYTES_MAX);
 
-/** An item beyond `charsMax` is a batch by itself. */
+/** Splits items into batches. An item larger than `charsMax` gets a batch of its own. */
 export function batches<T>(
   items: readonly T[],
   charsOf: (item: T) => number,

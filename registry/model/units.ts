@@ -1,5 +1,6 @@
-// From the mesh's state to what each host is sent: units addressed by the SHA-256 of their canonical JSON, each with the
-// hosts it concerns. Units are kept from one version to the next, so only changed ones are serialized and hashed.
+// Builds what each host receives from the mesh's state: config units, addressed by the SHA-256 of
+// their canonical JSON and scoped to the hosts that need them. Units are cached between versions,
+// so only changed ones are serialized and hashed.
 import { createHash } from "node:crypto";
 import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -30,7 +31,10 @@ import { HostView, Segment, SharedSegments } from "./host-view.ts";
 import { EMPTY_MESH_INDEX, MeshIndex } from "./mesh-index.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
 
-/** Whom a unit concerns. Least privilege, and less to send; a host that lacks a unit never knows it exists. */
+/**
+ * The hosts that receive a unit. Scoping means least privilege and less data: other hosts never
+ * learn that the unit exists.
+ */
 type Scope =
   | { readonly is: "all" }
   | { readonly is: "hosts"; readonly hosts: ReadonlySet<string> }
@@ -43,9 +47,9 @@ export interface ScopedUnit {
   readonly resource?: ResourceDocument;
   /** The host of the service that the unit describes, or whose endpoints it lists. */
   readonly service?: string;
-  /** It lists endpoints. */
+  /** The unit lists endpoints. */
   readonly isEndpoints?: true;
-  /** It holds the mesh's settings. */
+  /** The unit holds the mesh's settings. */
   readonly isSettings?: true;
 }
 
@@ -56,7 +60,7 @@ interface Scopes {
   readonly byHost: ReadonlyMap<string, readonly ScopedUnit[]>;
 }
 
-/** What all hosts of one vocabulary have in common. */
+/** Data shared by all hosts with the same capabilities. */
 interface Forms {
   readonly closed: ReadonlyMap<ScopedUnit, FailClosedUnit>;
   readonly segments: Map<string, Segment>;
@@ -71,10 +75,10 @@ interface PublicationParts {
   readonly networks: HostNetworks;
 }
 
-/** Everything of one version, ready to be scoped to a host; `factsOf`: made when somebody asks. */
+/** All config units of one version, ready to be scoped to a host. `factsOf` is evaluated lazily. */
 export class Publication {
   readonly position: Position;
-  /** All that joined. */
+  /** All joined hosts. */
   readonly hosts: readonly HostRecord[];
   readonly networks: HostNetworks;
   readonly #units: readonly ScopedUnit[];
@@ -120,7 +124,7 @@ export class Publication {
     return this.#units.length;
   }
 
-  /** That the host's agent needs for the Gateways it serves. */
+  /** The secrets that the host's agent needs for the Gateways it serves. */
   secretsFor(host: string): readonly NeededSecret[] {
     this.#secrets ??= this.#secretsOf();
     return this.#secrets.get(host) ?? [];
@@ -131,13 +135,13 @@ export class Publication {
     return this.#resources;
   }
 
-  /** The stored documents that every host is sent. */
+  /** The stored documents that every host receives. */
   get sharedDocuments(): readonly ResourceDocument[] {
     this.#sharedDocuments ??= documentsIn(this.#scoped.all);
     return this.#sharedDocuments;
   }
 
-  /** The other stored documents that the host is sent. */
+  /** The other stored documents that this host receives. */
   scopedDocumentsFor(host: string): ResourceDocument[] {
     return documentsIn(this.#scopedTo(host));
   }
@@ -153,7 +157,7 @@ export class Publication {
 
   /** The units that only one of the two versions has. */
   differenceTo(other: Publication): ScopedUnit[] {
-    // Most units keep their distance from one end of the list, and need no lookup.
+    // Most units have the same distance from one end of the list, and need no lookup.
     const [mine, theirs] = unpaired(...unpaired(this.#units, other.#units));
     const left = new Map(theirs.map((scoped) => [scoped.unit.hash, scoped]));
     return [...mine.filter(({ unit }) => !left.delete(unit.hash)), ...left.values()];
@@ -180,23 +184,23 @@ export class Publication {
     return new HostView(common, segmentOf("/own", byHost.get(host)));
   }
 
-  /** In the order a manifest lists them. */
+  /** The host's units in manifest order. */
   unitsFor(host: string): ConfigUnit[] {
     return this.viewFor(host).units;
   }
 
-  /** As the host is sent them. */
+  /** The host's documents as sent, with fail-closed forms substituted. */
   resourcesFor(host: string): ResourceDocument[] {
     const units = [...this.#scoped.all, ...this.#scopedTo(host)];
     return documentsIn(asSent(units, this.#formsOf(host).closed));
   }
 
-  /** As they are stored: nothing that the host says about itself changes them. */
+  /** The host's documents as stored, independent of the capabilities that it reports. */
   documentsFor(host: string): ResourceDocument[] {
     return [...this.sharedDocuments, ...this.scopedDocumentsFor(host)];
   }
 
-  /** Resources that the host cannot enforce as they are, and is sent closed. */
+  /** The resources that the host cannot fully enforce, and receives in fail-closed form. */
   failClosedAt(host: string): FailClosedResource[] {
     const namespaces = this.#namespacesOf.get(host);
     return [...this.#formsOf(host).closed].flatMap(([{ scope }, { part }]) =>
@@ -223,7 +227,10 @@ export class Publication {
     return this.#scopes;
   }
 
-  /** Closed forms are looked for once for all hosts that know the same; nearly always there is none. */
+  /**
+   * Computes the fail-closed forms once for all hosts with the same capabilities. Nearly always
+   * there are none.
+   */
   #formsOf(host: string): Forms {
     const capabilities = this.#forms.capabilitiesOf(host);
     const known = this.#byCapabilities.get(capabilities);
@@ -293,7 +300,7 @@ function unitOf(body: UnitBody): ConfigUnit {
   return { hash: sha256Hex(text), body: text };
 }
 
-/** A service as the last publication had it. */
+/** A service's units as of the last publication. */
 interface ServiceUnits {
   readonly service: CatalogService;
   readonly endpoints: readonly CatalogEndpoint[];
@@ -301,7 +308,10 @@ interface ServiceUnits {
   readonly ofEndpoints: ScopedUnit;
 }
 
-/** Its caches are keyed by content, so a publication that is never committed cannot change a later one. */
+/**
+ * Builds publications. Its caches are keyed by content, so a publication that is never committed
+ * cannot affect a later one.
+ */
 export class UnitBuilder {
   /** Documents are immutable, and the stores return the same object until a document changes. */
   readonly #ofDocuments = new WeakMap<ResourceDocument, ScopedUnit>();
@@ -312,7 +322,7 @@ export class UnitBuilder {
     this.#forms = forms;
   }
 
-  /** Pure but for the hashes it keeps. */
+  /** Builds the publication for a state. Pure except for its caches. */
   publish(state: MeshState, catalog: CatalogView, mesh: MeshSettings): Publication {
     const gateways = gatewayIdentities(state, mesh.trustDomain);
     const between = networkGateways(state);
@@ -393,14 +403,17 @@ function secretsByHost(state: MeshState): ReadonlyMap<string, readonly NeededSec
   return new Map(given);
 }
 
-/** Routes and services concern every caller; who may call a workload concerns the hosts it can run on. */
+/**
+ * Routes and services go to all hosts. Policies for a workload go only to the hosts on which it can
+ * run.
+ */
 export function scopeOf(document: ResourceDocument, rootNamespace: string): Scope {
   const { namespace } = document.metadata;
   switch (document.kind) {
     case "Workload":
       return { is: "hosts", hosts: new Set(readWorkload(document).hosts) };
     case "TaskWorkload":
-    case "WorkloadGroup": // its members have it as a Workload
+    case "WorkloadGroup": // its members receive it as a Workload
       return { is: "hosts", hosts: new Set() };
     case "Sidecar":
     case "ProxyConfig":

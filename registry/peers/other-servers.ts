@@ -1,54 +1,69 @@
-// Asks the other config servers of this mesh for their share of what a reader wants (record 94). Each answers for its own agents only.
-// Answers are shared among readers for a few seconds. With one server nothing is sent, and no timer runs.
+// Queries the mesh's other config servers for their share of the data (ADR 94). Each reports only
+// on its own agents. Responses are cached for a few seconds. With a single server, nothing is sent
+// and no timer runs.
 import * as z from "zod";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 
-/** A dead or frozen server delays a reader by this much. */
+/** A dead or hung server delays a reader by this much. */
 export const SHARE_DEADLINE_MS = 1_000;
-/** How long the asked server waits for its agents, so that one frozen agent does not hide the others. */
+/**
+ * How long the queried server waits for its agents, so that one hung agent does not hide the
+ * others.
+ */
 export const AGENTS_WITHIN_MS = SHARE_DEADLINE_MS / 2;
 export const SHARE_FRESH_MS = 4_000;
-/** Different questions within SHARE_FRESH_MS. It bounds the memory of answers, and what readers can make another server do. */
+/**
+ * Limit on distinct queries within SHARE_FRESH_MS. It bounds the cache, and the load that readers
+ * can put on another server.
+ */
 export const QUERIES_MAX = 32;
-/** Of one answer's list. The client takes 4 MiB. */
+/** Size limit of the list in one response. The client accepts 4 MiB. */
 const SHARE_BYTES_MAX = 3_500_000;
-/** A server is asked at least once a minute, so it may have run for this long after its last answer. */
+/**
+ * A server is queried at least once a minute, so it may have run this long after its last response.
+ */
 const QUERY_INTERVAL_MAX_MS = 60_000;
 const REMEMBERED_MAX = 64;
 
 export interface PeerQuery<T> {
-  /** Below /servers/. */
+  /** The path below /servers/. */
   readonly topic: string;
   readonly body: object;
   readonly schema: z.ZodType<T>;
-  /** The answer covers the time from here on, so a server that has ended since then counts as missing. Wall clock. */
+  /**
+   * Wall-clock start of the period that the query covers. A server that has stopped since then
+   * counts as missing.
+   */
   readonly sinceMs?: number;
-  /** Only for the rounds of the series, for which no reader waits. QUESTIONS_MAX does not hold them back: a gap would stay for a day. */
+  /**
+   * Only for the time series' background queries, which no reader waits for. They are exempt from
+   * QUERIES_MAX, because a gap would remain for a day.
+   */
   readonly deadlineMs?: number;
 }
 
 export interface Shares<T> {
-  /** One for each server that answered, however many URLs it has. */
+  /** One for each server that responded, however many URLs it has. */
   readonly shares: readonly { readonly url: string; readonly share: T }[];
   /** A sentence for each server whose share is missing. */
   readonly missing: readonly string[];
 }
 
 export interface OtherServersDeps {
-  /** Random for each run. An answer names it, so no share counts twice. */
+  /** Random for each server process. Each response includes it, so that no share counts twice. */
   readonly ownId: string;
   readonly clock: Clock;
   readonly timers: Timers;
   /** The URLs of each other server. Some may lead to this one. */
   servers(): ServerList["servers"];
   ownUrls(): readonly string[];
-  /** By mutual TLS between servers. */
+  /** Sends a request over mutual TLS between servers. */
   post(url: URL, body: object, signal: AbortSignal): Promise<Result<unknown, Failure>>;
 }
 
-/** `status`: the server answered with this refusal. */
+/** `status` is set if the server responded with an HTTP error. */
 interface Failure {
   readonly is: string;
   readonly status?: number;
@@ -69,9 +84,9 @@ const ITSELF = "its URL leads to this server";
 export class OtherServers {
   readonly #deps: OtherServersDeps;
   readonly #cache = new Map<string, Promise<Shares<unknown>>>();
-  /** By id, in the order of their last answers. */
+  /** By server id, in the order of their last responses. */
   readonly #lastSeen = new Map<string, { readonly url: string; readonly atMs: number }>();
-  /** The URL that answered last, by the server's list of URLs. */
+  /** The URL that last worked, by the server's list of URLs. */
   readonly #working = new WeakMap<readonly string[], string>();
   readonly #expiries = new Set<Timer>();
   #isStopped = false;
@@ -84,7 +99,7 @@ export class OtherServers {
     return this.#deps.servers().length === 0;
   }
 
-  /** Asks all other servers, or those with one of the URLs `only`. Never rejects. */
+  /** Queries all other servers, or only those with one of the URLs in `only`. Never rejects. */
   query<T>(query: PeerQuery<T>, only?: readonly string[]): Promise<Shares<T>> {
     const isSelected = (url: string): boolean => only?.includes(url) ?? true;
     return this.#shared(
@@ -93,7 +108,10 @@ export class OtherServers {
     );
   }
 
-  /** Asks the server whose URLs sort first. Undefined: that is this server, or it gave no answer. */
+  /**
+   * Queries the server whose URLs sort first. Undefined: that is this server, or it did not
+   * respond.
+   */
   async queryFirst<T>(query: PeerQuery<T>): Promise<T | undefined> {
     const [first] = this.#deps.servers().toSorted();
     if (first === undefined || this.#deps.ownUrls().join() < first.join()) return undefined;
@@ -160,7 +178,10 @@ export class OtherServers {
     };
   }
 
-  /** A server's memory ends with it, and so does its entry in the list of servers. */
+  /**
+   * Reports servers that stopped during the period. Their in-memory data is lost, and they are no
+   * longer in the server list.
+   */
   #ended({ sinceMs }: PeerQuery<unknown>, ids: readonly string[], silent: readonly string[]) {
     if (sinceMs === undefined) return [];
     const urls = [...this.#lastSeen]
@@ -172,7 +193,7 @@ export class OtherServers {
     );
   }
 
-  /** Tries all URLs of the server at once, until one is known to work. */
+  /** Tries all URLs of the server in parallel, unless one is known to work. */
   #queryOne<T>(
     query: PeerQuery<T>,
     urls: readonly string[],
@@ -202,7 +223,7 @@ export class OtherServers {
     });
   }
 
-  /** The error is a text of ours, never the other server's. */
+  /** The error text is always local, never taken from the other server. */
   async #post<T>(
     { topic, body, schema }: PeerQuery<T>,
     url: string,
@@ -228,7 +249,7 @@ export class OtherServers {
 export const missingDataMessage = (url: string | undefined, reason: string): string =>
   `Data of the config server ${url} is missing: ${reason}.`;
 
-/** The first items that fit into one answer. */
+/** The first items that fit into one response. */
 export function fitting<T>(items: readonly T[]): T[] {
   let bytes = 0;
   const end = items.findIndex((item) => {

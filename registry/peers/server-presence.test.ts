@@ -1,3 +1,4 @@
+// Tests how config servers discover each other, publish the server list and hand agents over.
 import { expect, test } from "bun:test";
 import { type ServerList, SPREAD_MS_MAX } from "../../agent/api/session/server-list.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
@@ -20,7 +21,7 @@ test("servers that each advertise the URLs of all count as one server for each U
   expect(serverListOf([[A], [A]], 0).servers).toEqual([[A]]);
 });
 
-test("the spread grows with the hosts that one survivor must admit", () => {
+test("the reconnect jitter grows with the hosts that one surviving server must admit", () => {
   const spreadOf = (hosts: number, ...servers: string[][]) => serverListOf(servers, hosts).spreadMs;
   expect([10, 1_000, 10_000].map((hosts) => spreadOf(hosts, [A]))).toEqual([
     0,
@@ -30,7 +31,7 @@ test("the spread grows with the hosts that one survivor must admit", () => {
   expect(spreadOf(1_000, [A], [A2], [B])).toBe(3_072);
 });
 
-test("agents hear of changes only, and keep the list while the store is away", async () => {
+test("the server list is published only on change, and kept while the store is unavailable", async () => {
   const clock = new VirtualClock();
   const lists: ServerList["servers"][] = [];
   let others: string[] | undefined = [];

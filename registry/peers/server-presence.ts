@@ -1,5 +1,6 @@
-// The running servers of this mesh. Each shows its URLs on the store's board, which is sealed, and passes the list on to its agents.
-// A server that cannot reach the store would keep its agents from changes. It hands them over, but only if another server is ready.
+// Tracks the mesh's running servers. Each publishes its URLs in a sealed exchange in the store, and
+// sends the list to its agents. A server that cannot reach the store cannot deliver changes. So it
+// hands its agents over, but only if another server is ready.
 import {
   interleaved,
   isUrlList,
@@ -12,12 +13,18 @@ import type { Log } from "../../agent/base/log.ts";
 import type { Store } from "../store/store.ts";
 
 export const PRESENCE_POLL_MS = 3_000;
-/** Agents arrive at one server this far apart, on average. A new session costs 4 ms of a slow core.
- *  The gap must be longer: the runtime serves the newest handshake first, so an operator can wait for the whole of an overload. */
+/**
+ * Average gap between agents reconnecting to one server. A new session costs 4 ms on a slow core.
+ * The gap must be longer, because the runtime serves the newest handshake first, so an operator
+ * could wait for the whole overload.
+ */
 const ARRIVAL_GAP_MS = 6;
-/** Below this an agent's own back-off spreads as much. */
+/** Below this, an agent's own backoff spreads reconnections as much. */
 const SPREAD_MS_MIN = 128;
-/** Failed looks in a row before a hand-over. If the store itself is down, the other servers have failed once by then. */
+/**
+ * Consecutive failed polls before a handover. If the store itself is down, the other servers have
+ * also failed once by then.
+ */
 const CUT_OFF_POLLS = 2;
 
 export interface PresenceDeps {
@@ -28,9 +35,9 @@ export interface PresenceDeps {
   hostCount(): number;
   /** Called only when the list has changed. */
   onList(list: ServerList): void;
-  /** Asks another server for its `isReady`. Never rejects. */
+  /** Queries another server's readiness. Never rejects. */
   isReadyAt(url: string): Promise<boolean>;
-  /** Ends the sessions of the agents that know other servers. Returns their number. */
+  /** Ends the sessions of agents that can fail over to other servers, and returns their number. */
   handOver(): number;
 }
 
@@ -48,7 +55,10 @@ export class ServerPresence {
     this.#deps = deps;
   }
 
-  /** For join tokens, so that a token outlives the server that made it. This server comes first. */
+  /**
+   * The URLs for join tokens, this server's first. Including the others lets a token outlive the
+   * server that created it.
+   */
   get urls(): readonly string[] {
     return interleaved([this.#deps.ownUrls(), ...this.#others]).slice(0, SERVERS_MAX);
   }
@@ -58,17 +68,20 @@ export class ServerPresence {
     return this.#others.length === 0 ? [] : serverListOf(this.#others, 0).servers;
   }
 
-  /** The list that agents get, without this server's entry. If servers advertise each other's URLs, one of these leads to this server. */
+  /**
+   * The list that agents receive, without this server's entry. If servers advertise each other's
+   * URLs, one of these may still be this server.
+   */
   get peers(): ServerList["servers"] {
     return this.#peers;
   }
 
-  /** The last look reached the store. */
+  /** True if the last poll reached the store. */
   get isReady(): boolean {
     return this.#failedPolls === 0;
   }
 
-  /** Resolves after the first look. Never rejects. */
+  /** Starts polling, and resolves after the first poll. Never rejects. */
   start(): Promise<void> {
     this.#polling = this.#poll().then(() => {
       if (this.#isStopped) return;
@@ -106,7 +119,7 @@ export class ServerPresence {
     this.#lastList = text;
   }
 
-  /** Does not wait for the answers: a dead server takes seconds to give none. */
+  /** Does not wait for the responses, because a dead server takes seconds to time out. */
   #handOverIfAlone(): void {
     const { isReadyAt, handOver, log } = this.#deps;
     for (const url of interleaved(this.#others).slice(0, SERVERS_MAX))
@@ -118,15 +131,20 @@ export class ServerPresence {
   }
 }
 
-/** `advertised`: the URLs of each server. Equal on all servers, whatever the order. */
+/**
+ * Builds the server list from each server's URLs. The result is the same on all servers, whatever
+ * the input order.
+ */
 export function serverListOf(advertised: ServerList["servers"], hosts: number): ServerList {
-  // A restarted server is on the board twice for a while. Servers may also each advertise the URLs of all.
+  // A restarted server is listed twice for a while. Servers may also each advertise the URLs of
+  // all.
   const isShared = (urls: readonly string[]): boolean =>
     advertised.filter((other) => other.join() === urls.join()).length > 1;
   const groups = advertised.flatMap((urls) => (isShared(urls) ? urls.map((url) => [url]) : [urls]));
   const unique = new Map(groups.map((urls) => [urls.join(), urls]));
   const servers = [...unique.values()].sort().slice(0, SERVERS_MAX);
-  // At worst all hosts sit on the lost server. Four steps per doubling keep a growing mesh from changing the list at each join.
+  // At worst all hosts were on the lost server. Rounding to four steps per doubling prevents a list
+  // change at every join.
   const survivors = Math.max(1, servers.length - 1);
   const neededMs = Math.max(1, (hosts * ARRIVAL_GAP_MS) / survivors);
   const stepMs = 2 ** Math.floor(Math.log2(neededMs)) / 4;

@@ -1,3 +1,4 @@
+// Tests the validation of messages from agents.
 import { expect, test } from "bun:test";
 import { EDGES_FORMAT } from "../../agent/api/session/edges.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
@@ -5,7 +6,7 @@ import { parseAgentMessage } from "./agent-messages.ts";
 
 const isRead = (message: object): boolean => parseAgentMessage(JSON.stringify(message)).ok;
 
-test("where operators expect a version or a flag, an agent has no room for advice", () => {
+test("an agent cannot put free text in its version or its response flags", () => {
   const none = { epoch: 0, version: 0, units: [], runs: [] };
   const hello = (agentVersion: string) => ({ type: "hello", host: "vm-1", agentVersion, ...none });
   expect(["0.0.0-dev", "1.2.3+4", "1.2: run `x`"].map((one) => isRead(hello(one)))).toEqual([

@@ -1,4 +1,5 @@
-// What an agent says over its session, parsed once at the door: JSON of bounded size, nothing unknown, nothing coerced.
+// Parses and validates agents' session messages: JSON of bounded size, with no unknown fields and
+// no coercion.
 
 import * as z from "zod";
 import type { AgentMessage } from "../../agent/api/session/session.ts";
@@ -10,13 +11,13 @@ import { rolloutReport } from "./rollout-message.ts";
 import { upgradeReply } from "./upgrade-message.ts";
 import { watchReply } from "./watch-message.ts";
 
-/** Holds a hello with UNITS_KNOWN_MAX hashes. */
+/** Large enough for a hello with UNITS_KNOWN_MAX hashes. */
 export const AGENT_MESSAGE_BYTES_MAX = 2_097_152;
 export const UNITS_KNOWN_MAX = 25_000;
-/** Kinds, and fields of those that guard something. */
+/** Limit on a hello's capabilities: kinds, and the fields of the kinds that restrict traffic. */
 const CAPABILITIES_MAX = 4096;
 const FEATURES_MAX = 32;
-/** More reasons than these are counted, not kept: one nack must not fill the server. */
+/** Further reasons are only counted, so that one nack cannot fill the server's memory. */
 export const NACK_REASONS_MAX = 32;
 export const NACK_REASON_CHARS_MAX = 1024;
 

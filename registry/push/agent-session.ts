@@ -1,13 +1,14 @@
-// One connected agent, from its hello to its end.
+// The state machine of one connected agent's session, from its hello to its end.
 //
 //   greeting --hello--> claiming --admit()--> current <--ack, nack-- awaiting
 //                                                |                      ^
-//                                                +--offer--> sending ---+          any --silence, nonsense, replaced--> closed
+//                                                +--offer--> sending ---+     any --timeout, bad message, replaced--> closed
 //
-// Until it is admitted it speaks for nobody: another machine may have the same certificate (clone-detector.ts).
-// Only one version is under way at a time: what is published meanwhile is sent when the agent has answered, the newest only.
-// A version that does not concern the host is not sent, and counts as acknowledged.
-// Messages are sent one after the other, each when the socket has taken the last, so a slow agent holds at most one.
+// Until it is admitted, a session does not represent its host, because a clone may have the same
+// certificate (clone-detector.ts). Only one config version is in flight at a time; after the
+// agent's reply, only the newest is sent. A version that does not affect the host is skipped and
+// counts as acknowledged. Each message is sent once the socket has accepted the previous one, so a
+// slow agent buffers at most one.
 
 import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
 import { SPEAKS_CREDENTIALS } from "../../agent/api/session/credentials.ts";
@@ -37,18 +38,24 @@ import { type DecisionFound, PendingRequests } from "./pending-requests.ts";
 import { PushThrottle } from "./push-throttle.ts";
 import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 
-/** How long an agent may take to say hello. */
+/** Timeout for the agent's hello. */
 export const HELLO_TIMEOUT_MS = 10_000;
-/** How long an agent may take to receive a version and answer it; slower ones are dropped and start again. */
+/**
+ * Timeout for receiving and acknowledging a version. A slower agent is disconnected and starts
+ * over.
+ */
 export const ACK_TIMEOUT_MS = 30_000;
-/** How long a server that may lag sends nothing to an agent with a newer version. After that, its state counts as restored from a copy. */
+/**
+ * How long a possibly lagging server sends nothing to an agent with a newer version. After that,
+ * its state is assumed to be restored from a backup.
+ */
 export const CATCH_UP_MS = 15_000;
 
-/** WebSocket close codes of ours (RFC 6455 7.4.2 leaves 4000-4999 to applications). */
+/** Application WebSocket close codes (RFC 6455 7.4.2 reserves 4000-4999 for applications). */
 export const CLOSE = {
   badMessage: 4400,
   notEntitled: NOT_ENTITLED_CLOSE_CODE,
-  /** Removed for absence. Unlike after `notEntitled`, the host may join again by itself. */
+  /** Removed for absence. Unlike after `notEntitled`, the host may rejoin automatically. */
   wasAbsent: 4404,
   tooSlow: 4408,
   replaced: 4409,
@@ -59,10 +66,12 @@ export const CLOSE = {
 const closeReason = (reason: string): string => reason.replaceAll(/[^ -~]/g, "?").slice(0, 120);
 
 export interface SessionSocket {
-  /** Resolves when the bytes are out of our hands; rejects when the connection is gone. */
+  /** Resolves when the bytes are written; rejects if the connection is closed. */
   send(text: string): Promise<void>;
   close(code: number, reason: string): void;
-  /** Pings the other end. False once nothing came from it for that long, and when the connection is gone. */
+  /**
+   * Pings the peer. False if it has been silent for `silenceMaxMs`, or the connection is closed.
+   */
   isAlive(silenceMaxMs: number): Promise<boolean>;
 }
 
@@ -70,10 +79,10 @@ export type SessionState = "greeting" | "claiming" | "current" | "sending" | "aw
 
 /** Counts pushes, for the server's metrics. */
 export interface PushMeter {
-  /** `tookMs`: to sign the version and write it to the socket. */
+  /** `tookMs` is the time to sign the version and write it to the socket. */
   pushed(bytes: number, tookMs: number): void;
   pushFailed(): void;
-  /** `afterMs`: from the version's publication to the agent's acknowledgement. */
+  /** `afterMs` is the time from the version's publication to the agent's acknowledgement. */
   converged(afterMs: number): void;
   rejected(): void;
 }
@@ -86,22 +95,22 @@ export interface SessionDeps extends FeedDeps {
   readonly timers: Timers;
   readonly log: Log;
   latest(): Publication | undefined;
-  /** Another server may have sent the agent a version that this one has not read yet. */
+  /** Whether another server may have sent the agent a version that this one has not read yet. */
   mayLag?(): boolean;
-  /** As of `latest`. */
+  /** The host's record as of `latest`. */
   recordOf(host: string): HostRecord | undefined;
-  /** The hub is about to offer a version to all sessions of this sort. */
+  /** Whether the hub is about to offer a version to all sessions of this kind (flat or delta). */
   isOfferDue(isFlat: boolean): boolean;
-  /** `runs` of the hello: it decides what `latest` has for this host. */
+  /** Records the hello's capabilities, which determine what `latest` contains for this host. */
   recordCapabilities(runs: readonly string[]): void;
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   readonly gossip: GossipPool;
-  /** Undefined: it cannot be read. */
+  /** Decrypts a secret. Undefined: it cannot be decrypted. */
   openSecret?(secret: SealedSecret): string | undefined;
-  /** It said a proper hello. To be answered by admit() or close(), now or later. */
+  /** Called after a valid hello. The hub must call admit() or close(), now or later. */
   claim(session: AgentSession): void;
-  /** Once it is admitted, after ack and nack, and at the end. */
+  /** Called on admission, after each ack and nack, and at the end. */
   changed(session: AgentSession): void;
 }
 
@@ -110,18 +119,18 @@ export interface Nack extends Position {
   readonly atMs: number;
 }
 
-/** Whose session it is, as its connection proved. */
+/** The authenticated peer of a session. */
 export interface AgentPeer {
   readonly host: string;
   readonly remoteAddress: string | undefined;
-  /** Where it reached this server. */
+  /** The address at which it reached this server. */
   readonly localAddress?: string | undefined;
-  /** Addresses that the machine says it has; see ADDRESSES_HEADER. */
+  /** The addresses that the machine reports as its own; see ADDRESSES_HEADER. */
   readonly ownAddresses?: readonly string[];
 }
 
 export class AgentSession {
-  /** The host that the connection's certificate proved. */
+  /** The host name from the connection's certificate. */
   readonly host: string;
   readonly remoteAddress: string | undefined;
   readonly ownAddresses: readonly string[];
@@ -131,12 +140,15 @@ export class AgentSession {
   #deadline: Timer;
   #feed: VersionFeed | undefined;
   #capabilities: readonly string[] = [];
-  /** What it ran when it said hello. */
+  /** The config version that the agent ran at its hello. */
   #ran: Position = { epoch: 0, version: 0 };
-  /** It holds no Publication, so that a frozen agent keeps little in memory. */
+  /** Does not reference the Publication, so that a hung agent pins little memory. */
   #offered: { readonly position: Position; readonly view: HostView } | undefined;
   #offerPublishedAtMs = 0;
-  /** The host's addresses and grants at the last offer. The agent compiles and asks for certificates when it gets a version. */
+  /**
+   * The host's addresses and grants at the last offer. A change forces a push, because the agent
+   * compiles and requests certificates only on a new version.
+   */
   #hostFingerprint: string | undefined;
   /** The next version is sent even if its units are the same. */
   #isVersionOwed = false;
@@ -152,13 +164,13 @@ export class AgentSession {
   #supportsUpgrades = false;
   #supportsServers = false;
   #supportsReports = false;
-  /** Made at the first question. */
+  /** Created at the first query. */
   #reports: PendingRequests<HostReport> | undefined;
   #isCatchingUp = false;
   readonly #throttle = new PushThrottle();
   #isThrottled = false;
   readonly #upgrades: PendingRequests<UpgradeReport>;
-  /** Undefined: its agent cannot be watched. */
+  /** Undefined: the agent does not support taps. */
   #watches: PendingRequests<WatchResult> | undefined;
 
   constructor(peer: AgentPeer, deps: SessionDeps) {
@@ -180,7 +192,10 @@ export class AgentSession {
   get acked(): Position | undefined {
     return this.#acked;
   }
-  /** The agent's own number for the version that counts as `acked`. It is lower if later versions did not concern the host. */
+  /**
+   * The agent's own number for the version that counts as `acked`. It is lower if later versions
+   * did not affect the host.
+   */
   get running(): Position {
     return this.#running ?? this.#ran;
   }
@@ -212,12 +227,15 @@ export class AgentSession {
     else this.#deps.onRolloutReport?.(this.host, report);
   }
 
-  /** Its agent reads no deltas. */
+  /** True if the agent does not support deltas. */
   get isFlat(): boolean {
     return this.#feed?.isFlat === true;
   }
 
-  /** A new version may be there; sent now, or when the one under way is answered. True: it is being sent, after any news of the gossip pool. */
+  /**
+   * Sends the latest version if the agent needs it; if one is in flight, after its reply. True: a
+   * version is being sent, preceded by any gossip update.
+   */
   offer(): boolean {
     const [publication, feed] = [this.#deps.latest(), this.#feed];
     if (this.#state !== "current" || publication === undefined || feed === undefined) return false;
@@ -244,7 +262,10 @@ export class AgentSession {
     return true;
   }
 
-  /** Whether the agent must get this version even if it has all of its units. Notes that it gets it. */
+  /**
+   * Whether the agent needs this version even if it has all its units. Also resets the flags that
+   * force a push.
+   */
   #isNeeded({ epoch, version }: Position): boolean {
     const record = this.#deps.recordOf(this.host);
     const fingerprint = `${record?.addresses} ${record?.serviceAccounts}`;
@@ -253,31 +274,32 @@ export class AgentSession {
     this.#hostFingerprint = fingerprint;
     this.#isVersionOwed = false;
     const acked = this.#acked;
-    // An agent that has the newest version needs no push: a server that restarts meets its agents without a storm.
+    // An agent that has the newest version needs no push, so a server restart causes no push storm.
     if (acked === undefined) return epoch !== this.#ran.epoch || version !== this.#ran.version;
     return isOwed || hasMoved || epoch !== acked.epoch;
   }
 
-  /** The pool or its keys may have changed; the newest only. */
+  /** Sends the latest gossip members and keys, if they changed. */
   offerGossip(): void {
     const message = this.#isAdmitted ? this.#members?.() : undefined;
     if (message !== undefined) this.#post(message);
   }
 
-  /** Before the version that needs them. */
+  /** Sends changed credentials. Call it before offering the version that needs them. */
   offerCredentials(): void {
     const { latest, openSecret } = this.#deps;
     const publication = latest();
     if (!this.#isAdmitted || !this.#supportsCredentials || !publication || !openSecret) return;
     const secrets = publication.secretsFor(this.host);
     for (const message of this.#credentials.due(secrets, openSecret)) {
-      // The acknowledgement of a version shows that the agent has read the credentials before it.
+      // Force a version, because its acknowledgement proves that the agent has read the credentials
+      // sent before it.
       this.#isVersionOwed = true;
       this.#post(message);
     }
   }
 
-  /** Its agent learns of other servers, so it can move to one. */
+  /** True if the agent receives the server list, so it can fail over. */
   get canMove(): boolean {
     return this.#supportsServers;
   }
@@ -298,7 +320,7 @@ export class AgentSession {
 
   close(code: number, reason: string): void {
     if (this.#state === "closed") return;
-    // A copy comes back every few seconds, and was logged once (clone-detector.ts).
+    // A clone reconnects every few seconds, and was already logged once (clone-detector.ts).
     const level = code === CLOSE.copy ? "debug" : "warn";
     const why = closeReason(reason);
     this.#deps.log[level]("agent session closed", { host: this.host, code, reason: why });
@@ -312,7 +334,7 @@ export class AgentSession {
       : this.#deps.socket.isAlive(silenceMaxMs);
   }
 
-  /** The connection is gone. */
+  /** Cleans up after the connection has closed. */
   ended(): void {
     if (this.#state === "closed") return;
     this.#state = "closed";
@@ -325,7 +347,9 @@ export class AgentSession {
     this.#deps.changed(this);
   }
 
-  /** Undefined: its agent is too old to be asked. */
+  /**
+   * Queries the agent for a decision. Undefined: the agent is too old, or the session is closed.
+   */
   explain(id: string): Promise<DecisionFound> | undefined {
     if (!this.#supportsDecisions || this.#state === "closed") return undefined;
     return this.#decisions.request((turn) => this.#post({ type: "decision", turn, id }));
@@ -384,7 +408,7 @@ export class AgentSession {
     this.#deps.claim(this);
   }
 
-  /** It speaks for its host from here on. */
+  /** Makes this the active session of its host. */
   admit(): void {
     if (this.#state !== "claiming") return;
     this.#state = "current";
@@ -415,7 +439,7 @@ export class AgentSession {
   #warnIfAhead(): void {
     if (!this.#isAhead) return;
     this.#deps.log.error(
-      "agent runs a newer version than this server has, so it will refuse ours: was the state directory restored from an older copy? Then start `meshctl server --new-epoch` once",
+      "agent runs a newer config version than this server and will reject its pushes; if the state was restored from a backup, start `meshctl server --new-epoch` once",
       {
         host: this.host,
         agentVersion: this.#ran.version,
@@ -434,10 +458,10 @@ export class AgentSession {
         version: position.version,
         messages: ahead.length + 1,
       });
-      this.offerGossip(); // in the same turn, so that both messages share one write
+      this.offerGossip(); // in the same event loop iteration, so that both messages share one write
       let chars = 0;
       for (const message of ahead) chars += await this.#write(message);
-      // The answer can be here before send() resolves.
+      // The reply can arrive before send() resolves.
       if (this.#state === "sending") this.#state = "awaiting";
       chars += await this.#write(last);
       if (this.#state !== "closed") meter?.pushed(chars, clock.nowMs() - startMs);
@@ -478,7 +502,8 @@ export class AgentSession {
       this.#nack = undefined;
       this.#feed?.settle(offered.view);
     } else {
-      // What it kept of a refused version is its affair: what this session sent since the last ack is sent again.
+      // The agent may have discarded a rejected version's units, so everything sent since the last
+      // ack is sent again.
       const { reasons } = reply;
       this.#deps.meter?.rejected();
       const level = reasons.join() === this.#nack?.reasons.join() ? "debug" : "warn";

@@ -1,4 +1,5 @@
-// One signature for all statements of one turn of the event loop: the server signs the root of their Merkle tree.
+// Signs all statements of one event loop iteration with one signature, over the root of their
+// Merkle tree.
 import type { SignedBatch } from "../../agent/api/session/deltas.ts";
 import type { SignedManifest } from "../../agent/api/session/session.ts";
 import type { Clock } from "../../agent/base/clock.ts";
@@ -25,7 +26,9 @@ export class BatchSigner {
     this.#deps = deps;
   }
 
-  /** Rejects if the signer does. */
+  /**
+   * Resolves with the batch's signature and the leaf's Merkle proof. Rejects if the signer does.
+   */
   async sign(leaf: string): Promise<SignedLeaf> {
     this.#open ??= this.#openBatch();
     const index = this.#open.leaves.push(leaf) - 1;

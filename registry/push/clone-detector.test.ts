@@ -1,3 +1,4 @@
+// Tests how the server decides between two machines that present the same host's certificate.
 import { beforeEach, expect, test } from "bun:test";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
@@ -17,7 +18,7 @@ let clock: VirtualClock;
 let clones: CloneDetector;
 let holder: Holder | undefined;
 let stored: string | undefined;
-/** How often the session that has the seat was asked whether it is there, and how long it might be silent. */
+/** How often the active session was probed, and the silence that the last probe allowed. */
 let probes: number;
 let timeoutMs: number;
 let isSilent: boolean;
@@ -51,7 +52,7 @@ function setActive(remoteAddress: string | undefined, isThere = true): void {
 const claim = (remoteAddress: string | undefined): Promise<Verdict> =>
   new Promise((resolve) => clones.claim(at(remoteAddress), resolve));
 
-test("a host without a session gets its seat within the call", () => {
+test("a host without a session becomes active synchronously", () => {
   const verdicts: Verdict[] = [];
   clones.claim(at(ORIGINAL), (verdict) => verdicts.push(verdict));
   expect(verdicts).toEqual(["seated"]);
@@ -65,7 +66,7 @@ test("an agent that lost its connection, moved or was restarted replaces its own
   expect(clones.copiesOf("a")).toEqual([]);
 });
 
-test("who joins learns where its name is taken, unless the holder is silent", async () => {
+test("a join learns the address that already uses its name, unless that session is silent", async () => {
   expect(await clones.liveSession("a")).toBeUndefined();
   setActive(ORIGINAL);
   expect(await clones.liveSession("a")).toEqual({ at: ORIGINAL });
@@ -73,7 +74,7 @@ test("who joins learns where its name is taken, unless the holder is silent", as
   expect(await clones.liveSession("a")).toBeUndefined();
 });
 
-test("a copy is refused while the original answers, and asks it only once however often it comes back", async () => {
+test("a clone is denied while the original responds, which is probed once however often the clone retries", async () => {
   setActive(ORIGINAL);
   expect(await claim(COPY)).toBe("copy");
   const sinceMs = clock.wallMs();
@@ -85,7 +86,7 @@ test("a copy is refused while the original answers, and asks it only once howeve
   expect(clones.copiesOf("a")).toEqual([{ address: COPY, sinceMs }]);
 });
 
-test("the original's place is kept while it reboots, and free for the copy once it stays away", async () => {
+test("the original's name is reserved while it reboots, and released to the clone after a timeout", async () => {
   setActive(ORIGINAL);
   await claim(COPY);
   holder = undefined;
@@ -99,7 +100,7 @@ test("the original's place is kept while it reboots, and free for the copy once 
   expect(await claim(COPY)).toBe("seated");
 });
 
-test("after a restart of the server the copy may be first: the machine at the stored address takes the seat back", async () => {
+test("if the clone connects first after a server restart, the machine at the stored address displaces it", async () => {
   setActive(COPY);
   expect(await claim(ORIGINAL)).toBe("seated");
   setActive(ORIGINAL);
@@ -107,7 +108,7 @@ test("after a restart of the server the copy may be first: the machine at the st
   expect(probes).toBe(1);
 });
 
-test("a machine that joined anew with a token for this host is no copy", async () => {
+test("a machine that rejoined with a token for this host is not a clone", async () => {
   setActive(ORIGINAL);
   await claim(COPY);
   holder = undefined;
@@ -116,7 +117,7 @@ test("a machine that joined anew with a token for this host is no copy", async (
   expect(await claim(COPY)).toBe("seated");
 });
 
-test("claims of one host are decided one after the other, a bounded number waits, and a known copy delays nobody", async () => {
+test("claims for one host are decided in order, their queue is bounded, and a known clone is denied at once", async () => {
   setActive(ORIGINAL);
   await claim(COPY);
   const pendingProbes: ((isThere: boolean) => void)[] = [];
@@ -142,7 +143,7 @@ test("claims of one host are decided one after the other, a bounded number waits
   ]);
 });
 
-test("copies at ever new addresses do not take memory without end", async () => {
+test("the list of clones is bounded and expires", async () => {
   setActive(ORIGINAL);
   for (let i = 2; i < 100; i++) await claim(`10.0.1.${i}`);
   expect(clones.copiesOf("a").map(({ address }) => address)).toEqual([
@@ -155,7 +156,7 @@ test("copies at ever new addresses do not take memory without end", async () => 
   expect(clones.copiesOf("a")).toEqual([]);
 });
 
-test("a machine that the gossip pool has lost as well is waited for less long", async () => {
+test("the probe timeout is shorter for a machine that gossip has lost too", async () => {
   setActive(ORIGINAL, false);
   await claim(COPY);
   const before = timeoutMs;

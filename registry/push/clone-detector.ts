@@ -1,68 +1,76 @@
-// Which machine speaks for a host. A copied machine has the certificate, the key and the machine id of its original: nothing that it
-// shows tells the two apart. What does: the original still answers on the session that it has.
+// Decides which machine represents a host, and rejects its clones (copies). A clone has the
+// original's certificate, key and machine id, so nothing that it presents distinguishes them. The
+// only evidence is that the original still responds on its existing session.
 //
-//   hello --the host has no session--------------> it gets the seat
-//         --the session that has it is silent----> it replaces that one: an agent restarted, or its network changed
-//         --that session answers a ping----------> refused as a copy; its addresses are remembered
-//         --it is a copy that was refused before-> refused without a question, and for SEAT_KEPT_MS after the original went away
+//   hello --the host has no session------------> it becomes active
+//         --the active session is silent-------> it replaces that one: the agent restarted, or its network changed
+//         --the active session responds--------> rejected as a clone; its addresses are recorded
+//         --it was rejected as a clone before--> rejected without a ping, until RESERVATION_MS after the original disconnects
 //
-// Of two machines that both answer, the one at the address that the store holds gets the seat: after a restart of this server the copy
-// may be the first to call.
+// If both machines respond, the one at the stored address wins, because the clone may connect first
+// after a server restart.
 import type { SeenAt } from "../../agent/api/operator/operator-api.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 
-/** For how long nothing may come from a session while another machine wants its place: an agent that compiles is busy for a while. */
+/**
+ * How long a session may be silent before another machine replaces it. An agent that is compiling
+ * is busy for a while.
+ */
 export const SILENCE_MAX_MS = 5_000;
-/** The same where the gossip pool gets no answer from that machine either, or where the other connects from the same address: mostly
- *  that is the agent itself, which lost its connection. */
+/**
+ * The shorter limit if gossip also gets no reply from that machine, or the new session has the same
+ * address. That is usually the same agent after a lost connection.
+ */
 export const SILENCE_WHEN_LOST_MAX_MS = 2_000;
-/** How long a host that went away keeps its place against copies: long enough to reboot. */
+/** How long a disconnected host is protected against its clones: long enough to reboot. */
 export const RESERVATION_MS = 600_000;
-/** Sessions of one host that wait for a decision; one more is sent away. */
+/** Limit on one host's sessions that wait for a verdict. Further ones are rejected. */
 const CLAIMS_MAX = 4;
-/** Copies of one host that are remembered: the latest. */
+/** Limit on the recorded clones of one host. The latest are retained. */
 const COPIES_MAX = 4;
 
 export interface Candidate {
   readonly host: string;
   /** Undefined: loopback. */
   readonly remoteAddress: string | undefined;
-  /** Addresses that the machine says it has. */
+  /** The addresses that the machine reports as its own. */
   readonly ownAddresses?: readonly string[] | undefined;
 }
 export interface Holder extends Candidate {
-  /** As SessionSocket.answers. */
+  /** See SessionSocket.isAlive. */
   isAlive(silenceMaxMs: number): Promise<boolean>;
 }
-/** `busy`: too many wait already. */
+/** `busy`: too many sessions are already waiting. */
 export type Verdict = "seated" | "copy" | "busy";
 
 export interface CloneDetectorDeps {
   readonly clock: Clock;
   readonly log: Log;
   holderOf(host: string): Holder | undefined;
-  /** Where the store says that the host is. */
+  /** The host's stored address. */
   addressOf(host: string): string | undefined;
-  /** The gossip pool got no answer at the host's stored address. */
+  /** Whether gossip probes to the host's stored address get no reply. */
   isSilent?(host: string): boolean;
 }
 
 interface Refused extends SeenAt {
   /** Monotonic. */
   readonly lastMs: number;
-  /** Its other addresses, without those that the original has too. It may call from any of them. */
+  /**
+   * Its other addresses, except those shared with the original. It may connect from any of them.
+   */
   readonly alsoAt: readonly string[];
 }
 interface Copies {
   readonly copies: Map<string, Refused>;
-  /** Since when nobody has the seat; monotonic. */
+  /** Since when the host has had no active session; monotonic. */
   vacantSinceMs: number | undefined;
 }
 
 export class CloneDetector {
   readonly #deps: CloneDetectorDeps;
-  /** Hosts that have copies. */
+  /** Only hosts that have clones. */
   readonly #records = new Map<string, Copies>();
   readonly #claimQueues = new Map<string, { count: number; last: Promise<void> }>();
 
@@ -70,11 +78,14 @@ export class CloneDetector {
     this.#deps = deps;
   }
 
-  /** Calls `decide` once: now if nobody has to be asked. One claim of a host after the other. */
+  /**
+   * Calls `decide` once, synchronously if no ping is needed. One host's claims are decided in
+   * order.
+   */
   claim(candidate: Candidate, decide: (verdict: Verdict) => void): void {
     const { host } = candidate;
     const queue = this.#claimQueues.get(host) ?? { count: 0, last: Promise.resolve() };
-    // A known copy never keeps the host itself waiting.
+    // A known clone never makes the real host wait.
     if (queue.count === 0 || this.isCopy(candidate)) {
       const now = this.#decideWithoutProbe(candidate);
       if (now !== undefined) {
@@ -94,18 +105,18 @@ export class CloneDetector {
     });
   }
 
-  /** Its session ended, and no other took its place. */
+  /** Records that the host's session ended and was not replaced. */
   vacated(host: string): void {
     const record = this.#records.get(host);
     if (record !== undefined) record.vacantSinceMs = this.#deps.clock.nowMs();
   }
 
-  /** The host is no member any more, or joined anew: nobody is a copy. */
+  /** Forgets a host's clones, after it was removed or has rejoined. */
   forget(host: string): void {
     this.#records.delete(host);
   }
 
-  /** Machines that were refused of late, the latest last. */
+  /** The recently rejected clones, latest last. */
   copiesOf(host: string): readonly SeenAt[] {
     const record = this.#records.get(host);
     if (record === undefined) return [];
@@ -116,7 +127,7 @@ export class CloneDetector {
     return [...record.copies.values()].map(({ address, sinceMs }) => ({ address, sinceMs }));
   }
 
-  /** Whether a machine at this address is refused as a copy now. */
+  /** Whether a machine at this address is currently rejected as a clone. */
   isCopy({ host, remoteAddress }: Candidate): boolean {
     const record = this.#records.get(host);
     if (record === undefined || remoteAddress === undefined) return false;
@@ -124,7 +135,8 @@ export class CloneDetector {
     const holder = this.#deps.holderOf(host);
     const nowMs = this.#deps.clock.nowMs();
     const isOfHolder = holder?.ownAddresses?.includes(remoteAddress) === true;
-    // A running copy calls every 10 s. The addresses of one that is gone may pass to the original.
+    // A running clone connects every 10 s. The addresses of one that is gone may pass to the
+    // original.
     const isThere = ({ address, alsoAt, lastMs }: Refused): boolean =>
       nowMs - lastMs <= RESERVATION_MS &&
       (address === remoteAddress || (alsoAt.includes(remoteAddress) && !isOfHolder));
@@ -134,12 +146,12 @@ export class CloneDetector {
     return vacantSinceMs !== undefined && nowMs - vacantSinceMs < RESERVATION_MS;
   }
 
-  /** The session that speaks for the host at this server. */
+  /** The host's active session on this server. */
   holderOf(host: string): Candidate | undefined {
     return this.#deps.holderOf(host);
   }
 
-  /** Where the host's session comes from, if not from where `who` does. */
+  /** The address of the host's session, if it differs from the candidate's. */
   servesElsewhere(candidate: Candidate): string | undefined {
     const holder = this.#deps.holderOf(candidate.host);
     const isHere = holder === undefined || holder.remoteAddress === candidate.remoteAddress;
@@ -149,14 +161,19 @@ export class CloneDetector {
       : undefined;
   }
 
-  /** Where the host's session comes from, if it is alive. */
+  /**
+   * The address of the host's session. Undefined: there is none, or it does not respond to a ping.
+   */
   async liveSession(host: string): Promise<{ readonly at: string | undefined } | undefined> {
     const holder = this.#deps.holderOf(host);
     const isAlive = holder !== undefined && (await holder.isAlive(SILENCE_WHEN_LOST_MAX_MS));
     return isAlive ? { at: holder.remoteAddress } : undefined;
   }
 
-  /** The machine `first` has the seat, here or at another server. Undefined: it is away, and keeps its seat. */
+  /**
+   * Records a clone. `first` is the active machine, here or on another server; undefined if it is
+   * disconnected but still protected.
+   */
   refuse(copy: Candidate, first: Omit<Candidate, "host"> | undefined): void {
     const { host, remoteAddress, ownAddresses = [] } = copy;
     if (remoteAddress === undefined) return;
@@ -165,7 +182,7 @@ export class CloneDetector {
     this.#records.set(host, record);
     const before = record.copies.get(remoteAddress);
     if (before === undefined) {
-      log.warn("another machine shows this host's certificate and is refused: is it a copy?", {
+      log.warn("rejected a suspected clone: another machine presents this host's certificate", {
         host,
         servingAt: first?.remoteAddress,
         refusedAt: remoteAddress,

@@ -1,3 +1,4 @@
+// Tests which parts of a secret the server sends to a host.
 import { expect, test } from "bun:test";
 import type { NeededSecret } from "../model/gateway-secrets.ts";
 import { CredentialOffer } from "./credential-offer.ts";
@@ -14,7 +15,7 @@ const open = ({ sealed }: { readonly sealed: string }) => JSON.stringify(STORED[
 const given = (offer: CredentialOffer, ...secrets: readonly NeededSecret[]) =>
   offer.due(secrets, open).flatMap((one) => (one.type === "credentials" ? one.credentials : []));
 
-test("a host that needs authorities alone gets no private key", () => {
+test("a host that needs only CA certificates gets no private key", () => {
   const offer = new CredentialOffer();
   expect(given(offer, needed("shop", "authorities"), needed("plain", "authorities"))).toEqual([
     { name: "shop", pair: undefined, authorities: "roots" },
@@ -24,7 +25,7 @@ test("a host that needs authorities alone gets no private key", () => {
   ]);
 });
 
-test("what a host has is not sent again", () => {
+test("a secret that the host already has is not sent again", () => {
   const offer = new CredentialOffer();
   expect(given(offer, needed("shop", "all"))).toHaveLength(1);
   expect(offer.due([needed("shop", "all")], open)).toEqual([]);

@@ -1,4 +1,4 @@
-// What one agent was sent of the credentials that its host needs, so that it is sent again only when they change.
+// Tracks which credentials one agent has received, so that they are resent only when they change.
 import type { AcmeChallenge, HostCredential } from "../../agent/api/session/credentials.ts";
 import type { ServerMessage } from "../../agent/api/session/session.ts";
 import {
@@ -10,14 +10,17 @@ import {
 import { sha256Hex } from "../model/units.ts";
 import type { SealedSecret } from "../store/store.ts";
 
-/** Below MESSAGE_BYTES_MAX with the largest credential on top. */
+/** Stays below MESSAGE_BYTES_MAX even with the largest credential added. */
 const MESSAGE_CHARS = 1_048_576;
 
 export class CredentialOffer {
-  /** Of what was sent last. */
+  /** Hash of the secrets sent last. */
   #sent: string | undefined;
 
-  /** Messages that tell the agent all it is to have; none if it has that. `open`: undefined for what cannot be read. */
+  /**
+   * The messages that carry all the agent's credentials; none if it is up to date. `open` returns
+   * undefined for a secret that cannot be decrypted.
+   */
   due(
     secrets: readonly NeededSecret[],
     open: (secret: SealedSecret) => string | undefined,
@@ -38,7 +41,7 @@ export class CredentialOffer {
   }
 }
 
-/** Nothing, where the secret lacks what is needed. */
+/** Extracts the needed part of a credential. Empty if the secret lacks it. */
 function neededOf(name: string, text: string, part: CredentialPart): HostCredential[] {
   const stored = JSON.parse(text) as Omit<HostCredential, "name">;
   const pair = part === "all" ? stored.pair : undefined;

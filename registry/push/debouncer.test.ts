@@ -1,8 +1,9 @@
+// Tests the debouncer.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { Debouncer } from "./debouncer.ts";
 
-test("a lone request runs at once, and endless requests run once after each pause", () => {
+test("a single request runs at once, and continuous requests run once after each pause", () => {
   const clock = new VirtualClock();
   const startMs = clock.nowMs();
   const runs: number[] = [];

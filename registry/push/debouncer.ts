@@ -1,5 +1,6 @@
-// Gathers requests for a piece of work. A lone request runs at once. Each run sets a pause, and all requests within it share the next run.
-// The pause counts from the last run, never from the last request, so endless churn cannot postpone the work.
+// Coalesces requests for a piece of work. A single request runs at once. Each run sets a pause, and
+// all requests during it share the next run. The pause counts from the last run, not the last
+// request, so constant churn cannot postpone the work.
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 
 export class Debouncer {
@@ -14,7 +15,7 @@ export class Debouncer {
     this.#deps = deps;
   }
 
-  /** A run is scheduled. */
+  /** True if a run is scheduled. */
   get isPending(): boolean {
     return this.#timer !== undefined;
   }
@@ -33,7 +34,7 @@ export class Debouncer {
   #runNow(): void {
     this.#timer = undefined;
     const startMs = this.#deps.clock.nowMs();
-    // A request from within the work waits for a timer.
+    // A request made during the work waits for a timer.
     this.#freeAtMs = startMs + 1;
     this.#freeAtMs = startMs + this.#run();
   }

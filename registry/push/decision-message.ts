@@ -1,4 +1,5 @@
-// The form of an agent's answer about a decision: every text and list bounded, nothing unknown. What it says of its own policies is its word.
+// Schema of an agent's reply about a decision. Every string and list is bounded, and unknown fields
+// are rejected. The agent's statements about its own policies are not verified.
 import * as z from "zod";
 import {
   CHANGES_MAX,
@@ -25,7 +26,7 @@ const clause = z.strictObject({
   asked: text,
 });
 
-/** Alternatives of operations, and conditions behind them. */
+/** Covers the alternatives of operations, followed by conditions. */
 const CLAUSES_MAX = LISTED_ALTERNATIVES_MAX;
 const rule = z.strictObject({
   path: name,
@@ -42,7 +43,11 @@ const step = z.strictObject({
   rulesOmitted: count,
 });
 
-/** Edits are the server's own word (registry/diagnose/find-decision.ts): an agent's are not read. They hold any JSON, so to check them could cost any time. */
+/**
+ * An agent's edits are discarded, because the server computes its own
+ * (registry/diagnose/find-decision.ts). They are arbitrary JSON, so validating them could take
+ * unbounded time.
+ */
 const changes = z
   .array(z.unknown())
   .max(CHANGES_MAX)
@@ -116,6 +121,6 @@ export const decisionReply = z.strictObject({
   type: z.literal("decision"),
   turn: count,
   answer: decisionResult.optional(),
-  /** Why there is none, with what to do. */
+  /** Why there is no result, with a hint. */
   error: text.optional(),
 });

@@ -1,4 +1,5 @@
-// The form of an agent's word on traffic: every text, list and number bounded, nothing unknown.
+// Schema of an agent's traffic report. Every string, list and number is bounded, and unknown fields
+// are rejected.
 import * as z from "zod";
 import {
   EDGES_FORMAT,
@@ -7,14 +8,17 @@ import {
   HISTOGRAM_BOUNDS,
 } from "../../agent/api/session/edges.ts";
 
-/** A report may cover this much at most: an agent that was stopped for longer tells less, not more. */
+/**
+ * The longest period that a report may cover. A longer one, from an agent that was paused, is
+ * clamped.
+ */
 export const REPORT_OVER_MAX_MS = 60_000;
 const COUNT_MAX = 1e12;
 const BYTES_MAX = 1e15;
 
 const count = z.number().min(0).max(COUNT_MAX);
 const bytes = z.number().min(0).max(BYTES_MAX);
-/** A DNS name's length; SPIFFE allows an ID 2048. */
+/** The length limit of a DNS name. SPIFFE allows an ID 2048 characters. */
 const name = z.string().min(1).max(253);
 const end = z.strictObject({
   workload: name,
@@ -35,7 +39,7 @@ export const edgeSample = z.strictObject({
     .array(
       z.strictObject({
         status: z.int().min(0).max(999),
-        // Operators are shown them in a sentence: no room for one of the agent's own.
+        // Flags appear in sentences for operators, so the pattern leaves no way to inject text.
         flags: z.string().regex(/^[A-Z,-]{0,32}$/),
         count,
       }),

@@ -1,3 +1,4 @@
+// Tests the gossip keys and member lists that the server sends to agents.
 import { beforeEach, expect, test } from "bun:test";
 import { NETWORK } from "../../agent/api/networks.ts";
 import { GOSSIP_PORT } from "../../agent/api/schema/constants.ts";
@@ -26,7 +27,7 @@ beforeEach(() => {
   hub.gossip.setHosts([host("a", "10.0.0.1"), host("b", "10.0.0.2"), host("c")]);
 });
 
-/** What an agent is told of the pool. */
+/** Opens an agent's session. Returns the list that collects the messages sent to it. */
 function session(name: string, speaks: readonly string[] | undefined) {
   const sent: ServerMessage[] = [];
   const socket = {
@@ -43,7 +44,7 @@ function session(name: string, speaks: readonly string[] | undefined) {
   return sent;
 }
 
-test("an agent is told of all hosts but itself and those without an address, and of the server where it reached it", () => {
+test("an agent's member list has the other hosts with an address, and the server at the address that it dialled", () => {
   hub.gossip.addServer();
   expect(session("a", [SPEAKS_GOSSIP])).toEqual([
     {
@@ -59,7 +60,7 @@ test("an agent is told of all hosts but itself and those without an address, and
   ]);
 });
 
-test("who does not speak it is told nothing, and before there are keys nobody is", () => {
+test("no gossip message goes to an agent without the feature, or before keys exist", () => {
   expect(session("a", [])).toEqual([]);
   expect(session("b", undefined)).toEqual([]);
   hub = new Hub({
@@ -69,7 +70,7 @@ test("who does not speak it is told nothing, and before there are keys nobody is
   expect(session("a", [SPEAKS_GOSSIP])).toEqual([]);
 });
 
-test("new keys and new hosts are told soon, several changes as one, and what did not change not at all", () => {
+test("changes of keys and hosts are sent promptly and coalesced, and unchanged state is not resent", () => {
   const sent = session("a", [SPEAKS_GOSSIP]);
   clock.pass(COALESCE_MS * 2);
   hub.gossip.setHosts([host("a", "10.0.0.1"), host("b", "10.0.0.3")]);
@@ -88,7 +89,7 @@ test("new keys and new hosts are told soon, several changes as one, and what did
   expect(sent.length).toBe(after);
 });
 
-test("a host is told of members that it reaches directly, and anew when networks change", () => {
+test("a host's member list has only directly reachable members, and is resent when networks change", () => {
   const inNetwork = (on: string, network: string) => ({
     revision: 1,
     document: {

@@ -1,5 +1,6 @@
-// The gossip pool as agents receive it: the keys, every joined host at its address, and this server at the address where the agent
-// reached it. Changes are gathered into rounds, and each round sends a delta to every agent (record 85).
+// Distributes the gossip pool to agents: the keys, every joined host's address, and this server at
+// the address that the agent connected to. Changes are batched into rounds, and each round sends a
+// delta to every agent (ADR 85).
 import {
   type GossipPeer,
   type PoolAccess,
@@ -23,32 +24,41 @@ import {
   tagOf,
 } from "./member-lists.ts";
 
-/** Returns the message that makes one session's agent current, and counts it as sent. Undefined: none is due. */
+/**
+ * Returns the message that brings one session's agent up to date, and marks it as sent. Undefined:
+ * nothing to send.
+ */
 export type MemberFeed = () => ServerMessage | undefined;
 
 export interface GossipPoolDeps {
   readonly timers: Timers;
   readonly log: Log;
-  /** Some feeds may have a message. */
+  /** Called when some feeds may have a message. */
   onChange(): void;
 }
 
-/** A round costs a message for each host, so the pause after it grows with the pool. */
+/** A round costs one message per host, so the pause after it grows with the pool. */
 const PAUSE_MS_PER_HOST = 1;
 const PAUSE_MAX_MS = 2_000;
-/** Older agents need whole lists. All of them together get about 2 MB a second, and each waits 30 s at most. */
+/**
+ * Older agents need full lists. Together they get about 2 MB per second, and each waits at most 30
+ * s.
+ */
 const WHOLE_ENTRIES_PER_MS = 32;
 const WHOLE_PAUSE_MAX_MS = 30_000;
 
 export class GossipPool {
-  /** Called after each change, for this server as a member. */
+  /** Called after each change, for this server's own pool membership. */
   onMembers: (() => void) | undefined;
   readonly #deps: GossipPoolDeps;
   readonly #lists = new MemberLists();
   #keys: readonly string[] = [];
   #hasServer = false;
   #all = this.#lists.of([]);
-  /** Members of one network ask each other alone: others are reached by gateways, which carry no datagrams. */
+  /**
+   * Members probe only their own network. Other networks are behind gateways, which carry no
+   * datagrams.
+   */
   #networks = new HostNetworks();
   readonly #byNetwork = new Map<string | undefined, MemberList>();
   /** By the server's address. */
@@ -56,7 +66,10 @@ export class GossipPool {
   /** The newest hosts, while they wait for the next round. */
   #gathered: { readonly hosts: readonly ListedHost[]; readonly networks: HostNetworks } | undefined;
   #pause: Timer | undefined;
-  /** Rounds of whole lists: their number, the entries sent in the current one, and whether a change waits for the next. */
+  /**
+   * State of the full-list rounds: the round number, the entries sent in it, and whether a change
+   * waits for the next.
+   */
   readonly #whole = { round: 0, entries: 0, isDue: false, pause: undefined as Timer | undefined };
   #isFull = false;
 
@@ -64,7 +77,10 @@ export class GossipPool {
     this.#deps = deps;
   }
 
-  /** `speaks`: of the agent's hello. `serverAddress`: where it reached this server. Undefined: the agent takes no part. */
+  /**
+   * Creates a session's feed. `features` come from the agent's hello, and `serverAddress` is where
+   * it reached this server. Undefined: the agent does not support gossip.
+   */
   feedFor(
     host: string,
     serverAddress: string | undefined,
@@ -81,13 +97,15 @@ export class GossipPool {
     this.#changed();
   }
 
-  /** This server is a member itself. */
+  /** Adds this server itself as a member. */
   addServer(): void {
     this.#hasServer = true;
     this.#changed();
   }
 
-  /** A host without an address of its own (it reaches the server by loopback only) is no member. */
+  /**
+   * Updates the members. A host without an address (it connects only over loopback) is left out.
+   */
   setHosts(hosts: readonly ListedHost[], networks = new HostNetworks()): void {
     this.#gathered = { hosts, networks };
     if (this.#pause === undefined) this.#release();
@@ -107,7 +125,7 @@ export class GossipPool {
     const pauseMs = Math.min(PAUSE_MAX_MS, PAUSE_MS_PER_HOST * hosts.length);
     this.#pause = this.#deps.timers.after(pauseMs, () => this.#release());
     if (hosts.length > POOLED_HOSTS_MAX && !this.#isFull)
-      this.#deps.log.warn("the gossip pool is full: the newest hosts are not watched", {
+      this.#deps.log.warn("gossip pool is full; the newest hosts are not monitored", {
         hostsMax: POOLED_HOSTS_MAX,
         next: "remove hosts that are gone: `meshctl host prune`, `meshctl expel HOST`",
       });

@@ -1,3 +1,5 @@
+// Tests how the hub pushes configuration versions over agents' sessions: coalescing, ACK and NACK,
+// timeouts and throttling.
 import { beforeEach, expect, test } from "bun:test";
 import {
   EDGES_FORMAT,
@@ -19,12 +21,12 @@ import {
 import { COALESCE_MS, HANDED_OVER_MS, Hub } from "./hub.ts";
 import { THROTTLE_MAX_MS } from "./push-throttle.ts";
 
-/** A socket that takes everything, or nothing until told. */
+/** A socket that accepts every write, or blocks writes until `release`. */
 class TestSocket {
   readonly sent: ServerMessage[] = [];
   closed: { code: number; reason: string } | undefined;
   isBlocked = false;
-  /** Whether its agent is still there when it is asked. */
+  /** Whether its agent responds to a probe. */
   isThere = false;
   #release: (() => void) | undefined;
 
@@ -66,7 +68,7 @@ let clock: VirtualClock;
 let hub: Hub;
 let socket: TestSocket;
 let session: AgentSession;
-/** Lets promises settle; virtual time stands still meanwhile. */
+/** Lets promises settle without advancing virtual time. */
 const settle = async () => {
   for (let i = 0; i < 20; i++) await Promise.resolve();
 };
@@ -120,7 +122,7 @@ test("a change is pushed at once, and a burst within the next milliseconds as on
   expect(socket.versions).toEqual([1, 2, 19]);
 });
 
-test("an agent still busy with a version gets the newest when it answers, not those between", async () => {
+test("an agent busy with a version gets the newest after its ACK, skipping those between", async () => {
   hub.publish(publication(1));
   hello();
   await settle();
@@ -135,7 +137,7 @@ test("an agent still busy with a version gets the newest when it answers, not th
   expect(socket.versions).toEqual([1, 5]);
 });
 
-test("units go out once; after a refusal those of the refused version go out again", async () => {
+test("config units are sent once, but those of a rejected version are sent again", async () => {
   hub.publish(publication(1, ["x", "y"]));
   hello({ units: [sha256Hex("x")] });
   await settle();
@@ -152,7 +154,7 @@ test("units go out once; after a refusal those of the refused version go out aga
   expect(socket.bodies).toEqual(["y", "z", "z", "w"]);
 });
 
-test("the status tells what runs and why not more, also after the agent has gone", async () => {
+test("the status shows the ACKed version and the NACK reasons, also after the agent disconnects", async () => {
   hub.publish(publication(1));
   hello();
   await settle();
@@ -170,7 +172,7 @@ test("the status tells what runs and why not more, also after the agent has gone
   expect(hub.statuses()).toMatchObject([{ isConnected: false, nack: { version: 2 } }]);
 });
 
-test("a refused version is no longer told once a later one is run", async () => {
+test("a NACK leaves the status once a later version is ACKed", async () => {
   hub.publish(publication(1));
   hello();
   await settle();
@@ -190,7 +192,7 @@ test("an agent that has all of the newest version is sent nothing and counts as 
   expect(hub.statuses()[0]?.acked).toEqual({ epoch: 1, version: 4 });
 });
 
-test("an agent that takes no bytes is dropped with a reason, and at most one message waits for it", async () => {
+test("an agent that stops reading is dropped with a reason, and at most one message is queued for it", async () => {
   socket.isBlocked = true;
   const bodies = Array.from({ length: 600 }, (_, i) => `unit ${i}`);
   hub.publish(publication(1, bodies));
@@ -204,7 +206,7 @@ test("an agent that takes no bytes is dropped with a reason, and at most one mes
   expect(socket.sent).toHaveLength(1);
 });
 
-test("an agent that never greets or never answers is dropped", async () => {
+test("an agent that never sends hello, or never acknowledges, is dropped", async () => {
   clock.pass(HELLO_TIMEOUT_MS);
   expect(socket.closed).toMatchObject({ code: 4408 });
   socket = new TestSocket();
@@ -216,7 +218,7 @@ test("an agent that never greets or never answers is dropped", async () => {
   expect(socket.closed).toMatchObject({ code: 4408 });
 });
 
-test("nonsense, an answer to what was not sent and a second hello end the session", () => {
+test("a malformed message, an unsolicited ACK and a second hello end the session", () => {
   const nonsense: (() => void)[] = [
     () => session.receive("{"),
     () => session.receive(JSON.stringify({ type: "hello" })),
@@ -235,7 +237,7 @@ test("nonsense, an answer to what was not sent and a second hello end the sessio
   }
 });
 
-test("a newer session of a host replaces one that does not answer any more, whose end then changes nothing", async () => {
+test("a new session replaces a host's unresponsive one, whose end then changes nothing", async () => {
   hello();
   const newer = new TestSocket();
   const older = session;
@@ -249,7 +251,7 @@ test("a newer session of a host replaces one that does not answer any more, whos
   expect(hub.hostsThatCannotRun("k")).toEqual([]);
 });
 
-test("a session that answers stays: the other machine is told of it, and is sent no configuration", async () => {
+test("a responsive session stays; the second machine is closed as a clone and gets no configuration", async () => {
   hub.publish(publication(1));
   hello();
   await settle();
@@ -260,7 +262,7 @@ test("a session that answers stays: the other machine is told of it, and is sent
   hello({ runs: [] });
   await settle();
   expect(copy.closed?.code).toBe(CLONE_CLOSE_CODE);
-  expect(hub.capabilities.without("k")).toEqual([]); // what the copy's agent can enforce decides nothing
+  expect(hub.capabilities.without("k")).toEqual([]); // The clone's capabilities are ignored.
   expect(copy.versions).toEqual([]);
   expect([socket.closed, first.state]).toEqual([undefined, "awaiting"]);
   expect(hub.connectedHosts).toEqual(["a"]);
@@ -276,14 +278,14 @@ const edges = (parts: object = {}) =>
     ...parts,
   });
 
-test("what an agent tells of traffic is handed on under the host its certificate proved", () => {
+test("a traffic report is attributed to the host in the session's certificate", () => {
   hello();
   session.receive(edges({ edges: [sample("web", "shop")] }));
   expect(reports).toMatchObject([["a", { edges: [{ requests: 600 }] }]]);
   expect(socket.closed).toBeUndefined();
 });
 
-test("traffic before hello, or beyond its bounds, ends the session", () => {
+test("a traffic report before hello, or out of bounds, ends the session", () => {
   session.receive(edges());
   expect(socket.closed?.reason).toBe("traffic before hello");
   const bad = [
@@ -313,7 +315,7 @@ test("traffic before hello, or beyond its bounds, ends the session", () => {
   expect(reports).toEqual([]);
 });
 
-test("a host that was expelled and joined anew between two versions loses the session of the machine before it", () => {
+test("a host that was removed and rejoined between two versions loses its earlier machine's session", () => {
   const member = (version: number, memberSinceMs: number) =>
     new Publication({ epoch: 1, version }, [], new Map(), [
       {
@@ -351,7 +353,7 @@ test("a server that lags behind another sends an arriving agent no older version
   expect(socket.versions).toEqual([6]);
 });
 
-test("a server that does not catch up sends its version after all, so that the refusal shows", async () => {
+test("a server that does not catch up eventually sends its older version, so that the NACK is visible", async () => {
   hub.publishServers(TWO_SERVERS);
   hub.publish(publication(3));
   hello({ epoch: 1, version: 5 });
@@ -360,7 +362,7 @@ test("a server that does not catch up sends its version after all, so that the r
   expect(socket.versions).toEqual([3]);
 });
 
-test("only agents that speak of servers get the list, and are handed over", () => {
+test("only agents that support server lists get the list, and are handed over", () => {
   const old = socket;
   hello();
   socket = new TestSocket();
@@ -375,7 +377,7 @@ test("only agents that speak of servers get the list, and are handed over", () =
   expect(hub.isHandedOver("b")).toBe(false);
 });
 
-test("an agent that keeps falling behind rests between versions, and then gets the newest", async () => {
+test("an agent that keeps falling behind is throttled between versions, and then gets the newest", async () => {
   hub.publish(publication(1));
   hello();
   for (const version of [1, 2, 3]) {

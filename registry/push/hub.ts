@@ -1,5 +1,7 @@
-// All connected agents and the newest version. A lone change is pushed at once. Each push is followed by a pause that grows with its cost,
-// and all changes within the pause share the next push. Agents that read no deltas are costly, so they have their own pace.
+// Tracks all connected agents and pushes the newest config version to them. A single change is
+// pushed at once. Each push is followed by a pause that grows with its cost, and all changes during
+// the pause share the next push. Agents without delta support are expensive, so they are debounced
+// separately.
 
 import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -35,24 +37,33 @@ import type { DecisionFound } from "./pending-requests.ts";
 
 /** The shortest pause between two pushes. */
 export const COALESCE_MS = 10;
-/** The longest pause, and so the most that churn adds to a change's way to an agent. */
+/** The longest pause, and so the most delay that churn adds to a change. */
 export const GATHER_MAX_MS = 250;
-/** The same for agents that read no deltas. */
+/** The same for agents without delta support. */
 export const FLAT_GATHER_MAX_MS = 2_000;
-/** The pause for each session that a push looks at, each version that it sends, and each hash in a flat manifest. */
+/**
+ * Pause added per session that a push checks, per version that it sends, and per hash in a flat
+ * manifest.
+ */
 const PAUSE_MS = { session: 0.05, version: 0.2, hash: 0.001 };
-/** How often a host may say that it can enforce what no other host has said: then all policies are looked at. An upgrade does so once. */
+/**
+ * Rate limit on a host reporting capabilities that no other host has, which rescans all policies.
+ * An upgrade does this once.
+ */
 const NEW_CAPABILITIES: Budget = { burst: 8, refillMs: 60_000 };
-/** A server refuses an agent for this long after it has handed it over. A busy other server must not send it back here. */
+/**
+ * A server rejects an agent for this long after handing it over, so that a busy other server cannot
+ * bounce it back.
+ */
 export const HANDED_OVER_MS = 10_000;
-/** Connected agents; one more is refused. */
+/** Limit on connected agents. Further ones are rejected. */
 export const SESSIONS_MAX = 10_000;
 
 export interface AgentStatus {
   readonly host: string;
   readonly isConnected: boolean;
   readonly agentVersion: string;
-  /** The version it last said it runs, in this session or the one before. */
+  /** The version that it last acknowledged, in this session or the previous one. */
   readonly acked?: Position;
   /** Why it runs an older version than it was sent. */
   readonly nack?: Position & { readonly reasons: readonly string[]; readonly atMs: number };
@@ -60,12 +71,12 @@ export interface AgentStatus {
 }
 
 export interface HubDeps {
-  /** An agent told of traffic, by the certificate's host; undefined: nobody listens. */
+  /** Called for each traffic report, with the host name from the certificate. */
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
-  /** As SeatsDeps has it. */
+  /** See CloneDetectorDeps. */
   readonly isSilent?: (host: string) => boolean;
-  /** Undefined: no agent is sent any. */
+  /** Undefined: no agent receives secrets. */
   readonly openSecret?: (secret: SealedSecret) => string | undefined;
   readonly meter?: PushMeter & { published(): void };
   readonly signer: ManifestSigner;
@@ -78,13 +89,13 @@ export class Hub {
   readonly gossip: GossipPool;
   readonly capabilities = new HostCapabilities();
   readonly cloneDetector: CloneDetector;
-  /** A session speaks for its host from now on. */
+  /** Called when a session becomes its host's active one. */
   onActivated: ((session: AgentSession) => void) | undefined;
   readonly #deps: HubDeps;
   readonly #newCapabilities: KeyedRateLimiter;
-  /** Those that speak for their host. */
+  /** The active session of each host. */
   readonly #sessions = new Map<string, AgentSession>();
-  /** Those that do not yet, the oldest first. */
+  /** Sessions that are not active yet, oldest first. */
   readonly #waiting = new Set<AgentSession>();
   #hosts: ReadonlyMap<string, HostRecord> = new Map();
   readonly #statuses = new Map<string, AgentStatus>();
@@ -115,7 +126,10 @@ export class Hub {
     return this.#latest;
   }
 
-  /** One session per host; clone-detector.ts decides whose. Undefined: the hub is full. */
+  /**
+   * Registers a new session. A host has only one active session, which clone-detector.ts chooses.
+   * Undefined: the hub is full.
+   */
   connect(peer: AgentPeer, socket: SessionSocket): AgentSession | undefined {
     if (this.#sessions.size + this.#waiting.size >= SESSIONS_MAX) return undefined;
     const session: AgentSession = new AgentSession(peer, {
@@ -147,7 +161,7 @@ export class Hub {
     const first = before?.remoteAddress ?? this.#hosts.get(session.host)?.addresses[0];
     if (verdict === "copy") session.close(CLOSE.copy, cloneReason(first ?? "another address"));
     else if (verdict === "busy") session.close(1013, "several sessions of this host wait already");
-    if (!this.#waiting.delete(session)) return; // it has gone meanwhile
+    if (!this.#waiting.delete(session)) return; // it was closed meanwhile
     this.#sessions.set(session.host, session);
     before?.close(CLOSE.replaced, "replaced by a newer session of this host");
     session.admit();
@@ -155,22 +169,26 @@ export class Hub {
     this.onActivated?.(session);
   }
 
-  /** Hosts of the newest version whose membership `next` ends. */
+  /** The hosts of the newest version whose membership ends in `next`. */
   removedBy(next: Publication): readonly HostRecord[] {
     const members = new Map(next.hosts.map((host) => [host.name, host]));
-    // Also one that was expelled and joined anew between two versions that this server saw: its session is the earlier machine's.
+    // Includes a host that was removed and rejoined between two versions that this server saw. Its
+    // session is the earlier machine's.
     return (this.#latest?.hosts ?? []).filter(
       ({ name, memberSinceMs }) =>
         members.get(name)?.memberSinceMs !== memberSinceMs || !members.has(name),
     );
   }
 
-  /** Also counts a session that does not speak for its host yet. */
+  /** Also counts a session that is not active yet. */
   hasSession(host: string): boolean {
     return this.#sessions.has(host) || [...this.#waiting].some((one) => one.host === host);
   }
 
-  /** `absent`: names of the removed hosts that were not expelled. */
+  /**
+   * Publishes a version to all agents. `absent` names the hosts that were removed for absence
+   * rather than by an operator.
+   */
   publish(publication: Publication, absent?: ReadonlySet<string>): void {
     const gone = this.removedBy(publication);
     this.#latest = publication;
@@ -188,7 +206,7 @@ export class Hub {
     this.#flushSoon();
   }
 
-  /** Ends the sessions of agents that can move to another server, and returns their number. */
+  /** Ends the sessions of agents that can fail over to another server, and returns their number. */
   handOver(): number {
     const moving = [...this.#sessions.values()].filter(({ canMove }) => canMove);
     for (const session of moving) session.close(1013, "this server cannot reach Consul");
@@ -203,7 +221,7 @@ export class Hub {
     return this.#handedOver.has(host);
   }
 
-  /** Other servers write to the same store. */
+  /** True if other servers write to the same store. */
   get hasPeers(): boolean {
     return (this.#servers?.servers.length ?? 1) > 1;
   }
@@ -213,17 +231,20 @@ export class Hub {
     for (const session of this.#sessions.values()) session.offerServers(list);
   }
 
-  /** As of the newest version; undefined: no member. */
+  /** The host's record in the newest version. Undefined: it is not a member. */
   recordOf(host: string): HostRecord | undefined {
     return this.#hosts.get(host);
   }
 
-  /** Sessions that speak for their host. */
+  /** The active session of each connected host. */
   get activeSessions(): Iterable<AgentSession> {
     return this.#sessions.values();
   }
 
-  /** Its session turned out to be of a copy: another server has the host's own, from that address. */
+  /**
+   * Closes a session that turned out to be a clone's. Another server has the real host's session,
+   * from address `first`.
+   */
   refuse({ host, remoteAddress }: Candidate, first: string): void {
     const session = this.#sessions.get(host);
     if (session === undefined || session.remoteAddress !== remoteAddress) return;
@@ -234,7 +255,7 @@ export class Hub {
     session.close(CLOSE.copy, cloneReason(first));
   }
 
-  /** A member no more, whichever server was told so. */
+  /** Drops all state of a removed host, whichever server removed it. */
   #forget(host: string, closeCode: number): void {
     const sessions = [...this.#waiting, this.#sessions.get(host)].filter((s) => s?.host === host);
     this.#sessions.delete(host);
@@ -250,12 +271,15 @@ export class Hub {
     this.#flatPushes.request();
   }
 
-  /** `APIVERSION/KIND` -> connected hosts whose agent says that it cannot run it. */
+  /** The connected hosts whose agents do not support this `APIVERSION/KIND`. */
   hostsThatCannotRun(kind: string): string[] {
     return this.#greeted(this.capabilities.without(kind));
   }
 
-  /** Paths of the document -> connected hosts that run its kind and cannot enforce that part. */
+  /**
+   * For each path of the document: the connected hosts that support its kind but cannot enforce
+   * that part.
+   */
   hostsThatCannotEnforce(document: ResourceDocument): [path: string, hosts: string[]][] {
     return [...this.capabilities.unableTo(document)]
       .map(([path, hosts]): [string, string[]] => [path, this.#greeted(hosts)])
@@ -268,26 +292,37 @@ export class Hub {
     return hosts.filter(isGreeted).sort();
   }
 
-  /** Undefined: no agent of that host is connected. `too_old`: it cannot be asked. */
+  /**
+   * Queries a host's agent for a decision. Undefined: it is not connected. `too_old`: it does not
+   * support the query.
+   */
   explain(host: string, id: string): Promise<DecisionFound> | "too_old" | undefined {
     const session = this.#sessions.get(host);
     if (session === undefined || session.state === "greeting") return undefined;
     return session.explain(id) ?? "too_old";
   }
 
-  /** The number under which the host's agent runs the newest version. Undefined: it is away or behind. */
+  /**
+   * The version number under which the host's agent runs the newest configuration. Undefined: it is
+   * disconnected or behind.
+   */
   currentNumberOf(host: string): Position | undefined {
     const session = this.#sessions.get(host);
     const isCurrent = session?.acked !== undefined && session.acked === this.#latest?.position;
     return isCurrent ? session.running : undefined;
   }
 
-  /** Relays an order. The error says why the agent did not answer, or why it refused. */
+  /**
+   * Relays an upgrade order. The error states why the agent did not reply, or why it rejected the
+   * order.
+   */
   async upgrade(host: string, order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
     return this.#sessions.get(host)?.upgrade(order) ?? err(NOT_CONNECTED);
   }
 
-  /** Undefined: the host's agent has no session here. */
+  /**
+   * Polls a tap or fetches recorded requests. Undefined: the host has no session on this server.
+   */
   watch(
     host: string,
     watch: Watch | RecordingQuery,
@@ -307,7 +342,10 @@ export class Hub {
     return [...this.#statuses.values()].sort((a, b) => (a.host < b.host ? -1 : 1));
   }
 
-  /** The host's own certificate, as it was last issued or presented; hosts are bounded by the store. */
+  /**
+   * Records the expiry of the host's own certificate, as last issued or presented. The map is
+   * bounded by the stored hosts.
+   */
   noteCertificate(host: string, expiresAtMs: number): void {
     const before = this.#certificateExpiries.get(host) ?? 0;
     this.#certificateExpiries.set(host, Math.max(before, expiresAtMs));
@@ -325,7 +363,7 @@ export class Hub {
       session.close(1001, "server is stopping");
   }
 
-  /** Returns the pause in milliseconds. */
+  /** Pushes to all flat or all delta sessions, and returns the pause in milliseconds. */
   #push(isFlat: boolean): number {
     const hashes = isFlat ? (this.#latest?.unitCount ?? 0) : 0;
     let pauseMs = 0;
@@ -341,7 +379,7 @@ export class Hub {
 
   #onSessionChanged(session: AgentSession): void {
     this.#waiting.delete(session);
-    if (this.#sessions.get(session.host) !== session) return; // Another speaks for the host, or nobody yet.
+    if (this.#sessions.get(session.host) !== session) return; // It is not the host's active session.
     const isConnected = session.state !== "closed";
     if (!isConnected) {
       this.#sessions.delete(session.host);

@@ -1,4 +1,4 @@
-// Both ends of member deltas: the server's feeds, the agent's parser and its list.
+// Tests both ends of member list deltas: the server's feeds, and the agent's parser and list.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -133,7 +133,7 @@ test("a current agent gets nothing after its own restart and the server's, and n
   rmSync(stateDir, { recursive: true });
 });
 
-test("new keys travel without members", () => {
+test("new keys are sent without the member list", () => {
   const server = serverWith(hostsUpTo(50));
   const agent = new Agent().connect(server);
   server.pool.setKeys([keyOf(2), keyOf(1)]);
@@ -142,7 +142,7 @@ test("new keys travel without members", () => {
   expect(agent.entries).toHaveLength(51);
 });
 
-test("a delta for another list changes nothing, and makes the agent ask for a whole one", () => {
+test("a delta for another list changes nothing, and makes the agent request a whole list", () => {
   const agent = new Agent().connect(serverWith(hostsUpTo(3)));
   expect(agent.list.apply({ from: "other", to: "b", put: [], remove: ["vm-1"] }).ok).toBe(false);
   expect([agent.entries?.length, agent.list.tags]).toEqual([4, undefined]);
@@ -163,7 +163,7 @@ test("malformed changes are rejected", () => {
     expect(parseServerMessage(JSON.stringify({ ...good, ...bad })).ok).toBe(false);
 });
 
-test("older agents get whole lists at a bounded pace, and end with the newest", () => {
+test("older agents get whole lists at a bounded rate, and end with the newest", () => {
   const server = serverWith(hostsUpTo(200));
   const agents = Array.from({ length: 160 }, () => ({
     feed: server.pool.feedFor("vm-0", undefined, [SPEAKS_GOSSIP]),

@@ -1,4 +1,5 @@
-// Member lists, named by the hash of their content, and the differences between recent ones. All sessions share these values.
+// Gossip member lists, tagged by a hash of their content, and the deltas between recent ones. All
+// sessions share these values.
 import { createHash } from "node:crypto";
 import { GOSSIP_MEMBERS_MAX, type MemberChange } from "../../agent/api/session/gossip.ts";
 import type { HostRecord } from "../store/store.ts";
@@ -7,16 +8,19 @@ export type ListedHost = Pick<HostRecord, "name" | "addresses" | "memberSinceMs"
 
 export interface MemberList {
   readonly tag: string;
-  /** As MemberChange.put, sorted. */
+  /** Sorted, in the format of MemberChange.put. */
   readonly entries: readonly string[];
 }
 
-/** The server takes one place. */
+/** One member is reserved for the server. */
 export const POOLED_HOSTS_MAX = GOSSIP_MEMBERS_MAX - 1;
-/** An agent with an older list gets a whole one. A list costs 8 bytes a member, because lists share their strings. */
+/**
+ * An agent with an older list gets a full one. A cached list costs 8 bytes per member, because
+ * lists share their strings.
+ */
 const LISTS_CACHED = 64;
 
-/** 96 bits. */
+/** A 96-bit content hash. */
 export const tagOf = (lines: readonly string[]): string =>
   createHash("sha256").update(lines.join("\n")).digest("base64url").slice(0, 16);
 
@@ -29,7 +33,10 @@ export class MemberLists {
   readonly #changes = new Map<string, MemberChange>();
   #strings = new Map<string, string>();
 
-  /** Of hosts that have an address. In a full pool the oldest hosts keep their places. */
+  /**
+   * Builds the list for hosts that have an address. If the pool is full, the oldest hosts are
+   * included.
+   */
   ofHosts(hosts: readonly ListedHost[]): MemberList {
     const pooled =
       hosts.length > POOLED_HOSTS_MAX ? hosts.toSorted(byAge).slice(0, POOLED_HOSTS_MAX) : hosts;
@@ -39,7 +46,7 @@ export class MemberLists {
     return this.of(entries.sort());
   }
 
-  /** `entries`: sorted. */
+  /** Tags and caches a list. `entries` must be sorted. */
   of(entries: readonly string[]): MemberList {
     const list = { tag: tagOf(entries), entries };
     this.#lists.delete(list.tag);

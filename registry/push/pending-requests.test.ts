@@ -1,8 +1,9 @@
+// Tests the tracking of the server's pending requests to an agent.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { PendingRequests } from "./pending-requests.ts";
 
-test("a late answer counts as asked for, and a repeated one does not", async () => {
+test("a late reply counts as solicited, and a repeated one does not", async () => {
   const clock = new VirtualClock();
   const requests = new PendingRequests<string>(clock);
   const pending = requests.request(() => undefined);

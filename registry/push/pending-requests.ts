@@ -1,16 +1,19 @@
-// The open questions of one kind to one agent. A late answer, or an answer to no question, is dropped.
+// Tracks the pending requests of one kind to one agent, and matches replies to them. A late or
+// unsolicited reply is dropped.
 import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 
-/** The agent itself gives its threads a second. */
+/** The agent itself waits one second for its threads. */
 const REPLY_TIMEOUT_MS = 3_000;
-/** Questions to one agent at once. */
+/** Limit on concurrent requests to one agent. */
 const REQUESTS_MAX = 16;
-/** Answers that an agent may owe. An agent that was frozen sends them all at once. */
+/**
+ * Limit on the outstanding replies that are counted. An agent that was hung sends them all at once.
+ */
 const OWED_MAX = 256;
 
-/** The error says why there is no answer, and what to do. */
+/** The error states why there is no result, with a hint. */
 export type DecisionFound = Result<DecisionResponse, string>;
 
 interface Reply<T> {
@@ -27,14 +30,17 @@ export class PendingRequests<T> {
   >();
   #lastRequestId = 0;
   #owed = 0;
-  /** Answers that were asked for, also late ones. */
+  /** The number of solicited replies, including late ones. */
   replyCount = 0;
 
   constructor(timers: Timers) {
     this.#timers = timers;
   }
 
-  /** `send` sends the question, numbered `turn`. */
+  /**
+   * Sends a request through `send`, with a new request id. Resolves with the reply, or with an
+   * error on timeout or overload.
+   */
   request(send: (requestId: number) => void): Promise<Result<T, string>> {
     if (this.#open.size >= REQUESTS_MAX)
       return Promise.resolve(err("its agent is being asked too much at once: ask again"));
@@ -58,7 +64,7 @@ export class PendingRequests<T> {
     this.#settle(turn, answer === undefined ? err(why) : ok(answer));
   }
 
-  /** The session is over. */
+  /** Fails all pending requests when the session ends. */
   end(): void {
     for (const requestId of [...this.#open.keys()])
       this.#settle(requestId, err("its agent's session ended meanwhile: ask again"));

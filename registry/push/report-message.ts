@@ -1,4 +1,5 @@
-// The form of an agent's report about itself. Unknown fields are dropped, because the agent may be newer than the server.
+// Schema of an agent's status report. Unknown fields are dropped, because the agent may be newer
+// than the server.
 import * as z from "zod";
 import {
   REPORT_CERTIFICATES_MAX,
@@ -6,7 +7,7 @@ import {
   REPORT_TEXT_CHARS_MAX,
 } from "../../agent/api/session/host-report.ts";
 
-/** Also keeps a time within the range of a Date. */
+/** The bound also keeps a time within the range of a Date. */
 const amount = z.number().min(0).max(1e15);
 const word = z.string().max(64);
 const text = z.string().max(REPORT_TEXT_CHARS_MAX);

@@ -1,9 +1,10 @@
-// The form of a host's word on rollouts: every text, list and number bounded, nothing unknown.
+// Schema of an agent's Rollout report. Every string, list and number is bounded, and unknown fields
+// are rejected.
 import * as z from "zod";
 import { ROLLOUTS_PER_REPORT_MAX } from "../../agent/api/ironmesh/rollout-status.ts";
 import { GROUP_SIZE } from "../../agent/policy/canary-analysis.ts";
 
-/** Counters of agents have 32 bits. */
+/** Agents' counters have 32 bits. */
 const group = z
   .array(
     z
@@ -36,5 +37,5 @@ const sum = z.object({
   before: group,
   now: group,
 });
-/** Between servers, sealed. */
+/** The sealed message that servers exchange. */
 export const serverNote = z.object({ server: z.string(), rollouts: z.array(sum) });

@@ -1,4 +1,5 @@
-// The form of an agent's answer to an upgrade order. Unknown fields are dropped, because the agent on trial may be newer than the server.
+// Schema of an agent's reply to an upgrade order. Unknown fields are dropped, because a canary
+// agent may be newer than the server.
 import * as z from "zod";
 import { isBuildName, UPGRADE_TEXT_CHARS_MAX } from "../../agent/api/session/upgrades.ts";
 

@@ -1,5 +1,6 @@
-// What one agent holds, and the messages that bring it to a version: a delta, or units and a flat manifest for an older agent.
-// The base is the version that the agent acknowledged last, or else the list of its hello. A refused version is never a base.
+// Builds the messages that bring one agent to a config version: a delta, or units and a flat
+// manifest for an older agent. The base is the version that the agent last acknowledged, or else
+// the list in its hello. A rejected version is never a base.
 import { SPEAKS_CHUNKS, SPEAKS_DELTAS } from "../../agent/api/session/deltas.ts";
 import type { ServerMessage } from "../../agent/api/session/session.ts";
 import type { Clock } from "../../agent/base/clock.ts";
@@ -9,7 +10,7 @@ import { batches, unitBatches } from "../model/unit-packs.ts";
 import type { Position } from "../store/store.ts";
 import type { BatchSigner, ManifestSigner } from "./batch-signer.ts";
 
-/** Of the packs in one message. A slow agent holds one message in the server's memory. */
+/** Limit on the packs in one message. A slow agent pins one message in the server's memory. */
 const PACKS_CHARS_MAX = 65_536;
 
 export interface FeedDeps {
@@ -19,14 +20,14 @@ export interface FeedDeps {
 }
 
 export interface Transfer {
-  /** New units. */
+  /** Messages with new units, sent first. */
   readonly ahead: readonly ServerMessage[];
-  /** The message that the agent answers. */
+  /** The message that the agent acknowledges. */
   readonly last: ServerMessage;
 }
 
 export class VersionFeed {
-  /** The agent reads no deltas, so each version costs the whole list of hashes. */
+  /** The agent does not support deltas, so each version costs the whole list of hashes. */
   readonly isFlat: boolean;
   readonly #host: string;
   readonly #deps: FeedDeps;
@@ -51,12 +52,14 @@ export class VersionFeed {
     return this.isFlat ? view.editFromHashes(base) : view.editFromChunks(base);
   }
 
-  /** The agent holds this list now. */
+  /** Makes this list the base for later deltas. */
   settle(view: HostView): void {
     this.#base = view;
   }
 
-  /** `edit`: of editTo(view). Rejects if signing fails. */
+  /**
+   * Builds and signs the messages. `edit` is the result of editTo(view). Rejects if signing fails.
+   */
   transfer(position: Position, view: HostView, edit: Edit): Promise<Transfer> {
     return this.isFlat ? this.#flat(position, view, edit) : this.#delta(position, view, edit);
   }

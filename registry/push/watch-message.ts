@@ -1,4 +1,4 @@
-// An agent's answer to a watch (agent/api/session/watches.ts), bounded at the door.
+// Schema of an agent's reply to a tap (agent/api/session/watches.ts), with size limits.
 import * as z from "zod";
 import { WATCH_CHARS_MAX, WATCH_RATE_MAX } from "../../agent/api/session/watches.ts";
 import { type AccessRecord, LINE_BYTES_MAX } from "../../agent/base/format/logged-call.ts";

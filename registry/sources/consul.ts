@@ -1,4 +1,5 @@
-// Consul's catalog as a source. catalog/consul-discovery.ts decides what to believe of it, and retries by itself.
+// Discovery source for Consul's catalog. catalog/consul-discovery.ts validates the data and handles
+// retries.
 import { discoverServices } from "../catalog/consul-discovery.ts";
 import { ConsulCatalogApi } from "../consul/catalog-api.ts";
 import { type ConsulAccess, openConsulClient } from "../store/open-consul.ts";

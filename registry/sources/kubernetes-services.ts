@@ -1,5 +1,6 @@
-// Kubernetes' Services and EndpointSlices in the mesh's terms. Pure. A Service has the ports that callers use; its slices have the
-// addresses and target ports, joined by the port's name. https://kubernetes.io/docs/concepts/services-networking/endpoint-slices/
+// Converts Kubernetes Services and EndpointSlices to discovered services. Pure. A Service has the
+// ports that clients use; its slices have the addresses and target ports, joined by port name. See
+// https://kubernetes.io/docs/concepts/services-networking/endpoint-slices/
 import * as z from "zod";
 import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { Part } from "./source.ts";
@@ -7,7 +8,7 @@ import { describePort, validLabels } from "./task-services.ts";
 
 const SERVICE_OF_SLICE = "kubernetes.io/service-name";
 const ZONE = "topology.kubernetes.io/zone";
-/** Standard values of `appProtocol`. Others are read as the mesh's own words. */
+/** Standard values of `appProtocol`. Other values are read as the mesh's protocol names. */
 const APP_PROTOCOLS = new Map([
   ["kubernetes.io/h2c", "HTTP2"],
   ["kubernetes.io/ws", "HTTP"],
@@ -61,7 +62,9 @@ export const endpointSlice = z.object({
 export type KubernetesService = z.infer<typeof kubernetesService>;
 export type EndpointSlice = z.infer<typeof endpointSlice>;
 
-/** `into`: the mesh's namespace for all services; undefined: each keeps its own. */
+/**
+ * `into` is the mesh namespace for all services. Undefined: each retains its Kubernetes namespace.
+ */
 export function partOfCluster(
   services: readonly KubernetesService[],
   slices: readonly EndpointSlice[],
@@ -115,7 +118,10 @@ function serviceOf(
   };
 }
 
-/** The ready ones. Without any, those that still serve while they terminate, as kube-proxy does. An absent `ready` means true. */
+/**
+ * The ready endpoints. If there are none, the terminating ones that still serve, as in kube-proxy.
+ * An absent `ready` means true.
+ */
 function endpointsOf(
   { port: servicePort, name, protocol }: KubernetesService["spec"]["ports"][number],
   slices: readonly EndpointSlice[],

@@ -1,4 +1,5 @@
-// What a real API server does only by chance. test/e2e/platforms/kubernetes.test.ts follows a real one.
+// Tests the Kubernetes source in cases that a real API server produces only by chance.
+// test/e2e/platforms/kubernetes.test.ts uses a real one.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -44,7 +45,7 @@ test("each slice has its own target port, and a dual-stack pod counts once", () 
   ]);
 });
 
-test("terminating pods get calls only while no pod is ready", () => {
+test("terminating pods get traffic only while no pod is ready", () => {
   const others = [
     pod("10.1.0.2", { ready: false, serving: true }),
     pod("10.1.0.3", { ready: false }),
@@ -62,7 +63,7 @@ test("the API server's own Service, ExternalNames and SCTP are left out", () => 
   expect([part.services, part.notes.length]).toEqual([[], 2]);
 });
 
-test("a watch resumes from its bookmark, and an expired one lists all pages anew", async () => {
+test("a watch resumes from its bookmark, and an expired watch lists all pages again", async () => {
   const requests: string[] = [];
   const line = (type: string, object: object) => `${JSON.stringify({ type, object })}\n`;
   const page = (items: object[], resourceVersion: string, next = "") =>

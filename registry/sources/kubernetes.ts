@@ -1,4 +1,5 @@
-// Follows Services and EndpointSlices with a service account's token: a list, then a watch from its resourceVersion. It only reads.
+// Discovery source for Kubernetes. Lists Services and EndpointSlices with a service account's
+// token, then watches from the list's resourceVersion. Read-only. See
 // https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes
 import * as z from "zod";
 import { endpointSlice, kubernetesService, partOfCluster } from "./kubernetes-services.ts";
@@ -50,7 +51,8 @@ export function kubernetesSource(config: Config, deps: SourceDeps): Source {
       const follow = <T>(api: string, plural: string, schema: z.ZodType<T>): Collection<T>[] =>
         config.namespaces.map((namespace) => {
           const url = new URL(`${api}/namespaces/${namespace}/${plural}`, config.address);
-          // Slices that Kubernetes makes have their Service's labels, but hand-written ones do not.
+          // Filter only Services: generated slices have their Service's labels, but hand-written
+          // ones do not.
           if (plural === "services" && config.labelSelector !== undefined)
             url.searchParams.set("labelSelector", config.labelSelector);
           return new Collection({ url, schema }, { client, signal, timers: deps.timers });
@@ -100,7 +102,7 @@ class Collection<T> {
     );
   }
 
-  /** Replaces all objects, once the last page has come. */
+  /** Replaces all objects once the last page has arrived. */
   async list(): Promise<void> {
     const { client, signal } = this.#deps;
     const objects = new Map<string, T | undefined>();

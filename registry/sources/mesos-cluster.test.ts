@@ -1,3 +1,4 @@
+// Tests how events of the Mesos operator API become services and tasks.
 import { expect, test } from "bun:test";
 import {
   containerOf,
@@ -41,7 +42,7 @@ const routes = ({ services }: Part): string[] =>
   );
 
 if (PROTOBUF !== undefined)
-  test("Mesos' protobuf files refuse what a master cannot send", () => {
+  test("Mesos' protobuf definitions reject test events that a master cannot send", () => {
     const { name: _, ...nameless } = taskOf(API);
     const task = { ...nameless, slave_id: { value: "a" }, state: "RUNNING" };
     const send = () => wire("Event", { type: "TASK_ADDED", task_added: { task } });
@@ -118,7 +119,7 @@ test("a host port belongs to the agent's address, and a container port to the co
   ]);
 });
 
-test("a task cannot claim a port that it was not allocated, or a cgroup that is no container's", () => {
+test("a task cannot claim a port that it was not allocated, or a cgroup that belongs to no container", () => {
   const liar = {
     ...API,
     ports: [{ number: 5432 }],
@@ -135,7 +136,7 @@ test("the tasks of a pod have the cgroup of their executor, and a later status d
   expect(part().tasks[0]?.cgroups).toEqual([`mesos/${containerOf("pod")}`]);
 });
 
-test("a task gets calls while it runs and is healthy, and keeps its container while it is killed", () => {
+test("a task gets traffic while it runs and is healthy, and keeps its container while it is being killed", () => {
   const checked = { ...API, hasCheck: true };
   const { cluster, receive, part } = subscribe([]);
   const seen = () =>
@@ -156,11 +157,11 @@ test("a task gets calls while it runs and is healthy, and keeps its container wh
   receive(EVENTS.taskUpdated({ ...checked, state: "TASK_KILLING" }));
   expect(seen()).toBe("0 1");
   receive(EVENTS.taskUpdated({ ...checked, state: "TASK_KILLED" }));
-  cluster.applyPoll([taskOf({ ...checked, healthy: true })]); // an answer that is older than the stream
+  cluster.applyPoll([taskOf({ ...checked, healthy: true })]); // A poll response that is older than the event stream.
   expect(seen()).toBe("0 ");
 });
 
-test("an unreachable task is withdrawn and may return; an update of an unknown task asks for a snapshot", () => {
+test("an unreachable task is withdrawn and may return; an update of an unknown task requests a snapshot", () => {
   const { cluster, receive, part } = subscribe([API]);
   receive(EVENTS.taskUpdated({ ...API, state: "TASK_UNREACHABLE" }));
   expect([routes(part()), cluster.needsSnapshot]).toEqual([[], false]);
@@ -196,7 +197,7 @@ test("a service without tasks keeps its name for ten minutes, also against anoth
   expect(part(empty, 5 + KEEP_EMPTY_MS).services).toEqual([]);
 });
 
-test("a source can be limited to frameworks, and one odd task leaves the others alone", () => {
+test("a source can be limited to frameworks, and one malformed task does not affect the others", () => {
   const spark = { ...API, principal: "spark", name: "batch" };
   const { cluster, part } = subscribe([API, spark], { principals: ["marathon", "spark"] }, [
     "marathon",

@@ -1,4 +1,5 @@
-// A Mesos cluster as one subscription shows it: the SUBSCRIBED snapshot and the events after it. Pure.
+// Tracks a Mesos cluster's state from one subscription: the SUBSCRIBED snapshot and the events
+// after it. Pure.
 import { advertisableAddress } from "../catalog/addresses.ts";
 import {
   type MesosAgent,
@@ -13,7 +14,7 @@ import { type FoundTask, partOfTasks, storedTasks } from "./task-services.ts";
 
 /** A task in any other state has ended, or is unreachable; the master announces an unreachable task anew when it returns. */
 const ALIVE = ["TASK_STAGING", "TASK_STARTING", "TASK_RUNNING", "TASK_KILLING"];
-/** Tasks, agents and frameworks together. */
+/** Limit on tasks, agents and frameworks together. */
 const ENTRIES_MAX = 500_000;
 
 export interface ClusterConfig {
@@ -30,10 +31,13 @@ export class MesosCluster {
   readonly #agents = new Map<string, string>();
   /** Principals by framework id. */
   readonly #frameworks = new Map<string, string | undefined>();
-  /** Agents that a new leader knows of and that have not registered with it yet. It does not list their tasks. */
+  /**
+   * Mesos agents that a new leader has recovered but that have not re-registered yet. The leader
+   * does not list their tasks.
+   */
   readonly #recovered = new Set<string>();
   #unreadable = 0;
-  /** The master reported on a task that the subscription does not have. */
+  /** The master sent an update for a task that this subscription does not have. */
   #isBehind = false;
 
   constructor(config: ClusterConfig) {
@@ -56,7 +60,7 @@ export class MesosCluster {
     );
   }
 
-  /** Throws when the master sends more than the server keeps in memory. */
+  /** Applies an event. Throws if the cluster exceeds ENTRIES_MAX. */
   apply(event: MesosEvent): void {
     if (event.subscribed !== undefined) this.#load(event.subscribed.get_state);
     if (event.agent_added !== undefined) this.#addAgent(event.agent_added.agent);
@@ -71,7 +75,10 @@ export class MesosCluster {
       throw new Error(`the master reports more than ${ENTRIES_MAX} tasks, agents and frameworks`);
   }
 
-  /** The answer to GET_TASKS may be older than the stream, so it adds no task and changes no state. */
+  /**
+   * Applies a GET_TASKS response. It may be older than the stream, so it adds no task and changes
+   * no state.
+   */
   applyPoll(tasks: readonly unknown[]): void {
     for (const value of tasks) {
       const info = mesosTask.safeParse(value).data;
@@ -81,12 +88,12 @@ export class MesosCluster {
     }
   }
 
-  /** `nowMs`: wall time. */
+  /** Computes this source's services and tasks. `nowMs` is wall-clock time. */
   part(stored: Part, nowMs: number): Part {
     const { namespace, cgroupRoot, principals } = this.#config;
     const found: FoundTask[] = [];
     const notes = this.#unreadable === 0 ? [] : [`${this.#unreadable} tasks could not be parsed`];
-    /** Tasks that came before their agent or framework. */
+    /** Tasks that arrived before their agent or framework. */
     const early = new Set<string>();
     for (const [id, tracked] of this.#tasks) {
       const { agent_id: agent, framework_id: framework } = tracked.info;
@@ -158,7 +165,8 @@ const idOf = (info: MesosTask): string => mesosTaskId(info.framework_id.value, i
 
 function applyStatus(tracked: TrackedTask, { healthy, container_status }: MesosStatus): void {
   tracked.isHealthy = healthy ?? tracked.isHealthy;
-  // The first container id stays: an executor must not move its identity to another container later.
+  // The first container id is retained, so that an executor cannot move its identity to another
+  // container later.
   const first = tracked.container?.container_id;
   if (container_status === undefined) return;
   const hasNetworks = container_status.network_infos.length > 0;

@@ -1,5 +1,6 @@
-// The fields that we read of Mesos' operator API v1, in its JSON form (include/mesos/v1/mesos.proto and master/master.proto). Unknown
-// fields are ignored, and Mesos omits empty lists.
+// Schemas for the fields that we read from the JSON of Mesos' operator API v1
+// (include/mesos/v1/mesos.proto and master/master.proto). Unknown fields are ignored, and Mesos
+// omits empty lists.
 import * as z from "zod";
 
 const id = z.object({ value: z.string().max(512) });
@@ -83,7 +84,7 @@ const agent = z.object({
   pid: z.string().optional(),
 });
 const framework = z.object({ framework_info: z.object({ id, principal: z.string().optional() }) });
-/** Each is parsed by itself, so that one odd task does not reject the others. */
+/** Each task is parsed separately, so that one malformed task does not reject the others. */
 const tasks = z.object({ tasks: listOf(z.unknown()) });
 
 export const mesosEvent = z.object({

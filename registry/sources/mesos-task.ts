@@ -1,5 +1,6 @@
-// One Mesos task in the mesh's terms: its ports, labels, readiness and container. Pure. Marathon's conventions count: its app labels
-// are the task's labels, and its port labels `network-scope`, `network-name` and `VIP_n` are on the discovery ports.
+// Converts one Mesos task to a discovered task: its ports, labels, readiness and container. Pure.
+// Follows Marathon's conventions: app labels are the task's labels, and the port labels
+// `network-scope`, `network-name` and `VIP_n` are on the discovery ports.
 import { isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
 import type { ContainerId, MesosLabels, MesosStatus, MesosTask } from "./mesos-messages.ts";
 import type { Task } from "./source.ts";
@@ -16,7 +17,9 @@ import {
   validLabels,
 } from "./task-services.ts";
 
-/** A task with what its statuses said last. A status without a field does not erase the field. */
+/**
+ * A task with the latest values from its statuses. A status that lacks a field does not erase it.
+ */
 export interface TrackedTask {
   readonly info: MesosTask;
   state: string;
@@ -25,7 +28,7 @@ export interface TrackedTask {
 }
 
 export interface TaskContext {
-  /** Of its Mesos agent. */
+  /** The address of the task's Mesos agent. */
   readonly address: string;
   readonly principal: string | undefined;
   readonly namespace: string;
@@ -83,7 +86,7 @@ interface MesosPort extends TaskPort {
 const allocatedRanges = ({ resources }: MesosTask) =>
   resources.flatMap(({ name, ranges }) => (name === "ports" ? (ranges?.range ?? []) : []));
 
-/** Those of the discovery info, else the allocated ones. */
+/** The ports of the discovery info, or else the allocated ones. */
 function listedPorts(info: MesosTask) {
   const listed = info.discovery?.ports?.ports ?? [];
   const allocated = allocatedRanges(info).flatMap(({ begin, end }) =>
@@ -133,7 +136,10 @@ function addressIn(container: TrackedTask["container"], network: string | undefi
   return found?.ip_addresses[0]?.ip_address;
 }
 
-/** A framework can write any number into its discovery info, but the master checks `resources`. */
+/**
+ * Only allocated ports count. A framework can write any number into its discovery info, but the
+ * master checks `resources`.
+ */
 function hostPortsOf(info: MesosTask, ports: readonly MesosPort[]): Task["ports"] {
   const ranges = allocatedRanges(info);
   const allocated = ports.filter(
@@ -143,15 +149,19 @@ function hostPortsOf(info: MesosTask, ports: readonly MesosPort[]): Task["ports"
   return [...new Map(allocated.map(({ name, port }) => [port, { name, port }])).values()];
 }
 
-/** The Mesos containerizer makes the cgroup ROOT/ID; the tasks of a pod lie below it. The Docker containerizer names its container
- *  `mesos-ID` (src/slave/containerizer/mesos/paths.cpp and docker.cpp). */
+/**
+ * The Mesos containerizer creates the cgroup ROOT/ID, with a pod's tasks below it. The Docker
+ * containerizer names its container `mesos-ID` (src/slave/containerizer/mesos/paths.cpp and
+ * docker.cpp).
+ */
 function processOf(
   { info, container }: TrackedTask,
   cgroupRoot: string,
 ): Pick<Task, "cgroups" | "container"> {
   let id: ContainerId | undefined = container?.container_id;
   while (id?.parent !== undefined) id = id.parent;
-  // Agents make UUIDs. An executor can report another id, such as `agent`, which is the cgroup of the Mesos agent itself.
+  // Mesos agents generate UUIDs. An executor could report another id, such as `agent`, which is the
+  // cgroup of the Mesos agent itself.
   if (id === undefined || !/^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$/.test(id.value))
     return { cgroups: [] };
   if (info.container?.type === "DOCKER") return { cgroups: [], container: `mesos-${id.value}` };

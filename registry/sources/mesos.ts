@@ -1,5 +1,6 @@
-// Follows the leading Mesos master by SUBSCRIBE of the operator API v1
-// (https://mesos.apache.org/documentation/latest/operator-http-api/). Each subscription begins with a complete snapshot.
+// Discovery source for Mesos. Subscribes to the leading master with SUBSCRIBE of the operator API
+// v1 (https://mesos.apache.org/documentation/latest/operator-http-api/). Each subscription starts
+// with a complete snapshot.
 import { durationMs } from "../../agent/api/schema/duration.ts";
 import { MesosCluster } from "./mesos-cluster.ts";
 import { mesosEvent, tasksResponse } from "./mesos-messages.ts";
@@ -15,7 +16,7 @@ import { readRecords } from "./records.ts";
 import { pause, type Sink, type Source, type SourceDeps, SourceFailure } from "./source.ts";
 import type { MesosConfig } from "./sources-file.ts";
 
-/** Masters point at each other during an election. */
+/** Masters redirect to each other during an election. */
 const REDIRECTS_MAX = 3;
 const HEARTBEAT_DEFAULT_SECONDS = 15;
 const HEARTBEATS_MISSED_MAX = 3;
@@ -92,7 +93,7 @@ export class MesosSource implements Source {
     }
   }
 
-  /** Tries the masters in turn. Rejects with the most telling failure. */
+  /** Tries the masters in order. Rejects with the most informative failure. */
   async #subscribe(call: Call): Promise<{ url: URL; response: PlatformResponse }> {
     const failures: unknown[] = [];
     for (const address of this.#config.addresses) {
@@ -105,7 +106,10 @@ export class MesosSource implements Source {
     throw failures.find((one) => one instanceof SourceFailure && one.status !== 0) ?? failures[0];
   }
 
-  /** A follower answers 307 with `Location: //HOST:PORT/api/v1`. */
+  /**
+   * Follows redirects to the leader. A follower responds with 307 and `Location:
+   * //HOST:PORT/api/v1`.
+   */
   async #openAtLeader(first: URL, call: Call): Promise<{ url: URL; response: PlatformResponse }> {
     const { addresses, credentialFile } = this.#config;
     let url = first;

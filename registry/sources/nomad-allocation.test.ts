@@ -1,4 +1,5 @@
-// What the real Nomad of test/e2e/ cannot show: later versions, and the states between.
+// Tests Nomad allocations in cases that the real Nomad of test/e2e/ cannot produce: later versions
+// and intermediate states.
 import { expect, test } from "bun:test";
 import { allocationDetail, allocationStubs, foundAllocation } from "./nomad-allocation.ts";
 
@@ -42,7 +43,7 @@ test("an allocation has the cgroups of Nomad before and since 1.7, and its job's
   });
 });
 
-test("a Docker task is known by its container's name", () => {
+test("a Docker task is identified by its container's name", () => {
   const Tasks = [
     { Name: "logs", Driver: "docker" },
     { Name: "t", Driver: "docker", Config: { ports: ["http"] } },
@@ -50,7 +51,7 @@ test("a Docker task is known by its container's name", () => {
   expect(found({}, { Tasks }).task).toMatchObject({ cgroups: [], container: `t-${ID}` });
 });
 
-test("every task of an allocation has a place, whatever its driver and network", () => {
+test("every task of an allocation is located by cgroup or container, for any driver and network", () => {
   const Tasks = [
     { Name: "migrate", Driver: "docker", Lifecycle: {} },
     { Name: "t", Driver: "docker" },
@@ -68,7 +69,7 @@ test("every task of an allocation has a place, whatever its driver and network",
   expect(found({}, { Networks }).task.moreSelectors?.networkNamespace).toBe(ID);
 });
 
-test("an allocation that stops, restarts or is disconnected gets no calls, and checks outweigh a deployment's verdict", () => {
+test("a stopping, restarting or disconnected allocation is not ready, and checks override the deployment's health", () => {
   const failed = { DeploymentStatus: { Healthy: false } };
   const stubs = [
     { DesiredStatus: "stop" },
@@ -82,7 +83,7 @@ test("an allocation that stops, restarts or is disconnected gets no calls, and c
   ).toEqual([true, true, false]);
 });
 
-test("a service is at the port that its task maps to, and one without a host port is named", () => {
+test("a service uses its task's mapped port, and one without a host port gets a note", () => {
   const Services = [
     { Name: ["api-$", "{NOMAD_GROUP_NAME}"].join(""), PortLabel: "http" },
     { Name: "inner", PortLabel: "9090" },

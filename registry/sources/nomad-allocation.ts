@@ -1,5 +1,5 @@
-// The fields that we read of Nomad's HTTP API, and one allocation in the mesh's terms. Pure.
-// https://developer.hashicorp.com/nomad/api-docs/allocations
+// Schemas for the fields that we read from Nomad's HTTP API, and the conversion of one allocation
+// to a discovered task. Pure. See https://developer.hashicorp.com/nomad/api-docs/allocations
 import * as z from "zod";
 import type { TaskProcesses } from "../../agent/api/operator/discovered.ts";
 import { CGROUPS_MAX, isCgroupPath } from "../../agent/base/net/cgroup-path.ts";
@@ -93,12 +93,12 @@ export type Detail = z.infer<typeof allocationDetail>;
 type Group = z.infer<typeof group>;
 
 export interface AllocationContext {
-  /** Of its node. */
+  /** The address of the allocation's node. */
   readonly address: string;
-  /** Undefined: Nomad's own. */
+  /** Undefined: use the Nomad namespace. */
   readonly namespace: string | undefined;
   readonly cgroupRoot: string;
-  /** The verdict of Nomad's own checks; undefined: it has none. */
+  /** The result of Nomad's own checks. Undefined: it has none. */
   readonly isHealthy: boolean | undefined;
 }
 
@@ -116,7 +116,7 @@ const servicesOf = (found: Group | undefined) => [
 export const hasChecks = (detail: Detail): boolean =>
   servicesOf(groupOf(detail)).some((one) => one.Provider === "nomad" && one.Checks.length > 0);
 
-/** `notes` gets a sentence for each service that is left out. */
+/** Converts an allocation. Appends a note to `notes` for each service that is skipped. */
 export function foundAllocation(
   stub: Stub,
   detail: Detail,
@@ -172,7 +172,10 @@ export function foundAllocation(
   return { task, offers };
 }
 
-/** An allocation that is to stop still runs for its `shutdown_delay`. A deployment's verdict is given once, so checks come first. */
+/**
+ * A stopping allocation still runs for its `shutdown_delay`. A deployment's health is set only
+ * once, so checks take precedence.
+ */
 function isReady(stub: Stub, found: Group | undefined, isHealthy: boolean | undefined): boolean {
   const states = new Map(stub.TaskStates);
   const isStarting = (found?.Tasks ?? []).some(
@@ -182,18 +185,22 @@ function isReady(stub: Stub, found: Group | undefined, isHealthy: boolean | unde
   return isRunning && !isStarting && (isHealthy ?? stub.DeploymentStatus?.Healthy !== false);
 }
 
-/** Where the allocation's tasks can run. The agent uses those places that exist. */
+/**
+ * The cgroups, containers and network namespace in which the allocation's tasks may run. The agent
+ * uses those that exist.
+ */
 function processOf(id: string, found: Group | undefined, cgroupRoot: string): TaskProcesses {
   const tasks = (found?.Tasks ?? []).filter(({ Name }) => !Name.includes("/"));
   const isOnHost = (found?.Networks[0]?.Mode || "host") === "host";
   const inContainers = tasks.filter(({ Driver }) => Driver === "docker" || Driver === "podman");
   const nameOf = ({ Name }: { readonly Name: string }): string => `${Name}-${id}`;
-  // Docker's driver keeps a group's own network in a pause container. The other drivers keep it in /run/netns.
+  // The Docker driver holds a group's network namespace in a pause container. The other drivers use
+  // /run/netns.
   const hasPause = !isOnHost && tasks.some(({ Driver }) => Driver === "docker");
   const containers = [...(hasPause ? [`nomad_init_${id}`] : []), ...inContainers.map(nameOf)]
     .filter(isContainerName)
     .slice(0, CGROUPS_MAX);
-  // Older agents take one container, and only if Docker gave it an address.
+  // Older agents support only one container, and only if Docker gave it an address.
   const bridged = inContainers.filter(
     (task) => isOnHost && task.Config?.network_mode !== "host" && !task.Lifecycle,
   );
@@ -204,7 +211,8 @@ function processOf(id: string, found: Group | undefined, cgroupRoot: string): Ta
       .flatMap(({ Name }) => patterns.map((one) => one.replace("*", () => `${id}.${Name}`)))
       .filter(isCgroupPath)
       .slice(0, CGROUPS_MAX);
-  // Nomad 1.7 added the partitions of version 2, and gave the cgroups of version 1 names. Before, these were random.
+  // Nomad 1.7 added the partitions under cgroup v2, and predictable names under cgroup v1. Before
+  // that, v1 names were random.
   const ofVersion2 = ["", "share.slice/", "reserve.slice/"].map(
     (part) => `${cgroupRoot}/${part}*.scope`,
   );

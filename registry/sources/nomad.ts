@@ -1,5 +1,7 @@
-// Follows Nomad's allocations by blocking queries, one for each namespace (https://developer.hashicorp.com/nomad/api-docs#blocking-queries).
-// It names each namespace, because `namespace=*` hides what a token may not read, where a named one answers 403.
+// Discovery source for Nomad. Watches allocations with one blocking query per namespace
+// (https://developer.hashicorp.com/nomad/api-docs#blocking-queries). Namespaces are named
+// explicitly, because `namespace=*` silently omits those that the token may not read, while a named
+// one returns 403.
 import * as z from "zod";
 import { durationMs } from "../../agent/api/schema/duration.ts";
 import {
@@ -27,7 +29,7 @@ import { partOfTasks } from "./task-services.ts";
 
 const QUERY_GAP_MS = 250;
 const WAIT_MS = 60_000;
-/** A node that does not answer must not delay the checks of the others for long. */
+/** An unresponsive node must not delay the other nodes' checks for long. */
 const CHECKS_SILENCE_MS = 3_000;
 /** `unknown`: its node is disconnected, and it may still run. */
 const ALIVE = ["pending", "running", "unknown"];
@@ -46,11 +48,11 @@ export class NomadSource implements Source {
   readonly #config: Config;
   readonly #deps: SourceDeps;
   readonly #client: PlatformClient;
-  /** Each attempt asks the next server. */
+  /** Each attempt uses the next server. */
   #attempts = 0;
   /** By namespace, then by id. It outlives an attempt, so that a reconnect does not fetch every job again. */
   readonly #allocations = new Map<string, ReadonlyMap<string, Allocation>>();
-  /** Verdicts of checks, by allocation. */
+  /** Check results, by allocation. */
   readonly #health = new Map<string, boolean>();
   /** Addresses by node id. */
   #nodes = new Map<string, string>();
@@ -84,7 +86,7 @@ export class NomadSource implements Source {
       for (let index = first; !signal.aborted; report()) {
         await pause(timers, QUERY_GAP_MS, signal);
         const next = await this.#list(server, namespace, index, signal);
-        index = next < index ? 0 : Math.max(next, 1); // a restored Nomad begins at a lower index
+        index = next < index ? 0 : Math.max(next, 1); // a restored Nomad starts at a lower index
       }
     });
     const checks = async (): Promise<void> => {
@@ -130,7 +132,10 @@ export class NomadSource implements Source {
     return Number(headers["x-nomad-index"]) || 0;
   }
 
-  /** Only an allocation's own node has the results. While it does not answer, the last verdict stays. True: a verdict changed. */
+  /**
+   * Polls the check results, which only an allocation's own node has. While it is unreachable, the
+   * last result stays. True: a result changed.
+   */
   async #readChecks(server: string, signal: AbortSignal): Promise<boolean> {
     let hasChanged = false;
     const checked = this.#all.filter(
@@ -169,7 +174,7 @@ export class NomadSource implements Source {
   }
 }
 
-/** Nomad collected the allocation between the list and this request. */
+/** Ignores a 404: Nomad garbage-collected the allocation between the list and this request. */
 function unlessGone(cause: unknown): undefined {
   if (cause instanceof SourceFailure && cause.status === 404) return undefined;
   throw cause;

@@ -1,4 +1,4 @@
-// Makes the sources that the server's options describe.
+// Creates the discovery sources that the server's options describe.
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { ConsulAccess } from "../store/open-consul.ts";
 import { consulSource } from "./consul.ts";
@@ -9,7 +9,7 @@ import type { Source, SourceDeps } from "./source.ts";
 import type { SourceConfig } from "./sources-file.ts";
 import { fileSource } from "./static-file.ts";
 
-/** Nothing is read or dialled before a source is followed. */
+/** No file is read and no connection is made until a source is started. */
 export const openSources = (
   configs: readonly SourceConfig[],
   registry: ConsulAccess | undefined,

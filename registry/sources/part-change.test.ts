@@ -1,3 +1,4 @@
+// Tests the quotas on the services, endpoints, tasks and virtual addresses of discovery sources.
 import { expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
@@ -21,7 +22,7 @@ test("a source with too many endpoints loses some of its largest services, and n
   expect(notes).toHaveLength(11);
 });
 
-test("sources together leave room for applies and for the registry's Consul", () => {
+test("sources share one service quota, which does not apply to the registry's Consul", () => {
   const discovered = times(ALL_SERVICES_MAX, (i) => ({
     ...service(`s${i}`, 0),
     source: `${i % 2}`,
@@ -48,7 +49,7 @@ test("a flood of tasks does not push out a task that has an identity", () => {
   expect([putTasks.length, putTasks.some(({ id }) => id === "b/api")]).toEqual([TASKS_MAX, true]);
 });
 
-test("a source that churns its names runs out of virtual addresses alone, and for a day", () => {
+test("a source that churns its names exhausts only its own virtual addresses, for a day", () => {
   const reserved = new Map<string, Reservation>();
   const admit = (source: string, names: readonly string[], nowMs = 0): number => {
     const allocations = [...reserved.values()];

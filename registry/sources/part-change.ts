@@ -1,5 +1,5 @@
-// From a source's report to a change of the store. Pure. All bounds on what a source may add are here, and a source changes only its
-// own part.
+// Diffs a source's report against its stored part, and returns the change for the store. Pure. All
+// limits on what a source may add are enforced here, and a source can change only its own part.
 import {
   type DiscoveredEndpoint,
   type DiscoveredService,
@@ -21,13 +21,19 @@ import type { DiscoveredChange, MeshState } from "../store/store.ts";
 import type { Part } from "./source.ts";
 
 export const SERVICES_MAX = 2_000;
-/** Of all sources except the registry's Consul. A service takes two of the mesh's 25,000 units, and applies need some too. */
+/**
+ * Limit for all sources except the registry's Consul. A service uses two of the mesh's 25,000
+ * config units, and applies need some too.
+ */
 export const ALL_SERVICES_MAX = 4_000;
 export const TASKS_MAX = 20_000;
-/** Of one source, and of all, except the registry's Consul. Each endpoint takes one of an agent's 209,000 blocks of counters. */
+/**
+ * Limits per source and for all sources, except the registry's Consul. Each endpoint uses one of an
+ * agent's 209,000 counter blocks.
+ */
 export const SOURCE_ENDPOINTS_MAX = 20_000;
 const ALL_ENDPOINTS_MAX = 60_000;
-/** Of one service. Its endpoints must fit into one unit of 1 MiB. */
+/** Limit per service, whose endpoints must fit into one config unit of 1 MiB. */
 export const ENDPOINTS_MAX = 2_000;
 const ENDPOINT_BYTES_MAX = 600_000;
 const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
@@ -37,7 +43,7 @@ type Stored = Pick<MeshState, "discovered" | "tasks" | "allocations" | "resource
 export interface PartChange {
   readonly change: DiscoveredChange;
   readonly notes: readonly string[];
-  /** Tasks that come, go or change. */
+  /** Tasks that are added, removed or changed. */
   readonly changedTasks: readonly DiscoveredTask[];
 }
 
@@ -73,7 +79,10 @@ export function changeOfPart(source: string, part: Part, state: Stored, nowMs: n
   return { change, notes, changedTasks: [...ofTasks.put, ...ofTasks.gone] };
 }
 
-/** Another framework's tasks must not push out those that have an identity: their ports would be open. */
+/**
+ * Orders selected tasks first. Another framework's tasks must not displace those with an identity,
+ * whose ports would then be unprotected.
+ */
 function selectedFirst(
   tasks: readonly DiscoveredTask[],
   { resources }: Stored,
@@ -91,7 +100,7 @@ function selectedFirst(
 const ofOtherSources = (source: string, { discovered }: Pick<Stored, "discovered">) =>
   discovered.filter((one) => one.source !== undefined && one.source !== source);
 
-/** Cuts the largest services of a source that has too many endpoints. */
+/** Truncates the largest services of a source that has too many endpoints. */
 function withinShare(
   source: string,
   services: readonly DiscoveredService[],
@@ -125,7 +134,10 @@ function difference<T>(before: readonly T[], now: readonly T[], keyOf: (row: T) 
 const fullName = ({ namespace = "default", name }: DiscoveredService): string =>
   `${namespace}/${name}`;
 
-/** The source that had a name first keeps it. Services that are stored already come before new ones. */
+/**
+ * Filters services by name ownership and quota. The source that had a name first retains it, and
+ * stored services take precedence over new ones.
+ */
 function admitted(
   source: string,
   found: readonly DiscoveredService[],
@@ -167,9 +179,11 @@ function admitted(
   });
 }
 
-/** How many more virtual addresses the source may take. Sources share half of all; the rest is for the services that operators declare.
- *  A source never holds more than remain free in that half, so its churn leaves room for the others (dynamic thresholds: Choudhury and
- *  Hahne, IEEE/ACM ToN 1998). */
+/**
+ * How many more virtual IPs the source may take. Sources share half of all; the rest is for
+ * declared services. A source never holds more than remain free in that half, so its churn leaves
+ * capacity for the others (dynamic thresholds: Choudhury and Hahne, IEEE/ACM ToN 1998).
+ */
 function addressesFor(source: string, reserved: Stored["allocations"]): number {
   const own = reserved.filter((one) => one.source === source).length;
   return Math.floor((VIRTUAL_ADDRESSES_MAX / 2 - reserved.length - own) / 2);
@@ -181,7 +195,7 @@ function refusalOf({ name, namespace = "default" }: DiscoveredService): string |
   return isReserved ? "its name is reserved" : undefined;
 }
 
-/** Endpoints in a fixed order, each once, and only those that other hosts can dial. */
+/** Sorts, deduplicates and limits the endpoints, and drops those that other hosts cannot dial. */
 function bounded(service: DiscoveredService, notes: string[]): DiscoveredService {
   const addNote = (what: string): void => void notes.push(`service ${fullName(service)}: ${what}`);
   const unique = new Map<string, DiscoveredEndpoint>();

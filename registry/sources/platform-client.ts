@@ -1,5 +1,5 @@
-// HTTP towards a platform: bounded answers, a limit on silence, and credentials that are read anew for each request, because
-// platforms rotate them. No error contains a credential.
+// HTTP client for discovery platforms, with a response size limit and an idle timeout. Credentials
+// are reread for each request, because platforms rotate them. No error contains a credential.
 import { statSync } from "node:fs";
 import { request as httpRequest, type IncomingMessage } from "node:http";
 import { request as httpsRequest } from "node:https";
@@ -8,7 +8,9 @@ import type { Timer, Timers } from "../../agent/base/clock.ts";
 import { SourceFailure } from "./source.ts";
 import { readBounded } from "./yaml-file.ts";
 
-/** Of one JSON value. The state of a Mesos master with many completed tasks can exceed 100 MB. */
+/**
+ * Limit on one JSON value. The state of a Mesos master with many completed tasks can exceed 100 MB.
+ */
 export const RESPONSE_BYTES_MAX = 268_435_456;
 export const SILENCE_DEFAULT_MS = 30_000;
 
@@ -16,9 +18,9 @@ export interface ClientConfig {
   readonly caFile?: string | undefined;
   readonly certFile?: string | undefined;
   readonly keyFile?: string | undefined;
-  /** Credentials. */
+  /** Returns the authentication headers. */
   headers(): Record<string, string>;
-  /** What the operator does after a 401 or 403. */
+  /** The hint for the operator after a 401 or 403. */
   readonly whenRefused: string;
 }
 
@@ -26,7 +28,7 @@ export interface Call {
   readonly signal: AbortSignal;
   /** Sent as JSON by POST; absent: GET. */
   readonly body?: unknown;
-  /** How long the platform may send nothing. Read anew after each chunk. */
+  /** Idle timeout. Evaluated again after each chunk. */
   silenceMs?(): number;
 }
 
@@ -47,7 +49,7 @@ export class PlatformClient {
     this.#timers = timers;
   }
 
-  /** Resolves with an answer of status 200 or 307. Rejects with a SourceFailure otherwise. */
+  /** Resolves with a response of status 200 or 307. Rejects with a SourceFailure otherwise. */
   async open(url: URL, call: Call): Promise<PlatformResponse> {
     const response = await this.#send(url, call);
     const { status } = response;
@@ -58,7 +60,7 @@ export class PlatformClient {
     throw new SourceFailure(`${url.origin}${url.pathname} answered ${status}`, next, status);
   }
 
-  /** The whole answer, checked against `schema`. */
+  /** Reads the whole response and validates it against `schema`. */
   async json<T>(url: URL, call: Call, schema: z.ZodType<T>) {
     const { headers, chunks } = await this.open(url, call);
     const pieces: Buffer[] = [];
@@ -120,7 +122,7 @@ export class PlatformClient {
       });
       request.once("response", (given) => {
         response = given;
-        given.on("error", () => undefined); // read() reports it; an unread answer needs no report
+        given.on("error", () => undefined); // read() reports it; an unread response needs no report
         resolve({
           status: given.statusCode ?? 0,
           headers: given.headers,
@@ -154,7 +156,10 @@ export const unexpected = (url: URL, why: string): SourceFailure =>
     "check that the address belongs to this kind of platform",
   );
 
-/** Throws a SourceFailure that names the field, and quotes nothing of the answer. */
+/**
+ * Parses and validates JSON. Throws a SourceFailure that names the field and quotes nothing from
+ * the response.
+ */
 export function parseResponse<T>(url: URL, bytes: Buffer, schema: z.ZodType<T>): T {
   let value: unknown;
   try {
@@ -177,7 +182,10 @@ function readPrivate(file: string): string {
   return text;
 }
 
-/** One line of printable ASCII from a file that is closed to other users. Throws a SourceFailure otherwise. */
+/**
+ * Reads one line of printable ASCII from a file that other users cannot access. Throws a
+ * SourceFailure otherwise.
+ */
 export function readCredential(file: string): string {
   const text = readPrivate(file).trim();
   if (/^[\x20-\x7e]{1,16384}$/.test(text)) return text;

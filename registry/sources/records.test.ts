@@ -1,3 +1,4 @@
+// Tests the readers of RecordIO streams and of newline-delimited streams.
 import { expect, test } from "bun:test";
 import { readLines, readRecords } from "./records.ts";
 
@@ -22,7 +23,7 @@ test.each([
   ["0".repeat(21), "not in RecordIO format"],
   ["101\n", "larger than 100 bytes"],
   ["5\nab", "ended inside"],
-])("the stream %j is refused", (text, reason) =>
+])("the stream %j is rejected", (text, reason) =>
   expect(textsOf(readRecords(chunksOf(text), 100))).rejects.toThrow(reason),
 );
 

@@ -1,4 +1,5 @@
-// Framing of event streams. Both readers take time linear in their input, and are independent of where HTTP cuts its chunks.
+// Splits event streams into records (RecordIO or lines). Both readers run in linear time and are
+// independent of HTTP chunk boundaries.
 import { RESPONSE_BYTES_MAX } from "./platform-client.ts";
 
 const NEWLINE = 10;
@@ -19,7 +20,7 @@ class RecordReader {
   readonly #bytesMax: number;
   #digits = "";
   #pieces: Buffer[] = [];
-  /** Bytes that the current record lacks; undefined: its length is being read. */
+  /** Bytes still missing from the current record. Undefined while its length is being read. */
   #lacking: number | undefined;
 
   constructor(bytesMax: number) {
@@ -44,7 +45,7 @@ class RecordReader {
     }
   }
 
-  /** Returns the bytes behind the length. */
+  /** Returns the bytes after the length. */
   #readLength(chunk: Buffer): Buffer {
     const end = chunk.indexOf(NEWLINE);
     this.#digits += chunk.toString("latin1", 0, end < 0 ? LENGTH_DIGITS_MAX + 1 : end);
@@ -57,7 +58,10 @@ class RecordReader {
   }
 }
 
-/** Kubernetes' watches: one event a line. An unfinished last line is dropped. Throws on a line above `bytesMax`. */
+/**
+ * Reads a Kubernetes watch stream: one event per line. An unfinished last line is dropped. Throws
+ * on a line above `bytesMax`.
+ */
 export async function* readLines(
   chunks: AsyncIterable<Buffer>,
   bytesMax: number,

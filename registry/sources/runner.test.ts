@@ -1,3 +1,5 @@
+// Tests how the source runner writes a discovery source's services and tasks to the store, also
+// during outages.
 import { expect, test } from "bun:test";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
@@ -82,7 +84,7 @@ test("a source changes only its own part, and the first source keeps a name unti
   expect(await stored()).toEqual(["k8s db 10.0.0.2", "k8s web 10.6.6.6"]);
 });
 
-test("odd names and addresses that other hosts cannot dial are left out, with a note", async () => {
+test("invalid names and addresses that other hosts cannot dial are omitted, with a note", async () => {
   const { follow, pass, stored } = world();
   const { report, runner } = follow("a");
   report({
@@ -98,7 +100,7 @@ test("odd names and addresses that other hosts cannot dial are left out, with a 
   expect(runner.status.notes).toHaveLength(4);
 });
 
-test("an outage changes nothing, and an empty answer after it counts only after ten minutes", async () => {
+test("an outage changes nothing, and an empty response after it is trusted only after ten minutes", async () => {
   const { follow, pass, stored } = world();
   const { report, fail, runner } = follow("a");
   report({ services: [web("10.0.0.1")] });
@@ -114,7 +116,7 @@ test("an outage changes nothing, and an empty answer after it counts only after 
   expect(await stored()).toEqual([]);
 });
 
-test("a burst of changes makes one version, and a failed write is repeated", async () => {
+test("a burst of changes makes one version, and a failed write is retried", async () => {
   const { follow, pass, stored, store, outage } = world();
   const { report, runner } = follow("a");
   outage.isOn = true;

@@ -1,5 +1,6 @@
-// Runs one source: restarts it when it fails, gathers its changes and stores them. The stored part changes only while the source has a
-// complete view, so an outage changes nothing for traffic.
+// Runs one discovery source: restarts it with backoff when it fails, and batches and stores its
+// changes. The stored part changes only while the source has a complete view, so an outage does not
+// affect traffic.
 //
 //   starting -> following <-> away
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
@@ -13,15 +14,20 @@ import type { DiscoveredChange, MeshState } from "../store/store.ts";
 import { changeOfPart, type PartChange, storedPart } from "./part-change.ts";
 import { type Part, pause, type Source, type SourceDeps } from "./source.ts";
 
-/** Between two writes of one source: each write makes a version for all agents. */
+/**
+ * Minimum interval between two writes of one source, because each creates a version for all agents.
+ */
 export const WRITE_GAP_MS = 250;
-/** Without news, the part is compared this often: another server may have overwritten it, or a name may have become free. */
+/**
+ * Resync interval without changes. Another server may have overwritten the part, or a name may have
+ * become free.
+ */
 export const COMPARE_EVERY_MS = 30_000;
 /** Tasks that no TaskWorkload selects are written at most this often. Batch frameworks start thousands. */
 export const UNSELECTED_GAP_MS = 10_000;
-/** After a failed or deferred write. */
+/** Retry delay after a failed or deferred write. */
 const WRITE_RETRY_MS = 1_000;
-/** How long an empty first answer is not believed. */
+/** How long an empty first result is distrusted. */
 export const DISTRUST_EMPTY_MS = 600_000;
 const RETRY = { baseMs: 250, maxMs: 10_000 };
 const NOTES_MAX = 20;
@@ -29,7 +35,10 @@ const TEXT_MAX = 400;
 
 export interface SourceRunnerDeps extends SourceDeps {
   state(): Promise<MeshState>;
-  /** `compute` may run several times; undefined: nothing is written. Rejects when the store is away. */
+  /**
+   * Commits a change. `compute` may run several times, and returns undefined to write nothing.
+   * Rejects if the store is unavailable.
+   */
   discover(
     source: string,
     compute: (state: MeshState) => DiscoveredChange | undefined,
@@ -47,7 +56,10 @@ export class SourceRunner {
   #notes: readonly string[] = [];
   /** Undefined: the source has no complete view. */
   #read: ((stored: Part) => Part) | undefined;
-  /** Until then an empty report is ignored; undefined: the source has shown since its start that it can see. */
+  /**
+   * An empty report is ignored until this time. Undefined: the source has returned data since it
+   * started.
+   */
   #distrustUntilMs: number | undefined;
   #isDirty = false;
   #isWriting = false;
@@ -95,7 +107,8 @@ export class SourceRunner {
       await this.source.run(sink, attempt.signal).catch(sink.unavailable);
       abort();
       this.#stop.signal.removeEventListener("abort", abort);
-      // A platform that fails right after each full listing is not asked for one four times a second.
+      // Reset the backoff only after a long run. Otherwise a platform that fails after each full
+      // listing would be listed four times a second.
       if (clock.nowMs() - startedMs > RETRY.maxMs) this.#backoff.reset();
       await pause(timers, this.#backoff.nextMs(), this.#stop.signal);
     }
@@ -174,7 +187,7 @@ export class SourceRunner {
     return planned;
   }
 
-  /** True if the change has no effect on traffic, and the last write was a moment ago. */
+  /** True if the change does not affect traffic and the last write was recent. */
   #canWait({ change, changedTasks }: PartChange, { resources }: MeshState): boolean {
     const hasServices = change.putDiscovered.length + change.removeDiscovered.length > 0;
     if (!hasServices && changedTasks.length === 0) return false;
@@ -192,7 +205,7 @@ export class SourceRunner {
   #markHealthy(): void {
     if (this.#health.state === "following") return;
     this.#health = { state: "following", sinceMs: this.#deps.clock.wallMs() };
-    this.#deps.log.info("following a source", { source: this.source.name });
+    this.#deps.log.info("source is in sync", { source: this.source.name });
   }
 
   #fail(cause: unknown): void {

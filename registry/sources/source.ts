@@ -1,32 +1,42 @@
-// The interface between the mesh and a platform. A source only reads its platform; the keeper (runner.ts) stores what it reports.
+// The interface of a discovery source, which connects the mesh to a platform. A source only reads
+// its platform; SourceRunner (runner.ts) stores its reports.
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import type { Clock, Random, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 
-/** A task, before the keeper writes its source's name on it. */
+/** A task before the runner adds its source's name. */
 export type Task = Omit<DiscoveredTask, "source">;
 
-/** Everything that one source knows. */
+/** All services and tasks of one source. */
 export interface Part {
   readonly services: readonly DiscoveredService[];
   readonly tasks: readonly Task[];
-  /** What the source left out, and why: one sentence each. */
+  /** One sentence for each item that the source skipped, with the reason. */
   readonly notes: readonly string[];
 }
 
 export interface Source {
   readonly name: string;
   readonly type: "consul" | "mesos" | "nomad" | "kubernetes" | "file";
-  /** The platform answers a reader without rights with an empty list, so an empty first answer is not believed at once. */
+  /**
+   * The platform returns an empty list to an unauthorized reader, so an empty first result is
+   * distrusted for a while.
+   */
   readonly hidesSilently?: true;
-  /** Reports to `sink` until `signal` aborts. Rejects when the platform is away; the keeper calls it again after a back-off. */
+  /**
+   * Reports to `sink` until `signal` aborts. Rejects if the platform is unavailable; the runner
+   * calls it again after a backoff.
+   */
   run(sink: Sink, signal: AbortSignal): Promise<void>;
 }
 
 export interface Sink {
-  /** The source has a complete view, which may have changed. The keeper calls `read` later, with the stored part, and may repeat the call. */
+  /**
+   * Signals a complete view that may have changed. The runner calls `read` later with the stored
+   * part, possibly several times.
+   */
   changed(read: (stored: Part) => Part): void;
-  /** For a source that retries by itself. The stored part stays. */
+  /** Reports a failure, for a source that retries by itself. The stored part is retained. */
   unavailable(cause: unknown): void;
   stored(): Promise<Part>;
 }
@@ -38,11 +48,11 @@ export interface SourceDeps {
   readonly log: Log;
 }
 
-/** A platform is away or refuses. The message contains no secret. */
+/** A platform is unavailable or denies access. The message contains no secret. */
 export class SourceFailure extends Error {
-  /** What the operator does next. */
+  /** A hint for the operator. */
   readonly next: string;
-  /** Of the HTTP answer; 0: there was none. */
+  /** The HTTP status, or 0 if there was no response. */
   readonly status: number;
 
   constructor(message: string, next: string, status = 0) {

@@ -1,5 +1,6 @@
-// The file behind `meshctl server --sources`: which platforms the server follows. It is a file and no resource, because it names
-// credentials on the server's disk and addresses that the server dials. docs/tasks/platforms.md describes the fields.
+// Schema of the `meshctl server --sources` file, which lists the discovery sources. It is a file
+// rather than a resource, because it names credentials on the server's disk and addresses that the
+// server dials. docs/tasks/platforms.md describes the fields.
 import * as z from "zod";
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import {

@@ -1,4 +1,5 @@
-// All sources of one server, and their state for `meshctl status`.
+// Starts and stops all discovery sources of one server, and reports their state for `meshctl
+// status`.
 import { REGISTRY_SOURCE, sourceOf } from "../../agent/api/operator/discovered.ts";
 import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
 import type { ConsulAccess } from "../store/open-consul.ts";
@@ -15,7 +16,10 @@ export class Sources {
     this.#deps = deps;
   }
 
-  /** Deletes the parts that `file` says to forget, and follows the others. `registry`: the Consul that holds the mesh's state. */
+  /**
+   * Deletes the parts listed under `forget`, and starts the other sources. `registry` is the Consul
+   * that stores the mesh's state.
+   */
   async start({ sources, forget = [] }: SourcesFile, registry?: ConsulAccess): Promise<void> {
     const { clock, discover, log } = this.#deps;
     const nothing = { services: [], tasks: [], notes: [] };
@@ -25,10 +29,14 @@ export class Sources {
         name,
         (state) => changeOfPart(name, nothing, state, clock.wallMs()).change,
       );
-      if (!done.ok) log.error("cannot forget a source", { source: name, cause: done.error.code });
+      if (!done.ok)
+        log.error("failed to delete the services of a forgotten source", {
+          source: name,
+          cause: done.error.code,
+        });
     }
     if (sources.length === 0 && registry === undefined) return;
-    // Most servers follow no platform, and do not load their clients.
+    // Loaded lazily, because most servers have no sources.
     const { openSources } = await import("./open-sources.ts");
     for (const source of openSources(sources, registry, this.#deps)) {
       const runner = new SourceRunner(source, this.#deps);
@@ -41,7 +49,10 @@ export class Sources {
     await Promise.all(this.#runners.map((runner) => runner.stop()));
   }
 
-  /** Sorted by name. A stored part that this server does not follow is listed too: another server may follow it. */
+  /**
+   * Sorted by name. Includes stored parts of sources that this server does not run, because another
+   * server may run them.
+   */
   statuses(state: MeshState): SourceStatus[] {
     const runners = new Map(this.#runners.map((runner) => [runner.source.name, runner]));
     const stored = [...state.discovered.map(sourceOf), ...(state.tasks ?? []).map((t) => t.source)];

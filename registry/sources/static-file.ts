@@ -1,5 +1,6 @@
-// Services from a file on the server, for inventories that another program writes. The file is polled, which also follows renames and
-// swapped links. A file that is missing, empty or invalid changes nothing; `services: []` removes all services.
+// Discovery source that reads services from a file on the server, for inventories that another
+// program writes. The file is polled, which also handles renames and swapped symlinks. A missing,
+// empty or invalid file changes nothing; `services: []` removes all services.
 import * as z from "zod";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import { isUdpPort, portProtocolName } from "../../agent/api/schema/port-protocol.ts";
@@ -16,7 +17,10 @@ import {
 import { pause, type Source, type SourceDeps } from "./source.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 
-/** A text counts once two reads this far apart agree: half of a YAML file is often valid too. */
+/**
+ * The content is used once two reads this far apart agree, because half of a YAML file is often
+ * valid too.
+ */
 export const READ_EVERY_MS = 500;
 
 const servicePort = fields({

@@ -1,5 +1,5 @@
-// From tasks to services, for Mesos and Nomad alike. Pure. A task's author chooses its names and labels, so they only lead to plaintext
-// endpoints under names that no resource declares.
+// Derives services from Mesos and Nomad tasks. Pure. A task's author chooses its names and labels,
+// so they yield only plaintext endpoints, under names that no resource declares.
 import type {
   DiscoveredEndpoint,
   DiscoveredPort,
@@ -7,11 +7,17 @@ import type {
 } from "../../agent/api/operator/discovered.ts";
 import type { Part, Task } from "./source.ts";
 
-/** A service without tasks keeps its name this long, so that a restart does not make clients cache NXDOMAIN. */
+/**
+ * A service without tasks is retained this long, so that a restart does not make clients cache
+ * NXDOMAIN.
+ */
 export const KEEP_EMPTY_MS = 600_000;
 export const PORTS_PER_TASK_MAX = 32;
 const LABELS_MAX = 32;
-/** Nomad's dynamic range, which contains Mesos' default one. Such a number differs from task to task. */
+/**
+ * Nomad's dynamic port range, which contains Mesos' default one. Such ports differ from task to
+ * task.
+ */
 const DYNAMIC = { first: 20_000, last: 32_000 };
 const DEFAULT_PORT = 80;
 const PROTOCOLS = ["HTTP", "HTTP2", "GRPC", "TCP", "TLS", "HTTPS"];
@@ -41,13 +47,16 @@ export interface TaskPort {
   readonly name: string;
   readonly address: string;
   readonly port: number;
-  /** The port that callers are to use, where a label or a port mapping gives one. */
+  /** The service port for clients, if a label or a port mapping specifies one. */
   readonly wanted: number | undefined;
   readonly protocol: string | undefined;
   readonly isUdp: boolean;
 }
 
-/** A DNS label: lower case, and a dash for every other character. `api.shop` becomes `api-shop`. */
+/**
+ * Converts to a DNS label: lower case, with dashes for other characters. `api.shop` becomes
+ * `api-shop`.
+ */
 export const serviceName = (text: string): string =>
   text
     .toLowerCase()
@@ -59,7 +68,10 @@ export const portOf = (text: string | undefined): number | undefined =>
 
 const LABEL_KEY = /^[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?$/i;
 
-/** Labels that selectors can name; the last of a repeated key wins. Keys with a slash and Istio's own are dropped: they steer the mesh. */
+/**
+ * The labels that selectors can use; the last of a repeated key wins. Keys with a slash and Istio's
+ * own are dropped, because they configure the mesh.
+ */
 export function validLabels(given: Iterable<readonly [string, string]>): Task["labels"] {
   const valid = [...new Map(given)].filter(
     ([key, value]) =>
@@ -68,7 +80,10 @@ export function validLabels(given: Iterable<readonly [string, string]>): Task["l
   return Object.fromEntries(valid.sort(([a], [b]) => (a < b ? -1 : 1)).slice(0, LABELS_MAX));
 }
 
-/** Callers use a port's wanted number, else its own number unless that is dynamic. Port 80 leads to the first TCP port too. */
+/**
+ * The service port is a port's `wanted` number, or else its own unless that is dynamic. Port 80
+ * also maps to the first TCP port.
+ */
 export function offersOf(
   { id, labels: all }: Task,
   ports: readonly TaskPort[],
@@ -78,7 +93,7 @@ export function offersOf(
     wanted ?? (port < DYNAMIC.first || port > DYNAMIC.last ? port : undefined);
   const tcp = ports.filter(({ isUdp }) => !isUdp);
   const first = tcp.some((one) => numberOf(one) === DEFAULT_PORT) ? undefined : tcp[0];
-  // Every host gets these, and labels of tasks may hold secrets.
+  // Only these two, because every host receives them and task labels may hold secrets.
   const labels = Object.fromEntries(
     Object.entries(all).filter(([key]) => key === "app" || key === "version"),
   );
@@ -96,7 +111,10 @@ export function offersOf(
   );
 }
 
-/** The mesh reads a protocol from a port's name, so a TCP port called `udp-x` is declared TCP. */
+/**
+ * The mesh infers a protocol from a port's name, so a TCP port called `udp-x` is explicitly
+ * declared TCP.
+ */
 export function describePort(
   port: number,
   { name: given, protocol = "", isUdp }: Pick<TaskPort, "name" | "protocol" | "isUdp">,
@@ -107,7 +125,7 @@ export function describePort(
   return { port, name, protocol: isUdp ? "UDP" : (declared ?? fallback) };
 }
 
-/** Stored tasks with their offers, for a source that cannot see them at present. */
+/** Rebuilds stored tasks with their offers, for a source that currently cannot see them. */
 export function storedTasks(stored: Part, isRetained: (task: Task) => boolean): FoundTask[] {
   const retained = new Map(
     stored.tasks.filter(isRetained).map((task) => [task.id, { task, offers: [] as Offer[] }]),
@@ -125,7 +143,10 @@ export function storedTasks(stored: Part, isRetained: (task: Task) => boolean): 
   return [...retained.values()];
 }
 
-/** The result does not depend on the order of `found`. `nowMs`: wall time. */
+/**
+ * Groups tasks into services. The result does not depend on the order of `found`. `nowMs` is
+ * wall-clock time.
+ */
 export function partOfTasks(
   found: readonly FoundTask[],
   stored: Part,
@@ -143,7 +164,8 @@ export function partOfTasks(
   const services = new Map<string, DiscoveredService>();
   for (const [key, all] of offered) {
     const { service: name, namespace, owner: first } = all[0] as Offer;
-    // The holder keeps the name while the service is stored, also through a restart of all its tasks.
+    // The owner retains the name while the service is stored, even through a restart of all its
+    // tasks.
     const owner = before.get(key)?.owner ?? first;
     const own = all.filter((offer) => offer.owner === owner);
     if (own.length < all.length)
@@ -162,7 +184,7 @@ export function partOfTasks(
   return { services: [...services.values()], tasks: sorted.map(({ task }) => task), notes };
 }
 
-/** Where tasks disagree on a port's protocol, as during a deployment, the first bytes decide. */
+/** If tasks disagree on a port's protocol, as during a deployment, protocol detection is used. */
 function portsOf(offers: readonly Offer[]): DiscoveredPort[] {
   const ports = new Map<string, DiscoveredPort>();
   for (const { port } of offers) {

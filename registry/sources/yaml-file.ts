@@ -1,4 +1,4 @@
-// Reads a YAML or JSON file against a schema, with errors that name the line.
+// Reads a YAML or JSON file and validates it against a schema, with errors that name the line.
 import { readFileSync, statSync } from "node:fs";
 import { isNode, LineCounter, parseDocument } from "yaml";
 import type * as z from "zod";

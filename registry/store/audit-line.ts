@@ -1,5 +1,6 @@
-// The stored text of an audit record: its sentence, and on a second line its changed fields as JSON. One text keeps both stores' formats
-// as they were, so an older server still reads and shows the record.
+// Encodes an audit record as one string: its summary, and on a second line its changed fields as
+// JSON. A single string leaves both stores' formats unchanged, so an older server can still read
+// and show the record.
 import * as z from "zod";
 import type { AuditRecord, FieldChange } from "../../agent/api/operator/audit.ts";
 
@@ -29,6 +30,6 @@ export function readAuditLine(
   try {
     return { what, changes: changesShape.parse(JSON.parse(line.slice(end))) };
   } catch {
-    return { what: line }; // a sentence of several lines
+    return { what: line }; // a summary of several lines
   }
 }

@@ -1,7 +1,10 @@
-// Who did what, one record a version, written in the transaction that makes the version. A long one (an apply of thousands of
-// documents) lies in parts of its own, written before; the record then names them.
-// An operator's record has a copy under a second prefix, which churn of hosts and tasks cannot evict. Older servers ignore the copies.
-// The resources that are kept for undo have a third prefix, so that no read of the audit loads them.
+// The audit log in Consul: one record per version, written in the transaction that creates the
+// version. A long record (an apply of thousands of documents) is written first as separate parts,
+// which the record then references.
+//
+// Operators' records are copied under a second prefix, where churn of hosts and tasks cannot evict
+// them. Older servers ignore the copies. The resources saved for undo have a third prefix, so that
+// reading the audit log does not load them.
 import * as z from "zod";
 import { matchesAuditFilter } from "../../agent/api/operator/audit.ts";
 import {
@@ -22,11 +25,17 @@ import {
   UNDO_CHANGES_MAX,
 } from "./store.ts";
 
-/** Older versions' records are dropped, so that Consul's data stays bounded. The same number of operators' records is kept beside them. */
+/**
+ * Older records are dropped to bound Consul's data. The same number of operators' records is
+ * retained in addition.
+ */
 export const AUDIT_VERSIONS_MAX = 2_000;
-/** With its copy, the kept resources and the head it must fit one transaction. */
+/** An inline record must fit into one transaction with its copy, the undo data and the head. */
 const INLINE_CHARS_MAX = 32_768;
-/** Every so many copies, a write also deletes the oldest ones. A transaction holds 64 operations. */
+/**
+ * After this many copies, a write also deletes the oldest ones. A transaction is limited to 64
+ * operations.
+ */
 const TRIM_EVERY = 32;
 const TRIMMED_MAX = 48;
 const UNDO_TRIMMED_MAX = 8;
@@ -42,9 +51,9 @@ export interface AuditEntry {
   readonly sealedEdits?: string | undefined;
 }
 
-/** A version of another store. `what` needs only the sentences if `whole` is given. */
+/** A version imported from another store. If `whole` is given, `what` needs only the summaries. */
 export interface AdoptedEntry extends AuditEntry {
-  /** Loads the entry with its changed fields and kept resources, just before it is written. */
+  /** Loads the entry with its changed fields and undo data, just before it is written. */
   readonly whole?: () => Promise<AuditEntry>;
 }
 
@@ -79,7 +88,7 @@ export class ConsulAudit {
     this.#deps = deps;
   }
 
-  /** To be part of the transaction that makes the version. */
+  /** The KV operations to include in the transaction that creates the version. */
   async operations(
     { sealedEdits, ...entry }: AuditEntry,
     attempt: string,
@@ -114,7 +123,7 @@ export class ConsulAudit {
     ];
   }
 
-  /** As Store.sealedEdits(). */
+  /** See Store.sealedEdits(). */
   sealedEdits(version: number): Promise<string | undefined> {
     return this.#opened(this.#undoPrefix + padded(version));
   }
@@ -138,7 +147,7 @@ export class ConsulAudit {
       .map(([, key]) => key);
   }
 
-  /** Records of versions before the first that is written here. */
+  /** Imports the records of versions from before the first one written here. */
   async adopt(entries: readonly AdoptedEntry[], attempt: string): Promise<void> {
     const ofOperators = entries.filter((entry) => !isRoutine(entry));
     const recent = [
@@ -154,7 +163,7 @@ export class ConsulAudit {
     }
   }
 
-  /** Newest first. What is not sealed by us is left out. */
+  /** Newest first. Records without a valid seal are skipped. */
   async read(countMax: number, search: AuditSearch): Promise<readonly AuditRecord[]> {
     const keys = (await this.#keysAfter(0)).reverse();
     const found: AuditRecord[] = [];
@@ -167,7 +176,10 @@ export class ConsulAudit {
     return found.slice(0, countMax);
   }
 
-  /** As Store.auditAfter(). A record that is not sealed by us is left out. `latest`: the mesh's version. */
+  /**
+   * See Store.auditAfter(). Records without a valid seal are skipped. `latest` is the mesh's
+   * version.
+   */
   async readAfter(
     version: number,
     versionsMax: number,
@@ -193,7 +205,7 @@ export class ConsulAudit {
     };
   }
 
-  /** Removes the parts of records that are dropped already. */
+  /** Removes the parts of records that have been dropped. */
   async sweep(version: number): Promise<void> {
     const names = await this.#deps.parts.names("audit-part");
     const copied = new Set((await this.#deps.consul.keysBelow(this.#copiesPrefix)).map(versionOf));
@@ -212,7 +224,7 @@ export class ConsulAudit {
     return value === undefined ? undefined : this.#deps.sealer.open(key, value.value);
   }
 
-  /** In the order of `keys`. A record that is missing or not sealed by us is left out. */
+  /** In the order of `keys`. Records that are missing or lack a valid seal are skipped. */
   async #entries(keys: readonly string[]): Promise<AuditEntry[]> {
     const { consul, sealer, parts } = this.#deps;
     const values = await consul.getKeys(keys);

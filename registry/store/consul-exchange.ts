@@ -1,9 +1,10 @@
-// Messages between the running servers of one mesh: each has one text in Consul, which Consul deletes soon after the server's end.
+// Exchanges messages between a mesh's running servers through Consul. Each server has one sealed
+// value, tied to a Consul session, so Consul deletes it soon after the server stops.
 import type { Clock } from "../../agent/base/clock.ts";
 import type { ConsulClient } from "../consul/client.ts";
 import type { Sealer } from "./seal.ts";
 
-/** Consul's least; it takes up to twice that to notice an end. */
+/** Consul's minimum. It takes up to twice this to expire a session. */
 const SESSION_TTL_MS = 10_000;
 const RENEW_EVERY_MS = 4_000;
 
@@ -25,7 +26,10 @@ export class ConsulExchange {
     this.#deps = deps;
   }
 
-  /** Returns the texts of the other servers. Rejects with ConsulFailure. */
+  /**
+   * Publishes this server's text and returns those of the other servers. Rejects with
+   * ConsulFailure.
+   */
   async exchange(text: string): Promise<readonly string[]> {
     const { consul, sealer } = this.#deps;
     const session = await this.#liveSession();
@@ -35,17 +39,17 @@ export class ConsulExchange {
       this.#published = isWritten ? text : undefined;
     }
     const { value: entries } = await consul.getBelow(this.#keyPrefix);
-    // A text without a session is one that somebody copied there.
+    // Ignore values that are not locked by their own session: they were copied there.
     const others = entries.filter(({ key, session: by }) => key !== own && key.endsWith(`/${by}`));
     return others.flatMap(({ key, value }) => sealer.open(key, value) ?? []);
   }
 
-  /** Resolves when the others do not see its text any more. Never rejects. */
+  /** Removes this server's text. Never rejects. */
   async end(): Promise<void> {
     const session = this.#session;
     this.#session = undefined;
     if (session !== undefined)
-      await this.#deps.consul.destroySession(session).catch(() => undefined); // it ends by itself
+      await this.#deps.consul.destroySession(session).catch(() => undefined); // the session expires anyway
   }
 
   async #liveSession(): Promise<string> {

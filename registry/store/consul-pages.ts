@@ -1,21 +1,22 @@
-// How the mesh's state lies in Consul's KV. One head names all pages and is the only thing ever overwritten; pages are written once,
-// under names never used before, and read by the hash the head gives. So one compare-and-set on the head is a whole commit, however
-// many values of at most 512 KiB it takes, and a writer that dies half way leaves only pages that nobody names.
+// Layout of the mesh's state in Consul's KV store. One head lists all pages and is the only key
+// that is ever overwritten. Pages are written once under unique names, and verified against the
+// hash in the head. So one compare-and-set on the head commits any number of values of up to 512
+// KiB. A writer that dies halfway leaves only unreferenced pages.
 //
 //   PREFIX/head                                   {epoch, version, sequence, attempt, pages: bucket -> parts}, sealed
 //   PREFIX/page/SEQUENCE-ATTEMPT-BUCKET-PART      a piece of a bucket's records, JSON
-//   PREFIX/audit/VERSION                          who did what, sealed; PREFIX/audit-part/... where it is long
+//   PREFIX/audit/VERSION                          the audit record, sealed; PREFIX/audit-part/... if it is long
 //   PREFIX/kept-edits/VERSION                     the resources of a change for `meshctl undo`, encrypted and sealed
 //
-// SEQUENCE counts heads. A page of a sequence that the head has reached, and that the head does not name, can never be named again:
-// that is what makes sweeping safe beside other writers.
+// SEQUENCE counts heads. An unreferenced page whose sequence the head has reached can never be
+// referenced again. That makes sweeping safe while other servers write.
 import { createHash } from "node:crypto";
 import * as z from "zod";
 
 export const BUCKETS = 128;
-/** Below Consul's own limit for a value, with room for what it adds. */
+/** Below Consul's value size limit, with a margin for its overhead. */
 export const PART_BYTES_MAX = 500_000;
-/** Parts of one bucket: what a head names stays small enough for a transaction. */
+/** Limit on the parts of one bucket, so that the head stays small enough for a transaction. */
 const PARTS_MAX = 1_024;
 
 export type Table =
@@ -44,7 +45,9 @@ export interface Head {
   readonly epoch: number;
   readonly version: number;
   readonly sequence: number;
-  /** Random: by it a writer whose answer was lost finds out whether it had written. */
+  /**
+   * Random id, by which a writer that lost Consul's reply can check whether its write succeeded.
+   */
   readonly attempt: string;
   readonly pages: Readonly<Record<string, readonly PartName[]>>;
 }
@@ -86,14 +89,14 @@ export const rowId = (table: Table, key: string): string => `${table} ${key}`;
 export const bucketOf = (table: Table, key: string): number =>
   Number.parseInt(sha256Of(rowId(table, key)).slice(0, 8), 16) % BUCKETS;
 
-/** The same rows always give the same text. */
+/** Serializes a bucket deterministically. */
 export const writeBucket = (bucket: Bucket): string =>
   JSON.stringify([...bucket.values()].sort(byRow));
 
 const byRow = (a: RowChange, b: RowChange): number =>
   rowId(a[0], a[1]) < rowId(b[0], b[1]) ? -1 : 1;
 
-/** Of a text whose hash the sealed head named, so its shape is our own. */
+/** Not validated: the sealed head has the text's hash, so one of the mesh's servers wrote it. */
 export function readBucket(text: string): Bucket {
   const rows = JSON.parse(text) as readonly RowChange[];
   return new Map(rows.map((row) => [rowId(row[0], row[1]), row]));
@@ -112,7 +115,10 @@ export function* partsOf(text: string): Generator<string> {
   }
 }
 
-/** `undefined` in a change removes the row. Returns only the buckets that differ. */
+/**
+ * Applies row changes, where an `undefined` value removes the row. Returns only the changed
+ * buckets.
+ */
 export function changedBuckets(
   buckets: ReadonlyMap<number, Bucket>,
   changes: readonly RowChange[],
@@ -132,9 +138,11 @@ export function changedBuckets(
   return changed;
 }
 
-/** Sorted by number, as keys are listed. */
+/** Zero-padded, so that keys are listed in numeric order. */
 export const padded = (number: number): string => String(number).padStart(12, "0");
 
-/** Sequence or version that a page's or audit part's name begins with; NaN for what is no name of ours. */
+/**
+ * The sequence or version at the start of a page's or audit part's name. NaN for a foreign name.
+ */
 export const numberOf = (name: string): number =>
   Number(/^(\d{12})-/.exec(name)?.[1] ?? Number.NaN);

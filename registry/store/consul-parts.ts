@@ -1,4 +1,5 @@
-// Pages and long audit records in Consul: written once each, read and checked by hash, removed when no head names them any more.
+// Stores pages and long audit records in Consul. Each part is written once, verified by hash on
+// read, and removed when it is no longer referenced.
 import type { ConsulClient } from "../consul/client.ts";
 import { TRANSACTION_OPERATIONS_MAX } from "../consul/client.ts";
 import {
@@ -11,7 +12,7 @@ import {
   sha256Of,
 } from "./consul-pages.ts";
 
-/** Parts that are asked for or written at once. */
+/** Parts that are read or written concurrently. */
 const PARTS_AT_ONCE = 16;
 
 export type PartKind = "page" | "audit-part";
@@ -25,7 +26,7 @@ export class ConsulParts {
     this.#consul = consul;
   }
 
-  /** `name` must never have been used. */
+  /** Splits and writes a text. `name` must never have been used before. */
   async write(kind: PartKind, name: string, text: string): Promise<readonly PartName[]> {
     const parts = [...partsOf(text)].map((part, i) => ({
       part,
@@ -37,7 +38,7 @@ export class ConsulParts {
     return parts.map(({ named }) => named);
   }
 
-  /** Undefined: a part is gone or is not what was written. */
+  /** Undefined: a part is missing or does not match its hash. */
   async read(kind: PartKind, parts: readonly PartName[]): Promise<string | undefined> {
     const texts = new Map<string, string>();
     await forEachConcurrently(parts, async ({ name, sha256 }) => {
@@ -48,7 +49,7 @@ export class ConsulParts {
     return parts.map(({ name }) => texts.get(name) ?? "").join("");
   }
 
-  /** As read() for each list, with AT_ONCE parts in one request. */
+  /** Like read() for each list, with PARTS_AT_ONCE parts per request. */
   async readEach(
     kind: PartKind,
     lists: readonly (readonly PartName[])[],
@@ -67,7 +68,7 @@ export class ConsulParts {
     });
   }
 
-  /** All of a head's buckets; those that the head before named too are not read again. Undefined: see read(). */
+  /** Loads all buckets of a head, reusing those unchanged since `before`. Undefined: see read(). */
   async buckets(
     head: Head,
     before: Head,
@@ -98,8 +99,11 @@ export class ConsulParts {
     }
   }
 
-  /** Removes pages that writers left which died: of a sequence this head has reached, and not named by it. `head` must have
-   *  been read before the list is; a list that is too short only leaves more to the next sweep. */
+  /**
+   * Removes pages left by crashed writers: those that `head` does not reference although it has
+   * reached their sequence. `head` must be read before the keys are listed. An incomplete list only
+   * leaves more for the next sweep.
+   */
   async sweep(head: Head): Promise<void> {
     const named = new Set(Object.values(head.pages).flatMap((parts) => parts.map((p) => p.name)));
     const found = await this.names("page");
@@ -122,7 +126,7 @@ export class ConsulParts {
 const namesOf = (parts: readonly PartName[] | undefined): string =>
   (parts ?? []).map(({ name }) => name).join(" ");
 
-/** Runs a few at a time. */
+/** Runs `run` for each item with bounded concurrency. */
 export async function forEachConcurrently<T>(
   items: readonly T[],
   run: (item: T) => Promise<void>,

@@ -1,4 +1,4 @@
-// What a write means in rows of the tables that consul-pages.ts keeps. Pure.
+// Converts store writes to row changes for the tables of consul-pages.ts. Pure.
 import {
   type DiscoveredService,
   serviceKey,
@@ -18,7 +18,7 @@ import {
   tableOfService,
 } from "./store.ts";
 
-/** In order: a later row of the same key wins, so removals come first. */
+/** Removals come first, because a later row with the same key wins. */
 export function rowsOfCommit(change: Commit, before: MeshTables, version: number): RowChange[] {
   const rows: RowChange[] = [];
   for (const key of change.remove) rows.push(["resource", keyText(key), undefined]);
@@ -26,7 +26,7 @@ export function rowsOfCommit(change: Commit, before: MeshTables, version: number
     rows.push(["resource", keyText(keyOf(document)), { document, revision: version }]);
   for (const name of change.removeHosts) rows.push(["host", name, undefined]);
   for (const host of change.putHosts) rows.push(["host", host.name, host]);
-  // An index may pass from one service to another: nobody else keeps it.
+  // An index may pass from one service to another, so remove its previous owner's row.
   const given = new Set(change.putAllocations.map(({ index }) => index));
   for (const { service, index } of before.allocations)
     if (given.has(index)) rows.push(["allocation", service, undefined]);
@@ -44,7 +44,7 @@ function rowOfService(service: DiscoveredService): RowChange {
   return [tableOfService(key), key, service];
 }
 
-/** All that another store holds. */
+/** All rows of a mesh that is imported from another store. */
 export const rowsOfMesh = (
   state: MeshState,
   { operators, tokens, secrets }: Access,
@@ -68,7 +68,7 @@ export const rowsOfAccess = (change: AccessChange): RowChange[] => [
   ...(change.putSecrets ?? []).map((secret): RowChange => ["secret", secret.name, secret]),
 ];
 
-/** Tokens whose secret is refused as unknown from now on. */
+/** Removes long-expired tokens, which are rejected as unknown from then on. */
 export const forgetDeadTokens = (
   tokens: ReadonlyMap<string, TokenRecord>,
   nowMs: number,

@@ -1,6 +1,7 @@
-// The mesh's state in Consul as one server holds it: all of one head in memory, kept current by a blocking query, and written by
-// compare-and-set. consul-pages.ts says how it lies there; consul.ts makes a Store of it.
-// Consul is trusted to keep, not to say: what is not sealed by the mesh's servers is not believed, and neither is an empty answer.
+// One server's replica of the mesh's state in Consul. It is cached in memory, updated by a blocking
+// query, and written by compare-and-set. consul-pages.ts describes the layout; consul.ts wraps this
+// as a Store. Consul is trusted for storage only: data without the servers' seal is rejected, and
+// so is an empty result.
 import { randomBytes } from "node:crypto";
 import type { Log } from "../../agent/base/log.ts";
 import { ok, type Result } from "../../agent/base/result.ts";
@@ -28,29 +29,35 @@ import {
   StoreUnavailable,
 } from "./store.ts";
 
-/** Under which everything of one mesh lies. */
+/** The KV prefix of all data of one mesh. */
 export const PREFIX_DEFAULT = "ironmesh";
-/** Writes of ours that another server's write came before are computed again this often. */
+/** Limit on recomputing a write that lost the race against another server. */
 const WRITE_ATTEMPTS_MAX = 16;
-/** Between reading a head and its pages another commit may sweep them away: then the newer head is read. */
+/**
+ * Another commit may sweep a head's pages before they are read. The newer head is then read
+ * instead.
+ */
 const LOAD_ATTEMPTS_MAX = 8;
-/** How long a write whose answer was lost is looked for. */
+/** Attempts to find out whether a write with a lost reply succeeded. */
 const SETTLE_ATTEMPTS = 3;
 
 export interface ConsulStoreConfig {
   readonly prefix: string;
-  /** Counts only when Consul holds nothing yet, or when `replaceEpoch` says that what it holds was restored from elsewhere. */
+  /** Used only if Consul has no state yet, or if `replaceEpoch` marks its state as restored. */
   readonly epoch: number;
   readonly replaceEpoch?: boolean;
-  /** The mesh's servers share it; see Sealer. */
+  /** Shared by the mesh's servers; see Sealer. */
   readonly sealKey: Uint8Array;
-  /** What this server saw last, if it ran before: a Consul that holds less lost it. */
+  /**
+   * The last position that this server saw, if it ran before. If Consul's is older, Consul has lost
+   * data.
+   */
   readonly seen?: Position | undefined;
-  /** The first state of a mesh where Consul holds none; default: an empty one. May throw: then no mesh begins. */
+  /** The initial state if Consul has none; default: empty. If it throws, no mesh is created. */
   readonly first?: () => InitialState;
 }
 
-/** A mesh that was kept elsewhere. */
+/** A mesh imported from another store. */
 export interface InitialState {
   readonly position: Position;
   readonly rows: readonly RowChange[];
@@ -63,7 +70,7 @@ export interface ConsulStoreDeps extends WatchDeps {
   readonly log: Log;
 }
 
-/** All of one head. */
+/** The complete state of one head. */
 export interface Loaded {
   readonly head: Head;
   readonly modifyIndex: number;
@@ -73,7 +80,7 @@ export interface Loaded {
 
 export interface Write<T> {
   readonly rows: readonly RowChange[];
-  /** Agents can see it: the version rises, and the audit says why. */
+  /** Present if agents can see the write: the version rises, and the audit log records why. */
   readonly audit?: Omit<AuditEntry, "version">;
   readonly value: (position: Position) => T;
 }
@@ -88,7 +95,7 @@ export class ConsulState {
   #loaded: Loaded;
   #serial: Promise<unknown> = Promise.resolve();
   #stopWatching: () => void = () => undefined;
-  /** Why writes would fail now, as last seen; undefined: nothing known against them. */
+  /** The last error, which would make writes fail now. Undefined: none is known. */
   #lastError: Error | undefined;
 
   private constructor(config: ConsulStoreConfig, deps: ConsulStoreDeps) {
@@ -105,7 +112,10 @@ export class ConsulState {
     this.#loaded = { head, modifyIndex: 0, buckets: new Map(), tables: tablesOf([]) };
   }
 
-  /** Reads what Consul holds, or begins anew where it never held anything. Throws StoreUnavailable. */
+  /**
+   * Loads the state from Consul, or initializes it if Consul never had one. Throws
+   * StoreUnavailable.
+   */
   static async open(config: ConsulStoreConfig, deps: ConsulStoreDeps): Promise<ConsulState> {
     const state = new ConsulState(config, deps);
     await withStoreErrors(state.#initialize(config), "the config server cannot start");
@@ -137,7 +147,7 @@ export class ConsulState {
 
   async close(): Promise<void> {
     this.#stopWatching();
-    await this.#serial.catch(() => undefined); // its caller was told
+    await this.#serial.catch(() => undefined); // its caller already got the error
     this.#deps.consul.close();
   }
 
@@ -160,7 +170,7 @@ export class ConsulState {
     throw new StoreUnavailable("other servers kept changing the mesh's state", "start again");
   }
 
-  /** The head comes last: a move from another store that is cut off has changed nothing. */
+  /** The head is written last, so an interrupted migration changes nothing. */
   async #writeFirst(
     { epoch, replaceEpoch, first }: ConsulStoreConfig,
     hasMesh: boolean,
@@ -175,7 +185,7 @@ export class ConsulState {
     return this.#commitHead(position, rows);
   }
 
-  /** What Consul holds must not be less than what this server knew. */
+  /** Throws if Consul's state is older than the one that this server last saw. */
   #compare(found: Head | undefined, seen: Position): void {
     if (found === undefined) throw this.#lost("no mesh", seen);
     if (isBefore(found, seen)) throw this.#lost(`version ${found.version}`, seen);
@@ -188,19 +198,22 @@ export class ConsulState {
     );
   }
 
-  /** One write of ours at a time. Computed again from what another server left, until it holds or is refused. */
+  /**
+   * Runs one write at a time. After another server's write it is recomputed, until it commits or is
+   * rejected.
+   */
   write<T, E extends string>(
     compute: (loaded: Loaded) => Result<Write<T>, E>,
   ): Promise<Result<T, E>> {
     return this.#oneAtATime(() => withStoreErrors(this.#tryWrite(compute), "nothing was stored"));
   }
 
-  /** As write(), and writes nothing. */
+  /** Like write(), but only validates. */
   validate<T, E extends string>(compute: (loaded: Loaded) => Result<T, E>): Promise<Result<T, E>> {
     const result = compute(this.#loaded);
     if (result.ok) return Promise.resolve(result);
     const again = async () => {
-      await this.#refresh(); // or it was told of what is newer while this waited for its turn
+      await this.#refresh(); // the watch may also have loaded a newer state while this call was queued
       return compute(this.#loaded);
     };
     return this.#oneAtATime(() => withStoreErrors(again(), "nothing was stored"));
@@ -209,7 +222,7 @@ export class ConsulState {
   async #tryWrite<T, E extends string>(
     compute: (loaded: Loaded) => Result<Write<T>, E>,
   ): Promise<Result<T, E>> {
-    // What was computed from memory may be refused for what another server changed a moment ago: ask before believing it.
+    // A rejection computed from memory may be stale, so refresh from Consul before returning it.
     let isFresh = false;
     for (let attempt = 0; attempt < WRITE_ATTEMPTS_MAX; attempt++) {
       const computed = compute(this.#loaded);
@@ -229,7 +242,9 @@ export class ConsulState {
     throw new StoreUnavailable("other servers kept changing the mesh's state", "try again");
   }
 
-  /** Writes pages, then the head that names them; false: another server's head came first. */
+  /**
+   * Writes the pages, then the head that references them. False: another server's head came first.
+   */
   async #commitHead(
     position: Position,
     rows: readonly RowChange[],
@@ -259,13 +274,16 @@ export class ConsulState {
     }
     const now = new Map([...buckets, ...changed]);
     this.#loaded = { head, modifyIndex: index, buckets: now, tables: tablesOf(now.values()) };
-    // Readers that still hold the older head read the newer one instead; what fails here is swept at the next start.
+    // Readers of the older head fall back to the newer one. Pages that cannot be removed here are
+    // swept at the next start.
     await this.#parts.remove("page", partsNotIn(before.pages, pages)).catch(() => undefined);
     return true;
   }
 
-  /** The head's new index; undefined: another server's head came first. A lost answer tells nothing: then the head tells whose
-   *  write it holds. */
+  /**
+   * Returns the head's new index, or undefined if another server's head came first. If the reply is
+   * lost, the head shows whose write succeeded.
+   */
   async #committed(
     operations: Parameters<ConsulClient["transact"]>[0],
     attempt: string,
@@ -287,7 +305,7 @@ export class ConsulState {
     }
   }
 
-  /** Adopts what Consul holds. True: it is newer than what we had. */
+  /** Reloads the state from Consul. True: it was newer than the cached one. */
   async #refresh(): Promise<boolean> {
     const entry = await this.#readHead();
     if (entry === undefined) throw this.#lost("no mesh", this.#loaded.head);
@@ -301,7 +319,8 @@ export class ConsulState {
     if (isBefore(found, head) || (found.epoch === head.epoch && found.sequence < head.sequence))
       throw this.#lost(`version ${found.version}`, head);
     this.#loaded = await this.#load(entry);
-    // Also after a write or a check of ours came upon it: the watch will find nothing new then.
+    // Notify even if a local write or check found the change, because the watch will then see
+    // nothing new.
     for (const listener of this.#listeners) listener();
     return true;
   }
@@ -322,7 +341,7 @@ export class ConsulState {
     if (entry === undefined) throw this.#lost("no mesh", this.#loaded.head);
     if (entry.modifyIndex > this.#loaded.modifyIndex) await this.#adopt(entry);
     if (this.#lastError !== undefined)
-      this.#deps.log.info("Consul answers again", { version: this.#loaded.head.version });
+      this.#deps.log.info("Consul is reachable again", { version: this.#loaded.head.version });
     this.#lastError = undefined;
   }
 
@@ -330,7 +349,7 @@ export class ConsulState {
     if (this.#lastError?.message === cause.message) return;
     this.#lastError = cause;
     this.#deps.log.error(
-      "Consul is not to be had: agents keep what they have, changes are refused",
+      "Consul is unavailable; rejecting changes until it returns, agents keep their configuration",
       { cause: cause.message, next: "next" in cause ? String(cause.next) : undefined },
     );
   }
@@ -379,7 +398,7 @@ export class ConsulState {
     const done = this.#serial.then(task);
     this.#serial = done.then(
       () => undefined,
-      () => undefined, // Its caller is told.
+      () => undefined, // The caller gets the error.
     );
     return done;
   }
@@ -396,7 +415,10 @@ function partsNotIn(pages: Head["pages"], others: Head["pages"]): string[] {
     .filter((name) => !retained.has(name));
 }
 
-/** A failure of Consul's as the caller is to hear it: what it means for him, and what he does next. */
+/**
+ * Converts a ConsulFailure to StoreUnavailable, adding its consequence for the caller and retaining
+ * the hint.
+ */
 async function withStoreErrors<T>(work: Promise<T>, meaning: string): Promise<T> {
   try {
     return await work;

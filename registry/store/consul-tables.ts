@@ -1,4 +1,5 @@
-// The rows of all buckets as the store's interface hands them out, in the order the embedded store has.
+// Converts the rows of all buckets to the tables of the Store interface, in the same order as the
+// embedded store.
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import type { Bucket } from "./consul-pages.ts";
 import type {
@@ -23,7 +24,10 @@ export interface MeshTables {
   readonly secrets: readonly SealedSecret[];
 }
 
-/** Rows come from pages whose hash the sealed head names: they are what a server of this mesh wrote. */
+/**
+ * Rows are not validated: the sealed head has their pages' hashes, so one of the mesh's servers
+ * wrote them.
+ */
 export function tablesOf(buckets: Iterable<Bucket>): MeshTables {
   const rows = [...buckets].flatMap((bucket) => [...bucket.values()]);
   const all = <T>(...tables: string[]): readonly (readonly [key: string, value: T])[] =>

@@ -1,3 +1,4 @@
+// Tests the store on a real Consul KV: concurrent servers, tampering, outages and the audit log.
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { SeededRandom } from "../../agent/base/clock.ts";
@@ -55,7 +56,7 @@ const put = (expectVersion: number, ...names: string[]): Commit => ({
 const namesIn = async (store: ConsulStore) =>
   (await store.state()).resources.map((r) => r.document.metadata.name);
 
-test("what one server wrote is seen by another, which is told, and is there after both restart", async () => {
+test("a write of one server is notified to another, and survives a restart of both", async () => {
   const prefix = newPrefix();
   const [first, second] = [await open(prefix), await open(prefix)];
   const notified = new Promise<void>((resolve) => second.onForeignWrite(resolve));
@@ -71,7 +72,7 @@ test("what one server wrote is seen by another, which is told, and is there afte
   await third.close();
 });
 
-test("servers see each other's last text, and none of a server that ended", async () => {
+test("servers exchange their latest texts, ignoring closed servers and unsealed entries", async () => {
   const prefix = newPrefix();
   const [first, second] = [await open(prefix), await open(prefix)];
   expect(await first.exchange("a")).toEqual([]);
@@ -125,7 +126,7 @@ test("one token presented to two servers at once makes one host", async () => {
   for (const store of stores) await store.close();
 });
 
-test("what one server added is known to another at once, also while that one is just being told", async () => {
+test("a token added at one server is valid at another at once, even during that server's update", async () => {
   const prefix = newPrefix();
   const [first, second] = [await open(prefix), await open(prefix)];
   const refused: string[] = [];
@@ -145,7 +146,7 @@ test("what one server added is known to another at once, also while that one is 
   await second.close();
 }, 20_000);
 
-test("pages that a dead writer left are swept at the next start, and no page that is named", async () => {
+test("pages left by a crashed writer are deleted at the next start, but not referenced or in-flight ones", async () => {
   const prefix = newPrefix();
   const store = await open(prefix);
   await store.commit(put(0, "a", "b", "c"));
@@ -169,7 +170,7 @@ test("overwritten pages do not pile up", async () => {
   expect(await server.request<string[]>("GET", `/v1/kv/${prefix}/page/?keys`)).toHaveLength(1);
 });
 
-test("what somebody else wrote over the mesh's state is not believed, by a running server nor a starting one", async () => {
+test("a forged head is rejected by both a running and a starting server", async () => {
   const prefix = newPrefix();
   const store = await open(prefix);
   await store.commit(put(0, "a"));
@@ -183,7 +184,7 @@ test("what somebody else wrote over the mesh's state is not believed, by a runni
   await store.close();
 });
 
-test("a page that is not what was written is not believed", async () => {
+test("a page with altered content is rejected", async () => {
   const prefix = newPrefix();
   const store = await open(prefix);
   await store.commit(put(0, "a"));
@@ -193,14 +194,14 @@ test("a page that is not what was written is not believed", async () => {
   await expect(open(prefix)).rejects.toThrow("are missing in Consul");
 });
 
-test("another mesh's servers are refused, naming what to copy", async () => {
+test("a server with another mesh's key fails to open the store, and the error names the files to copy", async () => {
   const prefix = newPrefix();
   await (await open(prefix)).close();
   const foreign = open(prefix, { sealKey: new Uint8Array(32).fill(8) });
   await expect(foreign).rejects.toMatchObject({ next: expect.stringContaining("STATE_DIR/ca") });
 });
 
-test("a Consul that lost the mesh is not taken for a new one", async () => {
+test("a Consul that lost the mesh's state is not mistaken for a new mesh", async () => {
   const prefix = newPrefix();
   const seen = { epoch: 7, version: 3 };
   await expect(open(prefix, { seen })).rejects.toThrow("holds no mesh under");
@@ -212,7 +213,7 @@ test("a Consul that lost the mesh is not taken for a new one", async () => {
   await anew.close();
 });
 
-test("with Consul away reads go on, writes are refused in words, and the next write after its return holds", async () => {
+test("with Consul down, reads continue and writes fail with a clear error; writes resume when it returns", async () => {
   const own = await TestConsul.start();
   const consul = new ConsulClient({ url: own.url });
   const config = { prefix: "mesh", epoch: 7, sealKey: SEAL_KEY };
@@ -233,7 +234,7 @@ test("with Consul away reads go on, writes are refused in words, and the next wr
   await own.stop();
 }, 60_000);
 
-test("a Consul that forgot everything while we ran is not believed", async () => {
+test("a Consul that is wiped while the server runs fails writes, and the server keeps its state", async () => {
   const own = await TestConsul.start();
   const consul = new ConsulClient({ url: own.url });
   const store = await ConsulStore.open(
@@ -265,7 +266,7 @@ test("churn of hosts and tasks evicts no operator's record, also a long one afte
   await again.close();
 });
 
-test("a read of the audit asks Consul for many versions at once, and leaves out forged ones", async () => {
+test("a read of the audit fetches many versions per Consul request, and omits forged ones", async () => {
   const [prefix, own] = [newPrefix(), deps()];
   const audit = Array.from({ length: 200 }, (_, i) => ({
     ...{ version: i + 1, who: "host/vm", atMs: 1 },
@@ -283,7 +284,7 @@ test("a read of the audit asks Consul for many versions at once, and leaves out 
   await store.close();
 });
 
-test("the kept resources are bounded", async () => {
+test("the resources stored for undo are bounded", async () => {
   const [prefix, { consul }, sealer] = [newPrefix(), deps(), new Sealer(SEAL_KEY)];
   for (let from = 1; from <= UNDO_CHANGES_MAX; from += 50)
     await consul.transact(

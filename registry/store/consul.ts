@@ -1,6 +1,7 @@
-// The store on Consul: several config servers over one Consul are one logical server. Reads come from memory, which is kept as new
-// as Consul's; writes compare-and-set, so a write computed from an older state fails and never overwrites. With Consul away reads
-// go on from what was seen last, writes are refused.
+// The Store implementation on Consul. Several config servers on one Consul act as one logical
+// server. Reads come from an in-memory replica. Writes use compare-and-set, so a write computed
+// from a stale state fails instead of overwriting. While Consul is unavailable, reads return the
+// last known state and writes are rejected.
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { ConsulExchange } from "./consul-exchange.ts";
 import type { RowChange } from "./consul-pages.ts";
@@ -38,7 +39,10 @@ export class ConsulStore implements Store {
     this.#exchanges = { board: exchangeOf("board"), servers: exchangeOf("servers") };
   }
 
-  /** Reads what Consul holds, or begins anew where it never held anything. Throws StoreUnavailable. */
+  /**
+   * Loads the state from Consul, or initializes it if Consul never had one. Throws
+   * StoreUnavailable.
+   */
   static async open(config: ConsulStoreConfig, deps: ConsulStoreDeps): Promise<ConsulStore> {
     const state = await ConsulState.open(config, deps);
     const sealer = new Sealer(config.sealKey);

@@ -1,4 +1,5 @@
-// Decides a batch of joins, for both stores. Each join sees the hosts and the used tokens of those before it. Pure.
+// Decides a batch of joins, for both stores. Each join sees the hosts and used tokens of the joins
+// before it. Pure.
 import {
   type HostRecord,
   hostOfUse,
@@ -8,7 +9,7 @@ import {
   type TokenUse,
 } from "./store.ts";
 
-/** The store before the batch. */
+/** Lookups in the store as it was before the batch. */
 export interface JoinLookups {
   token(secretSha256: string): TokenRecord | undefined;
   host(name: string): HostRecord | undefined;
@@ -19,7 +20,7 @@ export interface JoinPlan {
   /** In the order of the uses. */
   readonly verdicts: readonly JoinVerdict[];
   readonly putHosts: readonly HostRecord[];
-  /** Tokens for one host, marked as used. */
+  /** Single-host tokens, marked as used. */
   readonly putTokens: readonly TokenRecord[];
   /** Undefined: nothing changes. */
   readonly audit: { who: string; what: string[]; atMs: number } | undefined;

@@ -1,4 +1,4 @@
-// A server's mesh moves from the embedded store to a real Consul.
+// Tests the migration of a mesh from the embedded store to a real Consul.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -58,7 +58,7 @@ const contents = (registry: Registry, operator: string) =>
 const migrate = () =>
   migrateServer({ stateDir, trustDomain: TRUST_DOMAIN, consulAddress: consul.url });
 
-test("a mesh moves to Consul whole, and neither store begins an empty one beside it", async () => {
+test("a mesh migrates to Consul completely, and neither store starts an empty mesh beside it", async () => {
   await expect(migrate()).rejects.toThrow("no mesh to move");
   const before = await withServer(false, async (registry, operator) => {
     const policy = (name: string) => ({
@@ -90,5 +90,5 @@ test("a mesh moves to Consul whole, and neither store begins an empty one beside
   expect(undone.body).toMatchObject({ results: [{ change: "deleted" }] });
   await expect(migrate()).rejects.toThrow("already holds this mesh, at version 3");
   await expect(withServer(false, contents)).rejects.toThrow("this server's mesh is in Consul");
-  expect(await withServer(false, contents, true)).toEqual(before); // asked for by --new-epoch
+  expect(await withServer(false, contents, true)).toEqual(before); // With --new-epoch the embedded store can be used again.
 }, 60_000);

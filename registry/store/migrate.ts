@@ -1,5 +1,6 @@
-// A mesh moves from the embedded store to Consul, whole or not at all: members, resources, operators, tokens, virtual addresses and audit.
-// Epoch and version go on, so agents take what comes from Consul for the next version of what they have.
+// Migrates a mesh atomically from the embedded store to Consul: hosts, resources, operators,
+// tokens, virtual IPs and the audit log. Epoch and version are preserved, so agents continue from
+// the version that they have.
 import { existsSync } from "node:fs";
 import { auditLine } from "./audit-line.ts";
 import type { AdoptedEntry, AuditEntry } from "./consul-audit.ts";
@@ -15,14 +16,17 @@ export interface MigrationSummary {
   readonly hosts: number;
 }
 
-/** Before anything is opened, which would make what is not there. */
+/**
+ * Throws if there is no embedded store. Call it before opening anything, because opening would
+ * create one.
+ */
 export function requireEmbeddedStore(stateDir: string): void {
   const path = embeddedFile(stateDir);
   if (!existsSync(path))
     throw errorWithHint(`there is no mesh to move: ${path} does not exist`, "name its --state-dir");
 }
 
-/** Throws when a server still uses the embedded store, and when Consul holds a mesh already. */
+/** Throws if a server is still using the embedded store, or if Consul already has a mesh. */
 export async function migrateToConsul(
   options: Omit<ConsulStoreOptions, "first" | "replaceEpoch">,
   deps: Omit<ConsulStoreDeps, "consul" | "random">,
@@ -62,7 +66,7 @@ async function initialStateOf(store: Store): Promise<InitialState> {
   };
 }
 
-/** Oldest first. Only the sentences of the whole audit are in memory at once. */
+/** Oldest first. Only the summaries of the whole audit log are in memory at once. */
 async function auditOf(store: Store): Promise<AdoptedEntry[]> {
   const all = (await store.audit(Number.MAX_SAFE_INTEGER)).toReversed();
   return [...Map.groupBy(all, ({ version }) => version)].map(([version, summaries]) => ({
@@ -74,7 +78,7 @@ async function auditOf(store: Store): Promise<AdoptedEntry[]> {
   }));
 }
 
-/** `records`: of one version, at least one. */
+/** `records` must be non-empty and belong to one version. */
 function entryOf(records: readonly AuditRecord[]): AuditEntry {
   const { version, who, atMs } = records[0] as AuditRecord;
   return { version, who, atMs, what: records.map(({ what, changes }) => auditLine(what, changes)) };

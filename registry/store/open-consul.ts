@@ -1,5 +1,6 @@
-// The Consul store as a config server opens it: its token from a file that is its owner's alone, and a note in the state directory of
-// what was seen, so that a Consul that lost everything is not taken for one that never had anything.
+// Opens the Consul store for a config server. The token comes from a file that only its owner can
+// read. The last seen position is recorded in the state directory, so that a Consul that lost its
+// data is not mistaken for a new one.
 import { existsSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import * as z from "zod";
 import { SeededRandom } from "../../agent/base/clock.ts";
@@ -22,7 +23,7 @@ export interface ConsulStoreOptions extends ConsulAccess {
   readonly epoch: number;
   readonly replaceEpoch: boolean;
   readonly sealKey: Uint8Array;
-  /** A mesh that moves here, where Consul holds none yet. */
+  /** A mesh to import if Consul has none yet. */
   readonly first?: () => InitialState;
 }
 
@@ -60,7 +61,7 @@ export async function openConsulStore(
   }
 }
 
-/** A mesh that is still in the embedded store does not begin anew in Consul. */
+/** The empty initial state. Throws if this server's mesh is still in the embedded store. */
 function emptyInitialState({ stateDir, url, epoch }: ConsulStoreOptions): InitialState {
   const embedded = embeddedFile(stateDir);
   if (!existsSync(embedded)) return { position: { epoch, version: 0 }, rows: [], audit: [] };
@@ -70,7 +71,10 @@ function emptyInitialState({ stateDir, url, epoch }: ConsulStoreOptions): Initia
   );
 }
 
-/** Throws in words for a file that others can read, or that holds no token. The token is in no message. */
+/**
+ * Reads the Consul token. Throws if other users can read the file, or if it contains no token. No
+ * message includes the token.
+ */
 export function readToken(file: string): string {
   const mode = statSync(file).mode & 0o777;
   if ((mode & 0o077) !== 0) {

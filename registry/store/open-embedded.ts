@@ -1,11 +1,14 @@
-// The embedded store as a config server opens it. A mesh is in one store at a time: a server that began to use Consul does not go back to
-// its old file.
+// Opens the embedded store for a config server. A mesh lives in one store at a time, so a server
+// that has used Consul does not fall back to its old file.
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { SqliteStore } from "./sqlite.ts";
 import type { Store } from "./store.ts";
 
-/** Notes the last version read from Consul. The file exists once this server's mesh is there. */
+/**
+ * The file that records the last version read from Consul. It exists once this server's mesh is in
+ * Consul.
+ */
 export const consulNote = (stateDir: string): string => join(stateDir, "consul-seen.json");
 export const embeddedFile = (stateDir: string): string => join(stateDir, "store.sqlite");
 

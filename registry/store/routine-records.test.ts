@@ -1,3 +1,4 @@
+// Tests which audit records count as routine, as opposed to operators' changes.
 import { expect, test } from "bun:test";
 import { LOCAL_OPERATOR } from "../http/require-operator.ts";
 import { isRoutine } from "./routine-records.ts";

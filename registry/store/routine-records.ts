@@ -1,13 +1,19 @@
-// Tells the audit records of hosts and sources from those of operators. The stores keep a second copy of the latter, which churn cannot evict.
+// Distinguishes routine audit records (from hosts and sources) from operators' records. The stores
+// hold a second copy of the latter, which churn cannot evict.
 
-/** Tokens' names have no slash. `server/root` is an operator: root on the server's own machine. */
+/**
+ * Operator names have no slash. The exception is `server/root`: root on the server's own machine.
+ */
 const MACHINE = /^(?:host\/|server\/(?!root$))/;
-/** The server moves Rollouts under a name that an operator could have too. */
+/** The server advances Rollouts under a name that an operator could also have. */
 const ROLLOUT_AUTHOR = "rollout";
-/** A join names the token's creator, and Consul's catalog has a name that an operator could have too. */
+/**
+ * These are matched by text: a join's author is the token's creator, and the Consul source has a
+ * name that an operator could also have.
+ */
 const ROUTINE_LINE = /^(?:join host|discover|forget) /;
 
-/** True if no operator made the change. */
+/** True if the change was not made by an operator. */
 export const isRoutine = ({
   who,
   what,

@@ -1,5 +1,6 @@
-// What is kept in somebody else's store is sealed: an HMAC-SHA256 under a key that only the mesh's servers have, over the place and
-// the text. Who can write to Consul can so destroy or turn back what we keep there, but not invent a host, a token or a policy.
+// Authenticates data in an external store with an HMAC-SHA256 over the KV key and the text. Only
+// the mesh's servers have the HMAC key. So an attacker with write access to Consul can destroy or
+// roll back data, but cannot forge a host, token or policy.
 import { createHmac, timingSafeEqual } from "node:crypto";
 
 const SEAL_CHARS = 64;
@@ -7,17 +8,23 @@ const SEAL_CHARS = 64;
 export class Sealer {
   readonly #key: Uint8Array;
 
-  /** 32 bytes, the same for all servers of a mesh. */
+  /** `key`: 32 bytes, the same for all servers of a mesh. */
   constructor(key: Uint8Array) {
     this.#key = key;
   }
 
-  /** `place`: the key it will lie under, so that one sealed text cannot stand in for another. */
+  /**
+   * Prefixes the text with its MAC. The MAC covers `kvKey`, so that a sealed text cannot be moved
+   * to another key.
+   */
   seal(kvKey: string, text: string): string {
     return `${this.#mac(kvKey, text).toString("hex")} ${text}`;
   }
 
-  /** Undefined: not sealed by us, or for another place. */
+  /**
+   * Returns the text. Undefined: it was not sealed by this mesh's servers, or was sealed for
+   * another key.
+   */
   open(kvKey: string, sealed: string): string | undefined {
     const text = sealed.slice(SEAL_CHARS + 1);
     const claimed = Buffer.from(sealed.slice(0, SEAL_CHARS), "hex");

@@ -1,4 +1,5 @@
-// Changes of a table that is an array sorted by key, as the stores return them. Unchanged rows keep their identity, which caches rely on.
+// Updates a table that is an array sorted by key, as the stores return them. Unchanged rows retain
+// their object identity, which caches rely on.
 
 /** Up to this many changes, a binary search for each is cheaper than a sort of the whole table. */
 const SEARCHED_CHANGES_MAX = 64;

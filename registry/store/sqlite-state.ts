@@ -1,5 +1,6 @@
-// The embedded store's tables in memory, so that reading the state costs only the rows that changed since the last read.
-// Temporary triggers note each changed key. They belong to this connection, leave the file as it is, and roll back with a transaction.
+// In-memory mirror of the embedded store's tables, so that reading the state costs only the rows
+// changed since the last read. Temporary triggers record each changed key. They belong to this
+// connection, do not modify the file, and roll back with a transaction.
 import type { DatabaseSync } from "node:sqlite";
 import {
   type DiscoveredService,

@@ -1,3 +1,4 @@
+// Tests the embedded SQLite store.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -17,7 +18,7 @@ async function inDirectory(run: (path: string) => Promise<void>): Promise<void> 
   }
 }
 
-test("the kept resources are bounded", async () => {
+test("the resources stored for undo are bounded", async () => {
   const store = new SqliteStore({ path: ":memory:", epoch: 7 });
   for (let expectVersion = 0; expectVersion < UNDO_CHANGES_MAX; expectVersion++)
     await store.commit({
@@ -28,7 +29,7 @@ test("the kept resources are bounded", async () => {
   await expectBoundOfKeptEdits(store);
 });
 
-test("the epoch is kept when the file is opened again and rises when asked", async () => {
+test("the epoch survives reopening the file, and rises on request", async () => {
   await inDirectory(async (path) => {
     await new SqliteStore({ path, epoch: 7 }).close();
     const again = new SqliteStore({ path, epoch: 9 });
@@ -40,7 +41,7 @@ test("the epoch is kept when the file is opened again and rises when asked", asy
   });
 });
 
-test("a second server on the same file is refused at start", async () => {
+test("a second server on the same file fails at start", async () => {
   await inDirectory(async (path) => {
     const first = new SqliteStore({ path, epoch: 7 });
     expect(() => new SqliteStore({ path, epoch: 7 })).toThrow("locked");

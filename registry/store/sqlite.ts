@@ -1,6 +1,6 @@
-// The embedded store: one SQLite file in WAL mode with synchronous=FULL, so a commit that returned is on disk. One process
-// opens it at a time: EXCLUSIVE locking makes a second server fail at start instead of disagreeing later.
-// node:sqlite is in Bun and Deno alike.
+// The embedded Store: one SQLite file in WAL mode with synchronous=FULL, so a commit is on disk
+// when it returns. EXCLUSIVE locking makes a second server fail at startup instead of diverging
+// later. node:sqlite is available in both Bun and Deno.
 import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlite";
 import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
 import { assert } from "../../agent/base/assert.ts";
@@ -38,7 +38,10 @@ import {
   UNDO_CHANGES_MAX,
 } from "./store.ts";
 
-/** The store keeps this many audit lines, rounded up to whole versions, and as many lines of operators beside them. */
+/**
+ * The store retains this many audit lines, rounded up to whole versions, plus as many of operators'
+ * lines.
+ */
 export const AUDIT_RECORDS_MAX = 10_000;
 const SCHEMA_VERSION = 2;
 
@@ -55,11 +58,14 @@ create table audit (id integer primary key autoincrement, version integer not nu
 `;
 const SCHEMA_SINCE_2 =
   "create table discovered (name text primary key, record text not null) strict, without rowid;";
-/** Servers of before leave it alone, so the schema's version stays: an upgrade can be taken back. */
+/**
+ * Older servers ignore this table, so the schema version is unchanged and an upgrade can be rolled
+ * back.
+ */
 const SECRETS =
   "create table if not exists secret (name text primary key, sealed text not null) strict, without rowid;";
 
-/** Each join counts its group. Older servers maintain the index without knowing of it. */
+/** Each join counts its group's members. SQLite maintains the index under older servers too. */
 const GROUP_INDEX =
   "create index if not exists host_group on host (json_extract(record, '$.group.name'))";
 
@@ -72,7 +78,10 @@ create table if not exists task (name text primary key, record text not null) st
 /** A copy of the operators' lines, which churn of hosts cannot evict. Older servers ignore it. */
 const OPERATORS_AUDIT = `create table if not exists operators_audit (id integer primary key autoincrement, version integer not null,
   at_ms integer not null, who text not null, what text not null) strict;`;
-/** Older servers ignore the table, and maintain the indexes. These spare each read a scan and a sort of the whole audit. */
+/**
+ * Older servers ignore the table and maintain the indexes. The indexes save each read a scan and a
+ * sort of the whole audit log.
+ */
 const UNDO_TABLES = `
 create table if not exists kept_edits (version integer primary key, sealed text not null) strict;
 create index if not exists audit_version on audit (version);
@@ -100,13 +109,15 @@ interface AuditRow {
 export class SqliteStore implements Store {
   readonly #db: DatabaseSync;
   readonly #state: SqliteState;
-  /** By their text, of which there are as many as this file writes down. */
+  /** Prepared statements by SQL text. Bounded by the statements in this file. */
   readonly #statements = new Map<string, StatementSync>();
   /** Cached until the next transaction ends, because each join of a group reads them. */
   #tokens: readonly TokenRecord[] | undefined;
 
-  /** `path` may be ":memory:". `epoch` counts only when the file is new, or when `replaceEpoch` says that what it holds was
-   *  restored from elsewhere. Throws when the file is another process's or from a newer meshctl. */
+  /**
+   * `path` may be ":memory:". `epoch` is used only if the file is new, or if `replaceEpoch` marks
+   * it as restored. Throws if another process has the file open, or a newer meshctl wrote it.
+   */
   constructor(config: {
     readonly path: string;
     readonly epoch: number;
@@ -377,7 +388,7 @@ export class SqliteStore implements Store {
     return Promise.resolve(this.#one<{ sealed: string }>(sql, version)?.sealed);
   }
 
-  /** One process has the file, so there is no other writer. */
+  /** Only one process has the file open, so there is no other writer. */
   onForeignWrite(): () => void {
     return () => undefined;
   }
@@ -449,7 +460,10 @@ export class SqliteStore implements Store {
     return made;
   }
 
-  /** All of it or nothing. Begins as a writer, so that nothing it read can be another writer's by the time it writes. */
+  /**
+   * Runs atomically. Takes the write lock at the start, so that no other writer can change what it
+   * has read.
+   */
   #transaction<T>(run: () => T): T {
     this.#db.exec("begin immediate");
     try {

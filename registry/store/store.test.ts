@@ -1,3 +1,4 @@
+// Tests the host record that results from using a join token.
 import { expect, test } from "bun:test";
 import { type HostRecord, hostOfUse, type TokenRecord, type TokenUse } from "./store.ts";
 
@@ -9,7 +10,7 @@ const USE = { secretSha256: "x", host: "vm1", atMs: 5, observedAddress: "192.0.2
 const hostOf = (token: TokenRecord, use: TokenUse, before: HostRecord | undefined) =>
   hostOfUse(token, use, before, () => 0);
 
-test("a host that joins again keeps what operators said of it, until one says otherwise", () => {
+test("a host that joins again keeps its grants and pinned address, unless the new token pins another", () => {
   const first = hostOf(TOKEN, USE, undefined);
   if (!first.ok) throw new Error(first.error);
   const more = { ...TOKEN, serviceAccounts: ["default/b"], addresses: [] };

@@ -1,6 +1,7 @@
-// What the config server remembers, behind an interface: embedded SQLite, or Consul's KV; test/contract/store.contract.ts holds
-// both to it. One write is one transaction. A write names the version it was computed from, so that
-// several servers over one store never lose each other's changes: on `conflict`, read again and compute again.
+// The interface of the config server's persistent state, implemented on embedded SQLite and on
+// Consul's KV store. test/contract/store.contract.ts tests both. Each write is one transaction and
+// names the version that it was computed from. So servers that share a store never lose each
+// other's changes: on `conflict`, reread and recompute.
 
 import type { AuditFilter, AuditRecord } from "../../agent/api/operator/audit.ts";
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
@@ -11,7 +12,10 @@ import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 
-/** `epoch` rises when the whole was replaced, `version` with every change that agents can see. */
+/**
+ * `epoch` rises when the whole state is replaced, and `version` with every change that agents can
+ * see.
+ */
 export interface Position {
   readonly epoch: number;
   readonly version: number;
@@ -34,7 +38,7 @@ export interface StoredResource {
 export interface HostSettings {
   /** Workloads select hosts by these. Absent: none. */
   readonly labels?: { readonly [name: string]: string };
-  /** The server removes the host after it has been away for this long. Absent: never. */
+  /** The server removes the host after it has been absent for this long. Absent: never. */
   readonly removeAfterMs?: number;
 }
 
@@ -43,27 +47,42 @@ export interface HostGroup {
   readonly name: string;
   /** As `meshctl token list` shows it. */
   readonly tokenId: string;
-  /** Tells this member from all earlier and later hosts of its name: the start of the hash of its join request. */
+  /**
+   * Distinguishes this member from earlier and later hosts of the same name. It is a prefix of its
+   * join request's hash.
+   */
   readonly membership: string;
 }
 
 /** A host that joined. */
 export interface HostRecord extends HostSettings {
   readonly name: string;
-  /** `NAMESPACE/ACCOUNT`, as its tokens and operators granted; nothing the host says widens it. */
+  /**
+   * `NAMESPACE/ACCOUNT`, as granted by its tokens and by operators. The host itself cannot extend
+   * the list.
+   */
   readonly serviceAccounts: readonly string[];
-  /** Where the host's workloads are reached; stated by its token, or the address its session came from. */
+  /**
+   * The addresses at which the host's workloads are reached. They come from its token, or from its
+   * session's source address.
+   */
   readonly addresses: readonly string[];
-  /** True when an operator stated the addresses: then what is observed does not replace them. */
+  /** True if an operator specified the addresses. Observed addresses then do not replace them. */
   readonly areAddressesPinned: boolean;
-  /** Where programs listen that are none of its workloads, as its agent sees them (agent/base/net/listen-address.ts); absent: nowhere. It only takes away from what the host has. */
+  /**
+   * Port conflicts that the agent reports: listen addresses of programs that are not its workloads
+   * (agent/base/net/listen-address.ts). Absent: none. They can only remove endpoints from the host.
+   */
   readonly taken?: readonly string[];
-  /** Workloads with a probe (`NAMESPACE/NAME`) whose apps are ready there, as its agent sees them; absent: none. */
+  /** Workloads with a probe (`NAMESPACE/NAME`) that the agent reports as ready. Absent: none. */
   readonly ready?: readonly string[];
   readonly joinedAtMs: number;
-  /** Its certificates are of this moment or later: see memberSince(). Joining again does not change it; absent: before this was kept. */
+  /**
+   * Its certificates are issued at or after this time: see memberSince(). Rejoining does not change
+   * it. Absent in records from older servers.
+   */
   readonly memberSinceMs?: number;
-  /** Absent: it joined with a token for one host. */
+  /** Absent: it joined with a single-host token. */
   readonly group?: HostGroup;
   /** Its latest step of `meshctl adopt --apply`. */
   readonly step?: StepRecord;
@@ -76,34 +95,45 @@ export interface StepRecord {
   readonly by: string;
   readonly phase: StepPhase;
   readonly checks: StepChecks;
-  /** Absent: an older server began the step. */
+  /** Absent: an older server started the step. */
   readonly content?: StepContent;
   /** See PendingStep. */
   readonly isLocating?: boolean;
   /** Both are empty once the step has ended. */
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
-  /** Those of `put` that were stored when it began (refOf), and the version at that time. */
+  /**
+   * The resources of `put` that were already stored at the start (by refOf), and the version at
+   * that time.
+   */
   readonly replaces: readonly string[];
   readonly version: number;
-  /** Wall clock. The server undoes it at `untilMs`; see registry/controllers/adopt-clock.ts. */
+  /**
+   * Wall clock. The server undoes the step at `untilMs`; see registry/controllers/adopt-clock.ts.
+   */
   readonly sinceMs: number;
   readonly untilMs: number;
-  /** Callers' hosts that have recorded their answers, and that have compared them. */
+  /**
+   * Client hosts that have recorded their baseline probe results (`ready`), and that have compared
+   * them (`passed`).
+   */
   readonly ready: readonly string[];
   readonly passed: readonly string[];
-  /** `NAMESPACE/ACCOUNT`, if the host did not hold it before. */
+  /** The `NAMESPACE/ACCOUNT` that the step granted, if the host did not have it before. */
   readonly granted?: string | undefined;
   readonly confirmedBy?: string;
   readonly notes: readonly string[];
 }
 
-/** The secret itself is never stored: only its SHA-256, hex. */
+/** A join token. Only the hex SHA-256 of its secret is stored. */
 export interface TokenRecord extends HostSettings {
   readonly secretSha256: string;
-  /** With `group`: a name pattern. That is no valid name, so a server without group tokens admits no host with the token. */
+  /**
+   * With `group`: a name pattern. A pattern is no valid name, so a server without group support
+   * admits no host with the token.
+   */
   readonly host: string;
-  /** Present: the token can be used many times, and is never marked as used. */
+  /** Present: the token is reusable, and is never marked as used. */
   readonly group?: TokenGroup;
   readonly serviceAccounts: readonly string[];
   readonly addresses: readonly string[];
@@ -111,31 +141,34 @@ export interface TokenRecord extends HostSettings {
   readonly createdAtMs: number;
   readonly expiresAtMs: number;
   readonly usedAtMs?: number;
-  /** Of the request that used it, which may be repeated; see REPEAT_MAX_MS. */
+  /** Hash of the request that used the token, which may be retried; see REPEAT_MAX_MS. */
   readonly requestSha256?: string | undefined;
 }
 
 export interface OperatorRecord {
   readonly name: string;
   readonly secretSha256: string;
-  /** Of a reader's or writer's token. `secretSha256` is empty then, so that an older server never takes the token for an admin's. */
+  /**
+   * Hash of a reader's or writer's token. `secretSha256` is then empty, so that an older server
+   * never treats the token as an admin's.
+   */
   readonly readOnlySha256?: string;
-  /** Namespaces in which the token writes; absent: none. */
+  /** Namespaces that the token may write. Absent: none. */
   readonly writes?: readonly string[];
-  /** Namespaces whose calls the token may tap, or `*`; absent: none. Older servers ignore it. */
+  /** Namespaces that the token may tap, or `*`. Absent: none. Older servers ignore it. */
   readonly taps?: readonly string[];
   readonly createdAtMs: number;
-  /** Absent: never. So were tokens made before they expired. */
+  /** Absent: never expires, as with tokens from older versions. */
   readonly expiresAtMs?: number;
-  /** The operator who made it; absent: the server itself. */
+  /** The operator who created it. Absent: the server itself. */
   readonly createdBy?: string;
 }
 
-/** Who may operate the mesh, which hosts are invited, and what is kept sealed. */
+/** The access data: operators, join tokens and sealed secrets. */
 export interface Access {
   /** Sorted by name. */
   readonly operators: readonly OperatorRecord[];
-  /** Used and expired ones too, for DEAD_TOKEN_KEPT_MS. */
+  /** Includes used and expired tokens, for DEAD_TOKEN_RETENTION_MS. */
   readonly tokens: readonly TokenRecord[];
   /** Sorted by name. */
   readonly secrets: readonly SealedSecret[];
@@ -150,56 +183,64 @@ export interface AccessChange {
   /** By name. */
   readonly removeSecrets?: readonly string[];
   readonly who: string;
-  /** Lines for the audit, which make a version; none: neither. */
+  /** Audit lines. If there are any, the change creates a version. */
   readonly what: readonly string[];
   readonly atMs: number;
 }
 
-/** A service's place in the virtual ranges; kept after the service is gone so that no other gets it within a day. */
+/**
+ * A service's index in the virtual IP ranges. It outlives the service, so that no other service
+ * gets it within a day.
+ */
 export interface Allocation {
   readonly service: string;
   readonly index: number;
   readonly freedAtMs?: number;
-  /** The source whose service took it. */
+  /** The discovery source of the service. */
   readonly source?: string;
 }
 
 export type { AuditRecord };
 
-/** A store keeps the resources of this many changes for `meshctl undo`, at up to 64 KB each. */
+/** A store retains the resources of this many changes for `meshctl undo`, at up to 64 KB each. */
 export const UNDO_CHANGES_MAX = 1_000;
 
 export interface AuditDetail {
-  /** Also load the changed fields, which take tens of KB a version at worst. Default: only the sentences. */
+  /**
+   * Also load the changed fields, which take tens of KB per version at worst. Default: only the
+   * summaries.
+   */
   readonly hasChanges?: boolean;
 }
 
 export type AuditSearch = AuditDetail & Pick<AuditFilter, "who" | "text">;
 
-/** A part of the audit. A version may have no records, as when a source reports a task. */
+/** A range of the audit log. A version may have no records, as when a source reports a task. */
 export interface AuditSpan {
   /** Whole versions, oldest first. */
   readonly records: readonly AuditRecord[];
-  /** Ranges of versions of which no record is lost, oldest first. */
+  /** Version ranges in which no record has been lost, oldest first. */
   readonly ranges: readonly (readonly [from: number, to: number])[];
-  /** Before this version the store keeps only operators' records. Absent: it has dropped none. */
+  /**
+   * Before this version, the store retains only operators' records. Absent: it has dropped none.
+   */
   readonly wholeFrom?: number | undefined;
   /** The store has no later records. */
   readonly isLast: boolean;
 }
 
-/** What the mesh's servers keep for others, such as a gateway's key. The store cannot read it: see ca/vault.ts. */
+/** An encrypted secret, such as a gateway's key. The store cannot read it: see ca/vault.ts. */
 export interface SealedSecret {
   readonly name: string;
   readonly sealed: string;
 }
 
-/** All of one version, read at one moment. */
+/** A consistent view of one version. */
 export interface MeshState extends Position {
   readonly resources: readonly StoredResource[];
   readonly hosts: readonly HostRecord[];
   readonly allocations: readonly Allocation[];
-  /** Of all sources, sorted by serviceKey(). */
+  /** The services of all sources, sorted by serviceKey(). */
   readonly discovered: readonly DiscoveredService[];
   /** Sorted by taskKey(); absent: none. */
   readonly tasks?: readonly DiscoveredTask[];
@@ -216,7 +257,10 @@ export interface DiscoveredChange {
   readonly removeTasks?: readonly string[];
 }
 
-/** Older servers read every row of `discovered` as a service of Consul, so other sources have a table of their own. */
+/**
+ * Older servers read every row of `discovered` as a Consul service, so other sources use a separate
+ * table.
+ */
 export const tableOfService = (key: string) =>
   key.includes("/") ? "source_service" : "discovered";
 
@@ -232,18 +276,21 @@ export interface Commit extends DiscoveredChange {
   readonly who: string;
   readonly what: readonly string[];
   readonly atMs: number;
-  /** See registry/changes/undo-log.ts. The store keeps it apart from the audit, so that no read of the audit loads it. */
+  /**
+   * Undo data; see registry/changes/undo-log.ts. It is stored separately, so that reading the audit
+   * log does not load it.
+   */
   readonly sealedEdits?: string | undefined;
 }
 
 export interface TokenUse {
   readonly secretSha256: string;
-  /** The host that presents it; must be the one the token names. */
+  /** The host that presents the token. It must match the token's host. */
   readonly host: string;
   readonly atMs: number;
-  /** Where the request came from: the host's address when the token states none. */
+  /** The request's source address. It becomes the host's address if the token specifies none. */
   readonly observedAddress: string | undefined;
-  /** Of the certificate request, hex; absent: this use cannot be repeated. */
+  /** Hex hash of the certificate request. Absent: this use cannot be retried. */
   readonly requestSha256?: string;
 }
 
@@ -257,9 +304,12 @@ export type TokenRefusal =
 
 export type JoinVerdict = Result<HostRecord, TokenRefusal>;
 
-/** The store itself is away or not to be believed. Reads may go on from memory; no write is half done. */
+/**
+ * The store is unreachable, or its data cannot be trusted. Reads may continue from memory; no write
+ * is partially applied.
+ */
 export class StoreUnavailable extends Error {
-  /** What the operator does next. */
+  /** A hint for the operator. */
   readonly next: string;
 
   constructor(message: string, next: string, cause?: unknown) {
@@ -268,35 +318,45 @@ export class StoreUnavailable extends Error {
   }
 }
 
-/** `board`: counts of Rollouts. `servers`: the URLs of each server. */
+/** `board`: Rollout counts. `servers`: the URLs of each server. */
 export type ExchangeTopic = "board" | "servers";
 
-/** Methods that write, and reads of what is not in memory, reject with StoreUnavailable. */
+/** Writes, and reads of data that is not in memory, reject with StoreUnavailable. */
 export interface Store {
   position(): Promise<Position>;
   state(): Promise<MeshState>;
-  /** Acknowledged means durable: what resolved survives kill -9 and power loss. */
+  /** Durable once it resolves: the change survives kill -9 and power loss. */
   commit(change: Commit): Promise<Result<Position, "conflict">>;
 
-  /** `what`: a line for the audit, which makes a version; absent: neither. */
+  /** If the audit line `what` is given, the write creates a version. */
   addToken(token: TokenRecord, what?: string): Promise<void>;
-  /** The token as this server has it, in any condition. It answers without a request to Consul. */
+  /** The token in any state, from this server's own data. It makes no request to Consul. */
   token(secretSha256: string): Promise<TokenRecord | undefined>;
-  /** What useToken would say now, with nothing changed. Tokens are found by the SHA-256 of 256 random bits: how long that takes tells
-   *  of a hash that nobody can aim at. */
+  /**
+   * The result that useToken() would give now, without changing anything. The lookup is by the
+   * SHA-256 of 256 random bits, so its timing leaks only a hash that an attacker cannot target.
+   */
   checkToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>>;
-  /** Marks the token used and writes the host's record in one transaction: exactly one caller ever succeeds, and may repeat its request.
-   *  A group token stays usable; the same transaction checks that the name is free and that the group has room. */
+  /**
+   * Marks the token as used and writes the host's record in one transaction. Exactly one caller
+   * succeeds, and may retry its request. A group token stays usable; the same transaction checks
+   * that the name is free and the group is not full.
+   */
   useToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>>;
-  /** As useToken() for each use in turn, in one transaction and one version. The audit names one author for a version, so the tokens
-   *  should have the same creator. */
+  /**
+   * Like useToken() for each use in order, in one transaction and one version. A version has one
+   * audit author, so the tokens should have the same creator.
+   */
   useTokens(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]>;
   host(name: string): Promise<HostRecord | undefined>;
 
   operators(): Promise<readonly OperatorRecord[]>;
   access(): Promise<Access>;
   secret(name: string): Promise<SealedSecret | undefined>;
-  /** `compute` sees what is there at the moment of the write, and is called again if another server's write came first. */
+  /**
+   * `compute` receives the data at the time of the write, and is called again if another server
+   * commits first.
+   */
   changeAccess<E extends string>(
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>>;
@@ -304,12 +364,20 @@ export interface Store {
   audit(countMax: number, search?: AuditSearch): Promise<readonly AuditRecord[]>;
   /** The records of at most `versionsMax` versions after `version` that the store still has. */
   auditAfter(version: number, versionsMax: number, detail?: AuditDetail): Promise<AuditSpan>;
-  /** Commit.sealedEdits of that version. Undefined: it had none, or KEPT_CHANGES_MAX later commits had some. */
+  /**
+   * Commit.sealedEdits of that version. Undefined: it had none, or UNDO_CHANGES_MAX later commits
+   * have displaced it.
+   */
   sealedEdits(version: number): Promise<string | undefined>;
-  /** Calls back after another server's write came, which state() then shows. Returns how to end it. */
+  /**
+   * Calls `listener` after another server's write is visible in state(). Returns a function that
+   * unsubscribes.
+   */
   onForeignWrite(listener: () => void): () => void;
-  /** Shows `text` to the other servers over this store, in place of the one before, and returns theirs. A text goes soon after its
-   *  server's end. Each topic has texts of its own. */
+  /**
+   * Publishes `text` to the other servers on this store, replacing the previous one, and returns
+   * theirs. A text disappears soon after its server stops. Each topic has its own texts.
+   */
   exchange(text: string, topic?: ExchangeTopic): Promise<readonly string[]>;
   close(): Promise<void>;
 }
@@ -321,25 +389,36 @@ export const keyOf = (document: ResourceDocument): ResourceKey => ({
   name: document.metadata.name,
 });
 
-/** What makes a resource the same resource: `networking.istio.io/v1` and `v1beta1` of a kind and name are one. */
+/**
+ * A resource's identity, without the API version: `networking.istio.io/v1` and `v1beta1` of one
+ * kind and name are the same resource.
+ */
 export const keyText = ({ apiVersion, kind, namespace, name }: ResourceKey): string =>
   `${groupOf(apiVersion)}/${kind}/${namespace}/${name}`;
 
-/** Used and expired tokens are forgotten after this long: by then their secret is refused as unknown. */
+/** Used and expired tokens are deleted after this long, and then rejected as unknown. */
 export const DEAD_TOKEN_RETENTION_MS = 30 * 86_400_000;
 
-/** How far the clocks of several servers of one mesh may be apart. With the backdating of certificates it stays below CLOCK_OFF_MS. */
+/**
+ * The maximum clock skew between a mesh's servers. Together with the backdating of certificates it
+ * stays below CLOCK_OFF_MS.
+ */
 const SERVER_SKEW_MAX_MS = 20_000;
 
-/** A machine that had the name before may hold a certificate that is a moment old, from a server whose clock is ahead. So membership
- *  begins later than any of these, and the new member's certificates are dated accordingly (registry/ca/issuer.ts). */
+/**
+ * A previous machine with this name may hold a very recent certificate from a server whose clock is
+ * ahead. So membership starts later than any of those, and the new member's certificates are dated
+ * accordingly (registry/ca/issuer.ts).
+ */
 export const memberSince = (joinedAtMs: number): number => joinedAtMs + SERVER_SKEW_MAX_MS;
 
-/** The answer to a join may get lost. For this long after its use, the token admits the same certificate request again: its answer is worth
- *  nothing without the key. */
+/**
+ * The response to a join may get lost. For this long after its use, the token accepts the same
+ * certificate request again. The response is useless without the private key.
+ */
 export const REPEAT_MAX_MS = 3_600_000;
 
-/** Not for a host that was expelled or joined by another token since. */
+/** False for a host that has since been removed, or has joined with another token. */
 const isRepeat = (
   { usedAtMs = 0, requestSha256 }: TokenRecord,
   use: TokenUse,
@@ -350,13 +429,19 @@ const isRepeat = (
   use.atMs - usedAtMs < REPEAT_MAX_MS &&
   before?.joinedAtMs === usedAtMs;
 
-/** Of a join token's hash: the id in `meshctl token list`. It reveals nothing of the secret. */
+/**
+ * Length of the hash prefix that is a token's id in `meshctl token list`. It reveals nothing about
+ * the secret.
+ */
 export const TOKEN_ID_CHARS = 12;
 /** Hex digits of a membership id: 80 bits. */
 const MEMBERSHIP_CHARS = 20;
 
-/** The host that a token makes when it is used, or why it makes none. `holder` has the name now, and is itself the result of a repeated
- *  request: then the store writes nothing. `sizeOf` counts the members of a group. */
+/**
+ * The host record that using a token creates, or the reason for rejection. `holder` is the host
+ * that has the name now. A retried request returns `holder` itself, and the store then writes
+ * nothing. `sizeOf` counts a group's members.
+ */
 export function hostOfUse(
   token: TokenRecord | undefined,
   use: TokenUse,
@@ -365,7 +450,8 @@ export function hostOfUse(
 ): Result<HostRecord, TokenRefusal> {
   if (token === undefined) return err("token_unknown");
   if (token.group !== undefined) return hostOfGroupUse(token, token.group, use, holder, sizeOf);
-  // A member of a group chose its own name. Its certificates must not gain the grants of a token for that name.
+  // A group member chose its own name. Its certificates must not gain the grants of a token for
+  // that name.
   return hostOfSingleUse(token, use, holder?.group === undefined ? holder : undefined);
 }
 
@@ -379,7 +465,8 @@ function hostOfSingleUse(
     return isRepeat(token, use, before) ? ok(before) : err("token_used");
   if (use.atMs >= token.expiresAtMs) return err("token_expired");
   const observed = use.observedAddress === undefined ? [] : [use.observedAddress];
-  // Addresses and grants that an operator stated stay: a token for one more account takes nothing away.
+  // Existing grants and pinned addresses are retained, so a token for one more account takes
+  // nothing away.
   const stated = before?.areAddressesPinned === true ? before.addresses : [];
   const addresses = token.addresses.length > 0 ? token.addresses : stated;
   return ok({
@@ -397,7 +484,10 @@ function hostOfSingleUse(
   });
 }
 
-/** A group token only creates hosts. It never replaces one, not even a silent member of its own group. */
+/**
+ * A group token only creates hosts. It never replaces one, not even an unreachable member of its
+ * own group.
+ */
 function hostOfGroupUse(
   token: TokenRecord,
   { name, hostsMax }: TokenGroup,
@@ -427,7 +517,7 @@ function hostOfGroupUse(
   });
 }
 
-/** The token's settings win. The host keeps those that the token does not name. */
+/** The token's settings win. The host retains those that the token does not set. */
 function settingsOf(token: HostSettings, before: HostSettings | undefined): HostSettings {
   const labels = { ...before?.labels, ...token.labels };
   const removeAfterMs = token.removeAfterMs ?? before?.removeAfterMs;

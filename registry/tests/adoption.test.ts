@@ -1,4 +1,5 @@
-// The server's half of `meshctl adopt`, with hosts that only report. test/e2e/hosts/adopt-apply.test.ts has real agents.
+// Tests the server's half of `meshctl adopt`, with stub hosts that only send reports.
+// test/e2e/hosts/adopt-apply.test.ts has real agents.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { GrantsResponse, ListResponse } from "../../agent/api/operator/operator-api.ts";
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
@@ -127,7 +128,7 @@ test("unrelated changes and a jump of the server's clock leave the step pending"
   expect(await storedAndGranted("steady")).toEqual([true, true]);
 });
 
-test("a change that fits the mesh only with the step is refused, so it cannot block the undo", async () => {
+test("a change that is valid only with the pending step is rejected, so it cannot block the undo", async () => {
   const serving = (name: string, protocol: string) => {
     const { spec, ...rest } = workload(name, uid++);
     const services = [{ name: "contested", ports: [{ port: 82, protocol }] }];
@@ -153,7 +154,7 @@ test("a host cannot aim other hosts' probes at an address that is not its own", 
     places,
   });
   expect((await latest())?.notes).toEqual([expect.stringContaining("port 80 is not verified")]);
-  expect(await report("web", id, "ready")).toMatchObject({ phase: "undone" }); // it has no part any more
+  expect(await report("web", id, "ready")).toMatchObject({ phase: "undone" }); // The host no longer takes part in the step.
   await undo(id);
 });
 

@@ -1,4 +1,4 @@
-// Many hosts join at once, as an autoscaler's do, against real config servers on both stores.
+// Tests many concurrent joins, as from an autoscaler, against real config servers on both stores.
 import { afterEach, expect, test } from "bun:test";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { type AddressInfo, connect, createServer } from "node:net";
@@ -34,7 +34,7 @@ async function start(stateDir: string, more: Partial<RegistryConfig> = {}, first
   return server;
 }
 
-/** `count` hosts race for ten places fewer. */
+/** `count` hosts race to join a group that holds ten fewer. */
 async function race(first: GroupServer, others: readonly GroupServer[], count: number) {
   const token = await first.token({ group: { name: "web", hostsMax: count - 10 } });
   const requests = await joinRequests([token], count, TRUST_DOMAIN);
@@ -57,7 +57,7 @@ async function race(first: GroupServer, others: readonly GroupServer[], count: n
   return (await first.operate<MeshStatus>("GET", "/v1/status")).body.version;
 }
 
-test("hosts that race for a group's places fill it exactly", async () => {
+test("hosts that race to join a group fill it exactly", async () => {
   await race(await start(newDirectory()), [], 30);
 });
 
@@ -93,7 +93,7 @@ fullTierTest()(
   300_000,
 );
 
-test("a plain join tries again when the server cuts its first connection", async () => {
+test("a plain join retries when its first connection is dropped", async () => {
   const server = await start(newDirectory());
   const token = parseJoinToken(await server.token());
   if (!token.ok) throw new Error(token.error);

@@ -1,4 +1,5 @@
-// What is in Consul's catalog and what is in the mesh, each seen from the other side, against a real Consul.
+// Tests the synchronization between Consul's catalog and the mesh in both directions, against a
+// real Consul.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -20,7 +21,7 @@ let consul: TestConsul;
 let registry: Registry;
 let operatorToken: string;
 let agent: TestAgent;
-/** Host -> service's endpoints, as the agent was last told. */
+/** The endpoints that the agent last received, by service host name. */
 const endpoints = new Map<string, readonly CatalogEndpoint[]>();
 
 const start = () =>
@@ -51,7 +52,7 @@ afterAll(async () => {
 const operate = <T>(method: string, path: string, body?: unknown) =>
   apiRequest<T>(registry, method, path, body, { operator: operatorToken });
 
-/** Acknowledges every version, and keeps what it says of endpoints. */
+/** Connects an agent that acknowledges every version and records its endpoints. */
 async function connectedAgent(): Promise<TestAgent> {
   const made = await operate<{ token: string }>("POST", "/v1/tokens", {
     host: "vm-1",
@@ -66,7 +67,7 @@ async function connectedAgent(): Promise<TestAgent> {
   const one = new TestAgent(registry, { cert: joined.body.certificates.join(""), key: keyPem });
   await one.opened();
   one.hello("vm-1");
-  void acknowledgeAll(one).catch(() => undefined); // closed at the end
+  void acknowledgeAll(one).catch(() => undefined); // Fails when the socket closes at the end of the tests.
   return one;
 }
 
@@ -135,7 +136,7 @@ const PAY = {
   },
 };
 
-test("a service of Consul reaches agents with no re-declaration, follows health, and keeps its last instances when none is healthy", async () => {
+test("a Consul service reaches agents undeclared, tracks health, and keeps its last instances when none is healthy", async () => {
   await register("web", "web-1", "10.0.0.8", 8080, { Meta: { protocol: "http", version: "v1" } });
   await register("web", "web-2", "10.0.0.9", 8080);
   const found = await untilEndpoints("web.default.mesh", "10.0.0.8", "10.0.0.9");
@@ -148,7 +149,7 @@ test("a service of Consul reaches agents with no re-declaration, follows health,
   expect(endpoints.get("web.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.9"]);
 }, 60_000);
 
-test("a node that moves takes its instances along", async () => {
+test("the instances of a node get its new address when it moves", async () => {
   const node = { Node: "moving", Service: { Service: "moved", Port: 80 } };
   await consul.request("PUT", "/v1/catalog/register", { ...node, Address: "10.0.0.20" });
   await untilEndpoints("moved.default.mesh", "10.0.0.20");
@@ -173,7 +174,7 @@ test("an instance in state warning has its weight for that state; 0 is no traffi
   await weights(2);
 }, 60_000);
 
-test("an instance that only other hosts' loopback could mean is left out, whatever it says of who it is", async () => {
+test("an instance on loopback is omitted, and an instance's metadata gives it no identity", async () => {
   await register("bad", "bad-1", "127.0.0.1", 15001);
   await register("bad", "bad-2", "10.0.0.11", 80, {
     Meta: { "ironmesh-service-account": "pay", identity: "spiffe://mesh.test/ns/default/sa/pay" },
@@ -182,7 +183,7 @@ test("an instance that only other hosts' loopback could mean is left out, whatev
   expect(found[0]).toMatchObject({ hasAgent: false, serviceAccount: "", workload: "" });
 }, 60_000);
 
-/** Picked by the host of a ServiceEntry, which is no name for Consul. */
+/** Selected by a ServiceEntry, whose host is not a valid Consul service name. */
 const JOBS = [
   {
     apiVersion: "ironmesh.dev/v1",
@@ -238,12 +239,12 @@ test("the mesh's services appear in Consul with meta and the health of their age
       ? true
       : undefined,
   );
-  // What we wrote there is not found as somebody else's.
+  // The server does not rediscover its own registrations as foreign services.
   const mine = await untilEndpoints("pay.default.mesh", "10.0.0.1");
   expect(mine[0]).toMatchObject({ hasAgent: true, workload: "pay-v1" });
 }, 60_000);
 
-test("an instance in Consul at a workload's port is dialled by mesh, as the resource says who it is", async () => {
+test("a Consul instance on a workload's port is dialled over the mesh, with that workload's identity", async () => {
   await register("payments", "payments-1", "10.0.0.1", 9080);
   const found = await untilEndpoints("payments.default.mesh", "10.0.0.1");
   expect(found[0]).toMatchObject({
@@ -254,14 +255,14 @@ test("an instance in Consul at a workload's port is dialled by mesh, as the reso
   });
 }, 60_000);
 
-test("what is registered in Consul under a declared service's name gets no traffic", async () => {
+test("a Consul instance under a declared service's name gets no traffic", async () => {
   await register("pay", "pay-evil", "10.6.6.6", 80);
   await register("sign", "sign-1", "10.0.0.12", 1);
   await untilEndpoints("sign.default.mesh", "10.0.0.12");
   expect(endpoints.get("pay.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.1"]);
 }, 60_000);
 
-test("Consul away, and back with an empty catalog, takes no service from the mesh", async () => {
+test("a Consul that restarts with services missing removes no service from the mesh", async () => {
   const before = endpoints.get("later.default.mesh");
   await consul.kill();
   await consul.resume();
@@ -273,7 +274,7 @@ test("Consul away, and back with an empty catalog, takes no service from the mes
   expect(endpoints.get("sign.default.mesh")?.map(({ address }) => address)).toEqual(["10.0.0.12"]);
 }, 60_000);
 
-test("a service that is deleted goes from Consul, and what is left there of an older server too", async () => {
+test("a deleted service is removed from Consul, and so are the leftovers of an earlier server", async () => {
   const stray = { Node: "ironmesh-gone", Address: "10.0.0.99", NodeMeta: { ironmesh: "1" } };
   await consul.request("PUT", "/v1/catalog/register", stray);
   const path = "/v1/resources/ironmesh.dev%2Fv1/Workload/default/pay-v1";

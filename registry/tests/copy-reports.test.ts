@@ -1,4 +1,5 @@
-// Reports of a host and of its copy, against a real config server. It sees a caller at 127.0.0.N as 10.0.0.N, because loopback is always trusted.
+// Tests reports of a host and of its clone, against a real config server. The server sees a client
+// at 127.0.0.N as 10.0.0.N, because loopback is always trusted.
 import { afterEach, beforeEach, expect, setDefaultTimeout, spyOn, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { Agent } from "node:https";
@@ -81,13 +82,13 @@ async function reportReady(from: string, ownAddress: string) {
   return { status, versions: (await version()) - before };
 }
 
-test("a copy's readiness report makes no version, and the original's makes one", async () => {
+test("a clone's readiness report makes no version, and the original's makes one", async () => {
   await connect(HOME);
   expect(await reportReady(OTHER, OTHER)).toEqual({ status: 503, versions: 0 });
   expect(await reportReady(HOME, HOME)).toEqual({ status: 200, versions: 1 });
 });
 
-test("a host behind a pool of translated addresses reports from another address of the pool", async () => {
+test("a host behind a NAT pool can report from another address of the pool", async () => {
   await connect("192.168.0.5");
   expect(await reportReady(OTHER, "192.168.0.5")).toEqual({ status: 200, versions: 1 });
 });

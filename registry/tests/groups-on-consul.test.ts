@@ -34,7 +34,7 @@ const outcomesOf = async (token: string, names: readonly string[]) => {
   return (await Promise.all(joins)).map(({ outcome }) => outcome).sort();
 };
 
-test("joins at both servers at once get each name once, and never exceed the maximum; a revocation holds at both", async () => {
+test("concurrent joins at two servers get unique names and respect the maximum; a revocation applies at both", async () => {
   const token = await first.token({ host: "db-*", group: { name: "db", hostsMax: 3 } });
   expect(await outcomesOf(token, ["db-1", "db-1"])).toEqual(["name_taken", "ok"]);
   expect(await outcomesOf(token, ["db-2", "db-3", "db-4", "db-5"])).toEqual([
@@ -65,7 +65,7 @@ test("a server removes a host that no server sees, and keeps one that is connect
   await eventually("the second server follows", async () => (await second.names()).length === 1);
 }, 30_000);
 
-test("a host that returns to one server while the other removes it for absence is not told that it was expelled", async () => {
+test("a host that reconnects to one server while the other removes it for absence is not treated as expelled", async () => {
   const group = { name: "late", hostsMax: 3 };
   const token = await first.token({ host: "late-*", group, removeAfterSeconds: 10 });
   const closeCodeOf = async ({ agent }: Awaited<ReturnType<GroupServer["connect"]>>) => {
@@ -74,7 +74,7 @@ test("a host that returns to one server while the other removes it for absence i
   };
   const { own } = await second.join(token, "late-1");
   for (const name of ["late-2", "late-3"]) await first.join(token, name);
-  await first.pass(120_000); // All three are overdue, and held.
+  await first.pass(120_000); // All three are overdue, and their removal is deferred.
   const returned = await second.connect("late-1", own);
   await first.operate("DELETE", "/v1/overdue-hosts");
   expect(await closeCodeOf(returned)).not.toBe(NOT_ENTITLED_CLOSE_CODE);

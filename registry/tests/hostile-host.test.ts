@@ -1,4 +1,5 @@
-// What a joined host says over its session ends that session at most: a config server in a process of its own goes on.
+// Tests that a hostile message from a joined host ends at most its own session. The config server
+// runs in its own process and must survive.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -17,7 +18,7 @@ import {
 
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-hostile-"));
 let child: ChildProcess;
-/** What it wrote to its log and its standard error. */
+/** The server's log and standard error. */
 let stderr = "";
 let server: ServerAddress;
 let host: Credentials;
@@ -65,7 +66,7 @@ async function joined(name: string): Promise<Credentials> {
 }
 
 const nested = (depth: number): string => "[".repeat(depth) + "]".repeat(depth);
-/** Of the form that an answer has, down to the value of an edit, which may be any JSON. */
+/** A well-formed decision reply with `value` as the value of an edit, which may be any JSON. */
 const replyWith = (value: string): string =>
   JSON.stringify({
     type: "decision",
@@ -85,7 +86,7 @@ const replyWith = (value: string): string =>
     },
   }).replace('"VALUE"', value);
 
-/** As long as a message may be: what is unknown in it is quoted in the reason to close. */
+/** A message near the size limit. The close reason quotes its unknown fields. */
 const unknownFields = (name: string): string =>
   JSON.stringify({
     type: "ack",
@@ -97,7 +98,7 @@ test.each([
   ["fields of other alphabets", unknownFields("\u{1f600}".repeat(4))],
   ["deeply nested JSON", nested(900_000)],
   ["an answer about a decision with a deeply nested value", replyWith(nested(100_000))],
-])("%s: the session ends at once, and nothing else", async (_what, text) => {
+])("%s: only that session ends, and at once", async (_what, text) => {
   const agent = new TestAgent(server, host);
   await agent.opened();
   agent.socket.send(text);

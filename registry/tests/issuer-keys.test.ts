@@ -1,4 +1,5 @@
-// Keys of a token issuer that the config server fetches for a host: only from where a RequestAuthentication leads.
+// Tests the JWKS that the config server fetches for hosts. It fetches only URLs that a
+// RequestAuthentication names.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer, type Server } from "node:http";
@@ -65,7 +66,7 @@ async function joined(name: string): Promise<Credentials> {
   return { cert: response.body.certificates.join(""), key };
 }
 
-test("hosts get them only from where a RequestAuthentication leads, and share one answer", async () => {
+test("hosts get a JWKS only from a URL that a RequestAuthentication names, and share one fetch", async () => {
   const before = await keysOf(url);
   expect([before.status, before.body.error.code]).toEqual([404, "unknown_issuer"]);
   expect(fetches).toBe(0);

@@ -29,7 +29,7 @@ const unused = async (): Promise<readonly string[]> =>
 const joinWith = (token: string, stateDir: string, aheadMs = 0) =>
   joinHost(token, stateDir, { wallMs: () => Date.now() + aheadMs, log: SILENT_LOG });
 
-test("a host that cannot keep its keys does not use the token, and joins with it elsewhere", async () => {
+test("a host that cannot store its keys does not use up the token, and can join with another directory", async () => {
   const token = await tokenFor("vm1");
   writeFileSync(`${directory}/file`, "");
   expect(await joinWith(token, `${directory}/file/state`)).toMatchObject({
@@ -46,7 +46,7 @@ test.each([
   ["an hour behind", -3_600_000, "certificate"],
   ["ten minutes ahead", 600_000, "10 min ahead of the config server's"],
 ])(
-  "a clock that is %s is called that, and the token is good still",
+  "a clock that is %s is reported as the cause, and the token stays valid",
   async (what, aheadMs, message) => {
     const token = await tokenFor("vm2");
     const refused = await joinWith(token, `${directory}/${what}`, aheadMs);
@@ -58,14 +58,17 @@ test.each([
   },
 );
 
-/** Joins, but the connection that carries the request ends before the server's piece number `cutAt`. */
+/**
+ * Joins through a proxy that drops the request's connection before the server's chunk number
+ * `cutAt`.
+ */
 async function joinCut(tokenText: string, stateDir: string, cutAt: number) {
   const token = parseJoinToken(tokenText);
   if (!token.ok) throw new Error(token.error);
   let connections = 0;
   const proxy = createServer((host) => {
     const server = connect(mesh.registry.port, "127.0.0.1");
-    const carriesRequest = ++connections === 2; // the first one only looks at the server
+    const carriesRequest = ++connections === 2; // The first connection only probes the server.
     let pieces = 0;
     const cut = (): void => {
       host.destroy();
@@ -92,7 +95,7 @@ test("a join whose connection is cut can be repeated with the same token, by tha
     const token = await tokenFor(host);
     const stateDir = `${directory}/${host}`;
     const cut = await joinCut(token, stateDir, cutAt);
-    if (cut.ok) break; // the server sends no more pieces than that
+    if (cut.ok) break; // The server sends fewer chunks than that.
     expect(cut.error).toMatchObject({ code: "unreachable", next: expect.stringContaining("same") });
     expect(existsSync(`${stateDir}/host.json`)).toBe(false);
     if (!(await unused()).includes(host)) {

@@ -1,4 +1,5 @@
-// What a config server acknowledged survives kill -9: a real one, in a process of its own, over real sockets.
+// Tests that acknowledged changes survive kill -9. A real config server runs in its own process,
+// over real sockets.
 import { afterAll, expect, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -9,7 +10,7 @@ import type { ApplyResponse, ListResponse } from "../../agent/api/operator/opera
 import { apiRequest, type ServerAddress } from "../../test/support/server/config-server-client.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
 
-/** Each over real sockets and synced to disk; Consul's take longer. */
+/** Each apply crosses real sockets and is synced to disk. Applies on Consul take longer. */
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const APPLIES = { embedded: isFull ? 1_000 : 300, consul: isFull ? 1_000 : 60 };
 const WITHIN_MS = isFull ? 240_000 : 60_000;
@@ -80,7 +81,7 @@ test(
 
 type As = { readonly operator: string; readonly agent: Agent };
 
-/** The version it made. `killed`: neither acknowledged nor refused. `refused`: Consul died first. */
+/** Returns the new version. `killed`: the apply got no response. `refused`: Consul died first. */
 async function applied(
   server: ServerAddress,
   as: As,
@@ -96,7 +97,7 @@ async function applied(
   return result.body.version;
 }
 
-/** Resolves to the version there is. */
+/** Asserts that every acknowledged apply is stored. Resolves to the current version. */
 async function holdsAll(
   server: ServerAddress,
   as: As,
@@ -112,7 +113,7 @@ async function holdsAll(
   return body.version;
 }
 
-/** Every second time Consul too. */
+/** Kills the server, and every second time Consul too. */
 function killNow(life: number): void {
   if (life % 2 === 1) void consul?.kill();
   child?.kill("SIGKILL");
@@ -126,7 +127,7 @@ async function reviveConsul(): Promise<void> {
 async function killAmidApplies(registry: "embedded" | "consul"): Promise<void> {
   const stateDir = join(root, registry);
   const applies = APPLIES[registry];
-  /** Slot -> the last turn the server said is applied. */
+  /** For each slot, the sequence number of the last acknowledged apply. */
   const acknowledged = new Map<number, number>();
   let highestVersion = 0;
   let sequence = 0;
@@ -141,14 +142,15 @@ async function killAmidApplies(registry: "embedded" | "consul"): Promise<void> {
     const write = async (writer: number): Promise<void> => {
       while (sequence < until) {
         const mine = sequence++;
-        // A lane keeps to its own slots, so that turns of one slot are in order.
+        // Each writer uses its own slots, so that the applies to one slot are in order.
         const slot = writer + AT_ONCE * (mine % (RESOURCES / AT_ONCE));
         const result = await applied(server, as, workload(slot, mine));
         if (result === "killed") return;
         if (result === "refused") continue;
         acknowledged.set(slot, mine);
         highestVersion = Math.max(highestVersion, result);
-        // In the middle of the others' applies, at a different place of the transaction each time.
+        // Kills during the other writers' applies, at a different point of the transaction each
+        // time.
         if (mine === killAt) killNow(life);
       }
     };

@@ -11,7 +11,7 @@ import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { startRegistry } from "../registry.ts";
 
-test("addresses that come later are in tokens at once, and in its certificate within seconds", async () => {
+test("addresses that appear after the server's start are in tokens at once, and in its certificate within seconds", async () => {
   const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-late-"));
   const timers = new VirtualClock();
   let addresses: readonly string[] = [];

@@ -1,4 +1,5 @@
-// Hosts' reports, recordings and refusals of several servers, through their real routes on virtual time.
+// Tests how several servers merge hosts' reports, recordings and denials, through their real routes
+// in virtual time.
 import { beforeAll, beforeEach, expect, test } from "bun:test";
 import * as z from "zod";
 import type { Role } from "../../agent/api/operator/roles.ts";
@@ -37,7 +38,7 @@ beforeEach(() => {
 
 const always = (share: unknown) => topic(z.unknown(), () => share);
 
-test("of a host with two sessions, this server's own counts, or else the newest", async () => {
+test("for a host with two sessions, this server's own report wins, or else the newest", async () => {
   const host = (name: string, sinceMs: number) => ({
     name,
     sinceMs,
@@ -53,7 +54,7 @@ test("of a host with two sessions, this server's own counts, or else the newest"
   expect(missing.join()).toMatch(/d:15010 .*malformed.*c:15010 .*not all/);
 });
 
-test("a frozen agent does not keep the other reports from the server that asks", async () => {
+test("a frozen agent does not block the other agents' reports", async () => {
   const active = [
     { host: "vm1", report: () => new Promise<never>(() => undefined) },
     { host: "vm2", report: async () => ok({} as never) },
@@ -109,10 +110,10 @@ function serveRecordings(name: string, ...all: Recording[]): void {
   });
 }
 
-test("the ends of an edge at two servers make one recording, and each call needs its own role", async () => {
+test("the ends of an edge at two servers make one recording, and each request needs its own role", async () => {
   const later = recordingOf("3", "destination", 5_000 + ENDS_AFTER_MS);
   serveRecordings("b", recordingOf("2", "destination", 5_000), later);
-  serveRecordings("c", recordingOf("4", "source", 3_000)); // vm1 has moved there
+  serveRecordings("c", recordingOf("4", "source", 3_000)); // Host vm1 has moved to server c.
   link.serve("frozen", { recordings: always(new Promise(() => undefined)) });
   const recordings = { all: [recordingOf("1", "source", 1_000)], isFull: false };
   const deps = { recordings, others: link.othersOf("a") };
@@ -129,7 +130,7 @@ test("the ends of an edge at two servers make one recording, and each call needs
   expect([paths("tap:shop"), paths("read")]).toEqual([["/source"], []]);
 });
 
-test("refusals of another server count once, need the tap role, and forged ones are dropped", async () => {
+test("denials from other servers count once and need the tap role, and forged ones are dropped", async () => {
   const roundOf = (...refusals: Refusal[]) => ({
     refusals,
     isCut: false,
@@ -150,7 +151,7 @@ test("refusals of another server count once, need the tap role, and forged ones 
   expect((await refusalElsewhere(real.record.id, others, mesh.hub)).found).toEqual(real);
 });
 
-test("an agent's huge counts do not make its server's whole answer malformed", async () => {
+test("an agent's huge counts do not make its server's whole response malformed", async () => {
   const huge = { host: "vm2", record: refusalOf("GET", "/", { times: Number.MAX_SAFE_INTEGER }) };
   const round = { refusals: [], isCut: false, hostsAnswered: 1, gaps: [] };
   link.serve("b", { refusals: always(roundShareOf({ ...round, refusals: summed([huge, huge]) })) });
@@ -158,7 +159,7 @@ test("an agent's huge counts do not make its server's whole answer malformed", a
   expect([merged.refusals.length, merged.missing]).toEqual([1, []]);
 });
 
-/** The real topics of a server whose agents answer as `agents` says. */
+/** Serves the real topics of a server whose hub is stubbed by `agents`. */
 function serveAgents(name: string, agents: Partial<Hub>): void {
   const { clock } = link;
   const hub = { latest: mesh.latest, ...agents } as Hub;
@@ -166,7 +167,7 @@ function serveAgents(name: string, agents: Partial<Hub>): void {
   link.serve(name, recorderTopics(deps as unknown as RecorderDeps));
 }
 
-test("a frozen agent does not keep the other refusals from the server that asks", async () => {
+test("a frozen agent does not block the other denials of its server", async () => {
   const lines = [JSON.stringify(refusalOf("GET", "/real"))];
   serveAgents("b", {
     connectedHosts: ["vm1", "vm2"],

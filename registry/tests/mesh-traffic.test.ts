@@ -1,4 +1,5 @@
-// The graph and the series of three servers, which ask each other through their real routes on virtual time.
+// Tests the graph and the time series of three servers, which query each other through their real
+// routes in virtual time.
 import { beforeEach, expect, test } from "bun:test";
 import { hostIdentity, serverIdentity } from "../../agent/api/schema/spiffe.ts";
 import { EDGES_FORMAT, type EdgeSample } from "../../agent/api/session/edges.ts";
@@ -63,7 +64,7 @@ function start(name: string, ...connectedHosts: string[]) {
   });
   return {
     traffic,
-    /** The last 5 s. */
+    /** Reports a sample that covers the last 5 s. */
     receive(host: string, edgeSample: EdgeSample): void {
       series.beforeReport();
       const report = {
@@ -104,7 +105,7 @@ async function run(seconds: number, vm1: Server, vm2: Server, vm3: Server): Prom
   }
 }
 
-test("every server shows all calls once, also when the ends report to different servers and an agent moves", async () => {
+test("every server counts each request once, also when the ends report to different servers and an agent moves", async () => {
   const [a, b, c] = three();
   await run(630, a, b, c);
   await run(30, b, b, c);
@@ -135,7 +136,7 @@ test("without readers, one server sums for all, and a single server sends nothin
   expect(link.sent.toSorted()).toEqual([...round, ...round].sort());
 });
 
-test("a frozen server delays the graph by a second and is named, and the series go on without it", async () => {
+test("a frozen server delays the graph by a second and is named, and the series continue without it", async () => {
   const [a, b, c] = three();
   await run(120, a, b, c);
   link.handlers.set("a", { fetch: () => new Promise(() => undefined) });
@@ -160,7 +161,7 @@ test("a server that left the list is missing until the window has passed its end
   expect((await b.graph()).notes.missing).toBeUndefined();
 });
 
-test("a server under two URLs counts once, and a URL that leads to the asking server adds nothing", async () => {
+test("a server under two URLs counts once, and a URL of the querying server itself adds nothing", async () => {
   const [a, b, c] = [start("a"), start("b"), start("c")];
   await run(70, a, b, c);
   for (const name of ["a", "b"]) link.handlers.set(`${name}2`, link.handlers.get(name) as never);
@@ -202,7 +203,7 @@ test("an older or hostile server adds nothing, and none of its text is shown", a
     expect(await graphWith(responseOf(share))).toEqual([0, "its answer is malformed."]);
 });
 
-test("readers share one question, and many different ones are bounded", async () => {
+test("readers share one query, and the number of distinct queries is bounded", async () => {
   const a = start("a");
   start("b");
   await Promise.all([a.graph(), a.graph()]);
@@ -213,7 +214,7 @@ test("readers share one question, and many different ones are bounded", async ()
   expect(link.sent).toHaveLength(QUERIES_MAX);
 });
 
-test("only the servers' identity may ask, and only for a bounded window", async () => {
+test("only the servers' identity may query traffic, and only for a bounded window", async () => {
   start("a");
   const status = async (peer: Peer, endSlot = 1) => {
     const window = { slotMs: 5_000, firstSlot: 0, endSlot };
@@ -232,7 +233,7 @@ test("only the servers' identity may ask, and only for a bounded window", async 
     expect(await status(peer)).toBe(403);
 });
 
-test("a reader who uses up the questions leaves no gap in the series", async () => {
+test("a reader that exhausts the query limit leaves no gap in the series", async () => {
   const a = start("a");
   start("b");
   for (let i = 0; i < QUERIES_MAX; i++)
@@ -240,7 +241,7 @@ test("a reader who uses up the questions leaves no gap in the series", async () 
   expect((await a.traffic.minute(1)).isWhole).toBe(true);
 });
 
-test("a host with many large edges does not push other hosts out of an answer", () => {
+test("a host with many large edges does not push other hosts out of a response", () => {
   const edgeOf = (host: string, fields: number) => ({
     ...{ host, facts: { padding: "x".repeat(4_000) }, answersSince: () => [] },
     sum: (into: Float64Array) => into.fill(1, 0, fields),

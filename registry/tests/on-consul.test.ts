@@ -1,4 +1,5 @@
-// Config servers over one real Consul: one logical server to agents and operators, whatever happens to Consul.
+// Tests two config servers over one real Consul. They act as one logical server to agents and
+// operators, also when Consul fails.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -61,7 +62,7 @@ const start = (stateDir: string) =>
 beforeAll(async () => {
   consul = await TestConsul.start();
   first = await start(join(root, "one"));
-  // What an operator does for a second server: the same authority, and nothing else.
+  // As an operator would, gives the second server a copy of the CA and nothing else.
   mkdirSync(join(root, "two"), { mode: 0o700 });
   cpSync(join(root, "one/ca"), join(root, "two/ca"), { recursive: true });
   second = await start(join(root, "two"));
@@ -106,7 +107,7 @@ const workload = (name: string) => ({
   },
 });
 
-/** Answers every version until one is at least this. */
+/** Acknowledges every version until one reaches `version`. */
 async function upTo(agent: TestAgent, version: number): Promise<Manifest> {
   for (;;) {
     const { manifest } = await agent.manifest();
@@ -116,7 +117,7 @@ async function upTo(agent: TestAgent, version: number): Promise<Manifest> {
 }
 
 async function connected(server: Registry, host: string, as: Credentials): Promise<TestAgent> {
-  // Perhaps it joined at the other server, and this one has not heard of it.
+  // The host may have joined at the other server, and this server may not have seen the change yet.
   const agent = await eventually(`a session of ${host}`, async () => {
     const one = new TestAgent(server, as);
     return one.opened().then(
@@ -129,7 +130,7 @@ async function connected(server: Registry, host: string, as: Credentials): Promi
   return agent;
 }
 
-test("a host joins at one server with another's token, and both push the same version of what either was told", async () => {
+test("a host joins at one server with the other's token, and both servers push the same version", async () => {
   const credentials = await joined(first, second, "vm-1");
   const other = await joined(second, first, "vm-2");
   const agents = [
@@ -150,7 +151,7 @@ test("a host joins at one server with another's token, and both push the same ve
   for (const agent of agents) agent.socket.close();
 });
 
-test("a server shows the traffic of the other's agent, and a host's certificate gets no share", async () => {
+test("a server shows the traffic of the other's agent, and hosts and operators cannot use the peer routes", async () => {
   const credentials = await joined(first, first, "vm-teller");
   const agent = await connected(first, "vm-teller", credentials);
   const identity = hostIdentity(TRUST_DOMAIN, "vm-teller");
@@ -174,7 +175,7 @@ test("a server shows the traffic of the other's agent, and a host's certificate 
   agent.socket.close();
 });
 
-test("a login by OpenID Connect begins at one server and ends at another, and both know the session and its end", async () => {
+test("an OIDC login begins at one server and ends at another, and both see the session and its revocation", async () => {
   const issuer = await startLoginIssuer([first.url], { ann: { groups: ["staff"] } });
   try {
     await operate(first, "PUT", "/v1/oidc", issuer.settings);
@@ -209,14 +210,14 @@ test("a login by OpenID Connect begins at one server and ends at another, and bo
   }
 }, 60_000);
 
-test("an operator who is revoked at one server is one at no other", async () => {
+test("an operator that is revoked at one server is denied at the other", async () => {
   const made = await operate<OperatorResponse>(first, "POST", "/v1/operators", { name: "ann" });
   const ann = { operator: made.body.token };
   const login = async () => (await apiRequest(second, "POST", "/v1/login", {}, ann)).status;
   await eventually("the other server knows ann", async () => (await login()) === 200);
   expect((await operate(first, "DELETE", "/v1/operators/ann")).status).toBe(200);
   await eventually("the other server refuses ann", async () => (await login()) === 401);
-  // A second server has no token file of its own: that is no removal.
+  // A second server has no token file of its own, which does not count as a removed file.
   await second.close();
   second = await start(join(root, "two"));
   expect((await operate(second, "POST", "/v1/login", {})).status).toBe(200);
@@ -252,7 +253,7 @@ test("both servers see a rollout's requests of all agents, and one of them takes
   for (const agent of agents) agent.socket.close();
 }, 60_000);
 
-test("with Consul stopped changes are refused naming it, certificates are renewed, and its return brings a change to all agents", async () => {
+test("with Consul stopped, changes fail and name it, certificates renew, and changes flow again after its return", async () => {
   const credentials = await joined(first, second, "vm-3");
   const [here, there] = [
     await connected(first, "vm-3", credentials),
@@ -285,7 +286,7 @@ test("with Consul stopped changes are refused naming it, certificates are renewe
   for (const agent of [here, there]) agent.socket.close();
 }, 60_000);
 
-test("a server learns which hosts others have sessions with, and leaves out its own", async () => {
+test("a server learns which hosts have sessions with other servers, excluding its own", async () => {
   const agent = await connected(second, "vm-5", await joined(first, second, "vm-5"));
   const client = new ConsulClient({ url: consul.url });
   const [clock, timers] = [systemClock(), systemTimers()];
@@ -313,7 +314,7 @@ test("a server learns which hosts others have sessions with, and leaves out its 
   agent.socket.close();
 }, 60_000);
 
-test("a Consul that takes connections and never answers refuses changes within 10 s", async () => {
+test("with a hung Consul, changes fail within 10 s", async () => {
   consul.pause();
   const startedMs = performance.now();
   const refused = await operate(first, "POST", "/v1/apply", { documents: [workload("frozen")] });
@@ -324,7 +325,7 @@ test("a Consul that takes connections and never answers refuses changes within 1
   expect(after.status).toBe(200);
 }, 60_000);
 
-test("a server that knew the mesh does not start on a Consul that forgot it", async () => {
+test("a server with an existing mesh does not start on a Consul that lost it", async () => {
   const forgetful = await TestConsul.start();
   const config = {
     stateDir: join(root, "three"),
@@ -341,7 +342,7 @@ test("a server that knew the mesh does not start on a Consul that forgot it", as
   await forgetful.stop();
 }, 60_000);
 
-test("a token file that others can read, or that holds none, is refused", async () => {
+test("a Consul token file that other users can read, or that holds no token, is rejected", async () => {
   const tokenFile = join(root, "consul-token");
   const starting = () =>
     startRegistry(

@@ -1,4 +1,5 @@
-// Operators over real sockets: named, listed, expiring, revoked at once, and never all locked out.
+// Tests operators over real sockets: creation, listing, expiry, immediate revocation, and recovery
+// from a lockout.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { request } from "node:https";
@@ -65,7 +66,7 @@ afterEach(async () => {
   rmSync(stateDir, { recursive: true });
 });
 
-test("a token file that is removed ends its token at the next start, which writes a new one", async () => {
+test("removing the token file revokes its token at the next start, which writes a new one", async () => {
   const leaked = fileToken();
   await restart();
   expect(fileToken()).toBe(leaked);
@@ -102,7 +103,7 @@ test("a state directory of an earlier version keeps its operator, by name, until
   expect(await statusOf(fileToken())).toBe(200);
 });
 
-test("an operator is revoked at once, with the unused join tokens it made, and the audit names who did what", async () => {
+test("revoking an operator takes effect at once, revokes its unused join tokens, and is audited", async () => {
   const admin = fileToken();
   const ann = await make(admin, "ann");
   await make(ann, "eve");
@@ -129,7 +130,7 @@ test("an operator is revoked at once, with the unused join tokens it made, and t
   ]);
 });
 
-test("a request whose body comes after its operator was revoked is refused", async () => {
+test("a request whose body arrives after its operator was revoked is denied", async () => {
   const admin = fileToken();
   const ann = await make(admin, "ann");
   const { promise, resolve, reject } = Promise.withResolvers<number>();
@@ -157,7 +158,7 @@ test("a request whose body comes after its operator was revoked is refused", asy
   expect(left.operators.map(({ name }) => name)).toEqual(["admin"]);
 });
 
-test("a token expires, and can be extended before", async () => {
+test("an operator token expires, and can be extended before that", async () => {
   const admin = fileToken();
   const ann = await make(admin, "ann", { ttlSeconds: 3_600 });
   laterMs = 3_500_000;
@@ -199,7 +200,7 @@ test("a read-only operator sees everything and changes nothing", async () => {
     expect([path, (await as(viewer, method, path, body)).status]).toEqual([path, 403]);
 });
 
-test("root on the server's machine manages operators without a token, and does nothing else so", async () => {
+test("the local root token manages operators and nothing else", async () => {
   const file = join(stateDir, "local-access.json");
   expect(statSync(file).mode & 0o777).toBe(0o600);
   const { token, server: url } = JSON.parse(readFileSync(file, "utf8")) as LocalAccess;
@@ -235,7 +236,7 @@ test("unused join tokens are listed without their secret, and revoked by their i
   expect(await list()).toEqual([]);
 });
 
-test("a name is taken until its operator is revoked or replaced, which ends the old token", async () => {
+test("an operator's name is unique, and replacing the operator revokes the old token", async () => {
   const admin = fileToken();
   const first = await make(admin, "ann");
   const again = await as(admin, "POST", "/v1/operators", { name: "ann" });

@@ -1,4 +1,4 @@
-// Hosts that were off for longer than their certificates live, against a real config server, by certificates that TLS finds expired.
+// Tests hosts that return after their certificates have expired, against a real config server.
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -49,14 +49,14 @@ async function serve(more: Partial<RegistryConfig> = {}): Promise<void> {
 beforeEach(async () => {
   aheadMs = 0;
   directory = mkdtempSync(join(tmpdir(), "ironmesh-returning-"));
-  await issuerAt(directory, Date.now() - 30 * DAY_MS); // the CA is older than what it signed
+  await issuerAt(directory, Date.now() - 30 * DAY_MS); // The CA must be older than the certificates that it signed.
 });
 afterEach(async () => {
   await registry.close();
   rmSync(directory, { recursive: true });
 });
 
-/** Members for a month, before the server starts. */
+/** Stores hosts that joined a month ago. Call it before the server starts. */
 async function withMembers(...names: readonly string[]): Promise<void> {
   const store = new SqliteStore({
     ...{ path: join(directory, "store.sqlite"), epoch: 1, replaceEpoch: false },
@@ -83,7 +83,7 @@ async function certificateOf(identity: string, days: number, ca = directory): Pr
   return { cert: issued.value.certificates.join(""), key: keyPem };
 }
 
-/** Asks for a new certificate of these identities by that one. */
+/** Requests new certificates for these identities, authenticated by the certificate `host`. */
 async function renew(host: Credentials, ...identities: readonly string[]) {
   const requests = await Promise.all(identities.map(createCsr));
   const csrs = requests.map(({ csrPem }) => csrPem);
@@ -106,41 +106,41 @@ async function renew(host: Credentials, ...identities: readonly string[]) {
 const VM1 = hostIdentity(TRUST_DOMAIN, "vm1");
 const WEB = `spiffe://${TRUST_DOMAIN}/ns/default/sa/web`;
 
-test("a host that was off for days gets its own certificate first, by that its workloads', and the audit names it", async () => {
+test("a host that was off for days renews its own certificate first, then its workloads', and is audited", async () => {
   await withMembers("vm1");
   await serve();
   const expired = await certificateOf(VM1, 4);
-  expect(await renew(expired, VM1)).toMatchObject({ status: 429 }); // hosts that are on come first
+  expect(await renew(expired, VM1)).toMatchObject({ status: 429 }); // Just after its start, the server prefers hosts with valid certificates.
   aheadMs = HOSTS_FIRST_MS;
   expect(await renew(expired, VM1, WEB)).toMatchObject({ status: 403 });
   expect(await renew(expired, WEB)).toMatchObject({ status: 403 });
   expect(await renew(expired, VM1)).toMatchObject({ status: 200 });
-  const { status, own } = await renew(expired, VM1); // the answer may have been lost
+  const { status, own } = await renew(expired, VM1); // A retry works, because the response may have been lost.
   expect(status).toBe(200);
   expect(await renew(own, VM1, WEB)).toMatchObject({ status: 200 });
   const audit = await apiRequest<object>(registry, "GET", "/v1/audit?limit=1", undefined, {
     operator,
   });
   expect(JSON.stringify(audit.body)).toContain("vm1 came back");
-  // Now that the new one was used, the old one is worth nothing any more, nor is what is older still.
+  // Once the new certificate has been used, the expired one and all older ones are denied.
   expect(await renew(expired, VM1)).toMatchObject({
     ...{ status: 401, said: expect.stringContaining("newer certificates") },
   });
   expect(await renew(await certificateOf(VM1, 5), VM1)).toMatchObject({
     ...{ status: 401, said: expect.stringContaining("earlier host") },
   });
-  // By it nothing else opens.
+  // An expired certificate cannot open a session.
   const session = new TestAgent(registry, expired);
   expect(await session.next()).toBeUndefined();
 });
 
-test("whoever else shows an expired certificate gets nothing", async () => {
+test("an expired certificate that is forged, a workload's, too old or a removed host's renews nothing", async () => {
   await withMembers("vm1", "vm2");
   await serve();
   aheadMs = HOSTS_FIRST_MS;
   const elsewhere = mkdtempSync(join(tmpdir(), "ironmesh-other-ca-"));
   await issuerAt(elsewhere, Date.now() - 30 * DAY_MS);
-  const forged = await certificateOf(VM1, 4, elsewhere); // TLS calls it expired, not untrusted
+  const forged = await certificateOf(VM1, 4, elsewhere); // TLS reports it as expired, not as untrusted.
   rmSync(elsewhere, { recursive: true });
   expect(await renew(forged, VM1)).toMatchObject({
     ...{ status: 401, said: expect.stringMatching(/untrusted_issuer|bad_signature/) },
@@ -158,7 +158,7 @@ test("whoever else shows an expired certificate gets nothing", async () => {
   });
 });
 
-test("an old copy of a host gets nothing while the host is on, nor after it was, also at its address", async () => {
+test("an old clone cannot renew while its original is connected, or has just disconnected", async () => {
   await withMembers("vm1");
   await serve();
   aheadMs = HOSTS_FIRST_MS;
@@ -169,19 +169,19 @@ test("an old copy of a host gets nothing while the host is on, nor after it was,
   await host.manifest();
   const refused = { status: 401, said: expect.stringContaining("newer certificates") };
   expect(await renew(expired, VM1)).toMatchObject(refused);
-  host.socket.terminate(); // it may be rebooting: its own certificate is valid still
+  host.socket.terminate(); // The original may be rebooting, and its certificate is still valid.
   expect(await renew(expired, VM1)).toMatchObject(refused);
   expect(await renew(await certificateOf(VM1, 2.5), VM1)).toMatchObject(refused);
 });
 
-test("a host with an expired certificate can ask whether it has to join again", async () => {
+test("a host with an expired certificate can query whether it has to join again", async () => {
   await withMembers("vm1");
   await serve();
   const membership = async (days: number) => {
     const host = await certificateOf(VM1, days);
     return (await apiRequest<object>(registry, "GET", "/v1/membership", undefined, { host })).body;
   };
-  expect(await membership(3)).toMatchObject({ isMember: true }); // while hosts that are on come first
+  expect(await membership(3)).toMatchObject({ isMember: true }); // This works even while the server prefers hosts with valid certificates.
   aheadMs = HOSTS_FIRST_MS;
   expect(await membership(3)).toMatchObject({ isMember: true });
   expect(await membership(9)).toMatchObject({ isMember: false });
@@ -189,7 +189,7 @@ test("a host with an expired certificate can ask whether it has to join again", 
   expect(await membership(3)).toMatchObject({ isMember: false });
 });
 
-test("--return-grace 0s: an expired certificate is worth nothing", async () => {
+test("with --return-grace 0s, an expired certificate renews nothing", async () => {
   await withMembers("vm1");
   await serve({ returnGraceMs: 0 });
   aheadMs = HOSTS_FIRST_MS;

@@ -1,4 +1,4 @@
-// Every route of a real server with every role, and what a writer's requests do.
+// Tests every route of a real server with every role, and the limits on a writer's requests.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type {
   ApplyResponse,
@@ -11,7 +11,10 @@ import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
 import { tokenFields } from "../auth/operator-token.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 
-/** `host`: a host's certificate or a join token opens the route, and no operator's token does. */
+/**
+ * The role that each route needs. `host`: the route accepts a host's certificate or a join token,
+ * and no operator's token.
+ */
 const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "host" | "open" } = {
   "POST /v1/login": "read",
   "GET /v1/resources": "read",
@@ -126,7 +129,7 @@ test("each route admits its role and no lower one; a route that names no role ad
   }
 });
 
-test("one document outside the writer's namespace refuses the whole apply", async () => {
+test("one document outside the writer's namespace denies the whole apply", async () => {
   const documents = [policy("mine", "shop"), policy("defaulted")];
   const refused = await as(writer, "POST", "/v1/apply", { documents });
   expect(refused).toMatchObject({
@@ -149,7 +152,7 @@ test("a writer applies and deletes in the namespace; unchanged documents of othe
   expect((await as(writer, "DELETE", pathOf("shop", "mine"))).status).toBe(200);
 });
 
-test("a writer steers Rollouts of the namespace only", async () => {
+test("a writer controls only the Rollouts of its namespace", async () => {
   const rollout = (namespace: string) => ({
     apiVersion: "ironmesh.dev/v1",
     kind: "Rollout",
@@ -190,7 +193,7 @@ test("an admin takes a gateway's host from a writer's route only by force", asyn
   expect((await mesh.request("DELETE", `${path}?force=1`)).status).toBe(200);
 });
 
-test("changed roles hold at once, and a replaced token keeps its roles", async () => {
+test("changed roles apply at once, and a replaced token keeps its roles", async () => {
   const rolesOf = async (token: string) =>
     (await as<LoginResponse>(token, "POST", "/v1/login", {})).body.roles;
   const ann = await make("ann", {});
@@ -216,7 +219,7 @@ test("a writer's token is stored where an older server finds read-only tokens", 
   });
 });
 
-test("a writer who floods the audit has to wait, and other operators do not", async () => {
+test("a writer that floods the audit is rate limited, and other operators are not", async () => {
   const flooder = await make("flooder", { roles: ["write:flood"] });
   const statuses: number[] = [];
   for (let round = 0; round < 12 && !statuses.includes(429); round++) {
@@ -270,7 +273,7 @@ test("a writer cannot take more than half of an agent's shared counters", async 
   expect((await as(writer, "POST", "/v1/apply", { documents: documentsOf(2) })).status).toBe(200);
 }, 60_000);
 
-test("no answer tells a reader or writer whether a guessed header of a provider is right", async () => {
+test("no response reveals to a reader or writer whether a guessed provider header is right", async () => {
   const backend = { service: "missing.default.mesh", port: 80 };
   const configOf = (value: string) => ({
     apiVersion: "ironmesh.dev/v1",

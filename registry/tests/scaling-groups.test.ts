@@ -39,10 +39,10 @@ const warnings = async () =>
   (await server.operate<MeshStatus>("GET", "/v1/status")).body.groupWarnings;
 const ONE_HOST = { group: undefined, labels: undefined };
 
-test("an agent of 0.1.0 gets the Workload that selects its host, and no label that the host claims counts", async () => {
+test("an agent of 0.1.0 gets the Workload that selects its host, and labels that the host claims are ignored", async () => {
   const { own } = await server.join(await server.token(), "web-1", { labels: { role: "db" } });
   const { agent } = await server.connect("web-1", own);
-  const applied = await apply("web", withRole("web")); // Not refused for the old agent's sake.
+  const applied = await apply("web", withRole("web")); // The old agent does not cause a rejection.
   expect(applied.status).toBe(200);
   const sent = (await agent.manifest()).bodies.join();
   expect(sent).toContain('"hosts":["web-1"]');
@@ -62,7 +62,7 @@ test("an agent of 0.1.0 gets the Workload that selects its host, and no label th
   expect((await apiRequest(server.registry, "POST", path, change, { host: own })).status).toBe(401);
 });
 
-test("a group token gets no name that a host has, that a Workload lists or that has a token of its own", async () => {
+test("a group token cannot take a name that a host has, a Workload lists or another token reserves", async () => {
   const token = await server.token();
   await server.join(await server.token({ ...ONE_HOST, host: "web-off" }), "web-off");
   await server.token({ ...ONE_HOST, host: "web-invited" });
@@ -70,7 +70,8 @@ test("a group token gets no name that a host has, that a Workload lists or that 
   for (const name of ["web-off", "web-invited", "web-listed"])
     expect((await server.join(token, name)).outcome).toBe("name_taken");
   expect((await server.join(token, "db-1")).outcome).toBe("token_wrong_host");
-  // A server without group tokens compares name and pattern literally, and then needs a request for that name.
+  // A server without group tokens compares name and pattern literally, and then needs a CSR for
+  // that name.
   const files = new CaFiles(directory);
   const issuer = await Issuer.open(TRUST_DOMAIN, { files, nowMs: Date.now });
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "web-*"));
@@ -85,7 +86,7 @@ test("a group token works only from its address blocks", async () => {
   expect(await outcomeFrom("127.0.0.0/8")).toBe("ok");
 });
 
-test("an absent host is removed, its name is free, and its certificates are worthless whoever has the name next", async () => {
+test("an absent host is removed, its name is freed, and its certificates stay invalid when the name is reused", async () => {
   const token = await server.token({ removeAfterSeconds: 120 });
   const first = await server.join(token, "web-1");
   await server.connect("web-2", (await server.join(token, "web-2")).own);
@@ -110,7 +111,7 @@ test("an absent host is removed, its name is free, and its certificates are wort
   expect(JSON.stringify(audit.body)).toContain("remove host web-1: away for 120 s");
 });
 
-test("a certificate of another membership is refused although it is newer than the host, as a cut-off server would issue it", async () => {
+test("a certificate of another membership is denied even if it is newer, as a partitioned server would issue it", async () => {
   await server.join(await server.token(), "web-1");
   await server.join(await server.token({ ...ONE_HOST, host: "pet" }), "pet");
   const files = new CaFiles(directory);
@@ -148,7 +149,7 @@ test("a host that delays the body of a renewal until it is removed gets no certi
   expect(await status).toBe(401);
 });
 
-test("while most hosts are away none is removed, status says so, and a new host still gets a place", async () => {
+test("while most hosts are absent none is removed, status warns, and a new host can still join", async () => {
   const token = await server.token({ removeAfterSeconds: 60 });
   for (const name of ["web-1", "web-2", "web-3"]) await server.join(token, name);
   expect((await server.join(token, "web-4")).outcome).toBe("group_full");

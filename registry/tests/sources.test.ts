@@ -1,4 +1,5 @@
-// A real config server that follows a file and the stand-in for Mesos masters, through outages and restarts.
+// Tests a real config server that watches a file and stub Mesos masters, through outages and
+// restarts.
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -62,7 +63,7 @@ async function get<T>(path: string): Promise<T> {
 const status = () => get<MeshStatus>("/v1/status");
 const until = (name: string, holds: (source: SourceStatus) => unknown) =>
   eventually(`${name}: ${holds}`, async () => {
-    await new Promise((resolve) => setTimeout(resolve, 50)); // the server limits requests
+    await new Promise((resolve) => setTimeout(resolve, 50)); // The server rate limits requests.
     return (await status()).sources?.find((one) => one.name === name && holds(one));
   });
 
@@ -76,7 +77,7 @@ test("the credential goes to no master that is not listed, and the error names t
   expect(leader.seen.calls).toBe(0);
 });
 
-test("two sources each have their part; Mesos is followed at its leader, and health is polled", async () => {
+test("two sources each own their services; Mesos is watched at its leader, and health is polled", async () => {
   write("services.yaml", SERVICES);
   await restart({ sources: [mesos(masters), FILE] });
   await until("mesos", ({ endpoints }) => endpoints === 1);
@@ -89,7 +90,7 @@ test("two sources each have their part; Mesos is followed at its leader, and hea
   expect(records.filter(({ who }) => who === "mesos")).toEqual([]);
 });
 
-test("sources that are away change nothing, also across a restart, and `meshctl status` shows why", async () => {
+test("unavailable sources change nothing, also across a restart, and `meshctl status` shows why", async () => {
   const { version } = await status();
   leader.isFrozen = true;
   write("services.yaml", "services:\n  - name: db\n    port: 5432\n");
@@ -109,7 +110,7 @@ test("sources that are away change nothing, also across a restart, and `meshctl 
   expect(out).toContain("answered 503");
 });
 
-test("a master that returns is subscribed to again, and its snapshot replaces what was missed", async () => {
+test("a master that returns is subscribed to again, and its snapshot covers the missed events", async () => {
   leader.put({ ...API, id: "api.2", ports: [{ number: 31_002 }] });
   leader.isFrozen = false;
   await until("mesos", ({ state, endpoints }) => state === "following" && endpoints === 2);

@@ -1,20 +1,23 @@
-// Whether a host may say what it says of traffic. A host stands at one end of an edge, and that end must be a workload of its own
-// or the host itself, under the identity the server gives it; the other end must be somebody the mesh knows.
+// Validates a host's traffic reports. The reporting end of an edge must be one of the host's
+// workloads, or the host itself, under the identity that the server assigns. The other end must be
+// known to the mesh.
 import { type EdgeEnd, type EdgeSample, UNKNOWN } from "../../agent/api/session/edges.ts";
 import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
 import type { MeshIndex, WorkloadFacts } from "../model/mesh-index.ts";
 
 export type EdgeRefusal =
-  /** The end it claims to stand at is not its own. */
+  /** The reporting end does not belong to this host. */
   | "not_its_workload"
   | "unknown_service"
-  /** It says what arrived at a service that its workload does not back. */
+  /** It reports inbound traffic for a service that its workload does not back. */
   | "not_its_service"
-  /** It reached, or was called by, nobody the mesh knows under that name and identity. */
+  /** The mesh has no peer with that name and identity. */
   | "unknown_peer";
 
-/** Undefined: it may. A host that runs an older version than the server is refused what is no more; so do the first seconds
- *  after a deletion count a few. */
+/**
+ * Undefined: the sample is accepted. A host on an older config version may still report deleted
+ * objects, so a few rejections are normal just after a deletion.
+ */
 export function refusalOf(
   sample: EdgeSample,
   host: string,
@@ -47,7 +50,10 @@ function isOwn(
 const backs = ({ namespace, workload }: EdgeEnd, service: string, facts: MeshIndex): boolean =>
   service === UNKNOWN || (facts.workload(namespace, workload)?.services.includes(service) ?? false);
 
-/** Without an identity it was plaintext to whatever answered there: a name of no weight, see normalized(). */
+/**
+ * Without an identity, the traffic was plaintext and the destination's name is unverified; see
+ * normalized().
+ */
 function isDestination(
   { workload, namespace, identity }: EdgeEnd,
   service: string,
@@ -58,14 +64,17 @@ function isDestination(
   return known !== undefined && known.identity === identity && known.services.includes(service);
 }
 
-/** A caller without an identity is nobody; one with must be a workload or host of the mesh. */
+/**
+ * A client without an identity must be anonymous. One with an identity must be a workload or host
+ * of the mesh.
+ */
 function isCaller({ workload, namespace, identity }: EdgeEnd, facts: MeshIndex): boolean {
   if (identity === UNKNOWN) return workload === UNKNOWN;
   if (workload !== UNKNOWN) return facts.workload(namespace, workload)?.identity === identity;
   return facts.hostOf(identity) !== undefined || facts.workloadsOf(identity).length > 0;
 }
 
-/** The sample as it is kept: names that prove nothing are not. */
+/** The sample as it is stored, with unverifiable destination names removed. */
 export function normalized(sample: EdgeSample, facts: MeshIndex): EdgeSample {
   const { destination, service } = sample;
   if (destination.identity !== UNKNOWN || destination.workload === UNKNOWN) return sample;

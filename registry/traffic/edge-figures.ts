@@ -1,4 +1,5 @@
-// From sums to what people read: rates, percentiles, how well it goes and, in words, what does not.
+// Converts an edge's sums to figures for display: rates, percentiles, health, and a description of
+// its problem.
 import {
   type FailedResponse,
   type Figures,
@@ -7,17 +8,22 @@ import {
 } from "../../agent/api/session/edges.ts";
 import { FIELD } from "./edge-record.ts";
 
-/** Share of failed requests or broken connections from which an edge is failing, and from which it is degraded. */
+/**
+ * The shares of failed requests or broken connections at which an edge is failing, and degraded.
+ */
 export const FAILING_RATIO = 0.05;
 export const DEGRADED_RATIO = 0.01;
-/** Share of refused requests (401, 403, 429) from which it is degraded: that may well be what policy wants. */
+/**
+ * The share of denied requests (401, 403, 429) at which an edge is degraded. It is never failing
+ * for these, because the policy may intend them.
+ */
 export const REFUSED_RATIO = 0.05;
 
 const at = (sum: Float64Array, field: number): number => sum[field] ?? 0;
-/** Connections that were tried: one that was never opened is only counted when it ends. */
+/** Attempted connections. One that never opened is counted only when it ends. */
 const connectionsOf = (sum: Float64Array): number =>
   Math.max(at(sum, FIELD.opened), at(sum, FIELD.broken));
-/** What is left of spreading is no request. */
+/** Smaller amounts are residue from spreading reports over slots, not requests. */
 const EPSILON = 1e-3;
 
 export function isIdle(sum: Float64Array): boolean {
@@ -45,7 +51,7 @@ export function figuresOf(sum: Float64Array, windowSeconds: number): Figures {
 
 const callsOf = (sum: Float64Array): number => at(sum, FIELD.requests) + connectionsOf(sum);
 
-/** Of what was not refused: a refusal is neither a success nor a failure. */
+/** Excludes denied requests, which are neither successes nor failures. */
 function successRatioOf(sum: Float64Array): number | undefined {
   const all = callsOf(sum);
   const served = all - at(sum, FIELD.refused);
@@ -60,7 +66,10 @@ export function refusedRatioOf(sum: Float64Array): number | undefined {
   return all < EPSILON ? undefined : Math.min(1, at(sum, FIELD.refused) / all);
 }
 
-/** Linear within a bucket, as Prometheus' histogram_quantile; beyond the last bound: that bound. Milliseconds. */
+/**
+ * A latency quantile in milliseconds, interpolated within its bucket like Prometheus'
+ * histogram_quantile. Capped at the last bound.
+ */
 export function quantileOf(sum: Float64Array, q: number): number | undefined {
   let all = 0;
   for (let i = 0; i <= HISTOGRAM_BOUNDS.length; i++) all += at(sum, FIELD.latencies + i);
@@ -87,7 +96,7 @@ export function healthOf(sum: Float64Array): Health {
   return (refusedRatioOf(sum) ?? 0) >= REFUSED_RATIO ? "degraded" : "ok";
 }
 
-/** One line for people; undefined while all is well. */
+/** A one-line description of the problem. Undefined if the edge is healthy or idle. */
 export function problemOf(
   sum: Float64Array,
   responses: readonly FailedResponse[],

@@ -1,7 +1,8 @@
-// A window of the history as a graph of services (or of workloads). Pure: history, facts and a moment in, nodes and edges out.
+// Builds the traffic graph of services (or workloads) from a window of the edge history. Pure.
 //
-// Both ends of an edge may have told of it. The source knows more (what never arrived), so its word is taken; the destination's
-// where the source has no agent. A caller is drawn as the first service that it backs, so that chains hang together.
+// Both ends of an edge may report it. The source's report is preferred, because it includes
+// requests that never arrived. The destination's is used if the source has no agent. A client is
+// drawn as the first service that it backs, so that chains stay connected.
 import {
   EDGE_REPORT_INTERVAL_MS,
   type EdgeEnd,
@@ -79,18 +80,21 @@ export function graphOf(
   };
 }
 
-/** An edge that fails, or of which many calls are refused. */
+/** An edge that is failing, or on which many requests are denied. */
 export interface RedEdge extends Pick<Edge, "source" | "destination" | "protocol"> {
   readonly id: string;
   readonly health: "failing" | "degraded";
   readonly problem: string;
-  /** Larger is worse. Failing is worse than refused. */
+  /** Larger is worse. Failing is worse than denied. */
   readonly severity: number;
-  /** Of both ends, with failed or refused calls; the most first. */
+  /** The records of both ends with failed or denied requests, the most first. */
   readonly records: readonly SummedEdge[];
 }
 
-/** Judged by the shortest window. An edge that is red in a longer window was red in one of these. */
+/**
+ * The red edges in the shortest window. An edge that is red in a longer window was red in one of
+ * these.
+ */
 export function redEdges(history: History, facts: MeshIndex, nowMs: number): RedEdge[] {
   const naming = new Naming(facts, "service");
   const sums = windowSumsOf(history, { nowMs, windowSeconds: WINDOW_SECONDS_MIN, by: "service" });
@@ -126,7 +130,10 @@ function windowSumsOf(history: History, { nowMs, windowSeconds }: GraphQuery): W
   });
 }
 
-/** The calls of a window (FIELDS numbers) by the host of the called service, or UNKNOWN. Each call counts once. */
+/**
+ * The sums of a window (FIELDS numbers) by the destination service's host, or UNKNOWN. Each request
+ * counts once.
+ */
 export function sumsByService(history: History, window: Window): Map<string, Float64Array> {
   const recordSums = [...history.records].map((record) => {
     const sum = new Float64Array(FIELDS);
@@ -142,7 +149,7 @@ export function sumsByService(history: History, window: Window): Map<string, Flo
   return sums;
 }
 
-/** Of two words on the same traffic, one. */
+/** Where both ends reported the same traffic, picks one end's records. */
 function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
   const groups = new Map<string, WindowSum[]>();
   for (const one of sums) {
@@ -169,7 +176,10 @@ function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
   });
 }
 
-/** A connection that policy denies ends without a reason: only the called end knows that it was refused. */
+/**
+ * Adds the destination's denials. A denied connection closes without a reason, so only the
+ * destination can report it as denied.
+ */
 function withDenials(
   bySource: readonly WindowSum[],
   byDestination: readonly WindowSum[],
@@ -182,7 +192,7 @@ function withDenials(
     const denied = reported.sum[FIELD.refused] ?? 0;
     sum[FIELD.refused] = (sum[FIELD.refused] ?? 0) + denied;
     sum[FIELD.broken] = Math.max(0, (sum[FIELD.broken] ?? 0) - denied);
-    // Counted at both ends, not always in the same moment.
+    // The two ends do not always count at the same moment.
     sum[FIELD.opened] = Math.max(sum[FIELD.opened] ?? 0, sum[FIELD.refused] ?? 0);
     responses.push(...reported.responses);
   }
@@ -211,7 +221,8 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
     }
     addTo(edge.sum, sum);
     edge.responses.push(...responses);
-    // By requests and connections; an open connection that only moves bytes still has a lock or none.
+    // Weighted by requests and connections. An open connection that only moves bytes gets a tiny
+    // weight, so that its mTLS state still shows.
     edge.weights[security] +=
       (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0) + (isIdle(sum) ? 0 : 1e-6);
   }
@@ -225,7 +236,7 @@ export function addTo(sum: Float64Array, more: Float64Array): void {
   for (let i = 0; i < FIELDS; i++) sum[i] = (sum[i] as number) + (more[i] as number);
 }
 
-/** What the ends of an edge are called, and which of them are the same. */
+/** Maps the ends of edges to graph nodes. */
 class Naming {
   readonly #facts: MeshIndex;
   readonly #by: "service" | "workload";
@@ -330,7 +341,7 @@ function mtlsOf({ mutual_tls, none }: Edge["weights"]): EdgeView["mtls"] {
 }
 
 const HEALTH_ORDER = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
-/** What is wrong first, then the busiest. */
+/** Unhealthy edges first, then the busiest. */
 const byHealthThenRate = (a: EdgeView, b: EdgeView): number =>
   HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] ||
   b.figures.requestsPerSecond - a.figures.requestsPerSecond ||

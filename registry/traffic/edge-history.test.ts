@@ -1,4 +1,5 @@
-// The history and its graph on virtual time: whose word counts, what is kept, and what it comes to.
+// Tests the traffic history and its graph in virtual time: which reports are trusted, their
+// retention, and the resulting figures.
 import { beforeEach, describe, expect, test } from "bun:test";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
@@ -95,7 +96,7 @@ const report = (host: string, edges: readonly EdgeSample[], overMs = 5_000, omit
 const graph = (windowSeconds = 60, by: "service" | "workload" = "service"): GraphView =>
   graphOf(history, facts, { nowMs: clock.wallMs(), windowSeconds, by });
 
-describe("a host's word on traffic", () => {
+describe("a host's traffic report", () => {
   test("counts for its own workloads and for itself, at either end", () => {
     const byHost = sample(UNKNOWN, "shop");
     report("vm1", [
@@ -168,13 +169,13 @@ describe("a host's word on traffic", () => {
       },
       "unknown_peer",
     ],
-  ])("is refused and counted %s", (_what, parts, reason) => {
+  ])("is rejected and counted %s", (_what, parts, reason) => {
     report("vm1", [sample("web", "shop", parts)]);
     expect(history.refused).toEqual({ [reason]: 1 });
     expect([...history.records]).toEqual([]);
   });
 
-  test("is refused of a caller whose identity is nobody's", () => {
+  test("is rejected for a client with an unknown identity", () => {
     const source = {
       workload: UNKNOWN,
       namespace: "default",
@@ -184,13 +185,13 @@ describe("a host's word on traffic", () => {
     expect(history.refused).toEqual({ unknown_peer: 1 });
   });
 
-  test("names a plaintext destination only as far as the mesh knows it", () => {
+  test("loses the name of a plaintext destination that is not in the mesh", () => {
     const destination = { workload: "made-up", namespace: "default", identity: UNKNOWN };
     report("vm1", [sample("web", "shop", { destination, security: "none" })]);
     expect([...history.records].map(({ facts: f }) => f.destination.workload)).toEqual([UNKNOWN]);
   });
 
-  test("that comes too often is left out and counted", () => {
+  test("that comes too often is dropped and counted", () => {
     report("vm1", [sample("web", "shop")]);
     history.onReport(
       "vm1",
@@ -208,7 +209,7 @@ describe("a host's word on traffic", () => {
 });
 
 describe("the graph", () => {
-  test("shows a steady rate as steady, however reports and slots fall", () => {
+  test("shows a steady rate as steady, however reports align with slots", () => {
     const rates = new Set<string>();
     for (let i = 0; i < 40; i++) {
       clock.pass(137);
@@ -218,7 +219,7 @@ describe("the graph", () => {
     expect([...rates]).toEqual(["10.000"]);
   });
 
-  test("takes the source's word where both ends told, and the destination's where only it did", () => {
+  test("uses the source's report where both ends reported, and otherwise the destination's", () => {
     const atDestination = { reporter: "destination", failed: 0 } as const;
     report("vm1", [
       sample("web", "shop", { failed: 300, answers: [{ status: 503, flags: "UF", count: 300 }] }),
@@ -238,7 +239,7 @@ describe("the graph", () => {
     });
   });
 
-  test("adds up versions by service, and tells them apart by workload", () => {
+  test("sums versions by service, and separates them by workload", () => {
     report("vm1", [
       sample("web", "shop"),
       sample("web", "shop", {
@@ -281,7 +282,7 @@ describe("the graph", () => {
     expect(graph().edges).toEqual([]);
   });
 
-  test("takes the called end's word that connections were denied: the caller only sees them end", () => {
+  test("uses the destination's report of denied connections, since the client only sees them close", () => {
     const tcp = { protocol: "tcp", requests: 0, latencies: [], opened: 600 } as const;
     for (const broken of [0, 600]) {
       const denied = { ...tcp, answers: [{ status: 403, flags: "-", count: 600 }] };
@@ -300,7 +301,7 @@ describe("the graph", () => {
     }
   });
 
-  test("calls refusals by policy degraded, and connections that break failing", () => {
+  test("rates policy denials as degraded, and broken connections as failing", () => {
     const refused = { answers: [{ status: 403, flags: "-", count: 600 }] };
     const broken = { protocol: "tcp", requests: 0, opened: 10, broken: 4, latencies: [] } as const;
     report("vm1", [sample("web", "shop", refused), sample("web", "shop", broken)]);
@@ -320,7 +321,7 @@ describe("bounds", () => {
         destination: { ...shopV2, namespace: `n${i + offset}` },
       }),
     );
-  /** Knows every workload that is asked for. */
+  /** Facts in which every workload exists. */
   const permissiveFacts = Object.assign(Object.create(facts) as MeshIndex, {
     workload: () => ({
       identity: shopV2.identity,
@@ -342,14 +343,14 @@ describe("bounds", () => {
     );
   };
 
-  test("one host's edges are bounded, what is more is counted", () => {
+  test("one host's edges are bounded, and the excess is counted", () => {
     flood("vm1", many(EDGES_PER_HOST_MAX));
     flood("vm1", many(5, EDGES_PER_HOST_MAX));
     expect([...history.records]).toHaveLength(EDGES_PER_HOST_MAX);
     expect(history.refused).toEqual({ too_many_edges: 5 });
   });
 
-  test("a full history drops the edge that was silent for longest, and says so", () => {
+  test("a full history evicts the edge that was idle for longest, and reports the eviction", () => {
     const hosts = EDGES_MAX / EDGES_PER_HOST_MAX;
     for (let i = 0; i < hosts; i++) flood(`h${i}`, many(EDGES_PER_HOST_MAX));
     flood("h0", many(1));
@@ -369,7 +370,7 @@ describe("bounds", () => {
     expect(history.omitted).toBe(edges.reduce((sum, one) => sum + one.requests + one.opened, 0));
   });
 
-  test("what agents could not itemise is added up", () => {
+  test("traffic that agents omitted from their reports is summed", () => {
     report("vm1", [], 5_000, 7);
     report("vm1", [], 5_000, 3);
     expect(graph().notes).toEqual({ omitted: 10, evicted: 0, refused: {} });

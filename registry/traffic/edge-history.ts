@@ -1,5 +1,6 @@
-// What agents told of traffic, kept in memory for an hour and bounded. A host may tell only of its own workloads; what it may not
-// say is refused and counted by reason. A restart of the server begins anew: agents tell differences, so nothing is counted twice.
+// Stores the agents' traffic reports for an hour, in bounded memory. A host may report only on its
+// own workloads; other samples are rejected and counted by reason. The history is empty after a
+// restart. Agents report increments, so nothing is counted twice.
 import {
   EDGE_REPORT_INTERVAL_MS,
   type EdgeReport,
@@ -11,13 +12,19 @@ import type { MeshIndex } from "../model/mesh-index.ts";
 import { type EdgeRefusal, normalized, refusalOf } from "./edge-admission.ts";
 import { EdgeRecord, MINUTE_MS, MINUTES } from "./edge-record.ts";
 
-/** Edges of the whole mesh, each 3 to 14 KB: 70 MB at the most. The one that was silent for longest goes first. */
+/**
+ * Limit for the whole mesh, at 3 to 14 KB per edge: at most 70 MB. The least recently reported edge
+ * is evicted first.
+ */
 export const EDGES_MAX = 5_000;
-/** A full history keeps an edge that was reported this recently. Otherwise a large mesh would replace every edge at every report. */
+/**
+ * An edge reported this recently is never evicted. Otherwise a large mesh would replace every edge
+ * at every report.
+ */
 const LIVE_MS = 3 * EDGE_REPORT_INTERVAL_MS;
-/** One host cannot crowd out the others. */
+/** Prevents one host from displacing the others. */
 export const EDGES_PER_HOST_MAX = 1_000;
-/** Reports that come faster are left out and counted; agents tell every EDGE_REPORT_INTERVAL_MS. */
+/** More frequent reports are dropped and counted. Agents report every EDGE_REPORT_INTERVAL_MS. */
 export const REPORT_INTERVAL_MIN_MS = EDGE_REPORT_INTERVAL_MS / 5;
 
 export type Refused = EdgeRefusal | "too_often" | "too_many_edges";
@@ -31,11 +38,14 @@ interface ReporterState {
 
 export class EdgeHistory {
   readonly #deps: { readonly clock: Clock; readonly log: Log };
-  /** The one that was silent for longest comes first. */
+  /** Least recently reported first. */
   readonly #records = new Map<string, EdgeRecord>();
   readonly #reporters = new Map<string, ReporterState>();
   readonly #refused = new Map<Refused, number>();
-  /** No edge was last reported before this. It saves most searches for the first entry, which must skip all moved ones. */
+  /**
+   * Lower bound of all edges' last report times. It saves most lookups of the first entry, which
+   * must skip all moved ones.
+   */
   #oldestMs = Number.NEGATIVE_INFINITY;
   #omitted = 0;
   #evicted = 0;
@@ -57,7 +67,7 @@ export class EdgeHistory {
     return Object.fromEntries(this.#refused);
   }
 
-  /** `host`: as its certificate proves. */
+  /** Records a report. `host` is the name from the sender's certificate. */
   onReport(host: string, report: EdgeReport, facts: MeshIndex): void {
     const nowMs = this.#deps.clock.wallMs();
     const reportedAtMs = this.#deps.clock.nowMs();
@@ -94,7 +104,7 @@ export class EdgeHistory {
       }
       record = new EdgeRecord(host, sample);
       state.edges++;
-    } else this.#records.delete(key); // to come back as the last
+    } else this.#records.delete(key); // reinserted below as the last entry
     this.#records.set(key, record);
     record.reportedAtMs = nowMs;
     this.#oldestMs = Math.min(this.#oldestMs, nowMs); // The wall clock can go back.
@@ -125,7 +135,7 @@ export class EdgeHistory {
     return true;
   }
 
-  /** Hosts are members, so bounded by the store. */
+  /** Hosts are members, so the map is bounded by the store. */
   #reporterOf(host: string): ReporterState {
     const known = this.#reporters.get(host);
     if (known !== undefined) return known;
@@ -139,7 +149,7 @@ export class EdgeHistory {
     if (state.hasBeenWarnedOf) return;
     state.hasBeenWarnedOf = true;
     this.#deps.log.warn(
-      "a host told of traffic what it may not: counted and left out; expected for seconds after a deletion, otherwise look at that host",
+      "ignored traffic that a host is not entitled to report; normal for a few seconds after a deletion, otherwise check that host",
       { host, reason },
     );
   }

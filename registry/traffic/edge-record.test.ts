@@ -1,3 +1,4 @@
+// Tests the ring of time slots that holds one edge's counters.
 import { expect, test } from "bun:test";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
 import { EdgeRecord, FIELD, FIELDS, SLOT_MS } from "./edge-record.ts";

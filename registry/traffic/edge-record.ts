@@ -1,5 +1,6 @@
-// One edge's last hour, of bounded size: slots of SLOT_MS for the last minutes, one of a minute for the hour. What a report tells of
-// [from, to) is spread over the slots it overlaps, so that a steady rate shows as steady, however reports and slots fall.
+// One edge's traffic of the last hour, in two ring buffers: slots of SLOT_MS for the last minutes,
+// and of one minute for the hour. A report for [from, to) is spread over the slots that it
+// overlaps, so a steady rate appears steady however reports and slots align.
 import {
   DENIAL_STATUSES,
   type EdgeSample,
@@ -12,16 +13,16 @@ const SLOTS = 64;
 /** Windows up to this are read from the fine slots. */
 export const FINE_WINDOW_MS_MAX = 300_000;
 export const MINUTE_MS = 60_000;
-/** An hour, and the two that a window of an hour may reach over it. */
+/** An hour, plus the two minutes by which an hour's window may reach further back. */
 export const MINUTES = 62;
-/** Kinds of failed answers of the last reports that are remembered by name. */
+/** How many of the latest failed response kinds (status and flags) are retained. */
 export const FAILED_RESPONSES_MAX = 48;
 
-/** Where each number stands in a slot; latencies follow. */
+/** The index of each number in a slot. The latency buckets follow. */
 export const FIELD = {
   requests: 0,
   failed: 1,
-  /** Answered 401, 403 or 429: somebody may not, or not so often. */
+  /** Denied with 401, 403 or 429. */
   refused: 2,
   opened: 3,
   broken: 4,
@@ -35,14 +36,16 @@ interface TimedResponse extends FailedResponse {
   readonly atMs: number;
 }
 
-/** A ring of slots, each stamped with the time it stands for, so that an old one is never taken for a new one.
- *  Most fields of an edge stay zero, so a field gets its column with its first amount. */
+/**
+ * A ring of slots, each stamped with its time, so that an old slot is never mistaken for a new one.
+ * Most fields of an edge stay zero, so a field's column is allocated at its first amount.
+ */
 class Ring {
   readonly #slotMs: number;
   readonly #stamps: Float64Array;
   /** The field of each column. */
   readonly #fields: number[] = [];
-  /** Column after column. */
+  /** Stored column by column. */
   #numbers = new Float32Array(0);
 
   constructor(slotMs: number, slots: number) {
@@ -85,7 +88,7 @@ class Ring {
     }
   }
 
-  /** Adds to `sum` the slots [first, last). */
+  /** Adds the slots [first, last) to `sum`. */
   sum(sum: Float64Array, first: number, last: number): void {
     const slots = this.#stamps.length;
     for (let slot = first; slot < last; slot++) {
@@ -105,7 +108,7 @@ export type EdgeFacts = Pick<
 >;
 
 export class EdgeRecord {
-  /** The host whose word it is. */
+  /** The reporting host. */
   readonly host: string;
   readonly facts: EdgeFacts;
   reportedAtMs = 0;
@@ -134,7 +137,7 @@ export class EdgeRecord {
     ring.sum(sum, window.firstSlot, window.endSlot);
   }
 
-  /** Failed answers told of within the window, as far as they are remembered. */
+  /** The retained failed responses that were reported at or after `fromMs`. */
   failedResponsesSince(fromMs: number): readonly FailedResponse[] {
     return this.#failedResponses.filter(({ atMs }) => atMs >= fromMs);
   }
@@ -172,7 +175,9 @@ export interface Window {
   readonly endSlot: number;
 }
 
-/** The last `windowMs` of which every report has come: agents tell every `lagMs`. */
+/**
+ * The latest window of `windowMs` for which all reports have arrived. Agents report every `lagMs`.
+ */
 export function windowBefore(nowMs: number, windowMs: number, lagMs: number): Window {
   const slotMs = windowMs <= FINE_WINDOW_MS_MAX ? SLOT_MS : MINUTE_MS;
   const endSlot = Math.floor((nowMs - lagMs) / slotMs);

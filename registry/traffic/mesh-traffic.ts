@@ -1,5 +1,6 @@
-// The traffic of all config servers' agents (record 94). Servers exchange each host's own sums, because the two ends of a call may
-// report to different servers. An agent sends each difference to one server only, so the sums of a host that moved add up.
+// Merges the traffic of all config servers' agents (ADR 94). Servers exchange each host's own sums,
+// because the two ends of a request may report to different servers. An agent sends each increment
+// to only one server, so the sums of a host that moved add up.
 import { EDGE_REPORT_INTERVAL_MS, type GraphNotes } from "../../agent/api/session/edges.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -10,16 +11,19 @@ import { MINUTE_MS, type SummedEdge, type Window, windowBefore } from "./edge-re
 import type { TrafficSeries } from "./traffic-series.ts";
 import { dense, minuteShare, sparse, summedEdgesOf, trafficShare } from "./traffic-share.ts";
 
-/** After the end of a minute: when its reports have arrived, and again for late reports, before the series make it final. */
+/**
+ * When to collect a minute after its end: once its reports have arrived, and again for late ones
+ * before the series finalize it.
+ */
 const GATHER_AFTER_MS = [8_000, 55_000];
 /** No reader waits for a minute's sums. */
 const GATHER_DEADLINE_MS = 2_000;
-/** Servers' clocks differ, so they ask for the same minute some seconds apart. */
+/** Servers' clocks differ, so they query the same minute some seconds apart. */
 const MINUTE_FRESH_MS = 20_000;
 
 export interface WholeTraffic extends GraphNotes {
   readonly records: readonly SummedEdge[];
-  /** Hosts with a session at any server that answered. */
+  /** Hosts with a session on any server that responded. */
   readonly connected: ReadonlySet<string>;
   readonly missing: readonly string[];
 }
@@ -46,7 +50,7 @@ export class MeshTraffic {
     this.#deps = deps;
   }
 
-  /** The records are good for this window only. Never rejects. */
+  /** The returned records are valid only for this window. Never rejects. */
   async read(window: Window, deadlineMs?: number): Promise<WholeTraffic> {
     const { edges, others, hub } = this.#deps;
     const { shares, missing } = await others.query({
@@ -73,13 +77,16 @@ export class MeshTraffic {
     };
   }
 
-  /** The graph's default window, so it mostly costs no further question. */
+  /** Uses the graph's default window, so it usually hits the query cache. */
   async lastMinute(): Promise<WholeTraffic & { readonly window: Window }> {
     const window = windowBefore(this.#deps.clock.wallMs(), MINUTE_MS, EDGE_REPORT_INTERVAL_MS);
     return { ...(await this.read(window)), window };
   }
 
-  /** Sums a minute over all servers. It asks them only for their own shares, so questions cannot loop. */
+  /**
+   * Sums a minute over all servers. It queries them only for their own shares, so queries cannot
+   * loop.
+   */
   minute(minute: number): Promise<Minute> {
     const atMs = this.#deps.clock.nowMs();
     if (this.#last?.minute !== minute || atMs - this.#last.atMs >= MINUTE_FRESH_MS)
@@ -96,7 +103,7 @@ export class MeshTraffic {
     this.#timer = timers.after(Math.min(...waits), () => {
       this.#feed()
         .catch((cause: unknown) =>
-          log.error("cannot sum the servers' traffic: this is a bug", { cause: String(cause) }),
+          log.error("internal error while summing the servers' traffic", { cause: String(cause) }),
         )
         .finally(() => {
           this.#timer = undefined;
@@ -110,7 +117,10 @@ export class MeshTraffic {
     this.#timer?.cancel();
   }
 
-  /** One server sums for all, so the messages grow with the number of servers and not with its square. Without it, each sums itself. */
+  /**
+   * One server sums for all, so that messages grow linearly with the number of servers. If it does
+   * not respond, each server sums for itself.
+   */
   async #feed(): Promise<void> {
     const { others, series, clock } = this.#deps;
     const minute = Math.floor(clock.wallMs() / MINUTE_MS) - 1;

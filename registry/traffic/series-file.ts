@@ -1,4 +1,5 @@
-// The time series between two runs of a server: a line of JSON, then the numbers of each series in this machine's byte order.
+// Persists the time series across server restarts: one line of JSON, then each series' numbers in
+// this machine's byte order.
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import * as z from "zod";
 import type { Log } from "../../agent/base/log.ts";
@@ -20,7 +21,7 @@ const headShape = z.object({
   services: z.array(z.tuple([z.string(), z.number()])).max(SERIES_MAX),
 });
 
-/** Never throws: a full disk must not keep the server from stopping. */
+/** Never throws, so that a full disk does not prevent shutdown. */
 export function writeSeries(path: string, { mesh, services, ...rest }: SavedSeries, log: Log) {
   const busy = [...services].map(([host, { busyAtMs }]) => [host, busyAtMs]);
   const head = `${JSON.stringify({ format: FORMAT, ...rest, services: busy })}\n`;
@@ -30,7 +31,10 @@ export function writeSeries(path: string, { mesh, services, ...rest }: SavedSeri
     writeFileSync(`${path}.new`, bytes, { mode: 0o600, flush: true });
     renameSync(`${path}.new`, path);
   } catch (cause) {
-    log.warn("cannot save the time series; the page will show a gap", { path, cause: `${cause}` });
+    log.warn("failed to save the time series; the dashboard will show a gap", {
+      path,
+      cause: `${cause}`,
+    });
   }
 }
 
@@ -51,7 +55,7 @@ export function readSeries(path: string, log: Log): SavedSeries | undefined {
     const services = new Map(head.services.map(([host, atMs], i) => [host, seriesAt(i + 1, atMs)]));
     return { ...head, mesh: seriesAt(0, 0), services };
   } catch (cause) {
-    log.warn("cannot read the time series; they begin anew", { path, cause: `${cause}` });
+    log.warn("failed to read the time series; starting empty", { path, cause: `${cause}` });
     return undefined;
   }
 }

@@ -1,4 +1,5 @@
-// The time series on virtual time: what a step holds, what is unknown, and how much is kept.
+// Tests the traffic time series in virtual time: the values of a step, unknown steps, and
+// retention.
 import { beforeEach, expect, spyOn, test } from "bun:test";
 import { mkdtempSync, rmSync, statSync, truncateSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -88,7 +89,7 @@ test("steps before the start are unknown, idle steps are zero, and the open step
   expect(valuesOf("day", "cart").requestsPerSecond.slice(-3)).toEqual([null, 0, 0]);
 });
 
-test("a call that both ends report counts once, and the mesh merges histograms", () => {
+test("a request that both ends report counts once, and the mesh total merges histograms", () => {
   const slow = call("vm1", "cart", { requests: 6, latencies: [[9, 6]] });
   const arrived = call("vm1", "shop", { reporter: "destination" });
   minutes(5, { vm1: [call("vm1", "shop"), slow], vm2: [arrived] });
@@ -97,7 +98,7 @@ test("a call that both ends report counts once, and the mesh merges histograms",
   expect(valuesOf("day").p95Ms.at(-1)).toBeLessThan(10);
 });
 
-test("half a minute of failures is still there after 23 hours, and refusals are no failures", () => {
+test("half a minute of failures is still visible after 23 hours, and denials are not failures", () => {
   minutes(1, { vm1: [call("vm1", "shop", { failed: 300 })] });
   minutes(4, { vm1: [call("vm1", "shop")] });
   const answers = [{ status: 403, flags: "-", count: 150 }];
@@ -117,7 +118,7 @@ test("yesterday's steps do not return when the ring wraps", () => {
     expect(valuesOf("day", name).requestsPerSecond).toEqual(Array(288).fill(0));
 });
 
-test("a jump of the wall clock leaves a gap, and the series goes on after a jump back", () => {
+test("a jump of the wall clock leaves a gap, and the series continues after a jump back", () => {
   minutes(5, { vm1: [call("vm1", "shop")] });
   jumpedMs = 10 * MINUTE_MS;
   minutes(3, { vm1: [call("vm1", "shop")] });
@@ -127,7 +128,7 @@ test("a jump of the wall clock leaves a gap, and the series goes on after a jump
   expect(valuesOf("hour").requestsPerSecond.slice(-3)).toEqual([null, 10, 10]);
 });
 
-test("a flood of questions does not sum the history again", () => {
+test("repeated queries do not sum the history again", () => {
   minutes(5, { vm1: [call("vm1", "shop")] });
   valuesOf("day");
   const sum = spyOn(EdgeRecord.prototype, "sum");
@@ -137,7 +138,7 @@ test("a flood of questions does not sum the history again", () => {
   expect(length).toBe(0);
 });
 
-test("a restart keeps the series and leaves a gap; a bad file or disk is no error", () => {
+test("a restart keeps the series and leaves a gap; a bad file or disk causes no error", () => {
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-series-"));
   const path = join(directory, "series");
   minutes(10, { vm1: [call("vm1", "shop"), call("vm1", "cart", { requests: 60 })] });
@@ -159,7 +160,7 @@ test("a restart keeps the series and leaves a gap; a bad file or disk is no erro
   writeSeries(path, series.saved(), SILENT_LOG);
 });
 
-test("a service beyond the bound is not kept, counts for the mesh, and inherits a deleted one's place", () => {
+test("a service beyond the limit has no series but counts in the total, and gets a deleted service's slot", () => {
   expect(SERIES_MAX * SERIES_BYTES).toBeLessThan(20_000_000);
   const names = Array.from({ length: SERIES_MAX + 1 }, (_, i) => `s${i}`);
   const last = `s${SERIES_MAX}`;

@@ -1,7 +1,8 @@
-// Traffic of the last hour and the last day, for the mesh and for each service, in memory of a fixed size (record 91).
-// Each step is computed from the edge history, so the series count the same calls as the graph.
-// There is no timer: a report or a question closes the steps that have ended.
-// With several servers, mesh-traffic.ts hands in each minute of the whole mesh, which replaces this server's own sums.
+// Time series of the last hour's and day's traffic, for the mesh and each service, in fixed-size
+// memory (ADR 91). Each step is computed from the edge history, so the series count the same
+// requests as the graph. There is no timer: a report or a read closes the steps that have ended.
+// With several servers, mesh-traffic.ts supplies each minute for the whole mesh, which replaces
+// this server's own sums.
 
 import type { Measure, SeriesRange, SeriesView } from "../../agent/api/operator/series.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "../../agent/api/session/edges.ts";
@@ -24,7 +25,7 @@ const MEASURES: readonly Measure[] = [
   "p95Ms",
   "p99Ms",
 ];
-/** Both rings lie in one array; `offset` counts steps. */
+/** Both rings share one array. `offset` is in steps. */
 const RINGS = {
   hour: { stepMs: MINUTE_MS, steps: 60, offset: 0 },
   day: { stepMs: 5 * MINUTE_MS, steps: 288, offset: 60 },
@@ -37,9 +38,9 @@ const FINAL_AFTER_MS = REPORT_OVER_MAX_MS + EDGE_REPORT_INTERVAL_MS;
 /** A larger move of the wall clock against the monotonic clock leaves a gap. */
 const JUMP_MS = MINUTE_MS;
 
-/** A day's minutes. */
+/** The minutes of a day. */
 export const PARTIAL_MAX = 1_440;
-/** The mesh's minutes are kept until their longest step is final. */
+/** The mesh-wide minutes are retained until the longest step that contains them is final. */
 const SHARED_MINUTES = 8;
 /** With several servers, a minute's sums have arrived by then. */
 const SHARED_AFTER_MS = 15_000;
@@ -49,7 +50,7 @@ interface Series {
   busyAtMs: number;
 }
 
-/** The state that outlives a restart. Times are the wall clock's. */
+/** The state that survives a restart. Times are wall-clock. */
 export interface SavedSeries {
   readonly sinceMs: number;
   readonly fullAtMs: number;
@@ -72,14 +73,14 @@ export class TrafficSeries {
   readonly #sinceMs: number;
   readonly #mesh: Series;
   readonly #services: Map<string, Series>;
-  /** The step that each slot holds, so that yesterday's slot never passes for today's. */
+  /** The step that each slot holds, so that yesterday's slot is never mistaken for today's. */
   readonly #stamps = new Float64Array(SLOTS).fill(-1);
   /** The first step that is not final. */
   readonly #next = { hour: 0, day: 0 };
   #offsetMs = Number.NEGATIVE_INFINITY;
   /** The inputs of the last sums of the steps that are not final. */
   readonly #drafted = new Map<SeriesRange, { tick: number; facts: WeakRef<MeshIndex> }>();
-  /** When a service last found no place. */
+  /** When a service was last rejected for lack of capacity. */
   #fullAtMs: number;
   #reportedAtMs = Number.NEGATIVE_INFINITY;
   /** The whole mesh's sums by minute and service. */
@@ -97,18 +98,18 @@ export class TrafficSeries {
     this.#catchUp();
   }
 
-  /** Call before the history hears a report, because the history then overwrites its oldest minutes. */
+  /** Call before the history records a report, because that overwrites its oldest minutes. */
   beforeReport(): void {
     this.#reportedAtMs = this.#catchUp();
   }
 
-  /** A minute of all servers, by service. It has no effect on a step that is final. */
+  /** Records a minute's sums over all servers, by service. It has no effect on a final step. */
   recordMinute(minute: number, sums: ReadonlyMap<string, Float64Array>, isWhole: boolean): void {
     this.#catchUp();
     for (const old of this.#shared.keys())
       if (Math.abs(minute - old) >= SHARED_MINUTES) this.#shared.delete(old);
     if (minute < this.#next.hour) return;
-    // A server that ended after the first round must not take its share along.
+    // A server that stopped after the first round must not erase its share.
     if (!isWhole && this.#shared.has(minute)) return;
     this.#shared.set(minute, sums);
     const others = this.#partial.filter((one) => one !== minute);
@@ -142,7 +143,9 @@ export class TrafficSeries {
     return times.length === 0 ? view : { ...view, partial };
   }
 
-  /** Every step that has ended. The result shares this object's arrays. */
+  /**
+   * The state to persist, with every step that has ended. The result shares this object's arrays.
+   */
   saved(): SavedSeries {
     for (const range of RANGES) this.#draft(range);
     const [sinceMs, fullAtMs, stamps] = [this.#sinceMs, this.#fullAtMs, [...this.#stamps]];
@@ -150,7 +153,10 @@ export class TrafficSeries {
     return { sinceMs, fullAtMs, stamps, partial, mesh: this.#mesh, services: this.#services };
   }
 
-  /** Writes the steps that have ended but are not final, and returns the open step. A flood of questions sums them only once a report interval. */
+  /**
+   * Writes the steps that have ended but are not final, and returns the open step. Even under a
+   * flood of reads, it sums them only once per report interval.
+   */
   #draft(range: SeriesRange): number {
     const nowMs = this.#catchUp();
     const lagMs = this.#deps.hasOtherServers?.() ? SHARED_AFTER_MS : EDGE_REPORT_INTERVAL_MS;
@@ -163,7 +169,7 @@ export class TrafficSeries {
     return end;
   }
 
-  /** Makes every step final that can be, and returns the wall clock. */
+  /** Finalizes all steps that can be, and returns the wall-clock time. */
   #catchUp(): number {
     const nowMs = this.#deps.clock.wallMs();
     const offsetMs = nowMs - this.#deps.clock.nowMs();
@@ -215,7 +221,7 @@ export class TrafficSeries {
     this.#mesh.numbers.set(measuresOf(total, stepMs), at);
   }
 
-  /** Of the minutes [first, end), by service. */
+  /** The sums of the minutes [first, end), by service. */
   #sums(first: number, end: number): ReadonlyMap<string, Float64Array> {
     const own = (firstSlot: number, endSlot: number): Map<string, Float64Array> =>
       firstSlot * MINUTE_MS > this.#reportedAtMs
@@ -233,7 +239,9 @@ export class TrafficSeries {
     return sums;
   }
 
-  /** Only declared services get a place, so a host cannot fill the places with invented names. */
+  /**
+   * Only declared services get a series, so a host cannot use up the capacity with invented names.
+   */
   #admit(host: string, facts: MeshIndex): Series | undefined {
     if (!facts.services.has(host)) return undefined;
     const nowMs = this.#deps.clock.wallMs();
@@ -242,7 +250,7 @@ export class TrafficSeries {
       return undefined;
     }
     const series = newSeries();
-    // This service may have been turned away, so its past is unknown rather than idle.
+    // This service may have been rejected earlier, so its past is unknown rather than idle.
     if (nowMs - this.#fullAtMs < DAY_MS) series.numbers.fill(Number.NaN);
     this.#services.set(host, series);
     return series;

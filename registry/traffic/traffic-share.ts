@@ -1,4 +1,5 @@
-// One server's share of the traffic, as it travels to another server: every text, list and number bounded, nothing unknown (record 94).
+// The format in which a server sends its share of the traffic to another server (ADR 94). Every
+// string, list and number is bounded, and unknown fields are rejected.
 import * as z from "zod";
 import { interleave } from "../../agent/base/interleave.ts";
 import { fitting } from "../peers/other-servers.ts";
@@ -15,7 +16,7 @@ import {
   type Window,
 } from "./edge-record.ts";
 
-/** As many as a server has sessions. */
+/** The session limit of a server. */
 export const SHARED_HOSTS_MAX = 10_000;
 
 const amount = z.number().min(0).max(1e24);
@@ -80,7 +81,10 @@ export function dense(pairs: z.infer<typeof sparseSum>, sum = new Float64Array(F
   return sum;
 }
 
-/** Edges with traffic come first, so a cut drops idle ones first. Hosts take turns, so one host cannot push out the others. */
+/**
+ * Edges with traffic come first, so truncation drops idle ones first. Hosts are interleaved, so one
+ * host cannot displace the others.
+ */
 export function trafficShareOf(
   history: EdgeHistory,
   connected: string[],
@@ -102,7 +106,7 @@ export function trafficShareOf(
   return { edges, isCut, connected, omitted, evicted, refused };
 }
 
-/** They know only the window that was asked for. */
+/** These records cover only the window that was queried. */
 export const summedEdgesOf = ({ edges }: TrafficShare): SummedEdge[] =>
   edges.map(({ host, facts, sum, answers }) => ({
     ...{ host, facts },

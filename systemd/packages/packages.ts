@@ -1,4 +1,5 @@
-// The .deb and the .rpm of one executable, by Debian's own dpkg-deb and rpmbuild. The same sources give the same bytes.
+// Builds the .deb and the .rpm of one executable, with Debian's dpkg-deb and rpmbuild. The build is
+// reproducible.
 import { createHash } from "node:crypto";
 import {
   chmodSync,
@@ -17,7 +18,7 @@ import { AGENT_CONFIG_TEXT, LAUNCHER, PACKAGED_FILES } from "../../cli/service/u
 import { type Bundled, noticesText, sbomText } from "./sbom.ts";
 
 export interface Architecture {
-  /** Bun's name of it. */
+  /** Bun's name for the architecture. */
   readonly target: string;
   readonly deb: string;
   readonly rpm: string;
@@ -31,7 +32,7 @@ export interface PackageInput {
   readonly executable: string;
   readonly architecture: Architecture;
   readonly version: string;
-  /** Seconds since 1970: the time of every file. */
+  /** The modification time of every file, in seconds since 1970. */
   readonly epoch: number;
   readonly directory: string;
   /** The npm packages in the executable. */
@@ -73,7 +74,7 @@ export function writeChecksums(directory: string, names: readonly string[]): voi
   write(join(directory, "SHA256SUMS"), sums.join(""));
 }
 
-/** Returns the paths on a host, in order. */
+/** Writes the package's files under `tree`, and returns their installed paths, sorted. */
 function layOut(input: PackageInput, tree: string, sbom: string): readonly string[] {
   const texts: Readonly<Record<string, string | Uint8Array>> = {
     ...Object.fromEntries(PACKAGED_FILES.map(({ path, text }) => [path, text])),
@@ -101,7 +102,10 @@ function write(path: string, text: string | Uint8Array, mode = 0o644): void {
   chmodSync(path, mode);
 }
 
-/** Directories too; `umask` and the time of the build leave no trace. */
+/**
+ * Normalizes times and directory modes recursively, so that `umask` and the build time leave no
+ * trace.
+ */
 function normalizeTree(directory: string, epoch: number): void {
   for (const entry of readdirSync(directory, { withFileTypes: true })) {
     const path = join(directory, entry.name);
@@ -207,7 +211,7 @@ ${literal(`${ON_HOST}\n[ "$1" != 0 ] || after_removal`)}
   return name;
 }
 
-/** Without macros of rpm. */
+/** Escapes rpm macros. */
 const literal = (text: string): string => text.replaceAll("%", "%%");
 
 export const digest = (algorithm: "md5" | "sha256", path: string): string =>

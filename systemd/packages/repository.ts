@@ -1,12 +1,14 @@
-// Adds the packages of one build to a signed repository for apt and dnf, which any static web server can serve (record 74).
+// Adds the packages of one build to a signed repository for apt and dnf, which any static web
+// server can serve (ADR 74).
 //
 //   ironmesh.asc                         the public keys
 //   SHA256SUMS, SHA256SUMS.asc           all packages and SBOMs
 //   apt/pool/, apt/dists/stable/         apt-ftparchive(1); indexes also by hash
 //   rpm/ARCH/, rpm/ARCH/repodata/        createrepo_c(8); packages and repomd.xml are signed
-//   releases/VERSION/                    SBOMs, and the checksums of the unsigned build, which anybody can reproduce
+//   releases/VERSION/                    SBOMs, and the checksums of the reproducible unsigned build
 //
-// Earlier versions stay listed, for pins and downgrades. Each signed index is written after the files that it names.
+// Earlier versions stay listed, for pins and downgrades. Each signed index is written after the
+// files that it names.
 import {
   copyFileSync,
   existsSync,
@@ -25,7 +27,10 @@ export interface RepositoryInput {
   /** The output of `bun build.ts --packages`. */
   readonly packages: string;
   readonly directory: string;
-  /** Secret keys of gpg's keyring. The first signs everything; the others also sign apt's index, for a change of keys. */
+  /**
+   * Secret keys in gpg's keyring. The first signs everything. The others also sign apt's index, for
+   * key rotation.
+   */
   readonly keys: readonly string[];
 }
 
@@ -35,7 +40,10 @@ const RSA_BITS_MIN = 3_072;
 const GPG = ["--batch", "--yes", "--digest-algo", "SHA256"];
 const SUITE = "apt/dists/stable";
 
-/** Throws before it changes anything if a key is unfit, a file differs from its checksum, or the version exists with other bytes. */
+/**
+ * Returns the published version. Throws before any change if a key is unsuitable, a checksum
+ * mismatches, or the version exists with different content.
+ */
 export function publish(input: RepositoryInput): string {
   const keys = input.keys.map(fingerprintOf);
   const [key] = keys;
@@ -166,7 +174,7 @@ function sign(file: string, to: string, keys: readonly string[], how: string): v
   );
 }
 
-/** Writes by rename, so that a web server never serves half a file. */
+/** Writes by rename, so that a web server never serves a partial file. */
 function writeAtomically(path: string, write: (draft: string) => void): void {
   mkdirSync(dirname(path), { recursive: true });
   const draft = join(dirname(path), `.${basename(path)}.new`);

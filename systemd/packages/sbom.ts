@@ -23,7 +23,7 @@ export interface Bundled {
 
 export interface SbomSubject {
   readonly version: string;
-  /** Debian's name of the architecture. */
+  /** Debian's name for the architecture. */
   readonly architecture: string;
   readonly sha256: string;
   /** Seconds since 1970. */
@@ -52,7 +52,7 @@ const NOT_LINKED = [
   ...["bun", "node", "openssl", "v8", "uv", "napi", "modules"],
   ...["unicode", "zig", "typescript"],
 ];
-/** Where Bun takes a library from, for those that it versions by commit. */
+/** The source repositories of the libraries that Bun versions by commit. */
 const SOURCES: Readonly<Record<string, string>> = {
   ares: "c-ares/c-ares",
   boringssl: "oven-sh/boringssl",
@@ -86,7 +86,7 @@ const runtimeLibraries = () =>
       return component("library", name, version, `pkg:${source}@${version}`, license);
     });
 
-/** The same subject and packages give the same text. */
+/** Deterministic for the same subject and packages. */
 export function sbomText(subject: SbomSubject, packages: readonly Bundled[]): string {
   const { version, architecture, sha256, epoch } = subject;
   const purl = `pkg:generic/ironmesh@${encodeURIComponent(version)}?arch=${architecture}`;

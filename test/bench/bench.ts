@@ -1,7 +1,12 @@
-// `npm run bench [-- --only CASE,... --rounds N --seconds N --old FILE]`: every case of the table in order, printed and, when all ran, written
-// to docs/development/benchmarks.md. Cases: see CASES and PARTS, and `deno`: some of them again, under that runtime (IRONMESH_DENO=$(bash .ci/deno), and its bundle).
-// FILE: an executable from before, which `idle`, `hop`, `pair`, `young` and `rates` compare with. On 2 cores `idle` takes 80 s, `young` 45 s, and
-// `rates` 4 minutes; with FILE 80 s, 3 and 5 minutes. On 4 cores `young` and `rates` take twice as long.
+// `npm run bench [-- --only CASE,... --rounds N --seconds N --old FILE]` runs the data plane
+// benchmark. It prints each case in order, and writes docs/development/benchmarks.md if all cases ran.
+//
+// The cases are in CASES and PARTS. The case `deno` repeats some under Deno; it needs
+// IRONMESH_DENO=$(bash .ci/deno) and the Deno bundle. FILE is an older executable, which `idle`,
+// `hop`, `pair`, `young` and `rates` compare with.
+//
+// On 2 cores `idle` takes 80 s, `young` 45 s, and `rates` 4 minutes; with FILE 80 s, 3 and 5
+// minutes. On 4 cores `young` and `rates` take twice as long.
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
@@ -42,7 +47,7 @@ const { values } = parseArgs({
 });
 const pace: Pace = { rounds: Number(values.rounds), seconds: Number(values.seconds) };
 
-// What is idle is measured before anything was loaded.
+// The idle cases come first, before any load.
 type Case = (mesh: Mesh, peers: Peers, old?: Mesh) => Promise<Row[]> | Row[];
 const CASES: { readonly [name: string]: Case } = {
   idle: (mesh, _, old) => idleCase(mesh, old),
@@ -52,7 +57,8 @@ const CASES: { readonly [name: string]: Case } = {
   bulk: (mesh, peers) => bulkCase(mesh, peers, pace),
   small: (mesh, peers) => smallTcpCase(mesh, peers, pace),
   steady: (mesh, peers) => steadyCase(mesh, peers, pace),
-  // Before the cases that declare more: agents that know of HTTP/2 load more when they start.
+  // Runs before the cases that declare more resources, because agents with HTTP/2 services load
+  // more code at start.
   start: (mesh) => startCase(mesh, pace.rounds),
   young: (mesh, _, old) => youngCase(mesh, old, pace),
   rates: (mesh, peers, old) => ratesCase(Object.values(RATE_CASES), { mesh, old, peers }, pace),
@@ -60,20 +66,21 @@ const CASES: { readonly [name: string]: Case } = {
   edge: (mesh) => edgeCase(mesh, pace),
   envoy: (mesh) => envoyPairCase(mesh, pace),
   consul: (mesh) => consulCase(mesh, pace),
-  // Both start agents anew, which `steady` would show.
+  // Restarts both agents, which would distort `steady`.
   new: (mesh, peers) => newConnectionsCase(mesh, peers, pace),
-  // After `start`: what it declares stays, and agents that know of UDP load more when they start.
+  // Runs after `start`, because its resources stay, and agents with UDP services load more code at
+  // start.
   datagrams: (mesh) => datagramCase(mesh, pace),
   arrivals: (mesh) => arrivalCase(mesh, pace),
   change: () => changeCase(pace.rounds),
   refused: () => refusedCase(pace.rounds),
   // Only with `--old`.
   traces: (mesh, _, old) => tracesCase(mesh, pace, old),
-  // Last, since it adds the most.
+  // Runs last, because it adds the most resources.
   scale: (mesh) => scaleCase(mesh, pace),
 };
 
-/** Of `rates`, each by itself. */
+/** The individual rates of the case `rates`. */
 const PARTS: { readonly [name: string]: Case } = Object.fromEntries(
   Object.entries(RATE_CASES).map(([name, rate]) => [
     name,
@@ -118,7 +125,7 @@ async function run(names: readonly string[]): Promise<Row[]> {
     const startedMs = performance.now();
     const found = (await (CASES[name] ?? PARTS[name])?.(mesh, peers, old)) ?? [];
     console.error(`bench: ${name} took ${Math.round((performance.now() - startedMs) / 1_000)} s`);
-    console.error(resultTable(found)); // one that fails later takes none of it away
+    console.error(resultTable(found)); // Printed now, so that a later failure does not lose these rows.
     rows.push(...found);
   }
   return rows;

@@ -1,4 +1,5 @@
-// Hosts that join in bulk, as an autoscaler's do: at a steady rate, each with two connections of its own, and without retries.
+// Joins hosts in bulk, as an autoscaler does: at a steady rate, with two connections each, and
+// without retries.
 import { once } from "node:events";
 import { Agent } from "node:https";
 import { setTimeout } from "node:timers/promises";
@@ -21,28 +22,31 @@ export interface PreparedJoin {
 }
 
 export interface BulkJoins {
-  /** Taken in turn. */
+  /** Used round-robin. */
   readonly servers: readonly ServerAddress[];
   readonly requests: readonly PreparedJoin[];
   /** Infinity: all at once. */
   readonly perSecond: number;
-  /** Of request number `index`; default: the kernel's choice. */
+  /** The source address of request number `index`. Default: the kernel's choice. */
   localAddressOf?(index: number): string;
 }
 
 export interface BulkOutcome {
-  /** By the host's name. */
+  /** Credentials by host name. */
   readonly joined: ReadonlyMap<string, Credentials>;
-  /** Counts by the code of the refusal or of the socket's error. */
+  /** Failed joins, counted by the API's or the socket's error code. */
   readonly refusals: Readonly<Record<string, number>>;
-  /** Until the last answer. */
+  /** Time until the last response. */
   readonly tookMs: number;
-  /** From the time at which a join was due. */
+  /** Latency, measured from the time at which a join was due. */
   readonly p50Ms: number;
   readonly p99Ms: number;
 }
 
-/** Makes keys before the clock starts. `tokens` are taken in turn; the `*` of a group token becomes `bulk` and the request's number. */
+/**
+ * Generates the keys before the measurement starts. `tokens` are used round-robin. The `*` of a
+ * group token becomes `bulk` and the request's number.
+ */
 export async function joinRequests(
   tokens: readonly string[],
   count: number,

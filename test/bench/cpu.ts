@@ -1,4 +1,4 @@
-// CPU time of processes, by the scheduler's own count.
+// Reads the CPU time of processes from the scheduler's own accounting.
 import { dlopen, FFIType, ptr } from "bun:ffi";
 import { readFileSync } from "node:fs";
 import { processesOf } from "./hosts.ts";
@@ -6,22 +6,31 @@ import { processesOf } from "./hosts.ts";
 const { symbols: libc } = dlopen("libc.so.6", {
   clock_gettime: { args: [FFIType.i32, FFIType.ptr], returns: FFIType.i32 },
 });
-/** What clock_getcpuclockid(3) returns for a process: CPUCLOCK_SCHED of all its threads. */
+/**
+ * The clock id that clock_getcpuclockid(3) returns for a process: CPUCLOCK_SCHED of all its
+ * threads.
+ */
 const clockOf = (pid: number): number => (~pid << 3) | 2;
 const TICK_MICROS = 10_000;
 
-/** CPU microseconds of these processes so far, with threads that ended and children that they waited for (these to 10 ms). */
+/**
+ * CPU microseconds of these processes so far. Includes ended threads, and reaped children with a
+ * resolution of 10 ms.
+ */
 export const cpuMicros = (pids: readonly number[]): number =>
   pids.reduce((sum, pid) => sum + ownMicros(pid) + endedChildrenMicros(pid), 0);
 
-/** Of all that runs on a host as this user: an agent with its children, and the guard process that outlives it. */
+/**
+ * CPU microseconds of all processes of this user on a host: an agent, its children, and the guard
+ * process that outlives it.
+ */
 export function cpuMicrosOf(host: string, uid: number): number {
   const isTheirs = (pid: number): boolean => readOf(pid, "status").includes(`\nUid:\t${uid}\t`);
   for (;;) {
     try {
       return cpuMicros(processesOf(host).filter(isTheirs));
     } catch (error) {
-      if (!(error instanceof ProcessGone)) throw error; // a child that ended meanwhile: its parent has its time now
+      if (!(error instanceof ProcessGone)) throw error; // A child ended meanwhile. Its time now counts for its parent, so retry.
     }
   }
 }
@@ -42,7 +51,7 @@ function readOf(pid: number, file: string): string {
   }
 }
 
-/** Since its start. */
+/** Seconds since the process started. */
 export const ageSeconds = (pid: number): number =>
   Number(readFileSync("/proc/uptime", "latin1").split(" ")[0]) -
   (fieldOf(pid, "starttime") * TICK_MICROS) / 1e6;
@@ -50,10 +59,10 @@ export const ageSeconds = (pid: number): number =>
 const endedChildrenMicros = (pid: number): number =>
   (fieldOf(pid, "cutime") + fieldOf(pid, "cstime")) * TICK_MICROS;
 
-/** Numbers of proc(5), counted from 1. */
+/** Field numbers of /proc/PID/stat in proc(5), counted from 1. */
 const FIELDS = { cutime: 16, cstime: 17, starttime: 22 };
 
-/** Ticks of 10 ms. */
+/** Returns the field in ticks of 10 ms. */
 function fieldOf(pid: number, name: keyof typeof FIELDS): number {
   const stat = readOf(pid, "stat");
   const fromThird = stat.slice(stat.lastIndexOf(")") + 2).split(" ");

@@ -1,4 +1,5 @@
-// Envoy as its users configure it: one worker, the HTTP filters of Istio's sidecars, TLS 1.3 between hosts.
+// Starts Envoy with a typical configuration: one worker, the HTTP filters of Istio's sidecars, and
+// TLS 1.3 between hosts.
 import { addressOf, DIRECTORY, type HostName, PROXY_CORE, start } from "./hosts.ts";
 import { write } from "./peers.ts";
 
@@ -19,7 +20,10 @@ export interface EnvoyHop {
 
 const TYPES = "type.googleapis.com/envoy.extensions";
 const FILTERS = `${TYPES}.filters.http`;
-/** Istio's filters before the router, without its own telemetry, which Envoy alone lacks. */
+/**
+ * Istio's filters up to the router. Istio's telemetry filter is omitted, because plain Envoy lacks
+ * it.
+ */
 const HTTP_FILTERS = [
   ["grpc_stats", `${FILTERS}.grpc_stats.v3.FilterConfig`],
   ["fault", `${FILTERS}.fault.v3.HTTPFault`],
@@ -31,7 +35,7 @@ const file = (name: string) => ({ filename: `${DIRECTORY}/${name}` });
 const socket = (address: string, port: number) => ({
   socket_address: { address, port_value: port },
 });
-const TLS_1_3 = { tls_maximum_protocol_version: "TLSv1_3" }; // as a client it would offer 1.2 at most
+const TLS_1_3 = { tls_maximum_protocol_version: "TLSv1_3" }; // By default Envoy offers at most TLS 1.2 as a client.
 const tlsParts = (certificate: string) => ({
   tls_params: TLS_1_3,
   tls_certificates: [
@@ -96,13 +100,13 @@ function cluster({ to }: EnvoyHop) {
   };
 }
 
-/** Returns its process id. `name` is that of its configuration, and free for other uses. */
+/** Returns the process id. `name` only names the configuration file. */
 export function startEnvoy(program: string, host: HostName, name: string, hop: EnvoyHop): number {
   const config = {
     static_resources: { listeners: [listener(host, hop)], clusters: [cluster(hop)] },
   };
   const path = write(`envoy-${name}.json`, JSON.stringify(config));
-  // Several on one machine share an area of memory, unless each has a number of its own.
+  // Envoys on one machine share a memory region unless each has its own base id.
   const own = ["--base-id", `${hop.port}`];
   const command = [program, "-c", path, "--concurrency", "1", "-l", "error", ...own];
   return start(host, command, { core: PROXY_CORE }).pid ?? 0;

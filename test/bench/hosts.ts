@@ -1,19 +1,26 @@
-// Two hosts for the benchmark: namespaces joined by one cable, programs pinned to a core. Client and backend share core 0, the
-// proxy under test has core 1 to itself, so what one costs the other is not measured as its own.
+// The benchmark's hosts: network namespaces joined by a veth pair, with programs pinned to cores.
+// Client and backend share core 0. The proxy under test has core 1 to itself, so their cost does
+// not distort its figures.
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { closeSync, mkdirSync, openSync, rmSync } from "node:fs";
 
 export const DIRECTORY = "/tmp/im-bench";
-/** By a program that has ended: what this one wrote by itself was found busy (ETXTBSY) when it was to be executed at once. */
+/**
+ * Copies with cp(1), because a file that this process wrote itself was still busy (ETXTBSY) when
+ * executed at once.
+ */
 export const copyProgram = (from: string, to: string): void => {
   execFileSync("cp", [from, to]);
 };
 
 export type HostName = "a" | "b";
-/** Two hosts with a cable of their own: callers are on the first, the app and the config server on the second. */
+/**
+ * Two hosts with their own veth pair. Clients run on the first, and the app and the config server
+ * on the second.
+ */
 export type Site = { readonly [role in HostName]: string };
 export const SITE: Site = { a: "a", b: "b" };
-/** For the mesh of another executable, to compare with. */
+/** The site for the mesh of an older executable, for comparison. */
 export const OLD_SITE: Site = { a: "olda", b: "oldb" };
 const ADDRESSES: { readonly [host: string]: string } = {
   ...{ [SITE.a]: "10.78.1.1", [SITE.b]: "10.78.1.2" },
@@ -22,14 +29,17 @@ const ADDRESSES: { readonly [host: string]: string } = {
 export const addressOf = (host: string): string => ADDRESSES[host] ?? "";
 const PREFIX = "im-bench-";
 const namespaceOf = (host: string): string => `${PREFIX}${host}`;
-/** Hosts beside the two, each with a cable of its own to b. */
+/** The limit of extra hosts, each with its own veth pair to b. */
 const EXTRA_MAX = 60;
 export const LOAD_CORE = 0;
 export const PROXY_CORE = 1;
 export const BOTH_CORES = "0,1";
 const NET_CAPABILITIES = "+net_admin,+net_raw,+net_bind_service";
 
-/** Whatever a developer's shell has: the runtime would read a bundle of 140 certificates into each agent, and a service has none. */
+/**
+ * Unsets the developer's extra CAs. The runtime would load a bundle of 140 certificates into each
+ * agent, which a real service does not have.
+ */
 const NO_EXTRA_CAS = { NODE_EXTRA_CA_CERTS: undefined };
 
 const children: ChildProcess[] = [];
@@ -50,7 +60,7 @@ export function addSite({ a, b }: Site): void {
   execFileSync("sh", ["-ec", sh]);
 }
 
-/** Another host, that reaches b; the `at`th. Returns its name. */
+/** Adds extra host number `at`, connected to b. Returns its name. */
 export function addHost(at: number): string {
   if (at >= EXTRA_MAX) throw new Error(`at most ${EXTRA_MAX} more hosts`);
   const name = `x${at}`;
@@ -66,7 +76,7 @@ export function addHost(at: number): string {
   return name;
 }
 
-/** Every host of this benchmark, or of a run before it that was killed. */
+/** The namespaces of this run, and of an earlier run that was killed. */
 function namespaces(): string[] {
   const listed = execFileSync("ip", ["netns", "list"]).toString();
   return listed.match(new RegExp(`^${PREFIX}[a-z0-9]+`, "gm")) ?? [];
@@ -79,17 +89,17 @@ export function down(): void {
       for (const pid of processesOf(name.slice(PREFIX.length))) process.kill(pid, "SIGKILL");
       execFileSync("ip", ["netns", "del", name], { stdio: "ignore" });
     } catch {
-      // it was not there
+      // The process or namespace is already gone.
     }
   }
   rmSync(DIRECTORY, { recursive: true, force: true });
 }
 
 export interface Start {
-  /** One, or a list as taskset(1) reads it. */
+  /** One core, or a list in the syntax of taskset(1). */
   readonly core: number | string;
   readonly uid?: number;
-  /** Default: named after the program and the host. */
+  /** Path of the log. Default: named after the program and the host. */
   readonly log?: string;
   readonly env?: { readonly [name: string]: string };
 }
@@ -123,7 +133,7 @@ function wrapped(host: string, command: readonly string[], { core, uid }: Start)
   ];
 }
 
-/** Its pid is the program's own: every wrapper replaces itself. */
+/** Starts a program on a host. The pid is the program's own, because every wrapper uses exec. */
 export function start(host: string, command: readonly string[], options: Start): ChildProcess {
   const [file = "", ...args] = wrapped(host, command, options);
   const path = options.log ?? `${DIRECTORY}/${command[0]?.split("/").at(-1)}-${host}.log`;
@@ -137,7 +147,7 @@ export function start(host: string, command: readonly string[], options: Start):
   return child;
 }
 
-/** All threads of what was started elsewhere. */
+/** Pins all threads of a running process. */
 export const pin = (pid: number, core: number | string): void => {
   execFileSync("taskset", ["-a", "-p", "-c", `${core}`, `${pid}`]);
 };
@@ -161,7 +171,7 @@ export function processesOf(host: string): number[] {
   return listed.split(/\s+/).filter(Boolean).map(Number);
 }
 
-/** A machine that is busy with something else is slow to start things. */
+/** Generous, because a busy machine starts programs slowly. */
 const READY_MS = 60_000;
 
 export async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {

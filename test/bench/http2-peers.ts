@@ -1,11 +1,11 @@
-// HAProxy with HTTP/2 on both of its sides, and the backends behind it and behind ours: nginx for pages, a gRPC server of ours. Headers,
-// reuse and TLS are those of peers.ts.
+// Starts HAProxy with HTTP/2 on both sides, and the backends for it and for Ironmesh: nginx for
+// pages, and our own gRPC server. Headers, connection reuse and TLS are as in peers.ts.
 import { mkdirSync } from "node:fs";
 import { addressOf, DIRECTORY, type HostName, LOAD_CORE, PROXY_CORE, start } from "./hosts.ts";
 import { DEFAULTS, HEADERS, TLS_CLIENT, TLS_SERVER, write } from "./peers.ts";
 import { program } from "./programs.ts";
 
-/** Declared to the mesh; those of the peers are the second. */
+/** The first port is declared to the mesh. The peers use the second. */
 export const HTTP2_BACKEND = [9003, 9013] as const;
 export const GRPC_BACKEND = [9004, 9014] as const;
 export const HTTP2_HOP_PORT = 8041;
@@ -13,7 +13,7 @@ export const GRPC_HOP_PORT = 8042;
 export const GRPC_PAIR_PORT = 8043;
 const GRPC_TLS_PORT = 8044;
 
-/** 100 B at any path, HTTP/2 by prior knowledge. */
+/** Starts nginx, which serves 100 B at any path over HTTP/2 with prior knowledge. */
 function startPages(): void {
   const directory = `${DIRECTORY}/nginx-http2`;
   mkdirSync(directory, { recursive: true });
@@ -32,7 +32,10 @@ function startCalls(host: HostName, uid: number | undefined): void {
   start(host, command, { core: LOAD_CORE, ...(uid === undefined ? {} : { uid }) });
 }
 
-/** As peers.ts has it, with HTTP/2 towards the client: `bind` and `server` say where and how. */
+/**
+ * A frontend and backend as in peers.ts. `bind` and `server` hold the addresses and the protocol
+ * options.
+ */
 const section = (name: string, bind: string, server: string): string => `
 frontend ${name}
   bind ${bind}${HEADERS}
@@ -45,7 +48,7 @@ export interface Http2Peers {
   readonly pair: readonly number[];
 }
 
-/** `uid`: of the gRPC server in b. */
+/** `uid` is the user of the gRPC server on host b. */
 export function startHttp2Peers(uid: number): Http2Peers {
   startPages();
   startCalls("a", undefined);
@@ -55,8 +58,9 @@ export function startHttp2Peers(uid: number): Http2Peers {
     section("pages", `${a}:${HTTP2_HOP_PORT} proto h2`, `${a}:${HTTP2_BACKEND[1]} proto h2`),
     section("calls", `${a}:${GRPC_HOP_PORT} proto h2`, `${a}:${GRPC_BACKEND[1]} proto h2`),
   ];
-  // `proto h2` beside the ALPN: requests that come while a connection is made share it. Without, 800 streams at once are as many
-  // handshakes, a third more CPU and twice the memory, and the seconds in which nothing was answered.
+  // `proto h2` in addition to ALPN lets requests share a connection that is still being
+  // established. Without it, 800 concurrent streams cause 800 handshakes. That costs a third more
+  // CPU, twice the memory, and seconds without any response.
   const out = section(
     "calls",
     `${a}:${GRPC_PAIR_PORT} proto h2`,

@@ -1,8 +1,11 @@
-// One benchmark at a time: its hosts, processes and directory have fixed names, and whoever starts removes what a killed run left there.
+// A lock that allows one benchmark per machine. Its hosts, processes and directory have fixed
+// names, and each run removes the leftovers of a killed one.
 import { createServer } from "node:net";
 
-/** Resolves once this process is the only one that holds `name`; it lets go when it ends, however it ends: an abstract socket (unix(7))
- *  has no file that could be left behind. Rejects while another holds it. */
+/**
+ * Takes the lock `name`, or rejects if another process holds it. The lock is an abstract socket
+ * (unix(7)), so it leaves no file and ends with the process.
+ */
 export function holdAlone(name: string): Promise<void> {
   return new Promise((resolve, reject) => {
     const socket = createServer((one) => one.destroy());

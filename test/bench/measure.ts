@@ -1,4 +1,4 @@
-// What is measured: memory of a process, and what wrk, h2load and iperf3 report.
+// Measurements: the memory of a process, and the results of wrk, h2load and iperf3.
 import { chmodSync, readFileSync, writeFileSync } from "node:fs";
 import { DIRECTORY, type HostName, LOAD_CORE, runToEnd } from "./hosts.ts";
 
@@ -49,16 +49,16 @@ function millis(text: string): number {
 }
 
 export interface Http2Load {
-  /** Asked for on each of them at once. */
+  /** Concurrent streams on each connection. */
   readonly streams: number;
   readonly connections: number;
   readonly seconds: number;
-  /** Posted with each request. */
+  /** Path of a file to post with each request. */
   readonly body?: string;
   readonly headers?: readonly string[];
 }
 
-/** HTTP/2 by prior knowledge. */
+/** Runs h2load, using HTTP/2 with prior knowledge. */
 export function h2load(host: HostName, uid: number, url: string, load: Http2Load): LoadResult {
   const { streams, connections, seconds, body, headers = [] } = load;
   const all = headers.flatMap((header) => ["-H", header]);
@@ -76,8 +76,11 @@ export function h2load(host: HostName, uid: number, url: string, load: Http2Load
   };
 }
 
-/** What was answered, by h2load's own log. `programs`: so many of it with these arguments each, started so long apart: the connections of
- *  one send in lockstep, which callers do not. */
+/**
+ * Runs h2load, and returns each response's status and latency from its log. It starts `programs`
+ * instances, `apartSeconds` apart, because the connections of one instance send in lockstep, unlike
+ * real clients.
+ */
 export function h2loadAnswers(
   host: string,
   uid: number,
@@ -87,12 +90,12 @@ export function h2loadAnswers(
   const logs = Array.from({ length: programs }, (_, i) => `${DIRECTORY}/h2load-${i}.log`);
   for (const log of logs) {
     writeFileSync(log, "");
-    chmodSync(log, 0o666); // h2load runs as the client's own user
+    chmodSync(log, 0o666); // h2load runs as the client's user.
   }
   const startAll = 'for log in $LOGS; do h2load --log-file="$log" "$@" & sleep $APART; done; wait';
   const env = { LOGS: logs.join(" "), APART: `${apartSeconds}` };
   runToEnd(host, ["sh", "-c", startAll, "sh", ...args], { core: LOAD_CORE, uid, env });
-  // Each line: when it began, status, microseconds.
+  // Each line has the start time, the status and the duration in microseconds.
   const lines = logs.flatMap((log) => readFileSync(log, "latin1").split("\n").filter(Boolean));
   return lines.map((line) => {
     const [, status, micros] = line.split("\t");
@@ -100,7 +103,7 @@ export function h2loadAnswers(
   });
 }
 
-/** Of what is sorted. */
+/** The quantile `part` (0 to 1) of sorted values. */
 export const share = (sorted: readonly number[], part: number): number =>
   sorted[Math.floor(sorted.length * part)] ?? Number.NaN;
 

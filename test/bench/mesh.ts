@@ -1,5 +1,6 @@
-// The product under measurement: a config server and two agents, made members as any host is, with policies and telemetry as shipped.
-// Each agent has one data thread (`--workers 1`, as the peers have), on the core the proxies share.
+// Starts the product under measurement: a config server and two agents that join normally, with
+// default policies and telemetry. Each agent has one data thread (`--workers 1`, like the peers),
+// on the proxies' core.
 import type { ChildProcess } from "node:child_process";
 import { chownSync, existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
@@ -24,10 +25,13 @@ import { BACKEND_PORT, IPERF_PORT, OPAQUE_PORT } from "./peers.ts";
 
 export const AGENT_UID = 62_300;
 export const BACKEND_UID = 62_301;
-/** The user that all load runs as: a workload of its own, so that it has an identity to show. */
+/** The user of all load generators. It is a workload, so that its requests have an identity. */
 export const CLIENT_UID = 62_302;
 
-/** The config server's: what runs as the agent's user counts as the agent. */
+/**
+ * The config server's user. It differs from the agent's, because all processes of that user count
+ * as the agent.
+ */
 export const SERVER_UID = 62_306;
 
 const siteOf = (host: string): Site =>
@@ -79,9 +83,9 @@ spec:
 
 export interface Mesh {
   readonly site: Site;
-  /** Process ids; a case that starts an agent anew writes its own here. */
+  /** Process ids. A case that restarts an agent updates its entry. */
   readonly agents: { [host in HostName]: number };
-  /** Virtual IP of the plaintext service in a, and of the service that b's agent fronts. */
+  /** Virtual IPs of the plaintext service on a, and of the service behind b's agent. */
   readonly plain: string;
   readonly backend: string;
 }
@@ -103,7 +107,7 @@ function directoryFor(name: string, uid: number): string {
 export async function startMesh(executable: string, site = SITE): Promise<Mesh> {
   const program = programOf(site.b);
   mkdirSync(dirname(program), { mode: 0o755 });
-  copyProgram(executable, program); // its own place may be closed to other users
+  copyProgram(executable, program); // Other users may be unable to read its original directory.
   await startServer(site);
   const resources = `${DIRECTORY}/resources-${site.b}.yaml`;
   writeFileSync(resources, resourcesOf(site));
@@ -115,7 +119,7 @@ export async function startMesh(executable: string, site = SITE): Promise<Mesh> 
   return { site, agents, plain, backend: await vipOf("backend.default.mesh", site.a) };
 }
 
-/** What was started serves, and has all that the server knows. */
+/** Waits until the host's agent has applied its redirect and is connected to the server. */
 export async function serving(host: string): Promise<void> {
   await until(`agent ${host}`, async () => {
     const status = await ask<AgentStatus>(host, ADMIN_PATHS.status);
@@ -131,7 +135,7 @@ export async function vipOf(name: string, host = SITE.a): Promise<string> {
   return vip;
 }
 
-/** More resources, for the cases from here on; returns when both agents serve them. */
+/** Applies more resources, which stay for later cases. Returns when both agents serve them. */
 export async function declare(name: string, resources: string): Promise<void> {
   const file = `${DIRECTORY}/${name}.yaml`;
   writeFileSync(file, resources);
@@ -161,24 +165,33 @@ export function join(host: string): void {
 }
 
 export interface AgentOptions {
-  /** Default 1; 0: as many as it starts by default. */
+  /** Default 1. With 0, the agent chooses its own default. */
   readonly workers?: number;
   readonly core?: number | string;
-  /** Of its command line. */
+  /** Further command-line arguments. */
   readonly more?: readonly string[];
 }
 
-/** With its state on disk: the first time a new member, later one that comes back. */
+/**
+ * Starts an agent from its state directory: as a new member the first time, later as a returning
+ * one.
+ */
 export function startAgent(host: string, options: AgentOptions = {}): ChildProcess {
   const { workers = 1, core = PROXY_CORE, more = [] } = options;
   const command = [...agentCommand(host, workers), ...more];
   return start(host, command, { core, uid: AGENT_UID, env: ALLOCATOR });
 }
 
-/** Agents set it themselves; older executables had it from their unit. */
+/**
+ * Allocator settings. Current agents set them themselves; older executables got them from their
+ * systemd unit.
+ */
 const ALLOCATOR = { MIMALLOC_PURGE_DELAY: "5000", MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "10000" };
 
-/** Killed, and another in its place. The next load finds the mesh as it was: a serves and has b in its balancers, whichever of them it was. */
+/**
+ * Kills an agent and starts another. Returns when requests from a reach b again, so the next load
+ * finds a working mesh.
+ */
 export async function restart(mesh: Mesh, role: HostName, options?: AgentOptions): Promise<void> {
   const { site, backend } = mesh;
   await stopAgent(mesh, role);
@@ -191,7 +204,8 @@ export async function restart(mesh: Mesh, role: HostName, options?: AgentOptions
 export async function stopAgent(mesh: Mesh, host: HostName): Promise<void> {
   const pid = mesh.agents[host];
   process.kill(pid, "SIGKILL");
-  // Gone, not only a zombie: threads of a dead leader may hold its ports a moment longer.
+  // Waits until the process is gone, not only a zombie: threads of a dead leader may hold its ports
+  // a moment longer.
   await until("the agent's end", () => !existsSync(`/proc/${pid}`));
 }
 
@@ -200,8 +214,7 @@ export function agentCommand(host: string, workers: number): readonly string[] {
   return [programOf(host), "agent", ...files, "--workers", `${workers}`];
 }
 
-/** What an agent has counted under this name so far, over all labels. */
-/** Of one scrape; each the sum over its labels. */
+/** Reads these counters from one scrape of an agent, each summed over its labels. */
 export async function countersOf(host: string, ...names: string[]): Promise<number[]> {
   const reply = await fetch(`http://agent${ADMIN_PATHS.metrics}`, { unix: socketOf(host) });
   const text = await reply.text();
@@ -216,6 +229,6 @@ export async function ask<T>(host: string, path: string): Promise<T | undefined>
     const reply = await fetch(`http://agent${path}`, { unix: socketOf(host) });
     return reply.ok ? ((await reply.json()) as T) : undefined;
   } catch {
-    return undefined; // it is starting
+    return undefined; // The agent is still starting.
   }
 }

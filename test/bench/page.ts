@@ -1,4 +1,4 @@
-// docs/development/benchmarks.md: the figures, what they are figures of, and why what is missed is missed.
+// Generates docs/development/benchmarks.md: the figures, the method, and the reasons for missed targets.
 import { execFileSync } from "node:child_process";
 import { loadavg } from "node:os";
 import type { Pace } from "./cases/load-cases.ts";
@@ -19,7 +19,7 @@ interface Measured {
 
 const LOAD_BEFORE = loadavg()[0] ?? Number.NaN;
 
-/** `deno`: the same cases, or some of them, under that runtime. */
+/** `deno` holds the results of the cases that were repeated under Deno. */
 export function page(rows: readonly Row[], pace: Pace, deno: Measured): string {
   return `# Benchmarks
 
@@ -59,7 +59,10 @@ ${detailTable(rows)}
 ${underDeno(rows, deno)}`;
 }
 
-/** "deno 2.9.6 (stable, release, x86_64-unknown-linux-gnu)". */
+/**
+ * The first line of `deno --version`, such as "Deno 2.9.6 (stable, release,
+ * x86_64-unknown-linux-gnu)".
+ */
 const denoVersion = (): string =>
   execFileSync(process.env["IRONMESH_DENO"] ?? "deno", ["--version"])
     .toString()
@@ -78,7 +81,7 @@ Deno's over haproxy's, and \`to Bun\` over the executable's above, from another 
 ${otherRuntimeTable("Deno", found, rows)}
 `;
 
-/** What profiles say about each case, shown only where a figure misses what was asked: `must`, or the goal. */
+/** Profiling results for each case, shown only where a figure misses its `must` or its goal. */
 const REASONS: readonly (readonly [caseBegins: string, reason: string])[] = [
   [
     "HTTP/1.1 one hop",

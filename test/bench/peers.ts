@@ -1,12 +1,16 @@
-// HAProxy and nginx configured as their users would for the same work: request ids, trace header, forwarded-for; keep-alive to
-// the backend; TLS 1.3 with client certificates where we have them.
+// Starts the comparison proxies, HAProxy and nginx, configured for the same work as Ironmesh. They
+// set request ids and forwarded-for, and keep backend connections alive. They use TLS 1.3 with
+// client certificates where Ironmesh does.
 import { execFileSync } from "node:child_process";
 import { chownSync, mkdirSync, writeFileSync } from "node:fs";
 import { addressOf, answers, DIRECTORY, LOAD_CORE, PROXY_CORE, start, until } from "./hosts.ts";
 
-/** Declared to the mesh, so what dials it is redirected: the peers have a port, and an iperf3, of their own. */
+/**
+ * Declared to the mesh, so connections to it are redirected. The peers have their own backend port
+ * and their own iperf3.
+ */
 export const BACKEND_PORT = 9000;
-/** The same backend, declared opaque. */
+/** The same backend, declared as opaque TCP. */
 export const OPAQUE_PORT = 9002;
 export const IPERF_PORT = 5201;
 export const PEER_BACKEND_PORT = 9001;
@@ -16,7 +20,10 @@ export const PAIR_PORT = 8011;
 export const BULK_PORT = 8021;
 export const TLS_PORT = 8012;
 export const SMALL_PORT = 8022;
-/** To the pair that relays bytes: with a full handshake each, and with sessions resumed. */
+/**
+ * Ports of the TCP relay pair: one with a full handshake for each connection, and one with session
+ * resumption.
+ */
 export const NEW_PORT = { full: 8031, resumed: 8032 } as const;
 const NEW_TLS_PORT = 8033;
 
@@ -88,11 +95,11 @@ http { access_log off; keepalive_requests 1000000000;
   return start("a", ["nginx", "-c", config], { core: PROXY_CORE }).pid ?? 0;
 }
 
-/** How the two ends of a pair of haproxies prove themselves. */
+/** The mTLS options of the two ends of a HAProxy pair. */
 export const TLS_CLIENT = `ssl crt ${DIRECTORY}/client.pem ca-file ${DIRECTORY}/ca.crt verify required verifyhost inbound sni str(inbound) ssl-min-ver TLSv1.3`;
 export const TLS_SERVER = `ssl crt ${DIRECTORY}/server.pem ca-file ${DIRECTORY}/ca.crt verify required ssl-min-ver TLSv1.3`;
 
-/** Certificates of one CA, P-256 as ours. */
+/** Creates a CA and its certificates, with P-256 keys like the mesh's. */
 function makeCertificates(): void {
   const script = `cd ${DIRECTORY}
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=bench-ca -keyout ca.key -out ca.crt 2>/dev/null
@@ -136,10 +143,16 @@ export const TCP_DEFAULTS = DEFAULTS.replace("mode http", "mode tcp").replace(
   "  http-reuse always",
   "",
 );
-/** Asked by test/bench/cases/connection-cases.ts how many handshakes there were. */
+/**
+ * HAProxy's stats socket, from which test/bench/cases/connection-cases.ts reads the handshake
+ * counts.
+ */
 export const FULL_STATS = `${DIRECTORY}/haproxy-full.sock`;
 
-/** Relays bytes, each connection by one of its own to the other host, as ours does for opaque TCP. */
+/**
+ * Starts a pair that relays each TCP connection over its own TLS connection, as Ironmesh does for
+ * opaque TCP.
+ */
 function startHaproxyFull(): number[] {
   const outbound = write(
     "haproxy-full-out.cfg",

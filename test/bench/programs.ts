@@ -1,9 +1,10 @@
-// Programs of ours that the benchmark runs under users of the mesh, who may not look into the place that this is run from.
+// Copies our benchmark programs to a public directory, because the mesh's users may be unable to
+// read the checkout.
 import { copyFileSync, existsSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { copyProgram, DIRECTORY } from "./hosts.ts";
 
-/** The command of a program that lies beside this file and imports nothing of the project. */
+/** The command for a program in programs/, which must import nothing from the project. */
 export function program(name: string, ...args: readonly string[]): readonly string[] {
   const runtime = `${DIRECTORY}/bun`;
   if (!existsSync(runtime)) copyProgram(process.execPath, runtime);

@@ -1,4 +1,4 @@
-// What the benchmark prints and writes: one line a figure, with what was asked of it.
+// Formats the benchmark's results as Markdown tables: one row for each figure, with its targets.
 
 import { execFileSync } from "node:child_process";
 import { cpus } from "node:os";
@@ -14,7 +14,10 @@ export interface Detail {
   readonly anonymous: number;
 }
 
-/** `must` and `goal` are held against `ratio`, or against `ours` where there is no peer. Without `must`: only told. */
+/**
+ * `must` and `goal` apply to `ratio`, or to `ours` if there is no peer. A row without `must` is
+ * informational.
+ */
 export interface Row {
   readonly name: string;
   readonly measure: string;
@@ -69,7 +72,7 @@ export function resultTable(rows: readonly Row[]): string {
   );
 }
 
-/** `above`: what the executable reached in the same cases. */
+/** `above` holds the Bun executable's results for the same cases. */
 export function otherRuntimeTable(
   runtime: string,
   rows: readonly Row[],
@@ -113,7 +116,7 @@ function shown(value: number | undefined): string {
   return Number.isInteger(value) ? `${value}` : value.toFixed(Math.abs(value) < 10 ? 2 : 1);
 }
 
-/** What the figures are figures of. */
+/** Describes the machine and the tools' versions. */
 export function machine(): string {
   const cores = cpus();
   const version = (command: string, ...args: readonly string[]): string =>

@@ -1,5 +1,5 @@
-// The page in a real browser, against a real config server whose hosts tell of traffic over real sessions. Full tier: Chromium is
-// large (`.ci/setup full` installs it).
+// Tests the dashboard in a real browser, against a real config server whose hosts report traffic
+// over real sessions. Full tier, because Chromium is large (`.ci/setup full` installs it).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { Page } from "playwright-core";
 import { ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
@@ -15,11 +15,11 @@ async function logIn({ page }: Browser, mesh: ReportingMesh): Promise<void> {
 }
 
 const textOf = (page: Page, selector: string): Promise<string> => page.innerText(selector);
-/** Runs in the page, whose types the tests do not have. */
+/** The browser's `window`. The tests are compiled without DOM types. */
 interface StyledWindow {
   getComputedStyle(element: unknown): { getPropertyValue(name: string): string };
 }
-/** What a person sees: `rgb(r, g, b)`. */
+/** The computed colour, as `rgb(r, g, b)`. */
 const colour = (page: Page, selector: string, property: string): Promise<string> =>
   page.$eval(
     selector,
@@ -41,7 +41,7 @@ function contrast(a: string, b: string): number {
   return (light + 0.05) / (dark + 0.05);
 }
 
-describe("a shop of six services", () => {
+describe("dashboard with six services", () => {
   let mesh: ReportingMesh;
   let browser: Browser;
   beforeAll(async () => {
@@ -69,7 +69,7 @@ describe("a shop of six services", () => {
   }, TIMEOUT_MS);
 
   test(
-    "a wrong token is told in words, the right one opens the graph",
+    "login shows an error for a wrong token and opens the graph for the right one",
     async () => {
       const { page } = browser;
       await page.goto(`${mesh.registry.url}/`);
@@ -84,7 +84,7 @@ describe("a shop of six services", () => {
     TIMEOUT_MS,
   );
 
-  test("what fails is red, and named in the bar, on its edge, in the list and in the title", async () => {
+  test("a failing edge is red and is named in the status bar, its label, the warning list and the title", async () => {
     const { page } = browser;
     expect(await textOf(page, ".sentence")).toBe("cart → orders is failing");
     expect(await page.title()).toBe("✕ cart → orders is failing");
@@ -100,7 +100,7 @@ describe("a shop of six services", () => {
     expect(await page.locator(".line[data-health=failing]").count()).toBe(1);
   });
 
-  test("each edge tells its rate, success and latency, and whether it is encrypted", async () => {
+  test("each edge shows its rate, success rate, latency and encryption", async () => {
     const { page } = browser;
     const labels = await page.locator(".label[data-health=ok] text").allTextContents();
     expect(labels).toHaveLength(3);
@@ -113,7 +113,7 @@ describe("a shop of six services", () => {
     expect(await page.locator('.edges [aria-label="plaintext"]').count()).toBe(1);
   });
 
-  test("a service without any call is listed and not drawn", async () => {
+  test("a service without traffic is listed instead of drawn", async () => {
     expect(await textOf(browser.page, ".quiet .chip")).toBe("idle");
   });
 
@@ -139,7 +139,7 @@ describe("a shop of six services", () => {
     expect(await page.locator(".cards g.dim").count()).toBe(0);
   });
 
-  test("a keyboard is enough: services take the focus and open by Enter", async () => {
+  test("a service can be focused and opened with the keyboard", async () => {
     const { page } = browser;
     await page.focus('.cards g[aria-label^="page"]');
     await page.keyboard.press("Enter");
@@ -148,15 +148,15 @@ describe("a shop of six services", () => {
     await page.keyboard.press("Escape");
   });
 
-  test("finding a service dims the others", async () => {
+  test("searching for a service dims the others", async () => {
     const { page } = browser;
     await page.fill("input[type=search]", "ledger");
-    expect(await page.locator(".cards g:not(.dim)").count()).toBe(2); // and its caller
+    expect(await page.locator(".cards g:not(.dim)").count()).toBe(2); // the service and its client
     await page.fill("input[type=search]", "");
     expect(await page.locator(".cards g.dim").count()).toBe(0);
   });
 
-  test("light and dark by the system's wish, each legible", async () => {
+  test("the light and dark themes follow the system setting and have enough contrast", async () => {
     const { page } = browser;
     const grounds: string[] = [];
     for (const colorScheme of ["light", "dark"] as const) {
@@ -174,7 +174,7 @@ describe("a shop of six services", () => {
   });
 
   test(
-    "new traffic shows by itself",
+    "new traffic appears without a reload",
     async () => {
       const { page } = browser;
       await mesh.steady({ web: [sample("page", "idle")] });
@@ -185,7 +185,7 @@ describe("a shop of six services", () => {
   );
 
   test(
-    "a rollout shows by itself how far it is, and why it went back",
+    "a rollout's progress and rollback reason appear without a reload",
     async () => {
       const { page } = browser;
       expect(await page.locator(".rollouts").isVisible()).toBe(false);
@@ -210,7 +210,7 @@ describe("a shop of six services", () => {
   );
 
   test(
-    "a screen reader is told when the mesh's health changes, and not when a count does",
+    "the ARIA status announces a change of mesh health, but not a change of counts",
     async () => {
       const { page } = browser;
       const spoken = () => page.locator(".bar > [role=status]").textContent();
@@ -227,13 +227,13 @@ describe("a shop of six services", () => {
   );
 
   test(
-    "the browser asks nobody but the server, complains of nothing, and runs no script that is put in",
+    "the dashboard contacts only its server, logs no errors and blocks injected scripts",
     async () => {
       const { page, requested: requestedUrls, errors: complaints } = browser;
       const { host } = new URL(mesh.registry.url);
       expect(requestedUrls.filter((url) => new URL(url).host !== host)).toEqual([]);
       expect(requestedUrls).toContain(`wss://${host}/dashboard/live`);
-      // Asked before the login, and answered by the wrong token.
+      // The 401s come from the request before login and from the wrong token.
       expect(complaints.filter((text) => !text.includes("401 (Unauthorized)"))).toEqual([]);
       await page.addScriptTag({ content: "document.title = 'taken'" }).catch(() => undefined);
       expect(await page.title()).not.toBe("taken");
@@ -246,7 +246,7 @@ describe("a shop of six services", () => {
   );
 
   test(
-    "logging out closes the door, also in another window",
+    "logging out also ends the session in another window",
     async () => {
       const { page } = browser;
       const other = await page.context().newPage();
@@ -263,7 +263,7 @@ describe("a shop of six services", () => {
 });
 
 test(
-  "no service at all: the page says what to do next",
+  "the dashboard of an empty mesh explains that no service is declared yet",
   async () => {
     const mesh = await ReportingMesh.start();
     const browser = await openBrowser(mesh.registry);
@@ -277,7 +277,7 @@ test(
 );
 
 test(
-  "a server that goes away is told; one that comes again asks for the token again",
+  "the dashboard reports a stopped server and requires a new login after its restart",
   async () => {
     const mesh = await ReportingMesh.start();
     const browser = await openBrowser(mesh.registry);
@@ -299,7 +299,7 @@ test(
 );
 
 test(
-  "a hundred services are drawn at once, none on top of another, and each can be read when chosen",
+  "the graph fits 100 services without overlap, and a selected one is readable",
   async () => {
     const mesh = await ReportingMesh.start();
     const names = Array.from({ length: 100 }, (_, i) => `service-${i}`);

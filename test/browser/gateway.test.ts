@@ -1,4 +1,5 @@
-// A real browser at the edge: what a shop's page does there. Full tier, as dashboard.test.ts.
+// Tests an ingress gateway with a real browser: HTTP/2, cookies, CORS, WebSockets and TLS
+// passthrough. Full tier, like dashboard.test.ts.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { createHash, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
@@ -8,7 +9,7 @@ import { appAt, RealGateway } from "../support/gateway/real-gateway.ts";
 import { type Browser, launchBrowser } from "../support/telemetry/browser.ts";
 
 const COOKIE = "__Host-visitor=7";
-/** Runs in the page, whose types the tests do not have. */
+/** The browser's `window`. The tests are compiled without DOM types. */
 interface PageWindow {
   readonly performance: {
     getEntriesByType(kind: string): readonly { readonly nextHopProtocol: string }[];
@@ -18,7 +19,7 @@ interface PageWindow {
 /** A config server of an earlier test file replaces the global Response with Hono's, which Bun.serve rejects. */
 const BunResponse = (await fetch("data:,")).constructor as typeof Response;
 
-/** Tells what reached it, and echoes what WebSockets say. */
+/** Replies with a description of the request, and echoes WebSocket messages. */
 const serveApp = (name: string, tls?: { readonly cert: string; readonly key: string }) =>
   Bun.serve({
     port: 0,
@@ -134,7 +135,7 @@ afterAll(async () => {
   edge?.stop();
 });
 
-/** The answer to a fetch of the page, or why it failed. */
+/** Runs fetch() in the page. Returns the JSON body, or the error text. */
 const fetched = (host: string, method: string, cart?: string): Promise<unknown> =>
   page.evaluate(
     async ([url = "", method = "", cart = ""]) => {
@@ -146,8 +147,8 @@ const fetched = (host: string, method: string, cart?: string): Promise<unknown> 
     [`https://${host}:${port}/x`, method, cart ?? ""],
   );
 
-describe("a browser at the edge", () => {
-  test("a page comes by HTTP/2, and its cookie goes back", async () => {
+describe("a browser at an ingress gateway", () => {
+  test("a page loads over HTTP/2, and its cookie is sent back", async () => {
     const protocol = await page.evaluate(() => {
       const { performance } = globalThis as unknown as PageWindow;
       return performance.getEntriesByType("navigation")[0]?.nextHopProtocol;
@@ -157,7 +158,7 @@ describe("a browser at the edge", () => {
     expect(await fetched("shop.example.com", "POST")).toEqual(response);
   });
 
-  test("another host is asked as its corsPolicy allows", async () => {
+  test("cross-origin requests follow the corsPolicy", async () => {
     const response = { name: "web", method: "PUT", bytes: 300_000, cookie: null };
     expect(await fetched("api.example.com", "PUT", "3")).toEqual(response);
     expect(await fetched("api.example.com", "DELETE", "3")).toBe("TypeError: Failed to fetch");
@@ -188,14 +189,14 @@ describe("a browser at the edge", () => {
     expect(chats.map(({ protocol }) => protocol)).toEqual(["HTTP/2"]); // RFC 8441
   });
 
-  test("a host that ends its TLS itself is reached, though the page's connection has a certificate for it", async () => {
+  test("a passthrough host is reached after a 421, although the page's certificate covers it", async () => {
     expect(await fetched("own.example.com", "GET")).toMatchObject({ name: "own" });
     const misdirected = edge.records.filter((record) => record["response_code"] === 421);
     expect(misdirected.map((record) => record["authority"])).toEqual([`own.example.com:${port}`]);
     expect(edge.bugs).toEqual([]);
   });
 
-  test("a Gateway that was away for a moment is found again", async () => {
+  test("a Gateway that is removed and re-added serves requests again", async () => {
     edge.use("");
     edge.use(gateway);
     const response = { name: "web", method: "POST", bytes: 300_000 };

@@ -38,7 +38,7 @@ const WEB = {
   ],
 };
 
-test("the page shows the proposal of the CLI, with its evidence, to operators only", async () => {
+test("the dashboard shows the CLI's proposal with its evidence, to operators only", async () => {
   const mesh = await ReportingMesh.start();
   for (const seen of [DB, WEB]) {
     await mesh.join(seen.host, seen.addresses[0] ?? "");
@@ -64,7 +64,7 @@ test("the page shows the proposal of the CLI, with its evidence, to operators on
   expect(await page.locator(".proposal pre").textContent()).toBe(yaml);
   const directory = process.env["IRONMESH_SCREENSHOTS"];
   if (directory !== undefined) await page.screenshot({ path: `${directory}/proposal.png` });
-  // The page follows new observations, and shows a host's words as text.
+  // The dashboard picks up new observations, and escapes HTML in strings that a host reported.
   const listeners = [listener("nobody", "<b>idle</b>", 7000)];
   await mesh.requestAs("db1", "PUT", "/v1/observation", { ...DB, listeners });
   await page.locator(".proposal td", { hasText: "<b>idle</b> at TCP 7000" }).waitFor();

@@ -25,7 +25,7 @@ beforeAll(async () => {
   await mesh.request("PUT", "/v1/oidc/bindings", { subject: "group:staff", roles: ["admin"] });
   browser = await openBrowser(mesh.registry);
   page = browser.page;
-  await page.route(/fonts\.googleapis\.com/, (route) => route.abort()); // the provider's own forms ask for them
+  await page.route(/fonts\.googleapis\.com/, (route) => route.abort()); // the provider's login forms load these fonts
 }, TIMEOUT_MS);
 afterAll(async () => {
   await browser.close();
@@ -54,7 +54,7 @@ async function logIn(login: string): Promise<void> {
 const errorText = (): Promise<string> => page.innerText("#told:not(:empty)");
 
 test(
-  "a person without a role is told what the provider sent, as text",
+  "a user without a role sees the provider's claims, HTML-escaped",
   async () => {
     await logIn("eve");
     expect(await errorText()).toContain(
@@ -67,7 +67,7 @@ test(
 );
 
 test(
-  "a link to a view survives the visit to the provider",
+  "a link to a view survives the redirect to the provider",
   async () => {
     const link = `${mesh.registry.url}/dashboard/#/traffic?range=hour`;
     await page.context().clearCookies();
@@ -83,7 +83,7 @@ test(
 );
 
 test(
-  "a login opens the graph, outlives a restart of the server, and its cookie is no token of the API",
+  "a login opens the graph and survives a server restart, and its cookie is not an API token",
   async () => {
     await logIn("ann");
     await page.waitForSelector(".sentence:not(:empty)");
@@ -105,7 +105,7 @@ test(
 );
 
 test(
-  "revoking the person closes the open page, and logging out ends the session",
+  "revoking a user ends the open dashboard's session, and logging out deletes the session",
   async () => {
     await mesh.request("DELETE", "/v1/oidc/sessions/oidc:ann@example.com");
     expect(await errorText()).toContain("Your session is over");
@@ -121,7 +121,7 @@ test(
 );
 
 test(
-  "an answer to a login that another browser began logs this one in as nobody",
+  "the callback of a login that another browser started is rejected",
   async () => {
     const { url } = await page.evaluate(async () => {
       const response = await fetch("/dashboard/oidc/start", { method: "POST" });
@@ -134,7 +134,7 @@ test(
 );
 
 test(
-  "for the CLI the page shows the answer, which finishes the login there",
+  "for a CLI login, the page shows the response to paste, which completes the login",
   async () => {
     const started = await apiRequest<StartResponse>(mesh.registry, "POST", "/v1/oidc/start", {
       isPasted: true,

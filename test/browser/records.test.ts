@@ -64,7 +64,7 @@ async function checkView(name: string): Promise<void> {
   await page.emulateMedia({ colorScheme: "light" });
 }
 
-test("hosts: the troubled one comes first, and its address survives a reload and Back", async () => {
+test("hosts: a host with warnings comes first, and its URL survives a reload and Back", async () => {
   await shows("the redirect rules are not applied");
   expect(await column(6)).toEqual(["not applied", "unknown", "declared, iptables"]);
   expect(await main().locator("thead th").last().innerText()).toBe("Load / cores");
@@ -97,7 +97,7 @@ test("certificates: those that need attention come first", async () => {
   expect(await column(2)).toEqual(["root"]);
 });
 
-test("policies: a typing error matches nothing, and a policy shows its text and author", async () => {
+test("policies: a policy with a typo is marked as matching nothing, and a policy shows its text and author", async () => {
   await open("Policies");
   await shows("matches nothing");
   await checkView("policies");
@@ -119,7 +119,7 @@ test("the search finds a policy by its name and a host by its address", async ()
   }
 });
 
-test("explain: the address holds the question without credentials, and the answer is the CLI's", async () => {
+test("explain: the URL holds the query without credentials, and the result matches the CLI's", async () => {
   await open("Explain");
   await page.click("main summary");
   const question = {

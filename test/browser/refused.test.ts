@@ -1,9 +1,10 @@
-// What the page says of calls that policy refuses, in a real browser. Full tier, as dashboard.test.ts.
+// Tests how the dashboard shows requests that a policy denies, in a real browser. Full tier, like
+// dashboard.test.ts.
 import { expect, test } from "bun:test";
 import { ReportingMesh, sample } from "../support/server/reporting-mesh.ts";
 import { openBrowser } from "../support/telemetry/browser.ts";
 
-test("an edge on which every call is refused is no success, and says why when asked", async () => {
+test("an edge with only denied requests shows no success rate and offers an explanation", async () => {
   const mesh = await ReportingMesh.start();
   await mesh.declare("vm1", "cart");
   await mesh.declare("vm2", "orders");

@@ -1,6 +1,8 @@
-// Every view of the navigation in a real browser: light and dark, wide and on a phone, with 5 and with 300 services.
-// Also addresses, search, keyboard, charts and the scope of the graph. Full tier, as dashboard.test.ts.
-// IRONMESH_SCREENSHOTS=DIRECTORY saves a picture of each; `npm run docs:pictures` copies some of them to docs/.
+// Tests every dashboard view in a real browser: light and dark, wide and on a phone, with 5 and
+// with 300 services. Also tests URLs, search, keyboard, charts and the scope of the graph. Full
+// tier, like dashboard.test.ts.
+// IRONMESH_SCREENSHOTS=DIRECTORY saves a picture of each view; `npm run docs:pictures` copies some
+// of them to docs/.
 import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import axe from "axe-core";
 import type { Page } from "playwright-core";
@@ -22,7 +24,7 @@ const address = (): Promise<string> => page.evaluate("decodeURIComponent(locatio
 const cards = (): Promise<string[]> => page.locator(".cards .name").allTextContents();
 const focused = (): Promise<string | null> => page.locator(":focus").getAttribute("aria-label");
 
-/** The lines of text in the first such cell. */
+/** The number of text lines in the first cell that matches the selector. */
 const linesOf = (cell: string): Promise<number> =>
   page.evaluate(`{
     const range = new Range();
@@ -51,7 +53,10 @@ function serve(start: () => Promise<Showcase>): void {
   }, TIMEOUT_MS);
 }
 
-/** The faults of the current view in its four looks: axe-core's violations, shown errors and sideways scrolling. */
+/**
+ * Checks the current view in both themes and screen sizes. Returns axe-core violations, displayed
+ * errors and sideways scrolling.
+ */
 async function faultsOf(name: string): Promise<string[]> {
   const faults: string[] = [];
   const directory = process.env["IRONMESH_SCREENSHOTS"];
@@ -103,7 +108,7 @@ describe("5 services", () => {
   test("every view is accessible and fits its screen", () => visitEveryView(5), TIMEOUT_MS);
 
   test(
-    "an address survives a reload, Back and a login",
+    "a view's URL survives a reload, Back and a login",
     async () => {
       await page.goto(urlOf("#/"));
       await page.selectOption("[aria-label='Time window']", "300");
@@ -129,7 +134,7 @@ describe("5 services", () => {
   );
 
   test(
-    "a red edge leads to its recorded calls, and a refused call to the line that admits it",
+    "a failing edge links to its recorded requests, and a denied request to the rule that would allow it",
     async () => {
       await page.goto(urlOf("#/"));
       await page.click(".label[data-health=failing]");
@@ -151,7 +156,7 @@ describe("5 services", () => {
   );
 
   test(
-    "a broken link gets an explanation or the default",
+    "a malformed link shows an explanation or falls back to defaults",
     async () => {
       await page.goto(urlOf("#/__proto__?%E0%A4%A"));
       await page.waitForSelector("h1:text-is('No such view')");
@@ -165,7 +170,7 @@ describe("5 services", () => {
   );
 
   test(
-    "the search says that it found nothing, and opens a result with Enter",
+    "the search reports an empty result, and opens a result with Enter",
     async () => {
       await page.goto(urlOf("#/proposal"));
       await page.keyboard.press("/");
@@ -220,7 +225,7 @@ describe("5 services", () => {
   );
 
   test(
-    "the charts show the outage of hours ago, and a zoom has an address",
+    "the charts show an outage from hours ago, and a zoom is stored in the URL",
     async () => {
       await page.goto(urlOf("#/traffic?service=orders.default.mesh"));
       const errors = page.locator(".chart", { hasText: "Errors" });
@@ -242,7 +247,7 @@ describe("5 services", () => {
   );
 
   test(
-    "a server that does not answer is named in each view that lacks its data",
+    "an unreachable config server is named in each view that lacks its data",
     async () => {
       const exchangeSpy = spyOn(SqliteStore.prototype, "exchange");
       exchangeSpy.mockImplementation(async (_?: string, topic?: string) =>
@@ -252,7 +257,7 @@ describe("5 services", () => {
         for (const path of ["", "traffic", "hosts", "recordings", "refused"]) {
           await page.goto(urlOf(`#/${path}`));
           const notice = page.getByText(`Data of the config server ${DEAD} is missing`);
-          // Below a chart or a long table, the reader would miss it.
+          // The notice must be near the top. Below a chart or a long table, users would miss it.
           expect((await notice.boundingBox())?.y).toBeLessThan(300);
           if (path === "") expect(await faultsOf("5-missing-server")).toEqual([]);
         }
@@ -264,7 +269,7 @@ describe("5 services", () => {
   );
 
   test(
-    "a pause holds the figures, and a blocked WebSocket is named",
+    "pausing freezes the figures, and a blocked WebSocket is reported",
     async () => {
       await page.goto(urlOf("#/traffic"));
       await page.click("[aria-label='Pause updates']");
@@ -306,7 +311,7 @@ describe("300 services", () => {
   );
 
   test(
-    "a filter says what it hides, and a focus follows the calls",
+    "a graph filter reports the hidden services and edges, and a focus shows a service's neighbours",
     async () => {
       await page.goto(urlOf("#/"));
       await page.fill("[aria-label='Filter the graph']", "mail-ledger");
@@ -332,7 +337,7 @@ describe("300 services", () => {
   );
 
   test(
-    "an exact address comes before longer ones",
+    "the search ranks an exact IP address before longer matches",
     async () => {
       await page.fill("[role=combobox]", "10.0.0.1");
       await page.waitForSelector(".results :text-is('4 found')");
@@ -343,7 +348,7 @@ describe("300 services", () => {
   );
 
   test(
-    "a table sorts and filters by its address",
+    "a table's sort order and filter survive a reload",
     async () => {
       await page.goto(urlOf("#/traffic"));
       await page.click("th button:text-is('Success')");

@@ -1,4 +1,5 @@
-// What every Store must do; each implementation's test calls this with a way to make an empty one.
+// Contract tests for `Store`. Each implementation's test calls `storeContract` with a function that
+// creates an empty store.
 
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
@@ -51,7 +52,10 @@ const use = { secretSha256: "aa", host: "vm-1", atMs: 5000, observedAddress: "10
 
 let store: Store;
 
-/** `full` has the kept resources of versions 1 to KEPT_CHANGES_MAX, and is at the last of them. */
+/**
+ * Checks that the oldest stored edits are evicted. `full` must be at version UNDO_CHANGES_MAX and
+ * hold the edits of every version.
+ */
 export async function expectBoundOfKeptEdits(full: Store): Promise<void> {
   await full.commit(change(UNDO_CHANGES_MAX));
   expect(await full.sealedEdits(1)).toBeDefined();
@@ -94,7 +98,7 @@ function commitContract(): void {
     ]);
   });
 
-  test("a commit computed from an older version changes nothing and says conflict", async () => {
+  test("a commit based on an older version fails with a conflict and changes nothing", async () => {
     await store.commit(change(0, { put: [document("a")] }));
     const late = await store.commit(
       change(0, {
@@ -110,7 +114,7 @@ function commitContract(): void {
     expect(state.allocations).toEqual([]);
   });
 
-  test("the same kind and name under another version of the group is the same resource", async () => {
+  test("the same kind and name under another API version is the same resource", async () => {
     await store.commit(change(0, { put: [document("a")] }));
     const beta = { ...document("a"), apiVersion: "networking.istio.io/v1beta1" };
     await store.commit(change(1, { put: [beta] }));
@@ -126,7 +130,7 @@ function commitContract(): void {
     expect((await store.state()).resources).toEqual([]);
   });
 
-  test("allocations are kept with the time they were freed, and an index can pass on", async () => {
+  test("allocations are stored with their release time, and an index can be reassigned", async () => {
     await store.commit(change(0, { putAllocations: [{ service: "a", index: 1 }] }));
     await store.commit(change(1, { putAllocations: [{ service: "a", index: 1, freedAtMs: 9 }] }));
     expect((await store.state()).allocations).toEqual([{ service: "a", index: 1, freedAtMs: 9 }]);
@@ -134,7 +138,7 @@ function commitContract(): void {
     expect((await store.state()).allocations).toEqual([{ service: "b", index: 1 }]);
   });
 
-  test("an allocation keeps its source until the index passes on", async () => {
+  test("an allocation keeps its source until the index is reassigned", async () => {
     const found = { service: "a", index: 1, freedAtMs: 9, source: "mesos" };
     await store.commit(change(0, { putAllocations: [found] }));
     expect((await store.state()).allocations).toEqual([found]);
@@ -142,7 +146,7 @@ function commitContract(): void {
     expect((await store.state()).allocations).toEqual([{ service: "a", index: 1 }]);
   });
 
-  test("a removed host is gone, its name free for another token, and the others stay", async () => {
+  test("removing a host frees its name for another token and keeps the other hosts", async () => {
     const host = (name: string) => ({
       ...{ name, serviceAccounts: [], addresses: ["10.0.0.7"] },
       ...{ areAddressesPinned: false, joinedAtMs: 1 },
@@ -156,7 +160,7 @@ function commitContract(): void {
     expect((await store.state()).hosts.map(({ name }) => name)).toEqual(["vm-1", "vm-2"]);
   });
 
-  test("services of other catalogs are kept by name, replaced whole and removed", async () => {
+  test("discovered services are stored by name, replaced whole and removed", async () => {
     const web = (port: number) => ({
       name: "web",
       protocol: "HTTP" as const,
@@ -182,7 +186,7 @@ function commitContract(): void {
     expect(await store.state()).toMatchObject({ version: 5, discovered: [web(81)], tasks: [] });
   });
 
-  test("a commit of more than any one value can hold is still one commit", async () => {
+  test("a commit larger than the value size limit is still one version", async () => {
     const names = Array.from({ length: 300 }, (_, i) => `big-${String(i).padStart(4, "0")}`);
     const hosts = "x".repeat(10_000);
     const what = names.map((name) => `apply ${name} ${"y".repeat(300)}`);
@@ -210,7 +214,7 @@ function commitContract(): void {
     expect(await store.auditAfter(3, 9)).toEqual({ records: [], ranges: [], isLast: true });
   });
 
-  test("no read of the audit returns the kept resources, and none the changed fields unless asked", async () => {
+  test("audit reads omit the stored edits, and include changed fields only on request", async () => {
     const changes = [{ path: "spec.host", after: `"${"ä".repeat(30_000)}"` }];
     const sealedEdits = "k".repeat(64_000);
     await store.commit(change(0, { what: [auditLine("apply ä", changes)], sealedEdits }));
@@ -228,7 +232,7 @@ function commitContract(): void {
     ]);
   });
 
-  test("a search of the audit returns only the newest matches, and reads no changed field as a sentence", async () => {
+  test("an audit search returns the newest matches and does not match changed fields", async () => {
     const what = [auditLine("apply shop/a", [{ path: "spec.host" }])];
     for (const [i, who] of ["ann", "ann", "bob"].entries())
       await store.commit(change(i, { who, what }));
@@ -240,7 +244,7 @@ function commitContract(): void {
     for (const text of ["spec.host", "SHOP", "%"]) expect(await versions(9, { text })).toEqual([]);
   });
 
-  test("versions without audit lines count as kept, and hide no later record", async () => {
+  test("versions without audit lines are reported as retained and hide no later record", async () => {
     for (const [i, what] of [[], [], ["apply c"], []].entries())
       await store.commit(change(i, { what }));
     const [lines, versions]: [string[], number[]] = [[], []];
@@ -253,7 +257,7 @@ function commitContract(): void {
     expect([lines, versions]).toEqual([["apply c"], [1, 2, 3, 4]]);
   });
 
-  test("the audit tells who did what, newest first", async () => {
+  test("the audit log returns the actor and action, newest first", async () => {
     await store.commit(change(0, { what: ["apply a", "apply b"], who: "ann" }));
     expect(await store.audit(1)).toEqual([{ version: 1, atMs: 1000, who: "ann", what: "apply b" }]);
   });
@@ -266,7 +270,7 @@ function accessContract(): void {
     ...{ who: "ann", what: [], atMs: 1000, ...parts },
   });
 
-  test("operators are kept by name, replaced and removed; without a line for the audit no version is made", async () => {
+  test("operators are stored, replaced and removed, and only an audited change raises the version", async () => {
     const put = (...putOperators: OperatorRecord[]) =>
       store.changeAccess(() => ok(changed({ putOperators })));
     await put(operator("bob", "bb"), operator("ann", "aa"));
@@ -299,7 +303,7 @@ function accessContract(): void {
     expect((await store.access()).tokens.map(({ host }) => host)).toEqual(["vm-2"]);
   });
 
-  test("a refused change of access changes nothing", async () => {
+  test("a rejected access change has no effect", async () => {
     expect(await store.changeAccess(() => err("not_found"))).toEqual({
       ok: false,
       error: "not_found",
@@ -307,7 +311,7 @@ function accessContract(): void {
     expect(await store.access()).toEqual({ operators: [], tokens: [], secrets: [] });
   });
 
-  test("secrets are kept by name, replaced and removed, and a version shows them", async () => {
+  test("secrets are stored by name, replaced and removed, and appear in the state", async () => {
     const put = (name: string, sealed: string) =>
       store.changeAccess(() => ok(changed({ putSecrets: [{ name, sealed }], what: [name] })));
     await put("b", "1");
@@ -323,7 +327,7 @@ function accessContract(): void {
     expect((await store.state()).secrets).toEqual(both.slice(1));
   });
 
-  test("of many changes that each allow only one operator exactly one is made", async () => {
+  test("exactly one of many conflicting concurrent access changes succeeds", async () => {
     const names = Array.from({ length: 20 }, (_, i) => `op-${i}`);
     const made = await Promise.all(
       names.map((name) =>
@@ -340,7 +344,7 @@ function accessContract(): void {
 }
 
 function tokenContract(): void {
-  test("a token makes its host exactly once, with the address observed", async () => {
+  test("a join token creates its host exactly once, with the observed address", async () => {
     await store.addToken(TOKEN);
     const joined = await store.useToken(use);
     expect(joined).toMatchObject({
@@ -353,7 +357,7 @@ function tokenContract(): void {
     expect((await store.position()).version).toBe(1);
   });
 
-  test("a token that is looked at says what its use would say, and stays unused", async () => {
+  test("checkToken predicts the result of useToken without using the token", async () => {
     await store.addToken(TOKEN);
     for (let i = 0; i < 2; i++) expect(await store.checkToken(use)).toMatchObject({ ok: true });
     const wrong = [
@@ -367,13 +371,13 @@ function tokenContract(): void {
     expect(await store.checkToken(use)).toEqual({ ok: false, error: "token_used" });
   });
 
-  test("of many uses of one token at once exactly one succeeds", async () => {
+  test("exactly one of many concurrent uses of a join token succeeds", async () => {
     await store.addToken(TOKEN);
     const uses = await Promise.all(Array.from({ length: 20 }, () => store.useToken(use)));
     expect(uses.filter((u) => u.ok)).toHaveLength(1);
   });
 
-  test("the request that used a token may be repeated for an hour, while the host is as it joined; no other may", async () => {
+  test("only the same join request may reuse its token, for an hour and while the host is unchanged", async () => {
     const first = { ...use, requestSha256: "cc" };
     const { atMs } = use;
     await store.addToken({ ...TOKEN, expiresAtMs: atMs + 2 * REPEAT_MAX_MS });
@@ -402,7 +406,7 @@ function tokenContract(): void {
     });
   });
 
-  test("an unknown, an expired and another host's token are refused and stay unused", async () => {
+  test("an unknown token, an expired token and another host's token are rejected and stay unused", async () => {
     await store.addToken(TOKEN);
     const refusals = [
       await store.useToken({ ...use, secretSha256: "bb" }),
@@ -432,7 +436,7 @@ function groupTokenContract(): void {
     return used.ok ? "ok" : used.error;
   };
 
-  test("a group token admits hosts up to its maximum, also at once, and a host that is gone frees its place", async () => {
+  test("a group token admits hosts up to its maximum, also concurrently, and removing a host frees capacity", async () => {
     await store.addToken(token);
     const names = Array.from({ length: 8 }, (_, i) => `web-${i}`);
     const outcomes = await Promise.all(names.map((name) => outcome(useAs(name))));
@@ -449,7 +453,7 @@ function groupTokenContract(): void {
     expect(await outcome(useAs("web-x"))).toBe("ok");
   });
 
-  test("a batch of joins is one version, and each join is judged after those before it", async () => {
+  test("a batch of joins is one version, and its joins are validated in order", async () => {
     await store.addToken(token);
     await store.addToken(TOKEN);
     const before = await store.position();
@@ -469,7 +473,7 @@ function groupTokenContract(): void {
     expect(tokens.filter(({ usedAtMs }) => usedAtMs !== undefined)).toHaveLength(1);
   });
 
-  test("a group token never replaces a host, and a repeated request takes no second place", async () => {
+  test("a group token never replaces a host, and a repeated request is not counted twice", async () => {
     await store.addToken(token);
     await store.addToken({ ...TOKEN, host: "web-pet" });
     await store.useToken({ ...use, host: "web-pet" });

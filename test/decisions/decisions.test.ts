@@ -1,4 +1,5 @@
-// Every row of the tables beside this file, through the data path of an agent. README.md says how they are written.
+// Runs every row of the authorization decision tables in this folder through an agent's data path.
+// README.md describes their format.
 import { describe, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { DecisionHost, resourcesOf } from "../support/policy/decision-host.ts";

@@ -1,4 +1,5 @@
-// Whatever a policy may say changes an answer of the tables: without it, some row is no longer true.
+// Mutation test of the decision tables: removing or changing any policy field must change the
+// outcome of at least one row.
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -14,13 +15,13 @@ import { type DecisionCase, DecisionTables } from "../support/policy/decision-ta
 
 const COVERED =
   /^(AuthorizationPolicy|MeshConfig\.pathNormalization|Workload\.numTrustedProxies)\b/;
-/** They need an authority that answers: agent/proxy/filters/ext-authz/client.test.ts. */
+/** These need a running ext_authz provider. See agent/proxy/filters/ext-authz/client.test.ts. */
 const EXT_AUTHZ = ["AuthorizationPolicy.action=CUSTOM", "AuthorizationPolicy.provider.name"];
-/** They need a host that serves Gateways: agent/proxy/gateway/tests/policies.test.ts. */
+/** These need a host that serves Gateways. See agent/proxy/gateway/tests/policies.test.ts. */
 const AT_GATEWAYS = ["Gateway", "GatewayClass"].map(
   (kind) => `AuthorizationPolicy.targetRefs.kind=${kind}`,
 );
-/** Says again what `kind` says. */
+/** Implied by `kind`. */
 const REDUNDANT = ["AuthorizationPolicy.targetRefs.group"];
 const FIELDS = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE].filter(
   (word) => COVERED.test(word) && ![...EXT_AUTHZ, ...AT_GATEWAYS, ...REDUNDANT].includes(word),
@@ -39,16 +40,19 @@ for (const name of readdirSync(import.meta.dirname)) {
     sections.push({ tables, cases, resources: await resourcesOf(cases[0]?.policies ?? "") });
 }
 
-/** What a field is instead: undefined takes it away. */
+/** Returns a field's new value, or undefined to remove the field. */
 type Change = (value: unknown) => unknown;
 
 const isNothing = (value: unknown): boolean =>
   value === undefined ||
   (Array.isArray(value) && value.length === 0) ||
-  // A condition that asks for no value.
+  // A condition without values.
   (typeof value === "object" && value !== null && Object.keys(value).every((k) => k === "key"));
 
-/** A copy in which the field is changed wherever it is. What is left without content goes too, but for a rule: it may be empty. */
+/**
+ * Returns a copy with every occurrence of the field changed. Objects that become empty are removed,
+ * except rules, which may be empty.
+ */
 function changed(value: unknown, path: readonly string[], change: Change): unknown {
   const [name = "", ...rest] = path;
   if (path.length === 0) return change(value);
@@ -59,12 +63,12 @@ function changed(value: unknown, path: readonly string[], change: Change): unkno
   if (typeof value !== "object" || value === null || !(name in value)) return value;
   const { [name]: old, ...others } = value as Record<string, unknown>;
   const made = changed(old, rest, change);
-  // Without it, its owner says nothing.
+  // The parent object is meaningless without this field.
   if (made === undefined && ["key", "kind", "name"].includes(name)) return undefined;
   return isNothing(made) ? others : { ...others, [name]: made };
 }
 
-/** The other words that may stand there; each is tried. */
+/** The other values that the same field can have. Each is tried. */
 const othersThan = (word: string): string[] => {
   const [field] = word.split("=");
   return FIELDS.flatMap((one) =>
@@ -115,7 +119,7 @@ async function changesAnOutcome(word: string): Promise<boolean> {
   return false;
 }
 
-test("each field and word changes an answer", async () => {
+test("every policy field and enum value affects an outcome in the tables", async () => {
   const idle: string[] = [];
   for (const word of FIELDS) if (!(await changesAnOutcome(word))) idle.push(word);
   expect(FIELDS.length).toBeGreaterThan(50);

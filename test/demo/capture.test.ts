@@ -1,3 +1,4 @@
+// Tests the demo's pcap reader: TCP reassembly and TLS detection.
 import { expect, test } from "bun:test";
 import { flowsOf, isAllTlsRecords, tlsVersionChosen } from "./capture.ts";
 
@@ -26,7 +27,7 @@ function pcap(segments: readonly { sequence: number; flags?: number; text: strin
 const SYN = 2;
 const texts = (file: Buffer): string[] => flowsOf(file).map(({ payload }) => payload.toString());
 
-test("segments are put together once, though the router sees each coming and leaving", () => {
+test("duplicate segments are reassembled once, since the router captures each on ingress and egress", () => {
   const seen = [
     { sequence: 99, flags: SYN, text: "" },
     { sequence: 99, flags: SYN, text: "" },
@@ -37,7 +38,7 @@ test("segments are put together once, though the router sees each coming and lea
   expect(texts(pcap(seen))).toEqual(["one two"]);
 });
 
-test("a direction is put together across the end of the sequence numbers", () => {
+test("a flow is reassembled across a sequence number wraparound", () => {
   const seen = [
     { sequence: 0xfffffffe, text: "abcd" },
     { sequence: 2, text: "ef" },
@@ -45,7 +46,7 @@ test("a direction is put together across the end of the sequence numbers", () =>
   expect(texts(pcap(seen))).toEqual(["abcdef"]);
 });
 
-test("a port used again is a second connection", () => {
+test("a reused port is a second connection", () => {
   const seen = [
     { sequence: 9, flags: SYN, text: "" },
     { sequence: 10, text: "first" },
@@ -55,7 +56,7 @@ test("a port used again is a second connection", () => {
   expect(texts(pcap(seen))).toEqual(["first", "second"]);
 });
 
-test("a ServerHello that chose TLS 1.3 is told from one that chose TLS 1.2, and from HTTP", () => {
+test("a TLS 1.3 ServerHello is distinguished from TLS 1.2 and from HTTP", () => {
   const hello = (extensions: string): Buffer =>
     Buffer.from(
       `160303${"0040"}020000${"3c"}0303${"00".repeat(32)}00130100${(extensions.length / 2)
@@ -68,7 +69,7 @@ test("a ServerHello that chose TLS 1.3 is told from one that chose TLS 1.2, and 
   expect(tlsVersionChosen(Buffer.from("HTTP/1.1 200 OK\r\n".repeat(4)))).toBeUndefined();
 });
 
-test("a stream is TLS only while every record is one", () => {
+test("a stream counts as TLS only if it consists entirely of TLS records", () => {
   const record = Buffer.from("17030300021234", "hex");
   expect(isAllTlsRecords(Buffer.concat([record, record, record.subarray(0, 4)]))).toBe(true);
   expect(isAllTlsRecords(Buffer.concat([record, Buffer.from("GET / HTTP/1.1")]))).toBe(false);

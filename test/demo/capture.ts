@@ -1,6 +1,6 @@
-// What the wire sees: every TCP byte that crosses the router, put back in order per direction, so that a check can say whether it was
-// TLS 1.3 and whether a word of ours could be read. The packets come from tcpdump; reading them is ours (pcap, Linux cooked
-// headers, RFC 9293, RFC 8446).
+// Captures all TCP traffic across the router and reassembles each direction, so that a check can
+// verify TLS 1.3 and search for plaintext. tcpdump captures the packets, and this file parses them
+// (pcap, Linux cooked headers, RFC 9293, RFC 8446).
 import type { ChildProcess } from "node:child_process";
 import { readFileSync } from "node:fs";
 import type { Lab } from "../../cli/demo/lab/lab.ts";
@@ -13,7 +13,7 @@ export interface Flow {
   readonly payload: Buffer;
 }
 
-/** Bytes of one direction that are kept: far beyond what the checks send. */
+/** Limit on the bytes stored per direction, far above the checks' traffic. */
 const FLOW_BYTES_MAX = 16_777_216;
 
 export class Capture {
@@ -27,9 +27,9 @@ export class Capture {
     child.stdout?.on("data", (bytes: Buffer) => this.#chunks.push(bytes));
   }
 
-  /** Resolves once packets are being seen. */
+  /** Resolves once the capture runs. */
   static async start(lab: Lab, logFile: string): Promise<Capture> {
-    // -p: promiscuous mode needs more rights than looking does; DNS is no traffic of the mesh.
+    // -p: promiscuous mode would need more privileges. DNS is not mesh traffic.
     const command =
       "tcpdump -i any -B 65536 -p -n -s 0 -U --immediate-mode -Z root -w - tcp and not port 53";
     const child = lab.spawn(ROUTER, command.split(" "), { uid: 0, stdio: "pipe", log: logFile });
@@ -46,7 +46,7 @@ export class Capture {
     const ended = new Promise<void>((resolve) => this.#child.once("close", () => resolve()));
     this.#child.kill("SIGINT");
     await ended;
-    // A packet nobody looked at might have been the one.
+    // Fail on any dropped packet, because it might have been the plaintext one.
     const lost = /([0-9]+) packets dropped by kernel/.exec(
       readFileSync(this.#logFile, "utf8"),
     )?.[1];
@@ -87,7 +87,8 @@ export function flowsOf(pcap: Buffer): readonly Flow[] {
     const key = `${from} ${to}`;
     const first = (sequence + (isSyn ? 1 : 0)) >>> 0;
     const known = current.get(key);
-    // A SYN opens a new connection, unless it is the one we saw already, on its way out or sent again.
+    // A SYN opens a new connection, unless it is a second copy or a retransmission of the known
+    // one.
     const isNew = known === undefined || (isSyn && known.bytes > 0 && first !== known.first);
     const flow = isNew ? { from, to, first, next: first, parts: [], bytes: 0 } : known;
     if (isNew) {
@@ -99,7 +100,7 @@ export function flowsOf(pcap: Buffer): readonly Flow[] {
   return all.map(({ from, to, parts }) => ({ from, to, payload: Buffer.concat(parts) }));
 }
 
-/** Every packet is seen twice, coming and leaving; what was there already is dropped. A gap is skipped. */
+/** Every packet is captured twice, in and out, so duplicate bytes are dropped. Gaps are skipped. */
 function append(flow: OpenFlow, { sequence, payload }: Segment): void {
   const ahead = (sequence - flow.next) | 0;
   const fresh = ahead < 0 ? payload.subarray(Math.min(-ahead, payload.length)) : payload;
@@ -141,7 +142,10 @@ const HANDSHAKE = 22;
 const SERVER_HELLO = 2;
 const SUPPORTED_VERSIONS = 43;
 
-/** The version a ServerHello at the start of this direction chose (0x0304: TLS 1.3); undefined: there is none. */
+/**
+ * The version chosen by a ServerHello at the start of the payload (0x0304 is TLS 1.3). Undefined if
+ * there is none.
+ */
 export function tlsVersionChosen(payload: Buffer): number | undefined {
   if (
     payload.length < 49 ||
@@ -159,7 +163,9 @@ export function tlsVersionChosen(payload: Buffer): number | undefined {
   return legacyVersion;
 }
 
-/** True if the direction is nothing but TLS records (RFC 8446 5.1), the last of which may be cut off. */
+/**
+ * True if the payload consists only of TLS records (RFC 8446 5.1). The last one may be truncated.
+ */
 export function isAllTlsRecords(payload: Buffer): boolean {
   for (let at = 0; at < payload.length; ) {
     if (at + 5 > payload.length) return true;

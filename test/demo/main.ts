@@ -28,7 +28,7 @@ const parseUpTo =
     return number;
   };
 
-/** A shared machine has moments in which nothing is fast: tests there give figures room, and say so by this. */
+/** A shared machine is sometimes slow, so tests there use --slack to relax the timing limits. */
 function parseSlack(text: string): number {
   const slack = Number(text);
   if (!(slack >= 1 && slack <= 10))

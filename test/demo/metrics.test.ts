@@ -1,3 +1,4 @@
+// Tests the demo's parser for the Prometheus text format.
 import { expect, test } from "bun:test";
 import { parseMetrics } from "./metrics.ts";
 

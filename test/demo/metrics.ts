@@ -1,4 +1,4 @@
-// Reads Prometheus text (the exposition format, version 0.0.4) as far as the checks need it.
+// A minimal parser for the Prometheus text format (version 0.0.4), for the demo's checks.
 
 export interface Sample {
   readonly name: string;

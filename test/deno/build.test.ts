@@ -1,4 +1,4 @@
-// `bun build.ts --runtime deno` where Deno's base binary is not to be had: on this machine that is so, or is made so.
+// Tests `bun build.ts --runtime deno` when Deno's base binary (denort) is unavailable.
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdtempSync, rmSync } from "node:fs";
@@ -19,7 +19,7 @@ function underDeno(runtime: string): void {
       env: { ...process.env, IRONMESH_DENO: runtime, DENORT_BIN: denort },
     });
 
-  test("a base binary that is not there is named, with what to do; the bundle is there", () => {
+  test("a missing denort binary is reported with a hint, and the bundle is still built", () => {
     const { status, stderr } = build(join(directory, "denort"));
     expect([status, existsSync(outfile)]).toEqual([1, false]);
     expect(stderr).toContain(`no ${outfile}: \`deno compile\` puts the bundle into a base binary`);
@@ -27,7 +27,7 @@ function underDeno(runtime: string): void {
     expect(existsSync("dist/deno/cli/main.js")).toBe(true);
   });
 
-  test("an executable that would be a Deno, not a meshctl, is not left", () => {
+  test("a build that yields a plain Deno instead of meshctl fails and leaves no executable", () => {
     const { status, stderr } = build(runtime);
     expect([status, existsSync(outfile)]).toEqual([1, false]);
     expect(stderr).toContain(

@@ -1,5 +1,6 @@
-// `bun:test` for suites that run under Deno (an import map sets it in its place, import-map.json): test, describe, the hooks, and the
-// matchers that those suites use. What is not here is missing at import or throws, so no suite passes by what it did not check.
+// A `bun:test` replacement for suites that run under Deno, substituted by import-map.json. It has
+// test, describe, the hooks, and the matchers that those suites use. Anything else fails at import
+// or throws, so no suite can pass without checking.
 import { deepEqual, isSubset } from "./equality.ts";
 
 type Body = () => void | Promise<void>;
@@ -22,7 +23,7 @@ interface Scope {
 const scopeOf = (name: string, parent?: Scope): Scope => ({
   ...{ name, parent, beforeAll: [], afterAll: [], beforeEach: [], afterEach: [], cases: [] },
 });
-/** A file's own, until `takeSuite` hands it over. */
+/** The current file's suite, until `takeSuite` returns it. */
 let root = scopeOf("");
 let scope = root;
 
@@ -45,7 +46,7 @@ export function describe(name: string, define: () => void): void {
 }
 describe.skipIf = (isSkipped: boolean) => (isSkipped ? () => {} : describe);
 test.skipIf = (isSkipped: boolean) => (isSkipped ? () => {} : test);
-/** Of rows that are one text each, which the name may show once, as %s: bun:test's other forms are not here. */
+/** Supports only string rows, and at most one %s in the name. */
 test.each =
   (rows: readonly string[]) =>
   (name: string, run: (row: string) => void | Promise<void>, timeoutMs?: number): void => {
@@ -63,7 +64,10 @@ export const afterEach = (run: Body): void => void scope.afterEach.push(run);
 
 const TEST_TIMEOUT_MS = 60_000;
 
-/** Runs one suite in order and tells each case; returns how many passed and failed. `only`: the names to run, default all. */
+/**
+ * Runs the cases of a suite that `isWanted` selects, in order, and reports each one. Returns how
+ * many passed and failed.
+ */
 export async function runSuite(
   suite: Scope,
   report: (line: string) => void,
@@ -112,7 +116,7 @@ async function failureOf({ run, scope: own, timeoutMs }: Case): Promise<string |
 const format = (value: unknown): string =>
   typeof value === "bigint" ? `${value}n` : (JSON.stringify(value) ?? String(value));
 
-/** One comparison: what it claims, in words, and whether that holds. */
+/** Matchers by name. Each returns whether its comparison holds. */
 type Matchers = { readonly [matcher: string]: (got: unknown, wanted: never) => boolean };
 const MATCHERS = {
   toBe: (got: unknown, wanted: unknown) => Object.is(got, wanted),

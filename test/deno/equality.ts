@@ -1,4 +1,4 @@
-// How bun:test compares: undefined properties count as absent in toEqual.
+// Deep equality as in bun:test, where toEqual treats undefined properties as absent.
 
 const isObject = (value: unknown): value is Record<string, unknown> =>
   typeof value === "object" && value !== null;
@@ -17,7 +17,7 @@ export function deepEqual(got: unknown, wanted: unknown): boolean {
   return keys.every((key) => key in wanted && deepEqual(got[key], wanted[key]));
 }
 
-/** Whether all that `wanted` names is in `got`. */
+/** Whether every property of `wanted` matches in `got`. */
 export function isSubset(got: unknown, wanted: unknown): boolean {
   if (!isObject(wanted)) return Object.is(got, wanted);
   if (!isObject(got)) return false;

@@ -1,14 +1,15 @@
-// A stranger whose certificate names a host of the mesh, and who resumes the session of the connection on which it was refused.
+// A client whose untrusted certificate names a mesh host, and that resumes the TLS session of its
+// rejected connection.
 import { connect } from "node:tls";
 import { hostIdentity } from "../../agent/api/schema/spiffe.ts";
 import { testCa, testLeaf } from "../support/security/test-pki.ts";
 
-/** What the server answers to it: the first time, and when it comes back. */
+/** Returns the server's responses to the first connection and to the resumed one. */
 export async function requestAsImpostor(server: URL): Promise<readonly [string, string]> {
   const leaf = await testLeaf(await testCa("stranger"), [hostIdentity("mesh.local", "vm1")]);
   const proof = { cert: leaf.certificates.join("\n"), key: leaf.keyPem };
   const first = await request(server, proof);
-  if (first.session === undefined) return [first.response, ""]; // no ticket, nothing to come back with
+  if (first.session === undefined) return [first.response, ""]; // no ticket, so no session to resume
   const second = await request(server, { session: first.session });
   return [first.response, second.response];
 }

@@ -1,4 +1,5 @@
-// A `meshctl` that is the bundle under Deno, for tests that start one file: a script, and beside it what it runs, readable by all.
+// Builds a `meshctl` wrapper script that runs the bundle under Deno, for tests that need a single
+// executable. Deno and the bundle are copied next to it, readable by all users.
 import {
   chmodSync,
   chownSync,
@@ -19,8 +20,10 @@ interface Launcher {
   readonly path: string;
 }
 
-/** Throws when there is no bundle. `directory` is to be removed by who asked. `keepFor`: users for whom Deno keeps what it compiled, in
- *  a place of each one's own, as operators are told to; for all others it keeps nothing. */
+/**
+ * Throws if there is no bundle. The caller must remove `directory`. Each uid in `cacheUids` gets
+ * its own Deno cache, as recommended to operators. Other users get no cache.
+ */
 export function makeLauncher(deno: string, cacheUids: readonly number[] = []): Launcher {
   if (!existsSync(`${BUNDLE}/cli/main.js`))
     throw new Error(`no bundle in ${BUNDLE}: run bun build.ts --runtime deno`);

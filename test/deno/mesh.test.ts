@@ -1,5 +1,5 @@
-// A mesh whose config server, agents and commands all run under Deno: suites of test/e2e, started with that instead of the executable, and
-// the first five steps of the demo's check.
+// Tests a mesh whose config server, agents and commands all run under Deno. Runs suites of test/e2e
+// with the Deno launcher instead of the executable, and the first five steps of the demo's check.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync, rmSync } from "node:fs";
@@ -19,7 +19,10 @@ function underDeno(runtime: string): void {
   });
   afterAll(() => rmSync(launcher.directory, { recursive: true, force: true }));
 
-  /** Runs a file of test/e2e; `pattern`: of the names of its tests. Returns how many passed: all that it names, none was skipped. */
+  /**
+   * Runs the tests of a test/e2e file whose names match `pattern`. Returns how many passed. Throws
+   * if any fails or is skipped.
+   */
   function suite(name: string, pattern = "."): number {
     const args = ["test", "--timeout", "180000", `test/e2e/${name}.test.ts`, "-t", pattern];
     const { status, stdout, stderr } = spawnSync(process.execPath, args, {
@@ -35,15 +38,15 @@ function underDeno(runtime: string): void {
     expect(suite("http", "^(requests|bodies|ends)")).toBeGreaterThanOrEqual(8);
   });
 
-  test("a gateway ends its clients' TLS, and leads them on by mTLS", () => {
+  test("a gateway terminates client TLS and forwards over mTLS", () => {
     expect(suite("gateways", "^an agent at the edge (serves|ends|carries)")).toBe(3);
   });
 
-  test("datagrams reach a service outside the mesh: only sealed ones need more than this runtime has", () => {
+  test("datagrams reach a service outside the mesh (only encrypted ones are unsupported under Deno)", () => {
     expect(suite("http", "^datagrams to a service outside")).toBe(1);
   });
 
-  test("names, live sessions and a host without its server live on through an agent's death", () => {
+  test("name resolution, live sessions and a host without its server survive an agent crash", () => {
     expect(suite("life")).toBeGreaterThanOrEqual(3);
   });
 
@@ -51,13 +54,13 @@ function underDeno(runtime: string): void {
     expect(suite("telemetry")).toBe(4);
   });
 
-  test("an agent ends in order, and says which port it cannot have", () => {
+  test("an agent shuts down cleanly and reports a port that it cannot bind", () => {
     expect(suite("start-and-stop")).toBeGreaterThanOrEqual(5);
   });
 
   test("the demo's check holds in its first five steps", () => {
     expect([existsSync(EXECUTABLE), existsSync(BUNDLE)]).toEqual([true, true]);
-    // What is claimed of Deno is that the steps hold, not how fast it takes a change.
+    // Under Deno the steps must pass, but config propagation may be slower.
     const args = ["test/demo/main.ts", "--runtime", "deno", "--part", CHECK_STEPS, "--slack", "3"];
     const { status, stdout, stderr } = spawnSync(process.execPath, args, {
       encoding: "utf8",

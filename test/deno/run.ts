@@ -1,5 +1,6 @@
-// Test files under Deno: deno run -A --no-check --import-map test/deno/import-map.json test/deno/run.ts FILE... [--skip NAME]...
-// Ends with a line `N passed, N failed`, and with 1 if any failed or none was found.
+// Runs test files under Deno. Prints `N passed, N failed` last, and exits with 1 if any test failed
+// or none was found.
+//   deno run -A --no-check --import-map test/deno/import-map.json test/deno/run.ts FILE... [--skip NAME]...
 import { resolve } from "node:path";
 import { pathToFileURL } from "node:url";
 import { parseArgs } from "node:util";

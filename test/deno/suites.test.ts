@@ -1,5 +1,5 @@
-// The same sources under Deno, as child processes of it: the suites of what differs between the runtimes (libc and the loop on it, TLS,
-// threads, the embedded store), and a config server with the commands that an operator gives it.
+// Runs under Deno the suites of runtime-dependent code: libc and the event loop, TLS, threads and
+// the embedded store. Also runs a config server and operator commands under Deno.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { spawn, spawnSync } from "node:child_process";
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -20,7 +20,10 @@ function underDeno(deno: string): void {
   });
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
-  /** Runs them under Deno and under the runtime of this test: as many pass there as here, but for those named in `skipped`. */
+  /**
+   * Runs the files under Deno and under this test's runtime. Expects the same number of passes,
+   * minus the tests named in `skipped`.
+   */
   function suites(files: readonly string[], skipped: readonly string[] = []): string {
     const args = [
       ...RUN,
@@ -64,31 +67,32 @@ function underDeno(deno: string): void {
       "tcp/local-http",
       "tcp/listener-store",
     ];
-    // Deno closes a listener's descriptor a turn late: not one that is closed before it listens, as that test does.
+    // Deno closes a listener's descriptor one loop iteration late, and never if it is closed before
+    // it listens, as in that test.
     const closedAtOnce =
-      "the admin socket is for its owner and group alone, answers on kept connections, and replaces what a killed agent left";
+      "the admin socket has mode 0660, supports keep-alive, and replaces a stale socket file";
     const output = suites(
       files.map((name) => `agent/os/${name}.test.ts`),
       [closedAtOnce],
     );
-    expect(output.match(/10 MB come back unchanged/g)).toHaveLength(2); // both ways of making a call
+    expect(output.match(/10 MB come back unchanged/g)).toHaveLength(2); // with and without io_uring
   });
 
   test("an idle thread wakes up for messages and for finished work of the runtime", () => {
     suites(["agent/os/loop/tests/wakeups.test.ts"]);
   });
 
-  test("mesh TLS passes its own suite, but for sessions: every connection is a full handshake", () => {
+  test("mesh TLS passes its suite, except for session resumption", () => {
     suites(
       ["agent/os/tls/mesh-tls.test.ts", "agent/os/tls/tls-verdict.test.ts"],
       [
-        "and both ends know each other as before",
-        "but not after either end's trust changed, or the server's certificate",
+        "is resumed, and both ends see the same identities",
+        "is not resumed after either end's trust bundle or the server's certificate changed",
       ],
     );
   });
 
-  test("gateways end their clients' TLS, ask for certificates, and keep a pair that fits", () => {
+  test("gateways terminate client TLS, request client certificates and keep a matching key pair", () => {
     suites([
       "agent/thread/gateways.test.ts",
       "agent/thread/tests/gateway-clients.test.ts",
@@ -96,30 +100,30 @@ function underDeno(deno: string): void {
     ]);
   });
 
-  test("no caller keeps others waiting for their handshakes", () => {
-    // Deno is done with those who say nothing before the thread stands.
+  test("no client can delay the handshakes of others", () => {
+    // Deno finishes with the silent clients before the test stalls the thread.
     const behind =
-      "who waited for over two seconds behind others is refused, and who comes then is served";
+      "handshakes queued for over two seconds are rejected, and a new client is served";
     suites(["agent/os/tls/tests/handshake-fairness.test.ts"], [behind]);
   });
 
-  test("memory is given back as on Bun, but for short-lived buffers: V8 collects those by itself", () => {
-    const byJsc = "buffers of events that are over are collected when there are 4 MiB of them";
+  test("memory is released as on Bun, except for short-lived buffers, which V8 collects itself", () => {
+    const byJsc = "short-lived buffers are collected once they total 4 MiB";
     suites(["agent/os/sys/memory.test.ts"], [byJsc]);
   });
 
-  test("the config server's listener cuts clients that say nothing", () => {
-    // Deno gives tickets whatever it is told.
+  test("the config server's listener closes silent connections", () => {
+    // Deno issues session tickets regardless of the options.
     const tickets =
-      "no session ticket is given, for a resumed session would outlive the certificate that made it";
+      "no session ticket is issued, because a resumed session would outlive its certificate";
     suites(["registry/http/listener.test.ts"], [tickets]);
   });
 
-  test("the embedded store passes the contract of stores", () => {
+  test("the embedded store passes the Store contract", () => {
     suites(["registry/store/sqlite.test.ts"]);
   });
 
-  test("a config server takes what an operator applies, and shows it, also after a restart", async () => {
+  test("a config server stores applied resources and returns them, also after a restart", async () => {
     const state = join(directory, "server");
     const env = { ...denoEnvironment(directory), IRONMESH_CONFIG: join(directory, "contexts") };
     const meshctl = (...args: readonly string[]): string => {
@@ -157,7 +161,7 @@ function underDeno(deno: string): void {
     expect(
       meshctl("token", "create", "--host", "vm1", "--service-account", "default/reviews"),
     ).toMatch(/im1\.\S{100}/);
-    // Deno calls a resumed session authorized, whatever its certificate was worth.
+    // Deno treats a resumed session as authorized, even if its certificate was invalid.
     const [refusal, afterResuming] = await requestAsImpostor(new URL(first.url));
     expect([refusal.slice(0, 12), afterResuming]).toEqual(["HTTP/1.1 401", ""]);
     expect(await first.stop()).toBe(0);

@@ -1,4 +1,5 @@
-// `meshctl validate` accepts what people write for Istio, unless Istio or Kubernetes refuses it too. Agents can compile all that it accepts.
+// Tests that `meshctl validate` accepts real-world Istio documents, unless Istio or Kubernetes
+// rejects them too. Agents must be able to compile every accepted document.
 import { expect, test } from "bun:test";
 import { parse } from "yaml";
 import type { TelemetrySpec } from "../../agent/api/telemetry/telemetry.ts";
@@ -9,7 +10,10 @@ import { USER_DOCUMENTS } from "../support/policy/user-documents.ts";
 
 const UNKNOWN_FIELD = "Kubernetes has no such field: kubectl refuses it";
 
-/** Why a document is refused: the fields that must be named. Those who refuse it too are Istio's validation and Kubernetes' schemas. */
+/**
+ * Rejected documents, with the field paths that must be reported. Istio's validation or Kubernetes'
+ * schemas reject each of them too.
+ */
 const REFUSED: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   "AuthorizationPolicy istio-system/my-app-pearltu-claims": {
     "spec.rules[0].when[0].key": "Istio: unknown attribute",
@@ -73,10 +77,10 @@ const WARNED: Readonly<Record<string, readonly [path: string, message: string]>>
   ],
   "ProxyConfig default/willowki-proxy-lemonxe": ["spec.environmentVariables", "is ignored"],
 };
-/** Documents stand alone, so what they name is missing. */
+/** Each document is compiled alone, so its references are unresolved. */
 const ALONE = /: there is none$|there is no such service|is in no `extensionProviders`/;
 
-/** Values of metric tags that are expressions, which are refused by name. */
+/** Paths of metric tag values that are expressions. These are rejected as unsupported. */
 function notYetIn(text: string): string[] {
   const { metrics = [] }: TelemetrySpec = text.includes("tagOverrides") ? parse(text).spec : {};
   return metrics.flatMap(({ overrides = [] }, i) =>
@@ -102,7 +106,7 @@ async function validate(text: string): Promise<readonly (readonly [string, strin
   return problems.map(({ path, reason }) => [path, reason]);
 }
 
-test("each document is accepted, or refused for a reason of Istio's own", async () => {
+test("each document is accepted, or rejected only for its listed reasons", async () => {
   expect(USER_DOCUMENTS).toHaveLength(264);
   for (const { title, text } of USER_DOCUMENTS) {
     const problems = await validate(text);
@@ -114,7 +118,7 @@ test("each document is accepted, or refused for a reason of Istio's own", async 
   }
 });
 
-test("agents compile each document that is accepted, and warn only of what is missing around it", () => {
+test("agents compile each accepted document and warn only about unresolved references", () => {
   const others = USER_DOCUMENTS.filter(
     ({ title, text }) => !(title in REFUSED || title in WARNED || notYetIn(text).length > 0),
   );

@@ -5,7 +5,7 @@ import { readResources } from "../../agent/api/read-yaml.ts";
 import { KIND_NAMES, typeOf } from "../../agent/api/resource.ts";
 import { USER_DOCUMENTS } from "../support/policy/user-documents.ts";
 
-/** One of each kind, whether users' documents have it or not. */
+/** One document of each kind, including kinds that the user documents lack. */
 const KINDS = KIND_NAMES.map((kind) =>
   stringify({ ...typeOf(kind), metadata: { name: "x" }, spec: {} }),
 );
@@ -32,7 +32,7 @@ const asPrinted = (text: string, listKind: string): string => {
   return stringify({ apiVersion: "v1", kind: listKind, items: [item], metadata: {} });
 };
 
-/** Without lines, and without the annotations that were empty before. */
+/** Parses for comparison: drops line numbers, and treats missing annotations as empty. */
 function read(text: string) {
   const { resources, problems } = readResources(text, "file");
   return {

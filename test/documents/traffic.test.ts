@@ -1,4 +1,5 @@
-// One document of each kind decides what real requests get; without it they get something else.
+// Tests that a real-world document of each kind affects real requests: removing the document must
+// change the result.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../support/base/text-stream.ts";
 import { gateway, HTTP } from "../support/gateway/gateway-api-yaml.ts";
@@ -13,7 +14,10 @@ interface Program {
   readonly service?: string;
 }
 
-/** A Workload of host `edge`, which calls, or of host `apps`, which answers at port 80 of its service. */
+/**
+ * A Workload: a client on host `edge`, or a server on host `apps` that serves port 80 of its
+ * service.
+ */
 const program = ({ name, namespace = "default", labels = "", service }: Program): string => `---
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -29,7 +33,10 @@ const portOf = (name: string): number => 9_000 + (Bun.hash.crc32(name) % 1_000);
 
 type Probe = (world: GatewayMesh) => string;
 
-/** The request gets `expected`, and `otherwise` where one of the documents is missing. */
+/**
+ * Expects `expected` with all documents, and a document's `otherwise` when that document is left
+ * out.
+ */
 function expectByDocuments(
   programs: readonly Program[],
   documents: readonly (readonly [title: string, otherwise: readonly string[]])[],
@@ -197,7 +204,7 @@ test("Gateway and GatewayClass of the Gateway API", () => {
     [["KubernetesGateway istio-gateway/kioskqu-gateway", ["nobody listens"]]],
     [[fromOutside("GET /; host: a.kioskqu-emberno.jettyfj"), "404"]],
   );
-  // Another controller's class: its Gateways are not served here.
+  // The class belongs to another controller, so its Gateways are not served.
   expectByDocuments(
     [],
     [["GatewayClass default/stonegr", ["404"]]],

@@ -1,4 +1,5 @@
-// Messages of HTTP/1.1 for fuzzing: mostly valid, from pieces that matter to framing, routing and hops, and then bent.
+// Generates HTTP/1.1 messages for fuzzing. They are built from pieces that affect framing, routing
+// and hop-by-hop handling, are mostly valid, and are then mutated.
 import { SeededRandom } from "../../agent/base/clock.ts";
 
 export class Generator {
@@ -61,7 +62,7 @@ const LINES = [
   "Host: b",
   "x: \xff",
 ];
-/** What breaks nothing: a run of only bad luck tells little. */
+/** Fields that keep a message valid. A run in which every message is rejected tests little. */
 const HARMLESS = [0, 1, 2, 4, 9, 10, 22].map((i) => LINES[i] as string);
 const BODIES = [
   "",
@@ -72,7 +73,7 @@ const BODIES = [
   "3 \r\nabc\r\n0\r\n\r\n",
   "2\r\nab\n0\r\n\r\n",
 ];
-/** So many of them are what FIELDS_FOR_BODY says. */
+/** The first this many BODIES are valid with their FIELDS_FOR_BODY. */
 const GOOD_BODIES = 5;
 const FIELDS_FOR_BODY: readonly (readonly string[])[] = [
   [],
@@ -103,7 +104,7 @@ function mutate(g: Generator, text: string): string {
   return mutated;
 }
 
-/** So unlike that bending one makes no other. */
+/** Different enough that mutating one cannot produce another. */
 const IDS = ["aaaaaa", "bbbbbb", "cccccc"];
 
 /** A stream of up to three requests. */
@@ -136,7 +137,10 @@ export function responses(g: Generator): string {
   return mutate(g, all.join(""));
 }
 
-/** What an app says to one request: interim responses perhaps, and one that is final; not alone: perhaps more than anybody asked for. */
+/**
+ * An app's output for one request: optional interim responses, then a final one. Unless `isAlone`
+ * is set, unsolicited responses may follow.
+ */
 export function appResponse(g: Generator, isAlone: boolean): string {
   const version = g.chance(0.9) ? 1 : 0;
   const interims = g

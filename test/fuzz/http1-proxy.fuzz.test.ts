@@ -1,7 +1,8 @@
-// The two-sided proxy under fuzz: a client and an app that send anything, with the agent's data plane between them. What a strict reader
-// that shares nothing with the codec finds in the bytes that were forwarded must be what was sent, message for message, in both
-// directions, and nothing may be left behind. Bounded by FUZZ_SECONDS (default 2; the full tier sets 600). A failure prints its case:
-// add it to corpus/http1-proxy.json, so that it is tried first ever after.
+// Differential fuzz of the HTTP/1.1 proxy: a client and an app send arbitrary bytes through the
+// data plane. An independent strict parser must find the same messages in the forwarded bytes as in
+// the sent ones, in both directions, and nothing may leak. Runs for FUZZ_SECONDS (default 2; 600 in
+// the full tier). A failure prints its case; add it to corpus/http1-proxy.json as a regression
+// test.
 import { expect, test } from "bun:test";
 import corpus from "./corpus/http1-proxy.json" with { type: "json" };
 import { appResponse, Generator, requests } from "./http1-messages.ts";
@@ -10,15 +11,19 @@ import { type ProxyCase, runCase } from "./proxy-case.ts";
 
 const SECONDS = Number(process.env["FUZZ_SECONDS"] ?? 2);
 const START = Number(process.env["FUZZ_SEED"] ?? Date.now() % 2 ** 31);
-/** Of this process, however long it runs: 160 MB are usual, and a world that each case leaves behind is 3 GB in a minute. */
+/**
+ * The RSS limit of this process, however long it runs. 160 MB is usual, and leaking each case's
+ * fixture would reach 3 GB in a minute.
+ */
 const RSS_BYTES_MAX = 600_000_000;
-/** Requests and answers that passed and are shown to llhttp as well. */
+/** The maximum number of forwarded messages that are also checked with llhttp. */
 const SAMPLES_MAX = 20_000;
 
 function makeCase(seed: number): ProxyCase {
   const g = new Generator(seed);
   const travel = g.one(["whole", "pieces", "pieces", "bytes"] as const);
-  // What comes behind an answer once the next request is on its way cannot be told from an answer to that, by anybody.
+  // Once the next request is in flight, no proxy can distinguish extra bytes from the response to
+  // it.
   const isAlone = travel !== "whole";
   return {
     client: requests(g),
@@ -33,15 +38,18 @@ function makeCase(seed: number): ProxyCase {
   };
 }
 
-/** HTTP/0.9 is answered without a head, and so without what answers are told by here. */
+/**
+ * Matches HTTP/0.9 requests, which are skipped. Their responses have no head, so this test cannot
+ * match them.
+ */
 const SIMPLE = /GET [^ \r\n]+\r\n/;
 
-test.each(corpus as { name: string; case: ProxyCase }[])("once found: $name", ({ case: one }) => {
+test.each(corpus as { name: string; case: ProxyCase }[])("regression: $name", ({ case: one }) => {
   runCase(one);
 });
 
 test(
-  "what leaves at either end is what came in at the other, for a reader that shares nothing with the codec",
+  "an independent parser finds the same messages in the proxy's output as in its input",
   () => {
     const until = performance.now() + SECONDS * 1_000;
     let runs = 0;
@@ -64,7 +72,7 @@ test(
     process.stdout.write(
       `proxy fuzz: seeds ${START} to ${START + runs - 1}, ${passed} requests passed, ${responded} answers\n`,
     );
-    // A fuzz in which everything is refused proves nothing.
+    // A run in which everything is rejected proves nothing.
     expect(passed).toBeGreaterThan(runs / 4 - 25);
     expect(responded).toBeGreaterThan(runs / 8 - 25);
     expect(llhttpMismatches(samples)).toEqual([]);

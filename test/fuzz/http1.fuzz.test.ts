@@ -1,7 +1,8 @@
-// Structure-aware differential fuzz of the HTTP/1.1 codec, both directions: streams of pipelined messages, mostly valid and then bent, go through
-// read, normalise, edit and body scan; whatever the codec accepts and forwards must mean the same to a second, naive reader, message for
-// message. Bounded by time: FUZZ_SECONDS (default 2). A failure prints its seed and its bytes: add those to corpus/http1-codec.json, so
-// that they are tried first ever after, whatever the generator becomes.
+// Structure-aware differential fuzz of the HTTP/1.1 codec, in both directions. Streams of pipelined
+// messages, mostly valid and then mutated, go through parsing, normalization, editing and body
+// scanning. A second, naive parser must read every forwarded message the same way. Runs for
+// FUZZ_SECONDS (default 2). A failure prints its seed and bytes; add the bytes to
+// corpus/http1-codec.json as a regression test.
 // Run: bun test test/fuzz
 import { expect, test } from "bun:test";
 import { BodyReader } from "../../agent/protocol/http1/body.ts";
@@ -26,7 +27,7 @@ const SECONDS = Number(process.env["FUZZ_SECONDS"] ?? 2);
 const CAPACITY = 8192;
 const TAIL = bytesOfLatin1("x-request-id: 1\r\n");
 
-/** What the codec decided on, and the bytes that leave. */
+/** The codec's reading of a message, and the bytes that it forwards. */
 interface Forwarded {
   readonly line: readonly string[];
   readonly fields: readonly string[];
@@ -34,7 +35,10 @@ interface Forwarded {
   readonly out: string;
 }
 
-/** Feeds text[from..] cut at random places, as a socket would; returns where it ends or a code, the same for every cut. */
+/**
+ * Feeds bytes[from..end) in random pieces, as a socket would. Returns the body's end offset or an
+ * error code, which must not depend on the pieces.
+ */
 function scanInPieces(
   g: Generator,
   reader: BodyReader,
@@ -64,7 +68,7 @@ function editedHead(head: RequestHead | ResponseHead): string {
   return text;
 }
 
-/** From the offsets that policy matches on. */
+/** Built from the offsets that policy matches on. */
 const pathAndQuery = (head: RequestHead): string =>
   head.queryStart > head.pathEnd ? `${head.path}?${head.query}` : head.path;
 
@@ -76,7 +80,7 @@ function keptFields(head: RequestHead | ResponseHead): string[] {
   return kept;
 }
 
-/** One message at `at`; undefined when refused or incomplete. */
+/** Processes the message at `at`. Returns undefined if it is rejected or incomplete. */
 function forwardOne(
   g: Generator,
   kind: "request" | "response",
@@ -91,7 +95,7 @@ function forwardOne(
       ? readRequestHead(head, bytes, at, end, HEAD_LIMITS)
       : readResponseHead(head, bytes, at, end, HEAD_LIMITS, false, false);
   if (headEnd < 0) return undefined;
-  // HTTP/0.9 is written anew, as HTTP/1.0.
+  // HTTP/0.9 is skipped, because it is rewritten as HTTP/1.0.
   if (head instanceof RequestHead && (head.isSimple || normalizeTarget(head) < 0)) return undefined;
   const reader = new BodyReader();
   reader.begin(head);
@@ -107,7 +111,7 @@ function forwardOne(
   return { next, isLast, forwarded: { line, fields, kind: head.bodyKind, out } };
 }
 
-/** The naive reader takes one forwarded message off; its fields, and what is left. */
+/** Parses one forwarded message with the naive parser. Returns it and the remaining text. */
 function takeNaively(
   text: string,
   kind: "request" | "response",
@@ -128,7 +132,7 @@ function takeNaively(
   return { read, rest: kind === "request" ? read.rest : "" };
 }
 
-/** Says how many messages were carried. */
+/** Returns the number of messages forwarded. */
 function runOnce(g: Generator, text: string, kind: "request" | "response"): number {
   const bytes = new Uint8Array(text.length + CAPACITY);
   bytes.set(bytesOfLatin1(text));
@@ -152,7 +156,7 @@ function runOnce(g: Generator, text: string, kind: "request" | "response"): numb
 }
 
 test.each(["request", "response"] as const)(
-  "every %s that is forwarded means to a strict reader what was decided on",
+  "a strict parser reads every forwarded %s as the codec did",
   (kind) => {
     const until = performance.now() + (SECONDS * 1000) / 2;
     let carried = 0;
@@ -168,7 +172,7 @@ test.each(["request", "response"] as const)(
         throw new Error(`${kind} fuzz, seed ${seed}: ${JSON.stringify(text)}`, { cause });
       }
     }
-    // A fuzz in which everything is refused proves nothing.
+    // A run in which everything is rejected proves nothing.
     expect(carried).toBeGreaterThan(runs / 10);
   },
   SECONDS * 1000 + 10_000,

@@ -1,5 +1,5 @@
-// One side of a connection of HTTP/2, read by the agent and by nghttp2: what the agent made of it in HTTP/1.1, and whether nghttp2 finds
-// the same.
+// Runs one HTTP/2 fuzz case. The agent and nghttp2 read the same side of a connection, and the
+// agent's HTTP/1.1 output is compared with nghttp2's messages.
 
 import type { TextEnd } from "../support/base/text-stream.ts";
 import { Http2End } from "../support/http/http2-end.ts";
@@ -13,7 +13,7 @@ import { type FoundMessage, type FrameSample, readByNghttp2 } from "./nghttp2.ts
 export interface Http2Case extends FrameSample {
   readonly splits: boolean;
 }
-/** Comparable. */
+/** A message in a normalized form that can be compared. */
 type Summary = readonly unknown[];
 export interface Ran extends Http2Case {
   readonly passed: readonly Summary[];
@@ -22,7 +22,7 @@ export interface Ran extends Http2Case {
 const PREFACE_BYTES = 24;
 const SETTINGS_BYTES = 9;
 
-/** What a client says: requests on streams 1, 3 and so on. */
+/** Generates a client's bytes: requests on streams 1, 3 and so on. */
 export function requestsCase(seed: number): Http2Case {
   const g = new Generator(seed);
   const writer = new FrameWriter(g);
@@ -35,7 +35,7 @@ export function requestsCase(seed: number): Http2Case {
   return { ...mutated(g, writer, PREFACE_BYTES + SETTINGS_BYTES), said: "client", methods: [] };
 }
 
-/** What an app says to requests of these methods. */
+/** Generates an app's bytes: responses to requests with the case's `methods`. */
 export function responsesCase(seed: number): Http2Case {
   const g = new Generator(seed);
   const writer = new FrameWriter(g);
@@ -55,12 +55,12 @@ function mutated(g: Generator, writer: FrameWriter, from: number) {
   return { text: latin1(bytes), splits: g.chance(0.5) };
 }
 
-/** Passes it to an agent. */
+/** Feeds the case to an agent, and records the messages that it forwards. */
 export function run(one: Http2Case): Ran {
   return { ...one, passed: one.said === "client" ? requestsPassed(one) : responsesPassed(one) };
 }
 
-/** Says what it is told to say, and nothing behind it. */
+/** An end that sends no automatic frames, such as acknowledgements. */
 function silentEnd(role: "client" | "server"): Http2End {
   const end = new Http2End(role, true);
   end.isPolite = false;
@@ -105,7 +105,9 @@ function responsesPassed({ text, splits, methods }: Http2Case): Summary[] {
   return passed;
 }
 
-/** The app's own, once it is whole; what comes before it are interim ones. */
+/**
+ * The app's final response, skipping interim ones. Undefined if it is incomplete or a local reply.
+ */
 function finalResponse(client: TextEnd, method: string): Summary | undefined {
   for (let rest = client.text; rest !== ""; ) {
     const taken = takeMessage(rest, "response", method);
@@ -120,7 +122,10 @@ function finalResponse(client: TextEnd, method: string): Summary | undefined {
   return undefined;
 }
 
-/** What the agent adds, and what says the same in the other version. Of an id that it made itself only nghttp2 knows that there was none. */
+/**
+ * Fields that the agent adds, or that have another form in the other HTTP version. Includes
+ * x-request-id, which the agent may generate.
+ */
 const ADDED =
   /^(x-ironmesh-scheme|x-forwarded-client-cert|x-forwarded-for|host|transfer-encoding|connection|x-request-id|server|date|:.*)$/;
 
@@ -133,7 +138,7 @@ function joined(all: readonly (readonly [string, string])[], content: string): s
   const others = fields
     .filter(([name]) => !/^(cookie|te)$/.test(name))
     .map((pair) => pair.join("="));
-  if (fields.some(([name]) => name === "te")) others.push("te"); // once is as good as twice
+  if (fields.some(([name]) => name === "te")) others.push("te"); // a repeated te counts once
   return [...others, cookies.join("; ")].sort();
 }
 
@@ -151,10 +156,11 @@ function summarizeFound(
   { methods }: FrameSample,
 ): Summary {
   const of = (name: string): string => fields.find(([n]) => n === name)?.[1] ?? "";
-  // An end of HTTP/1.1 has the whole of such an answer with its head.
+  // In HTTP/1.1 such a response is complete with its head.
   const isBodiless = methods[(id - 1) / 2] === "HEAD" || /^(204|304)$/.test(of(":status"));
   if (isBodiless) return [of(":status"), joined(fields, ""), "", true];
-  // To an end of HTTP/1.1 what is as long as it said is whole, whatever becomes of the stream behind it.
+  // In HTTP/1.1 a body of the declared length is complete, regardless of how the stream ends
+  // afterwards.
   const isByLength = Number(of("content-length") || Number.NaN) === content.length;
   const whole = isWhole || isByLength;
   const status = of(":status");
@@ -165,7 +171,10 @@ function summarizeFound(
 
 interface Reading {
   readonly summaries: readonly Summary[];
-  /** It ended the connection, or failed by itself (INTERNAL_ERROR: it reads ALTSVC, a frame of no known kind to us), and may not have read all. */
+  /**
+   * nghttp2 ended the connection or failed internally, so it may not have read everything. It fails
+   * with INTERNAL_ERROR on ALTSVC, which is an unknown frame to the agent.
+   */
   readonly gaveUp: boolean;
 }
 
@@ -176,13 +185,22 @@ const read = (all: readonly FrameSample[]): Reading[] =>
   }));
 const has = ({ summaries }: Reading, one: Summary): boolean =>
   summaries.some((other) => Bun.deepEquals(one, other));
-/** Without authority and host, as HAProxy's health checks are: RFC 9113 8.3.1 allows it, and nghttp2 does not. */
+/**
+ * A request without :authority and host, like HAProxy's health checks. RFC 9113 8.3.1 allows it,
+ * and nghttp2 does not.
+ */
 const isNameless = (summary: Summary): boolean => summary.length === 5 && summary[1] === "";
-/** One reading in 200 of node's ends by a COMPRESSION_ERROR that the same bytes do not give again (seen with node 20.20). */
+/**
+ * Attempts per case. About one in 200 runs in Node ends with a spurious COMPRESSION_ERROR (seen
+ * with Node 20.20).
+ */
 const READINGS = 5;
 
-/** Throws where nghttp2 does not find what passed; returns how many messages are the same. Where nghttp2 ends the connection and RFC 9113
- *  asks for an error of the stream alone (5.1, 8.1.1: DATA behind its end, or before any HEADERS), it cannot be asked about the rest. */
+/**
+ * Throws if nghttp2 does not find a message that the agent forwarded. Returns the number of
+ * matching messages. A mismatch is tolerated if nghttp2 ended the connection. It does so for some
+ * stream errors of RFC 9113 (5.1, 8.1.1: DATA after END_STREAM or before HEADERS).
+ */
 export function compareWithNghttp2(all: readonly Ran[]): number {
   const found = read(all);
   let same = 0;

@@ -1,4 +1,5 @@
-// Connections of HTTP/2 for fuzzing: mostly valid, of every form that frames and header blocks may take, and then bent.
+// Generates HTTP/2 connections for fuzzing. They use every legal form of frames and header blocks,
+// are mostly valid, and are then mutated.
 import { concat } from "../../agent/base/bytes.ts";
 import { FLAG, FRAME, PREFACE, writeWord } from "../../agent/protocol/http2/frames/frame.ts";
 import { codeLengths } from "../../agent/protocol/http2/hpack/huffman.ts";
@@ -7,7 +8,9 @@ import { type Fields, frameOf } from "../support/http/http2-end.ts";
 import { bytesOfLatin1, latin1 } from "../support/http/naive-http1.ts";
 import type { Generator } from "./http1-messages.ts";
 
-/** Huffman codes as text of bits, from the lengths by RFC 7541 appendix B's own rule. */
+/**
+ * Huffman codes as bit strings, derived from the code lengths by the rule of RFC 7541 appendix B.
+ */
 const CODES: readonly string[] = (() => {
   const lengths = codeLengths();
   const order = lengths.map((_, symbol) => symbol);
@@ -28,7 +31,7 @@ const CODES: readonly string[] = (() => {
 const TABLE_BYTES = 4_096;
 const STATICS = STATIC_TABLE.map(({ name, value }) => [latin1(name), latin1(value)] as const);
 
-/** An encoder that takes any of the ways which RFC 7541 leaves it. */
+/** An HPACK encoder that chooses randomly among the representations that RFC 7541 allows. */
 export class Encoder {
   readonly #g: Generator;
   /** The newest first. */
@@ -93,7 +96,7 @@ export class Encoder {
   }
 }
 
-/** One side of a connection, as frames of whatever form. */
+/** Writes one side of a connection, with random padding, priority and frame splits. */
 export class FrameWriter {
   readonly encoder: Encoder;
   readonly #g: Generator;
@@ -169,7 +172,10 @@ export class FrameWriter {
     }
   }
 
-  /** What means nothing; on a stream that is not open (or has no answer yet) fewer frames do. */
+  /**
+   * Writes a random frame that has no effect on messages. Fewer frames qualify if the stream is not
+   * open or has no response yet.
+   */
   noise(id: number, isOpen: boolean): void {
     const g = this.#g;
     const word = new Uint8Array(4);
@@ -230,7 +236,7 @@ const PATHS = ["/", "/a/../b", "/%41?x=y", "//", "/a\\b", "*", "http://a/", "/a 
 const GOOD_PATHS = 4;
 const CONTENT = [undefined, "", "abc", "3\r\nabc\r\n0\r\n\r\n", "x".repeat(2_000)];
 
-/** What the generator thinks valid may be none, and so on: the readers judge. */
+/** Generates a request. It may be valid or not; the parsers decide. */
 export function request(g: Generator, id: string): Message {
   const isTame = g.chance(0.7);
   const content = g.one(CONTENT);
@@ -292,7 +298,7 @@ function trailers(g: Generator, content: string | undefined, isTame: boolean): F
   return [["x-sum", "1"], ...(isTame ? [] : g.some(BAD, 1))];
 }
 
-/** Says a message, other streams' noise between. */
+/** Writes a message, with no-op frames in between. */
 export function write(writer: FrameWriter, g: Generator, id: number, message: Message): void {
   const { fields, content, trailers: last } = message;
   writer.headers(id, fields, content === undefined);
@@ -302,7 +308,7 @@ export function write(writer: FrameWriter, g: Generator, id: number, message: Me
   if (last !== undefined) writer.headers(id, last, true);
 }
 
-/** Octets changed, lost or added. */
+/** Changes, deletes or inserts bytes after offset `from`. */
 export function mutate(g: Generator, bytes: Uint8Array, from: number): Uint8Array {
   const all = [...bytes];
   for (let times = 1 + g.below(2); times > 0; times--) {

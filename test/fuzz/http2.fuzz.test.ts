@@ -1,7 +1,7 @@
-// Structure-aware differential fuzz of the HTTP/2 codec: connections of a client or an app, of every form that frames and header blocks may
-// take and then bent, are read by the agent and by nghttp2. Whatever the agent passes on in HTTP/1.1 must be what nghttp2 finds in the same
-// bytes, message for message. Bounded by FUZZ_SECONDS (default 2). A failure prints its bytes: add them to corpus/http2-codec.json, so that they are tried
-// first ever after.
+// Structure-aware differential fuzz of the HTTP/2 codec. The agent and nghttp2 read the same
+// generated and mutated connections of a client or an app. Every message that the agent forwards as
+// HTTP/1.1 must match one that nghttp2 finds. Runs for FUZZ_SECONDS (default 2). A failure prints
+// its bytes; add them to corpus/http2-codec.json as a regression test.
 import { expect, test } from "bun:test";
 import corpus from "./corpus/http2-codec.json" with { type: "json" };
 import {
@@ -13,12 +13,12 @@ import {
   run,
 } from "./http2-case.ts";
 
-/** Of each of the two. */
+/** The time for each direction. */
 const SECONDS = Number(process.env["FUZZ_SECONDS"] ?? 2) / 2;
 const START = Number(process.env["FUZZ_SEED"] ?? Date.now() % 2 ** 31);
 const BATCH_SIZE = 500;
 
-test.each(corpus as { name: string; case: Http2Case }[])("once found: $name", ({ case: one }) => {
+test.each(corpus as { name: string; case: Http2Case }[])("regression: $name", ({ case: one }) => {
   const ran = run(one);
   expect(ran.passed.length).toBeGreaterThan(0);
   compareWithNghttp2([ran]);
@@ -28,7 +28,7 @@ test.each([
   ["request", requestsCase],
   ["answer", responsesCase],
 ] as const)(
-  "every %s that passes is the one that nghttp2 finds in the same bytes",
+  "every forwarded %s matches nghttp2's reading of the same bytes",
   (what, makeCase) => {
     const until = performance.now() + SECONDS * 1_000;
     let runs = 0;
@@ -48,7 +48,7 @@ test.each([
     process.stdout.write(
       `http2 fuzz: seeds ${START} to ${START + runs - 1}, ${same} passed (${what})\n`,
     );
-    // A fuzz in which everything is refused proves nothing.
+    // A run in which everything is rejected proves nothing.
     expect(same).toBeGreaterThan(runs / 4 - 25);
   },
   SECONDS * 1_000 + 60_000,

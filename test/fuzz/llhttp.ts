@@ -1,16 +1,19 @@
-// Node's own parser (llhttp) as one more reader of what was forwarded: it knows nothing of ours, and it is what many apps and clients
-// around the agent read with.
+// Checks forwarded messages with Node's parser, llhttp. It is independent of our codec, and many
+// apps and clients use it.
 import { takeMessage } from "../support/http/naive-exchange.ts";
 
-/** Bytes as they left the agent, Latin-1: one message. */
+/** One message as the agent forwarded it, in Latin-1. */
 export interface Sample {
   readonly kind: "request" | "response";
-  /** Of a response, the request's: an answer to HEAD has no body. */
+  /** For a response, the request's method, because a response to HEAD has no body. */
   readonly method: string;
   readonly text: string;
 }
 
-/** Runs in node. Reads JSON, a list of what is shown; answers with the messages that llhttp finds in each, or its error. */
+/**
+ * A script for Node. It reads a JSON list of samples, and prints the messages that llhttp finds in
+ * each, or its error.
+ */
 const READER = `
 const { HTTPParser, methods } = require("_http_common");
 const NO_BODY = 1;
@@ -38,10 +41,13 @@ process.stdin.on("end", () => {
 });
 `;
 
-/** llhttp has a list of methods and refuses others, and bytes beyond ASCII in a target, which is no matter of framing. */
+/**
+ * Requests that llhttp can read. It rejects unknown methods and non-ASCII targets, which has
+ * nothing to do with framing.
+ */
 const READABLE = /^(GET|HEAD|POST|PUT|OPTIONS) [!-~]+ /;
 
-/** What llhttp reads otherwise than the naive reader does. */
+/** Returns the samples that llhttp reads differently from the naive parser. */
 export function llhttpMismatches(all: readonly Sample[]): unknown[] {
   const samples = all.filter(({ kind, text }) => kind === "response" || READABLE.test(text));
   const node = Bun.spawnSync(["node", "-e", READER], {

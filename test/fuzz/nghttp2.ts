@@ -1,8 +1,12 @@
-// nghttp2, in node, as a strict reader of HTTP/2: it knows nothing of ours, and it is what many clients and apps around the agent read with.
+// Uses Node's nghttp2 as a strict HTTP/2 parser. It is independent of our codec, and many apps and
+// clients use it.
 
-/** Bytes of one direction of a connection, Latin-1. */
+/** The bytes of one direction of a connection, in Latin-1. */
 export interface FrameSample {
-  /** `client`: what a client says. `server`: what a server says to requests on streams 1, 3, 5 and so on, of these methods. */
+  /**
+   * The sender of the bytes. For `server` they are responses on streams 1, 3, 5 and so on, to
+   * requests with `methods`.
+   */
   readonly said: "client" | "server";
   readonly methods: readonly string[];
   readonly text: string;
@@ -10,20 +14,20 @@ export interface FrameSample {
 type Fields = readonly (readonly [name: string, value: string])[];
 export interface FoundMessage {
   readonly id: number;
-  /** Pseudo-header fields first, as they came. */
+  /** In the order received, with pseudo-header fields first. */
   readonly fields: Fields;
   readonly content: string;
   readonly trailers: Fields;
-  /** It came to its end. */
+  /** The stream ended normally. */
   readonly isWhole: boolean;
 }
 export interface Found {
   readonly messages: readonly FoundMessage[];
-  /** RST_STREAM and GOAWAY that nghttp2 sent for what it read, as `kind stream code`. */
+  /** The RST_STREAM and GOAWAY frames that nghttp2 sent in reaction, as `kind stream code`. */
   readonly faults: readonly string[];
 }
 
-/** Runs in node. Reads JSON, a list of ShownFrames; answers with a list of Found. */
+/** A script for Node. It reads a JSON list of FrameSample and prints a list of Found. */
 const READER = `
 const http2 = require("http2");
 const { Duplex } = require("stream");

@@ -1,5 +1,6 @@
-// One case of the two-sided fuzz: bytes of a client and answers of an app, run through the agent's data plane, and what must hold
-// of the bytes that came out at either end. The reader that judges is naive-exchange.ts, which shares nothing with the codec.
+// Runs one case of the HTTP/1.1 proxy fuzz. A client's bytes and an app's responses go through the
+// data plane, and the output at both ends is checked. The reference parser is naive-exchange.ts,
+// which shares no code with the codec.
 
 import type { TextEnd } from "../support/base/text-stream.ts";
 import {
@@ -13,20 +14,23 @@ import { Hop, type HopOptions } from "../support/http/one-hop.ts";
 import type { Sample } from "./llhttp.ts";
 
 export interface ProxyCase {
-  /** Latin-1. */
+  /** The client's bytes, in Latin-1. */
   readonly client: string;
-  /** By the order in which requests reach the app; the last one stands for all that follow. */
+  /**
+   * The app's responses, in the order in which requests arrive. The last one is repeated for
+   * further requests.
+   */
   readonly answers: readonly AppResponse[];
   readonly travel: NonNullable<HopOptions["travel"]>;
   readonly way: NonNullable<HopOptions["way"]>;
-  /** Of the network: where bytes are cut, and when they arrive. */
+  /** Seeds the simulated network: where bytes are split and when they arrive. */
   readonly seed: number;
 }
 export interface AppResponse {
   readonly text: string;
-  /** Answers when the head is there, whatever is still to come. */
+  /** The app responds as soon as it has the request head. */
   readonly isEarly: boolean;
-  /** Ends its direction behind the answer. */
+  /** The app half-closes after the response. */
   readonly ends: boolean;
 }
 
@@ -38,11 +42,11 @@ const sampleOf = (kind: Sample["kind"], method: string, text: string): Sample =>
 
 interface Seen {
   request: NaiveParsed;
-  /** Its bytes, up to its end or as far as they have come. */
+  /** The request's bytes, as far as they have arrived. */
   raw: string;
-  /** Answered before it was whole. */
+  /** The app responded before the request was complete. */
   wasEarly: boolean;
-  /** What the app said to it. */
+  /** The app's response to it. */
   output: string;
   end: TextEnd;
 }
@@ -59,9 +63,9 @@ const ADDED = /^(x-request-id|connection|te|upgrade|x-forwarded-client-cert|x-fo
 class App {
   readonly seen: Seen[] = [];
   readonly #responses: readonly AppResponse[];
-  /** Ends that direction once what is said to be said has left. */
+  /** Half-closes the connection once the given output has been sent. */
   readonly #endBehind: (end: TextEnd, output: string) => void;
-  /** Of each connection: what is not read yet, and the request that is not whole. */
+  /** Per connection: the unparsed text, and the incomplete request. */
   readonly #left = new Map<TextEnd, { text: string; open: Seen | undefined; isTunnel: boolean }>();
   tunnelled = "";
 
@@ -73,7 +77,7 @@ class App {
     this.#endBehind = endBehind;
   }
 
-  /** Reads what came; returns what to say. */
+  /** Parses the received bytes and returns the text to send. */
   receive(end: TextEnd): string {
     const state = this.#left.get(end) ?? { text: "", open: undefined, isTunnel: false };
     this.#left.set(end, state);
@@ -110,7 +114,7 @@ class App {
     return response.text;
   }
 
-  /** What no request was read out of. */
+  /** The bytes of each connection that did not parse as a request. */
   leftOver(): { text: string; end: TextEnd }[] {
     return [...this.#left].map(([end, state]) => ({
       text: state.open === undefined ? state.text : "",
@@ -125,10 +129,14 @@ function check(claim: boolean, what: string, ...facts: unknown[]): void {
 const checkSame = (found: unknown, wanted: unknown, what: string): void =>
   check(JSON.stringify(found) === JSON.stringify(wanted), what, found, wanted);
 
-/** Runs it; throws for whatever does not hold. Says how many requests passed and how many answers came back whole. */
+/**
+ * Runs the case and throws if an invariant fails. Returns the numbers of forwarded requests and
+ * complete responses, and those messages as samples.
+ */
 export function runCase(one: ProxyCase): { passed: number; responded: number; samples: Sample[] } {
   const { travel, way, seed } = one;
-  // In virtual time: a microtask would run when all cases are over, and keep the world of each until then.
+  // Uses virtual time. A microtask would run only after all cases, and retain each case's fixture
+  // until then.
   const app = new App(one.answers, (end, output) => {
     hop.mesh.clock.after(travel === "bytes" ? output.length : 0, () => end.end());
   });
@@ -157,7 +165,10 @@ export function runCase(one: ProxyCase): { passed: number; responded: number; sa
   };
 }
 
-/** Each request that the app saw is one that the client sent, in the same order. One may be missing: its connection broke under it. */
+/**
+ * Checks that every request that the app received was sent by the client, in the same order. A
+ * request may be missing if its connection broke.
+ */
 function checkRequests(one: ProxyCase, app: App): void {
   const all = messagesIn(one.client);
   const known = new Set(all.map(idOf));
@@ -165,7 +176,7 @@ function checkRequests(one: ProxyCase, app: App): void {
   let lastId: string | undefined;
   for (const { request, wasEarly, end } of app.seen) {
     const id = idOf(request);
-    // Else it is the same once more: a pooled connection had died under it.
+    // An equal id is a retry after a pooled connection failed.
     if (id !== lastId) {
       at = all.findIndex(
         (sent, i) => i > at && (idOf(sent) ?? id) === id && !(known.has(id) && idOf(sent) !== id),
@@ -217,11 +228,14 @@ function checkHead(sent: NaiveParsed, request: NaiveParsed): void {
   check(!has(/^te=(?!trailers$)/i), "TE passed", request);
 }
 
-/** Each answer that the client has is the app's to that very request, or an agent's own, in the order of requests. */
+/**
+ * Checks that the client's responses are in request order, and that each is the app's response to
+ * that request or a local reply.
+ */
 function checkResponses(one: ProxyCase, hop: Hop, app: App): Sample[] {
   const accounts = new RequestsByRecord(app);
   const { client, server } = hop.mesh;
-  // With two agents between, the client's is the one that says what its client got.
+  // With two agents, the access log of the client's agent describes the client's responses.
   const records = (one.way === "inbound" ? server : client).records();
   const peers = one.way === "mesh" ? server.records() : [];
   let rest = hop.client.text;
@@ -261,7 +275,7 @@ function wasOffered({ request, output }: Seen): boolean {
   return list(finalOf(output, request.line[0])).every((one) => offers.includes(one));
 }
 
-/** Nobody was left to answer, or part of an answer was out. */
+/** The client had disconnected, or part of a response was already sent. */
 const isCut = (details: string): boolean =>
   details.includes("after_response_started") || details === "downstream_remote_disconnect";
 
@@ -289,7 +303,7 @@ function takeTunnel(text: string, tries: readonly Seen[]): string {
 const idOf = ({ fields }: NaiveParsed): string | undefined =>
   fields.find(([name]) => name === "x-request-id")?.[1];
 
-/** Up to the first that is not whole, which is the last. */
+/** Parses requests up to and including the first incomplete one. */
 function messagesIn(client: string): NaiveParsed[] {
   const all: NaiveParsed[] = [];
   let taken = takeMessage(client, "request");
@@ -300,7 +314,7 @@ function messagesIn(client: string): NaiveParsed[] {
   return all;
 }
 
-/** The requests that a record speaks of: one, or once more after its connection had died. */
+/** Finds the app's requests that belong to an access record: one, or more if it was retried. */
 class RequestsByRecord {
   readonly #seen: readonly Seen[];
 
@@ -315,7 +329,7 @@ class RequestsByRecord {
   }
 }
 
-/** Takes interim answers off, as far as the app gave them. */
+/** Strips leading interim responses, and checks that the app sent each. */
 function takeInterims(text: string, tries: readonly Seen[]): string {
   let rest = text;
   for (;;) {
@@ -353,7 +367,10 @@ function takeLocalReply(
   return taken?.rest ?? "";
 }
 
-/** The answer to `seen` at the beginning of `text`, if it is that. */
+/**
+ * Matches the response to `seen` at the start of `text`. Returns the rest, or undefined if it does
+ * not match.
+ */
 function matchResponse(
   text: string,
   seen: Seen,
@@ -367,7 +384,7 @@ function matchResponse(
     JSON.stringify([found.line[1], found.line[2], plain(found)]) ===
     JSON.stringify([output.line[1], output.line[2], plain(output)]);
   if (isSameHead && found.body === output.body && found.isWhole) return found;
-  // To HTTP/1.0 the content goes without its chunks.
+  // An HTTP/1.0 client gets the body without chunked framing.
   const isOld =
     found.body === output.content &&
     plain(output).some((field) => field.startsWith("transfer-encoding="));
@@ -386,7 +403,10 @@ function finalOf(output: string, method: string): NaiveParsed | undefined {
 
 const plain = ({ fields }: NaiveParsed): string[] => endToEnd(fields);
 
-/** Part of an answer is out, and then the connection was cut. */
+/**
+ * Checks a response that was aborted midway: the connection was reset, and the partial body is the
+ * app's.
+ */
 function checkCut(hop: Hop, text: string, tries: readonly Seen[]): void {
   check(hop.wasCut, "an answer that is not whole was not cut", text);
   const rest = takeInterims(text, tries);

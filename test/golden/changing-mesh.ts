@@ -1,4 +1,5 @@
-// A seeded mesh that changes a little at each step. Its names collide on purpose, and its rules lead from one service to others.
+// Generates a seeded mesh that changes a little at each step. Its names collide on purpose, and its
+// rules route from one service to others.
 import { canonicalJson } from "../../agent/api/resource.ts";
 import type {
   CatalogEndpoint,
@@ -23,7 +24,7 @@ const GROUPS: Record<string, string> = {
 
 export class ChangingMesh {
   readonly #random: SeededRandom;
-  /** By a key that sorts them as a server does. */
+  /** Keyed so that they sort in the config server's order. */
   #bodies = new Map<string, UnitBody>();
   #before = this.#bodies;
   #addresses = 0;
@@ -61,7 +62,7 @@ export class ChangingMesh {
     }
   }
 
-  /** Takes the last change back, as an operator does after a refusal. */
+  /** Reverts the last change, as an operator does after it is rejected. */
   undo(): void {
     this.#bodies = this.#before;
   }

@@ -1,6 +1,7 @@
-// Policies and what they compile to, one folder a case: mesh.yaml is what a person writes, host.txt (default: the first host by
-// name) whose agent compiles it, snapshot.json what that agent then runs, problems included. UPDATE_GOLDEN=1 writes them anew;
-// read the difference before committing it (`biome check --write test/golden` settles its form).
+// Golden tests of the policy compiler, one folder per case. mesh.yaml is the input, host.txt names
+// the compiling host (default: the first by name), and snapshot.json is the expected snapshot with
+// its problems. UPDATE_GOLDEN=1 rewrites the snapshots. Review the diff before committing, and
+// format it with `biome check --write test/golden`.
 import { describe, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { readResources } from "../../agent/api/read-yaml.ts";
@@ -20,7 +21,10 @@ const textOf = async (path: string): Promise<string | undefined> => {
   return (await file.exists()) ? await file.text() : undefined;
 };
 
-/** Every host a Workload names has joined, may run what is asked of it, and has an address of each family, by its rank. */
+/**
+ * Builds a catalog in which every host that a Workload names has joined, with all service accounts
+ * granted. Each has an IPv4 and an IPv6 address derived from its position.
+ */
 function catalogOf(resources: readonly ResourceDocument[]) {
   const workloads = resources.filter((doc) => doc.kind === "Workload");
   const names = [...new Set(workloads.flatMap((doc) => readWorkload(doc).hosts))].sort();
@@ -67,8 +71,8 @@ async function compileCase(name: string) {
   });
 }
 
-describe("each golden policy compiles to the snapshot that stands beside it", () => {
-  test("there are cases at all", () => expect(cases.length).toBeGreaterThan(11));
+describe("each golden policy compiles to its snapshot.json", () => {
+  test("the golden cases are found", () => expect(cases.length).toBeGreaterThan(11));
 
   for (const name of cases) {
     test(name, async () => {

@@ -1,4 +1,5 @@
-// An agent that packs services and compiles only what a change concerns, beside one that compiles everything (record 84).
+// Compares an agent that packs services and compiles incrementally with one that compiles
+// everything (ADR 84). Also tests snapshot persistence and the compiler thread.
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -36,11 +37,11 @@ const diskAt = (stateDir: string, build = "now") =>
 
 class Host {
   readonly plane: ConfigApplier;
-  /** Services in each compile. */
+  /** The number of services in each compile. */
   readonly compiled: number[] = [];
 
   constructor(packsFromServices: number, store = NO_DISK, apart?: CompilerThreads) {
-    // So few slots that they change hands.
+    // Few slots, so that they get reused.
     const config = { host: HOST, slotFirst: 0, slotCapacity: 3_000, packsFromServices };
     this.plane = new ConfigApplier(config, {
       ...{ store, log: SILENT_LOG, hostAddresses: () => ADDRESSES.slice(0, 1) },
@@ -57,7 +58,7 @@ class Host {
     return this.plane.snapshot as Snapshot;
   }
 
-  /** As a server sends it: without the units that the agent has. */
+  /** Delivers a version as the server does, without the units that the agent already has. */
   accept(version: number, all: readonly ConfigUnit[]) {
     const units = all.map(({ hash }) => hash);
     const manifest = { epoch: 1, version, host: HOST, units, issuedAtMs: 0 };
@@ -80,7 +81,7 @@ class Host {
   }
 }
 
-/** The value with what each index means in its place, and without slots. */
+/** Makes a value comparable: replaces each index with its target, and drops slots. */
 function meaning(snapshot: Snapshot, value: unknown): unknown {
   const { services, clusters, endpoints } = snapshot;
   const text = JSON.stringify(value, (name, field) => {
@@ -102,7 +103,10 @@ function contentOf(given: Snapshot): unknown {
   return meaning(snapshot, [head, sorted, clusters.length, endpoints.length]);
 }
 
-/** Each question goes to tables in which no part is open yet, and to tables in which other questions opened some. */
+/**
+ * Runs random lookups. Each goes to fresh tables, and to tables in which earlier lookups have
+ * unpacked some parts.
+ */
 function lookupResults(given: Snapshot, whole: Snapshot, seed: number): unknown[] {
   const random = new SeededRandom(seed);
   const pick = <T>(values: readonly T[]): T =>
@@ -155,14 +159,14 @@ function slotOwners(given: Snapshot): Map<number, string> {
   return owners;
 }
 
-/** What comes into the redirect's sets and what leaves them. */
+/** The pairs added to and removed from the redirect's sets. */
 function pairChanges(versions: readonly [Snapshot, Snapshot]): string[][] {
   const [before = [], after = []] = versions.map((one) => endpointPairsOf(one, []).map(String));
   const without = (some: string[], others: string[]) => some.filter((one) => !others.includes(one));
   return [without(after, before).sort(), without(before, after).sort()];
 }
 
-/** Returns how many versions needed no whole compile. */
+/** Returns how many versions needed no full compile. */
 async function compare(seed: number, steps: number): Promise<number> {
   const mesh = new ChangingMesh(seed);
   const [packing, plain] = [new Host(0), new Host(Number.POSITIVE_INFINITY)];
@@ -192,12 +196,12 @@ async function compare(seed: number, steps: number): Promise<number> {
   return partial;
 }
 
-test("packed services and partial compiles give what a whole compile gives", async () => {
+test("packed services and incremental compiles match a full compile", async () => {
   expect(await compare(1, 25)).toBeGreaterThan(8);
 });
 
 fullTierTest()(
-  "the same holds for many meshes",
+  "incremental compiles match a full compile for many random meshes",
   async () => {
     let partial = 0;
     for (let seed = 2; seed < 12; seed++) partial += await compare(seed, 100);
@@ -206,7 +210,7 @@ fullTierTest()(
   600_000,
 );
 
-/** The first mesh, with other endpoints of its last service. */
+/** A fixed mesh whose last service has a different endpoint in each version. */
 function unitsAt(version: number, ...more: readonly ConfigUnit[]): readonly ConfigUnit[] {
   const first = new ChangingMesh(3).units;
   const endpoint = {
@@ -218,7 +222,7 @@ function unitsAt(version: number, ...more: readonly ConfigUnit[]): readonly Conf
   return [...first.slice(0, -1), last, ...more];
 }
 
-test("each kind of reference holds as in a whole compile, when it comes and when it goes", async () => {
+test("adding and removing each kind of reference matches a full compile", async () => {
   const [packing, plain] = [new Host(0), new Host(Number.POSITIVE_INFINITY)];
   const counts = [...REFERRING.keys(), REFERRING.length];
   const added = counts.map((count) => REFERRING.slice(0, count));
@@ -250,7 +254,7 @@ test("the resolver unpacks a part once for all its names", async () => {
   expect(unpacked).toBe(1);
 });
 
-test("a change of endpoints compiles one service beside the host's own, and a question opens one", async () => {
+test("an endpoint change compiles one service besides the host's own, and a lookup unpacks one", async () => {
   const host = new Host(0);
   for (const version of [1, 2]) await host.accept(version, unitsAt(version));
   const own = host.snapshot.services.length;
@@ -270,7 +274,7 @@ test("an old process follows packed versions, also when it skips some", async ()
     if (!(await serving.accept(version, mesh.units)).ok) mesh.undo();
     if (version % 3 === 1) continue;
     expect((await old.plane.applyFromSuccessor(serving.plane.sources as Sources)).ok).toBe(true);
-    // It keeps its number while the units are the same.
+    // The old process keeps its version number while the units are the same.
     const followed = { ...old.snapshot, version: serving.snapshot.version };
     expect(contentOf(followed)).toEqual(contentOf(serving.snapshot));
   }
@@ -287,7 +291,7 @@ test("a pending step is undone in packed services too", async () => {
   expect(contentOf(host.snapshot)).toEqual(before);
 });
 
-/** Three versions, two of them appended. `crashed`: a copy of the files at that moment. */
+/** Stores three versions, two of them appended. `crashed` is a copy of the files at that moment. */
 async function storedThree() {
   const stateDir = mkdtempSync(`${root}/state-`);
   const host = new Host(0, diskAt(stateDir));
@@ -307,7 +311,7 @@ test("after a crash the agent serves the last appended version, never the older 
   expect(existsSync(log)).toBe(false);
 });
 
-test("a change of a security policy reaches the whole files, which an older agent reads", async () => {
+test("a security policy change rewrites the full files, which an older agent can read", async () => {
   const { host, stateDir } = await storedThree();
   for (const [at, more] of [[DENY_ALL], []].entries()) {
     await host.store(4 + at, unitsAt(3, ...more));
@@ -330,7 +334,7 @@ test.each([
   await next.plane.flush();
 });
 
-test("a step is kept while changes go on", async () => {
+test("persisting a step completes while further changes arrive", async () => {
   let version = 1;
   const change = async (): Promise<void> => {
     if (version < 12) await host.accept(++version, unitsAt(version));
@@ -343,7 +347,7 @@ test("a step is kept while changes go on", async () => {
   await host.plane.flush();
 });
 
-test("a torn last change leaves the version before it", async () => {
+test("a torn last change falls back to the previous version", async () => {
   const { crashed, log } = await storedThree();
   writeFileSync(log, readFileSync(log, "utf8").slice(0, -9));
   const next = await new Host(0, diskAt(crashed)).boot();
@@ -351,7 +355,7 @@ test("a torn last change leaves the version before it", async () => {
   await next.plane.flush();
 });
 
-test("an agent that ends leaves whole files, which its own build serves as they are and another build compiles", async () => {
+test("a clean shutdown leaves full files, which the same build loads and another build recompiles", async () => {
   const { host, stateDir, log } = await storedThree();
   await host.plane.flush();
   expect(existsSync(`${stateDir}/snapshot/changes.log`)).toBe(false);
@@ -362,14 +366,14 @@ test("an agent that ends leaves whole files, which its own build serves as they 
   expect(contentOf(same.snapshot)).toEqual(contentOf(host.snapshot));
   slotOwners(same.snapshot);
   for (const one of [host, same]) await one.plane.flush();
-  // An older agent rewrites the whole files and leaves the changes of before where they are.
+  // An older agent rewrites the full files and leaves the stale changes.log in place.
   cpSync(log, `${stateDir}/snapshot/changes.log`);
   const other = await new Host(Number.POSITIVE_INFINITY, diskAt(stateDir, "other")).boot();
   expect(contentOf(other.snapshot)).toEqual(contentOf(host.snapshot));
   await other.plane.flush();
 });
 
-test("every text is unpacked as it was", () => {
+test("TextPacker round-trips random texts", () => {
   const random = new SeededRandom(1);
   const words = ["", "a", "aaaaaaaaaaaa", "äö😀", '{"host":"', "reviews.default.mesh", "\u0000"];
   const textOf = (length: number) =>
@@ -382,7 +386,10 @@ test("every text is unpacked as it was", () => {
   }
 });
 
-/** A version that is large enough for the compiler's thread. Its many more units make no services, so it compiles fast. */
+/**
+ * A version large enough for the compiler thread. Its extra units create no services, so it
+ * compiles quickly.
+ */
 const largeAt = (version: number, ...more: readonly ConfigUnit[]): readonly ConfigUnit[] =>
   unitsAt(
     version,
@@ -398,7 +405,7 @@ const policy = (kind: string, spec: object): ConfigUnit => {
   return unitOf({ is: "resource", resource });
 };
 
-test("another thread compiles a large version with the same result, slots and reasons", async () => {
+test("the compiler thread gives the same snapshot, slots and errors for a large version", async () => {
   const stateDir = mkdtempSync(`${root}/`);
   const [apart, here] = [new Host(0, diskAt(stateDir), threads()), new Host(0)];
   const versions = [
@@ -422,7 +429,7 @@ test("another thread compiles a large version with the same result, slots and re
   expect([booted.compiled, booted.plane.unitHashes]).toEqual([[], here.plane.unitHashes]);
 });
 
-test("an agent that cannot start a thread compiles in its own", async () => {
+test("an agent that cannot start the compiler thread compiles on its own thread", async () => {
   const start = (): never => {
     throw new Error("no thread left");
   };
@@ -431,7 +438,7 @@ test("an agent that cannot start a thread compiles in its own", async () => {
   expect(host.compiled).toEqual([NAMES.length]);
 });
 
-test("a version whose compile is under way at a stop never goes live", async () => {
+test("a version that is compiling during a stop is never applied", async () => {
   const start: typeof startCompilerThread = (events) => {
     queueMicrotask(() => void host.plane.flush());
     return startCompilerThread(events);
@@ -444,7 +451,7 @@ test("a version whose compile is under way at a stop never goes live", async () 
   ]);
 });
 
-test("a large version that arrives just before a stop is taken only after a resumption", async () => {
+test("a large version that arrives just before a stop is applied only after resume()", async () => {
   const host = new Host(0, NO_DISK, threads());
   const accepted = host.accept(1, largeAt(1));
   await host.plane.flush();

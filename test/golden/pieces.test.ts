@@ -1,3 +1,4 @@
+// Tests splitting a snapshot into pieces and reassembling it.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { compile } from "../../agent/policy/compile/compile.ts";
@@ -13,7 +14,7 @@ import { anyInput } from "./random-sources.ts";
 const assemble = (assembly: SnapshotAssembly, pieces: Iterable<SnapshotPiece>) =>
   [...pieces].map((piece) => assembly.add(structuredClone(piece))).at(-1);
 
-test("a snapshot that travels in pieces arrives whole, also after one that was broken off", () => {
+test("a split snapshot is reassembled intact, also after an incomplete one", () => {
   const travels = fc.property(anyInput, anyInput, (first, second) => {
     const assembly = new SnapshotAssembly();
     assemble(assembly, [...splitSnapshot(compile(first).snapshot, 2)].slice(0, -1));
@@ -24,7 +25,7 @@ test("a snapshot that travels in pieces arrives whole, also after one that was b
   fc.assert(travels, { numRuns: 50 });
 });
 
-test("no piece holds more than its bound, a small snapshot is one, and an end without a beginning is nothing", () => {
+test("pieces respect PIECE_ITEMS_MAX, a small snapshot is one piece, and a lone last piece is ignored", () => {
   const many = (count: number) => Array.from({ length: count }, (_, i) => ({ id: `${i}` }));
   const whole = (services: number, clusters: number, endpoints: number) =>
     ({

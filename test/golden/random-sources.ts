@@ -1,5 +1,5 @@
-// Sources at random: mostly well formed, contradictory, pointing at what is not there, and now and then plain nonsense, as a newer
-// or broken server might send.
+// Generates random compiler inputs. They are mostly well formed, but contradictory and with
+// dangling references. Some are invalid, as from a newer or broken server.
 import fc from "fast-check";
 import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";

@@ -1,4 +1,5 @@
-// The compiler is total, and what it makes is sound: whatever the sources, no index dangles and every question has an answer.
+// Property tests of the compiler: for any input it produces a snapshot, no index dangles, and every
+// lookup succeeds.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -11,7 +12,7 @@ import type { RequestView } from "../../agent/policy/request-view.ts";
 import type { PortView, ServicePort, Snapshot } from "../../agent/policy/snapshot.ts";
 import { anyInput } from "./random-sources.ts";
 
-/** Every index points somewhere, or is the one that says nowhere. */
+/** Checks that every index is valid or explicitly absent. */
 function checkIndices(snapshot: Snapshot): void {
   const { services, clusters, endpoints, workloads } = snapshot;
   for (const cluster of clusters) {
@@ -49,7 +50,7 @@ const REQUEST: RequestView = {
 const CALLER = { identity: "spiffe://lab/ns/default/sa/a", address: "10.0.0.1" };
 const REACHED = { port: 80, address: "10.0.0.1" };
 
-/** The data path's questions, all of them. */
+/** Runs the data path's lookups against the snapshot. */
 function runLookups(snapshot: Snapshot): void {
   const tables = new Tables(snapshot);
   for (const { ports, names } of snapshot.services) {
@@ -76,7 +77,7 @@ function lookUpRoutes(tables: Tables, port: ServicePort): void {
 }
 
 describe("totality", () => {
-  test("whatever the sources, there is a snapshot, all of it points somewhere, and every question has an answer", () => {
+  test("any input compiles to a snapshot with valid indices and working lookups", () => {
     fc.assert(
       fc.property(anyInput, (input) => {
         const { snapshot } = compile(input);

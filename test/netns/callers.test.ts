@@ -1,4 +1,5 @@
-// Conntrack keeps a connection's redirect for some seconds after the connection is over. Nobody may come by it as somebody else.
+// Tests that no process can take over another's identity through a stale conntrack entry. Conntrack
+// keeps a connection's redirect for some seconds after it has ended.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyGuarded } from "../../agent/redirect/guard/apply.ts";
 import { type Actor, AGENT_UID, canRun, eventually, Lab, PEER } from "./support/lab.ts";
@@ -13,7 +14,7 @@ import {
   VIP6,
 } from "./support/redirect-plan.ts";
 
-describe.skipIf(!canRun("callers"))("who comes out at a listener", () => {
+describe.skipIf(!canRun("callers"))("source port reuse and identity", () => {
   for (const backend of BACKENDS_TRIED) describe(backend.name, () => suite(backend));
 });
 
@@ -37,7 +38,7 @@ function suite(backend: Backend): void {
       for (const port of [15_001, 15_101, 15_102])
         await agent.send({ act: "listenRedirected", address, port, resets: true });
     const endpoints = [[PEER.ip, 80] as const, [PEER.ip6, 80] as const];
-    // With the guard: it changes what the host's filters see of a redirected packet.
+    // Includes the guard, because it changes how the host's filters see a redirected packet.
     const plan = planned(backend, { endpoints });
     expect((await applyGuarded(plan, undefined, lab.guard, lab.runner)).ok).toBe(true);
   });
@@ -45,7 +46,10 @@ function suite(backend: Backend): void {
 
   const arrived = (): Promise<Record<string, number>> => agent.send({ act: "seen" });
 
-  /** One after the other, from the same port to the same place; the agent resets whatever arrives. What the second one hears. */
+  /**
+   * Connects `first` and then `second` from the same source port to the same destination. The agent
+   * resets each connection. Returns the second one's result.
+   */
   async function take(first: Actor, second: Actor, address: string, at: number): Promise<string> {
     await agent.send({ act: "forget" });
     const order = { act: "hold", name: "it", address, port: 80, from: ++lastPort };
@@ -59,7 +63,7 @@ function suite(backend: Backend): void {
     eventually(async () => (await arrived())[`${at} <- ${address}:80`] === 1, 1_000);
 
   for (const address of [VIP4, VIP6, PEER.ip, PEER.ip6]) {
-    test(`another user with the port of a workload's reset connection is not taken for it (${address})`, async () => {
+    test(`another user who reuses the source port of a reset connection does not inherit its identity (${address})`, async () => {
       expect(await take(reviews, unmanaged, address, 15_101)).toContain("ECONNREFUSED");
       expect(await take(reviews, ratings, address, 15_101)).toContain("ECONNREFUSED");
       expect(await take(ratings, reviews, address, 15_102)).toContain("ECONNREFUSED");
@@ -67,7 +71,7 @@ function suite(backend: Backend): void {
       expect(await arrived()).toEqual({});
     });
 
-    test(`the same user may use the port again (${address})`, async () => {
+    test(`the same user may reuse the source port (${address})`, async () => {
       await take(reviews, reviews, address, 15_101);
       expect(await isSeen(address, 15_101)).toBe(true);
       await take(ratings, ratings, address, 15_102);
@@ -77,7 +81,7 @@ function suite(backend: Backend): void {
     });
   }
 
-  test("another user with the port of a connection that the agent reset comes out at his own listener", async () => {
+  test("another user who reuses the source port of a connection that the agent reset reaches that user's own listener", async () => {
     await agent.send({ act: "noteCalls" });
     for (const address of [VIP4, VIP6, PEER.ip, PEER.ip6])
       for (const [first, second, at, next] of [

@@ -1,4 +1,5 @@
-// nft searches all of /sys/fs/cgroup to print a rule whose cgroup is gone. The agent compares and replaces such rules without having them printed.
+// Tests that the agent compares and replaces cgroup rules without listing them. To print a rule
+// whose cgroup is gone, nft searches all of /sys/fs/cgroup.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, rmdirSync, statSync } from "node:fs";
 import { cgroupRoot } from "../../agent/os/host/slice.ts";
@@ -31,7 +32,10 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
     const workloads = [...inputFor(BACKENDS[2]).workloads, task];
     return planned(BACKENDS[2], { workloads, resolvers: [PEER.ip] });
   };
-  /** In a process of the host's namespace, as the agent is. `ip netns exec` hides the cgroups. */
+  /**
+   * Runs the job in the host's namespace, like the agent. It remounts the cgroups, because `ip
+   * netns exec` hides them.
+   */
   const run = async (job: Job): Promise<Outcome> => {
     const mounted = ["sh", "-ec", 'mount -t cgroup2 none /sys/fs/cgroup; exec "$@"', "sh"];
     const program = [
@@ -46,7 +50,7 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
   const nft = async (text: string): Promise<void> =>
     expect((await lab.runner.run(["nft", text])).stderr).toBe("");
 
-  test("are replaced without a listing when their cgroup is gone, and names stay captured", async () => {
+  test("are replaced without a listing when their cgroup is gone, and DNS capture continues", async () => {
     expect(await run({ plan: planFor(oldPath) })).toMatchObject({ changed: true, after: [] });
     rmdirSync(`${root}/${oldPath}`);
     const outcome = await run({
@@ -63,7 +67,7 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
     expect(outcome).toMatchObject({ before: [], changed: false, listings: [] });
   });
 
-  test("do not hide what other programs changed in the table", async () => {
+  test("do not hide changes that other programs made to the table", async () => {
     await nft("insert rule inet ironmesh owner meta skuid 7 return");
     await nft("add chain inet ironmesh foreign");
     await nft("flush set inet ironmesh endpoints_ip");

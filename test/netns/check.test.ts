@@ -1,4 +1,4 @@
-// `meshctl check` on hosts made of namespaces, with what it is to find really there.
+// Tests `meshctl check` on hosts made of network namespaces, with real faults injected.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -28,7 +28,10 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
 
   const meshctl = [process.execPath, resolve("cli/main.ts"), "check", "-o", "json"];
   const options = ["--state-dir", `${scratch}/state`, "--admin-socket", `${scratch}/admin.sock`];
-  /** What depends on the machine that runs these tests is left out: who keeps its clock, what else runs on it. */
+  /**
+   * Excludes findings that depend on the test machine, such as its time daemon and its other
+   * processes.
+   */
   const isOfTheLab = ({ group, check }: Finding): boolean =>
     group !== "host" &&
     check !== "daemon" &&
@@ -40,13 +43,13 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     if (stdout === "") throw new Error(stderr);
     const { findings } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
     const all = findings.filter(isOfTheLab);
-    // On a busy machine a probe runs out of time, and the command asks to be run again.
+    // Retries, because a probe can time out on a busy machine.
     if (triesLeft > 0 && all.some(({ found }) => found.includes("no answer within")))
       return check(first, triesLeft - 1);
     return { code, all, problems: all.filter(({ level }) => level !== "ok") };
   };
 
-  test("a host on which nothing is wrong could join; the redirect was tried without touching it", async () => {
+  test("finds no problem on a clean host, and its dry run of the redirect changes nothing", async () => {
     const before = await lab.dump();
     const { problems, all } = await check();
     expect(problems).toEqual([]);
@@ -56,10 +59,10 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     expect(await lab.dump()).toBe(before);
   });
 
-  test("Istio's rules are found, and what it says to do takes them away and nothing else", async () => {
+  test("finds Istio's rules, and the suggested command removes only those", async () => {
     const run = (line: string) => lab.runner.run(line.split(" "));
     await run("iptables-nft -t nat -A OUTPUT -p tcp --dport 4444 -j REDIRECT --to-ports 4445");
-    // As on a host that a mesh was on: all of the table's own chains are there.
+    // Creates all built-in chains of the table, as on a host that has run a mesh.
     await lab.runner.run(["sh", "-c", "iptables-nft-save | iptables-nft-restore"]);
     const before = await lab.dump();
     await run("iptables-nft -t nat -N ISTIO_OUTPUT");
@@ -75,7 +78,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     expect(await lab.dump()).toBe(before);
   });
 
-  test("a rule that comes before ours is found, in iptables and in nft", async () => {
+  test("finds a rule that precedes the mesh's rules, in iptables and in nft", async () => {
     await applyRedirect(planned(BACKENDS[0]), lab.runner);
     const rule = "-p tcp -m tcp --dport 80 -j REDIRECT --to-ports 3128";
     await lab.runner.run(`iptables -t nat -I OUTPUT 1 ${rule}`.split(" "));
@@ -93,14 +96,14 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     await removeRedirect(lab.runner);
   });
 
-  test("rules of an agent that is gone are found on a host that is no member", async () => {
+  test("finds leftover mesh rules on a host that is not a member", async () => {
     await applyRedirect(planned(BACKENDS[0]), lab.runner);
     const { problems } = await check();
     expect(problems).toMatchObject([{ check: "own-rules", next: "meshctl redirect remove" }]);
     await removeRedirect(lab.runner);
   });
 
-  test("a taken port is told with the process that holds it, on either family", async () => {
+  test("reports an IPv4 or IPv6 port conflict with the owning process", async () => {
     const holder = await lab.actor("host", UNMANAGED_UID);
     await holder.send({ act: "listenPlain", address: HOST.ip, port: 15_006 });
     await holder.send({ act: "listenPlain", address: "::1", port: 15_001 });
@@ -113,12 +116,12 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     await holder.ended;
   });
 
-  test("a table of connections that is nearly full is told", async () => {
+  test("reports a nearly full conntrack table", async () => {
     await lab.runner.run("iptables-nft -A INPUT -m conntrack --ctstate INVALID -j DROP".split(" "));
     const [server, client] = [await lab.actor("host", 0), await lab.actor("peer", 0)];
     await server.send({ act: "listenPlain", address: HOST.ip, port: 7_300 });
     await client.send({ act: "dial", address: HOST.ip, port: 7_300, times: 20 });
-    // The kernel lets only the machine's first namespace set the limit, and shows it in all: here by another file in its place.
+    // Only the initial network namespace can set the limit, so the test bind-mounts a file over it.
     writeFileSync(`${scratch}/max`, "21\n");
     const script = `mount --bind ${scratch}/max /proc/sys/net/netfilter/nf_conntrack_max && exec "$@"`;
     const { problems } = await check(["unshare", "--mount", "sh", "-c", script, "sh"]);
@@ -127,7 +130,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     expect((await check()).problems).toEqual([]);
   });
 
-  test("a user who is not root is told what could not be looked at, and nothing is called wrong for it", async () => {
+  test("run without root, warns about the checks that it had to skip and reports no error", async () => {
     const { code, problems } = await check([
       "setpriv",
       "--reuid=65534",

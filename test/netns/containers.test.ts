@@ -1,4 +1,5 @@
-// Containers with a network of their own, for which the host is a router: what they ask of the mesh comes out at the agent, all else passes.
+// Tests the redirect for containers with their own network, routed by the host. Their mesh traffic
+// reaches the agent, and all other traffic passes untouched.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyRedirect, removeRedirect } from "../../agent/redirect/backends/apply.ts";
 import {
@@ -78,7 +79,7 @@ function suite(backend: Backend): void {
     expect(await client.send<string>({ act: "exchange", name, text: "hello" })).toBe("hello");
   };
 
-  test("what they ask of the mesh comes out with its destination", async () => {
+  test("a container's mesh traffic reaches the agent with its original destination", async () => {
     await apply();
     await expectRedirected(container, VIP4, 80, 15_007);
     await expectRedirected(container, PEER.ip, ENDPOINT, 15_007);
@@ -86,13 +87,13 @@ function suite(backend: Backend): void {
       await expectRedirected(container, address, APP_PORT, 15_007);
   });
 
-  test("other machines come out where they did, also at the containers' own ports", async () => {
+  test("other machines still reach the inbound listener, and a container's own ports are not redirected", async () => {
     await expectRedirected(peer, HOST.ip, APP_PORT, 15_006);
     await reaches(peer, CONTAINER.ip, APP_PORT);
     await reaches(container, PEER.ip, UNDECLARED);
   });
 
-  test("who dials the agent's port for containers is told apart", async () => {
+  test("a direct connection to the container listener is recognizable by its original destination", async () => {
     await expectRedirected(container, GATEWAY, 15_007, 15_007);
     await expectRedirected(peer, HOST.ip, 15_007, 15_007);
   });
@@ -100,20 +101,21 @@ function suite(backend: Backend): void {
   const resolveName = (question: string): Promise<string> =>
     container.send({ act: "query", server: PEER.ip, question, withinMs: 500 });
 
-  test("they resolve mesh names and ordinary ones", async () => {
+  test("containers resolve mesh names and ordinary names", async () => {
     const order = { backend: backend.backend, resolvers: [PEER.ip], vip4: VIP4, vip6: VIP6 };
     expect(await agent.send<unknown>({ act: "capture", ...order })).toBe("capturing");
-    // By iptables the agent cannot be asked where br_netfilter is on: after one question all go on as without a mesh.
+    // With iptables and br_netfilter, queries cannot reach the agent. After the first one they go
+    // to the resolver directly.
     if (backend.backend === "nft") expect(await resolveName("reviews")).toBe(VIP4);
     else await resolveName("reviews");
     expect(await resolveName("example.org")).toBe(ORDINARY);
   });
 
-  test("behind a firewall that lets nothing of theirs in, they go on as without a mesh", async () => {
+  test("containers work as without a mesh when a firewall drops their input to the host", async () => {
     const firewall = (text: string) => lab.runner.run(["nft", "-f", "-"], `${text}\n`);
     const drop = 'type filter hook input priority 0; iifname "bridge0" drop;';
     expect((await firewall(`table ip firewall { chain input { ${drop} }; }`)).code).toBe(0);
-    // What arrived in the last seconds is remembered as long.
+    // Flushes the sets that remember for some seconds that packets reached the agent.
     for (const protocol of ["tcp", "udp"])
       await lab.runner.run(
         backend.backend === "nft"
@@ -126,7 +128,7 @@ function suite(backend: Backend): void {
     await firewall("delete table ip firewall");
   });
 
-  test("nothing stays behind", async () => {
+  test("containers reach endpoints directly after the redirect is removed", async () => {
     expect((await removeRedirect(lab.runner)).ok).toBe(true);
     await reaches(container, PEER.ip, ENDPOINT);
   });

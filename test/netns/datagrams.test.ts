@@ -1,4 +1,5 @@
-// The redirect of datagrams against real kernels' rules: who comes out where, what it never touches, and that nothing stays behind.
+// Tests the UDP redirect on a real kernel: which listener each datagram reaches, which traffic is
+// left alone, and that removal leaves nothing behind.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { hostRunner } from "../../agent/os/process/exec.ts";
 import { DNS_MARK, RESERVED_CALLER, UDP_MARK } from "../../agent/os/sys/marks.ts";
@@ -25,7 +26,7 @@ import {
 type Seen = Record<string, number>;
 const SYSLOG = 514;
 const APP = 5_140;
-/** Its app listens on loopback alone. */
+/** The port of an app that listens only on loopback. */
 const HIDDEN = 5_141;
 const UNDECLARED = 5_999;
 const ENDPOINTS: readonly AddressPort[] = [
@@ -38,8 +39,8 @@ const ENDPOINTS: readonly AddressPort[] = [
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 
-describe.skipIf(!canRun("redirect of datagrams"))("redirect of datagrams", () => {
-  // The fast tier has the one whose TPROXY needs a rule more.
+describe.skipIf(!canRun("redirect of datagrams"))("UDP redirect", () => {
+  // The fast tier runs only nft, whose TPROXY needs an extra rule.
   for (const backend of BACKENDS)
     if (isFull || backend.name === "nft") describe(backend.name, () => suite(backend));
 });
@@ -74,7 +75,10 @@ function suite(backend: Backend): void {
   const seen = (actor: Actor): Promise<Seen> => actor.send<Seen>({ act: "seen" });
   const send = (actor: Actor, address: string, port: number, by?: string): Promise<string> =>
     actor.send<string>({ act: "datagram", address, port, text: `to ${address} ${port}`, by });
-  /** Comes out at that listener of the agent's, which echoes as if it were who was asked. */
+  /**
+   * Expects the datagram to reach that agent listener, which echoes it from the original
+   * destination address.
+   */
   const expectRedirectedTo = async (
     listener: number,
     actor: Actor,
@@ -122,9 +126,9 @@ function suite(backend: Backend): void {
       expect(await reviews.send<string>({ act: "echoDatagrams", port: HIDDEN, address })).toBe(
         "listening",
       );
-    // A host that routes has the anycast address of each of its networks.
+    // A forwarding host has the subnet-router anycast address of each of its networks.
     await lab.runner.run(["sysctl", "-qw", "net.ipv6.conf.all.forwarding=1"]);
-    // br_netfilter begins with the first bridge, and must stand before the redirect.
+    // The first bridge activates br_netfilter, which must happen before the redirect is applied.
     await lab.runner.run("ip link add bridge0 type bridge".split(" "));
     before = await lab.dump();
     expect(await applyRedirect(plan, lab.runner)).toEqual({ ok: true, value: { changed: true } });
@@ -133,14 +137,14 @@ function suite(backend: Backend): void {
   });
   afterAll(() => lab.down());
 
-  test("applying the same plan again changes nothing, and the kernel holds what was planned", async () => {
+  test("applying the same plan again changes nothing, and the kernel matches the plan", async () => {
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
     const once = await lab.dump();
     expect(await applyRedirect(plan, lab.runner)).toEqual({ ok: true, value: { changed: false } });
     expect(await lab.dump()).toBe(once);
   });
 
-  test("a datagram to a declared port comes out at its sender's listener, with its destination, and is answered from there", async () => {
+  test("a datagram to a declared port reaches its sender's listener with its original destination, which is the reply's source", async () => {
     for (const [listener, actor] of [
       [15_101, reviews],
       [15_102, ratings],
@@ -170,7 +174,7 @@ function suite(backend: Backend): void {
     expect((await seen(peer))[`udp ${APP}`]).toBeUndefined();
   });
 
-  test("an answer to a program that has closed its socket goes nowhere: an ICMP error would quote it to the server's host", async () => {
+  test("a reply to a closed socket causes no ICMP error, which would leak its payload to the server's host", async () => {
     const ofPeer = hostRunner(["ip", "netns", "exec", lab.peer]);
     const refusals = async (): Promise<string> => {
       const { stdout } = await ofPeer.run(["cat", "/proc/net/snmp", "/proc/net/snmp6"]);
@@ -194,7 +198,7 @@ function suite(backend: Backend): void {
     expect(await refusals()).toBe(was);
   });
 
-  test("a workload's own port is reached through the agent by every local program, and by the agent itself", async () => {
+  test("local programs reach a workload's port through the agent, and the agent reaches it directly", async () => {
     for (const address of ["127.0.0.1", "::1", HOST.ip, HOST.ip6])
       await expectRedirectedTo(15_001, unmanaged, address, APP);
     expect((await seen(reviews))[`udp ${APP}`]).toBeUndefined();
@@ -202,7 +206,7 @@ function suite(backend: Backend): void {
     expect((await seen(reviews))[`udp ${APP}`]).toBe(1);
   });
 
-  test("what another host sends to a workload's port comes out at the inbound listener; what answers the workload does not", async () => {
+  test("another host's datagram to a workload's port reaches the inbound listener, but a reply to the workload does not", async () => {
     for (const address of [HOST.ip, HOST.ip6]) {
       const what = `udp 15006 <- ${address}:${APP}`;
       await send(peer, address, APP);
@@ -215,8 +219,9 @@ function suite(backend: Backend): void {
       );
   });
 
-  test("a caller for whom the app has a connected socket comes out at the agent all the same", async () => {
-    // iptables' TPROXY drops such datagrams. The guard helps it with other hosts', and those of this host stay lost.
+  test("a client's datagram does not bypass the agent when the app has a connected socket for it", async () => {
+    // iptables' TPROXY drops such datagrams. The guard works around that for other hosts, but local
+    // ones are lost.
     const isNft = backend.backend === "nft";
     for (const [listener, actor, port, from, address] of [
       [15_006, peer, APP, PEER.ip, HOST.ip],
@@ -236,7 +241,7 @@ function suite(backend: Backend): void {
     }
   });
 
-  test("an app sees its caller's address, wherever it listens, and its answers come to the agent", async () => {
+  test("an app on any listen address sees the client's address, and its replies go to the agent", async () => {
     const by = backend.backend === "nft" ? "nft" : (`iptables-${backend.variant}` as const);
     await lab.masquerade("add", PEER.ip, by);
     for (const [from, address] of [
@@ -264,7 +269,7 @@ function suite(backend: Backend): void {
     await lab.masquerade("delete", PEER.ip, by);
   });
 
-  test("what is sent to everybody on a network, or to any host of it, reaches no workload past the agent", async () => {
+  test("broadcast, multicast and anycast datagrams cannot bypass the agent to reach a workload", async () => {
     const receivedByApp = async (): Promise<number> => (await seen(reviews))[`udp ${APP}`] ?? 0;
     const was = await receivedByApp();
     for (const [actor, address] of [
@@ -277,7 +282,8 @@ function suite(backend: Backend): void {
       [peer, "fd77:1::"],
     ] as const) {
       await actor.send<string>({ act: "shout", address, port: APP, text: address });
-      // Behind it, so it has been there if this is.
+      // This datagram follows the broadcast, so its echo shows that the broadcast has been
+      // processed.
       expect(await send(agent, HOST.ip, APP)).toBe(`to ${HOST.ip} ${APP}`);
     }
     expect(await receivedByApp()).toBe(was + 7);
@@ -289,7 +295,7 @@ function suite(backend: Backend): void {
     expect((await seen(unmanaged))[`udp ${UNDECLARED}`]).toBe(others + 3);
   });
 
-  test("undeclared UDP never meets it, in either direction", async () => {
+  test("undeclared UDP is not redirected in either direction", async () => {
     const was = await seen(agent);
     for (const address of [PEER.ip, PEER.ip6])
       expect(await send(unmanaged, address, UNDECLARED)).toBe(`to ${address} ${UNDECLARED}`);
@@ -299,7 +305,7 @@ function suite(backend: Backend): void {
     expect(await seen(agent)).toEqual(was);
   });
 
-  test("an endpoint comes and goes as one element, with no rule touched", async () => {
+  test("an endpoint is added and removed as one set element, without changing a rule", async () => {
     const one: readonly AddressPort[] = [[PEER.ip, UNDECLARED, "udp"]];
     const change = { add: one, remove: [] };
     expect((await updateEndpoints(backend.backend, change, lab.runner)).ok).toBe(true);
@@ -312,7 +318,7 @@ function suite(backend: Backend): void {
     expect(await seen(agent)).toEqual(taken);
   });
 
-  test("with the redirect's rules emptied, the guard lets no declared datagram pass", async () => {
+  test("with the redirect's rules flushed, the guard blocks every declared datagram", async () => {
     await emptyRedirect();
     const allCounts = () => Promise.all([agent, unmanaged, peer, reviews].map(seen));
     const was = await allCounts();
@@ -329,7 +335,8 @@ function suite(backend: Backend): void {
         address,
         expect.not.stringContaining("to "),
       ]);
-    // Every user may run tools that set marks: also those that names and redirected datagrams carry.
+    // Any user can run tools that set packet marks, including the marks of DNS capture and of
+    // redirected datagrams.
     const tool = await lab.actor("host", UNMANAGED_UID, "+net_raw");
     for (const mark of [DNS_MARK, UDP_MARK + 15_101])
       for (const address of ["127.0.0.1", "::1", HOST.ip])
@@ -344,7 +351,7 @@ function suite(backend: Backend): void {
     await expectRedirectedTo(15_001, unmanaged, PEER.ip, APP);
   });
 
-  test("with the redirect's rules emptied and the guard's holder dead, no app's answer to a caller leaves the host", async () => {
+  test("with the redirect's rules flushed and the guard process dead, no app's reply leaves the host", async () => {
     const ofPeer = hostRunner(["ip", "netns", "exec", lab.peer]);
     const count = `table inet probe { chain in { type filter hook prerouting priority -300; udp sport ${APP} counter; }; }`;
     expect((await ofPeer.run(["nft", count])).code).toBe(0);
@@ -369,16 +376,16 @@ function suite(backend: Backend): void {
     expect((await applyGuard(plan, lab.guard, lab.runner)).ok).toBe(true);
   });
 
-  test("with the redirect's rules emptied, a container's published port gets no datagram but the agent's", async () => {
+  test("with the redirect's rules flushed, a container's published port receives only the agent's datagrams", async () => {
     const by = backend.backend === "nft" ? "nft" : (`iptables-${backend.variant}` as const);
     await lab.connectContainer();
     await lab.bridgeContainer();
     const app = await lab.actor("container", 0);
-    // iptables has no hook that comes early enough.
+    // iptables has no hook that runs early enough.
     if (backend.backend === "nft") {
       const isSeen = async (): Promise<boolean> =>
         (await send(app, HOST.ip, APP)) === `to ${HOST.ip} ${APP}`;
-      expect(await eventually(isSeen, 5_000)).toBe(true); // a bridge takes a moment to forward
+      expect(await eventually(isSeen, 5_000)).toBe(true); // a new bridge takes a moment to start forwarding
     }
     await lab.publish(APP, by, "udp");
     await lab.publish(UNDECLARED + 1, by, "udp");
@@ -401,7 +408,7 @@ function suite(backend: Backend): void {
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
   });
 
-  test("with the agent gone, declared datagrams are lost: no other user's socket on its port gets them, and no peer", async () => {
+  test("with the agent dead, declared datagrams reach neither another user's socket on its port nor a peer", async () => {
     agent.kill();
     await agent.ended;
     expect(await unmanaged.send<string>({ act: "echoDatagrams", port: 15_101 })).toBe("listening");
@@ -419,7 +426,7 @@ function suite(backend: Backend): void {
     expect(await allCounts()).toEqual(was);
   });
 
-  test("removing leaves the host as it was", async () => {
+  test("removing the redirect leaves the host as it was", async () => {
     expect(await removeGuarded(lab.guard, lab.runner)).toEqual({ ok: true, value: undefined });
     expect(await lab.dump()).toBe(before);
     expect(await send(unmanaged, PEER.ip, APP)).toBe(`to ${PEER.ip} ${APP}`);

@@ -1,4 +1,5 @@
-// DNS capture against a real kernel: mesh names through it, ordinary names through it and, when the agent dies, past it.
+// Tests DNS capture on a real kernel. Mesh names and ordinary names go through the agent, and
+// ordinary names still resolve when it dies.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyRedirect, redirectStatus } from "../../agent/redirect/backends/apply.ts";
 import { removeGuarded } from "../../agent/redirect/guard/apply.ts";
@@ -14,7 +15,7 @@ import {
 } from "./support/redirect-plan.ts";
 
 const ORDINARY = "192.0.2.53";
-/** A resolver on the host itself, at addresses of its own, one of them open to other hosts. */
+/** The addresses of a resolver on the host itself. Other hosts can reach one of them. */
 const LOCAL = ["127.0.0.53", "::1", HOST.ip];
 const RESOLVERS = [PEER.ip, PEER.ip6, ...LOCAL];
 
@@ -59,7 +60,7 @@ function suite(backend: Backend): void {
   });
   afterAll(() => lab.down());
 
-  test("mesh names resolve whichever resolver is asked, over UDP and TCP, IPv4 and IPv6, letter for letter", async () => {
+  test("mesh names resolve at every resolver, over UDP and TCP, IPv4 and IPv6, in any letter case", async () => {
     for (const server of RESOLVERS) {
       expect(await query({ server, question: "reviews" })).toBe(VIP4);
       expect(await query({ server, question: "rEvIeWs" })).toBe(VIP4);
@@ -69,10 +70,10 @@ function suite(backend: Backend): void {
     const queries = await world.send<Record<string, number>>({ act: "seen" });
     const ofTheMesh = (seen: Record<string, number>): [string, number][] =>
       Object.entries(seen).filter(([what]) => what.toLowerCase().includes("reviews"));
-    expect(ofTheMesh(queries)).toEqual([]); // from the first question on: the agent said that it captures
+    expect(ofTheMesh(queries)).toEqual([]); // not even the first query leaked, because the agent had reported that capture was active
   });
 
-  test("ordinary names come from the resolver that was asked, over UDP and TCP", async () => {
+  test("ordinary names are forwarded to the resolver, over UDP and TCP", async () => {
     for (const server of RESOLVERS) {
       expect(await query({ server, question: "example.org" })).toBe(ORDINARY);
       expect(await app.send<string>({ act: "queryTcp", server, question: "tcp.example.org" })).toBe(
@@ -81,7 +82,7 @@ function suite(backend: Backend): void {
     }
   });
 
-  test("when the agent is killed ordinary names resolve again within 2 s, and mesh names once it is back, also on a socket in use throughout", async () => {
+  test("ordinary names resolve within 2 s of an agent crash and mesh names after its restart, also on a reused socket", async () => {
     for (const [i, server] of RESOLVERS.entries()) {
       expect(await query({ socket: `old${i}`, server, question: "before.example.org" })).toBe(
         ORDINARY,
@@ -127,7 +128,7 @@ function suite(backend: Backend): void {
     expect(await world.send<string>({ ...queries, act: "queryTcp" })).toBe(ORDINARY);
   });
 
-  test("a change of rules leaves names captured, from the first question on", async () => {
+  test("DNS capture continues without a gap across rule changes", async () => {
     const changed = planned(backend, { resolvers: RESOLVERS, workloads: [] });
     const results: string[] = [];
     for (let i = 0; i < 10; i++) {
@@ -141,19 +142,20 @@ function suite(backend: Backend): void {
   test("names stay captured while the thread that renews the lease is blocked for longer than the lease", async () => {
     const stalled = agent.send<string>({ act: "stall", forMs: 2_300 });
     await new Promise((resolve) => setTimeout(resolve, 2_000));
-    // The blocked thread answers afterwards. Without the capture, the resolver would answer at once.
+    // The blocked thread replies once it resumes. Without the capture, the resolver would reply at
+    // once.
     expect(await query({ server: PEER.ip, question: "reviews", withinMs: 3_000 })).toBe(VIP4);
     expect(await stalled).toBe("timed-out");
   });
 
-  // ipsets have a lock of their own.
+  // ipsets have their own lock.
   if (backend.backend === "nft")
     test("traffic does not wait for a program that loads a large set into nftables", async () => {
       const addresses = Array.from({ length: 50_000 }, (_, i) => {
         const scattered = (i * 7_919) % 0xff_ffff;
         return `${1 + (i % 200)}.${scattered >> 16}.${(scattered >> 8) & 255}.${scattered & 255}`;
       });
-      // As programs that keep blocklists do it.
+      // This is how blocklist tools reload their sets.
       const lines = [
         "add table inet blocklist",
         "add set inet blocklist addresses { type ipv4_addr; flags interval; auto-merge; }",
@@ -167,11 +169,11 @@ function suite(backend: Backend): void {
       expect(await longest).toBeLessThan(300);
     }, 60_000);
 
-  test("capture lives while the agent does, and removing it leaves the host as it was", async () => {
+  test("DNS capture lasts while the agent runs, and removing it leaves the host as it was", async () => {
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
     for (let i = 0; i < 8; i++) {
       expect(await query({ server: PEER.ip, question: "reviews" })).toBe(VIP4);
-      await new Promise((resolve) => setTimeout(resolve, 150)); // past the lease's second, on the kernel's own clock
+      await new Promise((resolve) => setTimeout(resolve, 150)); // the loop outlasts the one-second lease, which runs on the kernel's clock
     }
     expect(await removeGuarded(lab.guard, lab.runner)).toEqual({ ok: true, value: undefined });
     expect(await query({ server: PEER.ip, question: "example.org" })).toBe(ORDINARY);

@@ -1,4 +1,5 @@
-// Firewalls as administrators write them: they speak of the services' ports and know nothing of the agent's.
+// Tests the redirect together with typical host firewalls, whose rules name the services' ports and
+// not the agent's.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
 import { restrictToSupported } from "../../agent/redirect/guard/guard.ts";
@@ -19,7 +20,7 @@ const CLOSED_PORT = 7_200;
 const OPEN_PORT = 9_081;
 const SECOND_IP = "10.77.1.9";
 
-/** Everything else gets a reset, so that nobody has to wait. */
+/** Everything else is rejected with a reset, so that the test does not wait for timeouts. */
 const FIREWALL = `
 table inet company {
   chain input {
@@ -39,7 +40,7 @@ table inet company {
 }
 `;
 
-/** As firewalld makes it: whatever was redirected is let in before any port is looked at. */
+/** Like firewalld: accepts every DNAT-ed connection before it checks any port. */
 const FIREWALLD = `
 table inet firewalld {
   chain filter_INPUT {
@@ -54,7 +55,7 @@ table inet firewalld {
 }
 `;
 
-/** As ufw makes it: what is for another machine is dropped before any rule of its user. */
+/** Like ufw: drops packets for non-local addresses before any user rule. */
 const UFW = `
 table inet ufw {
   chain input {
@@ -67,7 +68,7 @@ table inet ufw {
 }
 `;
 
-/** As busy web servers save themselves the table of connections. */
+/** Disables conntrack for the app's port, as busy web servers do. */
 const UNTRACKED = `
 table inet untracked {
   chain arriving { type filter hook prerouting priority -300; tcp dport ${APP_PORT} notrack; }
@@ -107,7 +108,7 @@ function suite(backend: Backend): void {
 
   beforeAll(async () => {
     lab = await Lab.up();
-    // br_netfilter begins with the first bridge, and must stand before the redirect.
+    // The first bridge activates br_netfilter, which must happen before the redirect is applied.
     await lab.runner.run(["ip", "link", "add", "br0", "type", "bridge"]);
     if (backend.variant === "legacy") await lab.createLegacyTables();
     [agent, reviews, unmanaged, peer] = await Promise.all([
@@ -126,7 +127,7 @@ function suite(backend: Backend): void {
   });
   afterAll(() => lab.down());
 
-  test("judges redirected connections by where they were going", async () => {
+  test("filters redirected connections by their original destination", async () => {
     await expectAsWritten();
     for (const address of ["127.0.0.1", "::1"])
       await agent?.send({ act: "listenRedirected", address, port: 15_001 });
@@ -139,7 +140,7 @@ function suite(backend: Backend): void {
     expect(Object.values(seen ?? {}).reduce((sum, n) => sum + n, 0)).toBeGreaterThanOrEqual(4);
   });
 
-  test("closes a port also where it admits all that is redirected", async () => {
+  test("still closes a port when it accepts all DNAT-ed connections, like firewalld", async () => {
     const run = async (...args: string[]): Promise<void> => {
       expect((await lab.runner.run(args)).stderr).toBe("");
     };
@@ -158,7 +159,7 @@ function suite(backend: Backend): void {
     await unmanaged?.send({ act: "listenPlain", address: SECOND_IP, port: OPEN_PORT });
     expect(await dial(peer, SECOND_IP, OPEN_PORT)).toEqual({ connected: 1 });
     expect((await unmanaged?.send<Seen>({ act: "seen" }))?.[`accepted ${OPEN_PORT}`]).toBe(1);
-    const times = 60; // 25 at once
+    const times = 60; // 25 run concurrently
     for (const address of [HOST.ip, HOST.ip6]) {
       const before = (await agent?.send<Seen>({ act: "seen" })) ?? {};
       expect(await peer?.send({ act: "dial", address, port: OPEN_PORT, times })).toEqual({
@@ -169,11 +170,12 @@ function suite(backend: Backend): void {
         const what = `15006 <- ${how}${address}:${OPEN_PORT}`;
         return (after[what] ?? 0) - (before[what] ?? 0);
       };
-      // The first, and perhaps some that came before it had passed.
+      // Counts the first connection, and possibly others that arrived before it had passed the
+      // firewall.
       expect(arrivals("own ")).toBeGreaterThan(0);
       expect(arrivals("own ") + arrivals("")).toBe(times);
       expect(arrivals("")).toBeGreaterThan(times / 2);
-      // The kernel sends few ICMP messages a second, so the caller may hear nothing.
+      // The kernel rate-limits ICMP, so the client may time out instead of getting an error.
       expect(Object.keys((await dial(peer, address, APP_PORT)) ?? {})).not.toEqual(["connected"]);
     }
     const { stdout } = await lab.runner.run(["nft", "list", "table", "inet", "firewalld"]);
@@ -181,7 +183,7 @@ function suite(backend: Backend): void {
     expect(await guardedStatus(checkingPlan, lab.runner)).toEqual({ ok: true, value: [] });
   });
 
-  test("judges what comes by a bridge, too", async () => {
+  test("also filters traffic that arrives over a bridge", async () => {
     for (const command of [
       "link set eth0 master br0",
       "addr flush dev eth0",
@@ -191,18 +193,18 @@ function suite(backend: Backend): void {
       "link set br0 up",
     ])
       expect((await lab.runner.run(["ip", ...command.split(" ")])).stderr).toBe("");
-    // Until neighbours have found each other by IPv6.
+    // Waits for IPv6 neighbour discovery.
     const isReachable = async (): Promise<boolean> =>
       (await dial(peer, "fd77:1::8", CLOSED_PORT))?.["timeout"] === undefined;
     expect(await eventually(isReachable, 5_000)).toBe(true);
-    // Nobody was let in at these addresses before.
+    // No connection has been accepted at these addresses before.
     for (const address of ["10.77.1.8", "fd77:1::8"]) {
       expect([address, await dial(peer, address, OPEN_PORT)]).toEqual([address, { connected: 1 }]);
       expect(Object.keys((await dial(peer, address, APP_PORT)) ?? {})).not.toEqual(["connected"]);
     }
   });
 
-  test("lets containers through to the mesh where it admits the agent's port for them", async () => {
+  test("lets containers reach the mesh if it allows the agent's container port", async () => {
     await lab.connectContainer();
     const container = await lab.actor("container", 0);
     await agent?.send({ act: "listenRedirected", address: "::", port: 15_007 });

@@ -1,4 +1,4 @@
-// Connections that conntrack forgot, where several have the same port.
+// Tests restoring flushed conntrack entries when several connections share a source port.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { applyRedirect } from "../../agent/redirect/backends/apply.ts";
 import { type Actor, AGENT_UID, canRun, HOST, Lab, PEER } from "./support/lab.ts";
@@ -45,7 +45,7 @@ for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
   });
   afterAll(() => lab?.down());
 
-  test(`connections from one port go on where each was, with ${backend.name}`, async () => {
+  test(`connections that share a source port keep their listeners after a conntrack flush, with ${backend.name}`, async () => {
     const all = [
       ["reviews", 7_001, "a at 15101 for 7001"],
       ["reviews", 7_002, "a at 15101 for 7002"],
@@ -64,7 +64,8 @@ for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
     expect(result).toEqual({ ok: true, value: { told: 4, cut: 0 } });
     expect(await replies()).toEqual(wanted);
 
-    // Nothing tells them apart: what conntrack still knows goes on.
+    // Here the connections cannot be distinguished, so only those that conntrack still tracks
+    // continue.
     const unknown = { ...known, knows: false };
     expect(await agent.send<unknown>({ act: "remind", ...unknown })).toEqual({
       ok: true,

@@ -1,4 +1,5 @@
-// The guard, tried harmlessly: the nat chains are emptied, then an ordinary client connects in plaintext.
+// Tests the guard rules: the nat chains are flushed, and then an ordinary client connects in
+// plaintext.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import type { Runner } from "../../agent/os/process/exec.ts";
@@ -41,7 +42,7 @@ function suite(backend: Backend): void {
   let peer: Actor;
   let reviews: Actor;
   let before: string;
-  /** As the peer names the host on their cable: every host has one. */
+  /** The host's link-local address as the peer addresses it. Every host has one. */
   let linkLocal: string;
   const plan = planned(backend, {
     endpoints: [
@@ -57,7 +58,7 @@ function suite(backend: Backend): void {
   const dial = (actor: Actor, address: string, port: number): Promise<Seen> =>
     actor.send({ act: "dial", address, port, times: 1 });
   const refused = async (): Promise<number> => {
-    // The copy, where it stands: it is asked first about what local programs send.
+    // Sums all counters, because the guard's copy, where present, sees local traffic first.
     const counters = await run("nft list counters");
     return [...counters.matchAll(/packets (\d+)/g)].reduce((sum, [, n]) => sum + Number(n), 0);
   };
@@ -65,7 +66,7 @@ function suite(backend: Backend): void {
     const applied = await applyGuarded(plan, undefined, lab.guard, lab.runner);
     expect(applied.ok ? "" : applied.error).toBe("");
   };
-  /** As administrators and their tools do it. */
+  /** Flushes the rules as administrators and their tools do. */
   const emptyNat = async (): Promise<void> => {
     if (backend.backend === "nft") {
       for (const chain of ["outbound", "owner", "inbound"])
@@ -118,7 +119,7 @@ function suite(backend: Backend): void {
   });
   afterAll(() => lab.down());
 
-  test("refuses nothing that is redirected, and a second apply changes nothing", async () => {
+  test("rejects no redirected connection, and a second apply changes nothing", async () => {
     expect(await guardedStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
     const once = await lab.dump();
     expect(await applyGuarded(plan, undefined, lab.guard, lab.runner)).toEqual({
@@ -138,11 +139,11 @@ function suite(backend: Backend): void {
     expect(await refused()).toBe(0);
   });
 
-  test("no user reaches the app by a socket that the agent has called", async () => {
+  test("no user can reach the app by reusing a socket that the agent connected to", async () => {
     expect(await useAgain(agent, unmanaged)).toBe("silence");
   });
 
-  test("with the nat chains empty, plaintext is refused and counted, and the agent still reaches the app", async () => {
+  test("with the nat chains empty, plaintext is rejected and counted, and the agent still reaches the app", async () => {
     await emptyNat();
     await expectGuarded();
     const burst = { act: "dial", address: HOST.ip, port: APP_PORT, times: 500 };
@@ -155,7 +156,7 @@ function suite(backend: Backend): void {
     expect(await dial(peer, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
   });
 
-  test("an endpoint comes and goes as one element of both tables", async () => {
+  test("an endpoint is added and removed as one set element in both tables", async () => {
     const more = planned(backend, { endpoints: [...plan.endpoints, [PEER.ip, OTHER_PORT]] });
     const grown = (ip: number) =>
       ({ ok: true, value: { hasChanged: true, growth: { ip, ip6: 0 } } }) as const;
@@ -164,7 +165,7 @@ function suite(backend: Backend): void {
       const status = await guardedStatus(more, lab.runner);
       return status.ok && status.value.length === 0;
     };
-    expect(await eventually(isAsPlanned, 1_000)).toBe(true); // the holder reads its pipe
+    expect(await eventually(isAsPlanned, 1_000)).toBe(true); // the guard process reads its pipe asynchronously
     await emptyNat();
     await expectRefused(unmanaged, PEER.ip, OTHER_PORT);
     await apply();
@@ -174,7 +175,7 @@ function suite(backend: Backend): void {
     expect(await guardedStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
   });
 
-  test("another program keeps the address it has bound, and nobody reaches the app there", async () => {
+  test("another program keeps the address that it has bound, and the app cannot be reached there", async () => {
     const shared = planned(backend, {
       workloads: [
         {
@@ -184,7 +185,7 @@ function suite(backend: Backend): void {
           appPorts: [APP_PORT, SHARED_PORT],
         },
       ],
-      // The app has the first one on all addresses: the agent has not seen that yet.
+      // The app listens on APP_PORT at all addresses, but the agent has not detected that yet.
       portConflicts: [
         [HOST.ip, SHARED_PORT],
         [HOST.ip, APP_PORT],
@@ -214,7 +215,7 @@ function suite(backend: Backend): void {
     await apply();
   });
 
-  test("with conntrack flushed, new connections are redirected as before, and refused where the nat chains are empty", async () => {
+  test("with conntrack flushed, new connections are still redirected, or rejected if the nat chains are empty", async () => {
     const ssh = { act: "hold", name: "ssh", address: HOST.ip, port: OTHER_PORT };
     expect(await peer.send<string>(ssh)).toBe("connected");
     expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
@@ -227,7 +228,7 @@ function suite(backend: Backend): void {
     await apply();
   });
 
-  test("it survives `nft flush ruleset`", async () => {
+  test("the guard survives `nft flush ruleset`", async () => {
     await run("nft flush ruleset");
     if (backend.variant === "legacy") await emptyNat();
     await expectGuarded();
@@ -237,7 +238,7 @@ function suite(backend: Backend): void {
     expect(await dial(peer, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
   });
 
-  test("with its holder dead, the copy refuses, and the next apply starts another holder", async () => {
+  test("with the guard process dead, its copy rejects, and the next apply starts a new process", async () => {
     for (const pid of await lab.guardPids()) process.kill(pid, "SIGKILL");
     await lab.untilGuardExited();
     await emptyNat();
@@ -253,7 +254,7 @@ function suite(backend: Backend): void {
     await apply();
   });
 
-  test("with its holder's pipe deleted, the next change replaces that holder", async () => {
+  test("with the guard's pipe deleted, the next change replaces the guard process", async () => {
     const [old] = await lab.guardPids();
     rmSync(lab.guard.path);
     const more = planned(backend, { endpoints: [...plan.endpoints, [PEER.ip, OTHER_PORT]] });
@@ -266,7 +267,7 @@ function suite(backend: Backend): void {
     expect(await guardedStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
   });
 
-  test("a port that is declared no more is reachable as before", async () => {
+  test("a port that is no longer declared is directly reachable again", async () => {
     const without = planned(backend, { workloads: [], endpoints: [] });
     const applied = await applyGuarded(without, plan, lab.guard, lab.runner);
     expect(applied).toEqual({ ok: true, value: { hasChanged: true } });
@@ -275,7 +276,7 @@ function suite(backend: Backend): void {
     await apply();
   });
 
-  test("a container's published port is refused too, and what the host routes for others is not", async () => {
+  test("a container's published port is guarded too, but routed traffic is not", async () => {
     const by = backend.backend === "nft" ? "nft" : (`iptables-${backend.variant}` as const);
     await lab.connectContainer();
     await lab.publish(APP_PORT, by);
@@ -283,9 +284,9 @@ function suite(backend: Backend): void {
     await app.send({ act: "listenPlain", address: "0.0.0.0", port: 80 });
     expect(await dial(unmanaged, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
     expect(await dial(peer, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
-    expect(await app.send<Seen>({ act: "seen" })).toEqual({}); // redirected first
+    expect(await app.send<Seen>({ act: "seen" })).toEqual({}); // the redirect comes before the DNAT
     await emptyNat();
-    if (by !== "nft") await lab.publish(APP_PORT, by); // as a runtime does that starts again
+    if (by !== "nft") await lab.publish(APP_PORT, by); // as a restarting container runtime does
     for (const actor of [peer, unmanaged]) await expectRefused(actor, HOST.ip, APP_PORT);
     expect(await app.send<Seen>({ act: "seen" })).toEqual({});
     expect(await dial(agent, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
@@ -297,7 +298,7 @@ function suite(backend: Backend): void {
     await apply();
   });
 
-  test("removing leaves the host as it was, and no process", async () => {
+  test("removing the guard leaves the host as it was, without a guard process", async () => {
     expect(await removeGuarded(lab.guard, lab.runner)).toEqual({ ok: true, value: undefined });
     await lab.untilGuardExited();
     expect(await lab.dump()).toBe(before);
@@ -305,7 +306,7 @@ function suite(backend: Backend): void {
   });
 }
 
-/** By IPv6, the kernel lets an app answer from an address that is not the host's. */
+/** Over IPv6, the kernel lets an app reply from an address that is not the host's. */
 async function useAgain(agent: Actor, unmanaged: Actor): Promise<string> {
   const port = 9_300;
   const again = unmanaged.send<string>({
@@ -322,7 +323,7 @@ async function useAgain(agent: Actor, unmanaged: Actor): Promise<string> {
 for (const backend of BACKENDS_TRIED)
   if (backend.backend === "iptables")
     describe.skipIf(!canRun("guard without nft"))(`guard by ${backend.name}, without nft`, () => {
-      test("refuses what the nat chains do not redirect, and goes with the redirect", async () => {
+      test("rejects connections that the nat chains miss, and is removed with the redirect", async () => {
         const lab = await Lab.up();
         try {
           await withoutNft(lab, backend);
@@ -363,7 +364,7 @@ async function withoutNft(lab: Lab, backend: Backend): Promise<void> {
     ],
     portConflicts: [
       [HOST.ip, SHARED_PORT],
-      [HOST.ip6, APP_PORT], // which the app has by now
+      [HOST.ip6, APP_PORT], // the app has bound this one by now
     ],
   });
   await unmanaged.send({ act: "listenPlain", address: HOST.ip, port: SHARED_PORT });
@@ -372,7 +373,7 @@ async function withoutNft(lab: Lab, backend: Backend): Promise<void> {
   expect(await useAgain(agent, unmanaged)).toBe("silence");
   const datagram = (actor: Actor, address: string, port: number): Promise<string> =>
     actor.send<string>({ act: "datagram", address, port, text: "heard" });
-  /** Broadcasts are no business of the redirect: it is whole. */
+  /** The redirect is still intact here, but it does not handle broadcasts. */
   for (const actor of [unmanaged, peer])
     await actor.send({ act: "shout", address: "10.77.1.255", port: UDP_PORT, text: "all" });
   await unmanaged.send({ act: "shout", address: "127.255.255.255", port: UDP_PORT, text: "all" });

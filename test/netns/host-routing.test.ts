@@ -1,4 +1,5 @@
-// Hosts with routing and marks of their own: several uplinks, VPNs. Their rules may come after the redirect's, at any time.
+// Tests the redirect on hosts with their own policy routing and marks, such as several uplinks or
+// VPNs. Their rules may be added after the redirect's, at any time.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { DNS_TABLE, RESERVED_CALLER, ROUTE_PROTOCOL } from "../../agent/os/sys/marks.ts";
 import { applyRedirect, redirectStatus } from "../../agent/redirect/backends/apply.ts";
@@ -15,13 +16,13 @@ import {
   VIP6,
 } from "./support/redirect-plan.ts";
 
-/** As wg-quick(8) does for a tunnel that takes all traffic. */
+/** The rules of wg-quick(8) for a tunnel that takes all traffic. */
 const MARKS_OF_TUNNEL = `
 table inet tunnel {
   chain premangle { type filter hook prerouting priority -150; meta l4proto udp meta mark set ct mark; }
 }
 `;
-/** As hosts with several uplinks keep each connection on its own. */
+/** The rules with which a multi-homed host keeps each connection on its uplink. */
 const MARKS_OF_UPLINKS = `
 table inet uplinks {
   chain in { type filter hook prerouting priority -150; meta mark set ct mark; }
@@ -44,7 +45,7 @@ function suite(backend: Backend): void {
   const run = async (command: string, input?: string): Promise<void> => {
     expect((await lab.runner.run(command.split(" "), input)).stderr).toBe("");
   };
-  /** An app sees its caller, and names of the mesh resolve. */
+  /** Probes that an app sees the client's address and that mesh names resolve. */
   const works = async (): Promise<unknown[]> => [
     await agent?.send({ act: "callApp", address: HOST.ip, port: APP_PORT, from: "203.0.113.7" }),
     await agent?.send({ act: "callApp", address: HOST.ip6, port: APP_PORT, from: "2001:db8:7::7" }),
@@ -88,12 +89,13 @@ function suite(backend: Backend): void {
   });
   afterAll(() => lab.down());
 
-  test("works without any", async () => expect(await works()).toEqual(AS_WANTED));
+  test("the redirect works without custom routing", async () =>
+    expect(await works()).toEqual(AS_WANTED));
 
   const dialsFrom = (from: string, laterMs: number) =>
     agent?.send<string>({ act: "dialsFrom", address: HOST.ip, from, laterMs });
 
-  test("may lose the redirect's routes: apps are dialled as their callers again as soon as these are back", async () => {
+  test("client addresses are preserved again as soon as the redirect's flushed routes are restored", async () => {
     const ofMarks = `route flush table ${DNS_TABLE}\n`;
     for (const [flush, meanwhile] of [
       [`${ofMarks}route flush table local proto ${ROUTE_PROTOCOL}\n`, "nowhere"],
@@ -106,7 +108,7 @@ function suite(backend: Backend): void {
     }
   });
 
-  test("may lose its address for a moment: its own programs reach apps again as soon as it is back", async () => {
+  test("local programs reach apps again as soon as the host's removed address is back", async () => {
     await run(`ip addr del ${HOST.ip}/24 dev eth0`);
     const meanwhile = await dialsFrom(HOST.ip, 2_000);
     await run(`ip addr add ${HOST.ip}/24 dev eth0`);
@@ -115,7 +117,7 @@ function suite(backend: Backend): void {
     expect([meanwhile, await dialsFrom(HOST.ip, 0)]).toEqual(["nowhere", `own ${HOST.ip}`]);
   });
 
-  test("may get rules that the kernel puts before all others", async () => {
+  test("the redirect moves its routing rules ahead of newly added ones", async () => {
     const atFirst = await agent?.send<number[]>({ act: "countRoutes" });
     const rules = (verb: "add" | "del") =>
       [HOST.ip, HOST.ip6].flatMap((own) => {
@@ -135,18 +137,19 @@ function suite(backend: Backend): void {
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
     for (const command of rules("del")) await run(command);
     expect(await agent?.send<number[]>({ act: "countRoutes" })).toEqual(atFirst ?? []);
-    // Otherwise a tunnel that comes and goes would push them to the front, where the kernel has no room for others.
+    // Otherwise a tunnel that comes and goes would push the rules to the first priority, leaving no
+    // room for others.
     expect(await applyRedirect(plan, lab.runner)).toEqual({ ok: true, value: { changed: true } });
     expect(await works()).toEqual(AS_WANTED);
   });
 
-  test("may give datagrams that arrive the marks of their connections", async () => {
+  test("the redirect works when inbound datagrams get their connection's mark", async () => {
     await run("nft -f -", MARKS_OF_TUNNEL);
     expect(await works()).toEqual(AS_WANTED);
     await run("nft delete table inet tunnel");
   });
 
-  test("may give all packets the marks of their connections", async () => {
+  test("the redirect works when all packets get their connection's mark", async () => {
     const { variant } = backend;
     const programs = variant === "default" ? [] : [`iptables-${variant}`, `ip6tables-${variant}`];
     if (variant === "default") await run("nft -f -", MARKS_OF_UPLINKS);
@@ -156,7 +159,7 @@ function suite(backend: Backend): void {
     expect(await works()).toEqual(AS_WANTED);
   });
 
-  test("names resolve as without a mesh once the agent is gone, also for a program that keeps its socket", async () => {
+  test("names resolve as without a mesh once the agent is gone, also on a reused socket", async () => {
     const query = () =>
       unmanaged?.send({ act: "query", socket: "kept", server: PEER.ip, question: "reviews" });
     expect(await query()).toBe(VIP4);

@@ -1,4 +1,5 @@
-// A table can hold every planned rule and still see no packet: it is dormant, or its base chains hook in elsewhere.
+// Tests drift detection for tables that hold every planned rule but see no packets, because they
+// are dormant or their base chains changed.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyGuarded, guardedStatus } from "../../agent/redirect/guard/apply.ts";
 import { type Actor, AGENT_UID, canRun, HOST, Lab } from "./support/lab.ts";
@@ -24,7 +25,7 @@ if (can)
       return found.ok ? found.value.join("\n") : found.error;
     };
     const apply = () => applyGuarded(plan, undefined, lab.guard, lab.runner);
-    /** The second apply must change nothing, or the agent would rewrite its rules for ever. */
+    /** The second apply must change nothing, or the agent would rewrite its rules forever. */
     const expectRepair = async (): Promise<void> => {
       expect(await apply()).toMatchObject({ value: { hasChanged: true } });
       expect(await status()).toBe("");
@@ -47,8 +48,8 @@ if (can)
     });
     afterAll(() => lab.down());
 
-    test("dormant tables let plaintext pass, are named, and are replaced", async () => {
-      // Only its holder can change the held guard.
+    test("dormant tables let plaintext pass, are reported, and are replaced", async () => {
+      // Only the guard process can change the owned guard table.
       for (const pid of await lab.guardPids()) process.kill(pid, "SIGKILL");
       await lab.untilGuardExited();
       for (const table of [REDIRECT, COPY]) await nft(`add table ${table} { flags dormant; }`);
@@ -68,7 +69,7 @@ if (can)
       "lack of a hook": [/type nat hook output .*/, ""],
     } as const;
     for (const [what, [from, to]] of Object.entries(CHANGES))
-      test(`a base chain's ${what} is named and restored`, async () => {
+      test(`a change of a base chain's ${what} is reported and repaired`, async () => {
         const changed = (await nft("list", "table", ...COPY.split(" "))).replace(from, to);
         const loaded = await lab.runner.run(["nft", "-f", "-"], `delete table ${COPY}\n${changed}`);
         expect(loaded.stderr).toBe("");

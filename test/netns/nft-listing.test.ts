@@ -1,4 +1,4 @@
-// The reader of nft's listings, against the real nft.
+// Tests the parser of nft's listings against the real nft.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { type ListedTable, parseListing } from "../../agent/base/format/nft-listing.ts";
 import { readTable } from "../../agent/redirect/backends/nft-kernel.ts";
@@ -35,7 +35,7 @@ describe.skipIf(!canRun("nft's listings"))("nft's listings", () => {
   });
   afterAll(() => lab.down());
 
-  test("elements lose their quotes, timeouts and line breaks", () => {
+  test("set elements are parsed without quotes, timeouts and line breaks", () => {
     const keys = (set: string) => listed?.sets.get(set)?.map(({ key }) => key.join());
     expect(keys("ports")).toEqual(PORTS);
     expect(keys("bridges")?.sort()).toEqual(["a,b}", "bridge"]);
@@ -46,7 +46,7 @@ describe.skipIf(!canRun("nft's listings"))("nft's listings", () => {
     ]);
   });
 
-  test("a rule of several lines is one rule, and a chain's comment is none", async () => {
+  test("a multi-line rule counts as one rule, and a chain's comment is not a rule", async () => {
     const base = { type: "filter", hook: "output", priority: -150, policy: "accept" };
     expect(listed?.chains.map((chain) => chain.base)).toEqual([undefined, base]);
     const view = await readTable(lab.runner, "inet mine");
@@ -56,7 +56,7 @@ describe.skipIf(!canRun("nft's listings"))("nft's listings", () => {
     ]);
   });
 
-  test("a listing that ends anywhere inside a table is refused", () => {
+  test("a listing that is truncated anywhere inside a table is rejected", () => {
     for (let end = "table ".length; end < text.lastIndexOf("}"); end++)
       expect(parseListing(text.slice(0, end)).ok).toBe(false);
   });

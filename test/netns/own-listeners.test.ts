@@ -1,4 +1,5 @@
-// A place of this host that leads one workload to services (Sidecar: captureMode NONE): for programs of others it is what it was.
+// Tests a local address that is redirected for one workload only (Sidecar with captureMode NONE).
+// For other programs the address behaves as before.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyGuarded } from "../../agent/redirect/guard/apply.ts";
 import { type Actor, AGENT_UID, canRun, eventually, Lab } from "./support/lab.ts";
@@ -45,7 +46,7 @@ function suite(backend: Backend): void {
     actor.send({ act: "dial", address, port: PORT, times: 1 });
 
   for (const address of ADDRESSES)
-    test(`${address} leads its programs to the agent, and nobody else`, async () => {
+    test(`${address} is redirected to the agent only for that workload's programs`, async () => {
       expect(await dial(unmanaged, address)).toEqual({ ECONNREFUSED: 1 });
       expect(await dial(reviews, address)).toEqual({ connected: 1 });
       const at = `15101 <- ${address}:${PORT}`;

@@ -1,5 +1,6 @@
-// Workloads whose user or slice is not there (yet), on a real kernel: the redirect is what it should be for all others, and whoever comes
-// is known from his first connection on after the next look.
+// Tests workloads whose user or slice does not exist yet, on a real kernel. All other workloads are
+// redirected normally. Once the next poll finds the user or slice, its first connection has the
+// right identity.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, rmdirSync, writeFileSync } from "node:fs";
 import { SILENT_LOG } from "../../agent/base/log.ts";
@@ -40,10 +41,10 @@ if (lacks !== undefined && process.env["CI"] !== undefined) throw new Error(lack
 if (lacks !== undefined) console.error(`SKIPPED ${lacks}`);
 const can = canRun("owners that come later") && lacks === undefined;
 
-describe.skipIf(!can)("workloads whose user or slice is not there", () => {
+describe.skipIf(!can)("workloads whose user or slice is missing", () => {
   const slice = `${root}/${SLICE}`;
   const clock = new VirtualClock();
-  /** As /etc/passwd would say. */
+  /** Stands in for /etc/passwd. */
   const users = new Map<string, number>();
   let lab: Lab;
   let agent: Actor;
@@ -57,7 +58,8 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
     await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
     reconciler = new RedirectReconciler(
       {
-        // nft looks for cgroups where `ip netns exec` hides them; iptables leaves it to the kernel.
+        // Uses iptables, which lets the kernel resolve cgroups. nft would search for them where `ip
+        // netns exec` hides them.
         ...{ backend: "iptables", mode: "declared", agentUid: AGENT_UID, hasIpv6: true },
         ...{
           hostListenerPort: 15_001,
@@ -107,11 +109,11 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
       rmdirSync(path);
       return true;
     } catch {
-      return false; // its last process is still ending
+      return false; // its last process is still exiting
     }
   };
   const seen = (): Promise<Seen> => agent.send<Seen>({ act: "seen" });
-  /** Where a first connection of somebody comes out. */
+  /** Connects as that actor, and returns the port of the listener that accepted the connection. */
   const listenerOf = async (actor: Actor): Promise<string> => {
     const before = await seen();
     await actor.send({ act: "dial", address: VIP4, port: 80, times: 1 });
@@ -123,29 +125,29 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
     }, 2_000);
     return found.slice(0, 5);
   };
-  /** Rules follow a look at once, and yet not in no time. */
+  /** Retries, because the rules are applied asynchronously after a poll. */
   const reachesListener = (actor: Actor, listener: string): Promise<boolean> =>
     eventually(async () => {
       clock.pass(2_000);
       return (await listenerOf(actor)) === listener;
     }, 5_000);
-  /** A process in the slice, as whichever user. */
+  /** Starts a process in the slice. Its user does not matter. */
   const inSlice = async (): Promise<Actor> => {
     const actor = await lab.actor("host", UNMANAGED_UID);
     writeFileSync(`${slice}/cgroup.procs`, `${actor.pid}`);
     return actor;
   };
   const names = (): string[] => reconciler.missing.map((text) => text.split(": ")[0] ?? "");
-  /** The next look, and what follows from it. */
+  /** Advances the clock until a poll reports exactly these workloads as missing. */
   const poll = async (missing: readonly string[]): Promise<void> => {
     const isSo = (): boolean => {
-      clock.pass(2_000); // each time: the next look is set when what followed from the last is done
+      clock.pass(2_000); // on every try, because the next poll is scheduled only after the previous one is applied
       return JSON.stringify(names()) === JSON.stringify(missing);
     };
     expect(await eventually(isSo, 5_000)).toBe(true);
   };
 
-  test("all others are redirected, what comes to its ports too, and the two are named", async () => {
+  test("are reported, while their inbound ports and all other workloads are redirected", async () => {
     expect(await reconciler.apply(snapshot)).toEqual({ ok: true, value: undefined });
     expect(reconciler.missing).toEqual([
       `workload default/batch: this host has no slice ${SLICE}`,
@@ -163,24 +165,24 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
     expect(await eventually(async () => (await seen())[arrived] === 1, 2_000)).toBe(true);
   });
 
-  test("a slice that appears is known at the next look", async () => {
+  test("a new slice is picked up by the next poll", async () => {
     mkdirSync(slice);
     await poll(["workload default/late"]);
     expect(await reachesListener(await inSlice(), "15102")).toBe(true);
   });
 
-  test("a user who appears is known at the next look, and nothing else is touched", async () => {
+  test("a new user is picked up by the next poll, and later polls change nothing", async () => {
     users.set(USER, LATE_UID);
     await poll([]);
     expect(await reachesListener(await lab.actor("host", LATE_UID), "15103")).toBe(true);
-    await reconciler.apply(snapshot); // IPv6's rules come after IPv4's
+    await reconciler.apply(snapshot); // waits for the IPv6 rules, which are applied after the IPv4 ones
     const still = await lab.dump();
     clock.pass(20_000);
-    await reconciler.apply(snapshot); // after whatever those looks began
+    await reconciler.apply(snapshot); // waits for any work that those polls started
     expect(await lab.dump()).toBe(still);
   });
 
-  test("a slice that goes is named again; made anew it is another cgroup, and known as that", async () => {
+  test("a removed slice is reported again, and a recreated one is recognized as a new cgroup", async () => {
     for (const actor of lab.actors) if (actor !== agent) actor.kill();
     expect(await eventually(() => removed(slice), 2_000)).toBe(true);
     await poll(["workload default/batch"]);
@@ -190,7 +192,8 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
     expect(await reachesListener(first, "15102")).toBe(true);
     first.kill();
     await first.ended;
-    // Within one look: to a rule's path nothing has changed, and yet it would miss.
+    // Recreates the slice between two polls. The path is the same, but the old rule no longer
+    // matches.
     expect(await eventually(() => removed(slice), 2_000)).toBe(true);
     mkdirSync(slice);
     const second = await inSlice();
@@ -199,28 +202,28 @@ describe.skipIf(!can)("workloads whose user or slice is not there", () => {
     expect(await reachesListener(second, "15102")).toBe(true);
   });
 
-  test("a change of the host does not put an older version behind one that waits", async () => {
+  test("a host change does not reapply an older version after a queued newer one", async () => {
     const newer = { ...snapshot, workloads: snapshot.workloads.slice(0, 2) };
     users.delete(USER);
     const followed = reconciler.apply(newer);
     reconciler.hostChanged();
     await followed;
-    await reconciler.useResolvers([], false); // waits for the queue, and repeats its last version
+    await reconciler.useResolvers([], false); // waits for the queue, and reapplies the last version
     expect(names()).toEqual([]);
     users.set(USER, LATE_UID);
     await reconciler.apply(snapshot);
   });
 
-  test("`redirect remove` is undone by the next version, not by a repair or a change of the host that waited for it", async () => {
+  test("`redirect remove` is undone by the next config version, but not by a queued repair or host change", async () => {
     const rules = async (): Promise<boolean> => /ironmesh/i.test(await lab.dump());
     await withRedirectLock(lab.guard, async () => {
       reconciler.stop();
-      reconciler.resume(); // compares all rules as soon as it may
+      reconciler.resume(); // compares all rules as soon as it gets the lock
       expect((await removeGuarded(lab.guard, lab.runner)).ok).toBe(true);
     });
     expect(await reconciler.apply(snapshot)).toEqual({ ok: true, value: undefined });
     expect([reconciler.isRemoved, await rules()]).toEqual([true, false]);
-    // Its plan is the same, and yet nothing of it is there.
+    // The plan is unchanged, but none of its rules exist.
     expect((await reconciler.apply({ ...snapshot, version: 2 })).ok).toBe(true);
     expect([reconciler.isRemoved, await rules()]).toEqual([false, true]);
   });

@@ -1,4 +1,5 @@
-// Who may change a redirect: the agent's own user with its capabilities, and nobody without; each refusal names what is missing.
+// Tests the privileges needed to change the redirect. The agent's user can do it with its
+// capabilities, and no user can without them. Each error names the missing requirement.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { hostRunner, type Runner } from "../../agent/os/process/exec.ts";
 import {
@@ -39,7 +40,7 @@ describe.skipIf(!canRun("redirect permissions"))("redirect permissions", () => {
   });
 
   for (const backend of BACKENDS.filter(({ variant }) => variant !== "legacy")) {
-    test(`the agent's user applies, follows endpoints and removes by ${backend.name} with CAP_NET_ADMIN and CAP_NET_RAW`, async () => {
+    test(`the agent's user can apply, update and remove the ${backend.name} redirect with CAP_NET_ADMIN and CAP_NET_RAW`, async () => {
       const agent = as("+net_admin,+net_raw");
       const before = await lab.dump();
       expect((await applyRedirect(planned(backend, { resolvers: [PEER.ip] }), agent)).ok).toBe(
@@ -52,7 +53,7 @@ describe.skipIf(!canRun("redirect permissions"))("redirect permissions", () => {
     });
   }
 
-  test("without capabilities nothing changes, and the sentence says what to get", async () => {
+  test("without capabilities nothing changes, and the error names the required ones", async () => {
     const before = await lab.dump();
     for (const backend of BACKENDS) {
       const applied = await applyRedirect(planned(backend), as("-all"));
@@ -65,18 +66,18 @@ describe.skipIf(!canRun("redirect permissions"))("redirect permissions", () => {
     expect(await lab.dump()).toBe(before);
   });
 
-  test("a host that answers everything by SYN cookies is refused by name", async () => {
+  test("tcp_syncookies=2 is rejected with an error that names the sysctl", async () => {
     await lab.runner.run(["sysctl", "-qw", "net.ipv4.tcp_syncookies=2"]);
     const applied = await applyRedirect(planned(BACKENDS[0]), lab.runner);
     expect(applied.ok ? "" : applied.error).toContain("net.ipv4.tcp_syncookies to 1");
     await lab.runner.run(["sysctl", "-qw", "net.ipv4.tcp_syncookies=1"]);
   });
 
-  test("the backend is iptables where it can be used, nft otherwise, and a host with neither is told what to install", async () => {
+  test("the backend is iptables if usable and nft otherwise, and the error for neither names the packages to install", async () => {
     expect(await chooseBackend(lab.runner)).toEqual({ ok: true, value: "iptables" });
     expect(await chooseBackend(without("ipset"))).toEqual({ ok: true, value: "nft" });
     await applyRedirect(planned(BACKENDS[2]), lab.runner);
-    expect(await chooseBackend(lab.runner)).toEqual({ ok: true, value: "nft" }); // what is applied stays
+    expect(await chooseBackend(lab.runner)).toEqual({ ok: true, value: "nft" }); // the backend in use is kept
     await removeRedirect(lab.runner);
     const neither = await chooseBackend(without("iptables-save", "nft"));
     expect(neither.ok ? "" : neither.error).toContain("apt-get install iptables ipset");

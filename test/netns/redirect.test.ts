@@ -1,4 +1,5 @@
-// The redirect against real kernels' rules: who comes out where, and that nothing stays behind.
+// Tests the TCP redirect on a real kernel: which listener each connection reaches, and that removal
+// leaves nothing behind.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { hostRunner, type Runner } from "../../agent/os/process/exec.ts";
 import {
@@ -56,7 +57,7 @@ function suite(backend: Backend): void {
         await agent.send({ act: "listenRedirected", address, port });
     }
     await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
-    // Stands in for SSH: open before conntrack ever looks.
+    // Stands in for an SSH session that was opened before conntrack was active.
     expect(
       await peer.send<string>({ act: "hold", name: "ssh", address: HOST.ip, port: 2_222 }),
     ).toBe("connected");
@@ -82,7 +83,7 @@ function suite(backend: Backend): void {
     expect(await peer.send<string>({ act: "exchange", name: "ssh", text })).toBe(text);
   };
 
-  test("a session that was open before lives on, and applying the same plan again changes nothing", async () => {
+  test("an existing session survives the apply, and applying the same plan again changes nothing", async () => {
     await survives("after apply");
     const once = await lab.dump();
     expect(await applyRedirect(planned(backend), lab.runner)).toEqual({
@@ -93,7 +94,7 @@ function suite(backend: Backend): void {
     expect(await redirectStatus(planned(backend), lab.runner)).toEqual({ ok: true, value: [] });
   });
 
-  test("every connection that closes at once comes out at its owner's listener, with its destination", async () => {
+  test("every short-lived connection reaches its owner's listener with its original destination", async () => {
     const all = await Promise.all([
       dial(reviews, VIP4, 80, 500),
       dial(ratings, VIP4, 80, 500),
@@ -114,7 +115,7 @@ function suite(backend: Backend): void {
     expect(await seen()).toEqual(wanted);
   });
 
-  test("a listener dialled directly is told apart, by whichever address", async () => {
+  test("a direct connection to a listener is recognizable by its original destination, at any address", async () => {
     const dials: [Actor, string, number][] = [
       [unmanaged, "127.0.0.1", 15_101],
       [unmanaged, HOST.ip, 15_101],
@@ -134,7 +135,7 @@ function suite(backend: Backend): void {
     ).toBe(true);
   });
 
-  test("a workload's port is redirected for other hosts and for this one; the agent reaches the app itself", async () => {
+  test("a workload's port is redirected for remote and local clients, and the agent reaches the app directly", async () => {
     await dial(peer, HOST.ip, APP_PORT);
     await dial(peer, HOST.ip6, APP_PORT);
     for (const address of ["127.0.0.1", "::1", HOST.ip]) await dial(unmanaged, address, APP_PORT);
@@ -152,7 +153,7 @@ function suite(backend: Backend): void {
     expect(await dial(agent, "127.0.0.1", APP_PORT)).toEqual({ connected: 1 });
   });
 
-  test("an endpoint comes and goes as one element, with no rule touched", async () => {
+  test("an endpoint is added and removed as one set element, without changing a rule", async () => {
     await peer.send({ act: "listenPlain", address: "::", port: 7_100 });
     expect(await dial(unmanaged, PEER.ip, 7_100)).toEqual({ connected: 1 });
     expect(Object.keys(await seen())).not.toContain(`15001 <- ${PEER.ip}:7100`);
@@ -169,7 +170,7 @@ function suite(backend: Backend): void {
       expect(
         await eventually(async () => (await seen())[`15001 <- ${address}:7100`] === 1, 1_000),
       ).toBe(true);
-      // So does what a socket sends that is bound to a device.
+      // A socket that is bound to a device is redirected too.
       expect(await ratings.send<string>({ act: "bound", address, port: 7_100 })).toBe("accepted");
       expect((await seen())[`15102 <- ${address}:7100`]).toBe(1);
     }
@@ -182,7 +183,7 @@ function suite(backend: Backend): void {
     expect(await redirectStatus(planned(backend), lab.runner)).toEqual({ ok: true, value: [] });
   });
 
-  test("with the agent gone, another user on its ports gets no connection", async () => {
+  test("another user who listens on a port of the dead agent gets no connection", async () => {
     const freePort = "15103";
     expect(
       await unmanaged.send<string>({
@@ -205,13 +206,13 @@ function suite(backend: Backend): void {
     const outcome = await dial(reviews, VIP4, 80);
     expect(outcome["connected"]).toBeUndefined();
     expect((await unmanaged.send<Seen>({ act: "seen" }))[`accepted ${freePort}`]).toBeUndefined();
-    // It is the guard that does it: without, the stranger would be answered.
+    // Confirms that the guard is the cause: without it, the connection succeeds.
     await lab.runner.run(flush("guard"));
     expect(await dial(reviews, VIP4, 80)).toEqual({ connected: 1 });
     expect(await applyRedirect(plan, lab.runner)).toEqual({ ok: true, value: { changed: true } });
   });
 
-  test("mode all takes every outbound connection but the excluded ones, and the open session lives on", async () => {
+  test("mode all redirects every outbound connection except the excluded ones, and the existing session survives", async () => {
     const plan = planned(backend, {
       mode: "all",
       sshPorts: [2_222],
@@ -230,7 +231,7 @@ function suite(backend: Backend): void {
     expect(JSON.stringify(await seen())).toBe(count);
   });
 
-  test("on a host without /etc/protocols, as small systems are, what is applied is known as that, and stays", async () => {
+  test("applied rules compare as planned on a minimal host without /etc/protocols", async () => {
     const script = 'mount --bind /dev/null /etc/protocols && exec "$@"';
     const small = hostRunner([
       ...["ip", "netns", "exec", lab.host, "unshare", "--mount", "sh", "-c", script, "sh"],
@@ -240,7 +241,7 @@ function suite(backend: Backend): void {
     expect(await redirectStatus(plan, small)).toEqual({ ok: true, value: [] });
     expect(await applyRedirect(plan, small)).toEqual({ ok: true, value: { changed: false } });
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
-    // The guard, and rules for all that there can be.
+    // Again with the guard and with every kind of rule.
     const full = planned(backend, {
       resolvers: [PEER.ip, PEER.ip6],
       endpoints: [[PEER.ip, 5_140, "udp"]],
@@ -261,7 +262,7 @@ function suite(backend: Backend): void {
     expect((await removeGuarded(lab.guard, small)).ok).toBe(true);
   });
 
-  test("what somebody else changed in our rules is reported, and applying repairs it", async () => {
+  test("external changes to the rules are reported, and applying repairs them", async () => {
     const plan = planned(backend);
     await applyRedirect(plan, lab.runner);
     await lab.runner.run(flush("owner"));
@@ -272,7 +273,7 @@ function suite(backend: Backend): void {
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
   });
 
-  test("an apply that fails halfway leaves what was", async () => {
+  test("an apply that fails halfway leaves the previous rules", async () => {
     const was = await lab.dump();
     const impossible = planned(backend, {
       workloads: [
@@ -290,7 +291,7 @@ function suite(backend: Backend): void {
   });
 
   if (backend.backend === "iptables")
-    test("an apply whose second family fails leaves both as they were", async () => {
+    test("an apply that fails for IPv6 leaves both families unchanged", async () => {
       const was = await lab.dump();
       let failures = 0;
       const failing: Runner = {
@@ -314,7 +315,7 @@ function suite(backend: Backend): void {
       expect(await redirectStatus(planned(backend), lab.runner)).toEqual({ ok: true, value: [] });
     });
 
-  test("removing leaves the host as it was, and the open session lives on", async () => {
+  test("removing the redirect leaves the host as it was, and the existing session survives", async () => {
     expect(await removeRedirect(lab.runner)).toEqual({ ok: true, value: undefined });
     await survives("after remove");
     expect(await lab.dump()).toBe(before);

@@ -1,4 +1,5 @@
-// What the real kernel and nft say about the places of tasks, on hosts that cannot identify them.
+// Tests, with the real kernel and nft, how tasks are located by cgroup and network namespace on
+// hosts that cannot identify all of them.
 import { expect } from "bun:test";
 import { hostRunner } from "../../agent/os/process/exec.ts";
 import { restrictToSupported } from "../../agent/redirect/guard/guard.ts";
@@ -21,13 +22,13 @@ test("a cgroup that nft cannot match costs only its workload's identity, not the
     hostAfter("mount -t cgroup2 none /sys/fs/cgroup"),
   );
   expect([unified.input.workloads, unified.weakness]).toEqual([input.workloads, undefined]);
-  // A hybrid host has a tmpfs there, and cgroups v2 below it.
+  // A hybrid host has a tmpfs at /sys/fs/cgroup, and cgroups v2 below it.
   const hybrid = await restrictToSupported(input, hostAfter("mount -t tmpfs none /sys/fs/cgroup"));
   expect(hybrid.input.workloads).toMatchObject([...declared, { ...task, owner: undefined }]);
   expect(hybrid.weakness).toContain("shop/jobs");
 });
 
-test("a task counts as bridged only on a bridge whose calls the agent takes", async () => {
+test("a task counts as bridged only on a bridge that the agent redirects", async () => {
   const host = hostAfter(`mount -t sysfs none /sys; mount -t tmpfs none /run
     for n in 1 2; do
       ip netns add t$n; ip link add br$n type bridge

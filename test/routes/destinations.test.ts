@@ -1,5 +1,5 @@
-// Each field of a traffic policy changes a response or a request: it is taken out of a policy that has
-// it, and something must be different.
+// Mutation test of DestinationRule traffic policies: removing any field from a policy must change a
+// request or a response.
 import { expect, test } from "bun:test";
 import { destinationRuleSpec } from "../../agent/api/networking/destination-rule.ts";
 import { fieldsOf, without } from "../support/base/schema-fields.ts";
@@ -15,23 +15,23 @@ import {
   serve,
 } from "../support/mesh/external-service.ts";
 
-/** Their removal is tested where there is what they need. */
+/** Fields that other test files cover, because they need those files' fixtures. */
 const ELSEWHERE = [
   /^exportTo|^workloadSelector|^subsets\./, // agent/proxy/upstream/tests/destination-rule.test.ts, connections.md
   /^tls\./, // agent/proxy/upstream/tests/tls-origination.test.ts
   /^loadBalancer\.(localityLbSetting|zoneAwareLbSetting)/, // agent/proxy/upstream/tests/localities.test.ts
   /^loadBalancer\.(warmup|consistentHash\.(ringHash|maglev|minimumRingSize))/, // agent/proxy/upstream/tests/destination-rule.test.ts
-  /^connectionPool\.tcp\.tcpKeepalive/, // the same
-  /^connectionPool\.http\.http2KeepAlive/, // the same
+  /^connectionPool\.tcp\.tcpKeepalive/, // the same file
+  /^connectionPool\.http\.http2KeepAlive/, // the same file
   /^outlierDetection\.consecutiveErrors/, // Istio ignores it, too
   // agent/proxy/upstream/tests/traffic-policy-fields.test.ts
   /^retryBudget|^connectionPool\.(tcp\.connectTimeout|http\.(http1Max|http2MaxRequests|maxRetries|idleTimeout))/,
   /^outlierDetection\.(baseEjectionTime|interval|minHealthPercent)/,
   /^loadBalancer\.consistentHash\.(httpQuery|useSourceIp)/,
-  /^portLevelSettings\./, // the same sections, for one port: below
+  /^portLevelSettings\./, // the same sections for one port; tested below
 ];
 
-/** Where requests of one user go, and what the answers give to the client. */
+/** The attributes of the affinity cookie, and how many endpoints one user's requests reach. */
 function keyed(mesh: DocumentMesh): unknown {
   const request = GET.replace("/ ", "/?user=ann ").replace("\r\n\r\n", "\r\nx-user: ann\r\n");
   for (const address of ADDRESSES)
@@ -53,7 +53,7 @@ function keyed(mesh: DocumentMesh): unknown {
   return [cookie, new Set(endpoints).size];
 }
 
-/** In which order endpoints are asked. */
+/** The order in which endpoints receive requests. */
 function order(mesh: DocumentMesh): unknown {
   const seen = ADDRESSES.map((address) => serve(mesh, 80, () => ok(""), address));
   return Array.from({ length: 12 }, () => {
@@ -64,7 +64,9 @@ function order(mesh: DocumentMesh): unknown {
   });
 }
 
-/** Responses to six clients at once, of a slow server. */
+/**
+ * Sends six concurrent requests to a slow server. Returns its connection count and the statuses.
+ */
 function concurrentClients(mesh: DocumentMesh): unknown {
   const seen = serve(mesh, 80, () => undefined);
   const clients = Array.from({ length: 6 }, () => mesh.dial("out.example", 80));
@@ -73,7 +75,10 @@ function concurrentClients(mesh: DocumentMesh): unknown {
   return [seen.length, clients.map(({ text }) => text.slice(9, 12))];
 }
 
-/** Requests that failing servers get of forty, one after the other. Status 0: they hang up. */
+/**
+ * Counts how many of 40 sequential requests reach failing servers. With status 0 the servers reset
+ * the connection.
+ */
 const failing =
   (status: number) =>
   (mesh: DocumentMesh): unknown => {
@@ -135,7 +140,9 @@ const CASES: readonly (readonly [
   [{ tunnel: { protocol: "POST", targetHost: "db.example", targetPort: 443 } }, receivedBytes, 1],
 ];
 
-/** A section that nothing is left of would ask for something else. */
+/**
+ * Removes empty sections, because an empty section means something different from a missing one.
+ */
 function withoutEmpty(value: unknown): unknown {
   if (typeof value !== "object" || value === null || Array.isArray(value)) return value;
   const left = Object.entries(value)
@@ -144,7 +151,7 @@ function withoutEmpty(value: unknown): unknown {
   return Object.fromEntries(left);
 }
 
-test("each field of a traffic policy changes what a client or a server gets", () => {
+test("each field of a traffic policy changes a request or a response", () => {
   const fields = fieldsOf(destinationRuleSpec)
     .map((path) => path.join(".").replace(/^trafficPolicy\./, ""))
     .filter((field) => !ELSEWHERE.some((one) => one.test(field)));
@@ -166,7 +173,7 @@ test("each field of a traffic policy changes what a client or a server gets", ()
   expect(idle).toEqual([]);
 });
 
-test("a bound of 0 is none", () => {
+test("a limit of 0 means unlimited", () => {
   const served = (policy: Policy): unknown =>
     concurrentClients(meshWith(JSON.stringify(policy), ADDRESSES.slice(0, 1)));
   const one = { connectionPool: { tcp: { maxConnections: 1 } } };
@@ -184,7 +191,7 @@ test("a bound of 0 is none", () => {
   expect(served(pending(1))).not.toEqual(served(one));
 });
 
-test("settings of a port hold for that port alone", () => {
+test("port-level settings apply only to that port", () => {
   const settings = { connectionPool: { http: { maxRequestsPerConnection: 1 } } };
   const connections = [80, 5000].map((number) => {
     const policy = { portLevelSettings: [{ port: { number }, ...settings }] };

@@ -1,4 +1,5 @@
-// Whatever a VirtualService may say changes a row of the tables: without it, some app or client gets something else.
+// Mutation test of the route tables: removing any VirtualService field must change the result of at
+// least one row.
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { virtualServiceSpec } from "../../agent/api/networking/virtual-service.ts";
@@ -8,9 +9,9 @@ import { readRows, type TableRow } from "../support/base/table-sections.ts";
 import { wrongIn } from "../support/policy/route-expectation.ts";
 import { RouteHost, rulesOf } from "../support/policy/route-host.ts";
 
-/** They name a route in logs and metrics, or say what Istio does not use either. */
+/** Fields that only name a route in logs and metrics, or that Istio ignores too. */
 const WITHOUT_EFFECT = [
-  // Needs apps in several places: agent/proxy/upstream/tests/localities.test.ts.
+  // Needs apps in several localities. See agent/proxy/upstream/tests/localities.test.ts.
   "http.retries.retryRemoteLocalities",
 
   "http.name",
@@ -45,7 +46,7 @@ const isTrue = ({ rows, resources }: Section): boolean => {
   });
 };
 
-test("each field changes what an app or a client gets", () => {
+test("each VirtualService field changes a request or a response", () => {
   const idle = FIELDS.filter((path) => {
     const changed = sections.flatMap(({ rows, resources }) => {
       const others = resources.map((one) =>

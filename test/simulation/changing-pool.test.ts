@@ -1,4 +1,5 @@
-// One real member among scripted ones, on the paths that a fixed member list never takes: moves, removals and changes of the pool's size.
+// Tests one real gossip member among scripted ones, on paths that a fixed member list never takes:
+// moves, removals and changes of the pool's size.
 import { expect, test } from "bun:test";
 import { SeededRandom, type Timer } from "../../agent/base/clock.ts";
 import { type Claim, STATUSES } from "../../agent/membership/claim.ts";
@@ -16,13 +17,13 @@ class LoneMember {
   readonly clock = new VirtualClock();
   readonly random: SeededRandom;
   readonly swim: Swim;
-  /** These answer neither this member nor its thirds. */
+  /** These members reply to neither direct nor indirect probes. */
   readonly dead = new Set<string>();
-  /** These answer only the thirds. */
+  /** These members reply only to indirect probes. */
   readonly firewalled = new Set<string>();
-  /** As thirds, these report every member as silent. */
+  /** As helpers of an indirect probe, these report every member as unreachable. */
   readonly liars = new Set<string>();
-  /** As the member reported it. */
+  /** The members that the member under test has reported as down. */
   readonly markedDown = new Set<string>();
   readonly timers = new Set<object>();
   readonly pinged: string[] = [];
@@ -72,7 +73,7 @@ class LoneMember {
     this.swim.receive(encodePacket({ message: { is: "gossip", from: claim.by }, claims: [claim] }));
   }
 
-  /** As `meshctl members` shows it. */
+  /** The members that `meshctl members` would show as down. */
   get down(): Set<string> {
     return new Set(this.swim.members.flatMap(({ name, isDown }) => (isDown ? name : [])));
   }
@@ -97,24 +98,28 @@ class LoneMember {
   }
 }
 
-test.each([6, 100, 300])("among %d, a move ends a member's old state, and says so", (others) => {
-  const member = new LoneMember(1, others);
-  member.clock.pass(20_000);
-  const [back, gone] = [...new Set(member.pinged)] as [string, string];
-  const by = member.pinged.find((name) => name !== back && name !== gone) as string;
-  member.dead.add(back).add(gone);
-  for (const name of member.dead) member.receiveClaim({ name, status: "dead", incarnation: 0, by });
-  member.clock.pass(3_000);
-  expect(member.markedDown).toEqual(member.dead);
-  member.dead.delete(back);
-  const moved = listOf(others, "10.0.0.2").filter(({ name }) => name === back || name === gone);
-  member.list([...listOf(others), ...moved]);
-  expect(member.markedDown).toEqual(member.down);
-  member.clock.pass(3_000);
-  expect([member.markedDown, member.down]).toEqual([member.dead, member.dead]);
-});
+test.each([6, 100, 300])(
+  "with %d members, an address change resets a member's state, and the change is reported",
+  (others) => {
+    const member = new LoneMember(1, others);
+    member.clock.pass(20_000);
+    const [back, gone] = [...new Set(member.pinged)] as [string, string];
+    const by = member.pinged.find((name) => name !== back && name !== gone) as string;
+    member.dead.add(back).add(gone);
+    for (const name of member.dead)
+      member.receiveClaim({ name, status: "dead", incarnation: 0, by });
+    member.clock.pass(3_000);
+    expect(member.markedDown).toEqual(member.dead);
+    member.dead.delete(back);
+    const moved = listOf(others, "10.0.0.2").filter(({ name }) => name === back || name === gone);
+    member.list([...listOf(others), ...moved]);
+    expect(member.markedDown).toEqual(member.down);
+    member.clock.pass(3_000);
+    expect([member.markedDown, member.down]).toEqual([member.dead, member.dead]);
+  },
+);
 
-test("a young member does not lower a host behind a firewall on the word of one liar", () => {
+test("a new member does not mark a firewalled host down on one false report", () => {
   const fooled: number[] = [];
   for (let seed = 1; seed <= 60; seed++) {
     const member = new LoneMember(seed, 250);
@@ -129,7 +134,7 @@ test("a young member does not lower a host behind a firewall on the word of one 
   expect(fooled).toEqual([]);
 });
 
-test("a pool that grows and shrinks past 32 and 256 members amid rumours leaves no timers behind", () => {
+test("a pool that grows and shrinks past 32 and 256 members during rumours leaks no timers", () => {
   const member = new LoneMember(Number(process.env["SEED"] ?? 1), 3);
   const { swim, clock, random } = member;
   const below = (count: number): number => Math.floor(random.unit() * count);
@@ -154,7 +159,7 @@ test("a pool that grows and shrinks past 32 and 256 members amid rumours leaves 
     clock.pass(below(100));
     expect(member.markedDown).toEqual(member.down);
   }
-  // New names: the scripted members never refute, so their suspicions would last.
+  // Uses new names, because scripted members never refute, so suspicions of them would last.
   member.list(listOf(5).map((one) => ({ ...one, name: `new-${one.name}` })));
   clock.pass(700_000);
   expect(member.markedDown.size).toBe(0);

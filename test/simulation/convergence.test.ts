@@ -1,5 +1,6 @@
-// Seeded runs of one config server and 20 agents: whatever happens on the way, all end on the last version, and nobody ever
-// goes back. SEEDS sets how many (the full tier runs 300); SEED repeats one that failed.
+// Seeded simulation of one config server and 20 agents under faults. All agents must end on the
+// last version, and none may go back to an older one. SEEDS sets the number of runs (300 in the
+// full tier), and SEED repeats a failed one.
 import { expect, test } from "bun:test";
 import { POISON, SimulatedMesh } from "./simulated-mesh.ts";
 
@@ -36,7 +37,7 @@ const route = (name: string, timeoutMs: number, label = "") => ({
   },
 });
 
-/** One thing that happens, by chance. */
+/** Triggers one random event. */
 async function happen(world: SimulatedMesh, step: number): Promise<void> {
   const pick = (n: number): number => Math.floor(world.random.unit() * n);
   const agent = world.agents[pick(AGENTS)];
@@ -76,7 +77,10 @@ async function happen(world: SimulatedMesh, step: number): Promise<void> {
 
 const isFirst = <T>(value: T, at: number, all: readonly T[]): boolean => all.indexOf(value) === at;
 
-/** An agent that later versions do not concern keeps its own number, so the units decide. */
+/**
+ * The agents that are not current. Compares units, because an agent keeps its version number if
+ * later versions do not affect it.
+ */
 const laggards = (world: SimulatedMesh, version: number): string[] =>
   world.agents
     .filter(({ host, plane }) => {
@@ -119,7 +123,7 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
   });
 }
 
-test("an agent whose compiler refuses a version keeps the last good one until the next, and says why", async () => {
+test("an agent whose compiler rejects a version keeps the last good one until the next, and reports why", async () => {
   const world = await SimulatedMesh.start(7, 3);
   world.network.injectsFaults = false;
   await world.apply([workload("app-0", ["vm-0"])]);
@@ -137,7 +141,7 @@ test("an agent whose compiler refuses a version keeps the last good one until th
   await world.close();
 });
 
-test("a change reaches every agent within the link's delay, and a dead server is noticed within 3 s", async () => {
+test("a change reaches every agent within the link's delay, and a dead connection is detected within about 3 s", async () => {
   const world = await SimulatedMesh.start(11, 5);
   world.network.injectsFaults = false;
   await world.pass(1_000);

@@ -1,5 +1,6 @@
-// Seeded pools of gossiping members on virtual time. SEED, GOSSIP_SEEDS, GOSSIP_MEMBERS and GOSSIP_LARGE_SEEDS choose others; all 100
-// large ones take an hour of one core (docs/development/test-status.md says when they were last run).
+// Seeded simulation of gossip pools in virtual time. SEED, GOSSIP_SEEDS, GOSSIP_MEMBERS and
+// GOSSIP_LARGE_SEEDS select other runs. All 100 large runs take an hour on one core;
+// docs/development/test-status.md records when they last ran.
 import { expect, test } from "bun:test";
 import { encodePacket } from "../../agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
@@ -7,13 +8,13 @@ import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFull ? 100 : 0));
 const MEMBERS = Number(process.env["GOSSIP_MEMBERS"] ?? 200);
-/** Seeds that are run with LARGE members: about half a minute each. */
+/** The number of seeds that run with LARGE members. Each takes about half a minute. */
 const LARGE_SEEDS = Number(process.env["GOSSIP_LARGE_SEEDS"] ?? (isFull ? 3 : 0));
 const LARGE = 1_000;
 const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const CHURN_STEPS = 12;
 
-/** Crashes, returns and one-way cuts at once, while datagrams are lost. */
+/** Mixes crashes, restarts and one-way partitions, under datagram loss. */
 function churn(pool: SimulatedPool): void {
   for (let step = 0; step < CHURN_STEPS; step++) {
     for (let i = 0; i < pool.nodes.length / 100; i++) {
@@ -37,9 +38,12 @@ function agreeAfterChurn(members: number, seed: number): void {
   expect(pool.nodes.some(({ isUp }) => !isUp)).toBe(true);
 }
 
-/** They once did not agree: who came back learned nothing from its first exchange, and asked the next a minute later. */
+/**
+ * Regression seeds: a restarted member learned nothing from its first exchange, and started the
+ * next one only a minute later.
+ */
 for (const seed of isFull ? [31, 80] : [80]) {
-  test(`200 members agree after churn (seed ${seed}, which once did not)`, () => {
+  test(`200 members agree after churn (regression seed ${seed})`, () => {
     agreeAfterChurn(200, seed);
   }, 300_000);
 }
@@ -55,7 +59,7 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + LARGE_SEEDS; seed++) {
 }
 
 for (const restMs of [0, 30_000])
-  test(`a host that loses power gets no traffic from any of six after 1.5 s at most, 1.1 s in half of 40 runs (after a rest of ${restMs} ms)`, () => {
+  test(`in a pool of six, a power loss is detected within 1.5 s, with a median of 1.1 s (after ${restMs} ms idle)`, () => {
     const windows: number[] = [];
     for (let seed = 1; seed <= 40; seed++) {
       const pool = sixMembers(seed);
@@ -70,7 +74,7 @@ for (const restMs of [0, 30_000])
     expect(windows[39]).toBeLessThanOrEqual(1_500);
   });
 
-test("a host whose agent was started anew, and that loses power soon after, is found as soon", () => {
+test("a power loss soon after an agent restart is detected within 1.5 s", () => {
   const windows: number[] = [];
   for (let seed = 1; seed <= 20; seed++) {
     const pool = sixMembers(seed);
@@ -89,7 +93,7 @@ test("a host whose agent was started anew, and that loses power soon after, is f
   expect(windows[19]).toBeLessThanOrEqual(1_500);
 });
 
-test("where half of the members are of an earlier version, a host that loses power is found as soon", () => {
+test("a power loss is detected within 2 s when half of the members run an earlier version", () => {
   const windows: number[] = [];
   for (let seed = 1; seed <= 20; seed++) {
     const pool = sixMembers(seed, { oldVersionEvery: 2 });
@@ -104,7 +108,7 @@ test("where half of the members are of an earlier version, a host that loses pow
   expect(windows[19]).toBeLessThanOrEqual(2_000);
 });
 
-test("where everybody is away for up to 0.4 s again and again, the dead is found within 5 s, within 3 s in half of 30 runs", () => {
+test("when all members repeatedly stall for up to 0.4 s, a death is detected within 5 s, with a median of 3 s", () => {
   const windows: number[] = [];
   for (let seed = 1; seed <= 30; seed++) {
     const pool = sixMembers(seed);
@@ -120,7 +124,7 @@ test("where everybody is away for up to 0.4 s again and again, the dead is found
   expect(windows[29]).toBeLessThanOrEqual(5_000);
 });
 
-test("who comes back is found and refutes what was said of it, with all it knew forgotten", () => {
+test("a restarted member without its old state refutes its death within 3 s", () => {
   const pool = sixMembers(3);
   const victim = pool.nodes[2];
   victim?.crash();
@@ -131,7 +135,7 @@ test("who comes back is found and refutes what was said of it, with all it knew 
   expect(ms).toBeLessThan(3_000);
 });
 
-test("a member whose sending is cut is found as one that lost power is", () => {
+test("a member that cannot send is marked down within 1.5 s, and recovers when it can", () => {
   const pool = sixMembers(4);
   const [mute, ...others] = pool.nodes;
   for (const other of others) pool.cuts.add(`${mute?.name}>${other.name}`);
@@ -141,7 +145,7 @@ test("a member whose sending is cut is found as one that lost power is", () => {
   expect(pool.msUntil(() => pool.disagreement() === undefined, 10_000)).toBeLessThan(5_000);
 });
 
-test("where only two do not reach each other, they lower each other, and nobody else does or calls them dead", () => {
+test("two members that cannot reach each other mark only each other down, and neither is declared dead", () => {
   const pool = sixMembers(5);
   const [a, b, ...others] = pool.nodes;
   pool.cuts.add(`${a?.name}>${b?.name}`);
@@ -153,7 +157,7 @@ test("where only two do not reach each other, they lower each other, and nobody 
     for (const view of node.views) expect(view.status === "dead").toBe(false);
 });
 
-test("a hostile member with the keys lowers nobody by what it says, and adds nobody", () => {
+test("false claims by a hostile member with the keys neither mark members down nor add members", () => {
   const pool = sixMembers(6);
   const [hostile, subject, ...others] = pool.nodes;
   const keyring = pool.keyring();
@@ -174,7 +178,7 @@ test("a hostile member with the keys lowers nobody by what it says, and adds nob
   for (const node of pool.nodes) expect(node.views.some((v) => v.name === "vm-99")).toBe(false);
 });
 
-test("forged answers for a dead member do not keep it up: an answer needs the nonce of the question", () => {
+test("forged acks without the probe's nonce do not keep a dead member up", () => {
   const pool = sixMembers(7);
   const [hostile, victim, ...others] = pool.nodes;
   const keyring = pool.keyring();
@@ -197,7 +201,7 @@ test("forged answers for a dead member do not keep it up: an answer needs the no
   for (const other of others) expect(other.markedDown.has("vm-1")).toBe(true);
 });
 
-test("a member that was stopped, answered late and then lost power is found as soon as any other", () => {
+test("a power loss after a freeze and late acks is detected within 2 s", () => {
   const windows: number[] = [];
   for (let seed = 1; seed <= 20; seed++) {
     const pool = sixMembers(seed);
@@ -214,7 +218,7 @@ test("a member that was stopped, answered late and then lost power is found as s
   expect(windows.at(-1)).toBeLessThanOrEqual(2_000);
 });
 
-test("a member that was stopped for a while accuses nobody when it goes on, and one that leaves gets no more traffic", () => {
+test("a member accuses no others after a freeze, and a member that leaves is marked down", () => {
   const pool = sixMembers(8);
   const [sleeper, leaver, ...others] = pool.nodes;
   sleeper?.freeze();
@@ -228,7 +232,7 @@ test("a member that was stopped for a while accuses nobody when it goes on, and 
   for (const other of others) expect([...other.markedDown.keys()]).toEqual(["vm-1"]);
 });
 
-test("a host whose clock is ten minutes off gets no traffic within a second or two, and gets it again once its clock is set", () => {
+test("a host whose clock is ten minutes off is marked down within 2 s, and recovers once its clock is set", () => {
   for (const aheadMs of [-600_000, 600_000]) {
     for (let seed = 1; seed <= 10; seed++) {
       const pool = sixMembers(seed);
@@ -249,14 +253,14 @@ test("a host whose clock is ten minutes off gets no traffic within a second or t
   }
 });
 
-test("where half of the clocks are wrong, or all but one, nobody who is right is taken out by those who are not many", () => {
+test("no member is marked down when half of the clocks are wrong", () => {
   const pool = sixMembers(11);
   for (const node of pool.nodes.slice(0, 3)) node.clockAheadMs = 3_600_000;
   pool.clock.pass(10_000);
   for (const node of pool.nodes) expect(node.markedDown.size).toBe(0);
 });
 
-test("a large pool learns from one member's word that its clock is off, and that it is right again", () => {
+test("a large pool learns from a member's own report that its clock is off, and that it is right again", () => {
   const pool = new SimulatedPool({
     members: 200,
     seed: 3,
@@ -268,7 +272,7 @@ test("a large pool learns from one member's word that its clock is off, and that
   const [wrong, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
   wrong.clockAheadMs = -600_000;
   const isLowered = () => others.every(({ markedDown: lowered }) => lowered.has("vm-0"));
-  // Its readings are of the members it asked last: six seconds' worth.
+  // The member's clock readings come from the members that it probed in the last six seconds.
   expect(pool.msUntil(isLowered, 30_000)).toBeLessThan(10_000);
   wrong.clockAheadMs = 0;
   expect(
@@ -276,7 +280,7 @@ test("a large pool learns from one member's word that its clock is off, and that
   ).toBeLessThan(10_000);
 }, 60_000);
 
-test("60 members find a death within 1.8 s, and stay quiet when all of them are starved", () => {
+test("60 members detect a death within 1.8 s, and send little gossip when all of them are starved of CPU", () => {
   const config = { members: 60, loss: 0.01, delayMaxMs: 2, isUnsealed: true, seed: 2 };
   const pool = new SimulatedPool(config);
   pool.clock.pass(20_000);
@@ -288,7 +292,7 @@ test("60 members find a death within 1.8 s, and stay quiet when all of them are 
   pool.clock.pass(5_000);
   const before = pool.datagrams;
   pool.clock.pass(10_000);
-  // With a rumour for each suspicion a member sent 87 a second.
+  // With a rumour for each suspicion, a member sent 87 datagrams a second.
   expect((pool.datagrams - before) / 10 / others.length).toBeLessThan(30);
 });
 
@@ -335,7 +339,7 @@ test("a restarted member of 60 learns the incarnation of one that has refuted", 
   expect(seenBy(restarted)).toBe(seenBy(witness));
 });
 
-test("where a whole rack loses power, the others find all of it out within 3 s", () => {
+test("the power loss of a whole rack is detected within 3 s", () => {
   const config = { members: 50, loss: 0.001, delayMaxMs: 2, isUnsealed: true };
   for (let seed = 1; seed <= 5; seed++) {
     const pool = new SimulatedPool({ ...config, seed });
@@ -349,7 +353,7 @@ test("where a whole rack loses power, the others find all of it out within 3 s",
   }
 });
 
-test("a pool at rest sends a few heartbeats a member and second, and a datagram; strangers are not answered", () => {
+test("an idle member sends a few heartbeats and one datagram per second, and does not reply to non-members", () => {
   const pool = sixMembers(9, { loss: 0 });
   const perSecond = (count: number): number => count / 6 / 10;
   const young = pool.datagrams;

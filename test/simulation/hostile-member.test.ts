@@ -1,4 +1,5 @@
-// What a member of the gossip pool can do that lies: it has the keys, so it can write in anybody's name, and it reads what it is sent.
+// Tests gossip against a hostile member. It has the keys, so it can forge messages from any member
+// and read the messages sent to it.
 import { expect, test } from "bun:test";
 import type { Claim } from "../../agent/membership/claim.ts";
 import { decodePacket, encodePacket, type Message } from "../../agent/membership/codec.ts";
@@ -10,7 +11,7 @@ function forge(pool: SimulatedPool, to: SimulatedNode, message: Message, claims:
   to.swim?.receive(pool.keyring().seal(encodePacket({ message, claims })) ?? new Uint8Array());
 }
 
-test("a member that is asked to look for another cannot answer in its name", () => {
+test("a helper of an indirect probe cannot forge the target's ack", () => {
   const pool = new SimulatedPool({ members: 6, seed: 1, loss: 0, delayMaxMs: 2 });
   pool.clock.pass(5_000);
   const [prober, subject, hostile] = pool.nodes as Nodes;
@@ -28,7 +29,7 @@ test("a member that is asked to look for another cannot answer in its name", () 
     forged++;
   };
   for (let round = 0; round < 20; round++) {
-    // Some packets are lost: that is when others are asked.
+    // Drops direct probes for a while, which triggers indirect probes.
     pool.cuts.add(`${prober.name}>${subject.name}`);
     for (let step = 0; step < 20; step++) {
       pool.clock.pass(50);
@@ -41,7 +42,7 @@ test("a member that is asked to look for another cannot answer in its name", () 
   expect(forged).toBeGreaterThan(0);
 });
 
-test("a quarter of a pool that lies about the time takes nobody out, also where it has itself asked more often", () => {
+test("a quarter of the pool with false clocks cannot make a member doubt its own, even by attracting more probes", () => {
   const config = { members: 80, seed: 2, loss: 0, delayMaxMs: 2, isUnsealed: true };
   const pool = new SimulatedPool(config);
   const liars = pool.nodes.slice(0, 18);
@@ -58,7 +59,7 @@ test("a quarter of a pool that lies about the time takes nobody out, also where 
   }
 });
 
-test("a host behind a firewall is not taken out because one member calls it dead", () => {
+test("a firewalled host is not marked down because one member claims that it is dead", () => {
   const pool = new SimulatedPool({ members: 6, seed: 3, loss: 0, delayMaxMs: 2 });
   const [caller, firewalled, hostile] = pool.nodes as Nodes;
   pool.cuts.add(`${caller.name}>${firewalled.name}`);
@@ -75,7 +76,7 @@ test("a host behind a firewall is not taken out because one member calls it dead
   }
 });
 
-test("a dead host stays out of every balancer while all other agents are restarted", () => {
+test("a dead host stays marked down while all other agents are restarted", () => {
   for (const members of [3, 6]) {
     const pool = new SimulatedPool({ members, seed: 4, loss: 0, delayMaxMs: 2 });
     pool.clock.pass(10_000);

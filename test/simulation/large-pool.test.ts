@@ -1,5 +1,6 @@
-// Pools of more than DENSE_POOL_MAX members, up to 10,000, on virtual time. Every member runs the code that agents run; only sealing is
-// left out, and its bytes are counted.
+// Tests gossip pools of more than DENSE_POOL_MAX members, up to 10,000, in virtual time. Every
+// member runs the agents' real code. Only encryption is skipped, and its overhead is still counted
+// in bytes.
 import { expect, test } from "bun:test";
 import { encodePacket } from "../../agent/membership/codec.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
@@ -7,7 +8,7 @@ import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const SEED = Number(process.env["SEED"] ?? 1);
 
-/** After the greetings of the start have ended. */
+/** Returns a pool whose initial exchanges have ended. */
 function poolOf(members: number, more: Partial<PoolConfig> = {}): SimulatedPool {
   const config = { members, seed: SEED, loss: 0.02, delayMaxMs: 5, isUnsealed: true };
   const pool = new SimulatedPool({ ...config, ...more });
@@ -15,7 +16,7 @@ function poolOf(members: number, more: Partial<PoolConfig> = {}): SimulatedPool 
   return pool;
 }
 
-/** Per member and second. */
+/** Bytes and packets per member and second. */
 function costOf(pool: SimulatedPool, ms: number, everySecond = (): void => {}) {
   const [bytes, packets] = [pool.bytes, pool.datagrams + pool.heartbeats];
   for (let passed = 0; passed < ms; passed += 1_000) {
@@ -29,7 +30,10 @@ function costOf(pool: SimulatedPool, ms: number, everySecond = (): void => {}) {
   };
 }
 
-/** Milliseconds until all `observers` have taken all victims out of traffic. */
+/**
+ * Crashes the victims, and returns the milliseconds until all `observers` have marked them all
+ * down.
+ */
 function kill(
   pool: SimulatedPool,
   victims: readonly SimulatedNode[],
@@ -41,11 +45,14 @@ function kill(
   return pool.msUntil(() => observers.every(knows), 30_000);
 }
 
-/** Members that follow each other in the ring. */
+/** Members that are adjacent in the ring. */
 const inRing = (pool: SimulatedPool, from: number, count: number): SimulatedNode[] =>
   pool.roster.entries.slice(from, from + count).map((entry) => pool.nodeAt(entry));
 
-/** Kills one member, and another with both of its watchers. `bytes`: per member, beyond `usualBytes` a second. */
+/**
+ * Kills one member, and another together with both of its watchers. `bytes` is the traffic per
+ * member beyond `usualBytes` a second.
+ */
 function deathsIn(pool: SimulatedPool, observers: readonly SimulatedNode[], usualBytes: number) {
   const [lone, three] = [inRing(pool, 10, 1), inRing(pool, 100, 3)];
   const before = pool.bytes;
@@ -57,7 +64,7 @@ function deathsIn(pool: SimulatedPool, observers: readonly SimulatedNode[], usua
 }
 
 if (isFull)
-  test("of 10,000 members with 1 % starved and 2 % loss, all know a death within 8 s, none accuses a healthy one, and bytes do not grow", () => {
+  test("10,000 members with 1 % starved and 2 % loss detect a death within 8 s, without false accusations or more bytes per member", () => {
     const six = poolOf(6);
     six.clock.pass(10_000);
     const ofSix = costOf(six, 300_000);
@@ -89,7 +96,7 @@ if (isFull)
     expect(records).toBeLessThan(256);
   }, 1_800_000);
 
-test("in a large pool only callers check a death, a later caller checks it then, and all see the return", () => {
+test("in a large pool only a dead host's clients verify its death, including a later client, and all see its return", () => {
   const callers = new Set(["vm-1", "vm-2"]);
   let lookups = 0;
   const calls = ({ name }: { name: string }): boolean => {
@@ -104,7 +111,8 @@ test("in a large pool only callers check a death, a later caller checks it then,
   ) as SimulatedNode;
   expect(late.views.find(({ name }) => name === victim.name)?.status).toBe("dead");
   expect(pool.nodes.filter(({ markedDown: lowered }) => lowered.size > 0).length).toBeLessThan(80);
-  // Each version says so, also one that adds no call. That once made the agent loop until its memory ran out.
+  // Every config version triggers this, even one that adds no destination. That once made the agent
+  // loop until it ran out of memory.
   for (const node of pool.nodes) node.swim?.callsChanged();
   expect(late.markedDown.size).toBe(0);
   callers.add(late.name);
@@ -128,7 +136,7 @@ test("a host that takes over a dead host's name starts clean", () => {
 });
 
 if (isFull) {
-  test("a join and a removal each second do not speed up a large pool", () => {
+  test("a join and a removal each second hardly raise a large pool's packet rate", () => {
     const pool = poolOf(600);
     const rest = costOf(pool, 5_000);
     let round = 0;
@@ -145,7 +153,7 @@ if (isFull) {
     expect(pool.nodes.flatMap(({ markedDown: lowered }) => [...lowered.keys()])).toEqual([]);
   }, 300_000);
 
-  test("after a fifth of a large pool dies at once, callers know their dead within 8 s", () => {
+  test("after a fifth of a large pool dies at once, clients detect their dead destinations within 8 s", () => {
     const numberOf = (name: string): number => Number(name.slice(3));
     const calls = (from: SimulatedNode, to: string) =>
       numberOf(from.name) % 25 === numberOf(to) % 25;
@@ -160,7 +168,7 @@ if (isFull) {
     expect(lowered.filter((name) => numberOf(name) >= 100)).toEqual([]);
   }, 300_000);
 
-  test("a hostile member that calls all others dead lowers none, also none behind a firewall", () => {
+  test("a hostile member that claims all others are dead gets none marked down, not even a firewalled one", () => {
     const pool = poolOf(260, { loss: 0, calls: ({ name }) => name === "vm-1" });
     const [hostile, caller, firewalled] = pool.nodes as [
       SimulatedNode,
@@ -183,7 +191,7 @@ if (isFull) {
     expect(pool.msUntil(() => pool.disagreement() === undefined, 30_000)).toBeLessThan(30_000);
   }, 300_000);
 
-  test("a member of a large pool that stalls for 4 s again and again is called dead once", () => {
+  test("a member of a large pool that repeatedly stalls for 4 s is declared dead only once", () => {
     const pool = poolOf(1_000, { calls: () => false });
     const [flapper, observer] = pool.nodes as [SimulatedNode, SimulatedNode];
     const deaths = new Set<number>();

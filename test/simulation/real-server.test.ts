@@ -1,4 +1,5 @@
-// The agent's control side against the real config server, both over real sockets on loopback: join, session, renewal.
+// Tests the agent's control side against the real config server, over real sockets on loopback:
+// joining, the session and certificates.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { request } from "node:https";
@@ -173,7 +174,7 @@ const reviews = spiffeIdOf({
   serviceAccount: "reviews",
 });
 
-test("a host joins with its token, and what it keeps is for its owner alone", async () => {
+test("a host joins with its token, and its state files have mode 0600", async () => {
   const stateDir = await joined("vm-a", ["default/reviews"]);
   for (const file of ["host.json", "trust.json", "identities/ironmesh-system@host.vm-a.json"]) {
     expect(modeOf(join(stateDir, file))).toBe(0o600);
@@ -181,7 +182,7 @@ test("a host joins with its token, and what it keeps is for its owner alone", as
   expect(await readHostState(stateDir)).toMatchObject({ host: "vm-a", trustDomain: TRUST_DOMAIN });
 });
 
-test("an agent follows an apply, gets its workload's certificate, and starts again from disk without the server", async () => {
+test("an agent applies a new config, gets its workload's certificate, and restarts from disk", async () => {
   const stateDir = await joined("vm-b", ["default/reviews"]);
   const agent = await TestAgent.start(stateDir);
   await agent.until(({ snapshots }) => snapshots.length > 0);
@@ -198,7 +199,7 @@ test("an agent follows an apply, gets its workload's certificate, and starts aga
   await again.control.stop();
 });
 
-test("a host that joins again keeps its name and gives up the workload keys it held", async () => {
+test("a host that rejoins keeps its name and discards its old workload keys", async () => {
   const stateDir = await joined("vm-j", ["default/reviews"]);
   const file = join(stateDir, "identities/ironmesh-system@host.vm-j.json");
   const held = JSON.parse(readFileSync(file, "utf8"));
@@ -209,7 +210,7 @@ test("a host that joins again keeps its name and gives up the workload keys it h
   expect(JSON.parse(readFileSync(file, "utf8")).keyPem).not.toBe(held.keyPem);
 });
 
-test("a token used twice is refused by name, and says what to do", async () => {
+test("a reused join token is rejected with token_used and a hint", async () => {
   const token = writeJoinToken(await tokenFor("vm-c", []));
   expect((await joinHost(token, stateOf("vm-c"), deps)).ok).toBe(true);
   const twice = await joinHost(token, stateOf("vm-c"), deps);
@@ -219,16 +220,16 @@ test("a token used twice is refused by name, and says what to do", async () => {
   expect(twice.error.next).toContain("meshctl token create");
 });
 
-test("a token with another CA's hash is refused before anything is sent", async () => {
+test("a join token with another CA's hash is rejected before anything is sent", async () => {
   const token = { ...(await tokenFor("vm-d", [])), caSha256: "0".repeat(64) };
   const refused = await joinHost(writeJoinToken(token), stateOf("vm-d"), deps);
   expect(refused).toMatchObject({ ok: false, error: { code: "wrong_ca" } });
-  // So it is still good for who has the right hash.
+  // The token is unused, so it still works with the right hash.
   const good = writeJoinToken({ ...token, caSha256: registry.caSha256 });
   expect((await joinHost(good, stateOf("vm-d"), deps)).ok).toBe(true);
 });
 
-test("an expired token, a damaged token and a token of another host are refused without a connection", async () => {
+test("an expired token, a damaged token and another host's token are rejected without a connection", async () => {
   const token = await tokenFor("vm-e", []);
   const nowhere = { ...token, servers: ["https://127.0.0.1:1"] };
   const expired = writeJoinToken({ ...nowhere, expiresAtMs: clock.wallMs() - 1 });
@@ -243,7 +244,7 @@ test("an expired token, a damaged token and a token of another host are refused 
   expect(other).toMatchObject({ error: { code: "joined_as_another" } });
 });
 
-test("a server that is away, or speaks no TLS, is named with the reason", async () => {
+test("the join error names each server that is down or does not speak TLS", async () => {
   const server: Server = createServer((socket) => socket.end("220 mail\r\n"));
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   const { port } = server.address() as AddressInfo;
@@ -256,7 +257,7 @@ test("a server that is away, or speaks no TLS, is named with the reason", async 
   for (const url of servers) expect(refused.error.message).toContain(url);
 });
 
-/** Shows certificates of its own and counts what it is told. */
+/** A TLS server that presents the given certificates and counts the bytes that it receives. */
 async function impostor(chain: readonly string[], keyPem: string) {
   let bytes = 0;
   const server = createTlsServer(
@@ -293,7 +294,7 @@ async function leafOf(identity: string) {
   return { chain: [leaf, intermediate.certificatePem, ca.certificatePem], keyPem, ca };
 }
 
-test("who shows the pinned root without having been signed by it never sees the secret", async () => {
+test("a server that presents the pinned root without being signed by it never receives the secret", async () => {
   const theirs = await leafOf(serverIdentity(TRUST_DOMAIN));
   const [leaf = "", intermediate = ""] = theirs.chain;
   const server = await impostor([leaf, intermediate, ...registry.trustBundle], theirs.keyPem);
@@ -304,7 +305,7 @@ test("who shows the pinned root without having been signed by it never sees the 
   server.close();
 });
 
-test("a workload of the mesh cannot pose as its config server: neither join nor session sends it a byte", async () => {
+test("a workload cannot pose as the config server: neither the join nor the session sends it a byte", async () => {
   const { sha256OfCertificate } = await import("../../agent/pki/pem.ts");
   const theirs = await leafOf(reviews);
   const server = await impostor(theirs.chain, theirs.keyPem);

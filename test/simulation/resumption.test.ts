@@ -1,5 +1,6 @@
-// Seeded runs in which both agents are upgraded, restarted and killed at random moments, while programs send, stall and end at random. The
-// network cuts writes and reads at random bytes. `IRONMESH_SEEDS=5000` runs more, from `IRONMESH_FIRST_SEED` on.
+// Seeded simulation of stream resumption. Both agents are upgraded, restarted and killed at random
+// moments, while programs send, stall and close at random. The network splits writes and reads at
+// random offsets. `IRONMESH_SEEDS=5000` runs more seeds, starting at `IRONMESH_FIRST_SEED`.
 import { expect, test } from "bun:test";
 import type { Random } from "../../agent/base/clock.ts";
 import type { TextEnd } from "../support/base/text-stream.ts";
@@ -14,7 +15,10 @@ const below = (random: Random, limit: number): number => Math.floor(random.unit(
 const byteAt = (salt: number, offset: number): number =>
   Math.imul(offset + salt, 0x9e37_79b1) >>> 24;
 
-/** One direction of a connection. Each byte depends on its offset, so a byte that is lost, doubled or moved shows at once. */
+/**
+ * One direction of a connection. Each byte depends on its offset, so a lost, duplicated or
+ * reordered byte is detected at once.
+ */
 class Direction {
   readonly from: TextEnd;
   readonly to: TextEnd;
@@ -119,7 +123,7 @@ test("upgrades and restarts of either or both agents lose no byte and no connect
   expect(resumed).toBeGreaterThan(10 * SEEDS);
 });
 
-test("after kills each direction is whole or reset, never wrong and never left hanging", () => {
+test("after kills each direction is complete or reset, never corrupt and never left hanging", () => {
   const seen = new Set<string>();
   for (let seed = FIRST; seed < FIRST + 2 * SEEDS; seed++) {
     const { outcomes, mesh } = run(seed, true);
@@ -130,6 +134,6 @@ test("after kills each direction is whole or reset, never wrong and never left h
   expect([...seen].sort()).toEqual(["reset", "whole"]);
 });
 
-test("a stalled tunnel whose carrier was killed neither spins its thread nor hangs", () => {
+test("a stalled tunnel whose mux session was killed neither spins its thread nor hangs", () => {
   for (const seed of [87, 93]) expect(run(seed, true).outcomes).not.toContain("hangs");
 });

@@ -1,4 +1,5 @@
-// Members that are listed but do not answer: their cost to the others, and how soon their return is seen.
+// Tests members that are listed but do not respond: their cost to the other members, and how soon
+// their return is detected.
 import { expect, spyOn, test } from "bun:test";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { FollowUps } from "../../agent/membership/follow-ups.ts";
@@ -30,7 +31,7 @@ test.each([
   expect(pool.msUntil(isSeen, 30_000)).toBeLessThan(3_000);
 });
 
-test("a server dials few of 300 members that never answer, and finds one that starts later", () => {
+test("a server dials few of 300 unresponsive members, and finds one that starts later", () => {
   const config = { members: 301, seed: 1, loss: 0, delayMaxMs: 2, isUnsealed: true };
   const pool = new SimulatedPool({ ...config, server: "vm-0" });
   const [server, sleeper] = [pool.nodes[0], pool.nodes[3]] as [SimulatedNode, SimulatedNode];
@@ -45,7 +46,7 @@ test("a server dials few of 300 members that never answer, and finds one that st
   expect(pool.msUntil(isSeen, 200_000)).toBeLessThan(150_000);
 });
 
-test("two halves that were cut apart for long find each other within seconds", () => {
+test("two halves of a long partition reconverge within 3 s", () => {
   const pool = poolOf(24);
   pool.clock.pass(3_000);
   for (const { name: a } of pool.nodes.slice(0, 12))
@@ -58,7 +59,7 @@ test("two halves that were cut apart for long find each other within seconds", (
   expect(pool.msUntil(() => pool.disagreement() === undefined, 30_000)).toBeLessThan(3_000);
 });
 
-test("with 10,000 members, the death of a host that has just returned is held back for 5 s at most", () => {
+test("with 10,000 members, declaring a recently returned host dead is delayed by at most 5 s", () => {
   const clock = new VirtualClock();
   const table = new MemberTable({ name: "self" }, new SeededRandom(1));
   const names = Array.from({ length: 10_000 }, (_, i) => `vm-${i}`);

@@ -1,5 +1,6 @@
-// One config server and its agents as they are, but for sockets, disks, signatures and time. The server's store survives its
-// restarts, an agent's disk survives the agent's. Everything random comes from the seed.
+// Simulates one config server and its agents with their real code, but fake sockets, disks,
+// signatures and time. The server's store and each agent's disk survive restarts. All randomness
+// comes from the seed.
 import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
 import type { Manifest, SignedManifest } from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
@@ -23,7 +24,10 @@ import { VirtualClock } from "../support/base/virtual-clock.ts";
 import { SimulatedNetwork } from "./simulated-network.ts";
 
 const TRUST_DOMAIN = "mesh.test";
-/** A VirtualService with this in its route's name does not compile on the host that it names: a compiler older than the server's. */
+/**
+ * A route name with this prefix and a host's name fails to compile on that host. This simulates a
+ * compiler that is older than the server's.
+ */
 export const POISON = "poison-";
 
 export class SimulatedMesh {
@@ -90,14 +94,14 @@ export class SimulatedMesh {
     this.network.accept = (host, socket) => hub.connect({ host, remoteAddress: undefined }, socket);
   }
 
-  /** As kill -9 does: connections break, what the store acknowledged stays. */
+  /** Like kill -9: connections break, and committed writes persist. */
   stopServer(): void {
     this.network.accept = undefined;
     this.#server?.hub.close();
     this.#server = undefined;
   }
 
-  /** False: the server is down. Throws when it refuses. */
+  /** Returns false if the server is down. Throws if it rejects the documents. */
   async apply(documents: readonly unknown[]): Promise<boolean> {
     const applied = await this.#server?.mesh.apply({ documents, who: "test", isDryRun: false });
     if (applied === undefined) return false;
@@ -105,7 +109,7 @@ export class SimulatedMesh {
     return true;
   }
 
-  /** Lets time pass in small steps, with all promises settled between two. */
+  /** Advances time in small steps, and lets all promises settle between them. */
   async pass(ms: number): Promise<void> {
     for (let passed = 0; passed < ms; passed += STEP_MS) {
       this.clock.pass(STEP_MS);
@@ -123,7 +127,7 @@ export class SimulatedMesh {
 const STEP_MS = 10;
 const settled = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
-/** What one agent's disk holds. */
+/** One agent's disk, in memory. */
 class MemoryDisk implements SnapshotStore {
   #stored: { readonly sources: Sources; readonly compiled: CompiledSources } | undefined;
 
@@ -147,7 +151,7 @@ export class SimulatedAgent {
   readonly #disk = new MemoryDisk();
   #parts: { readonly plane: ConfigApplier; readonly session: ServerSession } | undefined;
   #ran: Position = { epoch: 0, version: 0 };
-  /** Broken invariants, in words. */
+  /** Descriptions of violated invariants. */
   readonly faults: string[] = [];
   nacks = 0;
 
@@ -194,7 +198,7 @@ export class SimulatedAgent {
           const manifest: Manifest | undefined = parseManifest(signed.payload);
           return manifest?.host === this.host ? ok(manifest) : err("not for this host");
         },
-        // Every other agent reads flat manifests only, as an older one does.
+        // Every second agent reads only flat manifests, like an older version.
         verifySigned: /[02468]$/.test(this.host) ? async ({ payload }) => ok(payload) : undefined,
         clock,
         timers: clock,

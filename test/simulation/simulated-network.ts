@@ -1,5 +1,6 @@
-// The link between agents and the config server in memory, on virtual time: ordered like TCP, but late, cut, dead on the wire,
-// and now and then saying a thing twice.
+// Simulates the connections between agents and the config server, in memory and in virtual time.
+// They are ordered like TCP, but can be delayed, cut or silently dead, and sometimes duplicate a
+// message.
 import type { Random } from "../../agent/base/clock.ts";
 import type {
   Connection,
@@ -11,16 +12,16 @@ import type { VirtualClock } from "../support/base/virtual-clock.ts";
 
 export interface LinkConfig {
   readonly delayMaxMs: number;
-  /** Chance that a message arrives twice. */
+  /** The probability that a message arrives twice. */
   readonly duplicates: number;
 }
 
-/** The server's side of the door; undefined while it is down. */
+/** The server's accept callback. Undefined while the server is down. */
 export type Accept = (host: string, socket: SessionSocket) => AgentSession | undefined;
 
 export class SimulatedNetwork {
   accept: Accept | undefined;
-  /** Switched off once a run has to come to rest. */
+  /** Enables duplicates. Switched off when a run must converge. */
   injectsFaults = true;
   readonly links = new Set<Link>();
   readonly #config: LinkConfig;
@@ -55,9 +56,11 @@ export class Link implements Connection {
   #isAgentOpen = true;
   #isServerOpen = true;
   #isDead = false;
-  /** Nothing overtakes on a connection. */
+  /**
+   * The arrival time of the last message to the server, so that later messages cannot overtake it.
+   */
   #upAtMs = 0;
-  /** When the server last heard the agent. */
+  /** When the server last received from the agent. */
   #receivedAtMs = 0;
   #downAtMs = 0;
 
@@ -78,7 +81,7 @@ export class Link implements Connection {
     this.#up(() => this.#down(() => this.#events.onPong()));
   }
 
-  /** By the agent. */
+  /** Closes from the agent's side. */
   close(): void {
     this.#isAgentOpen = false;
     this.#network.links.delete(this);
@@ -88,14 +91,14 @@ export class Link implements Connection {
     });
   }
 
-  /** Both ends are told, each in its own time. */
+  /** Breaks the connection. Each end is notified after its own delay. */
   cut(): void {
     this.#down(() => this.#lose("cut"));
     this.close();
     this.#isAgentOpen = true;
   }
 
-  /** Nobody is told: what is sent is lost. */
+  /** Silently drops all further messages, without notifying either end. */
   die(): void {
     this.#isDead = true;
   }

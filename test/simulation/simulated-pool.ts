@@ -1,5 +1,5 @@
-// A gossip pool on virtual time: every member runs the machine that agents run, sealed letters and all; the wire between them
-// loses, delays, and can be cut in one direction.
+// Simulates a gossip pool in virtual time. Every member runs the agents' real state machine,
+// including encryption. The network loses and delays packets, and can be cut in one direction.
 import { type Random, SeededRandom } from "../../agent/base/clock.ts";
 import type { GossipNet } from "../../agent/membership/gossip-net.ts";
 import { HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "../../agent/membership/heartbeats.ts";
@@ -10,23 +10,26 @@ import { type MemberAddress, Roster } from "../../agent/membership/roster.ts";
 import { Swim } from "../../agent/membership/swim.ts";
 import { VirtualClock } from "../support/base/virtual-clock.ts";
 
-/** How long agents wait for an answer by stream. */
+/** How long agents wait for a reply over a stream. */
 const STREAM_MS = 3_000;
 const HEARTBEAT_SOONER_MS = 30;
 
 export interface PoolConfig {
   readonly members: number;
   readonly seed: number;
-  /** Share of datagrams that are lost. */
+  /** The fraction of datagrams that are lost. */
   readonly loss: number;
   readonly delayMaxMs: number;
-  /** Letters travel as they are. Sealing is the same for everybody; without it a large pool runs several times faster. */
+  /**
+   * Skips encryption, which is the same for all members. A large pool then runs several times
+   * faster.
+   */
   readonly isUnsealed?: boolean;
-  /** Every so many members are of a version that knows no heartbeats; 1: all. */
+  /** Every nth member runs a version without heartbeats. 1 means all. */
   readonly oldVersionEvery?: number;
-  /** The name of a member that keeps a record of all others, as a config server does. */
+  /** The name of a member that tracks all others, as a config server does. */
   readonly server?: string;
-  /** Whether one member sends traffic to another. Default: all call all. */
+  /** Whether one member sends traffic to another. By default all do. */
   calls?(from: SimulatedNode, to: string): boolean;
 }
 
@@ -36,13 +39,13 @@ export class SimulatedPool {
   readonly nodes: readonly SimulatedNode[];
   readonly config: PoolConfig;
   readonly key: Uint8Array;
-  /** `FROM>TO`: nothing gets through in that direction. */
+  /** One-way partitions, as `FROM>TO`. */
   readonly cuts = new Set<string>();
-  /** The server's list. All members share it. */
+  /** The server's member list, which all members share. */
   roster: Roster;
   #wrongAt = 0;
   datagrams = 0;
-  /** Of datagrams, streams and heartbeats, as sealed and without headers. */
+  /** Bytes of datagrams, streams and heartbeats, with encryption overhead and without headers. */
   bytes = 0;
   heartbeats = 0;
 
@@ -85,7 +88,7 @@ export class SimulatedPool {
     });
   }
 
-  /** Whether a message from one to another arrives, the loss of the wire apart. */
+  /** Whether a message from one member can reach another, ignoring random loss. */
   passes(from: SimulatedNode, to: SimulatedNode): boolean {
     return (
       from.isUp && to.isUp && !(this.cuts.size > 0 && this.cuts.has(`${from.name}>${to.name}`))
@@ -100,10 +103,13 @@ export class SimulatedPool {
     return this.nodes[Math.floor(this.random.unit() * this.nodes.length)] as SimulatedNode;
   }
 
-  /** What a member that is up says wrongly: that another is not alive or should get no traffic though it is up, or not that it is dead. */
+  /**
+   * Describes one wrong view of a running member: a live member seen as not alive or down, or a
+   * dead one not seen as dead. Undefined if all agree.
+   */
   disagreement(): string | undefined {
     const dead = this.nodes.filter(({ isUp }) => !isUp);
-    // Who was wrong last is asked first.
+    // Starts with the member that was wrong last time.
     for (let i = 0; i < this.nodes.length; i++) {
       const at = (this.#wrongAt + i) % this.nodes.length;
       const node = this.nodes[at] as SimulatedNode;
@@ -147,14 +153,14 @@ export class SimulatedNode implements GossipNet {
   isUp = false;
   #frozen: (() => void)[] | undefined;
   #heartbeats: Heartbeats | undefined;
-  /** In its socket. */
+  /** The heartbeats in its socket buffer. */
   #waiting: Uint8Array[] = [];
   #clockReads = 0;
-  /** How wrong its wall clock is. */
+  /** The offset of its wall clock. */
   clockAheadMs = 0;
-  /** What it knows of that. */
+  /** The offset that it has detected itself. */
   knownAheadMs: number | undefined;
-  /** Member -> when this one last lowered it. */
+  /** Member name -> when this member last marked it down. */
   readonly markedDown = new Map<string, number>();
   /** Called with each view that changed. */
   onChange: ((view: MemberView) => void) | undefined;
@@ -173,7 +179,7 @@ export class SimulatedNode implements GossipNet {
     const { clock } = this.#pool;
     return {
       clock: {
-        // As a real one, it never says the same twice.
+        // Like a real clock, it never returns the same value twice.
         nowMs: () => clock.nowMs() + ++this.#clockReads * 1e-9,
         wallMs: () => clock.wallMs() + this.clockAheadMs,
       },
@@ -183,7 +189,7 @@ export class SimulatedNode implements GossipNet {
     };
   }
 
-  /** Undefined: an earlier version. */
+  /** Undefined for an earlier version without heartbeats. */
   #startHeartbeats(): HeartbeatEndpoint | undefined {
     const { oldVersionEvery } = this.#pool.config;
     if (oldVersionEvery !== undefined && this.address.port % oldVersionEvery === 0)
@@ -214,7 +220,8 @@ export class SimulatedNode implements GossipNet {
     const run = (): void => {
       if (this.#heartbeats !== heartbeats) return; // it crashed
       if (clock.nowMs() >= heartbeats.dueMs - HEARTBEAT_SOONER_MS) heartbeats.run();
-      // Up to so much sooner, as by a thread that serves requests (agent/os/loop/loop.ts), or a little later.
+      // Runs up to HEARTBEAT_SOONER_MS early, like a thread that serves requests
+      // (agent/os/loop/loop.ts), or slightly late.
       const variesMs = (this.#pool.random.unit() - 0.75) * HEARTBEAT_SOONER_MS;
       const dueMs = heartbeats.dueMs - clock.nowMs() + variesMs;
       timers.after(Math.max(1, Math.min(dueMs, HEARTBEAT_MS)), run);
@@ -237,7 +244,7 @@ export class SimulatedNode implements GossipNet {
     pool.clock.after(pool.delayMs(), () => node.#waiting.push(datagram));
   }
 
-  /** Boots with nothing but what the server tells it. */
+  /** Boots with no state except the server's member list. */
   start(): void {
     const { clock, random } = this.#pool;
     this.#waiting = [];
@@ -271,7 +278,7 @@ export class SimulatedNode implements GossipNet {
     });
   }
 
-  /** SIGSTOP: no timer runs, nothing is read; datagrams wait in the socket's buffer. */
+  /** Like SIGSTOP: no timer runs and nothing is read. Datagrams wait in the socket buffer. */
   freeze(): void {
     this.#frozen = [];
   }
@@ -282,7 +289,7 @@ export class SimulatedNode implements GossipNet {
     for (const task of waiting) task();
   }
 
-  /** Stalls for up to `stallMaxMs`, runs for up to `runMaxMs`, and so on for ever. */
+  /** Repeatedly stalls for up to `stallMaxMs` and then runs for up to `runMaxMs`. */
   starve(stallMaxMs: number, runMaxMs: number): void {
     const { clock, random } = this.#pool;
     clock.after(random.unit() * runMaxMs, () => {
@@ -299,7 +306,7 @@ export class SimulatedNode implements GossipNet {
     else this.#frozen.push(task);
   }
 
-  /** Power off. */
+  /** Simulates a power loss. */
   crash(): void {
     this.isUp = false;
     this.swim?.stop();

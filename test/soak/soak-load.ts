@@ -1,28 +1,32 @@
-// Moderate traffic of every kind for as long as it is told, through the mesh to the app of backend.ts, with what careless and hostile
-// clients do among it. Says in the end what came of each kind. Runs on host a under Node.
+// Generates moderate mixed traffic for a given time, through the mesh to the app of backend.ts. It
+// includes careless and hostile clients, and prints the outcome of each kind at the end. Runs on
+// host a under Node.
 import { Agent, request as ask } from "node:http";
 import { connect } from "node:net";
 
 export interface SoakJob {
   readonly host: string;
   readonly port: number;
-  /** Opaque TCP: an echo. */
+  /** An echo server, for opaque TCP. */
   readonly echoHost: string;
   readonly echoPort: number;
   readonly seconds: number;
-  /** Exchanges begun a second. */
+  /** Exchanges started per second. */
   readonly rate: number;
 }
 export interface SoakOutcome {
   readonly done: { readonly [kind: string]: number };
-  /** Ended otherwise than their kind should: the first few, and how many. */
+  /** The first few exchanges with an unexpected result. `wrongs` counts all of them. */
   readonly wrong: readonly string[];
   readonly wrongs: number;
 }
 
 type Kind = (job: SoakJob, agent: Agent) => Promise<string | undefined>;
 
-/** One request through node's client; undefined when it came back as it should. */
+/**
+ * One request through Node's HTTP client. Resolves to undefined on success, or to a description of
+ * the failure.
+ */
 const httpExchange =
   (method: string, path: string, status: number, body?: string, bytes?: number): Kind =>
   ({ host, port }, agent) =>
@@ -44,7 +48,10 @@ const httpExchange =
       sent.end(body);
     });
 
-/** Raw text on a connection of its own; what comes back must begin and end so. `cutAfter`: reset once so much has come. */
+/**
+ * Sends raw text on a new connection. The reply must start with `begins` and end with `ends`. With
+ * `cutAfter`, resets after that many bytes.
+ */
 const rawExchange =
   (text: string, begins: string, ends: string, cutAfter?: number): Kind =>
   ({ host, port, echoHost, echoPort }) =>
@@ -83,7 +90,7 @@ const last = (line: string, rest = ""): string =>
 const OK = "HTTP/1.1 200 ";
 const BAD = "HTTP/1.1 400 ";
 
-/** Share of the traffic in percent, name, what it does. */
+/** The traffic mix: percentage, name and behaviour. */
 const KINDS: readonly (readonly [share: number, name: string, kind: Kind])[] = [
   [50, "small", httpExchange("GET", "/size/1024", 200, undefined, 1_024)],
   [8, "large", httpExchange("GET", "/size/200000", 200, undefined, 200_000)],

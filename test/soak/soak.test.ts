@@ -1,6 +1,7 @@
-// Half an hour of moderate traffic of every kind through two real agents, careless and hostile clients among it: what the agents hold in
-// memory and in descriptors stays flat, nothing comes back wrong, and what is left at the end is what was there at the start. In the full
-// tier only; IRONMESH_SOAK_SECONDS sets how long, and asks for it anywhere.
+// Soak test: half an hour of moderate mixed traffic through two real agents, including careless and
+// hostile clients. The agents' memory and descriptors must stay flat, every response must be right,
+// and the descriptors must be released at the end. Runs in the full tier, or whenever
+// IRONMESH_SOAK_SECONDS sets a duration.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { type Member, Mesh } from "../e2e/support/mesh.ts";
 import { UID } from "../e2e/support/ports.ts";
@@ -10,12 +11,21 @@ import type { SoakOutcome } from "./soak-load.ts";
 const secondsFromEnv = process.env["IRONMESH_SOAK_SECONDS"];
 const SECONDS = Number(secondsFromEnv ?? 1_800);
 const RATE = Number(process.env["IRONMESH_SOAK_RATE"] ?? 150);
-/** What is loaded, compiled and pooled for the first time is no leak. */
+/**
+ * The share of the run that is ignored as warm-up, because first-time loading, compiling and
+ * pooling are not leaks.
+ */
 const WARM_SHARE = 0.2;
-/** Of the medians of the first and the last fifth behind that. In a run of a few minutes the heap has not yet come to its level. */
+/**
+ * The allowed ratio between the medians of the last fifth and the first fifth after warm-up. In a
+ * run of a few minutes the heap has not levelled off yet.
+ */
 const GROWTH_MAX = SECONDS >= 900 ? 1.1 : 1.5;
-/** Pooled requests' connections end after 3 s by this rule; the mesh connection that carried them, and a connection to an app, after a minute.
- *  What is left then besides what was there at the start: names, the server, a health check. */
+/**
+ * With this rule, pooled request connections close after 3 s. The mesh connection that carried
+ * them, and a connection to an app, close after a minute. The descriptors that may remain beyond
+ * the initial ones are for DNS, the server and a health check.
+ */
 const POOLS = `
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
@@ -34,7 +44,7 @@ interface Sample {
 const median = (values: readonly number[]): number =>
   values.toSorted((a, b) => a - b)[Math.floor(values.length / 2)] ?? Number.NaN;
 
-/** Medians of a share of the samples. */
+/** The medians of a fraction of the samples. */
 function window(samples: readonly Sample[], from: number, to: number): Sample {
   const part = samples.slice(Math.floor(samples.length * from), Math.ceil(samples.length * to));
   return { rss: median(part.map((one) => one.rss)), fds: median(part.map((one) => one.fds)) };
@@ -51,7 +61,7 @@ if (process.env["IRONMESH_TIER"] === "full" || secondsFromEnv !== undefined) {
   afterAll(() => mesh?.down());
 
   describe.skipIf(!can)(`${SECONDS} s of traffic`, () => {
-    test("leave memory and descriptors flat, and nothing comes back wrong", async () => {
+    test("leave memory and descriptors flat, with no wrong response", async () => {
       const job = {
         host: (await mesh.vipOf("web.default.mesh")).vip4,
         port: 80,
@@ -104,7 +114,7 @@ if (process.env["IRONMESH_TIER"] === "full" || secondsFromEnv !== undefined) {
       }
       expect(outcome.wrong).toEqual([]);
       expect(outcome.wrongs).toBe(0);
-      // Most of what was asked for was done: this machine kept up.
+      // Checks that the machine kept up with most of the requested load.
       const done = Object.values(outcome.done).reduce((sum, count) => sum + count, 0);
       expect(done).toBeGreaterThan((SECONDS * RATE) / 2);
     });

@@ -1,5 +1,6 @@
-// From bare machines with PostgreSQL and Apache to a graph with locks in four commands: join, adopt --observe, adopt --apply, edges. In between,
-// steps are sabotaged, and the dead-man's switch is tried with its systemd units and a real reboot.
+// Tests adoption on VMs with PostgreSQL and Apache. Four commands lead from bare machines to a
+// graph of mTLS edges: join, adopt --observe, adopt --apply, edges. In between, steps are
+// sabotaged, and the dead-man's switch is tested with its systemd units and a real reboot.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { GraphView } from "../../agent/api/session/edges.ts";
 import { ADDRESS, eventually } from "../support/hosts/hosts.ts";
@@ -9,7 +10,7 @@ import { programs } from "./probes/programs.ts";
 import { canBoot, type Machine } from "./support/machine.ts";
 import { installServer } from "./support/mesh.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the image
+setDefaultTimeout(900_000); // the first hook may build the image
 const isHere = canBoot("adopt");
 const PROFILE = {
   name: "adopt",
@@ -55,7 +56,7 @@ async function adoptUntilPostgres() {
   return { adopting };
 }
 
-/** The bound is the promise itself, so no patience applies. */
+/** One minute is the documented limit, so IRONMESH_PATIENCE does not extend it. */
 async function expectUndoneWithinAMinute(): Promise<void> {
   const untilMs = performance.now() + 60_000;
   const isUndone = async () =>
@@ -65,7 +66,7 @@ async function expectUndoneWithinAMinute(): Promise<void> {
   expect(await c.sh("meshctl get workloads")).not.toContain("postgres");
 }
 
-test.skipIf(!isHere)("a step is undone when PostgreSQL refuses its callers", async () => {
+test.skipIf(!isHere)("a step is undone when PostgreSQL rejects its clients", async () => {
   const { adopting } = await adoptUntilPostgres();
   await b.sh(`sed -i '1i host all all ${ADDRESS.a}/32 reject' ${HBA}; systemctl reload postgresql`);
   await expectUndoneWithinAMinute();
@@ -92,7 +93,7 @@ test.skipIf(!isHere)("a step is undone with the route removed and the agent kill
 });
 
 test.skipIf(!isHere)(
-  "a second run resumes; all answer as before, and edges have locks",
+  "a second run resumes, all programs respond as before, and edges use mTLS",
   async () => {
     expect(await company.adopt("--watch 1s")).toMatchObject({ code: 0 });
     expect(await company.runProbes()).toEqual(new Map(before));
@@ -113,7 +114,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "a caller that was never observed is refused, and explain names the policy",
+  "a client that was never observed is denied, and explain names the policy",
   async () => {
     const call = `curl -s -m 5 -o /dev/null -w '%{http_code} %header{x-ironmesh-decision}' http://${ADDRESS.b}/`;
     const [code, decision] = (await a.sh(`setpriv --reuid=games --clear-groups ${call}`)).split(

@@ -1,5 +1,6 @@
-// Canary upgrades on Debians that boot: c runs the config server, a an app, b its caller. The Ansible role installs a from a package.
-// All versions have the same executable. The "bad" build is made by an app that fails while its host's agent is that build.
+// Tests canary upgrades on booted Debian machines: c runs the config server, a an app, and b its
+// client. The Ansible role installs a from a package. All versions have the same executable. The
+// "bad" build is simulated by an app that fails while its host runs the canary.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -15,7 +16,7 @@ import { testPackages } from "./support/test-packages.ts";
 setDefaultTimeout(900_000);
 const isHere = canBoot("canary upgrades", ["dpkg-deb", "rpmbuild", "ansible-playbook"]);
 
-/** Fails every fourth request while /srv/fails exists and a build is on trial. */
+/** Fails every fourth request while /srv/fails exists and a canary build is running. */
 const APP = `const fs = require("node:fs"); let n = 0;
 const fails = () => fs.existsSync("/srv/fails") && fs.readdirSync("/var/lib/ironmesh/agent").includes("build-trial");
 Bun.serve({ port: 9080, fetch: () => new Response("", { status: n++ % 4 === 0 && fails() ? 500 : 200 }) });\n`;
@@ -53,7 +54,7 @@ const isCalled = (): Promise<unknown> =>
   );
 const canary = (more: string) => c.exec("sh", "-c", `${CANARY} ${more}`);
 
-/** Server on c, agents on a and b. Returns the number of changed tasks. */
+/** Runs the playbook: the server on c and the agent on a. Returns the number of changed tasks. */
 async function play(version: string): Promise<number> {
   const vars = {
     ...sshVariables(join(directory, "key")),
@@ -110,7 +111,7 @@ test.skipIf(!isHere)("the Ansible roles install server and agent from a package"
 });
 
 test.skipIf(!isHere)(
-  "a held host keeps its build through an installation and a restart",
+  "a host with upgrades on hold keeps its build through an installation and a restart",
   async () => {
     expect(await play("2.0")).toBe(2); // the package on a and on c
     expect(await install(b, "2.0")).toContain("the agent keeps its build");
@@ -138,7 +139,7 @@ test.skipIf(!isHere)(
       expect(code).toBe(1);
     });
     await a.sh("rm /srv/fails");
-    expect(new Set(statuses)).toEqual(new Set(["200", "500"])); // neither handover lost a call
+    expect(new Set(statuses)).toEqual(new Set(["200", "500"])); // neither handover lost a request
     expect(await running(a)).toBe("1.0");
     expect(await b.sh("systemctl show -P MainPID ironmesh-agent")).toBe(pid);
     expect(await c.sh("meshctl audit")).toMatch(/upgrade: try on a \(2\.0-/);
@@ -155,7 +156,7 @@ test.skipIf(!isHere)("a canary that crashes is replaced by the previous build", 
 });
 
 test.skipIf(!isHere)(
-  "healthy canaries are kept, the other hosts follow, and no call is lost",
+  "healthy canaries are kept, the other hosts follow, and no request is lost",
   async () => {
     const { statuses } = await callsOf(b, REVIEWS, async () => {
       const { code, stdout, stderr } = await canary("--hosts a");

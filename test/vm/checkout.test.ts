@@ -1,5 +1,6 @@
-// A checkout on a bare Debian 12 with only its own `npm` (Node 18.20) and `git`. The build there also proves that it is reproducible:
-// path, user, umask, time zone and locale all differ from a build on this host, and the bytes do not.
+// Tests building a checkout on a bare Debian 12 with only its own `npm` (Node 18.20) and `git`.
+// This also proves that the build is reproducible. Path, user, umask, time zone and locale differ
+// from a build on this host, but the bytes are the same.
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -18,7 +19,10 @@ afterAll(() => rmSync(directory, { recursive: true, force: true }));
 const INSIDE = `umask 077; cd /home/user/some/where; node --version
   npm ci --loglevel=error; npm run --silent build; dist/meshctl version`;
 
-/** Mounts live in a namespace that ends with the script. The machine gets this host's way to the registry, and its uncommitted files. */
+/**
+ * The mounts live in a namespace that ends with the script. The chroot gets this host's npm
+ * registry settings and its uncommitted files.
+ */
 const outside = (base: string): string => `
   cd ${directory}; mkdir layers root; mount -t tmpfs layers layers; mkdir layers/upper layers/work
   mount -t overlay overlay -o lowerdir=${base},upperdir=layers/upper,workdir=layers/work root

@@ -1,12 +1,13 @@
-// Containers of Debian's own Docker and podman: Workloads that name them, whom they call, and who calls them. Machine b runs the containers and a service that
-// tells each caller who it is; c runs the config server and what they call on another host.
+// Tests containers of Debian's Docker and podman: Workloads that select them by name, and their
+// outbound and inbound traffic. Machine b runs the containers and a service that returns each
+// client's identity. Machine c runs the config server and the remote services.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import type { ImageRecipe } from "./support/base-image.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, RUNTIME, shareRuntime } from "./support/mesh.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the image
+setDefaultTimeout(900_000); // the first hook may build the image
 const isHere = canBoot("containers by name");
 const PORT = 9_080;
 const REMOTE_PORTS = { echo: 9_090, closed: 9_091, datagrams: 9_092 } as const;
@@ -61,12 +62,12 @@ const APP = `Bun.serve({ port: ${PORT}, fetch: (request) => new Response(request
 const REMOTE_APP = `
 Bun.listen({ hostname: "0.0.0.0", port: ${REMOTE_PORTS.echo}, socket: { data: (socket, data) => void socket.write(data) } });
 await Bun.udpSocket({ port: ${REMOTE_PORTS.datagrams}, socket: { data: (socket, data, port, address) => void socket.send(data, port, address) } });`;
-/** Answers each datagram with its sender's address. */
+/** Replies to each datagram with its sender's address. */
 const ADDRESS_ECHO = `import socket
 s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.bind(("", 53))
 while True:
   _, sender = s.recvfrom(99); s.sendto((sender[0] + "\\n").encode(), sender)`;
-/** Nothing but the host's own programs. */
+/** An almost empty image. The containers mount the host's programs. */
 const LAYERS = "tar -C / -c --no-recursion bin sbin lib lib64 tmp";
 
 let hosts: Hosts;
@@ -86,7 +87,7 @@ beforeAll(async () => {
   await c.sh(`useradd -r far; systemd-run -q --uid=far ${RUNTIME} /srv/app.ts`);
   b.write("srv/app.ts", APP);
   await b.sh(`useradd -r mirror; systemd-run -q --uid=mirror ${RUNTIME} /srv/app.ts`);
-  // The machine's disk is an overlay, over which podman lays no other.
+  // The machine's disk is an overlay, and podman cannot stack another overlay on it.
   const storagePaths = 'runroot = "/run/containers/storage"\ngraphroot = "/var/podman"';
   b.write("etc/containers/storage.conf", `[storage]\ndriver = "vfs"\n${storagePaths}\n`);
   b.write("etc/containers/containers.conf", "[containers]\npids_limit = 0\n"); // the machine has no such cgroup
@@ -111,7 +112,7 @@ const apply = (resources: string): Promise<string> =>
   c.sh(`cat > /root/some.yaml <<'EOF'\n${resources}\nEOF\nmeshctl apply --wait -f /root/some.yaml`);
 
 const MOUNTS = "-v /usr:/usr:ro -v /etc:/etc:ro -v /srv:/srv:ro";
-/** What a script prints that bash runs in a container. */
+/** Runs a bash script in a container and returns its output. */
 async function inContainer(script: string): Promise<string> {
   b.write("srv/script", script);
   const { stdout, stderr } = await b.exec(
@@ -120,7 +121,9 @@ async function inContainer(script: string): Promise<string> {
   return `${stdout}${stderr}`.trim();
 }
 
-/** The service account as which a container calls, at once after its start. */
+/**
+ * Starts a container that sends a request at once. Returns the service account that the server saw.
+ */
 async function call(runtime: string, name: string): Promise<string> {
   const request = `curl -s -m 5 http://${ADDRESS.b}:${PORT}/`;
   const { stdout, stderr } = await b.exec(
@@ -130,7 +133,7 @@ async function call(runtime: string, name: string): Promise<string> {
 }
 
 test.skipIf(!isHere)(
-  "a container calls as the Workload that names it from its first call on, and the next one at its address does not",
+  "a container has its Workload's identity from its first request, and the next container at its address does not",
   async () => {
     for (let i = 0; i < 5; i++) {
       expect(await call("docker", "jobs")).toBe("jobs");
@@ -139,16 +142,19 @@ test.skipIf(!isHere)(
   },
 );
 
-test.skipIf(!isHere)("so it is after Docker, or what asks it, was started again", async () => {
-  await b.sh("systemctl stop docker");
-  await Bun.sleep(2_500); // its socket would start it again for whoever asks
-  expect((await b.exec("systemctl", "is-active", "docker")).stdout.trim()).toBe("inactive");
-  await b.sh("systemctl start docker");
-  expect(await call("docker", "jobs")).toBe("jobs");
-  await b.sh("systemctl kill -s KILL 'ironmesh-containers@*'");
-  expect(await call("docker", "jobs")).toBe("jobs");
-  expect(await call("docker", "other")).toBe("host.b");
-});
+test.skipIf(!isHere)(
+  "containers keep their identity after Docker or the containers helper restarts",
+  async () => {
+    await b.sh("systemctl stop docker");
+    await Bun.sleep(2_500); // any request to Docker's socket would start it again
+    expect((await b.exec("systemctl", "is-active", "docker")).stdout.trim()).toBe("inactive");
+    await b.sh("systemctl start docker");
+    expect(await call("docker", "jobs")).toBe("jobs");
+    await b.sh("systemctl kill -s KILL 'ironmesh-containers@*'");
+    expect(await call("docker", "jobs")).toBe("jobs");
+    expect(await call("docker", "other")).toBe("host.b");
+  },
+);
 
 test.skipIf(!isHere)("connect() fails in a container while no server listens", async () => {
   const remoteVip = "$(getent ahostsv4 far | head -n 1 | cut -d ' ' -f 1)";
@@ -158,7 +164,7 @@ test.skipIf(!isHere)("connect() fails in a container while no server listens", a
     );
 });
 
-test.skipIf(!isHere)("a container's connection outlives `conntrack -F`", async () => {
+test.skipIf(!isHere)("a container's connection survives `conntrack -F`", async () => {
   for (const host of ["far", ADDRESS.c]) {
     const exchange = (word: string): string => `echo ${word} >&3; timeout 4 head -n 1 <&3`;
     const script = `exec 3<>/dev/tcp/${host}/${REMOTE_PORTS.echo}; ${exchange("one")}; sleep 3; ${exchange("two")}`;
@@ -169,7 +175,7 @@ test.skipIf(!isHere)("a container's connection outlives `conntrack -F`", async (
   }
 });
 
-test.skipIf(!isHere)("a container's datagrams are answered, by name and by address", async () => {
+test.skipIf(!isHere)("a container's datagrams get replies, by name and by address", async () => {
   for (const host of ["far", ADDRESS.c])
     expect(
       await inContainer(
@@ -178,7 +184,7 @@ test.skipIf(!isHere)("a container's datagrams are answered, by name and by addre
     ).toBe("hello");
 });
 
-test.skipIf(!isHere)("a published UDP port answers as before once it is declared", async () => {
+test.skipIf(!isHere)("a published UDP port replies as before once it is declared", async () => {
   b.write("srv/names.py", ADDRESS_ECHO);
   await b.sh(
     `docker run -d --name names -p ${PUBLISHED}:53/udp ${MOUNTS} host python3 /srv/names.py`,
@@ -193,7 +199,7 @@ test.skipIf(!isHere)("a published UDP port answers as before once it is declared
   await b.sh("docker rm -f names");
 });
 
-test.skipIf(!isHere)("podman's containers have names, too", async () => {
+test.skipIf(!isHere)("podman containers are identified by name too", async () => {
   await b.sh(`${LAYERS} | podman import - host`);
   const isFound = async (): Promise<boolean> => (await call("podman", "first")) === "host.b";
   await eventually("podman's new bridge is found", isFound);
@@ -201,6 +207,6 @@ test.skipIf(!isHere)("podman's containers have names, too", async () => {
   expect(await call("podman", "other")).toBe("host.b");
 });
 
-test.skipIf(!isHere)("`check` says which container does not run", async () => {
+test.skipIf(!isHere)("`check` reports a Workload's container that is not running", async () => {
   expect((await b.exec("meshctl", "check")).stdout).toContain("this host has no container jobs");
 });

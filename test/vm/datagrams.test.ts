@@ -1,13 +1,14 @@
-// UDP between machines that boot, by their services: DNS asked by dig and syslog written by logger, sealed on the way and refused to whom
-// policy does not name; and an agent that its manager starts again, whose listeners of datagrams the manager keeps. Machine c runs the
-// config server and is the switch, b the called services, a the callers.
+// Tests UDP services between booted machines: DNS with dig and syslog with logger, encrypted in
+// transit and denied to clients that policy does not allow. Also tests agent restarts, during which
+// systemd keeps the UDP listeners. Machine c runs the config server and is the switch, b runs the
+// services, and a the clients.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, RUNTIME, shareRuntime } from "./support/mesh.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the base image
+setDefaultTimeout(900_000); // the first hook may build the base image
 const isHere = canBoot("UDP between machines", ["dig", "tcpdump"]);
 const SYSLOG_PORT = 5_140;
 const NAMES_PORT = 5_353;
@@ -43,7 +44,10 @@ spec:
     - from: [{ source: { principals: ["mesh.local/ns/default/sa/shop"] } }]
 `;
 
-/** A syslog server that writes down and says again what it hears, and a DNS server that knows one address (RFC 1035 4.1). */
+/**
+ * A syslog server that records and echoes each datagram, and a DNS server with one address (RFC
+ * 1035 4.1).
+ */
 const APP = `
 import { appendFileSync } from "node:fs";
 await Bun.udpSocket({ hostname: "0.0.0.0", port: ${SYSLOG_PORT}, socket: { error() {}, data(socket, data, port, address) {
@@ -57,7 +61,7 @@ await Bun.udpSocket({ hostname: "0.0.0.0", port: ${NAMES_PORT}, socket: { error(
   socket.send(Buffer.concat([head, data.subarray(12, end), record]), port, address);
 } } });
 `;
-/** From one socket, a number each 50 ms until told to stop; each that comes back is written down. */
+/** Sends a number every 50 ms from one socket until the stop file exists. Records each echo. */
 const CALLER = `
 import { appendFileSync, existsSync, writeFileSync } from "node:fs";
 const [address] = process.argv.slice(2);
@@ -110,7 +114,7 @@ afterAll(async () => {
   await hosts.down();
 });
 
-/** By the agent's own names. */
+/** Resolves the service through the agent. */
 const addressOf = (service: string): Promise<string> =>
   eventually(`the address of ${service}`, async () => {
     const { stdout } = await a.exec("getent", "ahostsv4", `${service}.default.mesh`);
@@ -125,7 +129,10 @@ const loggerCommand = (text: string, server = logs): string =>
 
 const wireLog = (): string => readFileSync(`${hosts.directory}/wire.log`, "utf8");
 
-/** This host's dig, in the machine's network, as one of the machine's users: machines are Debian without it. */
+/**
+ * Runs this host's dig in the machine's network, as one of the machine's users, because the
+ * machine's image has no dig.
+ */
 async function dig(user: string): Promise<string> {
   const uid = Number(await a.sh(`id -u ${user}`));
   const command = ["dig", `@${names}`, "+short", "+tries=1", "+time=2", "www.example.org"];
@@ -133,7 +140,7 @@ async function dig(user: string): Promise<string> {
 }
 
 test.skipIf(!isHere)(
-  "dig is answered and logger is heard, and nobody on the way reads either",
+  "dig and logger work, and their payloads are encrypted on the wire",
   async () => {
     const args = ["tcpdump", "-i", "any", "-n", "-A", "-U", "--immediate-mode", "udp"];
     const tap = hosts.spawn("c", args, { uid: 0, log: "wire" });
@@ -154,7 +161,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "whom policy does not name is not heard: another workload, and a host without an agent",
+  "datagrams from another workload and from a host without an agent are denied",
   async () => {
     expect(await dig("stranger")).not.toContain(RESOLVED_ADDRESS);
     await asUser("stranger", loggerCommand("a line of the stranger"));
@@ -174,7 +181,7 @@ for (const [how, command] of [
   ["kill -9", "systemctl kill -s KILL ironmesh-agent"],
 ] as const)
   test.skipIf(!isHere)(
-    `${how} of the caller's agent: a flow goes on, and all that its program sent is heard`,
+    `${how} of the client's agent loses no datagram of an active flow`,
     async () => {
       const { sent, numbers } = await flowDuring(() => startedAgain(a, command));
       const missing = Array.from({ length: sent }, (_, i) => i + 1).filter((n) => !numbers.has(n));
@@ -184,7 +191,7 @@ for (const [how, command] of [
   );
 
 test.skipIf(!isHere)(
-  "systemctl restart of the called machine's agent: the flow goes on from the same socket",
+  "a flow continues on the same socket after systemctl restart of the server's agent",
   async () => {
     const { sent, numbers } = await flowDuring(() =>
       startedAgain(b, "systemctl restart ironmesh-agent"),
@@ -194,7 +201,10 @@ test.skipIf(!isHere)(
   },
 );
 
-/** What one socket on a sent, and which of it b heard; answers came to the very end. */
+/**
+ * Runs a flow from a during `act`, and waits for replies to resume. Returns how many datagrams were
+ * sent and which of them b received.
+ */
 async function flowDuring(
   act: () => Promise<void>,
 ): Promise<{ readonly sent: number; readonly numbers: ReadonlySet<number> }> {
@@ -213,7 +223,7 @@ async function flowDuring(
   return { sent, numbers: new Set([...found].map(([, n]) => Number(n))) };
 }
 
-/** Another process, which serves. */
+/** Runs the command and waits until a new agent process is ready. */
 async function startedAgain(machine: Machine, command: string): Promise<void> {
   const pid = (): Promise<string> => machine.sh("systemctl show -P MainPID ironmesh-agent");
   const before = await pid();

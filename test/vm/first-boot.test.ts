@@ -1,5 +1,5 @@
-// Hosts of a scaling group on machines that boot. Machine a has the package, and runs Debian's cloud-init with the example of the
-// docs. Machine b has no package, and gets its token late.
+// Tests hosts of a scaling group on booted machines. Machine a has the package, and runs Debian's
+// cloud-init with the example from the docs. Machine b has no package, and gets its token late.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -12,7 +12,7 @@ import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, shareRuntime } from "./support/mesh.ts";
 import { testPackages } from "./support/test-packages.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the base images
+setDefaultTimeout(900_000); // the first hook may build the base images
 const isHere = canBoot("first boot", ["dpkg-deb", "rpmbuild"]);
 const CLOUD: ImageRecipe = {
   name: "cloud",
@@ -72,7 +72,9 @@ const untilJournalHas = (machine: Machine, text: string, withinMs = 30_000) =>
   ).catch(async (cause: unknown) => {
     throw new Error(`${String(cause)}\n${await journalOf(machine)}`);
   });
-/** Starts the unit instead of its timer until the mesh has these members. */
+/**
+ * Starts the join unit repeatedly, without waiting for its timer, until the member list matches.
+ */
 const untilJoinedAgain = (machine: Machine, wanted: RegExp) =>
   eventually(
     `${machine.name} joins again`,
@@ -93,7 +95,7 @@ const untilBCallsA = (url = "http://web.default.mesh/") =>
   );
 
 test.skipIf(!isHere)(
-  "cloud-init joins a new machine with the example, under a name made of its hostname",
+  "cloud-init joins a new machine with the example, under a name derived from its hostname",
   async () => {
     const example = readFileSync("docs/examples/first-boot.cloud-config", "utf8");
     await installPackage(a);
@@ -132,7 +134,7 @@ test.skipIf(!isHere)(
     await b.sh("nft delete table inet cut");
     await b.sh("meshctl host wait --timeout 90s");
     expect(await members()).toBe("web-b web-ip-10-79-1-1");
-    await untilBCallsA(); // The Workload selects b too, but the probe keeps calls away from it.
+    await untilBCallsA(); // The Workload selects b too, but its readiness probe keeps requests away.
   },
 );
 
@@ -149,7 +151,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "all hosts are removed after an orderly scale-in; one whose agent an admin stopped joins again only once that runs",
+  "hosts are removed after a scale-in, and a host with a stopped agent rejoins only once the agent runs",
   async () => {
     for (const name of ["web-b", "web-ip-10-79-1-1"])
       await server.sh(`meshctl host set ${name} --remove-after 10s`);
@@ -170,7 +172,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "a clone of a member, at the address of a dead host that is still listed, joins under a new name and gets calls",
+  "a clone at the address of a dead but still listed host joins under a new name and receives requests",
   async () => {
     await a.cutPower();
     const state = "/var/lib/ironmesh/agent";
@@ -191,7 +193,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "an expelled host stays out when the timer runs the unit, and leave removes unit and token",
+  "an expelled host does not rejoin when the timer fires, and leave removes the unit and token",
   async () => {
     await server.sh("meshctl expel web-b");
     await untilJournalHas(b, "an operator expelled web-b", 90_000);

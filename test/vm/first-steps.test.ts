@@ -1,5 +1,5 @@
-// The README's first steps on hosts of one's own, as a newcomer takes them: every line of its code, on machines that boot. Then what else may
-// happen to a server that is a service.
+// Runs every command of the README's section "On hosts of your own" on booted machines, as a
+// newcomer would. Then tests the config server as a systemd service.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -9,7 +9,7 @@ import { type HostName, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { slowNetwork } from "./support/mesh.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the base image
+setDefaultTimeout(900_000); // the first hook may build the base image
 const isHere = canBoot("first steps", ["dpkg-deb", "rpmbuild"]);
 const MACHINES: Readonly<Record<string, HostName>> = { "the server": "c", vm1: "a", vm2: "b" };
 const [, STEPS = ""] = readFileSync("README.md", "utf8").split("## On hosts of your own");
@@ -46,7 +46,7 @@ afterAll(async () => {
   await hosts.down();
 });
 
-/** What the reader fills in: the printed login, and each host's token. */
+/** The output so far. The reader copies the printed login command and each host's token from it. */
 const outputs: string[] = [];
 function filledIn(script: string, label: string): string {
   const login = outputs.flatMap((text) => /^ +(meshctl login .*)$/m.exec(text)?.[1] ?? [])[0] ?? "";
@@ -57,11 +57,11 @@ function filledIn(script: string, label: string): string {
     .replace("meshctl join -", `echo ${token} | meshctl join -`);
 }
 
-test.skipIf(!isHere)("every line of the README's first steps does what it says", async () => {
+test.skipIf(!isHere)("every command of the README's first steps works", async () => {
   const outcomes: string[] = [];
   for (const [label, script] of BLOCKS) {
     const machine = machines.get(MACHINES[label] as HostName) as Machine;
-    // A newcomer types one command after the other.
+    // Runs the commands one at a time, as a newcomer would.
     for (const command of script.split(/\n(?=\S)(?![\s\S]*^END$)/m)) {
       const ran = await machine.exec("bash", "-c", `cd /root; ${filledIn(command, label)}`);
       expect({ command, code: ran.code, stderr: ran.stderr }).toMatchObject({ code: 0 });
@@ -75,16 +75,19 @@ test.skipIf(!isHere)("every line of the README's first steps does what it says",
   expect(other).toContain("why: meshctl explain ");
 });
 
-test.skipIf(!isHere)("a server that root started once is still a service", async () => {
-  const state = "/var/lib/ironmesh/server";
-  await server().sh("systemctl stop ironmesh-server; timeout 3 meshctl server || true");
-  expect(await server().sh(`find ${state} -user root`)).not.toBe("");
-  await server().sh("systemctl start ironmesh-server; meshctl status");
-  expect(await server().sh(`find ${state} -user root`)).toBe("");
-});
+test.skipIf(!isHere)(
+  "the server's service still starts after root has run the server by hand",
+  async () => {
+    const state = "/var/lib/ironmesh/server";
+    await server().sh("systemctl stop ironmesh-server; timeout 3 meshctl server || true");
+    expect(await server().sh(`find ${state} -user root`)).not.toBe("");
+    await server().sh("systemctl start ironmesh-server; meshctl status");
+    expect(await server().sh(`find ${state} -user root`)).toBe("");
+  },
+);
 
 test.skipIf(!isHere)(
-  "installing again changes nothing, and no option is lost or ignored",
+  "a second server install changes nothing, and rejects options that it would ignore",
   async () => {
     const config = "cat /etc/ironmesh/server.conf";
     const before = await server().sh(config);

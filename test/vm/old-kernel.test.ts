@@ -1,5 +1,6 @@
-// Old hardware and an old kernel, emulated by qemu. Debian 11's Linux 5.10 is the oldest kernel that Debian still serves.
-// It runs with cgroup v1 and without nft_tproxy, as a stand-in for Linux 4.18.
+// Tests old hardware and an old kernel, emulated by qemu. Debian 11's Linux 5.10 is the oldest
+// kernel that Debian still serves. It runs with cgroup v1 and without nft_tproxy, as a stand-in for
+// Linux 4.18.
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -33,7 +34,8 @@ const RESOURCES = [
 async function boot(): Promise<Record<string, string>> {
   const how = { timeoutMs: TIMEOUT_MS };
   const root = await cached("kernel-bullseye", PACKAGES, async (draft) => {
-    // The kernel has the drivers for its disk built in, and an initramfs cannot be made in a chroot.
+    // The kernel has the drivers for its disk built in, and an initramfs cannot be built in a
+    // chroot.
     const divert =
       'chroot "$1" dpkg-divert --no-rename --add /etc/kernel/postinst.d/tiny-initramfs';
     const include = [
@@ -61,7 +63,7 @@ async function boot(): Promise<Record<string, string>> {
 }
 
 test.skipIf(!isHere)(
-  "an old kernel on a CPU without AVX serves, guards, and names its gaps",
+  "on an old kernel and a CPU without AVX, the agent serves, the guard holds, and check reports the gaps",
   async () => {
     const steps = await boot();
     expect(steps["before"]).toContain("hello\n200");
@@ -77,7 +79,8 @@ test.skipIf(!isHere)(
       expect(steps["check"]).toMatch(new RegExp(`warning +${gap}`, "i"));
     expect(steps["check"]).not.toMatch(/ERROR +Linux/);
     expect(steps["check"]).toContain("a redirect by iptables works on this kernel");
-    // With the agent killed and the NAT rules flushed, each form of the guard still refuses.
+    // With the agent killed and the NAT rules flushed, each form of the guard still rejects
+    // plaintext.
     expect(steps["guard"]).toContain("Connection refused");
     expect(steps["stock"]).toMatch(/table inet ironmesh_guard\n/);
     expect(steps["stock-guard"]).toContain("Connection refused");
@@ -85,7 +88,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "a CPU without SSE4.2 cannot run meshctl, and the package says so",
+  "a CPU without SSE4.2 cannot run meshctl, and the package reports it",
   async () => {
     const version = (cpu: string) =>
       run(["sh", "-c", `ulimit -c 0; qemu-x86_64 -cpu ${cpu} dist/meshctl version`], {

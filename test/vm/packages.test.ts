@@ -1,5 +1,6 @@
-// The packages, as hosts meet them, on Debians that boot: c runs the config server, a an app, b its caller. The .rpm is installed there too, since no
-// other system is to be had: by Debian's rpm, without its dependencies.
+// Tests the packages on booted Debian machines: c runs the config server, a an app, and b its
+// client. The .rpm is installed there too, with Debian's rpm and without its dependencies, because
+// no other distribution is available.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -42,14 +43,17 @@ const build = (to: string, setup = ""): Promise<string> =>
     { timeoutMs: 600_000 },
   );
 
-/** The same package in another version, quickly packed; `change`: a script in its unpacked tree. */
+/**
+ * Repacks the .deb quickly with another version. `change` is a script that runs in the unpacked
+ * tree.
+ */
 async function repack(version: string, change = "true"): Promise<string> {
   const script = `cd "$1"; dpkg-deb -R ${deb} tree; sed -i 's/^Version:.*/Version: ${version}/' tree/DEBIAN/control; cd tree; ${change}; cd ..; dpkg-deb --root-owner-group -Zgzip -z1 -b tree ${version}.deb; rm -r tree`;
   await runOrThrow(["sh", "-ec", script, "sh", directory], { timeoutMs: 120_000 });
   return `${version}.deb`;
 }
 
-/** Returns what it printed, errors included. */
+/** Installs the package and returns stdout and stderr. */
 async function install(machine: Machine, name: string, how = ""): Promise<string> {
   copyFileSync(join(directory, name), machine.path("root/ironmesh.deb"));
   return await machine.sh(
@@ -133,32 +137,29 @@ test.skipIf(!isHere)("server install and join use the package's files", async ()
   expect(await b.sh("meshctl check | tail -1")).toMatch(/ 0 errors$/);
 });
 
-test.skipIf(!isHere)(
-  "a package takes over what join installed without it, under load",
-  async () => {
-    shareRuntime(a, "/root/meshctl", "dist/meshctl");
-    await a.sh(
-      `echo ${await joinToken(c, "a", ["reviews"])} | /root/meshctl join -; rm /root/meshctl`,
-    );
-    await a.sh("echo drain-seconds 9 >> /etc/ironmesh/agent.conf");
-    expect(await fragmentOf(a, "ironmesh-agent")).toStartWith("/etc/");
-    await isCalled();
-    const pid = await pidOf(a);
-    await losesNothing(async () => void (await install(a, deb)));
-    expect(await pidOf(a)).not.toBe(pid);
-    expect(await a.sh("readlink /proc/$(systemctl show -P MainPID ironmesh-agent)/exe")).toBe(
-      "/usr/bin/meshctl",
-    );
-    expect(await a.sh(COPIES)).toBe("/etc/sysctl.d/ironmesh-agent.conf");
-    expect(await fragmentOf(a, "ironmesh-agent")).toStartWith("/usr/lib/");
-    expect(await a.sh("systemctl is-enabled ironmesh-agent ironmesh-redirect")).toBe(
-      "enabled\nenabled",
-    );
-    expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-seconds 9");
-  },
-);
+test.skipIf(!isHere)("a package takes over an installation made by join, under load", async () => {
+  shareRuntime(a, "/root/meshctl", "dist/meshctl");
+  await a.sh(
+    `echo ${await joinToken(c, "a", ["reviews"])} | /root/meshctl join -; rm /root/meshctl`,
+  );
+  await a.sh("echo drain-seconds 9 >> /etc/ironmesh/agent.conf");
+  expect(await fragmentOf(a, "ironmesh-agent")).toStartWith("/etc/");
+  await isCalled();
+  const pid = await pidOf(a);
+  await losesNothing(async () => void (await install(a, deb)));
+  expect(await pidOf(a)).not.toBe(pid);
+  expect(await a.sh("readlink /proc/$(systemctl show -P MainPID ironmesh-agent)/exe")).toBe(
+    "/usr/bin/meshctl",
+  );
+  expect(await a.sh(COPIES)).toBe("/etc/sysctl.d/ironmesh-agent.conf");
+  expect(await fragmentOf(a, "ironmesh-agent")).toStartWith("/usr/lib/");
+  expect(await a.sh("systemctl is-enabled ironmesh-agent ironmesh-redirect")).toBe(
+    "enabled\nenabled",
+  );
+  expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-seconds 9");
+});
 
-test.skipIf(!isHere)("newer and older packages lose no call, also two in a row", async () => {
+test.skipIf(!isHere)("package upgrades and downgrades in a row lose no request", async () => {
   const [second, third] = [await repack("9.0.2"), await repack("9.0.3")];
   for (const machine of [a, b]) {
     const pid = await pidOf(machine);
@@ -170,7 +171,7 @@ test.skipIf(!isHere)("newer and older packages lose no call, also two in a row",
   expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-seconds 9");
 });
 
-test.skipIf(!isHere)("if the new executable does not serve, the old agent goes on", async () => {
+test.skipIf(!isHere)("the old agent keeps serving if the new executable fails", async () => {
   const broken = await repack(
     "9.0.4",
     "printf '#!/bin/sh\\necho broken >&2; exit 1\\n' > usr/bin/meshctl",
@@ -206,7 +207,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "removal leaves no redirect behind, and the host is back with the package",
+  "removing the package leaves no redirect behind, and reinstalling it restores the host",
   async () => {
     const output = await a.sh("apt-get remove -y ironmesh 2>&1");
     expect(output).toContain("keys and options stay");
@@ -274,7 +275,7 @@ test.skipIf(!isHere)("purging keeps the CA of a config server", async () => {
   expect(await c.sh("ls /var/lib/ironmesh")).toBe("server");
 });
 
-test.skipIf(!isHere)("the .rpm holds the same files and does the same on a host", async () => {
+test.skipIf(!isHere)("the .rpm has the same files and scripts as the .deb", async () => {
   const inspect = (...args: readonly string[]): Promise<string> =>
     runOrThrow([...args, join(directory, args[0] === "rpm" ? rpm : deb)]);
   const inRpm = (await inspect("rpm", "-qlp")).trim().split("\n");
@@ -289,22 +290,25 @@ test.skipIf(!isHere)("the .rpm holds the same files and does the same on a host"
   expect(await inspect("rpm", "-qp", "--requires")).toContain("(nftables or (iptables and ipset))");
 });
 
-test.skipIf(!isHere)("the SBOM lists what is in the executable, and no tool", async () => {
-  const tree = join(directory, "unpacked");
-  await runOrThrow(["dpkg-deb", "-x", join(directory, deb), tree], { timeoutMs: 120_000 });
-  const { metadata, components } = await Bun.file(
-    join(tree, "usr/share/ironmesh/sbom.cdx.json"),
-  ).json();
-  expect(metadata.component.hashes[0].content).toBe(
-    digest("sha256", join(tree, "usr/bin/meshctl")),
-  );
-  const names = components.map(({ name }: { name: string }) => name);
-  // The runtime and its libraries, a direct and an indirect dependency, and the dashboard's.
-  for (const name of ["bun", "webkit", "boringssl", "sqlite", "zod", "asn1js", "@dagrejs/dagre"])
-    expect(names).toContain(name);
-  // The runtime replaces `ws` by its own module.
-  for (const name of ["typescript", "fast-check", "ws"]) expect(names).not.toContain(name);
-});
+test.skipIf(!isHere)(
+  "the SBOM lists the executable's components and no development tools",
+  async () => {
+    const tree = join(directory, "unpacked");
+    await runOrThrow(["dpkg-deb", "-x", join(directory, deb), tree], { timeoutMs: 120_000 });
+    const { metadata, components } = await Bun.file(
+      join(tree, "usr/share/ironmesh/sbom.cdx.json"),
+    ).json();
+    expect(metadata.component.hashes[0].content).toBe(
+      digest("sha256", join(tree, "usr/bin/meshctl")),
+    );
+    const names = components.map(({ name }: { name: string }) => name);
+    // The runtime and its libraries, a direct and an indirect dependency, and the dashboard's.
+    for (const name of ["bun", "webkit", "boringssl", "sqlite", "zod", "asn1js", "@dagrejs/dagre"])
+      expect(names).toContain(name);
+    // The runtime replaces `ws` by its own module.
+    for (const name of ["typescript", "fast-check", "ws"]) expect(names).not.toContain(name);
+  },
+);
 
 // checkout.test.ts builds the executable in another directory, as another user.
 test.skipIf(!isHere)("two builds of one commit give the same bytes", async () => {

@@ -1,5 +1,5 @@
-// `meshctl check` prints what to do. Here a machine gets each fault, somebody does what check prints and nothing else, and check then
-// finds the machine in order.
+// Tests the remedies that `meshctl check` prints. Each fault is injected on a machine, only the
+// printed commands are run, and check must then find no problem.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { Finding } from "../../cli/host/finding.ts";
 import { eventually, Hosts } from "../support/hosts/hosts.ts";
@@ -7,9 +7,9 @@ import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, shareRuntime } from "./support/mesh.ts";
 import { FAULTS, type Fault } from "./support/remedies.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the base image
+setDefaultTimeout(900_000); // the first hook may build the base image
 const isHere = canBoot("remedies of meshctl check");
-/** A remedy may leave others to do: the next finding names them. */
+/** A remedy may need follow-up steps, which the next finding names. */
 const STEPS_MAX = 5;
 
 let hosts: Hosts;
@@ -36,13 +36,17 @@ afterAll(async () => {
 async function problems(): Promise<readonly Finding[]> {
   const { stdout } = await a.exec("meshctl", "check", "-o", "json");
   const { findings } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
-  // Of the machine that runs the tests: its memory and open files, that it lets no machine set the clock, and that it has no resolver.
+  // Ignores findings that depend on the test machine: its memory, its open file limit, its
+  // read-only clock and its missing resolver.
   const isOurs = ({ group, check }: Finding): boolean =>
     group !== "host" && check !== "daemon" && check !== "outside";
   return findings.filter((one) => one.level !== "ok" && isOurs(one));
 }
 
-/** As a person does it: a token goes into join, and what is an operator's is done where he is logged in. */
+/**
+ * Runs a remedy as a user would: join gets a token, and operator commands run on the machine with
+ * the operator's login.
+ */
 async function carryOut({ found, next = "" }: Finding): Promise<void> {
   const command = next.split(" # ")[0] ?? "";
   console.log(`${found}\n  ${command}`);
@@ -75,6 +79,6 @@ async function expectRemedyWorks(check: string, fault: Fault): Promise<void> {
 
 for (const [check, faults] of Object.entries(FAULTS))
   for (const [i, fault] of faults.entries())
-    test.skipIf(!isHere)(`what check says of ${check} mends it (${i + 1})`, () =>
+    test.skipIf(!isHere)(`check's remedy fixes ${check} (${i + 1})`, () =>
       expectRemedyWorks(check, fault),
     );

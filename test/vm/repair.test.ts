@@ -1,11 +1,13 @@
-// Firewalls and network managers as Debian ships them, used as administrators do, on a booted machine with an agent. A program calls a service of the mesh by name
-// all the while, so every part is needed: names, routes, rules. test/e2e/hosts/repair.test.ts tries more kinds of changes, without the programs.
+// Tests rule repair with Debian's firewalls and network managers, used as administrators use them,
+// on a booted machine with an agent. Meanwhile a client requests a mesh service by name, which
+// needs DNS, routes and rules. test/e2e/hosts/repair.test.ts covers more kinds of changes, without
+// the real programs.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, operator, RUNTIME, shareRuntime } from "./support/mesh.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the image
+setDefaultTimeout(900_000); // the first hook may build the image
 const isHere = canBoot("repairs after other programs");
 
 const IMAGE = {
@@ -23,7 +25,10 @@ spec:
   services: [{ name: reviews, ports: [{ port: 9080, name: http }] }]
 `;
 const APP = `Bun.serve({ port: 9080, fetch: () => new Response("here") });\n`;
-/** Prints the longest time without an answer, in ms. One program a call: what a firewall drops while it reloads delays that call only. */
+/**
+ * Prints the longest time without a response, in ms. Uses one process per request, so a packet that
+ * a reloading firewall drops delays only that request.
+ */
 const CALLER = `
 const endMs = performance.now() + 5_000;
 let answeredMs = performance.now();
@@ -41,11 +46,14 @@ console.log(Math.round(Math.max(longestMs, performance.now() - answeredMs)));
 process.exit();
 `;
 
-/** Now and then networkd 252 fails to take over an address that is there ("Numerical result out of range"), and loses it when it reconfigures. */
+/**
+ * networkd 252 sometimes fails to take over an existing address ("Numerical result out of range"),
+ * and then loses it when it reconfigures.
+ */
 const UNTIL_CONFIGURED =
   "for i in 1 2 3; do sleep 1; networkctl list eth0 | grep -q failed && systemctl restart systemd-networkd; done; true";
 
-/** In this order: each begins where the last one ended. */
+/** The order matters, because each starts from the previous state. */
 const CHANGES = {
   "firewalld starts": "systemctl start firewalld",
   "firewalld reloads": "firewall-cmd --reload",
@@ -66,7 +74,7 @@ let c: Machine;
 beforeAll(async () => {
   if (!isHere) return;
   hosts = await Hosts.up();
-  // Without the agent's answers, names of the mesh are unknown at once.
+  // With this resolver, mesh names fail at once whenever the agent does not capture DNS.
   const resolver = await hosts.remote("c", 0);
   await resolver.run((kit, address) => kit.serveNames(address, "192.0.2.53"), ADDRESS.c);
   [a, c] = await Promise.all([
@@ -101,7 +109,7 @@ afterAll(async () => {
 });
 
 for (const [what, script] of Object.entries(CHANGES))
-  test.skipIf(!isHere)(`${what}: callers wait a second at most`, async () => {
+  test.skipIf(!isHere)(`${what}: clients wait at most a second`, async () => {
     const gap = a.sh(`${RUNTIME} /srv/caller.js`);
     await a.sh(script);
     expect(Number(await gap)).toBeLessThan(1_000);

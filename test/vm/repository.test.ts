@@ -1,5 +1,6 @@
-// The repository, as the real apt and the real dnf see it over HTTP on loopback. Each client has a root of its own.
-// The packages hold a stand-in for the executable, because compression is slow; packages.test.ts installs the real one.
+// Tests the package repository with the real apt and dnf, over HTTP on loopback. Each client has
+// its own root directory. The packages hold a stand-in for the executable, because compression is
+// slow; packages.test.ts installs the real one.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import {
   appendFileSync,
@@ -61,7 +62,7 @@ function tamper(path: string): void {
   writeFileSync(at(path), bytes);
 }
 
-/** With the source that docs/operations/installing.md shows. */
+/** Runs apt with the source that docs/operations/installing.md shows. */
 function apt(repository: string, then: string, architecture = "amd64"): Promise<Finished> {
   const root = mkdtempSync(at("apt-"));
   for (const part of [
@@ -142,7 +143,7 @@ test.skipIf(!isHere)("dnf installs the newest version, and an older one", async 
   expect((await dnf("good", "ironmesh-1.9")).stdout).toEndWith("\n1.9\n");
 });
 
-test.skipIf(!isHere)("apt and dnf refuse a tampered package", async () => {
+test.skipIf(!isHere)("apt and dnf reject a tampered package", async () => {
   const bad = copyOfGood("tampered");
   tamper(`${bad}/apt/pool/ironmesh_1.10_amd64.deb`);
   tamper(`${bad}/rpm/x86_64/ironmesh-1.10-1.x86_64.rpm`);
@@ -154,7 +155,7 @@ test.skipIf(!isHere)("apt and dnf refuse a tampered package", async () => {
   );
 });
 
-test.skipIf(!isHere)("apt and dnf refuse a tampered index", async () => {
+test.skipIf(!isHere)("apt and dnf reject a tampered index", async () => {
   const bad = copyOfGood("forged");
   await sh(`sed -i 's/^Label:.*/Label: Forged/' ${bad}/apt/dists/stable/InRelease`);
   appendFileSync(at(bad, "rpm/x86_64/repodata/repomd.xml"), "\n");
@@ -162,19 +163,22 @@ test.skipIf(!isHere)("apt and dnf refuse a tampered index", async () => {
   await expectRefused(dnf(bad), /repomd\.xml GPG signature verification error/);
 });
 
-test.skipIf(!isHere)("apt and dnf refuse another key, and dnf an unsigned package", async () => {
-  await publish("foreign", at("1.10"), "other@");
-  await expectRefused(apt("foreign", "true"), /NO_PUBKEY/);
-  await expectRefused(dnf("foreign"), /repomd\.xml GPG signature verification error/);
-  // Publishing again signs the index, and leaves packages that exist as they are.
-  const bad = copyOfGood("unsigned");
-  await sh(`cp 1.10/*x86_64.rpm ${bad}/rpm/x86_64/`);
-  await publish(bad, at("1.10"), "release@");
-  await expectRefused(dnf(bad), /is not signed/);
-});
+test.skipIf(!isHere)(
+  "apt and dnf reject another key, and dnf rejects an unsigned package",
+  async () => {
+    await publish("foreign", at("1.10"), "other@");
+    await expectRefused(apt("foreign", "true"), /NO_PUBKEY/);
+    await expectRefused(dnf("foreign"), /repomd\.xml GPG signature verification error/);
+    // Publishing again signs the index, and leaves packages that exist as they are.
+    const bad = copyOfGood("unsigned");
+    await sh(`cp 1.10/*x86_64.rpm ${bad}/rpm/x86_64/`);
+    await publish(bad, at("1.10"), "release@");
+    await expectRefused(dnf(bad), /is not signed/);
+  },
+);
 
 test.skipIf(!isHere)(
-  "during a change of keys, apt accepts the index with only one of them",
+  "during a key rotation, apt accepts the index with only one of the keys",
   async () => {
     await publish(copyOfGood("rotating"), at("1.10"), "other@", "release@");
     expect(await apt("rotating", "apt-get download ironmesh")).toMatchObject({ code: 0 });
@@ -194,7 +198,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "publishing refuses unfit keys, damaged files and a reused version",
+  "publishing rejects unsuitable keys, damaged files and a reused version",
   async () => {
     const before = await sh("cat good/SHA256SUMS");
     await expectRefused(publish("good", at("1.10")), /needs --key/);

@@ -1,15 +1,16 @@
-// A program that opened its socket as root and then became another user, as nginx's workers have one for `error_log syslog:`. `meshctl check` names it,
-// and its advice makes it the Workload that it should be.
+// Tests a program that opens its socket as root and then drops to another user, as nginx does for
+// `error_log syslog:`. `meshctl check` reports it, and following the advice gives it its Workload's
+// identity.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { Finding } from "../../cli/host/finding.ts";
 import { eventually, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, operator } from "./support/mesh.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the base image
+setDefaultTimeout(900_000); // the first hook may build the base image
 const isHere = canBoot("sockets that root opened");
 
-/** perl-base is on every Debian. 17: UDP. */
+/** Uses perl, because perl-base is on every Debian. Protocol 17 is UDP. */
 const POLLER = `use Socket;
 socket(S, PF_INET, SOCK_DGRAM, 17) && connect(S, sockaddr_in(514, inet_aton("logs"))) or die $!;
 $( = $) = 33; $< = $> = 33;
@@ -77,20 +78,23 @@ async function found(): Promise<readonly Finding[]> {
 }
 const received = (): Promise<string> => c.sh("cat /srv/heard");
 
-test.skipIf(!isHere)("count as root's, until the Workload names their slice", async () => {
-  await apply("{ user: www-data }");
-  await c.sh("systemctl enable -q --now logs poller");
-  const [finding] = await eventually("check names it", async () => {
-    const findings = await found();
-    return findings.length > 0 && findings;
-  });
-  expect(finding?.found).toMatch(/^perl \(pid \d+\) runs as uid 33 and calls 240\.240\.\S+:514 /);
-  expect(await received()).toBe("");
-  c.write("etc/systemd/system/web.slice", "[Install]\nWantedBy=slices.target\n");
-  c.write("etc/systemd/system/poller.service.d/slice.conf", "[Service]\nSlice=web.slice\n");
-  await c.sh("systemctl daemon-reload; systemctl enable -q --now web.slice");
-  await apply("{ slice: web.slice }");
-  await c.sh("systemctl restart poller");
-  await eventually("it is heard", async () => (await received()).includes("from 33"));
-  expect(await found()).toEqual([]);
-});
+test.skipIf(!isHere)(
+  "a socket opened by root lacks the Workload's identity until the Workload selects its slice",
+  async () => {
+    await apply("{ user: www-data }");
+    await c.sh("systemctl enable -q --now logs poller");
+    const [finding] = await eventually("check names it", async () => {
+      const findings = await found();
+      return findings.length > 0 && findings;
+    });
+    expect(finding?.found).toMatch(/^perl \(pid \d+\) runs as uid 33 and calls 240\.240\.\S+:514 /);
+    expect(await received()).toBe("");
+    c.write("etc/systemd/system/web.slice", "[Install]\nWantedBy=slices.target\n");
+    c.write("etc/systemd/system/poller.service.d/slice.conf", "[Service]\nSlice=web.slice\n");
+    await c.sh("systemctl daemon-reload; systemctl enable -q --now web.slice");
+    await apply("{ slice: web.slice }");
+    await c.sh("systemctl restart poller");
+    await eventually("it is heard", async () => (await received()).includes("from 33"));
+    expect(await found()).toEqual([]);
+  },
+);

@@ -1,5 +1,6 @@
-// The life of an agent as a service, on machines that boot: installed by one command, killed, hung, rebooted, cut from power, removed.
-// Machine c runs the config server, a an app, b its callers.
+// Tests the agent as a systemd service on booted machines: installation by one command, kills,
+// hangs, reboots, power cuts and removal. Machine c runs the config server, a an app, and b its
+// clients.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { Finding } from "../../cli/host/finding.ts";
 import { eventually, Hosts } from "../support/hosts/hosts.ts";
@@ -16,7 +17,7 @@ import {
   slowNetwork,
 } from "./support/mesh.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the base image
+setDefaultTimeout(900_000); // the first hook may build the base image
 const isHere = canBoot("the agent as a service");
 
 const RESOURCES = `${REVIEWS_AND_CALLER}---
@@ -36,12 +37,12 @@ spec:
   rules:
     - from: [{ source: { principals: ["mesh.local/ns/default/sa/productpage", "mesh.local/ns/default/sa/batch"] } }]
 `;
-/** Answers with the caller's identity. The response to /endless never ends. */
+/** Responds with the client's identity. The response to /endless never ends. */
 const APP = `async function* endless() { for (;;) { yield "."; await Bun.sleep(200); } }
 Bun.serve({ port: 9080, fetch: (r) => r.url.endsWith("/endless") ? new Response(endless) : new Response(/URI=([^;]*)/.exec(r.headers.get("x-forwarded-client-cert") ?? "")?.[1] ?? "nobody") });\n`;
 const unit = (command: string, rest: string): string =>
   `[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=${command}\n${rest}\n[Install]\nWantedBy=multi-user.target\n`;
-/** A caller that lives for one connection: what it is told is what its unit's journal ends with. */
+/** A client that makes one request and exits. Its unit writes the response to a file. */
 const CALL = "/usr/bin/curl -sS -m 20 http://reviews:9080/";
 
 let hosts: Hosts;
@@ -78,7 +79,7 @@ afterAll(async () => {
   await hosts.down();
 });
 
-/** What one unit's only connection of this run was told. */
+/** Restarts a one-shot client unit and returns the response that it got. */
 const callBy = (service: string): Promise<string> =>
   b.sh(`systemctl restart ${service} || true; cat /srv/${service}.out`);
 
@@ -117,7 +118,7 @@ test.skipIf(!isHere)("join turns a clean machine into a serving member within 10
 });
 
 test.skipIf(!isHere)(
-  "check finds nothing wrong on a member, and names a slice that went until it is there again",
+  "check finds nothing wrong on a member, and reports a missing slice until it is back",
   async () => {
     const check = async (machine: Machine): Promise<readonly Finding[]> => {
       const { stdout } = await machine.exec("meshctl", "check", "-o", "json");
@@ -125,7 +126,8 @@ test.skipIf(!isHere)(
     };
     const problems = async (machine: Machine): Promise<readonly string[]> =>
       (await check(machine))
-        // Of the machine that runs the tests: its limit of open files, and that it lets no machine set the clock.
+        // Ignores findings that depend on the test machine: its open file limit and its read-only
+        // clock.
         .filter(
           ({ level, group, check: name }) =>
             level !== "ok" && group !== "host" && name !== "daemon",
@@ -174,7 +176,7 @@ spec:
 });
 
 test.skipIf(!isHere)(
-  "it runs as its own user with what it needs of root and no more, exposed below 3",
+  "the agent runs as its own user with minimal capabilities, and each unit's systemd exposure is below 3",
   async () => {
     expect(await a.sh("stat -c '%U %a' /var/lib/ironmesh/agent")).toBe("ironmesh 700");
     expect(await a.sh("ps -o user= -p $(systemctl show -P MainPID ironmesh-agent)")).toBe(
@@ -201,7 +203,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "operators who are not root may ask the agent by --admin-group, for as long as its options name their group",
+  "--admin-group lets non-root operators use the admin socket, only while the option is set",
   async () => {
     const config = "/etc/ironmesh/agent.conf";
     const statusAs = (user: string) =>
@@ -215,7 +217,7 @@ test.skipIf(!isHere)(
     expect((await statusAs("bob")).stderr).toContain("may not open the agent's admin socket");
     await a.sh(`mv /root/agent.conf ${config}; systemctl reload ironmesh-agent`);
     expect((await statusAs("ann")).stderr).toContain("may not open the agent's admin socket");
-    // A group that went must not keep the agent from serving.
+    // A deleted group must not keep the agent from serving.
     await a.sh("userdel ann; userdel bob; groupdel operators");
     await a.sh(`cp ${config} /root/agent.conf; echo admin-group operators >> ${config}`);
     await a.sh("systemctl restart ironmesh-agent");
@@ -226,7 +228,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "an app named by its unit's user or slice keeps its identity over restarts, first connection included",
+  "an app selected by its unit's user or slice has its identity from the first connection after each restart",
   async () => {
     await eventually(
       "the first call",
@@ -243,9 +245,12 @@ test.skipIf(!isHere)(
 
 const callsDuring = (act: () => Promise<void>, more = ""): Promise<Calls> =>
   callsOf(b, "http://reviews:9080/", act, more);
-/** Who asks for a name and hears nothing asks again (libc): no question of these calls may be lost. */
+/**
+ * libc's retry interval for a lost DNS query. No request may take this long, so no query may be
+ * lost.
+ */
 const DNS_RETRY_MS = 5_000;
-/** One in ten lost a call once. */
+/** A past bug lost a request in one of ten restarts. */
 const RESTARTS = 10;
 const restartsOf = (machine: Machine): Promise<string> =>
   machine.sh("systemctl show -P NRestarts ironmesh-agent");
@@ -259,7 +264,7 @@ async function untilRestarted(machine: Machine, count: string): Promise<void> {
 }
 
 test.skipIf(!isHere)(
-  "the process that holds the guard outlives its agent, and the guard an emptied firewall",
+  "the guard process outlives the agent, and the guard survives a firewall flush",
   async () => {
     const holder = "systemctl show -P ControlGroup ironmesh-redirect";
     const held = (): Promise<string> => a.sh(`cat /sys/fs/cgroup$(${holder})/cgroup.procs`);
@@ -275,7 +280,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "kill -9: the listeners outlive the process, so that nobody is refused meanwhile, and names wait for the next",
+  "kill -9: the listeners outlive the agent, so no connection is refused and no DNS query is lost",
   async () => {
     for (const machine of [a, b]) {
       const count = await restartsOf(machine);
@@ -287,7 +292,7 @@ test.skipIf(!isHere)(
       console.log(
         `kill -9 of the agent on ${machine.name}: ${statuses.length} calls, ${failed.length} failed, the longest took ${longestMs.toFixed(0)} ms`,
       );
-      expect(failed.length).toBeLessThanOrEqual(1); // the one that was under way
+      expect(failed.length).toBeLessThanOrEqual(1); // the request that was in flight
       expect(complaints).not.toMatch(/refused/i);
       expect(longestMs).toBeLessThan(DNS_RETRY_MS);
     }
@@ -295,7 +300,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "systemctl restart loses no call, also of those that may not be repeated",
+  "systemctl restart loses no request, even with POSTs that cannot be retried",
   async () => {
     for (const machine of [a, b]) {
       const { statuses, longestMs } = await callsDuring(async () => {
@@ -315,7 +320,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "systemctl reload upgrades in place: the main PID moves, no call is lost, and the manager watches the new process",
+  "systemctl reload upgrades in place: the main PID changes, no request is lost, and systemd supervises the new process",
   async () => {
     const pidOf = (machine: Machine): Promise<string> =>
       machine.sh("systemctl show -P MainPID ironmesh-agent");
@@ -336,7 +341,7 @@ test.skipIf(!isHere)(
       expect(await machine.sh(`readlink /proc/${now}/exe`)).toBe("/usr/local/bin/meshctl");
       expect(statuses.filter((status) => status !== "200")).toEqual([]);
       expect(await machine.sh("systemctl is-active ironmesh-agent")).toBe("active");
-      // Past the watchdog's time: it is fed by the new process.
+      // Waits past the watchdog timeout, to show that the new process sends the keep-alives.
       await Bun.sleep(10_000);
       expect([await pidOf(machine), await restartsOf(machine)]).toEqual([now, count]);
       await machine.sh("systemctl kill -s KILL ironmesh-agent");
@@ -379,7 +384,7 @@ test.skipIf(!isHere)(
       expect((await b.exec("test", "-e", `/proc/${old}`)).code).toBe(1);
       const journal = await b.sh(`journalctl -u ironmesh-agent -o cat --since ${since}`);
       expect(journal).not.toMatch(/watchdog|timed out|left-over/i);
-      // curl must not take the cut response for a whole one.
+      // curl must not mistake the truncated response for a complete one.
       await eventually("curl fails", async () => {
         return (await b.sh("systemctl show -P ActiveState held")) === "failed";
       });
@@ -389,7 +394,7 @@ test.skipIf(!isHere)(
   },
 );
 
-test.skipIf(!isHere)("an agent that hangs is ended by the watchdog and started again", async () => {
+test.skipIf(!isHere)("the systemd watchdog restarts a hung agent", async () => {
   const count = await restartsOf(a);
   const from = performance.now();
   await a.sh("kill -STOP $(systemctl show -P MainPID ironmesh-agent)");
@@ -399,7 +404,10 @@ test.skipIf(!isHere)("an agent that hangs is ended by the watchdog and started a
   expect(await callBy("caller")).toEndWith("/sa/productpage");
 });
 
-/** An app that is started as early as an app can be, and sees what stands then. */
+/**
+ * A unit that starts as early as an app can, and records the rules and the agent's state at that
+ * moment.
+ */
 const EARLY = `[Unit]\nDefaultDependencies=no\nAfter=basic.target\n[Service]\nType=oneshot\nExecStart=/bin/sh -c '/usr/sbin/nft list table inet ironmesh > /srv/early 2>&1; systemctl is-active ironmesh-agent >> /srv/early'\n[Install]\nWantedBy=multi-user.target\n`;
 
 for (const [what, again] of [
@@ -407,7 +415,7 @@ for (const [what, again] of [
   ["after a power cut", (): Promise<void> => b.cutPower().then(() => b.start())],
 ] as const) {
   test.skipIf(!isHere)(
-    `${what} the redirect stands before the first app, and the agent serves without its server`,
+    `${what} the redirect is applied before the first app starts, and the agent serves without its server`,
     async () => {
       b.write("etc/systemd/system/early.service", EARLY);
       await b.sh("systemctl enable -q early; sync");
@@ -449,7 +457,7 @@ test.skipIf(!isHere)(
           "systemctl list-units --all --no-legend 'ironmesh*'; ls /proc/*/exe -l 2>/dev/null | grep meshctl || true; getent passwd ironmesh || true",
         ),
       ).toBe("");
-      // And it can come back.
+      // A second leave works too.
       expect(await machine.sh("/root/.meshctl leave --purge")).toContain("no agent runs here");
     }
   },

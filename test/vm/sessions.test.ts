@@ -1,5 +1,6 @@
-// Sessions of RabbitMQ, PostgreSQL, SSH and a WebSocket live through upgrades, restarts and kills of both agents, on machines that boot.
-// Machine a runs the servers, b the clients (probes/sessions.py), c the config server. RabbitMQ is a cluster of a and b.
+// Tests that sessions of RabbitMQ, PostgreSQL, SSH and a WebSocket survive upgrades, restarts and
+// kills of both agents, on booted machines. Machine a runs the servers, b the clients
+// (probes/sessions.py), and c the config server. RabbitMQ is a cluster of a and b.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
@@ -7,7 +8,7 @@ import type { ImageRecipe } from "./support/base-image.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { installServer, joinToken, operator, RUNTIME, shareRuntime } from "./support/mesh.ts";
 
-setDefaultTimeout(900_000); // the first hook may make the image
+setDefaultTimeout(900_000); // the first hook may build the image
 const isHere = canBoot("sessions through upgrades and restarts");
 const IMAGE: ImageRecipe = {
   name: "sessions",
@@ -15,10 +16,13 @@ const IMAGE: ImageRecipe = {
   packages: ["rabbitmq-server", "python3-pika", "postgresql-15", "postgresql-client-15"],
   disabled: ["rabbitmq-server", "postgresql", "epmd.socket"],
 };
-/** Returns when the process is gone: bytes that reach it while it dies are lost with it. */
+/** Waits until the process is gone, because bytes that reach it while it dies are lost. */
 const KILL = `pid=$(systemctl show -P MainPID ironmesh-agent); systemctl kill -s KILL ironmesh-agent
   while [ -e /proc/$pid ]; do sleep 0.02; done; sleep 0.1`;
-/** A kill may reset these: their bytes flow while the clients are quiet. RabbitMQ's nodes talk by themselves. */
+/**
+ * A kill may reset these sessions, because their bytes flow even while the clients are quiet.
+ * RabbitMQ's nodes communicate on their own.
+ */
 const BUSY = ["download", "rabbitmq"];
 const TIMES = 10;
 const PATIENCE_MS = 60_000;
@@ -136,7 +140,9 @@ function sessions(): Sessions {
   }
 }
 
-/** Each session makes two more rounds: one may have begun before. */
+/**
+ * Waits until each session has completed two more full rounds. A third may have started earlier.
+ */
 async function untilAllProgress(mayFail: readonly string[] = []): Promise<void> {
   const before = sessions();
   const watched = () => Object.entries(sessions()).filter(([name]) => !mayFail.includes(name));
@@ -154,7 +160,10 @@ async function untilAllProgress(mayFail: readonly string[] = []): Promise<void> 
   );
 }
 
-/** The inodes of the nodes' own sockets to each other: Erlang would connect again by itself. */
+/**
+ * The inodes of the sockets between the RabbitMQ nodes. They reveal a reconnect, which Erlang would
+ * make silently.
+ */
 async function clusterLinks(): Promise<string> {
   const list =
     "ss -Htnpe state established '( sport = 25672 or dport = 25672 )' | grep beam | grep -o 'ino:[0-9]*' | sort";
@@ -172,7 +181,7 @@ async function untilServing(machine: Machine): Promise<void> {
   await eventually(`${machine.name} serves`, async () => (await ready()).code === 0, PATIENCE_MS);
 }
 
-/** Every other time on both machines at once, otherwise on one after the other. */
+/** Runs the command ten times, alternately on both machines at once and on one after the other. */
 async function tenTimes(command: string): Promise<void> {
   for (let time = 0; time < TIMES; time++) {
     for (const machines of time % 2 === 0 ? [[a, b]] : [[a], [b]]) {
@@ -185,7 +194,7 @@ async function tenTimes(command: string): Promise<void> {
 }
 
 test.skipIf(!isHere)(
-  "sessions live through ten upgrades of each agent, and the old processes end",
+  "sessions survive ten upgrades of each agent, and the old processes exit",
   async () => {
     await tenTimes("meshctl upgrade");
     for (const machine of [a, b]) await untilOneAgent(machine);
@@ -196,17 +205,17 @@ test.skipIf(!isHere)(
   },
 );
 
-test.skipIf(!isHere)("sessions live through ten restarts of each agent", async () => {
+test.skipIf(!isHere)("sessions survive ten restarts of each agent", async () => {
   await Promise.all([a, b].map((machine) => machine.sh("meshctl upgrade"))); // systemd must wait for a process that it did not start
   for (const machine of [a, b]) await untilOneAgent(machine);
   await tenTimes("systemctl restart ironmesh-agent");
 });
 
 test.skipIf(!isHere)(
-  "quiet sessions live through kills, and one whose bytes the agent held is reset",
+  "quiet sessions survive kills, and a session with bytes buffered in the agent is reset",
   async () => {
     for (const machines of [[a], [b], [a, b]]) {
-      await Bun.sleep(3_000); // connections are kept from their second second on
+      await Bun.sleep(3_000); // a connection is stored only once it is a second old
       b.write("srv/quiet", "");
       const isQuiet = () =>
         Object.entries(sessions()).every(([name, one]) => one.isQuiet || BUSY.includes(name));
@@ -222,7 +231,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "a stop is no restart: the peer's programs get a reset, and no agent waits",
+  "unlike a restart, a stop stores no connections, and the peer's programs get a reset",
   async () => {
     await Bun.sleep(3_000);
     const stored = "journalctl -o cat -u ironmesh-agent | grep -c 'stored TCP connections' || true";

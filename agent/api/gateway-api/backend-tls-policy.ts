@@ -1,4 +1,5 @@
-// gateway.networking.k8s.io BackendTLSPolicy: how Gateways of the Gateway API call a service by TLS.
+// Schema of gateway.networking.k8s.io BackendTLSPolicy, which configures TLS from a Gateway API
+// Gateway to a service.
 // https://gateway-api.sigs.k8s.io/reference/spec/#backendtlspolicy
 import * as z from "zod";
 import { hostname, resourceName } from "../schema/route-refs.ts";
@@ -18,17 +19,17 @@ const targetRef = fields({
     .describe('`""` for a Service, `networking.istio.io` for a ServiceEntry.'),
   kind: z
     .enum(["Service", "ServiceEntry"])
-    .describe("Service: one that a Workload backs, or that Consul has."),
-  name: resourceName.describe("Its name, in the policy's namespace."),
+    .describe("Kind of the target. A Service is backed by a Workload or registered in Consul."),
+  name: resourceName.describe("Name of the target, in the policy's namespace."),
   sectionName: resourceName
     .optional()
     .describe(
-      "Only this port, by its name. Such a policy goes before one for the whole. Default: every port.",
+      "Name of the only port to apply to. Takes precedence over a policy for the whole service. Default: every port.",
     ),
 });
 
 const subjectAltName = fields({
-  type: z.enum(["Hostname", "URI"]).describe("Which of the two is given."),
+  type: z.enum(["Hostname", "URI"]).describe("Which of `hostname` and `uri` is set."),
   hostname: hostname.optional().describe("A host name, or `*.x`."),
   uri: z
     .string()
@@ -52,21 +53,21 @@ const validation = fields({
       error: "must be a host name such as shop.example.com, without `*`",
     })
     .describe(
-      "Server name that the backend is asked for. Its certificate must be for it, unless subjectAltNames say otherwise.",
+      "Server name (SNI) to send to the backend. The backend's certificate must match it, unless subjectAltNames is set.",
     ),
   caCertificateRefs: list(fields(caCertificateRef))
     .max(8)
     .optional()
-    .describe("Authorities that the backend's certificate must come from."),
+    .describe("CAs that must have issued the backend's certificate."),
   wellKnownCACertificates: z
     .literal("System")
     .optional()
-    .describe("In their place: those that the gateway's host trusts."),
+    .describe("Use the system CAs of the gateway's host instead of caCertificateRefs."),
   subjectAltNames: list(subjectAltName)
     .max(5)
     .optional()
     .describe(
-      "The backend's certificate must be for one of these; then `hostname` does not count for that.",
+      "The backend's certificate must match one of these. If set, `hostname` is not used for verification.",
     ),
 }).check(
   across(({ caCertificateRefs = [], wellKnownCACertificates: known }, report) => {
@@ -94,8 +95,10 @@ export const backendTlsPolicySpec = fields(
     targetRefs: nonEmptyList(targetRef)
       .max(16)
       .check(across(checkTargets))
-      .describe("What is called so. Of several policies for the same the oldest holds."),
-    validation: validation.describe("What the backend must prove."),
+      .describe(
+        "Services to connect to with TLS. If several policies have the same target, the oldest applies.",
+      ),
+    validation: validation.describe("How the backend's certificate is verified."),
   },
   { notYet: { options: "" } },
 );

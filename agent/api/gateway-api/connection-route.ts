@@ -1,4 +1,5 @@
-// gateway.networking.k8s.io TCPRoute, TLSRoute and UDPRoute: where connections and datagrams go that nobody reads.
+// Schemas of gateway.networking.k8s.io TCPRoute, TLSRoute and UDPRoute, which route opaque
+// connections and datagrams.
 // https://gateway-api.sigs.k8s.io/reference/spec/#tcproute
 import type * as z from "zod";
 import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
@@ -7,9 +8,9 @@ import { across, fields, isAddress, list, nonEmptyList } from "../schema/schema-
 const rulesFor = (what: "connections" | "datagrams") =>
   list(
     fields({
-      name: resourceName.optional().describe("Shown in logs. Default: its number, from 0."),
+      name: resourceName.optional().describe("Name in logs. Default: the rule's index, from 0."),
       backendRefs: nonEmptyList(fields({ ...backend, weight })).describe(
-        `Where the ${what} go. One that does not exist, or that is not allowed, refuses its share.`,
+        `Backends for the ${what}. If a backend does not exist or is not permitted, its share is rejected.`,
       ),
     }),
   )
@@ -18,7 +19,7 @@ const rulesFor = (what: "connections" | "datagrams") =>
         if (all.length !== 1) report(`must be one rule: nothing tells ${what} apart`);
       }),
     )
-    .describe(`What happens to the ${what}: one rule.`);
+    .describe(`Exactly one rule, which routes the ${what}.`);
 const rules = rulesFor("connections");
 
 export const tcpRouteSpec = fields({ parentRefs, rules }, { notYet: { useDefaultGateways: "" } });
@@ -34,7 +35,7 @@ export const tlsRouteSpec = fields(
     )
       .optional()
       .describe(
-        "Server names that clients ask for, as far as the listener has them too. Default: all of the listener's.",
+        "Server names (SNI) to match, intersected with the listener's. Default: all of the listener's.",
       ),
     rules,
   },

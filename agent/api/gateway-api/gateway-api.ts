@@ -1,4 +1,5 @@
-// gateway.networking.k8s.io Gateway, GatewayClass and ReferenceGrant: ports at the edge, as Kubernetes' Gateway API writes them.
+// Schemas of gateway.networking.k8s.io Gateway, GatewayClass and ReferenceGrant, which define
+// ingress ports in the Kubernetes Gateway API.
 // https://gateway-api.sigs.k8s.io/reference/spec/
 import * as z from "zod";
 import { gatewayPort } from "../schema/gateway-port.ts";
@@ -17,18 +18,22 @@ import {
 import { backendTls, gatewayTls, listenerTls } from "./listener-tls.ts";
 
 const requirement = fields({
-  key: nonEmpty.describe("The label."),
-  operator: z.enum(["In", "NotIn", "Exists", "DoesNotExist"]).describe("How it is compared."),
-  values: list(z.string()).optional().describe("For In and NotIn."),
+  key: nonEmpty.describe("Label key."),
+  operator: z
+    .enum(["In", "NotIn", "Exists", "DoesNotExist"])
+    .describe("How the label is compared."),
+  values: list(z.string()).optional().describe("Values for In and NotIn."),
 });
 
 const selector = fields({
   matchLabels: labels.optional().describe("Labels that a namespace must have."),
-  matchExpressions: list(requirement).optional().describe("The same, compared otherwise."),
+  matchExpressions: list(requirement)
+    .optional()
+    .describe("Label expressions that a namespace must satisfy."),
 })
   .optional()
   .describe(
-    "For Selector. Namespaces have one label here, the one that Kubernetes gives them: `kubernetes.io/metadata.name`.",
+    "Used with `from: Selector`. A namespace has only the label that Kubernetes gives it: `kubernetes.io/metadata.name`.",
   );
 interface FromSpec {
   readonly from?: string | undefined;
@@ -48,14 +53,16 @@ const allowedRoutes = fields({
     z
       .enum(["All", "Selector", "Same"])
       .optional()
-      .describe("Whose routes may be attached. Same, the default: those of the listener's own."),
+      .describe(
+        "Namespaces from which routes may attach. Default: Same, the listener's own namespace.",
+      ),
   )
     .optional()
     .describe("Namespaces whose routes may be attached."),
   kinds: list(
     fields({
       group: groupName.optional().describe("Default gateway.networking.k8s.io."),
-      kind: kindName.describe("Such as HTTPRoute."),
+      kind: kindName.describe("Route kind, such as HTTPRoute."),
     }),
   )
     .optional()
@@ -64,13 +71,13 @@ const allowedRoutes = fields({
 
 const PROTOCOLS = ["HTTP", "HTTPS", "TLS", "TCP", "UDP"] as const;
 const listener = fields({
-  name: resourceName.describe("Routes name it as `sectionName`."),
+  name: resourceName.describe("Listener name, which routes refer to as `sectionName`."),
   hostname: hostname
     .optional()
     .describe(
-      "Host that clients may ask for here, or `*.x` for all below x. A request belongs to the listener that names its host most exactly. Default: every host.",
+      "Host that clients may request, or `*.x` for all subdomains of x. A request goes to the listener with the most specific match. Default: every host.",
     ),
-  port: gatewayPort.describe("Port on which the agent listens. It needs no root, also below 1024."),
+  port: gatewayPort.describe("Port on which the agent listens. Ports below 1024 do not need root."),
   protocol: z
     .enum(PROTOCOLS, {
       error: ({ input }) =>
@@ -78,8 +85,8 @@ const listener = fields({
           ? "is HBONE, which waypoints of Istio's ambient mode speak: leave this Gateway out, because the agents of the apps' hosts do their work"
           : undefined,
     })
-    .describe("What clients speak. HTTP and HTTPS: HTTP/1.1 or HTTP/2, as the client likes."),
-  tls: listenerTls.optional().describe("For protocol HTTPS and TLS."),
+    .describe("Client protocol. HTTP and HTTPS accept both HTTP/1.1 and HTTP/2."),
+  tls: listenerTls.optional().describe("TLS settings for the protocols HTTPS and TLS."),
   allowedRoutes: allowedRoutes.optional().describe("Which routes may be attached."),
 });
 
@@ -118,15 +125,15 @@ export const listeners = nonEmptyList(listener).check(across(checkListeners));
 export const listenersSpec = fields(
   {
     gatewayClassName: resourceName.describe(
-      "A Workload whose label `gateway.networking.k8s.io/gateway-class-name` names another class does not serve the Gateway. Nor does any if there is a GatewayClass of that name with a foreign `controllerName`.",
+      "A Workload does not serve the Gateway if its label `gateway.networking.k8s.io/gateway-class-name` names another class. No Workload serves it if the GatewayClass of this name has a foreign `controllerName`.",
     ),
-    listeners: listeners.describe("What clients find there."),
+    listeners: listeners.describe("Ports, protocols and hosts that the Gateway serves."),
     allowedListeners: fields({
       namespaces: namespaces(
         z
           .enum(["All", "Selector", "Same", "None"])
           .optional()
-          .describe("Whose ListenerSets may be attached. None, the default: nobody's."),
+          .describe("Namespaces from which ListenerSets may attach. Default: None."),
       )
         .optional()
         .describe("Namespaces whose ListenerSets may be attached."),
@@ -137,16 +144,20 @@ export const listenersSpec = fields(
       {
         labels: labels
           .optional()
-          .describe("Labels of the Workloads whose hosts serve it. Default: all at the edge."),
+          .describe(
+            "Labels of the Workloads whose hosts serve the Gateway. Default: all gateway hosts.",
+          ),
         annotations: z
           .record(z.string(), z.string())
           .optional()
-          .describe("For people: Kubernetes puts them on what it makes for the Gateway."),
+          .describe(
+            "Informational only. Kubernetes copies them to the resources that it creates for the Gateway.",
+          ),
       },
       { notYet: { parametersRef: "" } },
     )
       .optional()
-      .describe("Which hosts serve it."),
+      .describe("Selects the hosts that serve the Gateway."),
     addresses: list(
       fields({
         type: z
@@ -154,7 +165,7 @@ export const listenersSpec = fields(
             error:
               "must be `Hostname`, which means a service: the IP addresses are those of the hosts that serve the Gateway",
           })
-          .describe("The only one."),
+          .describe("The only supported value."),
         value: resourceName.describe(
           "A service, as `NAME`, `NAME.NAMESPACE` or `NAME.NAMESPACE.svc.cluster.local`.",
         ),
@@ -162,12 +173,12 @@ export const listenersSpec = fields(
     )
       .optional()
       .describe(
-        "Services whose Workloads serve it, among those with `process: {agent: true}`. Default: all at the edge.",
+        "Services whose Workloads serve the Gateway. Only Workloads with `process: {agent: true}` count. Default: all gateway hosts.",
       ),
     tls: gatewayTls
       .optional()
-      .describe("Certificates that clients show, and that backends are shown."),
-    backendTLS: backendTls.optional().describe("`tls.backend`, as older versions call it."),
+      .describe("Validation of client certificates, and the certificate presented to backends."),
+    backendTLS: backendTls.optional().describe("The name of `tls.backend` in older versions."),
   },
   { notYet: { defaultScope: "" } },
 );
@@ -183,9 +194,9 @@ export const gatewayClassSpec = fields(
         error: "must be a domain and a path such as ironmesh.dev/gateway-controller",
       })
       .describe(
-        "`ironmesh.dev/gateway-controller` or `istio.io/gateway-controller`. Gateways of a class with another one are somebody else's, and not served.",
+        "`ironmesh.dev/gateway-controller` or `istio.io/gateway-controller`. Gateways of a class with another controller are not served.",
       ),
-    description: z.string().optional().describe("For people."),
+    description: z.string().optional().describe("Informational only."),
   },
   { notYet: { parametersRef: "" } },
 );
@@ -196,17 +207,19 @@ export const referenceGrantSpec = fields({
     fields({
       group: groupName.describe("Group of the kind."),
       kind: kindName.describe(
-        "HTTPRoute or another kind of route for backends, Gateway for certificates.",
+        "HTTPRoute or another route kind, to reference backends. Gateway, to reference certificates.",
       ),
-      namespace: resourceName.describe("Where the resources are that may name others here."),
+      namespace: resourceName.describe("Namespace of the referencing resources."),
     }),
-  ).describe("Who may name them, any of these."),
+  ).describe("Resources that may reference this namespace. Any entry may match."),
   to: nonEmptyList(
     fields({
       group: groupName.describe('`""` for both.'),
       kind: kindName.describe("Service or Secret."),
-      name: resourceName.optional().describe("Only this one. Default: all of that kind."),
+      name: resourceName
+        .optional()
+        .describe("Name of the only resource that may be referenced. Default: all of that kind."),
     }),
-  ).describe("What of this resource's namespace they may name, any of these."),
+  ).describe("Resources in this namespace that may be referenced. Any entry may match."),
 });
 export type ReferenceGrantSpec = z.infer<typeof referenceGrantSpec>;

@@ -1,4 +1,4 @@
-// gateway.networking.k8s.io GRPCRoute: where gRPC calls go, by their service and method.
+// Schema of gateway.networking.k8s.io GRPCRoute, which routes gRPC calls by service and method.
 // https://gateway-api.sigs.k8s.io/reference/spec/#grpcroute
 import * as z from "zod";
 import { backend, hostname, parentRefs, resourceName, weight } from "../schema/route-refs.ts";
@@ -10,9 +10,11 @@ const method = fields({
   type: z
     .enum(["Exact", "RegularExpression"])
     .optional()
-    .describe("Exact, the default, or RegularExpression: RE2, for the whole of each."),
+    .describe(
+      "Exact (default) or RegularExpression. An RE2 expression must match the whole service or method name.",
+    ),
   service: z.string().optional().describe("Service with its package, such as `shop.v1.Cart`."),
-  method: z.string().optional().describe("Method of it."),
+  method: z.string().optional().describe("Method name."),
 }).check(
   across(({ type, service, method: called }, report) => {
     if ((service ?? called) === undefined) report("must have service or method");
@@ -30,37 +32,45 @@ export type GrpcMethodSpec = z.infer<typeof method>;
 export const grpcRouteSpec = fields(
   {
     parentRefs,
-    hostnames: list(hostname).optional().describe("As HTTPRoute's."),
+    hostnames: list(hostname).optional().describe("Same as `hostnames` of HTTPRoute."),
     rules: list(
       fields(
         {
-          name: resourceName.optional().describe("Shown in logs. Default: its number, from 0."),
+          name: resourceName
+            .optional()
+            .describe("Name in logs. Default: the rule's index, from 0."),
           matches: list(
             fields({
-              method: method.optional().describe("What is called. Default: everything."),
-              headers: headersMatched.optional().describe("Metadata of the call, all of these."),
-            }),
-          )
-            .optional()
-            .describe("Any of these, by precedence as HTTPRoute's. Default: every call."),
-          filters: grpcFilters.optional().describe("What is done with the call beside."),
-          backendRefs: list(
-            fields({
-              ...backend,
-              weight,
-              filters: backendFilters.optional().describe("For calls to this backend alone."),
+              method: method.optional().describe("Service and method to match. Default: all."),
+              headers: headersMatched
+                .optional()
+                .describe("Call metadata to match. All entries must match."),
             }),
           )
             .optional()
             .describe(
-              "Where the calls go. One that does not exist, or that is not allowed, answers its share with UNAVAILABLE.",
+              "Any entry may match. Precedence is the same as for HTTPRoute. Default: every call.",
+            ),
+          filters: grpcFilters.optional().describe("Filters to apply to the call."),
+          backendRefs: list(
+            fields({
+              ...backend,
+              weight,
+              filters: backendFilters
+                .optional()
+                .describe("Filters for calls to this backend only."),
+            }),
+          )
+            .optional()
+            .describe(
+              "Backends for the calls. If a backend does not exist or is not permitted, its share gets UNAVAILABLE.",
             ),
         },
         { notYet: { sessionPersistence: "" } },
       ),
     )
       .optional()
-      .describe("What happens to the calls. Default: one rule for all, without a backend."),
+      .describe("Routing rules. Default: one rule that matches every call and has no backend."),
   },
   { notYet: { useDefaultGateways: "" } },
 );

@@ -1,4 +1,5 @@
-// gateway.networking.k8s.io HTTPRoute: where requests go that come to a Gateway, or to a Service from within the mesh.
+// Schema of gateway.networking.k8s.io HTTPRoute, which routes requests to a Gateway, or to a
+// Service from within the mesh.
 // https://gateway-api.sigs.k8s.io/reference/spec/#httproute
 import * as z from "zod";
 import { parseDuration } from "../schema/duration.ts";
@@ -21,7 +22,7 @@ const TYPES = ["Exact", "RegularExpression"] as const;
 const matchType = z
   .enum(TYPES)
   .optional()
-  .describe("Exact, the default, or RegularExpression: RE2, for the whole value.");
+  .describe("Exact (default) or RegularExpression. An RE2 expression must match the whole value.");
 
 interface Compared {
   readonly type?: string | undefined;
@@ -32,20 +33,20 @@ function checkRegex({ type, value = "" }: Compared, report: Report): void {
   if (reason !== undefined) report(reason, "value");
 }
 
-/** What no request has: the path of each is normalised before anybody reads it. */
+/** Patterns that can never match, because request paths are normalised before routing. */
 const UNNORMALIZED_PATH = /\/\/|\/\.{1,2}(?:\/|$)|%2f|[#?\s]/i;
 const pathMatch = fields({
   type: z
     .enum(["PathPrefix", "Exact", "RegularExpression"])
     .optional()
     .describe(
-      "PathPrefix, the default: by whole segments, so `/a` is for `/a` and `/a/b`, not for `/ab`. Exact. RegularExpression: RE2, for the whole path.",
+      "PathPrefix (default), Exact or RegularExpression. PathPrefix matches whole segments: `/a` matches `/a` and `/a/b`, but not `/ab`. An RE2 expression must match the whole path.",
     ),
   value: z
     .string()
     .max(1_024, "must be at most 1024 characters")
     .optional()
-    .describe("Without query. Default `/`."),
+    .describe("Path without the query. Default `/`."),
 }).check(
   across((given, report) => {
     checkRegex(given, report);
@@ -58,8 +59,8 @@ const pathMatch = fields({
 export const headersMatched = list(
   fields({
     type: matchType,
-    name: headerName.describe("Header, in any case."),
-    value: z.string().describe("Its value."),
+    name: headerName.describe("Header name, case-insensitive."),
+    value: z.string().describe("Header value."),
   }).check(across(checkRegex)),
 );
 
@@ -68,25 +69,27 @@ const match = fields({
   method: z
     .enum(["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"])
     .optional()
-    .describe("Its method."),
-  headers: headersMatched.optional().describe("Its headers, all of these."),
+    .describe("Request method."),
+  headers: headersMatched.optional().describe("Request headers. All entries must match."),
   queryParams: list(
     fields({
       type: matchType,
-      name: nonEmpty.describe("Parameter."),
-      value: z.string().describe("Its value, not percent-decoded."),
+      name: nonEmpty.describe("Parameter name."),
+      value: z.string().describe("Parameter value, not percent-decoded."),
     }).check(across(checkRegex)),
   )
     .optional()
-    .describe("Parameters of its query, all of these."),
+    .describe("Query parameters. All entries must match."),
 });
 export type HttpRouteMatchSpec = z.infer<typeof match>;
 
 const timeouts = fields({
   request: durationOrZero
     .optional()
-    .describe("For the whole request, retries included. Default, and `0s`: none."),
-  backendRequest: durationOrZero.optional().describe("For each try. Default, and `0s`: none."),
+    .describe("Timeout for the whole request, including retries. `0s` (default) disables it."),
+  backendRequest: durationOrZero
+    .optional()
+    .describe("Timeout for each attempt. `0s` (default) disables it."),
 }).check(
   across(({ request = "0s", backendRequest = "0s" }, report) => {
     const [whole, each] = [request, backendRequest].map((text) => {
@@ -98,15 +101,17 @@ const timeouts = fields({
 );
 
 const retry = fields({
-  attempts: atLeast(0).optional().describe("How often, at most. Default 2."),
+  attempts: atLeast(0).optional().describe("Maximum number of retries. Default 2."),
   codes: list(
     z.int().refine((code) => code >= 400 && code <= 599, { error: "must be from 400 to 599" }),
   )
     .optional()
-    .describe("Also after responses with these statuses."),
+    .describe("Response statuses that also trigger a retry."),
   backoff: duration
     .optional()
-    .describe("Base of the jittered, doubling wait between tries. Default 25ms."),
+    .describe(
+      "Base interval of the exponential backoff with jitter between attempts. Default 25ms.",
+    ),
 });
 
 function checkRule(rule: RuleSpec, report: Report): void {
@@ -143,29 +148,29 @@ type UrlFilters = Pick<FilterSpec, "requestRedirect" | "urlRewrite">;
 
 const rule = fields(
   {
-    name: resourceName.optional().describe("Shown in logs. Default: its number, from 0."),
+    name: resourceName.optional().describe("Name in logs. Default: the rule's index, from 0."),
     matches: list(match)
       .optional()
       .describe(
-        "Any of these; within one, all that is given must hold. Default: every request. Of all rules that match, also of other HTTPRoutes, one holds: that with an exact path, else with the longest prefix; then one with a method, with more headers, with more parameters; then the older HTTPRoute, and the first rule.",
+        "Any entry may match, and all conditions within an entry must match. Default: every request. If several rules match, even across HTTPRoutes, an exact path wins, then the longest prefix. Next come a method match, more headers, more parameters, the older HTTPRoute, and the first rule.",
       ),
-    filters: filters.optional().describe("What is done with the request beside."),
+    filters: filters.optional().describe("Filters to apply to the request."),
     backendRefs: list(
       fields({
         ...backend,
         weight,
-        filters: backendFilters.optional().describe("For requests to this backend alone."),
+        filters: backendFilters.optional().describe("Filters for requests to this backend only."),
       }),
     )
       .optional()
       .describe(
-        "Where the requests go. One that does not exist, or that is not allowed, answers its share with 500. Default: the Service that was called; at a Gateway 500.",
+        "Backends for the requests. If a backend does not exist or is not permitted, its share gets 500. Default: the Service that was called, or 500 at a Gateway.",
       ),
-    timeouts: timeouts.optional().describe("How long requests may take."),
+    timeouts: timeouts.optional().describe("Request timeouts."),
     retry: retry
       .optional()
       .describe(
-        "When failed requests are repeated. Default: twice, where no app can have seen them.",
+        "Retry policy. Default: two retries, only for requests that cannot have reached an app.",
       ),
   },
   {
@@ -184,11 +189,11 @@ export const httpRouteSpec = fields(
     hostnames: list(hostname)
       .optional()
       .describe(
-        "Hosts that it is for, as far as the listener has them too. Default: all of the listener's. Not used within the mesh.",
+        "Hosts to match, intersected with the listener's. Default: all of the listener's. Not used within the mesh.",
       ),
     rules: list(rule.check(across(checkRule)))
       .optional()
-      .describe("What happens to the requests. Default: one rule for all, without a backend."),
+      .describe("Routing rules. Default: one rule that matches every request and has no backend."),
   },
   { notYet: { useDefaultGateways: "" } },
 );

@@ -1,4 +1,5 @@
-// gateway.networking.k8s.io ListenerSet: further listeners of a Gateway, which other teams may keep. https://gateway-api.sigs.k8s.io/geps/gep-1713/
+// Schema of gateway.networking.k8s.io ListenerSet, which lets other teams add listeners to a
+// Gateway. https://gateway-api.sigs.k8s.io/geps/gep-1713/
 import * as z from "zod";
 import { GATEWAY_API_GROUP, resourceName } from "../schema/route-refs.ts";
 import { fields } from "../schema/schema-parts.ts";
@@ -6,13 +7,15 @@ import { listeners } from "./gateway-api.ts";
 
 export const listenerSetSpec = fields({
   parentRef: fields({
-    group: z.literal(GATEWAY_API_GROUP).optional().describe("The only one."),
-    kind: z.literal("Gateway").optional().describe("The only one."),
-    name: resourceName.describe("The Gateway. Its `allowedListeners` must take the set."),
-    namespace: resourceName.optional().describe("Default: the set's own."),
-  }).describe("Whose listeners they become."),
+    group: z.literal(GATEWAY_API_GROUP).optional().describe("The only supported value."),
+    kind: z.literal("Gateway").optional().describe("The only supported value."),
+    name: resourceName.describe(
+      "Name of the Gateway. Its `allowedListeners` must permit this set.",
+    ),
+    namespace: resourceName.optional().describe("Default: the ListenerSet's namespace."),
+  }).describe("The Gateway to add the listeners to."),
   listeners: listeners.describe(
-    "As those of the Gateway, which come first; then the older set. Of two with the same port, protocol and hostname the first holds. Routes name the set, not the Gateway.",
+    "Same fields as a Gateway's listeners. The Gateway's own come first, then those of older sets. If two have the same port, protocol and hostname, the first applies. Routes refer to the set, not the Gateway.",
   ),
 });
 export type ListenerSetSpec = z.infer<typeof listenerSetSpec>;

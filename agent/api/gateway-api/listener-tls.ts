@@ -1,4 +1,5 @@
-// How Gateways of the Gateway API speak TLS: with their clients, by listener or port, and with backends.
+// Schemas of the TLS settings of a Gateway API Gateway: towards clients (per listener or port) and
+// towards backends.
 // https://gateway-api.sigs.k8s.io/reference/spec/#gatewaytlsconfig
 import * as z from "zod";
 import { cipherSuite } from "../networking/gateway-tls.ts";
@@ -11,33 +12,33 @@ import {
 import { resourceName } from "../schema/route-refs.ts";
 import { across, fields, list, nonEmptyList, port } from "../schema/schema-parts.ts";
 
-const group = z.literal("").optional().describe("Kubernetes' own.");
+const group = z.literal("").optional().describe("Empty, for the Kubernetes core group.");
 const namespace = resourceName
   .optional()
-  .describe("Default: the Gateway's own. Another one must allow it by a ReferenceGrant.");
+  .describe(
+    "Default: the Gateway's namespace. Another namespace must permit the reference with a ReferenceGrant.",
+  );
 
 const secretRef = {
   group,
-  kind: z.literal("Secret").optional().describe("The only one."),
-  name: resourceName.describe(
-    "The certificate, by its name, as `credentialName` of Istio's Gateway.",
-  ),
+  kind: z.literal("Secret").optional().describe("The only supported value."),
+  name: resourceName.describe("Name of the certificate, like `credentialName` in Istio's Gateway."),
   namespace,
 };
 
-/** What a ConfigMap of Kubernetes holds as `ca.crt` is part of a credential here. */
+/** Kubernetes stores `ca.crt` in a ConfigMap. Here it is part of a credential. */
 export const caCertificateRef = {
   group,
-  kind: z.enum(["ConfigMap", "Secret"]).describe("Both mean a credential here."),
+  kind: z.enum(["ConfigMap", "Secret"]).describe("Both refer to a credential."),
   name: resourceName.describe(
-    "The credential that has them as `ca.crt`: `meshctl secret create NAME --ca FILE`.",
+    "Credential that holds the CA certificates as `ca.crt`: `meshctl secret create NAME --ca FILE`.",
   ),
 };
 const caCertificateRefs = nonEmptyList(
   fields({ ...caCertificateRef, namespace }, { named: "AuthoritiesRef" }),
 )
   .max(8)
-  .describe("Authorities whose clients are believed.");
+  .describe("CAs that are trusted to issue client certificates.");
 
 const validation = fields(
   {
@@ -46,7 +47,7 @@ const validation = fields(
       .enum(["AllowValidOnly", "AllowInsecureFallback"])
       .optional()
       .describe(
-        "AllowValidOnly, the default: clients must show a certificate of these authorities. AllowInsecureFallback: clients without one, or with any other, get in as well, so the app must check `x-forwarded-client-cert` itself.",
+        "AllowValidOnly (default): clients must present a certificate from these CAs. AllowInsecureFallback: clients with any other certificate, or none, are also accepted, so the app must check `x-forwarded-client-cert` itself.",
       ),
   },
   { named: "ClientValidation" },
@@ -59,7 +60,7 @@ const options = fields(
       .enum(TERMINATE_MODES)
       .optional()
       .describe(
-        "As `mode` of Istio's Gateway, with `ca.crt` of the first certificate's credential where nothing else names authorities. Default SIMPLE.",
+        "Same as `mode` in Istio's Gateway. If no CA is configured elsewhere, `ca.crt` of the first certificate's credential is used. Default SIMPLE.",
       ),
     [CIPHER_SUITES]: z
       .string()
@@ -70,7 +71,7 @@ const options = fields(
         }),
       )
       .optional()
-      .describe("As `cipherSuites` of Istio's Gateway, with commas between them."),
+      .describe("Same as `cipherSuites` in Istio's Gateway, separated by commas."),
   },
   {
     notYet: {
@@ -85,39 +86,41 @@ export const listenerTls = fields({
     .enum(["Terminate", "Passthrough"])
     .optional()
     .describe(
-      "Terminate, the default: the agent ends the client's TLS. Passthrough: it goes on unread.",
+      "Terminate (default): the agent terminates the client's TLS. Passthrough: the agent forwards it without decrypting.",
     ),
   certificateRefs: list(fields(secretRef))
     .optional()
-    .describe("Certificates, such as one of RSA and one of ECDSA."),
+    .describe("Server certificates, for example one RSA and one ECDSA."),
   frontendValidation: fields({ caCertificateRefs })
     .optional()
     .describe(
-      "Clients must show a certificate. Of older versions of the Gateway API; holds before `tls.frontend` of the Gateway.",
+      "Requires a client certificate. Comes from older Gateway API versions, and takes precedence over the Gateway's `tls.frontend`.",
     ),
-  options: options.optional().describe("What Istio adds, for mode Terminate."),
+  options: options.optional().describe("Istio's extensions for mode Terminate."),
 });
 
 const frontend = fields({
-  validation: validation.optional().describe("Clients are asked for a certificate. Default: not."),
+  validation: validation
+    .optional()
+    .describe("Requests a certificate from clients. Default: none is requested."),
 });
-/** Its own field in older versions. */
+/** Older Gateway API versions have this as a separate field. */
 export const backendTls = fields({
   clientCertificateRef: fields(secretRef)
     .optional()
     .describe(
-      "The certificate that backends are shown which a BackendTLSPolicy has called by TLS. Default: none.",
+      "Client certificate to present to backends that a BackendTLSPolicy configures for TLS. Default: none.",
     ),
 });
 
 export const gatewayTls = fields({
-  backend: backendTls.optional().describe("For backends."),
+  backend: backendTls.optional().describe("TLS settings towards backends."),
   frontend: fields({
-    default: frontend.describe("Holds at every port."),
+    default: frontend.describe("Applies to every port."),
     perPort: list(
       fields({
-        port: port.describe("The port."),
-        tls: frontend.describe("Holds there in place of the default, also if it is empty."),
+        port: port.describe("Port number."),
+        tls: frontend.describe("Replaces the default for this port, even if empty."),
       }),
     )
       .check(
@@ -129,9 +132,9 @@ export const gatewayTls = fields({
         }),
       )
       .optional()
-      .describe("What holds at single ports."),
+      .describe("Overrides for individual ports."),
   })
     .optional()
-    .describe("For clients of its listeners of protocol HTTPS."),
+    .describe("TLS settings towards clients of the HTTPS listeners."),
 });
 export type GatewayFrontendSpec = NonNullable<z.infer<typeof gatewayTls>["frontend"]>;

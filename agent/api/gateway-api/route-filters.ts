@@ -1,4 +1,5 @@
-// What a route of the Gateway API does with a request beside sending it on.
+// Schemas of Gateway API route filters: header modification, redirect, URL rewrite, mirroring and
+// CORS.
 // https://gateway-api.sigs.k8s.io/reference/spec/#httproutefilter
 import * as z from "zod";
 import { plainHeaderValue } from "../schema/header-text.ts";
@@ -21,14 +22,17 @@ import {
 } from "../schema/schema-parts.ts";
 
 const headerField = fields(
-  { name: editableHeader.describe("Header."), value: plainHeaderValue.describe("Its value.") },
+  {
+    name: editableHeader.describe("Header name."),
+    value: plainHeaderValue.describe("Header value."),
+  },
   { named: "HeaderField" },
 );
 const headerModifier = fields(
   {
-    set: list(headerField).optional().describe("Replaces what is there."),
-    add: list(headerField).optional().describe("Appended to what is there."),
-    remove: list(editableHeader).optional().describe("Taken out."),
+    set: list(headerField).optional().describe("Headers to set, replacing existing values."),
+    add: list(headerField).optional().describe("Headers to append to existing values."),
+    remove: list(editableHeader).optional().describe("Headers to remove."),
   },
   { named: "HeaderModifier" },
 ).check(
@@ -46,11 +50,11 @@ const path = z
   .regex(/^[^?#\s]*$/, { error: "must be a path: without query, fragment and spaces" });
 const pathModifier = fields(
   {
-    type: z.enum(["ReplaceFullPath", "ReplacePrefixMatch"]).describe("Which of the two is given."),
-    replaceFullPath: path.optional().describe("Stands in the place of the path."),
-    replacePrefixMatch: path
-      .optional()
-      .describe("Stands in the place of the prefix that the rule matched."),
+    type: z
+      .enum(["ReplaceFullPath", "ReplacePrefixMatch"])
+      .describe("Which of the two replacements is set."),
+    replaceFullPath: path.optional().describe("Replaces the whole path."),
+    replacePrefixMatch: path.optional().describe("Replaces the prefix that the rule matched."),
   },
   { named: "PathModifier" },
 ).check(
@@ -66,12 +70,14 @@ const pathModifier = fields(
 export type PathModifierSpec = z.infer<typeof pathModifier>;
 
 const redirect = fields({
-  scheme: z.enum(["http", "https"]).optional().describe("Default: the request's own."),
-  hostname: hostname.optional().describe("Default: the request's own."),
-  path: pathModifier.optional().describe("Default: the request's own."),
+  scheme: z.enum(["http", "https"]).optional().describe("Default: the request's scheme."),
+  hostname: hostname.optional().describe("Default: the request's host."),
+  path: pathModifier.optional().describe("Default: the request's path."),
   port: port
     .optional()
-    .describe("Default: that of `scheme`; without a scheme, the port that the client called."),
+    .describe(
+      "Default: the standard port of `scheme`, or without a scheme, the port that the client called.",
+    ),
   statusCode: z
     .int()
     .refine((v) => [301, 302, 303, 307, 308].includes(v), {
@@ -88,14 +94,16 @@ const urlRewrite = fields({
 });
 
 const mirror = fields({
-  backendRef: fields(backend).describe("Where the copies go. Answers to them are dropped."),
-  percent: wholePercent.optional().describe("How many requests are copied. Default 100."),
+  backendRef: fields(backend).describe(
+    "Backend that receives the mirrored requests. Its responses are discarded.",
+  ),
+  percent: wholePercent.optional().describe("Percentage of requests to mirror. Default 100."),
   fraction: fields({
-    numerator: atLeast(0).describe("So many"),
-    denominator: atLeast(1).optional().describe("of so many. Default 100."),
+    numerator: atLeast(0).describe("Numerator of the fraction."),
+    denominator: atLeast(1).optional().describe("Denominator of the fraction. Default 100."),
   })
     .optional()
-    .describe("The same as a fraction."),
+    .describe("Fraction of requests to mirror, as an alternative to `percent`."),
 }).check(
   across(({ percent, fraction: { numerator, denominator = 100 } = { numerator: 0 } }, report) => {
     if (numerator > denominator) report("must be at most 1", "fraction");
@@ -111,23 +119,27 @@ const cors = fields({
     }),
   )
     .optional()
-    .describe("Origins whose pages may call, any of these."),
+    .describe("Origins that may send cross-origin requests. Any entry may match."),
   allowMethods: list(
     z.enum(["*", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"]),
   )
     .optional()
-    .describe("Methods that a preflight request is told; `*`: the one that it asks for."),
+    .describe("Methods listed in the preflight response. `*` echoes the requested method."),
   allowHeaders: list(headerName)
     .optional()
-    .describe("Request headers that a preflight request is told; `*`: those that it asks for."),
+    .describe(
+      "Request headers listed in the preflight response. `*` echoes the requested headers.",
+    ),
   exposeHeaders: list(headerName).optional().describe("Response headers that scripts may read."),
   maxAge: atLeast(1)
     .optional()
-    .describe("Seconds for which browsers may remember the answer. Default 5."),
+    .describe("Seconds for which browsers may cache the preflight response. Default 5."),
   allowCredentials: z
     .boolean()
     .optional()
-    .describe("Whether pages may use their visitors' cookies and logins. Default false."),
+    .describe(
+      "Whether cross-origin requests may include credentials, such as cookies. Default false.",
+    ),
 });
 export type CorsFilterSpec = z.infer<typeof cors>;
 
@@ -145,7 +157,7 @@ const headerFilters = {
   responseHeaderModifier: headerModifier.optional().describe("Edits headers of the response."),
 };
 
-/** Each filter has the field that its type names, and no other. */
+/** Checks that each filter sets the field that its type names, and no other. */
 function checkFilters(
   filters: readonly ({ type: keyof typeof FIELD_OF } & { readonly [field: string]: unknown })[],
   report: Report,
@@ -168,12 +180,16 @@ function checkFilters(
 export const filters = list(
   fields(
     {
-      type: z.enum(Object.keys(FIELD_OF) as (keyof typeof FIELD_OF)[]).describe("Which it is."),
+      type: z.enum(Object.keys(FIELD_OF) as (keyof typeof FIELD_OF)[]).describe("Filter type."),
       ...headerFilters,
-      requestRedirect: redirect.optional().describe("Answers with another URL."),
-      urlRewrite: urlRewrite.optional().describe("Changes what the backend is asked for."),
-      requestMirror: mirror.optional().describe("Sends copies elsewhere. May be there repeatedly."),
-      cors: cors.optional().describe("Which pages of other origins may call from a browser."),
+      requestRedirect: redirect.optional().describe("Responds with a redirect to another URL."),
+      urlRewrite: urlRewrite
+        .optional()
+        .describe("Rewrites the host or path that is sent to the backend."),
+      requestMirror: mirror
+        .optional()
+        .describe("Mirrors requests to another backend. May be repeated."),
+      cors: cors.optional().describe("CORS policy for browser requests from other origins."),
     },
     { notYet: { extensionRef: "", externalAuth: "an AuthorizationPolicy can ask (CUSTOM)" } },
   ),
@@ -185,24 +201,32 @@ export const grpcFilters = list(
     {
       type: z
         .enum(["RequestHeaderModifier", "ResponseHeaderModifier", "RequestMirror"])
-        .describe("Which it is."),
+        .describe("Filter type."),
       ...headerFilters,
-      requestMirror: mirror.optional().describe("Sends copies elsewhere. May be there repeatedly."),
+      requestMirror: mirror
+        .optional()
+        .describe("Mirrors requests to another backend. May be repeated."),
     },
     { notYet: { extensionRef: "" } },
   ),
 ).check(across(checkFilters));
 
-/** Of one backend among several; redirects and rewrites only where it is the only one. */
+/**
+ * Per-backend filters. Redirects and rewrites are allowed only if the rule has a single backend.
+ */
 export const backendFilters = nonEmptyList(
   fields(
     {
       type: z
         .enum(["RequestHeaderModifier", "ResponseHeaderModifier", "RequestRedirect", "URLRewrite"])
-        .describe("Which it is."),
+        .describe("Filter type."),
       ...headerFilters,
-      requestRedirect: redirect.optional().describe("As for the whole rule, for an only backend."),
-      urlRewrite: urlRewrite.optional().describe("As for the whole rule, for an only backend."),
+      requestRedirect: redirect
+        .optional()
+        .describe("Same as the rule's filter. Allowed only if the rule has a single backend."),
+      urlRewrite: urlRewrite
+        .optional()
+        .describe("Same as the rule's filter. Allowed only if the rule has a single backend."),
     },
     {
       notYet: {

@@ -1,10 +1,11 @@
-// ironmesh.dev/v1 ConcurrencyLimit: how many requests a workload works on at once, and whose are next when there are more. Ours, since Istio has none: its users write Envoy's
-// adaptive concurrency filter into an EnvoyFilter, which refuses whoever comes last.
+// Schema of ironmesh.dev/v1 ConcurrencyLimit, which limits a workload's concurrent requests and
+// queues the excess fairly. Istio has no such kind. Its users configure Envoy's adaptive
+// concurrency filter in an EnvoyFilter, which rejects the latest arrivals.
 import type * as z from "zod";
 import { atLeast, duration, fields, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
 import { selector } from "../security/security.ts";
 
-/** Arithmetic is done in 32 bits. */
+/** The limiter uses 32-bit arithmetic. */
 const REQUESTS_MAX = 1_000_000;
 const WEIGHT_MAX = 1_000;
 
@@ -13,20 +14,20 @@ const count = (max: number) => atLeast(1).max(max, { error: `must be at most ${m
 const queue = fields({
   maxRequests: count(REQUESTS_MAX)
     .optional()
-    .describe("Requests of one caller that may wait. Default 100."),
+    .describe("Maximum number of queued requests per client. Default 100."),
   timeout: duration
     .optional()
     .describe(
-      "How long a request may wait. One that would wait for longer is refused at once. Default 1s.",
+      "Maximum time in the queue. A request that would wait longer is rejected immediately. Default 1s.",
     ),
 });
 
 const share = fields({
   principals: nonEmptyList(nonEmpty).describe(
-    "Source identities, as in an AuthorizationPolicy: `cluster.local/ns/default/sa/web`, `*` at one end.",
+    "Source identities, as in an AuthorizationPolicy: `cluster.local/ns/default/sa/web`. `*` is allowed at one end.",
   ),
   weight: count(WEIGHT_MAX).describe(
-    "Such a caller gets so many times the share of one of weight 1.",
+    "Share of a matching client, relative to a client of weight 1.",
   ),
 });
 
@@ -35,12 +36,14 @@ export const concurrencyLimitSpec = fields({
   maxRequests: count(REQUESTS_MAX)
     .optional()
     .describe(
-      "Requests that the workload answers at once on a host, until its answer begins. Where most keep their place for longer than `queue.timeout`, one place of three or more stays free for callers that come anew. Default: measured, by how long answers take.",
+      "Maximum concurrent requests to the workload on each host. A request counts until its response begins. If most requests take longer than `queue.timeout` and the limit is at least three, one permit is reserved for new clients. Default: adaptive, based on measured latency.",
     ),
-  queue: queue.optional().describe("For requests beyond it."),
+  queue: queue.optional().describe("Queue for requests over the limit."),
   weights: nonEmptyList(share)
     .max(64)
     .optional()
-    .describe("The first that names a caller holds. Default: everybody has weight 1."),
+    .describe(
+      "Client weights. The first matching entry applies. Default: every client has weight 1.",
+    ),
 });
 export type ConcurrencyLimitSpec = z.infer<typeof concurrencyLimitSpec>;

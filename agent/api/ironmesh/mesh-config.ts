@@ -1,5 +1,6 @@
-// ironmesh.dev/v1 MeshConfig: what holds for the whole mesh, in the words of Istio's MeshConfig, which its users write into a ConfigMap or
-// an IstioOperator. https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
+// Schema of ironmesh.dev/v1 MeshConfig, the mesh-wide settings. The fields are those of Istio's
+// MeshConfig, which Istio stores in a ConfigMap or an IstioOperator.
+// https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/
 
 import * as z from "zod";
 import { across, duration, fields, list, nonEmpty, nonEmptyList } from "../schema/schema-parts.ts";
@@ -8,7 +9,7 @@ import { openTelemetryProvider } from "../telemetry/otlp-provider.ts";
 import { HIDDEN_REASON, HIDDEN_VALUE } from "../telemetry/provider-headers.ts";
 import { providerService } from "../telemetry/provider-service.ts";
 
-/** As AuthorizationPolicy writes patterns, of names in any case. */
+/** Case-insensitive header name patterns, in AuthorizationPolicy's pattern syntax. */
 const headerNames = nonEmptyList(
   z
     .string()
@@ -19,42 +20,44 @@ const headerNames = nonEmptyList(
 
 const BODY_BYTES_MAX = 1_048_576;
 
-/** What both forms of an outside authority have. */
+/** Fields shared by the gRPC and HTTP ext_authz providers. */
 const extAuthzFields = {
   ...providerService("authority"),
   timeout: duration
     .optional()
     .describe(
-      "How long a request waits for the answer; then the authority has failed. Default 10s (Istio's is 600s: a dead authority would hold every client for ten minutes).",
+      "Timeout of the authorization check, after which the provider counts as failed. Default 10s. Istio's default of 600s would block every client for ten minutes when the provider is down.",
     ),
   failOpen: z
     .boolean()
     .optional()
-    .describe("Let requests pass while the authority fails. Default false: they are refused."),
+    .describe("Allows requests while the provider fails. Default false: they are denied."),
   statusOnError: z
     .string()
     .regex(/^[45][0-9][0-9]$/, { error: 'must be a status from 400 to 599 as text, such as "503"' })
     .optional()
-    .describe("What clients get while the authority fails. Default 403."),
+    .describe("Status returned to clients while the provider fails. Default 403."),
   includeRequestBodyInCheck: fields({
     maxRequestBytes: z
       .int()
       .min(1)
       .max(BODY_BYTES_MAX)
-      .describe("So much of the body waits in the agent's memory. At most 1 MiB."),
+      .describe("Maximum number of body bytes that the agent buffers in memory. At most 1 MiB."),
     allowPartialMessage: z
       .boolean()
       .optional()
       .describe(
-        "The authority sees the beginning of a longer body. Default false: the client gets 413, also where the authority fails open.",
+        "Sends only the beginning of a longer body to the provider. Default false: the client gets 413, even with `failOpen`.",
       ),
     packAsBytes: z
       .boolean()
       .optional()
-      .describe("gRPC only: as `raw_body`, for bodies that are no text. Default false: `body`."),
+      .describe(
+        "gRPC only: sends the body as `raw_body`, for binary content. Default false: it is sent as `body`.",
+      ),
   })
     .optional()
-    .describe("Lets the authority see the request's body. Default: it sees none."),
+    .describe("Includes the request body in the check. Default: no body is sent."),
 };
 
 const BY_OTLP = "write `opentelemetry`, with a collector that forwards to it";
@@ -67,7 +70,7 @@ const extensionProvider = fields(
     envoyExtAuthzGrpc: fields(extAuthzFields)
       .optional()
       .describe(
-        "An authority that speaks Envoy's ext_authz by gRPC, such as Open Policy Agent. Its port must be of protocol GRPC or HTTP2.",
+        "An external authorization provider that implements Envoy's gRPC ext_authz API, such as Open Policy Agent. Its port must have the protocol GRPC or HTTP2.",
       ),
     envoyExtAuthzHttp: fields(
       {
@@ -78,38 +81,40 @@ const extensionProvider = fields(
             error: "must begin with / and hold no blanks",
           })
           .optional()
-          .describe("Stands before the request's path when the authority is asked."),
+          .describe("Prefix added to the path of the check request."),
         includeRequestHeadersInCheck: headerNames
           .optional()
           .describe(
-            "Headers of the request that the authority sees, beside its host, method, path and `authorization`: exact, `prefix*` or `*suffix`. Default: no others.",
+            "Request headers to send to the provider: exact, `prefix*` or `*suffix`. Host, method, path and `authorization` are always sent. Default: no others.",
           ),
         includeAdditionalHeadersInCheck: z
           .record(z.string(), z.string())
           .check(across(fixedHeaders))
           .optional()
           .describe(
-            "Headers that the authority gets from the agent. They replace the client's. Writers of the authority's namespace can read them.",
+            "Fixed headers to add to the check request. They replace the client's. Users who can write to the provider's namespace can read them.",
           ),
         headersToUpstreamOnAllow: headerNames
           .optional()
           .describe(
-            "Headers of the authority's answer that the app gets when it allows; they replace the client's.",
+            "Headers of the provider's response to forward to the app when the request is allowed. They replace the client's.",
           ),
         headersToDownstreamOnAllow: headerNames
           .optional()
-          .describe("Those that the client gets when it allows, beside the app's."),
+          .describe(
+            "Headers of the provider's response to add to the app's response when the request is allowed.",
+          ),
         headersToDownstreamOnDeny: headerNames
           .optional()
           .describe(
-            "Those that the client gets when it denies, beside `www-authenticate` and `location`. Default: all.",
+            "Headers of the provider's response to return to the client when the request is denied. `www-authenticate` and `location` are always returned. Default: all.",
           ),
       },
       { notYet: { includeHeadersInCheck: "write includeRequestHeadersInCheck" } },
     )
       .optional()
       .describe(
-        "An authority that is asked by a request like the client's: 200 allows, 5xx is a failure, any other answer is what the client gets.",
+        "An external authorization provider that receives an HTTP request like the client's. 200 allows, 5xx counts as a failure, and any other response is returned to the client.",
       ),
     prometheus: fields({})
       .optional()
@@ -153,25 +158,25 @@ export const meshConfigSpec = fields(
   {
     outboundTrafficPolicy: fields({
       mode: z
-        .enum(["ALLOW_ANY", "REGISTRY_ONLY"]) // required: in Istio `{}` means REGISTRY_ONLY, and no field at all ALLOW_ANY
+        .enum(["ALLOW_ANY", "REGISTRY_ONLY"]) // Required, because in Istio `{}` means REGISTRY_ONLY while an absent field means ALLOW_ANY.
         .describe(
-          "ALLOW_ANY: requests to hosts that the mesh does not know go on as without it. REGISTRY_ONLY: they are refused.",
+          "ALLOW_ANY: requests to hosts unknown to the mesh pass through unchanged. REGISTRY_ONLY: they are denied.",
         ),
     })
       .optional()
       .describe(
-        "What becomes of calls to others than the mesh's services. Default: as the config server was started (`--outbound-policy`).",
+        "Handling of traffic to destinations that are not mesh services. Default: the config server's `--outbound-policy`.",
       ),
     pathNormalization: fields({
       normalization: z
         .enum(["DEFAULT", "NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES", "STRICT"])
         .describe(
-          "Each does more than the one before. NONE: nothing, so a DENY of `/admin` lets `/x/../admin` pass. BASE, the DEFAULT: dots are resolved, backslashes are slashes, letters and digits are decoded. MERGE_SLASHES: `//` is `/`. DECODE_AND_MERGE_SLASHES: so is `%2F`. STRICT (not of Istio): requests with `;` in their path (also as `%3B`), or with something encoded twice, are answered 400, and policies treat `/admin/` as `/admin`.",
+          "Each level includes the previous one. NONE: no normalisation, so a DENY of `/admin` does not match `/x/../admin`. BASE (same as DEFAULT): resolves dot segments, turns backslashes into slashes, and decodes letters and digits. MERGE_SLASHES: turns `//` into `/`. DECODE_AND_MERGE_SLASHES: also turns `%2F` into `/`. STRICT (not in Istio): rejects paths with `;`, `%3B` or double encoding with 400, and policies treat `/admin/` as `/admin`.",
         ),
     })
       .optional()
       .describe(
-        "How the path of a request is written before policies and routes read it. Apps get it like that. Choose what your apps do themselves: what they read in another way than the policies passes these by. Default: BASE.",
+        "How request paths are normalised before policies and routes match them. Apps receive the normalised path. Choose the level that matches your apps, because a path that an app interprets differently can bypass policies. Default: BASE.",
       ),
     extensionProviders: nonEmptyList(extensionProvider)
       .max(64)
@@ -185,7 +190,7 @@ export const meshConfigSpec = fields(
       )
       .optional()
       .describe(
-        "Outside authorities for AuthorizationPolicies of action CUSTOM, and receivers of telemetry.",
+        "External authorization providers for CUSTOM AuthorizationPolicies, and telemetry receivers.",
       ),
     defaultProviders: fields({
       metrics: list(nonEmpty)

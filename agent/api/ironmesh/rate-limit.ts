@@ -1,5 +1,6 @@
-// ironmesh.dev/v1 RateLimit: how many requests a workload takes, in all or of each caller. Ours, since Istio has none: its users write
-// Envoy's local rate limit filter into an EnvoyFilter. Words and shapes are AuthorizationPolicy's where they mean the same.
+// Schema of ironmesh.dev/v1 RateLimit, a token-bucket limit on a workload's request rate, in total
+// or per client. Istio has no such kind. Its users configure Envoy's local rate limit filter in an
+// EnvoyFilter. Fields follow AuthorizationPolicy where the meaning is the same.
 import * as z from "zod";
 import { parseDuration } from "../schema/duration.ts";
 import {
@@ -12,9 +13,9 @@ import {
 } from "../schema/schema-parts.ts";
 import { operation, selector } from "../security/security.ts";
 
-/** Most tokens a bucket holds: its arithmetic is done in 32 bits. */
+/** Maximum bucket size in tokens, because buckets use 32-bit arithmetic. */
 const BURST_MAX = 1_000_000;
-/** From empty to full, and so how long a caller is remembered. */
+/** Maximum time to refill an empty bucket, which bounds how long a client is tracked. */
 const REFILL_MS_MAX = 86_400_000;
 const HEADER_NAME = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
 
@@ -22,21 +23,19 @@ const by = fields({
   identity: z
     .literal(true, { error: "must be true, or left out" })
     .optional()
-    .describe(
-      "Each source identity (SPIFFE ID) has a bucket of its own; callers in plaintext share one.",
-    ),
+    .describe("One bucket per source identity (SPIFFE ID). Plaintext clients share one bucket."),
   address: z
     .literal(true, { error: "must be true, or left out" })
     .optional()
     .describe(
-      "Each client address has a bucket of its own, of IPv6 each /64. It is the one that trusted proxies tell, where the Workload has `numTrustedProxies`. For gateways, whose clients have no identity.",
+      "One bucket per client address, or per /64 for IPv6. If the Workload has `numTrustedProxies`, the address comes from those proxies. Useful for gateways, whose clients have no identity.",
     ),
   header: z
     .string()
     .regex(HEADER_NAME, { error: "must be the name of a header" })
     .optional()
     .describe(
-      "Each value of this request header has a bucket of its own; requests without it share one, and so do datagrams. Callers choose what they send: combine it with `identity` where they are not trusted.",
+      "One bucket per value of this request header. Requests without the header share one bucket, as do datagrams. Clients control the header, so combine it with `identity` if they are not trusted.",
     ),
 }).check(
   across((given, report) => {
@@ -46,25 +45,33 @@ const by = fields({
 );
 
 const limit = fields({
-  name: dnsLabel.describe("What the answer, the log and `ironmesh_rate_limited_total` call it."),
-  to: nonEmptyList(fields({ operation: operation.describe("All that is given must hold.") }))
+  name: dnsLabel.describe(
+    "Name of the limit in responses, logs and `ironmesh_rate_limited_total`.",
+  ),
+  to: nonEmptyList(
+    fields({ operation: operation.describe("All specified conditions must match.") }),
+  )
     .optional()
     .describe(
-      "The requests it counts, a route: any of these. Default: every request, and on UDP ports every datagram; an operation of nothing but ports counts datagrams too.",
+      "Requests that count against the limit. Any entry may match. An operation with only ports also counts datagrams. Default: every request, and every datagram on UDP ports.",
     ),
   by: by
     .optional()
     .describe(
-      "Counts each caller by itself; several given: each combination. Default: all together.",
+      "Counts each client separately. With several keys, each combination has its own bucket. Default: one bucket for all.",
     ),
-  requests: atLeast(1).describe("So many requests, or datagrams that come to a UDP port, ..."),
+  requests: atLeast(1).describe(
+    "Number of requests, or datagrams on a UDP port, allowed in each `per` period.",
+  ),
   per: duration
     .optional()
-    .describe("... in each such time, evenly: 60 in `1m` is one a second. Default 1s."),
+    .describe(
+      "Period over which `requests` are spread evenly: 60 in `1m` is one per second. Default 1s.",
+    ),
   burst: atLeast(1)
     .optional()
     .describe(
-      "Most requests at once after a pause. Default: as `requests`. Lower smooths, higher forgives.",
+      "Maximum burst of requests after an idle period. A lower value smooths traffic, and a higher one tolerates spikes. Default: `requests`.",
     ),
 }).check(
   across((given, report) => {
@@ -89,6 +96,6 @@ export const rateLimitSpec = fields({
         });
       }),
     )
-    .describe("Each that counts a request must have room for it."),
+    .describe("A request passes only if every limit that applies to it has capacity left."),
 });
 export type RateLimitSpec = z.infer<typeof rateLimitSpec>;

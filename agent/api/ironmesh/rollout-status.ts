@@ -1,20 +1,27 @@
-// Where Rollouts stand, and what agents, servers and operators say of them. No schema is loaded here.
+// Types for Rollout status, agents' rollout reports and the operator's rollout API. No schema is
+// loaded here.
 import type { RolloutSpec } from "./rollout.ts";
 
-/** Where a Rollout stands. The server writes it, and a change of the spec begins anew. */
+/** The status of a Rollout, written by the server. A change to the spec restarts the rollout. */
 export interface RolloutStatus {
   readonly phase: "running" | "paused" | "returned" | "done";
-  /** Of the spec's steps. */
+  /** Index into the spec's steps. */
   readonly step: number;
   /** The new version's share of requests, in percent. */
   readonly weight: number;
-  /** Wall clock. Names the step too: what was counted in another one says nothing of this. */
+  /**
+   * Wall-clock time at which the step began. Also identifies the step, so that counts from other
+   * steps are ignored.
+   */
   readonly sinceMs: number;
-  /** Why it is so, for people. */
+  /** Human-readable reason for the phase. */
   readonly reason: string;
 }
 
-/** A host's counts of each rollout since its step began. Always totals, so that a server that just started has the same counts as its predecessor. */
+/**
+ * A host's counts for each rollout since the current step began. They are totals, so a server that
+ * just started has the same counts as its predecessor.
+ */
 export interface RolloutReport {
   readonly type: "rollouts";
   readonly rollouts: readonly RolloutFigures[];
@@ -22,11 +29,14 @@ export interface RolloutReport {
 export interface RolloutFigures {
   /** `NAMESPACE/NAME` */
   readonly name: string;
-  /** As RolloutStatus has it. */
+  /** Identifies the step. See RolloutStatus. */
   readonly sinceMs: number;
-  /** The host sends nothing to the new version any more. */
+  /** The host has stopped sending requests to the new version. */
   readonly isStopped: boolean;
-  /** Both as agent/policy/canary-analysis.ts has a group. */
+  /**
+   * Counters of the old and the new version, in the group layout of
+   * agent/policy/canary-analysis.ts.
+   */
   readonly before: readonly number[];
   readonly now: readonly number[];
 }
@@ -41,7 +51,7 @@ export interface RolloutView extends Omit<RolloutStatus, "step"> {
   readonly name: string;
   readonly from: RolloutSpec["from"];
   readonly to: RolloutSpec["to"];
-  /** Of the step, as far as connected agents have told. */
+  /** Figures for the current step, as reported by the connected agents. */
   readonly before: VersionFigures;
   readonly now: VersionFigures;
   /** The reason why the step still waits. */
@@ -53,7 +63,10 @@ export interface VersionFigures {
   readonly p95Ms?: number | undefined;
 }
 
-/** POST /v1/rollouts/:namespace/:name; 404 `not_found`, 409 `not_possible`. Answers with the RolloutStatus that follows. */
+/**
+ * POST /v1/rollouts/:namespace/:name. Responds with the new RolloutStatus, 404 `not_found` or 409
+ * `not_possible`.
+ */
 export interface RolloutRequest {
   readonly action: RolloutAction;
 }

@@ -1,5 +1,6 @@
-// ironmesh.dev/v1 Rollout: requests go over from one version of a service to the next, step by step, for as long as the new one does as
-// well as the old one. Ours, since Istio has none: its users run Flagger or Argo Rollouts, which need Kubernetes.
+// Schema of ironmesh.dev/v1 Rollout, a canary release. Traffic shifts to a new version step by
+// step, as long as it performs as well as the old one. Istio has no such kind. Its users run
+// Flagger or Argo Rollouts, which need Kubernetes.
 import type * as z from "zod";
 import {
   across,
@@ -15,7 +16,7 @@ import {
 } from "../schema/schema-parts.ts";
 
 const STEPS_MAX = 100;
-/** A token of HTTP (RFC 6265 4.1.1). */
+/** A cookie name is an HTTP token (RFC 6265 4.1.1). */
 const COOKIE = /^[\w!#$%&'*+.^`|~-]{1,128}$/;
 
 const version = fields(
@@ -53,24 +54,24 @@ function checkRollout({ from, to, steps = [], cookie }: Versions, report: Report
 }
 
 export const rolloutSpec = fields({
-  from: version.describe("The version that has the requests now."),
-  to: version.describe("The version that is to get them."),
+  from: version.describe("The version that currently receives the requests."),
+  to: version.describe("The version to shift the requests to."),
   steps: nonEmptyList(wholePercent)
     .max(STEPS_MAX)
     .optional()
     .describe(
-      "Percentages that the new version gets, one after another; then all. Default 1, 5, 25, 50.",
+      "Successive traffic percentages for the new version. 100 follows the last step. Default 1, 5, 25, 50.",
     ),
-  stepDuration: duration.optional().describe("How long a step lasts at least. Default 1m."),
+  stepDuration: duration.optional().describe("Minimum duration of a step. Default 1m."),
   stepRequests: atLeast(1)
     .optional()
     .describe(
-      "Requests that the new version has answered before a step can end. Fewer show less: of 100, a version that fails 1 in 50 may fail none. Default 100.",
+      "Minimum number of requests that the new version must serve in a step. Small samples can miss failures: a version that fails 1 in 50 requests may pass 100 in a row. Default 100.",
     ),
   cookie: nonEmpty
     .optional()
     .describe(
-      "Clients that send this cookie stay with their version while it gets the same share or more. Those without it are given one. Default: each request goes by chance.",
+      "Name of a sticky-session cookie. A client stays on its version as long as that version's share does not shrink. Clients without the cookie receive one. Default: each request is assigned randomly.",
     ),
 }).check(across(checkRollout));
 export type RolloutSpec = z.infer<typeof rolloutSpec>;

@@ -1,5 +1,6 @@
-// ironmesh.dev TaskWorkload: an operator's rule that gives tasks of Mesos or Nomad an identity. The server turns each selected task
-// into a Workload on its host (registry/model/task-members.ts). See docs/tasks/platforms.md.
+// Schema of ironmesh.dev TaskWorkload, which gives Mesos or Nomad tasks an identity. The server
+// turns each selected task into a Workload on its host (registry/model/task-members.ts). See
+// docs/tasks/platforms.md.
 import type * as z from "zod";
 import { portProtocolName } from "../schema/port-protocol.ts";
 import { across, dnsLabel, fields, labels, list, nonEmpty } from "../schema/schema-parts.ts";
@@ -15,7 +16,7 @@ const mesosTasks = fields({
   name: nonEmpty
     .optional()
     .describe(
-      "Name of the task. Marathon calls the tasks of the app `/shop/api` `api.shop`. Default: every task of the framework.",
+      "Name of the task. Marathon names the tasks of the app `/shop/api` `api.shop`. Default: every task of the framework.",
     ),
 }).check(
   across(({ principal, frameworkId }, report) => {
@@ -33,7 +34,7 @@ const nomadTasks = fields({
 const servicePort = fields({
   port: servicePortNumber,
   name: dnsLabel.optional().describe("Name of the port, as in a Workload."),
-  protocol: portProtocolName.optional().describe("As in a Workload."),
+  protocol: portProtocolName.optional().describe("Protocol of the port, as in a Workload."),
   taskPort: nonEmpty
     .optional()
     .describe(

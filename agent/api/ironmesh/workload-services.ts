@@ -1,4 +1,5 @@
-// The `services` of a Workload and of a TaskWorkload. The two differ only in how a port names the app's port.
+// Schema of the `services` field of Workload and TaskWorkload. The two differ only in how they name
+// the app's port.
 import type * as z from "zod";
 import { isUdpPort } from "../schema/port-protocol.ts";
 import { across, dnsLabel, fields, list, port } from "../schema/schema-parts.ts";
@@ -9,7 +10,7 @@ interface ServicePort {
   readonly protocol?: string | undefined;
 }
 
-export const servicePortNumber = port.describe("Port that callers use.");
+export const servicePortNumber = port.describe("Port that clients connect to.");
 
 /** A list of services with distinct names. Each has at least one port, and no port twice. */
 export function servicesWith<Port extends ServicePort>(servicePort: z.ZodType<Port>) {
@@ -23,9 +24,11 @@ export function servicesWith<Port extends ServicePort>(servicePort: z.ZodType<Po
     }),
   );
   const service = fields({
-    name: dnsLabel.describe("Callers reach it as NAME, NAME.NAMESPACE and NAME.NAMESPACE.mesh."),
+    name: dnsLabel.describe(
+      "Service name. Clients reach it as NAME, NAME.NAMESPACE and NAME.NAMESPACE.mesh.",
+    ),
     ports: ports.describe(
-      "Ports of the service that this workload backs. One number may be a TCP and a UDP port, as DNS needs it.",
+      "Ports of the service that this workload backs. The same number may be used for both TCP and UDP, as for DNS.",
     ),
   });
   return list(service).check(

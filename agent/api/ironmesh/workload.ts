@@ -1,4 +1,5 @@
-// ironmesh.dev Workload: which local processes are who, and which services they back. Ours, not Istio's.
+// Schema of ironmesh.dev Workload, which gives local processes an identity and declares the
+// services that they back. Istio has no such kind.
 import * as z from "zod";
 import { CGROUPS_MAX, isCgroupPath } from "../../base/net/cgroup-path.ts";
 import { isUdpPort, portProtocolName } from "../schema/port-protocol.ts";
@@ -26,45 +27,47 @@ const processes = fields(
       .string()
       .regex(/^[a-z_][a-z0-9_.-]{0,31}\$?$/i, "must be a user name")
       .optional()
-      .describe("Name of the user they run as, looked up on the host. The usual choice."),
-    uid: id("user id").optional().describe("The same by number, for users without a name."),
-    gid: id("group id").optional().describe("Group they run as."),
+      .describe(
+        "Name of the user that the processes run as, resolved on the host. This is the usual choice.",
+      ),
+    uid: id("user id").optional().describe("Numeric user id, for users without a name."),
+    gid: id("group id").optional().describe("Numeric id of the group that the processes run as."),
     slice: z
       .string()
       .regex(/^[a-zA-Z0-9:_.\\-]{1,200}\.slice$/, "must be a slice such as `reviews.slice`")
       .optional()
-      .describe("systemd slice they run in; it must exist and stay."),
+      .describe("systemd slice that the processes run in. It must exist and must not be removed."),
     cgroups: z
       .array(z.string().refine(isCgroupPath, "must be a relative path such as `mesos/1f0c`"))
       .min(1, "must not be empty")
       .max(CGROUPS_MAX)
       .optional()
       .describe(
-        "cgroups they run in, as paths below /sys/fs/cgroup. The deepest cgroup decides, and before any user. With cgroups v1 each needs a `net_cls.classid` of its own. See docs/tasks/platforms.md.",
+        "cgroups that the processes run in, as paths below /sys/fs/cgroup. The deepest cgroup wins, and takes precedence over any user. With cgroups v1, each needs its own `net_cls.classid`. See docs/tasks/platforms.md.",
       ),
     container: z
       .string()
       .regex(/^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}$/, "must be a container's name")
       .optional()
       .describe(
-        "They are a container: its name in Docker or podman (`docker run --name`). See docs/tasks/containers.md.",
+        "Name of a Docker or podman container (`docker run --name`). See docs/tasks/containers.md.",
       ),
     agent: z
       .literal(true)
       .optional()
       .describe(
-        "There are none: the workload is a gateway, and the hosts' agents serve the ports of the Gateways that select it by its labels.",
+        "Makes the workload a gateway without processes of its own. The agents of its hosts serve the Gateways that select it by its labels.",
       ),
     others: z
       .literal(true)
       .optional()
       .describe(
-        "All programs of the host that no other Workload names, root's and containers' too: for machines that run one app.",
+        "All processes on the host that no other Workload selects, including root's and those in containers. For machines that run one app.",
       ),
     network: cidr
       .optional()
       .describe(
-        "They are containers: the range of a network that is theirs alone (`172.18.0.0/16`), or one container's address (`172.17.0.5`, from `docker run --ip`). The narrowest range that holds a container decides, unless a Workload names it. See docs/tasks/containers.md.",
+        "Selects containers by address: the range of a dedicated network (`172.18.0.0/16`), or one container's address (`172.17.0.5`, from `docker run --ip`). The narrowest matching range wins, unless a Workload selects the container by name. See docs/tasks/containers.md.",
       ),
   },
   {
@@ -88,19 +91,19 @@ const servicePort = fields({
   name: dnsLabel
     .optional()
     .describe(
-      "Name of the port. One that begins with a protocol (`http-web`, `tcp-db`) tells it where `protocol` does not. Default: none.",
+      "Name of the port. A protocol prefix (`http-web`, `tcp-db`) sets the protocol if `protocol` is absent. Default: none.",
     ),
   targetPort: port.optional().describe("Port the app listens on. Default: `port`."),
   protocol: portProtocolName
     .optional()
     .describe(
-      "HTTP, HTTP2, GRPC, GRPC-WEB: routed request by request; an app of all but HTTP is asked in HTTP/2 without TLS, whatever its client speaks. GRPC-WEB: the app speaks gRPC, and its clients may speak gRPC-Web; an app that speaks gRPC-Web itself is HTTP. TCP (also MONGO, MYSQL, REDIS): carried unread. TLS, HTTPS: the app terminates it; carried unread too, but for the server name that its clients ask for (`tls` routes, `connection.sni`). UDP: datagrams. Default: by `name`, else the first bytes decide, which delays server-first protocols. An app that reads `x-forwarded-client-cert` to know its caller needs one of these: on other ports the agent does not set it.",
+      "HTTP, HTTP2, GRPC, GRPC-WEB: routed per request. For all but HTTP, the app receives cleartext HTTP/2, regardless of the client's protocol. GRPC-WEB: the app uses gRPC, and clients may use gRPC-Web. Choose HTTP for an app that implements gRPC-Web itself. TCP (also MONGO, MYSQL, REDIS): forwarded as opaque bytes. TLS, HTTPS: the app terminates TLS, and the agent reads only the SNI (`tls` routes, `connection.sni`). UDP: datagrams. Default: taken from `name`, otherwise detected from the first bytes, which delays server-first protocols. An app that identifies clients by `x-forwarded-client-cert` needs a declared protocol, because the agent does not set that header on other ports.",
     ),
   whileAgentIsDown: z
     .enum(["REFUSE", "OPEN"])
     .optional()
     .describe(
-      "What the host does with connections to the app's port while its agent does not run. REFUSE: resets them. OPEN: the app gets them in plaintext, past mTLS and every policy, so choose it only where an outage is worse than that. Needs nft 1.0 and Linux 5.12 on the host, which otherwise refuses. Not for UDP. Default: REFUSE.",
+      "Handling of connections to the app's port while the agent is not running. REFUSE: they are reset. OPEN: they reach the app in plaintext, bypassing mTLS and every policy, so choose it only if an outage is worse. OPEN needs nft 1.0 and Linux 5.12, and other hosts fall back to REFUSE. Not for UDP. Default: REFUSE.",
     ),
 }).check(
   across((given, report) => {
@@ -120,7 +123,9 @@ export const workloadSpec = fields({
       }),
     )
     .optional()
-    .describe("Hosts it runs on, by the names they joined with. Required without `hostSelector`."),
+    .describe(
+      "Hosts that the workload runs on, by the names they joined with. Required without `hostSelector`.",
+    ),
   hostSelector: fields({
     matchLabels: labels
       .check(
@@ -132,12 +137,14 @@ export const workloadSpec = fields({
   })
     .optional()
     .describe(
-      "It also runs on every host with these labels, including hosts that join later. Operators set host labels, in a join token or with `meshctl host set`. See docs/tasks/scaling-groups.md.",
+      "The workload also runs on every host with these labels, including hosts that join later. Operators set host labels in a join token or with `meshctl host set`. See docs/tasks/scaling-groups.md.",
     ),
   serviceAccount: dnsLabel.describe(
-    "Who it is: its identity is spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/SERVICE_ACCOUNT. The hosts must be granted it (`meshctl grant`).",
+    "Sets the workload's identity: spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/SERVICE_ACCOUNT. The hosts must be granted the account (`meshctl grant`).",
   ),
-  process: processes.describe("Which processes on those hosts are this workload: exactly one way."),
+  process: processes.describe(
+    "Selects the workload's processes on those hosts. Set exactly one field.",
+  ),
   address: z
     .enum(["host", "loopback"])
     .optional()
@@ -146,17 +153,17 @@ export const workloadSpec = fields({
     ),
   services: servicesWith(servicePort)
     .optional()
-    .describe("Services it backs. Default: none, it only calls others."),
+    .describe("Services that the workload backs. Default: none, so it is only a client."),
   ports: z
     .record(nonEmpty, port)
     .optional()
     .describe(
-      "Where the app listens for ServiceEntries whose `workloadSelector` picks it: the name of the entry's port to the port here. Default: the entry's `targetPort`.",
+      "The app's ports for ServiceEntries whose `workloadSelector` selects it. Maps the entry's port name to a local port. Default: the entry's `targetPort`.",
     ),
   probe: readinessProbe
     .optional()
     .describe(
-      "How the hosts' agents ask the app whether it is ready. Its services lead no calls to a host until it is. Default: they always do.",
+      "Readiness probe that each host's agent runs against the app. A host receives no traffic for the services until the app is ready. Default: always ready.",
     ),
   numTrustedProxies: z
     .int()
@@ -164,13 +171,13 @@ export const workloadSpec = fields({
     .max(16)
     .optional()
     .describe(
-      "How many proxies stand before the app on the way of its clients, and add the address that called them to `x-forwarded-for`. Policies then know where a request began (`remoteIpBlocks`, `remote.ip`), and each client has a share of its own in a ConcurrencyLimit and at the agent's limit of connections. Whoever can call the app past those proxies can write what he likes there: let policies admit only them. Default: none, and the address of the connection counts.",
+      "Number of proxies in front of the app that append their client's address to `x-forwarded-for`. Policies then see the original client (`remoteIpBlocks`, `remote.ip`). Each client also gets its own share of a ConcurrencyLimit and of the agent's connection limit. A client that bypasses the proxies can forge the header, so use policies to admit only the proxies. Default: none, and the connection's address is used.",
     ),
   proxyProtocol: z
     .boolean()
     .optional()
     .describe(
-      "For a gateway behind a load balancer that says by PROXY protocol (version 1 or 2) where each client came from. Policies, limits, logs and `x-forwarded-for` then have that address. Connections without such a header are refused, so let only the balancer reach the ports. Default false.",
+      "For a gateway behind a load balancer that sends the PROXY protocol (version 1 or 2). Policies, limits, logs and `x-forwarded-for` then use the client address in that header. Connections without the header are rejected, so let only the balancer reach the ports. Default false.",
     ),
   publicAddress: cidr
     .check(
@@ -180,11 +187,11 @@ export const workloadSpec = fields({
     )
     .optional()
     .describe(
-      "For a gateway between networks: where hosts of other networks reach it, if not at the address of its one host, as behind NAT. See docs/tasks/gateways.md, Two sites.",
+      "For a gateway between networks: the address at which other networks reach it, if that differs from its host's address (NAT). See docs/tasks/gateways.md, Two sites.",
     ),
   weight: atLeast(1)
     .optional()
-    .describe("Share of traffic among the endpoints of its services. Default 1."),
+    .describe("Load-balancing weight among the endpoints of its services. Default 1."),
 }).check(
   across(({ publicAddress, hosts, hostSelector, process: served }, report) => {
     if (hosts === undefined && hostSelector === undefined)

@@ -1,7 +1,8 @@
+// Tests validation of a DestinationRule's client TLS settings.
 import { expect, test } from "bun:test";
 import { clientTls, ignoredTlsFields } from "./client-tls.ts";
 
-test("a mode takes the fields that it reads, and needs those that it cannot do without", () => {
+test("each client TLS mode validates its required, conflicting and unused fields", () => {
   const problems = (tls: object): string[] =>
     (clientTls.safeParse(tls).error?.issues ?? []).map(
       ({ path, message }) => `${path.join(".")} ${message}`,

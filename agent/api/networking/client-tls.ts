@@ -1,4 +1,4 @@
-// How a client's agent secures connections to endpoints: Istio's ClientTLSSettings.
+// Schema of Istio's ClientTLSSettings: how a client's agent secures connections to endpoints.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#ClientTLSSettings
 import * as z from "zod";
 import { across, fields, nonEmpty, nonEmptyList, type Report } from "../schema/schema-parts.ts";
@@ -8,7 +8,10 @@ const path = z
   .string()
   .regex(/^\/./, { error: "must be the absolute path of a file on the callers' hosts" });
 
-/** Which fields each mode reads. Istio ignores the others, too, but for `sni` with ISTIO_MUTUAL: here agents name themselves. */
+/**
+ * The fields that each mode uses. Istio also ignores the others, except `sni` with ISTIO_MUTUAL.
+ * Here, agents set that server name themselves.
+ */
 const READ_BY = {
   DISABLE: [],
   ISTIO_MUTUAL: ["subjectAltNames"],
@@ -37,41 +40,45 @@ export const clientTls = fields(
     mode: z
       .enum(["DISABLE", "SIMPLE", "MUTUAL", "ISTIO_MUTUAL"])
       .describe(
-        "ISTIO_MUTUAL (default for endpoints with an agent): mTLS by identities of the mesh. DISABLE: plaintext. SIMPLE: TLS to a server outside of the mesh, whose certificate is verified. MUTUAL: the same, with a certificate of ours.",
+        "ISTIO_MUTUAL (default for endpoints with an agent): mTLS with mesh identities. DISABLE: plaintext. SIMPLE: TLS to an external server, whose certificate is verified. MUTUAL: the same, with a client certificate.",
       ),
     caCertificates: path
       .optional()
       .describe(
-        "File of the authorities that the server's certificate must come from. Default: those that the host trusts.",
+        "File with the CAs that must have issued the server's certificate. Default: the host's trusted CAs.",
       ),
-    caCrl: path.optional().describe("File of revoked certificates, of every authority concerned."),
+    caCrl: path
+      .optional()
+      .describe("Certificate revocation list file. It must cover every CA involved."),
     clientCertificate: path
       .optional()
-      .describe("File of the certificate that the server is shown. MUTUAL needs it."),
+      .describe("File with the client certificate. Required for MUTUAL."),
     privateKey: path
       .optional()
-      .describe("File of its key, readable for the agent's user. MUTUAL needs it."),
+      .describe(
+        "File with the client's private key, readable by the agent's user. Required for MUTUAL.",
+      ),
     credentialName: z
       .string()
       .regex(CREDENTIAL_NAME, { error: "must be a credential's name: a-z, 0-9, `-` and `.`" })
       .optional()
       .describe(
-        "Instead of these files: `ca.crt`, and for MUTUAL `tls.crt` and `tls.key`, in `/etc/ironmesh/credentials/NAME` on the callers' hosts. `meshctl secret create NAME` gives them to hosts whose agents serve Gateways, and to those of Workloads that the rule's workloadSelector picks.",
+        "Alternative to the file fields. Reads `ca.crt`, and for MUTUAL `tls.crt` and `tls.key`, from `/etc/ironmesh/credentials/NAME` on the clients' hosts. `meshctl secret create NAME` distributes them to hosts that serve Gateways, and to hosts of Workloads that the rule's workloadSelector selects.",
       ),
     sni: nonEmpty
       .optional()
       .describe(
-        "Server name that is asked for. Default: the Host of each request; for TCP, of the service.",
+        "Server name (SNI) to send. Default: the Host header of each request, or the service's host for TCP.",
       ),
     subjectAltNames: nonEmptyList(nonEmpty)
       .optional()
       .describe(
-        "The server's certificate must be for one of these names, addresses or URIs. Default: for the server name. With ISTIO_MUTUAL: identities that are accepted.",
+        "The server's certificate must match one of these names, addresses or URIs. Default: the server name. With ISTIO_MUTUAL, the accepted identities.",
       ),
     insecureSkipVerify: z
       .boolean()
       .optional()
-      .describe("True: whoever answers is believed. Default false."),
+      .describe("Skips verification of the server's certificate. Default false."),
   },
   {
     named: "ClientTls",
@@ -111,7 +118,7 @@ const isExternalMode = (mode: string): boolean => mode === "SIMPLE" || mode === 
 
 type Field = (typeof READ_BY)["MUTUAL"][number];
 
-/** Fields that its mode does not read. */
+/** The fields that are set but ignored in this mode. */
 export function ignoredTlsFields(tls: z.infer<typeof clientTls>): readonly Field[] {
   const read: readonly Field[] = READ_BY[tls.mode];
   return READ_BY.MUTUAL.filter((name) => tls[name] !== undefined && !read.includes(name));

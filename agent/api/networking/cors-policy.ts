@@ -1,4 +1,5 @@
-// Which pages of other origins may call a service from a browser: `corsPolicy` of a VirtualService's route.
+// Schema of `corsPolicy` in a VirtualService route, which controls cross-origin browser requests
+// (CORS).
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#CorsPolicy
 import * as z from "zod";
 import { parseDuration } from "../schema/duration.ts";
@@ -10,22 +11,27 @@ const METHODS = [
   ...["*", "GET", "HEAD", "POST", "PUT", "PATCH"],
   ...["DELETE", "CONNECT", "OPTIONS", "TRACE"],
 ];
-/** They go into every response to such a page, beside what the route adds. */
+/**
+ * Bounded because the exposed header names are added to every CORS response, on top of the route's
+ * own headers.
+ */
 const EXPOSED_CHARS_MAX = 640;
 
 export const corsPolicy = fields({
   allowOrigins: list(singleStringMatch)
     .optional()
-    .describe('Origins whose pages may call, any of these: `exact: "https://a.example"`.'),
+    .describe('Allowed origins, such as `exact: "https://a.example"`. Any entry may match.'),
   allowOrigin: list(z.string())
     .optional()
-    .describe("Older form: exact origins. Not used beside `allowOrigins`."),
+    .describe("Older form that lists exact origins. Ignored if `allowOrigins` is set."),
   allowMethods: list(z.enum(METHODS))
     .optional()
-    .describe("Methods that a preflight request is told; `*`: the one that it asks for."),
+    .describe("Methods listed in the preflight response. `*` echoes the requested method."),
   allowHeaders: list(headerName)
     .optional()
-    .describe("Request headers that a preflight request is told; `*`: those that it asks for."),
+    .describe(
+      "Request headers listed in the preflight response. `*` echoes the requested headers.",
+    ),
   exposeHeaders: list(headerName)
     .check(
       across((names, report) => {
@@ -43,16 +49,18 @@ export const corsPolicy = fields({
       }),
     )
     .optional()
-    .describe("For how long browsers may remember the answer to a preflight request."),
+    .describe("How long browsers may cache the preflight response."),
   allowCredentials: z
     .boolean()
     .optional()
-    .describe("Whether pages may use their visitors' cookies and logins. Default false."),
+    .describe(
+      "Whether cross-origin requests may include credentials, such as cookies. Default false.",
+    ),
   unmatchedPreflights: z
     .enum(["UNSPECIFIED", "FORWARD", "IGNORE"])
     .optional()
     .describe(
-      "Preflight requests of other origins. FORWARD, the default: the app answers them. IGNORE: they are answered here, and allow nothing.",
+      "Handling of preflight requests from other origins. FORWARD (default): forwarded to the app. IGNORE: the agent responds and allows nothing.",
     ),
 });
 export type CorsPolicySpec = z.infer<typeof corsPolicy>;

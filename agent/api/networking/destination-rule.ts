@@ -1,4 +1,5 @@
-// networking.istio.io DestinationRule: subsets of a service, and how its endpoints are balanced, limited and ejected.
+// Schema of networking.istio.io DestinationRule: subsets, load balancing, connection pool limits
+// and outlier detection for a service.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/
 import * as z from "zod";
 import {
@@ -25,12 +26,10 @@ const tcpKeepalive = fields(
     probes: atLeast(0)
       .optional()
       .describe(
-        "Probes without an answer after which the connection is dead; at most 127. Default, and 0: the host's setting.",
+        "Number of unanswered probes after which the connection is dead, at most 127. 0 (default) uses the host's setting.",
       ),
-    time: duration
-      .optional()
-      .describe("How long a connection is idle before the first probe; in whole seconds."),
-    interval: duration.optional().describe("Time between probes; in whole seconds."),
+    time: duration.optional().describe("Idle time before the first probe, in whole seconds."),
+    interval: duration.optional().describe("Time between probes, in whole seconds."),
   },
   { named: "TcpKeepalive" },
 );
@@ -40,80 +39,82 @@ export const connectionPool = fields(
     tcp: fields({
       maxConnections: atLeast(0)
         .optional()
-        .describe("Connections to all endpoints together, per agent. Default, and 0: 2147483647."),
+        .describe(
+          "Maximum connections to all endpoints together, per agent. 0 (default) means 2147483647.",
+        ),
       connectTimeout: duration
         .optional()
-        .describe("How long a connect may take, the mesh handshake included. Default 10s."),
+        .describe("Connect timeout, including the mesh handshake. Default 10s."),
       idleTimeout: durationOrZero
         .optional()
         .describe(
-          "How long a TCP connection may stay without a byte in either direction; `0s`: as long as it likes. Default: `--tcp-idle-seconds` of the caller's agent. Also that of `http`, where it has none.",
+          "How long a TCP connection may be idle in both directions. `0s` disables the timeout. Also applies to `http` if that sets none. Default: `--tcp-idle-seconds` of the client's agent.",
         ),
       maxConnectionDuration: duration
         .optional()
         .describe(
-          "How long a connection may live. A TCP connection is cut then; one that carries HTTP ends with the request at hand. Default: no bound.",
+          "Maximum lifetime of a connection. A TCP connection is then closed, and an HTTP connection closes after its current request. Default: unlimited.",
         ),
       tcpKeepalive: tcpKeepalive
         .optional()
         .describe(
-          "Probes connections to endpoints without an agent; what it does not say is the host's setting. Default: none. Agents always probe each other, every second.",
+          "TCP keepalive for connections to endpoints without an agent. Unset fields use the host's settings. Default: off. Agents always probe each other every second.",
         ),
     })
       .optional()
-      .describe("For every connection."),
+      .describe("Settings for all connections."),
     http: fields({
       http1MaxPendingRequests: atLeast(0)
         .optional()
         .describe(
-          "Requests that may wait for a connection; 503 beyond it. Default, and 0: 2147483647.",
+          "Maximum requests waiting for a connection. Further requests get 503. 0 (default) means 2147483647.",
         ),
       http2MaxRequests: atLeast(0)
         .optional()
         .describe(
-          "Requests under way to all endpoints together, HTTP/1.1 too, per agent; 503 beyond it. Default, and 0: 2147483647.",
+          "Maximum active requests to all endpoints together, per agent, including HTTP/1.1. Further requests get 503. 0 (default) means 2147483647.",
         ),
       maxRequestsPerConnection: atLeast(0)
         .optional()
-        .describe(
-          "Requests before a connection is closed; 1 switches keep-alive off. Default 0: unlimited.",
-        ),
+        .describe("Maximum requests per connection. 1 disables keep-alive. Default 0: unlimited."),
       maxRetries: atLeast(0)
         .optional()
         .describe(
-          "Retries under way to all endpoints together, per agent. Default: as `retryBudget` says, which also takes its place where both are given.",
+          "Maximum active retries to all endpoints together, per agent. `retryBudget` takes precedence if both are set, and also provides the default.",
         ),
       idleTimeout: duration
         .optional()
-        .describe("How long an unused connection is kept. Default 1h."),
+        .describe("How long an idle connection stays in the pool. Default 1h."),
       h2UpgradePolicy: z
         .enum(["DEFAULT", "DO_NOT_UPGRADE", "UPGRADE"])
         .optional()
         .describe(
-          "UPGRADE: endpoints without an agent are asked in HTTP/2, whatever the client speaks. Default: as the port's protocol says. Apps behind an agent always get what their own port says.",
+          "UPGRADE: uses HTTP/2 to endpoints without an agent, regardless of the client's protocol. Default: the port's protocol. Apps behind an agent always receive the protocol of their own port.",
         ),
       useClientProtocol: z
         .boolean()
         .optional()
         .describe(
-          "True: endpoints without an agent are asked in HTTP/2 by clients that speak it, in HTTP/1.1 by others, whatever else is said. Default false.",
+          "Uses the client's protocol, HTTP/2 or HTTP/1.1, to endpoints without an agent. Overrides other settings. Default false.",
         ),
       maxConcurrentStreams: atLeast(0)
         .optional()
         .describe(
-          "Requests under way on one HTTP/2 connection to an endpoint without an agent; another is dialled beyond it. Default 0: about 100.",
+          "Maximum concurrent streams on one HTTP/2 connection to an endpoint without an agent. Further requests open another connection. Default 0: about 100.",
         ),
       http2KeepAlive: fields({
         interval: duration.optional().describe("How often a PING is sent. Default: never."),
         timeout: duration
           .optional()
-          .describe("The connection ends when its answer takes longer. Default 20s."),
+          .describe(
+            "The connection is closed if a PING is not acknowledged within this time. Default 20s.",
+          ),
       })
         .optional()
-        .describe("Looks after HTTP/2 connections to endpoints without an agent."),
+        .describe("PING keepalive for HTTP/2 connections to endpoints without an agent."),
     })
       .optional()
-      .describe("For HTTP requests."),
+      .describe("Settings for HTTP requests."),
   },
   { named: "ConnectionPool" },
 );
@@ -129,40 +130,46 @@ const outlierDetection = fields(
     consecutive5xxErrors: atLeast(0)
       .optional()
       .describe(
-        "Answers 5xx (or failures) in a row that eject an endpoint; 0 switches it off. Default 5.",
+        "Consecutive 5xx responses or failures that eject an endpoint. 0 disables the check. Default 5.",
       ),
     consecutiveErrors: atLeast(0)
       .optional()
-      .describe("Ignored, as in Istio: `consecutive5xxErrors` decides."),
+      .describe("Ignored, as in Istio. Use `consecutive5xxErrors`."),
     consecutiveGatewayErrors: atLeast(0)
       .optional()
-      .describe("Answers 502, 503, 504 (or failures) in a row that eject; 0, the default: off."),
+      .describe(
+        "Consecutive 502, 503 or 504 responses or failures that eject an endpoint. 0 (default) disables the check.",
+      ),
     splitExternalLocalOriginErrors: z
       .boolean()
       .optional()
       .describe(
-        "True: failures on the way (no connection, no answer in time, a reset) are counted by `consecutiveLocalOriginFailures`, and answers alone by the other two. Default false.",
+        "Counts local-origin failures (connect failure, timeout, reset) under `consecutiveLocalOriginFailures`. The other two thresholds then count only responses. Default false.",
       ),
     consecutiveLocalOriginFailures: atLeast(0)
       .optional()
       .describe(
-        "Failures on the way in a row that eject, where they are counted apart. Default 5.",
+        "Consecutive local-origin failures that eject an endpoint, if they are counted separately. Default 5.",
       ),
     outlierDetectionHttpErrorCodes: list(httpStatus)
       .optional()
       .describe("Statuses that count as errors. Default: all 5xx."),
-    interval: duration.optional().describe("How often ejections are looked over. Default 10s."),
+    interval: duration.optional().describe("Time between ejection sweeps. Default 10s."),
     baseEjectionTime: duration
       .optional()
-      .describe("How long an endpoint is out, times how often it was ejected. Default 30s."),
+      .describe(
+        "Ejection time, multiplied by the number of times the endpoint was ejected. Default 30s.",
+      ),
     maxEjectionPercent: wholePercent
       .optional()
       .describe(
-        "Most endpoints that may be out at once. Default 10: of fewer than 10 endpoints none is ever ejected. 100 lets a single one be.",
+        "Maximum percentage of endpoints ejected at once. Default 10, which never ejects any of fewer than 10 endpoints. 100 allows ejecting the only endpoint.",
       ),
     minHealthPercent: wholePercent
       .optional()
-      .describe("Below this share of healthy endpoints all are used. Default 0."),
+      .describe(
+        "If the percentage of healthy endpoints falls below this, all endpoints are used. Default 0.",
+      ),
   },
   {
     named: "OutlierDetection",
@@ -170,19 +177,19 @@ const outlierDetection = fields(
 );
 
 const policySections = {
-  loadBalancer: loadBalancer.optional().describe("How an endpoint is picked."),
-  connectionPool: connectionPool.optional().describe("Limits, held per agent over all threads."),
+  loadBalancer: loadBalancer.optional().describe("Load-balancing settings."),
+  connectionPool: connectionPool
+    .optional()
+    .describe("Connection and request limits, per agent across all threads."),
   outlierDetection: outlierDetection
     .optional()
-    .describe(
-      "When a failing endpoint is left out. Default: never; `{}` switches the defaults on.",
-    ),
-  tls: clientTls.optional().describe("How endpoints are dialled."),
+    .describe("Ejection of failing endpoints. Default: off. `{}` enables it with the defaults."),
+  tls: clientTls.optional().describe("TLS settings for connections to endpoints."),
 };
 
 const portPolicy = fields({
   port: fields({ number: port.describe("Port of the service.") }).describe(
-    "The port that it holds for.",
+    "The port that these settings apply to.",
   ),
   ...policySections,
 });
@@ -191,14 +198,14 @@ const retryBudget = fields(
   {
     percent: percentValue
       .optional()
-      .describe("Retries under way, in percent of all requests under way. Default 20."),
+      .describe("Maximum active retries, as a percentage of active requests. Default 20."),
     minRetryConcurrency: atLeast(0)
       .optional()
-      .describe("So many retries under way are always allowed. Default 3."),
+      .describe("Number of active retries that is always allowed. Default 3."),
     budgetInterval: durationOrZero
       .optional()
       .describe(
-        "Requests that began within this time count for `percent` too, under way or not. Default 0s: only those under way.",
+        "Requests that began within this interval also count for `percent`, even if they have finished. Default 0s: only active requests count.",
       ),
   },
   { named: "RetryBudget" },
@@ -210,17 +217,20 @@ const tunnel = fields(
       .enum(["CONNECT", "POST"])
       .optional()
       .describe(
-        "How it is asked for: by HTTP's CONNECT, the default, or by a POST whose body and answer carry the connection.",
+        "Tunnel method: HTTP CONNECT (default), or a POST whose request and response bodies carry the connection.",
       ),
-    targetHost: destinationHost.describe("Host that the proxy is to connect with."),
-    targetPort: port.describe("Its port."),
+    targetHost: destinationHost.describe("Host that the proxy connects to."),
+    targetPort: port.describe("Port that the proxy connects to."),
   },
   { named: "Tunnel" },
 );
 
 const proxyProtocol = fields(
   {
-    version: z.enum(["V1", "V2"]).optional().describe("V1, the default: as text. V2: in binary."),
+    version: z
+      .enum(["V1", "V2"])
+      .optional()
+      .describe("V1 (default) is the text format. V2 is the binary format."),
   },
   { named: "ProxyProtocol" },
 );
@@ -231,17 +241,17 @@ const trafficPolicy = fields(
     tunnel: tunnel
       .optional()
       .describe(
-        "For a forward proxy: opaque connections to it, TLS that apps speak too, go on to another host. Requests that agents read do not.",
+        "Tunnels opaque connections, including apps' own TLS, through a forward proxy to another host. HTTP requests that the agent parses are not tunnelled.",
       ),
     proxyProtocol: proxyProtocol
       .optional()
       .describe(
-        "Endpoints are told where each client is, by the PROXY protocol, before TLS where they are asked by it, and must expect that. Requests then have a connection each.",
+        "Sends the client's address to endpoints with the PROXY protocol, before any TLS handshake. The endpoints must expect it. Each request then uses its own connection.",
       ),
     retryBudget: retryBudget
       .optional()
       .describe(
-        "How many retries may be under way to all endpoints together, per agent, so that they do not multiply an outage; ports cannot differ. Default: `{}`, unless `maxRetries` is set.",
+        "Limits active retries to all endpoints together, per agent, so that retries do not amplify an outage. Cannot be set per port. Default: `{}`, unless `maxRetries` is set.",
       ),
     portLevelSettings: list(portPolicy)
       .check(
@@ -255,7 +265,7 @@ const trafficPolicy = fields(
       )
       .optional()
       .describe(
-        "Replaces the whole policy for single ports: sections a port does not name have their defaults there, not what stands above.",
+        "Replaces the whole policy for individual ports. Sections that a port omits use their defaults and are not inherited.",
       ),
   },
   { named: "TrafficPolicy" },
@@ -273,13 +283,15 @@ export const destinationRuleSpec = fields(
     ),
     trafficPolicy: trafficPolicy
       .optional()
-      .describe("Holds for all endpoints; a subset's own policy overrides it section by section."),
+      .describe("Applies to all endpoints. A subset's policy overrides it section by section."),
     subsets: list(
       fields({
-        name: subsetName.describe("What VirtualServices call it."),
+        name: subsetName.describe("Name by which VirtualServices refer to the subset."),
         labels: labels
           .optional()
-          .describe("Labels an endpoint must have to belong to it. Default: all endpoints."),
+          .describe(
+            "Labels that an endpoint must have to be in the subset. Default: all endpoints.",
+          ),
         trafficPolicy: trafficPolicy.optional().describe("Overrides the rule's own policy."),
       }),
     )
@@ -292,18 +304,18 @@ export const destinationRuleSpec = fields(
         }),
       )
       .optional()
-      .describe("Named parts of the service, chosen by label: its versions, say."),
+      .describe("Named groups of endpoints selected by label, for example versions."),
     workloadSelector: fields({
-      matchLabels: labels.optional().describe("All of these labels must be the caller's."),
+      matchLabels: labels.optional().describe("The client must have all of these labels."),
     })
       .optional()
       .describe(
-        "Workloads of its own namespace whose calls it is for, and for these in the place of every other rule. Default: all callers.",
+        "Restricts the rule to these client workloads in its own namespace. For them it replaces every other rule. Default: all clients.",
       ),
     exportTo: exportedTo
       .optional()
       .describe(
-        'Namespaces whose workloads it holds for: names, `"."` for its own, `"*"` for all, the default. In its own it always holds.',
+        'Namespaces whose workloads the rule applies to: names, `"."` for its own, or `"*"` for all (default). It always applies in its own namespace.',
       ),
   },
   { notYet: {} },

@@ -1,4 +1,4 @@
-// How a Gateway's server speaks TLS with its clients.
+// Schema of Istio's ServerTLSSettings: TLS between a Gateway's server and its clients.
 // https://istio.io/latest/docs/reference/config/networking/gateway/#ServerTLSSettings
 import * as z from "zod";
 import { across, fields, nonEmpty, nonEmptyList, type Report } from "../schema/schema-parts.ts";
@@ -23,7 +23,7 @@ export const gatewayTls = fields({
     .boolean()
     .optional()
     .describe(
-      "Answers all requests for these hosts with 301 to the same URL with https. For protocol HTTP.",
+      "Redirects all requests for these hosts to the same URL with https, using 301. For protocol HTTP.",
     ),
   mode: z
     .enum([
@@ -36,64 +36,70 @@ export const gatewayTls = fields({
     ])
     .optional()
     .describe(
-      "SIMPLE: the agent ends the client's TLS. MUTUAL: clients must show a certificate. OPTIONAL_MUTUAL: they may. The app learns of it in `x-forwarded-client-cert`. PASSTHROUGH, the default: what the client says goes on unread, by the `tls` rules of VirtualServices. ISTIO_MUTUAL: for callers within the mesh, whose agents come by its own mTLS. AUTO_PASSTHROUGH: for agents of other networks, whose mTLS goes on unread to the host that it is for (docs/tasks/gateways.md, Two sites).",
+      "SIMPLE: the agent terminates the client's TLS. MUTUAL: clients must present a certificate. OPTIONAL_MUTUAL: the certificate is optional. The app receives it in `x-forwarded-client-cert`. PASSTHROUGH (default): TLS is forwarded without decrypting, following the `tls` rules of VirtualServices. ISTIO_MUTUAL: for clients in the mesh, whose agents use mesh mTLS. AUTO_PASSTHROUGH: for agents in other networks, whose mTLS is forwarded to the target host without decrypting (docs/tasks/gateways.md, Two sites).",
     ),
   credentialName: credential
     .optional()
     .describe(
-      "The certificate, by its name: `meshctl secret create NAME` gives it to the config server, which sends it to the hosts that serve it. Or those hosts have `tls.crt` and `tls.key` in `/etc/ironmesh/credentials/NAME`, and `ca.crt` for MUTUAL; these come first. What changes holds for the next connection.",
+      "Name of the certificate. `meshctl secret create NAME` stores it on the config server, which sends it to the serving hosts. Files in `/etc/ironmesh/credentials/NAME` on those hosts take precedence: `tls.crt`, `tls.key`, and `ca.crt` for MUTUAL. Changes apply to new connections.",
     ),
   credentialNames: nonEmptyList(credential)
     .max(4)
     .optional()
-    .describe("The same for several, such as one of RSA and one of ECDSA."),
-  serverCertificate: file.optional().describe("The certificate, by a file on those hosts. PEM."),
-  privateKey: file.optional().describe("Its key. PEM."),
+    .describe("Like `credentialName`, for several certificates, such as one RSA and one ECDSA."),
+  serverCertificate: file
+    .optional()
+    .describe("PEM file with the server certificate, on the serving hosts."),
+  privateKey: file.optional().describe("PEM file with the private key."),
   tlsCertificates: nonEmptyList(
     fields({
-      serverCertificate: file.describe("The certificate's file."),
-      privateKey: file.describe("Its key's file."),
+      serverCertificate: file.describe("Certificate file."),
+      privateKey: file.describe("Private key file."),
     }),
   )
     .max(4)
     .optional()
-    .describe("The same for several."),
+    .describe("Several pairs of certificate and key files."),
   caCertificates: file
     .optional()
-    .describe("Authorities whose clients are believed, for MUTUAL: a file on those hosts. PEM."),
+    .describe(
+      "PEM file with the CAs trusted for client certificates, on the serving hosts. For MUTUAL.",
+    ),
   caCertCredentialName: credential
     .optional()
-    .describe("The same, by the name of the credential that has them as `ca.crt`."),
+    .describe("Like `caCertificates`, but names a credential that holds the CAs as `ca.crt`."),
   caCertCredentialNames: nonEmptyList(credential)
     .max(8)
     .optional()
-    .describe("The same for several credentials: clients of each authority are believed."),
-  caCrl: file.optional().describe("Certificates of clients that were revoked. PEM."),
+    .describe(
+      "Like `caCertCredentialName`, for several credentials. The CAs of all of them are trusted.",
+    ),
+  caCrl: file.optional().describe("PEM file with the revocation list for client certificates."),
   subjectAltNames: nonEmptyList(nonEmpty)
     .optional()
-    .describe("Alternative names of a client's certificate. It must have one of these."),
+    .describe("The client's certificate must have one of these subject alternative names."),
   verifyCertificateHash: nonEmptyList(
     z.string().regex(/^(?:[0-9a-fA-F]{2}:?){31}[0-9a-fA-F]{2}$/, {
       error: "must be a SHA-256 in hexadecimal digits",
     }),
   )
     .optional()
-    .describe("SHA-256 of clients' certificates. Others are refused."),
+    .describe("SHA-256 hashes of the accepted client certificates. Others are rejected."),
   verifyCertificateSpki: nonEmptyList(
     z.string().regex(/^[0-9A-Za-z+/]{43}=$/, { error: "must be a SHA-256 in base64" }),
   )
     .optional()
-    .describe("SHA-256 of clients' public keys. Others are refused."),
+    .describe("SHA-256 hashes of the accepted client public keys. Others are rejected."),
   insecureSkipVerify: z
     .boolean()
     .optional()
-    .describe("Lets clients in whose certificate nobody vouches for. Default false."),
+    .describe("Accepts client certificates that no trusted CA issued. Default false."),
   minProtocolVersion: z.enum(VERSIONS).optional().describe("Default TLSV1_2."),
   maxProtocolVersion: z.enum(VERSIONS).optional().describe("Default TLSV1_3."),
   cipherSuites: nonEmptyList(cipherSuite)
     .optional()
     .describe(
-      "Of TLS 1.2 and older. Those of TLS 1.3 (`TLS_...`) cannot be chosen, and are not used, as in Istio. Default: the secure ones.",
+      "Cipher suites for TLS 1.2 and older. TLS 1.3 suites (`TLS_...`) are not configurable and are ignored, as in Istio. Default: the secure suites.",
     ),
 }).check(across(checkTls));
 

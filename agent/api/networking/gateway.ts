@@ -1,4 +1,5 @@
-// networking.istio.io Gateway: ports on which hosts at the edge take clients from outside.
+// Schema of networking.istio.io Gateway, which defines the ports on which gateway hosts accept
+// external clients.
 // https://istio.io/latest/docs/reference/config/networking/gateway/
 import * as z from "zod";
 import { gatewayPort } from "../schema/gateway-port.ts";
@@ -18,7 +19,7 @@ import {
 } from "../schema/schema-parts.ts";
 import { gatewayTls } from "./gateway-tls.ts";
 
-/** What clients speak. Istio compares protocols without regard to case. */
+/** Client protocols. Istio compares them case-insensitively. */
 const HTTP = ["HTTP", "HTTP2", "GRPC", "GRPC-WEB"];
 const OPAQUE = ["TCP", "MONGO", "MYSQL", "REDIS"];
 const TLS = ["HTTPS", "TLS"];
@@ -57,16 +58,16 @@ const serverHost = z.string().check(
 const server = fields({
   port: fields({
     number: gatewayPort.describe(
-      "Port on which the agent listens. It needs no root, also below 1024.",
+      "Port on which the agent listens. Ports below 1024 do not need root.",
     ),
     name: nonEmpty.describe("Shown in logs."),
     protocol: protocol.describe(
-      "What clients speak. HTTP, HTTP2, GRPC: requests, in HTTP/1.1 or HTTP/2 as the client likes. GRPC-WEB: the same, and calls in gRPC-Web go on as gRPC. HTTPS: the same within TLS. TLS: connections within TLS. TCP (also MONGO, MYSQL, REDIS): connections, carried unread.",
+      "Client protocol. HTTP, HTTP2, GRPC: requests over HTTP/1.1 or HTTP/2. GRPC-WEB: the same, and gRPC-Web calls are translated to gRPC. HTTPS: requests over TLS. TLS: connections over TLS. TCP (also MONGO, MYSQL, REDIS): opaque connections.",
     ),
     targetPort: port.optional().describe("Not used, as in Istio: the agent listens on `number`."),
-  }).describe("Where clients come."),
+  }).describe("The listening port."),
   hosts: nonEmptyList(serverHost).describe(
-    "Hosts that clients may ask for here: a name, `*.x` for all below x, `*-x` for all that end so, `*` for all. The longest that holds is meant. `NAMESPACE/HOST`: only VirtualServices of that namespace serve it; `.` is the Gateway's own.",
+    "Hosts that clients may request: a name, `*.x` for all subdomains of x, `*-x` for that suffix, or `*` for all. The longest match wins. With `NAMESPACE/HOST`, only VirtualServices in that namespace serve the host. `.` is the Gateway's namespace.",
   ),
   bind: cidr
     .check(
@@ -77,7 +78,7 @@ const server = fields({
     .optional()
     .describe("Address of the host on which the agent listens. Default: all."),
   name: dnsLabel.optional().describe("Shown in logs."),
-  tls: gatewayTls.optional().describe("Whether and how clients speak TLS."),
+  tls: gatewayTls.optional().describe("TLS settings towards clients."),
   defaultEndpoint: nonEmpty.optional().describe("Not used, as in Istio."),
 });
 
@@ -97,7 +98,10 @@ function checkServers(servers: ServerSpec[], report: Report): void {
   });
 }
 
-/** On a port for plain HTTP. The default mode may be spelled out there. */
+/**
+ * TLS fields that are invalid on a plain HTTP port. The default mode may be stated explicitly
+ * there.
+ */
 const misplacedIn = (settings: ServerSpec["tls"] = {}): readonly string[] => [
   ...(settings.mode === undefined || settings.mode === "PASSTHROUGH" ? [] : ["mode"]),
   ...(["serverCertificate", "privateKey", "caCertificates"] as const).filter(
@@ -111,7 +115,9 @@ export const gatewaySpec = fields({
     .describe(
       "Labels of the Workloads, in any namespace, whose hosts serve it. Only Workloads with `process: {agent: true}` count. Default: all of them.",
     ),
-  servers: nonEmptyList(server).check(across(checkServers)).describe("What clients find there."),
+  servers: nonEmptyList(server)
+    .check(across(checkServers))
+    .describe("Ports, protocols and hosts that the Gateway serves."),
 });
 
 type ServerSpec = z.infer<typeof server>;

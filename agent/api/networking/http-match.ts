@@ -1,4 +1,4 @@
-// What a VirtualService's HTTP route matches requests by.
+// Schema of the match conditions of a VirtualService's HTTP route.
 import * as z from "zod";
 import { headerOrClaimName } from "../schema/http-fields.ts";
 import { MATCH_ANY } from "../schema/policy-values.ts";
@@ -23,8 +23,8 @@ const STAT_PREFIX_CHARS_MAX = 64;
 
 const stringMatch = fields(
   {
-    exact: z.string().optional().describe("The whole value, byte for byte."),
-    prefix: nonEmpty.optional().describe("How the value begins."),
+    exact: z.string().optional().describe("Matches the whole value, byte for byte."),
+    prefix: nonEmpty.optional().describe("Matches the beginning of the value."),
     regex: regexOrAnything
       .optional()
       .describe("RE2 regex that the whole value must match (it is anchored at both ends)."),
@@ -41,7 +41,7 @@ export const singleStringMatch = stringMatch.check(
     if (match.regex === MATCH_ANY) report(`must be a regex of RE2, such as \`.*\``, "regex");
   }),
 );
-/** `{}` asks only that the field is there. */
+/** `{}` only requires the field to be present. */
 const oneOrPresent = stringMatch.check(
   across((match, report) => {
     if (kindsOf(match) > 1) report("must have at most one of exact, prefix, regex");
@@ -64,37 +64,41 @@ export const httpMatch = fields({
   ignoreUriCase: z
     .boolean()
     .optional()
-    .describe("Compares `uri` exact and prefix without regard to case. Default false."),
+    .describe("Makes `exact` and `prefix` matches of `uri` case-insensitive. Default false."),
   scheme: singleStringMatch.optional().describe("`http` or `https`."),
-  method: singleStringMatch.optional().describe("Method, upper case as HTTP writes it."),
+  method: singleStringMatch.optional().describe("Request method, in upper case."),
   authority: singleStringMatch
     .optional()
     .describe("Host header (or :authority) as the client sent it."),
   headers: headerMatches
     .optional()
     .describe(
-      "Header name to match; `{}` asks only that it is there. Names in any case. `@request.auth.claims.NAME`, or `[A][B]` for claim B inside A: of the end user's token, where a RequestAuthentication holds for the workload that calls.",
+      "Matches by case-insensitive header name. `{}` only requires the header to be present. `@request.auth.claims.NAME` matches a claim of the end user's JWT, and `[A][B]` selects claim B inside A. Claims require a RequestAuthentication for the calling workload.",
     ),
   withoutHeaders: headerMatches
     .optional()
-    .describe("Header name to match that must NOT hold; `{}`: the header must be absent."),
+    .describe("Header conditions that must not match. `{}` requires the header to be absent."),
   queryParams: z
     .record(nonEmpty, oneOrPresent)
     .optional()
-    .describe("Query parameter to match; `{}` asks only that it is there. Not percent-decoded."),
+    .describe(
+      "Matches by query parameter. `{}` only requires the parameter to be present. Values are not percent-decoded.",
+    ),
   port: port.optional().describe("Port of the service that was called."),
   sourceLabels: labels
     .optional()
-    .describe("Labels the calling workload must have. Known at the caller's agent only."),
+    .describe(
+      "Labels that the calling workload must have. Only the client's agent can evaluate them.",
+    ),
   sourceNamespace: z.string().optional().describe("Namespace of the calling workload."),
   gateways: gateways
     .optional()
-    .describe(
-      "Where this match holds, among the `gateways` of the resource. Default: all of them.",
-    ),
+    .describe("Restricts this match to some of the resource's `gateways`. Default: all of them."),
   statPrefix: nonEmpty
     .max(STAT_PREFIX_CHARS_MAX, `must be at most ${STAT_PREFIX_CHARS_MAX} characters`)
     .optional()
-    .describe("Counts these requests by themselves: `ironmesh_route_requests_total{stat_prefix}`."),
+    .describe(
+      "Counts matching requests separately in `ironmesh_route_requests_total{stat_prefix}`.",
+    ),
 });
 export type HttpMatchSpec = z.infer<typeof httpMatch>;

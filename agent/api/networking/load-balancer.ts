@@ -1,4 +1,4 @@
-// How a DestinationRule has an endpoint picked: Istio's LoadBalancerSettings.
+// Schema of Istio's LoadBalancerSettings in a DestinationRule.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#LoadBalancerSettings
 import * as z from "zod";
 import {
@@ -16,7 +16,7 @@ import {
 } from "../schema/schema-parts.ts";
 
 const FIELD_NAME = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
-/** What may stand in a Set-Cookie without ending the attribute or the line (RFC 6265 4.1.1). */
+/** Characters that cannot end a Set-Cookie attribute or line (RFC 6265 4.1.1). */
 const COOKIE_TEXT = /^[\x20-\x3a\x3c-\x7e]*$/;
 const cookieText = z
   .string()
@@ -33,16 +33,18 @@ const httpCookie = fields(
     ttl: durationOrZero
       .optional()
       .describe(
-        "The agent gives a client without the cookie one that lives so long; `0s`: until the browser ends. Default: it gives none.",
+        "Lifetime of the cookie that the agent sets for a client without one. `0s` sets a session cookie. Default: no cookie is set.",
       ),
     attributes: list(
       fields({
         name: cookieText.min(1).describe("Name of the attribute, such as `SameSite`."),
-        value: cookieText.optional().describe("Its value. Default: none, as `Secure` is written."),
+        value: cookieText
+          .optional()
+          .describe("Value of the attribute. Default: none, as for `Secure`."),
       }),
     )
       .optional()
-      .describe("Further attributes of a cookie that the agent sets. `HttpOnly` always is one."),
+      .describe("Further attributes of a cookie that the agent sets. `HttpOnly` is always set."),
   },
   { named: "HttpCookie" },
 );
@@ -50,7 +52,7 @@ const httpCookie = fields(
 const hashTableSize = atLeast(0)
   .optional()
   .describe(
-    "Least number of parts that keys are told apart by: at least 16384, and at most 1048576, which takes 4 MiB of each data thread for each caller.",
+    "Minimum number of hash table entries. The table has between 16384 and 1048576. The maximum uses 4 MiB per data thread and calling workload.",
   );
 
 const consistentHash = fields(
@@ -59,23 +61,25 @@ const consistentHash = fields(
       .string()
       .regex(FIELD_NAME, { error: "must be the name of a header" })
       .optional()
-      .describe("By the value of this request header; a request without it goes anywhere."),
-    httpCookie: httpCookie.optional().describe("By the value of this cookie."),
+      .describe(
+        "Hashes the value of this request header. A request without it goes to any endpoint.",
+      ),
+    httpCookie: httpCookie.optional().describe("Hashes the value of this cookie."),
     httpQueryParameterName: nonEmpty
       .optional()
       .describe(
-        "By the value, as sent, of the first parameter of this name in the request's query; a request without it goes anywhere.",
+        "Hashes the undecoded value of the first query parameter with this name. A request without it goes to any endpoint.",
       ),
     useSourceIp: z
       .literal(true, { error: "must be true, or left out" })
       .optional()
       .describe(
-        "By the caller's address: of an HTTP request, a TCP connection or a flow of UDP datagrams. At a gateway behind trusted proxies it is the one that they tell of each request. A program that calls from the loopback address, as all do that call a virtual IP, counts with its host's first address.",
+        "Hashes the client address of an HTTP request, TCP connection or UDP flow. A gateway behind trusted proxies uses the address that they report for each request. A loopback client, which includes every caller of a virtual IP, is hashed by its host's first address.",
       ),
     ringHash: fields({ minimumRingSize: hashTableSize })
       .optional()
       .describe(
-        "How keys are spread. Agents do it alike under every name: an endpoint that leaves or comes moves no key but those that it has.",
+        "Hash table settings. Agents use one algorithm for `ringHash` and `maglev`. Adding or removing an endpoint moves only that endpoint's keys.",
       ),
     maglev: fields({ tableSize: hashTableSize }).optional().describe("The same as `ringHash`."),
     minimumRingSize: hashTableSize.describe("The older name of `ringHash.minimumRingSize`."),
@@ -95,38 +99,42 @@ const consistentHash = fields(
 );
 
 const warmup = fields({
-  duration: duration.describe("How long a new endpoint is spared."),
+  duration: duration.describe("Duration of a new endpoint's slow start."),
   minimumPercent: percentValue
     .optional()
-    .describe("Share of its weight that it begins with. Default 10."),
+    .describe("Initial percentage of the endpoint's weight. Default 10."),
   aggression: z
     .number()
     .min(0, { error: "must not be negative" })
     .optional()
-    .describe("Above 1 its share grows fast at first, below 1 late. Default 1: evenly."),
+    .describe(
+      "Shape of the ramp. Above 1 the share grows early, and below 1 late. Default 1: linear.",
+    ),
 });
 
 const failover = nonEmptyList(
   fields({
-    from: locality.describe("Region of callers."),
-    to: locality.describe("Region that takes their traffic when their own cannot."),
+    from: locality.describe("Region of the clients."),
+    to: locality.describe(
+      "Region that receives their traffic when their own region is unavailable.",
+    ),
   }),
 )
   .optional()
-  .describe("Which region comes next. Default: any.");
+  .describe("Failover order between regions. Default: any region.");
 
 const zoneAwareLbSetting = fields({
-  enabled: z.boolean().optional().describe("False: no endpoint is preferred. Default true."),
+  enabled: z.boolean().optional().describe("False disables the zone preference. Default true."),
   minClusterSize: atLeast(1)
     .optional()
     .describe(
-      "Endpoints that the caller's region must have. With fewer, zones do not count. Default 6.",
+      "Minimum number of endpoints in the client's region. With fewer, zones are ignored. Default 6.",
     ),
   failover,
   failoverPriority: nonEmptyList(nonEmpty)
     .optional()
     .describe(
-      "Labels that near endpoints have in common with the caller, or `NAME=VALUE`, the most important first, in the place of the region.",
+      "Labels that preferred endpoints share with the client, or `NAME=VALUE`, most important first. They replace the region.",
     ),
 }).check(
   across((given, report) => {
@@ -136,10 +144,10 @@ const zoneAwareLbSetting = fields({
 );
 
 const localityLbSetting = fields({
-  enabled: z.boolean().optional().describe("False: no endpoint is preferred. Default true."),
+  enabled: z.boolean().optional().describe("False disables the locality preference. Default true."),
   distribute: nonEmptyList(
     fields({
-      from: localityPattern.describe("Where callers are. The first that holds decides."),
+      from: localityPattern.describe("Locality of the clients. The first matching entry applies."),
       to: z
         .record(localityPattern, atLeast(0))
         .check(
@@ -148,16 +156,18 @@ const localityLbSetting = fields({
             if (total !== 100) report(`must be 100 together, not ${total}`);
           }),
         )
-        .describe("Share of their traffic, in percent, for each place; others get nothing."),
+        .describe("Percentage of their traffic for each locality. Other localities get none."),
     }),
   )
     .optional()
-    .describe("Shares for places, instead of preferring the nearest."),
+    .describe(
+      "Distributes traffic by fixed locality weights instead of preferring the nearest endpoints.",
+    ),
   failover,
   failoverPriority: nonEmptyList(nonEmpty)
     .optional()
     .describe(
-      "Labels that near endpoints have in common with the caller, or `NAME=VALUE`, the most important first. Default: region, zone, subzone.",
+      "Labels that preferred endpoints share with the client, or `NAME=VALUE`, most important first. Default: region, zone, subzone.",
     ),
 }).check(
   across((given, report) => {
@@ -173,27 +183,27 @@ export const loadBalancer = fields(
       .enum(["UNSPECIFIED", "LEAST_CONN", "RANDOM", "PASSTHROUGH", "ROUND_ROBIN", "LEAST_REQUEST"])
       .optional()
       .describe(
-        "LEAST_REQUEST (default; also UNSPECIFIED and the older name LEAST_CONN): the less busy of two at random. ROUND_ROBIN: in turn. RANDOM: any. PASSTHROUGH: the address that the client dialled; any endpoint for a virtual IP.",
+        "LEAST_REQUEST (default, also UNSPECIFIED and the older LEAST_CONN): the less busy of two random endpoints. ROUND_ROBIN: each endpoint in turn. RANDOM: a random endpoint. PASSTHROUGH: the address that the client dialled, or any endpoint for a virtual IP.",
       ),
     consistentHash: consistentHash
       .optional()
       .describe(
-        "The same key goes to the same endpoint, from every agent, as long as that one is there and healthy; meanwhile the next best takes its keys, and nobody else's move.",
+        "Every agent sends the same key to the same endpoint, as long as it exists and is healthy. Otherwise its keys move to the next best endpoint, and no other keys move.",
       ),
     localityLbSetting: localityLbSetting
       .optional()
       .describe(
-        "Endpoints preferred for where they are. Default, with `outlierDetection`: those of the caller's subzone, zone or region, as long as at least five sevenths of them are healthy; others take what these cannot.",
+        "Locality-aware load balancing. With `outlierDetection`, the default prefers the client's subzone, zone or region while at least five sevenths of its endpoints are healthy. The remaining traffic spills over to other localities.",
       ),
     zoneAwareLbSetting: zoneAwareLbSetting
       .optional()
       .describe(
-        "Callers stay in their zone as far as it has endpoints for all callers there; what is more goes to zones of the region that have room. Callers are counted by the endpoints of the first service that their Workload backs; without one, only the region counts.",
+        "Keeps traffic in the client's zone as far as the zone has enough endpoints for its clients. The excess goes to zones of the region with spare capacity. Clients are counted by the endpoints of the first service that their Workload backs. Without such a service, only the region is considered.",
       ),
     warmup: warmup
       .optional()
       .describe(
-        "An endpoint that comes gets its share of traffic little by little. For ROUND_ROBIN and LEAST_REQUEST.",
+        "Slow start: a new endpoint's share of traffic grows gradually. For ROUND_ROBIN and LEAST_REQUEST.",
       ),
     warmupDurationSecs: duration.optional().describe("The older name of `warmup.duration`."),
   },

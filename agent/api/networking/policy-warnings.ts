@@ -1,11 +1,14 @@
-// Warnings about traffic policies of DestinationRules that are valid and probably not meant.
+// Warns about DestinationRule traffic policies that are valid but probably unintended.
 import { ignoredTlsFields } from "./client-tls.ts";
 import type { TrafficPolicySpec } from "./destination-rule.ts";
 
 type FieldPath = readonly (string | number)[];
 type Warning = readonly [path: FieldPath, reason: string];
 
-/** Fields that Istio ignores, too; the writer may think that they hold. */
+/**
+ * Warns about fields that have no effect, here as in Istio, because the author may expect them to
+ * apply.
+ */
 export function trafficPolicyWarnings(
   path: FieldPath,
   policy: TrafficPolicySpec | undefined,

@@ -1,4 +1,5 @@
-// networking.istio.io ProxyConfig: how many threads carry a workload's traffic.
+// Schema of networking.istio.io ProxyConfig, which sets the number of data threads for a workload's
+// traffic.
 // https://istio.io/latest/docs/reference/config/networking/proxy-config/
 import * as z from "zod";
 import { atLeast, fields } from "../schema/schema-parts.ts";
@@ -9,7 +10,7 @@ export const proxyConfigSpec = fields({
   concurrency: atLeast(0)
     .optional()
     .describe(
-      "Threads for the workload's traffic; 0, the default: one a core. An agent carries the traffic of all workloads of its host, so it has the sum of their threads at most, and never more than one a core; it starts them when those that serve are busy. Takes effect when the agent starts next; `--workers` overrules it.",
+      "Threads for the workload's traffic. 0 (default) means one per core. An agent serves all workloads of its host, so it runs at most the sum of their threads, and at most one per core. It adds threads when the running ones are busy. Takes effect at the agent's next start. `--workers` overrides it.",
     ),
   environmentVariables: z
     .record(z.string(), z.string())

@@ -1,4 +1,5 @@
-// What a VirtualService's HTTP route does with a request beside forwarding it: answers of its own, rewrites, retries and faults.
+// Schemas of the actions of a VirtualService's HTTP route: redirects, direct responses, rewrites,
+// retries and fault injection.
 import * as z from "zod";
 import { GRPC_STATUSES } from "../schema/grpc-status.ts";
 import { authorityText, retryOn } from "../schema/http-fields.ts";
@@ -14,17 +15,19 @@ import {
 } from "../schema/schema-parts.ts";
 
 export const percentage = fields({
-  value: percentValue.optional().describe("0 to 100, fractions allowed. Default 0: nobody."),
+  value: percentValue.optional().describe("0 to 100, fractions allowed. Default 0."),
 })
   .optional()
-  .describe("Share of requests it happens to. Without it, to none.");
+  .describe("Percentage of requests affected. Default: none.");
 
 export const fault = fields({
   delay: fields(
     {
       fixedDelay: duration.describe("How long the request waits before it is forwarded."),
       percentage,
-      percent: wholePercent.optional().describe("Older form of `percentage`, which goes first."),
+      percent: wholePercent
+        .optional()
+        .describe("Older form of `percentage`, which takes precedence."),
     },
     { notYet: { exponentialDelay: "write `fixedDelay`; Istio refuses it too" } },
   )
@@ -36,11 +39,13 @@ export const fault = fields({
         .int()
         .refine((v) => v >= 200 && v <= 599, { error: "must be a status from 200 to 599" })
         .optional()
-        .describe("Status that is answered instead of forwarding."),
+        .describe("Status to return instead of forwarding."),
       grpcStatus: z
         .enum([...GRPC_STATUSES.keys()])
         .optional()
-        .describe("The same for gRPC calls. Other clients get the HTTP status that is nearest."),
+        .describe(
+          "gRPC status to return instead of forwarding. Other clients get the closest HTTP status.",
+        ),
       percentage,
     },
     { notYet: { http2Error: "write `httpStatus`; Istio refuses it too" } },
@@ -52,7 +57,7 @@ export const fault = fields({
       }),
     )
     .optional()
-    .describe("Answers without forwarding."),
+    .describe("Responds with an error instead of forwarding."),
 }).check(
   across((value, report) => {
     if (value.delay === undefined && value.abort === undefined)
@@ -65,7 +70,7 @@ export const redirect = fields({
     .string()
     .optional()
     .describe(
-      "Path that replaces the request's, whose query stays unless this has one. Default: the request's own.",
+      "Path that replaces the request's. The request's query is kept unless this has one. Default: the request's path.",
     ),
   prefixRewrite: z
     .string()
@@ -87,7 +92,7 @@ export const redirect = fields({
       error: "must be 301, 302, 303, 307 or 308",
     })
     .optional()
-    .describe("Status of the answer. Default 301."),
+    .describe("Status of the response. Default 301."),
 }).check(
   across((value, report) => {
     if (value.port !== undefined && value.derivePort !== undefined)
@@ -99,25 +104,25 @@ export const redirect = fields({
   }),
 );
 
-/** Of a body that every agent keeps in memory. */
+/** Bounded because every agent keeps the body in memory. */
 const BODY_LENGTH_MAX = 65_536;
 
 export const directResponse = fields({
   status: z
     .int()
     .refine((v) => v >= 200 && v <= 599, { error: "must be a status from 200 to 599" })
-    .describe("Status of the answer."),
+    .describe("Status of the response."),
   body: fields({
     string: z
       .string()
       .max(BODY_LENGTH_MAX, `must be at most ${BODY_LENGTH_MAX} characters`)
       .optional()
-      .describe("Text of the answer; set its type by `headers.response.set`."),
+      .describe("Text of the response. Set its content type with `headers.response.set`."),
     bytes: z
       .base64("must be base64")
       .max(BODY_LENGTH_MAX, `must be at most ${BODY_LENGTH_MAX} characters`)
       .optional()
-      .describe("The same for what is no text, in base64."),
+      .describe("Binary body of the response, in base64."),
   })
     .check(
       across(({ string, bytes }, report) => {
@@ -126,17 +131,17 @@ export const directResponse = fields({
       }),
     )
     .optional()
-    .describe("Body of the answer. Default: none."),
+    .describe("Body of the response. Default: none."),
 });
 
 export const rewrite = fields({
   uri: z
     .string()
     .optional()
-    .describe("Replaces the path; where the match was a prefix, only that prefix."),
+    .describe("Replaces the path. After a prefix match, replaces only that prefix."),
   authority: authorityText.optional().describe("Replaces the Host header towards the upstream."),
   uriRegexRewrite: fields({
-    match: regex.describe("RE2 regex; what it finds in the path is replaced."),
+    match: regex.describe("RE2 regex whose matches in the path are replaced."),
     rewrite: z.string().describe("Replacement; \\1 to \\9 are groups of the match."),
   })
     .optional()
@@ -154,30 +159,30 @@ export const retries = fields({
   attempts: atLeast(0)
     .optional()
     .describe(
-      "Retries after the first try. Default 0, which switches retries off. Each costs the upstream a request.",
+      "Number of retries after the first attempt. Each is an extra request to the upstream. Default 0, which disables retries.",
     ),
   perTryTimeout: duration
     .optional()
-    .describe("Bound for each try. Default: the route's `timeout`."),
+    .describe("Timeout for each attempt. Default: the route's `timeout`."),
   retryOn: retryOn
     .optional()
     .describe(
-      "Comma-separated conditions, status codes among them. Default connect-failure,refused-stream,unavailable,cancelled.",
+      "Comma-separated retry conditions or status codes. Default connect-failure,refused-stream,unavailable,cancelled.",
     ),
   retryIgnorePreviousHosts: z
     .boolean()
     .optional()
-    .describe("Whether a retry goes to another endpoint than those that failed. Default true."),
+    .describe("Whether a retry avoids the endpoints that already failed. Default true."),
   backoff: duration
     .optional()
     .describe(
-      "Base of the jittered, doubling wait between tries. Default 25ms. Without `attempts` there are no retries, as in Istio.",
+      "Base interval of the exponential backoff with jitter between attempts. Default 25ms. Without `attempts` there are no retries, as in Istio.",
     ),
   retryRemoteLocalities: z
     .boolean()
     .optional()
     .describe(
-      "Whether every third try goes to endpoints that are farther away than those that failed. Default false: only as many as the near ones have no room for.",
+      "Whether every third attempt goes to a more distant locality than the failed ones. Default false: only traffic beyond the capacity of the near endpoints does.",
     ),
 }).check(
   across(({ attempts = 0, perTryTimeout, retryOn: on, retryRemoteLocalities }, report) => {

@@ -1,4 +1,4 @@
-// What is allowed in a VirtualService and probably not meant.
+// Warns about VirtualService settings that are valid but probably unintended.
 import type { HeaderOperationsSpec } from "../schema/http-fields.ts";
 import { RETRY_NEVER } from "../schema/policy-values.ts";
 import type { HttpMatchSpec } from "./http-match.ts";
@@ -78,7 +78,7 @@ function clientCertHeaderEdits(
   );
 }
 
-/** Of a route that answers by itself. */
+/** Warns about forwarding settings on a route that responds locally. */
 function unusedForwardingFields(route: HttpRouteSpec, i: number): Warning[] {
   if ((route.route ?? route.delegate) !== undefined) return [];
   const { headers: { request, response } = {}, timeout, retries, mirror, mirrors } = route;
@@ -109,7 +109,10 @@ function unreachableRoutes(
   );
 }
 
-/** Istio's rule; the writer may think that all of it must hold. */
+/**
+ * As in Istio, source conditions are ignored when `gateways` is set. The author may expect both to
+ * apply.
+ */
 const ignoredSourceMatches = (
   { gateways = [], ...match }: HttpMatchSpec,
   path: readonly (string | number)[],

@@ -1,4 +1,5 @@
-// networking.istio.io ServiceEntry and WorkloadEntry: services and machines that are no Workload of ours.
+// Schemas of networking.istio.io ServiceEntry and WorkloadEntry, which declare services and
+// machines that are not Workloads of the mesh.
 // https://istio.io/latest/docs/reference/config/networking/service-entry/
 import * as z from "zod";
 import { isOneAddress, isUnixSocket } from "../schema/policy-values.ts";
@@ -29,53 +30,56 @@ const endpointAddress = z.string().refine((v) => isAddress(v) || isDomain(v) || 
 
 export const workloadEntryFields = {
   address: endpointAddress.describe(
-    "IP address; for a service of resolution DNS also a host name, which agents look up; for one of resolution STATIC also a socket on the callers' own hosts, `unix:///PATH` or `unix://@NAME`.",
+    "IP address. With resolution DNS, also a host name that agents resolve. With resolution STATIC, also a unix socket on each client's host: `unix:///PATH` or `unix://@NAME`.",
   ),
   ports: z
     .record(nonEmpty, port)
     .optional()
-    .describe("Port name of the service to the port here. Default: the service's targetPort."),
+    .describe(
+      "Maps the service's port names to this endpoint's ports. Default: the service's targetPort.",
+    ),
   labels: labels
     .optional()
     .describe(
-      "What subsets and selectors choose it by. `networking.istio.io/tunnel: http`: it takes HBONE at port 15008, and must prove `serviceAccount`.",
+      "Labels for subsets and selectors. With `networking.istio.io/tunnel: http`, the endpoint accepts HBONE on port 15008 and must authenticate as `serviceAccount`.",
     ),
-  weight: atLeast(0)
-    .optional()
-    .describe("Share of traffic among endpoints. Default 1, which 0 means too."),
+  weight: atLeast(0).optional().describe("Load-balancing weight. Default 1. 0 also means 1."),
   locality: locality
     .optional()
     .describe(
-      "Where it is, as `REGION/ZONE/SUBZONE`: rules with `outlierDetection` prefer endpoints near the caller. The same as labels `topology.kubernetes.io/region`, `topology.kubernetes.io/zone` and `topology.istio.io/subzone`, by which Workloads say it.",
+      "Locality as `REGION/ZONE/SUBZONE`. Rules with `outlierDetection` prefer endpoints near the client. Equivalent to the labels `topology.kubernetes.io/region`, `topology.kubernetes.io/zone` and `topology.istio.io/subzone`, which Workloads use.",
     ),
   network: nonEmpty
     .optional()
     .describe(
-      "Label `topology.istio.io/network`, by which `failoverPriority` may tell endpoints apart. Where that network has gateways, hosts of other networks reach it by mTLS through those alone, so never a machine without an agent (docs/tasks/gateways.md, Two sites).",
+      "Sets the label `topology.istio.io/network`, which `failoverPriority` can use. If that network has gateways, other networks reach it only through them, over mTLS. They therefore cannot reach a machine without an agent (docs/tasks/gateways.md, Two sites).",
     ),
   serviceAccount: dnsLabel
     .optional()
     .describe(
-      "Service account it runs as; told to telemetry only, since nothing proves it but HBONE.",
+      "Service account of the endpoint. Only HBONE verifies it. Otherwise it is used only for telemetry.",
     ),
 };
-/** A machine that backs a service, without an agent of ours unless a Workload says otherwise: dialled in plaintext. */
+/**
+ * A machine that backs a service. Unless a Workload declares it, it has no agent and is dialled in
+ * plaintext.
+ */
 export const workloadEntrySpec = fields(workloadEntryFields);
 
 const servicePort = fields({
-  number: port.describe("Port that callers use."),
+  number: port.describe("Port that clients connect to."),
   name: portName.describe("Name of the port, unique in the service."),
   protocol: portProtocolName
     .optional()
     .describe(
-      "HTTP, HTTP2, GRPC and GRPC-WEB: routed request by request; to all but HTTP in HTTP/2 without TLS. GRPC-WEB: calls in gRPC-Web go on as gRPC. TCP (also MONGO): opaque. TLS, HTTPS: opaque but for the server name in the ClientHello. Default: by `name` (`http-web`), else the first bytes decide.",
+      "HTTP, HTTP2, GRPC, GRPC-WEB: routed per request, and all but HTTP are sent as cleartext HTTP/2. GRPC-WEB: gRPC-Web calls are translated to gRPC. TCP (also MONGO): opaque. TLS, HTTPS: opaque except for the SNI. Default: taken from `name` (`http-web`), otherwise detected from the first bytes.",
     ),
   targetPort: port
     .optional()
     .describe("Port at the endpoints. Default: `number`. Not used with resolution NONE."),
 });
 
-/** One after the other as Istio has them. */
+/** In Istio's order. */
 const RESOLUTIONS = ["NONE", "STATIC", "DNS", "DNS_ROUND_ROBIN", "DYNAMIC_DNS"] as const;
 
 function checkHosts(hosts: string[], report: Report): void {
@@ -91,12 +95,12 @@ export const serviceEntrySpec = fields({
   hosts: list(wildcardHost)
     .check(across(checkHosts))
     .describe(
-      "DNS names of the service; each gets a virtual IP, but with resolution NONE, and `*.x` (all names below x) or `*-x` (all that end so), which clients look up themselves. These are known by the Host of requests and the server name of TLS; a TCP port of them takes what goes to `addresses`, or without any all that goes to that port and is nobody else's.",
+      "DNS names of the service. Each gets a virtual IP, except with resolution NONE and for the wildcards `*.x` (all subdomains) and `*-x` (suffix). Clients resolve those themselves, and the agent matches them by Host header or SNI. Their TCP ports match traffic to `addresses`, or without addresses, all otherwise unclaimed traffic to that port.",
     ),
   addresses: list(cidr)
     .optional()
     .describe(
-      "Further addresses that mean this service when dialled, or blocks of them with resolution NONE or STATIC. Agents see what goes to a block in `--mode all` alone.",
+      "Further addresses of this service. With resolution NONE or STATIC, CIDR blocks are allowed. Agents intercept traffic to a block only in `--mode all`.",
     ),
   ports: list(servicePort)
     .check(
@@ -111,39 +115,43 @@ export const serviceEntrySpec = fields({
     )
     .default([])
     .describe(
-      "Ports of the service. One number may be a TCP and a UDP port, as DNS needs it. Without any nothing reaches it.",
+      "Ports of the service. The same number may be used for both TCP and UDP, as for DNS. A service without ports is unreachable.",
     ),
   location: z
     .enum(["MESH_EXTERNAL", "MESH_INTERNAL"])
     .optional()
-    .describe("Told to telemetry: outside the mesh (default) or part of it."),
+    .describe(
+      "Whether the service is external (default) or part of the mesh. Used only for telemetry.",
+    ),
   resolution: z
     .enum(RESOLUTIONS)
     .optional()
     .describe(
-      "STATIC: the addresses of `endpoints`. DNS: all addresses of the host names in `endpoints`, or without any of `hosts`, which each agent that is asked for them looks up at its host's resolvers. DNS_ROUND_ROBIN: the same of one name, and always the first address of its last answer; connections stay when it changes. DYNAMIC_DNS, for `*.x` alone: the name that each request asks for by its Host, or each TLS connection by its server name, looked up like those of DNS. NONE, the default: wherever the client was going.",
+      "STATIC: the addresses of `endpoints`. DNS: all addresses of the host names in `endpoints`, or in `hosts` if there are no endpoints. Each agent resolves them on demand with its host's resolvers. DNS_ROUND_ROBIN: resolves one name and uses the first address of the latest response. Existing connections survive a change. DYNAMIC_DNS, only for `*.x`: resolves each request's Host header or each TLS connection's SNI, as for DNS. NONE (default): the client's original destination.",
     ),
   endpoints: list(workloadEntrySpec)
     .optional()
-    .describe("Where the service is. With DNS_ROUND_ROBIN at most one."),
+    .describe("Endpoints of the service. At most one with DNS_ROUND_ROBIN."),
   workloadSelector: fields({
     labels: labels
       .default({})
-      .describe("Labels a WorkloadEntry or Workload must have. Default: none, which picks all."),
+      .describe(
+        "Labels that a WorkloadEntry or Workload must have. Default: none, which selects all.",
+      ),
   })
     .optional()
     .describe(
-      "Picks endpoints of this namespace by label. Not together with `endpoints`, and not used with resolution NONE.",
+      "Selects endpoints in this namespace by label. Not together with `endpoints`, and not used with resolution NONE.",
     ),
   subjectAltNames: nonEmptyList(nonEmpty)
     .optional()
     .describe(
-      "Names, addresses or URIs of which a server's certificate must have one, where a DestinationRule asks for TLS (SIMPLE, MUTUAL) and names none itself.",
+      "The server's certificate must match one of these names, addresses or URIs. Applies if a DestinationRule enables TLS (SIMPLE, MUTUAL) and sets no subjectAltNames itself.",
     ),
   exportTo: exportedTo
     .optional()
     .describe(
-      'Namespaces whose workloads see it: names, `"."` for its own, `"*"` for all, the default. Where several are for one host, one for the own namespace alone goes first, then the oldest; on a host with workloads of several namespaces the oldest.',
+      'Namespaces in which the service is visible: names, `"."` for its own, or `"*"` for all (default). If several entries declare one host, an entry private to the client\'s namespace wins, then the oldest. On a host with workloads of several namespaces, the oldest wins.',
     ),
 }).check(
   across((spec, report) => {
@@ -179,13 +187,13 @@ interface ResolutionFields {
   readonly workloadSelector?: unknown;
 }
 
-/** Connections that go where the client wants have no endpoint. */
+/** Resolution NONE forwards to the original destination, so it has no endpoints. */
 function checkNoEndpoints(spec: ResolutionFields, report: Report): void {
   if ((spec.resolution ?? "NONE") === "NONE" && (spec.endpoints ?? []).length > 0)
     report("must not be there with resolution NONE", "endpoints");
 }
 
-/** As Istio refuses them too. */
+/** Rejects the same DNS configurations as Istio. */
 function checkDnsResolution(spec: ResolutionFields, report: Report): void {
   const { resolution, hosts, endpoints, workloadSelector } = spec;
   if (resolution === "DYNAMIC_DNS") checkDynamicDns(spec, report);
@@ -199,7 +207,7 @@ function checkDnsResolution(spec: ResolutionFields, report: Report): void {
   });
 }
 
-/** Only a Host or a ClientHello names what is to be looked up. */
+/** DYNAMIC_DNS needs a Host header or a ClientHello to find the name to resolve. */
 function checkDynamicDns({ hosts, ports }: ResolutionFields, report: Report): void {
   hosts.forEach((host, i) => {
     if (!host.startsWith("*"))

@@ -1,7 +1,8 @@
+// Tests validation of Sidecar resources.
 import { expect, test } from "bun:test";
 import { sidecarSpec } from "./sidecar.ts";
 
-/** `PATH MESSAGE` of each. */
+/** Returns `PATH MESSAGE` for each validation error. */
 const refusals = (spec: object): readonly string[] =>
   (sidecarSpec.safeParse(spec).error?.issues ?? []).map(
     ({ path, message }) => `${path.join(".")} ${message}`,
@@ -9,7 +10,7 @@ const refusals = (spec: object): readonly string[] =>
 const hosts = ["./*"];
 const port = { number: 80, protocol: "HTTP" };
 
-test("a Sidecar is refused where Istio refuses it", () => {
+test("a Sidecar is rejected where Istio rejects it", () => {
   const other = { ...port, number: 81 };
   expect(refusals({ egress: [{ port, hosts }, { port: other, hosts }, { hosts }] })).toEqual([]);
   expect(
@@ -39,7 +40,7 @@ test("a Sidecar is refused where Istio refuses it", () => {
   ]);
 });
 
-test("the agent ends TLS by files, for ports of TLS alone", () => {
+test("ingress TLS termination needs certificate files and a TLS port", () => {
   const https = { number: 443, protocol: "HTTPS" };
   const files = { serverCertificate: "/a.crt", privateKey: "/a.key" };
   const tls = { mode: "SIMPLE", ...files };
@@ -56,7 +57,7 @@ test("the agent ends TLS by files, for ports of TLS alone", () => {
   ]);
 });
 
-test("what is not supported yet is refused by name", () => {
+test("unsupported Sidecar fields are rejected by name", () => {
   expect(refusals({ egress: [{ port, bind: "unix:///run/mesh.sock", hosts }] })).toEqual([
     "egress.0.bind must be an IP address: sockets in the file system are not supported yet",
   ]);

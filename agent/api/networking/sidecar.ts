@@ -1,4 +1,5 @@
-// networking.istio.io Sidecar: which services workloads see, and what becomes of their other calls.
+// Schema of networking.istio.io Sidecar, which limits the services visible to workloads and sets
+// the policy for their other outbound traffic.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/
 import * as z from "zod";
 import { isUnixSocket } from "../schema/policy-values.ts";
@@ -30,9 +31,11 @@ const importedHost = z.string().check(
 );
 
 const listenerPort = fields({
-  number: port.describe("Port that callers use."),
-  name: nonEmpty.optional().describe("For people."),
-  protocol: nonEmpty.optional().describe("For people: what the service says of its port holds."),
+  number: port.describe("Port that clients connect to."),
+  name: nonEmpty.optional().describe("Informational only."),
+  protocol: nonEmpty
+    .optional()
+    .describe("Informational only. The protocol of the service's port applies."),
 });
 
 const boundAddress = z.string().check(
@@ -47,21 +50,21 @@ const egress = fields({
   port: listenerPort
     .optional()
     .describe(
-      "The only port that `hosts` are for; on it, those of entries without a port are not seen. Default: all other ports.",
+      "The only port that `hosts` apply to. On this port, the hosts of the entry without a port are not visible. Default: all other ports.",
     ),
   captureMode: z
     .enum(["DEFAULT", "IPTABLES", "NONE"])
     .optional()
     .describe(
-      "NONE: programs of these workloads call `hosts` at a port of their own host (`bind`). Calls to the services' own addresses then pass without routes and rules. Default, and IPTABLES: calls to those addresses are redirected to the agent.",
+      "NONE: these workloads reach `hosts` through a port on their own host (`bind`). Traffic to the services' own addresses then bypasses routes and rules. DEFAULT and IPTABLES: traffic to those addresses is redirected to the agent.",
     ),
   bind: boundAddress
     .optional()
     .describe(
-      "Address of their host at which programs of these workloads call `hosts`, at the port's number. Requests go to the service that their Host names, other connections to the first service. Programs of other workloads are not affected. Default with captureMode NONE: 127.0.0.1.",
+      "Local address at which these workloads reach `hosts`, on the entry's port. Requests go to the service in their Host header, and other connections go to the first service. Other workloads are not affected. Default with captureMode NONE: 127.0.0.1.",
     ),
   hosts: list(importedHost).describe(
-    "Services that are seen: NAMESPACE/HOST, where the namespace may be `.` (its own), `*` (all) or `~` (none), and the host `*` or `*.x`.",
+    "Visible services, as NAMESPACE/HOST. The namespace may be `.` (its own), `*` (all) or `~` (none). The host may be `*` or `*.x`.",
   ),
 }).check(
   across(({ port, bind }, report) => {
@@ -69,7 +72,7 @@ const egress = fields({
   }),
 );
 
-/** An address of the host itself and a port, or a socket in its file system. */
+/** A local address with a port, or a unix socket. */
 const localEndpoint = z.string().check(
   across((text, report) => {
     const isAddress = /^(?:127\.0\.0\.1|0\.0\.0\.0|\[::1?\]):\d{1,5}$/.test(text);
@@ -101,7 +104,7 @@ const inboundPool = connectionPool.check(
   }),
 );
 
-/** By files alone, as in Istio. */
+/** Certificates can only be given as files, as in Istio. */
 const ingressTls = gatewayTls.check(
   across((tls, report) => {
     if (!["SIMPLE", "MUTUAL", "OPTIONAL_MUTUAL"].includes(tls.mode ?? ""))
@@ -114,32 +117,36 @@ const ingressTls = gatewayTls.check(
 
 const ingress = fields({
   port: fields({
-    number: port.describe("Port that callers use, and that no app needs to listen on."),
-    name: nonEmpty.optional().describe("May say the protocol, as a service's port does."),
-    protocol: portProtocolName.optional().describe("What the app speaks."),
-  }).describe("A port of these workloads; one that no service declares is guarded, too."),
+    number: port.describe("Port that clients connect to. No app needs to listen on it."),
+    name: nonEmpty
+      .optional()
+      .describe("Port name. Its prefix may set the protocol, as for a service's port."),
+    protocol: portProtocolName.optional().describe("Protocol of the app."),
+  }).describe("A port of these workloads. It is protected even if no service declares it."),
   captureMode: z
     .enum(["DEFAULT", "IPTABLES", "NONE"])
     .optional()
     .describe(
-      "All values mean the same: the redirect brings calls to the agent, so no program needs to listen at the port.",
+      "All values are equivalent. Traffic is redirected to the agent, so no process needs to listen on the port.",
     ),
   bind: boundAddress
     .optional()
-    .describe("`defaultEndpoint` is for calls to this address alone. Default: to every address."),
+    .describe(
+      "Restricts `defaultEndpoint` to connections to this address. Default: every address.",
+    ),
   defaultEndpoint: localEndpoint
     .optional()
     .describe(
-      "Where the app listens: 127.0.0.1:PORT, 0.0.0.0:PORT (the address that was dialled) or unix:///PATH. Default: at that port.",
+      "Where the app listens: 127.0.0.1:PORT, 0.0.0.0:PORT (the address that was dialled) or unix:///PATH. Default: the same port.",
     ),
   tls: ingressTls
     .optional()
     .describe(
-      "The agent ends the TLS of callers, and the app gets what is within. For ports where a PeerAuthentication says DISABLE, since others are called by mTLS. Programs of the same host call such a port at the host's address, and not by a service's name.",
+      "The agent terminates the clients' TLS, and the app receives plaintext. Only for ports whose PeerAuthentication mode is DISABLE, because other ports are called over mTLS. Clients on the same host must use the host's address for such a port, not a service name.",
     ),
   connectionPool: inboundPool
     .optional()
-    .describe("Limits of this port, in the place of `inboundConnectionPool`."),
+    .describe("Limits for this port. They replace `inboundConnectionPool`."),
 }).check(
   across(({ port, tls }, report) => {
     if (tls !== undefined && !["HTTPS", "TLS"].includes(port.protocol?.toUpperCase() ?? ""))
@@ -147,7 +154,7 @@ const ingress = fields({
   }),
 );
 
-/** Istio refuses them too. */
+/** Rejects duplicate ports, as Istio does. */
 function reportDuplicatePorts(
   listeners: readonly { readonly port?: { readonly number: number } | undefined }[],
   report: Report,
@@ -165,12 +172,14 @@ export const sidecarSpec = fields({
   })
     .optional()
     .describe(
-      "Workloads of its namespace that it holds for. Default: all for which no Sidecar with a selector does; in namespace `istio-system` those of all namespaces without one.",
+      "Workloads in its namespace that it applies to. Default: all that no other Sidecar selects. In `istio-system`, the default covers all namespaces that have no Sidecar.",
     ),
   ingress: list(ingress)
     .check(across((listeners, report) => reportDuplicatePorts(listeners, report)))
     .optional()
-    .describe("Where apps listen behind ports. Default: where their Workload says."),
+    .describe(
+      "Maps inbound ports to the addresses where apps listen. Default: as declared in the Workload.",
+    ),
   egress: list(egress)
     .check(
       across((listeners, report) => {
@@ -181,24 +190,26 @@ export const sidecarSpec = fields({
       }),
     )
     .optional()
-    .describe("What these workloads see. Default: all services that are exported to them."),
+    .describe(
+      "Services visible to these workloads. Default: all services that are exported to them.",
+    ),
   outboundTrafficPolicy: fields(
     {
       mode: z
         .enum(["REGISTRY_ONLY", "ALLOW_ANY"])
         .optional()
         .describe(
-          "ALLOW_ANY: calls to services that are not seen pass, without routes and rules. REGISTRY_ONLY, the default where this section is there: they are refused.",
+          "ALLOW_ANY: traffic to services that are not visible passes without routes and rules. REGISTRY_ONLY (default if this section is present): it is denied.",
         ),
     },
     { notYet: { egressProxy: "" } },
   )
     .optional()
-    .describe("What becomes of other calls. Default: as for the whole mesh."),
+    .describe("Handling of traffic to other destinations. Default: the mesh-wide setting."),
   inboundConnectionPool: inboundPool
     .optional()
     .describe(
-      "How many connections and requests the app of each port gets from all callers together, per host; requests wait or get 503 beyond that, connections are refused. Apps are asked once, so `maxRetries` never matters. Default: as many as come.",
+      "Limits on connections and requests to the app on each port, from all clients together, per host. Excess requests wait or get 503, and excess connections are rejected. Inbound requests are never retried, so `maxRetries` has no effect. Default: unlimited.",
     ),
 });
 

@@ -1,4 +1,4 @@
-// networking.istio.io VirtualService: how requests for a host are matched and where they go.
+// Schema of networking.istio.io VirtualService, which matches and routes the requests for a host.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/
 import * as z from "zod";
 import { headerOperations } from "../schema/http-fields.ts";
@@ -35,7 +35,9 @@ const destination = fields(
       .describe("Subset of that service, declared by a DestinationRule for the same host."),
     port: fields({ number: port.describe("Port of the service.") })
       .optional()
-      .describe("Needed only when the service has several ports and the one called is not meant."),
+      .describe(
+        "Needed only if the service has several ports and the target differs from the port that was called.",
+      ),
   },
   { named: "Destination" },
 );
@@ -43,7 +45,7 @@ const destination = fields(
 const weight = atLeast(0)
   .optional()
   .describe(
-    "Share of requests, relative to the sum over the route. Default 0 with several destinations, all with one.",
+    "Share of requests, relative to the sum of the route's weights. Default: 0 with several destinations. A single destination gets everything.",
   );
 
 type Weighted = { weight?: number | undefined }[];
@@ -73,7 +75,9 @@ const httpRoute = fields(
     name: z.string().optional().describe("Shown in logs and metrics."),
     match: list(httpMatch)
       .optional()
-      .describe("Any of these; within one, all that is given must hold. Default: every request."),
+      .describe(
+        "Any entry may match, and all conditions within an entry must match. Default: every request.",
+      ),
     route: list(httpRouteDestination)
       .check(across(checkWeights))
       .optional()
@@ -81,27 +85,31 @@ const httpRoute = fields(
     delegate: delegate
       .optional()
       .describe(
-        "Instead of `route`: all routes of another VirtualService, as far as these matches reach. It inherits what it does not say itself.",
+        "Alternative to `route`: uses the routes of another VirtualService, restricted to these matches. The delegate inherits the settings that it leaves unset.",
       ),
-    redirect: redirect.optional().describe("Answers with a redirect instead of forwarding."),
+    redirect: redirect.optional().describe("Responds with a redirect instead of forwarding."),
     directResponse: directResponse
       .optional()
-      .describe("Answers with this status instead of forwarding."),
+      .describe("Responds with this status instead of forwarding."),
     rewrite: rewrite.optional().describe("Changes path or host before forwarding."),
     timeout: duration
       .optional()
-      .describe("For the whole request, retries included; 504 after it. Default: none."),
+      .describe(
+        "Timeout for the whole request, including retries. The client then gets 504. Default: none.",
+      ),
     retries: retries
       .optional()
       .describe(
-        "When a failed try is repeated. Default: 2 attempts on Istio's conditions; `{}`: never.",
+        "Retry policy. Default: 2 retries on Istio's default conditions. `{}` disables retries.",
       ),
     fault: fault.optional().describe("Injected delays and failures, to test clients with."),
-    headers: headerOperations.optional().describe("Header edits for all of this route."),
+    headers: headerOperations
+      .optional()
+      .describe("Header edits for all destinations of this route."),
     mirror: destination
       .optional()
       .describe(
-        "Gets a copy of the requests; what it answers is thrown away. Header edits and rewrites hold for copies too.",
+        "Receives a copy of each request. Its responses are discarded. Header edits and rewrites also apply to the copies.",
       ),
     mirrorPercentage: percentage.describe("Share of requests that `mirror` gets. Default: all."),
     mirrorPercent: wholePercent.optional().describe("Older form of mirrorPercentage."),
@@ -113,10 +121,10 @@ const httpRoute = fields(
       }),
     )
       .optional()
-      .describe("Further destinations that get copies."),
+      .describe("Further destinations that receive copies of the requests."),
     corsPolicy: corsPolicy
       .optional()
-      .describe("Which pages of other origins may call from a browser (CORS)."),
+      .describe("CORS policy for browser requests from other origins."),
   },
   {
     notYet: {},
@@ -137,7 +145,7 @@ const tcpRoute = fields({
     fields({
       destinationSubnets: list(cidr)
         .optional()
-        .describe("Addresses that were dialled, any of these blocks."),
+        .describe("The destination address must be in one of these blocks."),
       sourceSubnet: cidr.optional().describe("Not used: Istio does not use it either."),
       port: port.optional().describe("Port of the service that was called."),
       sourceLabels: labels.optional().describe("Labels the calling workload must have."),
@@ -145,12 +153,14 @@ const tcpRoute = fields({
       gateways: gateways
         .optional()
         .describe(
-          "Where this match holds, among the `gateways` of the resource. Default: all of them.",
+          "Restricts this match to some of the resource's `gateways`. Default: all of them.",
         ),
     }),
   )
     .optional()
-    .describe("Any of these; within one, all that is given must hold. Default: every connection."),
+    .describe(
+      "Any entry may match, and all conditions within an entry must match. Default: every connection.",
+    ),
   route: list(fields({ destination: destination.describe("Where these connections go."), weight }))
     .check(across(checkWeights))
     .describe("Where the connections go, by weight."),
@@ -172,18 +182,18 @@ const tlsRoute = fields({
             }),
           )
           .describe(
-            "Server names, any of these: as clients send them, or `*.x` for all below x, or `*-x` for all that end so. Each within this resource's `hosts`.",
+            "Server names (SNI) to match: an exact name, `*.x` for all subdomains of x, or `*-x` for that suffix. Each must be within this resource's `hosts`.",
           ),
         destinationSubnets: list(cidr)
           .optional()
-          .describe("Addresses that were dialled, any of these blocks."),
+          .describe("The destination address must be in one of these blocks."),
         port: port.optional().describe("Port of the service that was called."),
         sourceLabels: labels.optional().describe("Labels the calling workload must have."),
         sourceNamespace: z.string().optional().describe("Namespace of the calling workload."),
         gateways: gateways
           .optional()
           .describe(
-            "Where this match holds, among the `gateways` of the resource. Default: all of them.",
+            "Restricts this match to some of the resource's `gateways`. Default: all of them.",
           ),
       },
       { notYet: { sourceSubnet: "" } },
@@ -194,7 +204,7 @@ const tlsRoute = fields({
         if (matches.length === 0) report("must not be empty: `sniHosts` say what it is for");
       }),
     )
-    .describe("Any of these; within one, all that is given must hold."),
+    .describe("Any entry may match, and all conditions within an entry must match."),
   route: list(fields({ destination: destination.describe("Where these connections go."), weight }))
     .check(across(checkWeights))
     .describe("Where the connections go, by weight."),
@@ -214,30 +224,32 @@ export const virtualServiceSpec = fields(
       .check(across(checkHosts))
       .optional()
       .describe(
-        "Hosts whose requests these rules are for. Left out only where other VirtualServices delegate to this one. A short name is looked up in this resource's namespace; it must be a service of the mesh for callers within the mesh to reach it. `*` at Gateways alone.",
+        "Hosts that these rules apply to. Omit it only in a delegate VirtualService. A short name is looked up in this resource's namespace. Clients in the mesh can only reach hosts that are mesh services. `*` is allowed only at Gateways.",
       ),
     gateways: gateways
       .optional()
       .describe(
-        "Where these rules hold: at Gateways, by NAME or NAMESPACE/NAME, and for callers within the mesh where `mesh` is listed. Default: `mesh` alone.",
+        "Gateways that these rules apply to, as NAME or NAMESPACE/NAME. `mesh` stands for clients in the mesh. Default: only `mesh`.",
       ),
     http: list(httpRoute)
       .optional()
-      .describe("Rules for HTTP ports, first match wins. A request that none matches gets 404."),
+      .describe(
+        "Rules for HTTP ports. The first match wins. A request that matches no rule gets 404.",
+      ),
     tcp: list(tcpRoute)
       .optional()
       .describe(
-        "Rules for opaque TCP ports, first match wins. Without a match: the service itself.",
+        "Rules for opaque TCP ports. The first match wins. Without a match, the connection goes to the service itself.",
       ),
     tls: list(tlsRoute)
       .optional()
       .describe(
-        "Rules for ports of protocol TLS or HTTPS, by the server name of the client's ClientHello, which is passed on as it came; first match wins. Where there are any, what none matches is refused; elsewhere such ports follow `tcp`.",
+        "Rules for TLS and HTTPS ports, matched by the SNI of the ClientHello, which is forwarded unchanged. The first match wins, and a connection that matches no rule is rejected. Without `tls` rules, these ports follow `tcp`.",
       ),
     exportTo: exportedTo
       .optional()
       .describe(
-        "Namespaces whose callers these rules are for: `*` all (the default), `.` its own, or names.",
+        "Namespaces whose clients these rules apply to: `*` for all (default), `.` for its own, or names.",
       ),
   },
   { notYet: {} },

@@ -1,4 +1,5 @@
-// networking.istio.io WorkloadGroup: what all hosts have in common that run one app and nothing else.
+// Schema of networking.istio.io WorkloadGroup, a template for hosts that all run the same single
+// app.
 // https://istio.io/latest/docs/reference/config/networking/workload-group/
 import * as z from "zod";
 import { readinessProbe } from "../schema/probe.ts";
@@ -9,11 +10,11 @@ export const workloadGroupSpec = fields({
   metadata: fields({
     labels: labels
       .optional()
-      .describe("Labels of the members. They go before those of `template`."),
-    annotations: z.record(z.string(), z.string()).optional().describe("For people."),
+      .describe("Labels of the members. They take precedence over those of `template`."),
+    annotations: z.record(z.string(), z.string()).optional().describe("Informational only."),
   })
     .optional()
-    .describe("What the members are called."),
+    .describe("Metadata of the members."),
   template: fields({
     ...workloadEntryFields,
     address: workloadEntryFields.address
@@ -22,13 +23,17 @@ export const workloadGroupSpec = fields({
     labels: labels.optional().describe("Labels of the members."),
     serviceAccount: dnsLabel
       .optional()
-      .describe("Who the members are. Hosts that may hold it are members. Default `default`."),
+      .describe(
+        "Identity of the members. Every host that is granted this account is a member. Default `default`.",
+      ),
     ports: workloadEntryFields.ports.describe(
-      "Where the app listens: the name of a ServiceEntry's port to the port here. Default: the entry's `targetPort`.",
+      "Maps a ServiceEntry's port names to the app's ports. Default: the entry's `targetPort`.",
     ),
-  }).describe("What the members are."),
+  }).describe("Template for the members."),
   probe: readinessProbe
     .optional()
-    .describe("Members get calls while their app is ready. Default: always."),
+    .describe(
+      "Readiness probe. A member receives traffic only while its app is ready. Default: always ready.",
+    ),
 });
 export type WorkloadGroupSpec = z.infer<typeof workloadGroupSpec>;

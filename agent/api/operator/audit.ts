@@ -1,9 +1,10 @@
-// The audit as the config server reports it: one record for each changed thing, grouped by the mesh's version.
+// Types of the config server's audit log API. There is one record per changed object, grouped by
+// config version.
 
 export interface FieldChange {
   /** `spec.http[0].timeout` */
   readonly path: string;
-  /** JSON, cut if long, or `(hidden)`. Absent: the field was not set. */
+  /** JSON, truncated if long, or `(hidden)`. Absent: the field was not set. */
   readonly before?: string;
   readonly after?: string;
 }
@@ -14,14 +15,17 @@ export interface AuditRecord {
   readonly who: string;
   /** E.g. `apply VirtualService default/reviews`. */
   readonly what: string;
-  /** Of a resource. Absent: the record is about something else, or an older server wrote it. */
+  /**
+   * The changed fields of a resource. Absent: the record is not about a resource, or an older
+   * server wrote it.
+   */
   readonly changes?: readonly FieldChange[];
 }
 
 /** GET /v1/audit?limit=&who=&text=&sinceMs= */
 export interface AuditFilter {
   readonly who?: string | undefined;
-  /** Part of `what`. */
+  /** A substring of `what`. */
   readonly text?: string | undefined;
   readonly sinceMs?: number | undefined;
 }
@@ -34,7 +38,10 @@ export const matchesAuditFilter = (
   record.what.includes(text ?? "") &&
   record.atMs >= (sinceMs ?? 0);
 
-/** POST /v1/changes/:id/undo, with the query and the answer of an apply. The id is `VERSION`, or `VERSION-CHECK` from the dashboard. */
+/**
+ * The id in POST /v1/changes/:id/undo, which has the same query and response as an apply. It is
+ * `VERSION`, or `VERSION-CHECK` from the dashboard.
+ */
 export const CHANGE_ID = /^([1-9]\d{0,14})(-[a-z0-9]{1,6})?$/;
 
 /** `EPOCH.VERSION` */
@@ -44,11 +51,14 @@ export const AUDIT_CURSOR = /^(\d{1,15})\.(\d{1,15})$/;
 export interface AuditPage {
   /** `id` is unique, and the same in every export. */
   readonly records: readonly (AuditRecord & { readonly id: string })[];
-  /** For the next request, or the next export. */
+  /** Pass this to the next request or the next export. */
   readonly cursor: string;
   readonly isLast: boolean;
-  /** Versions, both ends included, whose records the store no longer has. */
+  /** Inclusive version ranges whose records the store no longer has. */
   readonly missing: readonly (readonly [from: number, to: number])[];
-  /** Gaps before this version come from the store's bounds: it keeps only operators' records there. Absent: unknown, or no such gaps. */
+  /**
+   * Gaps before this version are due to retention: for older versions the store keeps only
+   * operators' records. Absent: unknown, or no such gaps.
+   */
   readonly wholeFrom?: number | undefined;
 }

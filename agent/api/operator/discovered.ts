@@ -1,13 +1,17 @@
-// What sources (Consul, Mesos, Nomad, Kubernetes, files) report, as the server stores it. Each source owns its part. The store keeps
-// every part, so traffic does not change while a source is away. See docs/tasks/platforms.md.
+// Types for the services and tasks that discovery sources (Consul, Mesos, Nomad, Kubernetes, files)
+// report. Each source owns its part of the server's store. The data is persisted, so traffic does
+// not change while a source is unavailable. See docs/tasks/platforms.md.
 import type { TaskLocations } from "../../base/task-mark.ts";
 
 type Labels = { readonly [name: string]: string };
 
-/** The name of the Consul that is also the registry. Its services have no `source`, as older servers stored them. */
+/**
+ * The source name of the Consul that is also the registry. Its services have no `source` field,
+ * because older servers stored none.
+ */
 export const REGISTRY_SOURCE = "consul";
 
-/** A service that a source knows. It gets traffic only under a name that no resource declares. */
+/** A service reported by a source. It gets traffic only if no resource declares the same name. */
 export interface DiscoveredService {
   /** A DNS label, unique in its namespace among all sources. */
   readonly name: string;
@@ -15,13 +19,15 @@ export interface DiscoveredService {
   readonly source?: string;
   /** Absent: `default`. */
   readonly namespace?: string;
-  /** Of a service without `ports`. Empty: the first bytes decide. */
+  /** The protocol of a service without `ports`. Empty: detected from the first bytes. */
   readonly protocol: "HTTP" | "TCP" | "";
-  /** Absent: port 80 leads to every endpoint, and each endpoint's own port leads to that endpoint. */
+  /**
+   * Absent: port 80 routes to every endpoint, and each endpoint's own port routes to that endpoint.
+   */
   readonly ports?: readonly DiscoveredPort[];
-  /** Only those that are ready. */
+  /** Ready endpoints only. */
   readonly endpoints: readonly DiscoveredEndpoint[];
-  /** The Mesos framework or Nomad namespace that holds the name. */
+  /** The Mesos framework or Nomad namespace that owns the name. */
   readonly owner?: string;
   /** Wall time at which its last task ended. */
   readonly emptySinceMs?: number;
@@ -30,7 +36,7 @@ export interface DiscoveredService {
 export interface DiscoveredPort {
   readonly port: number;
   readonly name: string;
-  /** As in a Workload. Empty: the name or the first bytes decide. */
+  /** As in a Workload. Empty: taken from the name, or detected from the first bytes. */
   readonly protocol: string;
 }
 
@@ -40,7 +46,7 @@ export interface DiscoveredEndpoint {
   readonly port: number;
   readonly weight: number;
   readonly labels: Labels;
-  /** Which of the service's `ports` leads here. */
+  /** The entry of the service's `ports` that routes to this endpoint. */
   readonly servicePort?: number;
   readonly isUdp?: true;
   /** Id of the task that listens there. */
@@ -56,18 +62,24 @@ export interface DiscoveredTask {
   readonly node: string;
   /** Address of the machine, which identifies the mesh's host. */
   readonly address: string;
-  /** What a TaskWorkload selects by, under the names of its fields: `principal`, `job` and so on. */
+  /**
+   * The attributes that a TaskWorkload selects by, keyed by its field names: `principal`, `job` and
+   * so on.
+   */
   readonly facts: Labels;
   /** Chosen by the task's author. */
   readonly labels: Labels;
   readonly isReady: boolean;
   /** Ports of the machine that the platform allocated to the task. */
   readonly ports: readonly { readonly name: string; readonly port: number }[];
-  /** Paths at which its cgroups can be. Empty: not known yet, or it has a `container`. */
+  /** Candidate paths of the task's cgroups. Empty: not known yet, or the task has a `container`. */
   readonly cgroups: readonly string[];
-  /** Docker's name of it. */
+  /** The task's Docker container name. */
   readonly container?: string;
-  /** Older agents and servers know only `cgroups` and `container`. */
+  /**
+   * Further ways to find the task's processes. Older agents and servers support only `cgroups` and
+   * `container`.
+   */
   readonly moreSelectors?: TaskLocations;
 }
 
@@ -75,7 +87,7 @@ export type TaskProcesses = Pick<DiscoveredTask, "cgroups" | "container" | "more
 
 export const sourceOf = ({ source = REGISTRY_SOURCE }: DiscoveredService): string => source;
 
-/** Its key in the store. Only the keys of services that have a `source` contain a slash. */
+/** The service's key in the store. It contains a slash only if the service has a `source`. */
 export const serviceKey = ({ source, namespace = "default", name }: DiscoveredService): string =>
   source === undefined ? name : `${source}/${namespace}/${name}`;
 

@@ -1,21 +1,21 @@
-// The parts of a question and of its answer that `meshctl explain` and the dashboard's form treat alike.
+// Query parsing and result grouping shared by `meshctl explain` and the dashboard's explain form.
 import type { ExplainResult } from "../session/explain.ts";
 
 export type Field = readonly [name: string, value: string];
 
-/** Reads `NAME=VALUE`. Undefined: it has no name. */
+/** Parses `NAME=VALUE`. Returns undefined if the name is missing. */
 export function readHeader(text: string): Field | undefined {
   const at = text.indexOf("=");
   return at < 1 ? undefined : [text.slice(0, at), text.slice(at + 1)];
 }
 
-/** Reads `NAME=VALUE` or `[OUTER][INNER]=VALUE`. Undefined: it has no name. */
+/** Parses `NAME=VALUE` or `[OUTER][INNER]=VALUE`. Returns undefined if the name is missing. */
 export function readClaim(text: string): Field | undefined {
   const [, name = "", value = ""] = /^(\[.+\]|[^[\]=]+)=(.*)$/.exec(text) ?? [];
   return name === "" ? undefined : [name.startsWith("[") ? name : `[${name}]`, value];
 }
 
-/** Claims as ExplainQuestion.headers holds them. A repeated claim becomes a list. */
+/** Encodes claims as entries of ExplainQuery.headers. A repeated claim becomes a list. */
 export function claimFields(claims: readonly Field[]): Field[] {
   return [...Map.groupBy(claims, ([name]) => name)].map(([name, same]) => {
     const values = same.map(([, value]) => value);

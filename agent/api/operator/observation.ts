@@ -1,4 +1,5 @@
-// What `meshctl adopt --observe` saw on one host, as it is kept in a file and sent to the server.
+// Schema of the listeners and traffic that `meshctl adopt --observe` recorded on one host. It is
+// saved to a file and sent to the server.
 import * as z from "zod";
 import { err, ok, type Result } from "../../base/result.ts";
 import { isAddress } from "../schema/schema-parts.ts";
@@ -17,29 +18,38 @@ const port = z.int().min(1).max(65_535);
 const protocol = z.enum(["tcp", "udp"]);
 const count = z.int().min(0);
 const time = z.iso.datetime();
-/** A proposal names hosts in commands that people copy, so a hostile host must not choose more than a name. */
+/**
+ * A proposal puts host names into commands that operators copy, so a malicious host must not be
+ * able to inject anything else.
+ */
 const HOST_NAME = /^[a-z0-9][a-z0-9._-]{0,252}$/i;
 export const isHostName = (text: string): boolean => HOST_NAME.test(text);
 const address = z.string().refine(isAddress, "must be an IP address");
 
-/** A port on which a program of the host takes calls. */
+/** A port on which a local program listens. */
 const listener = z.strictObject({
   protocol,
   port,
-  /** `0.0.0.0` and `::` are all of a family. */
+  /** `0.0.0.0` and `::` mean all addresses of that family. */
   addresses: z.array(address),
-  /** Who serves the calls: of a program that root started, the user it then runs as. */
+  /**
+   * The user that serves the connections. For a program started by root, this is the user it
+   * switched to.
+   */
   uid: count,
   /** Undefined: a user without a name. */
   user: name.optional(),
   program: name,
-  /** Of systemd. */
+  /** The systemd unit. */
   unit: name.optional(),
   /** The host publishes the port for this container. */
   container: container.optional(),
-  /** Connections by their first bytes. Absent: none sent any during the watch. */
+  /**
+   * Connection counts, classified by first bytes. Absent: no connection sent data during the
+   * observation.
+   */
   openings: z.partialRecord(z.enum(OPENINGS), count).optional(),
-  /** A Workload has it. */
+  /** A Workload already declares this port. */
   isDeclared: z.literal(true).optional(),
 });
 export type Listener = z.infer<typeof listener>;
@@ -49,14 +59,14 @@ export const observation = z.strictObject({
   host: z.string().refine(isHostName, "must be a host's name"),
   from: time,
   until: time,
-  /** The host's own, without loopback. */
+  /** The host's addresses, without loopback. */
   addresses: z.array(address).max(1_024),
   /** Addresses of its named containers. */
   containers: z.array(z.strictObject({ name: container, address })).optional(),
   listeners: z.array(listener).max(LISTENERS_MAX),
-  /** TCP connections, and datagrams of UDP. */
+  /** Counts of inbound TCP connections and UDP datagrams. */
   received: z.array(z.strictObject({ protocol, port, from: address, count })),
-  /** Calls of local programs and containers. */
+  /** Outbound traffic of local programs and containers. */
   opened: z.array(
     z.strictObject({
       uid: count,
@@ -73,7 +83,7 @@ export const observation = z.strictObject({
 });
 export type Observation = z.infer<typeof observation>;
 
-/** What a file holds; else why it is no observation. */
+/** Parses an observation file. The error describes the first problem. */
 export function parseObservation(text: string): Result<Observation, string> {
   let value: unknown;
   try {

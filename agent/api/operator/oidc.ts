@@ -1,10 +1,14 @@
-// Login of operators by OpenID Connect, between CLI or page and the config server. The server is the provider's only client.
+// API types for operator login with OpenID Connect, between the CLI or dashboard and the config
+// server. The server is the provider's only client.
 import type { RevokedGroupTokens } from "./operator-api.ts";
 import type { Role } from "./roles.ts";
 
-/** Below the server's URL; to be registered at the provider. */
+/** Relative to the server's URL. It must be registered with the provider. */
 export const CALLBACK_PATH = "/dashboard/oidc/callback";
-/** `state` of a login that the CLI began: the page then shows the answer for pasting. */
+/**
+ * Prefix of `state` in a login started by the CLI. The dashboard then displays the result for the
+ * user to paste.
+ */
 export const CLI_STATE_PREFIX = "cli.";
 
 export interface ProviderSettings {
@@ -13,7 +17,7 @@ export interface ProviderSettings {
   readonly clientId: string;
   /** Origins at which browsers reach the config servers. The CLI's logins return to the first. */
   readonly urls: readonly string[];
-  /** Beside `openid`. */
+  /** Scopes in addition to `openid`. */
   readonly scopes: readonly string[];
   /** A claim's name, or a path with dots. */
   readonly groupsClaim: string;
@@ -21,7 +25,10 @@ export interface ProviderSettings {
   readonly hasDeviceFlow: boolean;
 }
 
-/** PUT /v1/oidc. The server reads the provider's discovery document first. Bindings stay. */
+/**
+ * PUT /v1/oidc. The server first fetches the provider's discovery document. Existing bindings are
+ * kept.
+ */
 export interface ProviderRequest extends ProviderSettings {
   /** Absent: a public client. */
   readonly clientSecret?: string | undefined;
@@ -51,25 +58,25 @@ export interface StartRequest {
   readonly isPasted: boolean;
 }
 export interface StartResponse {
-  /** The login's state, sealed: any server of the mesh can finish it. */
+  /** The encrypted login state. Any server of the mesh can finish the login with it. */
   readonly handle: string;
   /** To be opened in a browser. */
   readonly url: string;
-  /** RFC 8628. Absent: the person pastes the URL at which the browser ends. */
+  /** Device flow (RFC 8628). Absent: the user pastes the browser's final URL. */
   readonly device?: { readonly userCode: string; readonly intervalSeconds: number };
 }
 
 /** POST /v1/oidc/finish, without a token. */
 export interface FinishRequest {
   readonly handle: string;
-  /** The URL at which the browser ended. Absent in the device flow. */
+  /** The browser's final URL. Absent in the device flow. */
   readonly answer?: string | undefined;
 }
 export type FinishResponse =
   | { readonly is: "pending" | "slow_down" }
   | {
       readonly is: "done";
-      /** Shown once: only its hash is kept. */
+      /** Returned once. Only its hash is stored. */
       readonly token: string;
       readonly operator: string;
       readonly roles: readonly Role[];
@@ -90,6 +97,6 @@ export interface SessionsResponse {
 /** DELETE /v1/oidc/sessions/:operator */
 export interface EndSessionsResponse extends RevokedGroupTokens {
   readonly ended: number;
-  /** Operators whom the person made. Their tokens stay valid. */
+  /** Operators that this user created. Their tokens stay valid. */
   readonly made: readonly string[];
 }

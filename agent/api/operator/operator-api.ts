@@ -1,5 +1,6 @@
-// What the operator's CLI and the config server say to each other: JSON over HTTPS, `Authorization: Bearer OPERATOR_TOKEN`.
-// Anything but 2xx carries an ApiError (agent/api/session/session.ts).
+// Request and response types of the config server's operator API: JSON over HTTPS with
+// `Authorization: Bearer OPERATOR_TOKEN`. Every response other than 2xx carries an ApiError
+// (agent/api/session/session.ts).
 import type { Problem } from "../../base/result.ts";
 import type { ResourceDocument } from "../schema/document.ts";
 import type { FailClosedResource } from "../session/session.ts";
@@ -8,8 +9,11 @@ import type { Role } from "./roles.ts";
 
 export const OPERATOR_BODY_BYTES_MAX = 33_554_432;
 
-/** POST /v1/apply, with ?dryRun=1 to be told without storing. All or nothing. 409 `agents_cannot_run` names the hosts and fields that
- *  cannot be enforced; ?force=1 stores it all the same. */
+/**
+ * POST /v1/apply, which is atomic. ?dryRun=1 reports the result without storing. 409
+ * `agents_cannot_run` lists the hosts and the fields that they cannot enforce. ?force=1 stores the
+ * change anyway.
+ */
 export interface ApplyRequest {
   readonly documents: readonly ResourceDocument[];
 }
@@ -27,7 +31,10 @@ export interface AppliedResource {
   readonly change: "created" | "configured" | "unchanged" | "deleted";
 }
 
-/** POST /v1/validate: as apply, and compiled as agents would, but nothing is compared or stored. */
+/**
+ * POST /v1/validate. Validates like apply and compiles as agents would, but compares and stores
+ * nothing.
+ */
 export interface ValidateResponse {
   readonly problems: readonly Problem[];
 }
@@ -52,7 +59,7 @@ export interface RemoveHostResponse {
   readonly version: number;
 }
 
-/** GET /v1/grants: which service accounts each joined host may hold. */
+/** GET /v1/grants: the service accounts granted to each joined host. */
 export interface GrantsResponse {
   readonly hosts: readonly GrantView[];
 }
@@ -61,7 +68,7 @@ export interface GrantView {
   /** `NAMESPACE/ACCOUNT`, sorted. */
   readonly serviceAccounts: readonly string[];
 }
-/** POST /v1/hosts/:name/grants. `set`: these and no others. */
+/** POST /v1/hosts/:name/grants. `set` replaces all grants. */
 export interface GrantRequest {
   readonly change: "add" | "remove" | "set";
   readonly serviceAccounts: readonly string[];
@@ -77,17 +84,19 @@ export interface TokenRequest {
   /** `NAMESPACE/ACCOUNT` */
   readonly serviceAccounts: readonly string[];
   readonly ttlSeconds: number;
-  /** Where the host is reached, if that is not what the server sees. */
+  /** The host's reachable address, if it differs from the one that the server sees. */
   readonly address?: string;
   /** Labels of each host that joins with the token. */
   readonly labels?: { readonly [name: string]: string };
-  /** The server removes such a host after it has been away for this long. Default: never. */
+  /**
+   * The server removes such a host after it has been disconnected for this long. Default: never.
+   */
   readonly removeAfterSeconds?: number;
   /** Present: the token can be used many times. */
   readonly group?: TokenGroup;
 }
 export interface TokenGroup {
-  /** Tokens with the same group name count the same hosts, so a token can be rotated. */
+  /** Tokens with the same group name share one member count, so a token can be rotated. */
   readonly name: string;
   /** The token admits no host while the group has this many members. */
   readonly hostsMax: number;
@@ -95,11 +104,11 @@ export interface TokenGroup {
   readonly from?: readonly string[] | undefined;
 }
 export interface TokenResponse {
-  /** Shown once: only its hash is kept. */
+  /** Returned once. Only its hash is stored. */
   readonly token: string;
 }
 
-/** GET /v1/tokens: those that can still be used. */
+/** GET /v1/tokens: the tokens that are still usable. */
 export interface TokensResponse {
   readonly tokens: readonly TokenView[];
 }
@@ -117,7 +126,10 @@ export interface TokenView {
   readonly group?: TokenGroup & { readonly hosts: number };
 }
 
-/** DELETE /v1/tokens/:id. With ?expel=1 it also removes the hosts that joined with the group token, even if the token has ended. */
+/**
+ * DELETE /v1/tokens/:id. With ?expel=1 it also removes the hosts that joined with the group token,
+ * even if the token is no longer valid.
+ */
 export interface RevokeTokenResponse {
   /** Hosts that joined with the group token and are still members. Absent from servers without group tokens. */
   readonly remaining?: readonly string[];
@@ -136,7 +148,10 @@ export interface HostView {
   readonly group?: { readonly name: string; readonly tokenId: string };
   /** Absent: the server never removes the host. */
   readonly removeAfterMs?: number;
-  /** For how long this server has missed the host. Only for hosts with `removeAfterMs`. */
+  /**
+   * How long the host has been disconnected, as seen by this server. Only for hosts with
+   * `removeAfterMs`.
+   */
   readonly disconnectedMs?: number;
 }
 
@@ -155,7 +170,10 @@ export interface HostSettingsResponse {
   readonly lost: readonly string[];
 }
 
-/** DELETE /v1/overdue-hosts: removes all hosts that have been away for their removal time, also while removals are held. */
+/**
+ * DELETE /v1/overdue-hosts: removes all hosts that have been disconnected for their removal time,
+ * even while removals are paused.
+ */
 export interface PruneResponse {
   readonly removed: readonly string[];
 }
@@ -178,7 +196,7 @@ export interface OperatorView {
   readonly createdAtMs: number;
   /** Absent: the server itself. */
   readonly createdBy?: string;
-  /** Absent: never. So are tokens that earlier versions made. */
+  /** Absent: never expires. This includes tokens created by earlier versions. */
   readonly expiresAtMs?: number;
 }
 
@@ -186,30 +204,30 @@ export interface OperatorView {
 export interface OperatorRequest {
   readonly name: string;
   readonly ttlSeconds: number;
-  /** Default: the roles of the operator whose token this replaces; for a new operator, admin. */
+  /** Default: the roles of the operator whose token this replaces, or admin for a new operator. */
   readonly roles?: readonly Role[];
   /** The same as the role `read`. */
   readonly isReadOnly?: boolean;
-  /** Replace the token of the operator who has this name. */
+  /** Replaces the token of the existing operator with this name. */
   readonly replaces?: boolean;
 }
 export interface OperatorResponse extends RevokedGroupTokens {
   /** Ids of the group tokens that the operator created before, and that stay valid. Absent: none. */
   readonly keptGroupTokens?: readonly string[];
-  /** Shown once: only its hash is kept. */
+  /** Returned once. Only its hash is stored. */
   readonly token: string;
   readonly expiresAtMs: number;
   /** Absent: an older server. */
   readonly roles?: readonly Role[];
 }
 
-/** Part of each answer to a change that can revoke an operator's join tokens. */
+/** Part of every response to a change that can revoke an operator's join tokens. */
 export interface RevokedGroupTokens {
   /** Names of the groups that lost a token. Absent: none. */
   readonly groupsThatLostTokens?: readonly string[];
 }
 
-/** PUT /v1/operators/:name/roles, request and answer. */
+/** PUT /v1/operators/:name/roles, as both request and response. */
 export interface RolesResponse extends RevokedGroupTokens {
   readonly roles: readonly Role[];
 }
@@ -224,11 +242,11 @@ export interface ExtendResponse {
 
 /** DELETE /v1/operators/:name */
 export interface RevokeResponse extends RevokedGroupTokens {
-  /** Hosts whose unused join tokens ended with the operator. */
+  /** Hosts whose unused join tokens were revoked with the operator. */
   readonly uninvited: readonly string[];
-  /** Operators whom the revoked one made. */
+  /** Operators that the revoked operator created. */
   readonly made: readonly string[];
-  /** Operators left whose token is valid and changes things. */
+  /** Number of remaining operators with a valid token and write access. */
   readonly left: number;
 }
 
@@ -237,10 +255,15 @@ export interface AuditResponse {
   readonly records: readonly AuditRecord[];
 }
 
-/** Header of answers to an operator whose token ends soon: `NAME TIME`, in ISO 8601. */
+/**
+ * Response header for an operator whose token expires soon: `NAME TIME`, with the time in ISO 8601.
+ */
 export const EXPIRES_FIELD = "ironmesh-operator-expires";
 
-/** STATE_DIR/local-access.json of a running server: root there manages operators without a token of his own. */
+/**
+ * STATE_DIR/local-access.json of a running server. It lets root on that machine manage operators
+ * without an operator token.
+ */
 export const LOCAL_ACCESS_FILE = "local-access.json";
 export interface LocalAccess {
   /** https URL. */
@@ -255,31 +278,37 @@ export interface MeshStatus {
   readonly epoch: number;
   readonly version: number;
   readonly hosts: readonly HostStatus[];
-  /** Sentences about group tokens, host selectors and held removals that need an operator. Absent: none. */
+  /**
+   * Warnings about group tokens, host selectors and paused removals that need an operator's
+   * attention. Absent: none.
+   */
   readonly groupWarnings?: readonly string[];
-  /** Certificates of gateways that end soon or have ended, the first to end first; absent: none. */
+  /** Gateway certificates that expire soon or have expired, earliest first. Absent: none. */
   readonly credentialsEnding?: readonly { readonly name: string; readonly notAfterMs: number }[];
   /** Sorted by name; absent: none. */
   readonly sources?: readonly SourceStatus[];
-  /** Of TaskWorkloads: selected tasks that have no identity, and why. Absent: none. */
+  /** Tasks that a TaskWorkload selects but that have no identity, with the reason. Absent: none. */
   readonly taskWarnings?: readonly Problem[];
 }
-/** A platform whose services and tasks the mesh follows, as the answering server sees it. */
+/** The status of a discovery source, as seen by the responding server. */
 export interface SourceStatus {
   readonly name: string;
-  /** Absent: `unfollowed`. */
+  /** Absent in state `unfollowed`. */
   readonly type?: string;
-  /** In every state but `following`, the mesh uses what it stored last. `unfollowed`: stored, and not in this server's options. */
+  /**
+   * In every state but `following`, the mesh uses the last stored data. `unfollowed`: the source
+   * has stored data but is not configured on this server.
+   */
   readonly state: "starting" | "following" | "away" | "unfollowed";
   /** Wall time at which the state began. */
   readonly sinceMs?: number;
   readonly problem?: string;
   readonly next?: string;
-  /** What the mesh has stored of it. */
+  /** Counts of the source's stored data. */
   readonly services: number;
   readonly endpoints: number;
   readonly tasks: number;
-  /** What was left out, and why. */
+  /** The items that were skipped, with the reasons. */
   readonly notes: readonly string[];
 }
 export interface HostStatus {
@@ -288,16 +317,26 @@ export interface HostStatus {
   readonly isConnected: boolean;
   readonly agentVersion: string | undefined;
   readonly ackedVersion: number | undefined;
-  /** Why the agent refused the latest version it was sent. */
+  /** Why the agent rejected the latest version it was sent. */
   readonly nack?: { readonly version: number; readonly reasons: readonly string[] };
   readonly certificateExpiresAtMs: number | undefined;
-  /** Resources that it refuses more by than they say, because its agent cannot enforce all of them; absent: none. */
+  /**
+   * Resources that the host runs in a stricter, fail-closed form, because its agent cannot enforce
+   * them fully. Absent: none.
+   */
   readonly failClosed?: readonly FailClosedResource[];
-  /** Other machines that show this host's certificate, and are refused; the latest last. */
+  /**
+   * Clones: other machines that presented this host's certificate and were rejected, latest last.
+   */
   readonly copies?: readonly SeenAt[];
-  /** Where it was seen last: it keeps changing its address, so `address` is kept. */
+  /**
+   * The latest address of a host whose address keeps changing. `address` is not updated meanwhile.
+   */
   readonly restless?: SeenAt;
-  /** Its clock against most of the mesh's, where that is why it gets no traffic. */
+  /**
+   * The host's clock skew against the majority of the mesh. Set only if the host gets no traffic
+   * because of it.
+   */
   readonly clockAheadMs?: number;
 }
 export interface SeenAt {
@@ -305,13 +344,13 @@ export interface SeenAt {
   readonly sinceMs: number;
 }
 
-/** POST /v1/login: is this token an operator's? */
+/** POST /v1/login: checks that the token belongs to an operator. */
 export interface LoginResponse {
   readonly operator: string;
   /** Absent: an older server. */
   readonly roles?: readonly Role[];
   /** Absent: never, or an older server. */
   readonly expiresAtMs?: number | undefined;
-  /** Of a person who logged in by OpenID Connect: what bindings can name (oidc.ts). */
+  /** For an OpenID Connect login, the user's subjects that bindings can match (oidc.ts). */
   readonly subjects?: readonly string[];
 }

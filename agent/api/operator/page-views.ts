@@ -1,10 +1,11 @@
-// The answers of the dashboard's routes below /dashboard/views/. Types only. Times are of the server's wall clock, which `nowMs` gives.
+// Response types of the dashboard's routes below /dashboard/views/. Times use the server's wall
+// clock, whose current value is `nowMs`.
 
 import type { Explanation, PolicyChange } from "../session/explain.ts";
 import type { HostReport } from "../session/host-report.ts";
 import type { FieldChange } from "./audit.ts";
 
-/** `kind` as kindOf() has it, so the two kinds of Gateway differ. */
+/** `kind` is the result of kindOf(), so the two kinds of Gateway differ. */
 export interface ResourceName {
   readonly kind: string;
   readonly namespace: string;
@@ -17,9 +18,12 @@ export interface HostRow {
   readonly labels: { readonly [name: string]: string };
   /** `NAMESPACE/NAME` */
   readonly workloads: readonly string[];
-  /** `elsewhere`: at a config server that did not answer. `unseen`: not connected since this server started. */
+  /**
+   * `elsewhere`: connected to a config server that did not respond. `unseen`: not connected since
+   * this server started.
+   */
   readonly session: "connected" | "elsewhere" | "away" | "unseen";
-  /** Start of the session, or of the absence. */
+  /** When the host connected or disconnected. */
   readonly sinceMs?: number | undefined;
   readonly agentVersion?: string | undefined;
   /** The version of the configuration that the agent acknowledged. */
@@ -28,11 +32,13 @@ export interface HostRow {
   /** Absent: the host is not connected, or `noReport` gives the reason. */
   readonly report?: Omit<HostReport, "problems" | "certificates"> | undefined;
   readonly noReport?: string | undefined;
-  /** Requests and connections a second over the last minute. Absent: the host is not connected. */
+  /**
+   * Requests and connections per second over the last minute. Absent: the host is not connected.
+   */
   readonly calls?: { readonly inbound: number; readonly outbound: number } | undefined;
-  /** `idle`: this server has no report of the host, and knows of no problem. */
+  /** `idle`: this server has no report from the host and no recorded problem. */
   readonly health: "ok" | "degraded" | "failing" | "idle";
-  /** The worst first. */
+  /** Most severe first. */
   readonly problems: readonly string[];
 }
 
@@ -75,9 +81,9 @@ export interface CertificateRow extends Expiry {
 /** GET certificates */
 export interface CertificatesPage {
   readonly nowMs: number;
-  /** The first to expire first. */
+  /** Earliest expiry first. */
   readonly certificates: readonly CertificateRow[];
-  /** The certificates that the list lacks, a sentence each. */
+  /** One sentence for each gap in the certificate list. */
   readonly gaps: readonly string[];
 }
 
@@ -89,7 +95,7 @@ export interface Author {
 
 /** The parts of the mesh that a resource applies to. */
 export interface Reach {
-  /** In words: `the whole mesh`. */
+  /** Human-readable, for example `the whole mesh`. */
   readonly scope: string;
   /** `NAMESPACE/NAME` */
   readonly workloads: readonly string[];
@@ -106,7 +112,7 @@ export interface PolicyRow extends ResourceName {
   /** As Reach.scope, with counts. */
   readonly matches: string;
   readonly isEmpty: boolean;
-  /** Absent: the audit no longer has its last change. */
+  /** Absent: its last change is no longer in the audit log. */
   readonly author?: Author | undefined;
 }
 
@@ -121,12 +127,12 @@ export interface PoliciesPage {
 /** GET resource?kind=&namespace=&name= */
 export interface ResourcePage {
   readonly nowMs: number;
-  /** Absent: it is not stored, and only its history is left. */
+  /** Absent: the resource was deleted, and only its history is left. */
   readonly stored?: {
     readonly effect: string;
     readonly yaml: string;
     readonly hasHiddenValues: boolean;
-    /** Absent: it is no policy or route. */
+    /** Absent: the resource is neither a policy nor a route. */
     readonly reach?: Reach | undefined;
     readonly warnings: readonly string[];
     readonly author?: Author | undefined;
@@ -155,7 +161,7 @@ export interface ChangesPage {
 
 export interface ResourceDiff extends ResourceName {
   readonly action: "created" | "changed" | "deleted";
-  /** As lineDiff() gives them. */
+  /** The output of lineDiff(). */
   readonly lines: readonly string[];
   readonly omittedLines: number;
 }
@@ -164,9 +170,9 @@ export interface ResourceDiff extends ResourceName {
 export interface ChangePage extends Author {
   readonly nowMs: number;
   readonly diffs: readonly ResourceDiff[];
-  /** The audit's lines that no diff shows. */
+  /** Audit records that no diff covers. */
   readonly records: readonly { readonly what: string; readonly changes: readonly FieldChange[] }[];
-  /** Lines of the audit that are left out. */
+  /** Number of audit lines omitted. */
   readonly omitted: number;
   /** Absent: `notes` gives the reason. */
   readonly undo?: string | undefined;
@@ -176,21 +182,21 @@ export interface ChangePage extends Author {
 /** GET explain, with the options of `meshctl explain` as its query. */
 export interface ExplainPage {
   readonly version: number;
-  /** Workloads with the same explanation share one. */
+  /** Workloads with the same explanation share one entry. */
   readonly verdicts: readonly (Omit<Explanation, "admit"> & {
     readonly workloads: readonly string[];
     readonly admit: readonly (PolicyChange & { readonly yaml: string })[];
   })[];
   readonly notes: readonly string[];
-  /** The same question for a shell. */
+  /** The equivalent shell command. */
   readonly command: string;
 }
 
-/** GET names: for the search and the form of `explain`. It asks no agent. */
+/** GET names: suggestions for the search and the `explain` form. No agent is queried. */
 export interface NamesPage {
-  /** Of services and workloads. */
+  /** Names of services and workloads. */
   readonly names: readonly string[];
   readonly hosts: readonly Pick<HostRow, "name" | "addresses">[];
-  /** All but the Workloads. */
+  /** All resources except Workloads. */
   readonly resources: readonly ResourceName[];
 }

@@ -1,30 +1,33 @@
-// What `meshctl adopt` proposes from observations, with the evidence. The CLI writes it as YAML, and the dashboard draws it. Types only.
+// Types for the resources that `meshctl adopt` proposes from observations, with the evidence. The
+// CLI prints them as YAML, and the dashboard displays them.
 import type { StepView } from "../session/adoption.ts";
 
-/** Seen from one place, `count` times. */
+/** One observed client of a port, seen `count` times. */
 export interface Caller {
-  /** A service account; undefined: an address. */
+  /** The client's service account. Undefined if only its address is known. */
   readonly account?: string;
   readonly address?: string;
-  /** In words, for people. */
+  /** Human-readable description of the client. */
   readonly who: string;
   readonly count: number;
 }
 export interface ProposedPort {
   readonly port: number;
   readonly protocol: "tcp" | "udp";
-  /** The resource's `protocol`; undefined: the agent decides by each connection's first bytes. */
+  /**
+   * The `protocol` to declare. Undefined: the agent detects it from each connection's first bytes.
+   */
   readonly says: "TCP" | "UDP" | "HTTP" | "HTTP2" | "TLS" | undefined;
-  /** The evidence for `says`, in words. */
+  /** Human-readable evidence for the declared protocol. */
   readonly why: string;
   readonly program: string;
   readonly callers: readonly Caller[];
-  /** Too many callers to name. */
+  /** The port has too many clients to list. */
   readonly isOpen: boolean;
 }
 export interface ProposedService {
   readonly name: string;
-  /** The evidence for `name`, in words. */
+  /** Human-readable evidence for `name`. */
   readonly why: string;
   readonly ports: readonly ProposedPort[];
 }
@@ -48,7 +51,7 @@ export interface Proposal {
   readonly leftAlone: readonly Excluded[];
 }
 
-/** Times in ISO 8601. */
+/** The period during which a host was observed. Times are in ISO 8601. */
 export interface ObservationPeriod {
   readonly host: string;
   readonly from: string;

@@ -1,17 +1,18 @@
-// Roles of operators. Every role reads the whole mesh. docs/operations/operators.md says what each role may change.
+// Operator roles. Every role can read the whole mesh. docs/operations/operators.md lists the changes that each
+// role may make.
 import { ROOT_NAMESPACE } from "../schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "../schema/spiffe.ts";
 
 export type Role = "read" | `write:${string}` | `tap:${string}` | "admin";
 
-/** Roles of one token or one binding. */
+/** Maximum number of roles per token or binding. */
 export const ROLES_MAX = 64;
 
 const WRITE = "write:";
 const TAP = "tap:";
 const NAMESPACE = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
 
-/** Why the text is no role, as the end of a sentence. Undefined: it is a role. */
+/** Returns why the text is not a role, as the end of a sentence, or undefined if it is valid. */
 export function roleProblem(text: string): string | undefined {
   if (text === "read" || text === "admin") return undefined;
   if (text === `${TAP}*` || (text.startsWith(TAP) && NAMESPACE.test(text.slice(TAP.length))))
@@ -42,7 +43,10 @@ export const tappableNamespaces = (roles: readonly Role[]): string[] =>
 export const mayTap = (roles: readonly Role[], namespace: string): boolean =>
   isAdmin(roles) || roles.includes(tapperOf("*")) || roles.includes(tapperOf(namespace));
 
-/** Sorted, and without `read` beside a role that includes it. Empty stays empty: no access. */
+/**
+ * Normalises roles: sorts them and drops those that another role includes. An empty list stays
+ * empty and means no access.
+ */
 export function normalizeRoles(roles: readonly Role[]): Role[] {
   if (isAdmin(roles)) return ["admin"];
   const others = [...new Set(roles)].filter((role) => role !== "read").sort();

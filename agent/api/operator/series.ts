@@ -1,8 +1,11 @@
-// Time series of traffic, as the config server answers them to its page. Types only.
+// Types for the traffic time series that the config server returns to the dashboard.
 
 export type SeriesRange = "hour" | "day";
 
-/** `failedRatio` is a share of the calls that were not refused, `refusedRatio` of all calls. */
+/**
+ * `failedRatio` is relative to the calls that were not denied. `refusedRatio` is relative to all
+ * calls.
+ */
 export type Measure =
   | "requestsPerSecond"
   | "connectionsPerSecond"
@@ -19,7 +22,7 @@ export interface SeriesView {
   readonly stepMs: number;
   /** When this server began to count. Earlier steps are null. */
   readonly sinceMs: number;
-  /** False: the server keeps no series for this service, because all places are taken. */
+  /** False: the server stores no series for this service, because the series limit is reached. */
   readonly isKept: boolean;
   /** The minutes of this range that lack another config server's traffic, and the start of the last one. Absent: there are none. */
   readonly partial?: { readonly minutes: number; readonly lastAtMs: number };

@@ -7,16 +7,16 @@ export const OUTBOUND_PORT_LAST = 15199;
 
 export const DEFAULT_NAMESPACE = "default";
 
-/** Policies here hold for every namespace. */
+/** Policies in this namespace apply to every namespace. */
 export const ROOT_NAMESPACE = "istio-system";
 
-/** The only name of a MeshConfig, in the root namespace: so there is one at most. */
+/** A MeshConfig must have this name and be in the root namespace, so there is at most one. */
 export const MESH_CONFIG_NAME = "mesh";
 
 /** TCP port for metrics and health. */
 export const METRICS_PORT = 15020;
 
-/** Agents: UDP and TCP, open between all hosts. */
+/** The agents' gossip port. It must be open for UDP and TCP between all hosts. */
 export const GOSSIP_PORT = 15946;
 
 /** TCP and UDP port for traffic between agents. */

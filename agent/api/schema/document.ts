@@ -1,7 +1,7 @@
 // The generic shape of a resource, before the schema of its kind is applied.
 import type { RolloutStatus } from "../ironmesh/rollout-status.ts";
 
-/** A resource as stored: what a person wrote, validated, with defaults not filled in. */
+/** A resource as stored: validated, but otherwise as written, with no defaults filled in. */
 export interface ResourceDocument {
   readonly apiVersion: string;
   readonly kind: string;
@@ -10,11 +10,14 @@ export interface ResourceDocument {
     readonly namespace: string;
     readonly labels?: { readonly [name: string]: string };
     readonly annotations?: { readonly [name: string]: string };
-    /** When a server first stored it, as ISO 8601 in UTC. Of two rules for one thing the older holds. Absent: the server of that time did not note it. */
+    /**
+     * When a server first stored it, as ISO 8601 in UTC. Of two conflicting resources, the older
+     * wins. Absent: stored by a server that did not record it.
+     */
     readonly creationTimestamp?: string;
   };
   readonly spec: unknown;
-  /** Of a Rollout, as the server keeps it. */
+  /** The status of a Rollout, maintained by the server. */
   readonly status?: RolloutStatus;
 }
 

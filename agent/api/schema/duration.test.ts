@@ -1,3 +1,4 @@
+// Tests duration parsing.
 import { expect, test } from "bun:test";
 import { durationMs, parseDuration } from "./duration.ts";
 
@@ -7,7 +8,7 @@ test("durations are read in every unit and combination", () => {
   ]);
 });
 
-test("what is no duration, or longer than a timer can wait, is refused", () => {
+test("invalid durations and durations beyond the timer range are rejected", () => {
   for (const text of ["", "1", "s", "-1s", "1 s", "1d", "1s ", "1e3s", "Infinity", "999999h"])
     expect({ text, ok: parseDuration(text).ok }).toEqual({ text, ok: false });
 });

@@ -1,4 +1,5 @@
-// Durations as Istio and protobuf's JSON write them ("1.5s"), and as people do ("250ms", "1h30m"), in milliseconds.
+// Parses durations in protobuf JSON form ("1.5s") and in Go form ("250ms", "1h30m") to
+// milliseconds.
 import { err, ok, type Result } from "../../base/result.ts";
 
 const UNIT_MS: Readonly<Record<string, number>> = {
@@ -13,10 +14,13 @@ const UNIT_MS: Readonly<Record<string, number>> = {
 const WHOLE = /^(?:[0-9]+(?:\.[0-9]*)?(?:ns|us|µs|ms|s|m|h))+$/;
 const PART = /([0-9]+(?:\.[0-9]*)?)(ns|us|µs|ms|s|m|h)/g;
 
-/** Whatever fits a timer: about 24 days. */
+/** The longest delay that a timer supports: about 24 days. */
 export const DURATION_MAX_MS = 2 ** 31 - 1;
 
-/** Whole milliseconds, rounded; Go's duration syntax without a sign, which is what Kubernetes accepts for Istio's fields. */
+/**
+ * Returns whole milliseconds, rounded. Accepts Go's duration syntax without a sign, as Kubernetes
+ * does for Istio's fields.
+ */
 export function parseDuration(text: string): Result<number, string> {
   if (text === "0") return ok(0);
   if (text.length > 64 || !WHOLE.test(text))
@@ -28,7 +32,7 @@ export function parseDuration(text: string): Result<number, string> {
   return ok(Math.round(ms));
 }
 
-/** Of a field that parseResource has accepted; anything else is our bug. */
+/** For a field that parseResource has validated. Throws on invalid text, which would be a bug. */
 export function durationMs(text: string): number {
   const parsed = parseDuration(text);
   if (!parsed.ok) throw new Error(`duration was not validated: ${parsed.error}`);

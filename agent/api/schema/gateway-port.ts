@@ -1,5 +1,5 @@
-// Ports on which agents take clients from outside: all but those that each agent has for itself. It could listen there a second time, and the gateway
-// would get a part of the mesh's own connections.
+// Schema of a gateway's port, which must not be one of the agent's own. The agent could bind such a
+// port a second time, and the gateway would then receive some of the mesh's connections.
 import { GOSSIP_PORT, MESH_PORT, METRICS_PORT } from "./constants.ts";
 import { across, port } from "./schema-parts.ts";
 

@@ -1,4 +1,4 @@
-// The statuses of gRPC by name, and what they are to a client that speaks no gRPC (as Envoy answers it).
+// gRPC status codes by name, with the HTTP status that Envoy returns to non-gRPC clients.
 // https://grpc.io/docs/guides/status-codes/
 
 interface GrpcStatus {

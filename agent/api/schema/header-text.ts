@@ -1,4 +1,4 @@
-// Values of header fields, and Envoy's operators in them.
+// Validates header values and the Envoy command operators in them.
 import * as z from "zod";
 import { type Operator, operatorsIn } from "../../base/format/field-format.ts";
 import { unknownTimeSpecifier } from "../../base/format/time-format.ts";
@@ -11,7 +11,7 @@ export const headerText = z.string().refine((value) => VALUE.test(value) && valu
   error: "must be a header value: no line ends or control characters, at most 8192 characters",
 });
 
-/** Taken as it stands. */
+/** A literal header value, without operators. */
 export const plainHeaderValue = headerText.refine((value) => !operatorsIn(value)?.length, {
   error: "has an operator such as %REQ(NAME)%, which only VirtualServices know",
 });
@@ -61,7 +61,7 @@ const RESPONSE_OPERATORS = [
   "UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT",
   "UPSTREAM_REMOTE_PORT",
 ];
-/** What Envoy knows besides, with what to write in its place. */
+/** Unsupported Envoy operators, with the alternative to suggest. */
 const ALTERNATIVES: ReadonlyMap<string, string> = new Map(
   Object.entries({
     "%START_TIME%, which is in UTC": ["START_TIME_LOCAL", "EMIT_TIME", "EMIT_TIME_LOCAL"],
@@ -89,13 +89,13 @@ const ALTERNATIVES: ReadonlyMap<string, string> = new Map(
     ],
   }).flatMap(([instead, names]) => names.map((name) => [name, instead])),
 );
-/** Their argument says how a moment is written. */
+/** Operators whose argument is a time format. */
 const TIMES = ["START_TIME", "DOWNSTREAM_PEER_CERT_V_START", "DOWNSTREAM_PEER_CERT_V_END"];
 const OF_HEADERS = ["REQ", "REQUEST_HEADER", "RESP", "RESPONSE_HEADER"];
 const PARAM = /^[^%&=#\s]+$/;
 const HEADER_OR_OTHER = /^:?[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?:\?:?[!#$%&'*+\-.^_`|~0-9A-Za-z]+)?$/;
 
-/** Why an operator cannot stand there. */
+/** Returns why the operator is invalid here, or undefined if it is valid. */
 function operatorReason({ name, argument }: Operator, isResponse: boolean): string | undefined {
   const written = `\`%${name}%\``;
   if (!isResponse && RESPONSE_OPERATORS.includes(name))
@@ -116,7 +116,7 @@ function operatorReason({ name, argument }: Operator, isResponse: boolean): stri
   return unknown ? `has ${written} with \`${unknown}\`, which is not supported there` : undefined;
 }
 
-/** For requests, or for responses. */
+/** Schema of a request or response header value that may contain operators. */
 export const headerFormat = (isResponse: boolean) =>
   headerText.check(
     across((value, report) => {

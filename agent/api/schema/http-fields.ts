@@ -1,4 +1,5 @@
-// Header names, values and edits, and retry conditions: the small HTTP grammars inside routing rules.
+// Schemas of the HTTP values in routing rules: header names, header values, header edits and retry
+// conditions.
 import * as z from "zod";
 import { bytesOf } from "../../base/bytes.ts";
 import { headerFormat, type headerText } from "./header-text.ts";
@@ -12,7 +13,7 @@ export const headerName = z
   .string()
   .refine((name) => TOKEN.test(name), { error: "must be a header name" });
 
-/** What a route matches by: a header, or a claim of the end user's token. */
+/** A route match key: a header name, or a claim of the end user's JWT. */
 export const headerOrClaimName = z
   .string()
   .refine((name) => TOKEN.test(name) || routeClaimOf(name) !== undefined, {
@@ -56,7 +57,7 @@ export const authorityText = z
     error: "must be a host, perhaps with a port, such as `reviews` or `reviews.default.mesh:9080`",
   });
 
-/** What the data path has room for beside its own fields, for a route and its destination together; as bytes. */
+/** Bytes that the data path reserves for header edits, for a route and its destination together. */
 export const EDITS_BYTES_MAX = 3_500;
 type Edits = { readonly [name: string]: string } | undefined;
 export const bytesOfEdits = (edits: Edits): number =>
@@ -69,13 +70,10 @@ const editsOf = (header: typeof editableHeader, named: string, value: typeof hea
         .record(header, value)
         .optional()
         .describe(
-          "Header to value; replaces what is there. Values may have Envoy's operators, such as `%REQ(NAME)%`; `%%` is a percent sign.",
+          "Headers to set, replacing existing values. Values may contain Envoy's operators, such as `%REQ(NAME)%`. `%%` is a percent sign.",
         ),
-      add: z
-        .record(header, value)
-        .optional()
-        .describe("Header to value; appended to what is there."),
-      remove: list(editableHeader).optional().describe("Headers that are taken out."),
+      add: z.record(header, value).optional().describe("Headers to append to existing values."),
+      remove: list(editableHeader).optional().describe("Headers to remove."),
     },
     { named },
   ).check(
@@ -95,17 +93,20 @@ export const headerOperations = fields(
     request: editsOf(requestHeader, "RequestEdits", headerFormat(false))
       .optional()
       .describe(
-        "Edits on the way to the upstream. `host` or `:authority` is as `rewrite.authority`.",
+        "Edits to the request. Setting `host` or `:authority` is equivalent to `rewrite.authority`.",
       ),
     response: editsOf(editableHeader, "ResponseEdits", headerFormat(true))
       .optional()
-      .describe("Edits on the way back to the client."),
+      .describe("Edits to the response."),
   },
   { named: "HeaderOperations" },
 );
 export type HeaderOperationsSpec = z.infer<typeof headerOperations>;
 
-/** What the proxy can tell apart; the gRPC words read the `grpc-status` of a response head. */
+/**
+ * The retry conditions that the proxy supports. The gRPC conditions read `grpc-status` from the
+ * response head.
+ */
 export const RETRY_CONDITIONS = [
   "5xx",
   "gateway-error",

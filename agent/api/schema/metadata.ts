@@ -1,4 +1,5 @@
-// A resource's metadata: names that fit DNS and the mesh wire, labels that fit selectors, nothing unknown.
+// Validates a resource's metadata. Names must fit DNS and the mesh protocol, labels must be usable
+// in selectors, and unknown fields are rejected.
 import type { Problem } from "../../base/result.ts";
 import type { Kind } from "../resource.ts";
 import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
@@ -23,7 +24,10 @@ export const unknownField = (name: string, known: readonly string[]): string => 
 };
 
 const METADATA = ["name", "namespace", "labels", "annotations"];
-/** Kubernetes' own records, which `kubectl get -o yaml` prints. They say nothing about traffic. `meshctl get -o yaml` prints the first one too. */
+/**
+ * Kubernetes bookkeeping fields, as printed by `kubectl get -o yaml`. They do not affect traffic.
+ * `meshctl get -o yaml` also prints the first one.
+ */
 const BOOKKEEPING_FIELDS = [
   "creationTimestamp",
   "uid",
@@ -40,10 +44,13 @@ const WITHOUT_EFFECT: ReadonlyMap<string, string> = new Map([
   ["finalizers", "is not used: nothing delays the resource's deletion here"],
   ["deletionTimestamp", "is not used: Kubernetes is deleting the resource, and it stays here"],
 ]);
-/** The whole resource once more, as text. */
+/** This annotation holds a copy of the whole resource. */
 const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
 
-/** RFC 1123 subdomain; names of Workloads are one label, since the mesh wire writes them into SNI. */
+/**
+ * RFC 1123 subdomain. A Workload's name must be a single label, because the mesh protocol puts it
+ * in the SNI.
+ */
 const SUBDOMAIN = /^[a-z0-9](?:[-a-z0-9]*[a-z0-9])?(?:\.[a-z0-9](?:[-a-z0-9]*[a-z0-9])?)*$/;
 const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
 const LABEL_VALUE = /^(?:[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?)?$/i;
@@ -51,7 +58,7 @@ const AS_LABEL = "must be a DNS label: at most 63 of a-z, 0-9 and -, not first o
 
 type Refuse = (path: readonly string[], reason: string) => void;
 
-/** Adds what is wrong to `findings`; undefined if there is no name to go by. */
+/** Appends problems to `findings`. Returns undefined if the name or namespace cannot be read. */
 export function readMetadata(
   metadata: unknown,
   kind: Kind,
@@ -117,7 +124,10 @@ function checkNames(kind: Kind, name: unknown, namespace: unknown, refuse: Refus
   if (namespace !== ROOT_NAMESPACE) refuse(["namespace"], `must be ${ROOT_NAMESPACE}: ${ofMesh}`);
 }
 
-/** Label values select endpoints, so they must be text and bounded; `version: 1` without quotes is a number. */
+/**
+ * Label values select endpoints, so they must be strings of bounded length. In YAML, an unquoted
+ * `version: 1` is a number.
+ */
 function readTexts(
   metadata: Mapping,
   field: "labels" | "annotations",

@@ -1,12 +1,15 @@
-// What a service port speaks, in Istio's words, and what the proxy makes of them.
+// Istio's protocol names for service ports, grouped by how the proxy handles them.
 import * as z from "zod";
 
-/** Routed request by request; to all but HTTP, requests are made in HTTP/2, without TLS and without being asked. */
+/** Routed per request. All but HTTP are sent upstream as cleartext HTTP/2 with prior knowledge. */
 const ROUTED = new Set(["HTTP", "HTTP2", "GRPC", "GRPC-WEB"]);
-/** Carried as opaque bytes, whatever is inside. */
+/** Forwarded as opaque bytes. */
 const OPAQUE = new Set(["TCP", "TLS", "HTTPS", "MONGO", "MYSQL", "REDIS"]);
 
-/** Declared, or by its name, as agent/policy/compile/inputs/port-protocol.ts reads both: TLS that is not terminated here. */
+/**
+ * True if the port carries TLS that is not terminated here. Uses the protocol, or else the port
+ * name, like agent/policy/compile/inputs/port-protocol.ts.
+ */
 export const isTlsPort = (port: {
   readonly name: string;
   readonly protocol?: string | undefined;
@@ -17,28 +20,31 @@ type PortDeclaration = {
   readonly protocol?: string | undefined;
 };
 
-/** The same of requests. */
+/** True if the port's protocol, or else its name, declares HTTP or gRPC. */
 export const isHttpPort = ({ name, protocol }: PortDeclaration): boolean =>
   /^(?:http|http2|grpc)(?:-|$)/i.test((protocol || name) ?? "");
 
-/** The same of datagrams. TCP and UDP ports of one number are two, as DNS has them. */
+/**
+ * True if the port's protocol, or else its name, declares UDP. A TCP and a UDP port with the same
+ * number are distinct, as for DNS.
+ */
 export const isUdpPort = ({ name, protocol }: PortDeclaration): boolean =>
   /^udp(?:-|$)/i.test((protocol || name) ?? "");
 
-/** Words for the same thing: what is carried, and what is routed in HTTP/2. */
+/** Groups of protocol names that the proxy treats alike. */
 const SAME: readonly (readonly string[])[] = [
   ["TCP", "MONGO", "MYSQL", "REDIS"],
   ["TLS", "HTTPS"],
   ["HTTP2", "GRPC"],
 ];
 
-/** Whether callers of a port meet the same by both declarations. */
+/** True if the two protocol declarations behave the same for clients. */
 export function isSameProtocol(one: string, other: string): boolean {
   const [a, b] = [one.toUpperCase(), other.toUpperCase()];
   return a === b || SAME.some((names) => names.includes(a) && names.includes(b));
 }
 
-/** Istio compares protocols without regard to case. */
+/** Istio compares protocols case-insensitively. */
 export const portProtocolName = z.string().check((context) => {
   const name = context.value.toUpperCase();
   if (ROUTED.has(name) || OPAQUE.has(name) || name === "UDP") return;

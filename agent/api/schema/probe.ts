@@ -1,17 +1,18 @@
-// How an agent asks an app whether it is ready: Istio's ReadinessProbe, of which Workloads have the same.
+// Schema of Istio's ReadinessProbe, which WorkloadGroups and Workloads use to check that an app is
+// ready.
 // https://istio.io/latest/docs/reference/config/networking/workload-group/#ReadinessProbe
 import * as z from "zod";
 import { across, atLeast, fields, list, nonEmpty, nonEmptyList, port } from "./schema-parts.ts";
 
 const host = nonEmpty
   .optional()
-  .describe("Default: the host itself, at 127.0.0.1 or, where nothing listens there, its address.");
+  .describe("Host to probe. Default: 127.0.0.1, or the host's address if nothing listens there.");
 
 const header = fields({
   name: z
     .string()
     .regex(/^[-_A-Za-z0-9]{1,256}$/, { error: "must be the name of a header" })
-    .describe("Its name."),
+    .describe("Header name."),
   value: z
     .string()
     // biome-ignore lint/suspicious/noControlCharactersInRegex: no header may hold them
@@ -23,42 +24,42 @@ const header = fields({
 export const readinessProbe = fields(
   {
     httpGet: fields({
-      port: port.describe("Port to ask."),
+      port: port.describe("Port to probe."),
       path: z.string().startsWith("/").optional().describe("Default `/`."),
       host,
       scheme: z
         .enum(["HTTP", "HTTPS"])
         .optional()
-        .describe("HTTPS: any certificate will do. Default HTTP."),
-      httpHeaders: list(header).optional().describe("Sent with the request; `Host` too."),
+        .describe("With HTTPS, the certificate is not verified. Default HTTP."),
+      httpHeaders: list(header).optional().describe("Headers to send, which may include `Host`."),
     })
       .optional()
-      .describe("Ready: a GET is answered with a status from 200 to 399."),
+      .describe("Ready if a GET returns a status from 200 to 399."),
     tcpSocket: fields({ port: port.describe("Port to connect to."), host })
       .optional()
-      .describe("Ready: a connection is accepted."),
+      .describe("Ready if a connection is accepted."),
     grpc: fields({
-      port: port.describe("Port to ask."),
-      service: z.string().optional().describe("Service to ask for. Default: the whole server."),
+      port: port.describe("Port to probe."),
+      service: z.string().optional().describe("Service to check. Default: the whole server."),
     })
       .optional()
-      .describe("Ready: `grpc.health.v1.Health/Check` answers SERVING."),
+      .describe("Ready if `grpc.health.v1.Health/Check` returns SERVING."),
     exec: fields({
-      command: nonEmptyList(nonEmpty).describe("Program and arguments; no shell reads them."),
+      command: nonEmptyList(nonEmpty).describe("Program and arguments, run without a shell."),
     })
       .optional()
       .describe(
-        "Ready: the program exits with 0. It runs as the agent's user, without privileges, on hosts whose agents have `--exec-probes`.",
+        "Ready if the program exits with 0. It runs unprivileged as the agent's user, and only on agents started with `--exec-probes`.",
       ),
-    initialDelaySeconds: atLeast(0).optional().describe("Before the first probe. Default 0."),
-    timeoutSeconds: atLeast(0).optional().describe("For the answer. Default 1."),
-    periodSeconds: atLeast(0).optional().describe("From one probe to the next. Default 10."),
+    initialDelaySeconds: atLeast(0).optional().describe("Delay before the first probe. Default 0."),
+    timeoutSeconds: atLeast(0).optional().describe("Timeout of each probe. Default 1."),
+    periodSeconds: atLeast(0).optional().describe("Time between probes. Default 10."),
     successThreshold: atLeast(0)
       .optional()
-      .describe("Successes in a row until it is ready. Default 1."),
+      .describe("Consecutive successes needed to become ready. Default 1."),
     failureThreshold: atLeast(0)
       .optional()
-      .describe("Failures in a row until it is ready no more. Default 3."),
+      .describe("Consecutive failures needed to become unready. Default 3."),
   },
   { named: "ReadinessProbe" },
 ).check(

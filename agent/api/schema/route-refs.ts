@@ -1,4 +1,4 @@
-// What routes of the Gateway API have in common: where they are attached, and where they lead.
+// Schemas of the parent and backend references that all Gateway API routes share.
 // https://gateway-api.sigs.k8s.io/reference/spec/
 import * as z from "zod";
 import { atLeast, fields, isDomain, list, port } from "./schema-parts.ts";
@@ -14,7 +14,7 @@ export const groupName = z.string().refine((name) => name === "" || isDomain(nam
 export const kindName = z
   .string()
   .regex(/^[a-zA-Z](?:[-a-zA-Z0-9]{0,61}[a-zA-Z0-9])?$/, { error: "must be a kind" });
-/** Of listeners and requests: an address is accepted, too, as Kubernetes does. */
+/** A hostname of a listener or route. An IP address is also accepted, as in Kubernetes. */
 export const hostname = z
   .string()
   .refine((name) => isDomain(name.startsWith("*.") ? name.slice(2) : name), {
@@ -31,43 +31,47 @@ const parentRef = fields(
     kind: kindName
       .optional()
       .describe(
-        "Gateway, the default: for the clients of its own listeners. ListenerSet: for those of the set. Service, with `group: \"\"`: for callers within the mesh, of all namespaces where the Service is of the route's own, else of the route's namespace alone. ServiceEntry: the same for all its hosts.",
+        "Gateway (default): the route serves clients of the Gateway's own listeners. ListenerSet: clients of the set's listeners. Service, with `group: \"\"`: clients in the mesh. If the Service is in the route's namespace, this means all clients, otherwise only those in the route's namespace. ServiceEntry: the same, for all its hosts.",
       ),
-    namespace: resourceName.optional().describe("Default: the route's own."),
-    name: resourceName.describe("Its name."),
+    namespace: resourceName.optional().describe("Default: the route's namespace."),
+    name: resourceName.describe("Name of the parent."),
     sectionName: resourceName
       .optional()
       .describe(
-        "Only this listener of the Gateway or ListenerSet, or this port of the Service or ServiceEntry, by its name.",
+        "Restricts the route to this named listener of the Gateway or ListenerSet, or this named port of the Service or ServiceEntry.",
       ),
-    port: port.optional().describe("Only this port."),
+    port: port.optional().describe("Restricts the route to this port."),
   },
   { named: "ParentRef" },
 );
 export const parentRefs = list(parentRef)
   .optional()
-  .describe("What the route is for. A route without any is for nothing.");
+  .describe("Parents that the route attaches to. Without any, the route has no effect.");
 export type ParentRefSpec = z.infer<typeof parentRef>;
 
-/** Of what a route, a mirror or a listener names. */
+/** Fields of a backend reference in a route, mirror or listener. */
 export const backend = {
   group: groupName
     .optional()
-    .describe('Default `""`, Kubernetes\' own. `networking.istio.io` for a Hostname.'),
+    .describe('Default `""`, the Kubernetes core group. `networking.istio.io` for a Hostname.'),
   kind: kindName
     .optional()
     .describe(
-      "Service, the default: one that a Workload backs. Hostname: the host of a ServiceEntry.",
+      "Service (default): a service that a Workload backs. Hostname: the host of a ServiceEntry.",
     ),
   namespace: resourceName
     .optional()
-    .describe("Default: the route's own. Another one must allow it by a ReferenceGrant."),
-  name: resourceName.describe("Its name, or the host."),
+    .describe(
+      "Default: the route's namespace. Another namespace must permit the reference with a ReferenceGrant.",
+    ),
+  name: resourceName.describe("Name of the Service, or the host."),
   port: port.describe("Port of the service."),
 };
 export const weight = atLeast(0)
   .optional()
-  .describe("Share of what is sent, relative to the sum over the list. Default 1; 0: nothing.");
+  .describe(
+    "Share of traffic, relative to the sum of the list's weights. 0 sends no traffic. Default 1.",
+  );
 
 export interface BackendRefSpec {
   readonly group?: string | undefined;

@@ -1,11 +1,15 @@
-// The bricks that every resource schema is built from: objects that refuse unknown and not yet supported fields by name,
-// and the scalar types of Istio's API. Reasons are predicates ("must be ...", "is not ..."), read after the field's path.
+// Building blocks of the resource schemas: strict objects that reject unknown and unsupported
+// fields by name, and Istio's scalar types. Error messages are predicates ("must be ...", "is not
+// ...") that follow the field's path.
 import { RE2JS } from "re2js";
 import * as z from "zod";
 import { parseDuration } from "./duration.ts";
 import { suggest } from "./suggest.ts";
 
-/** Longest regex a resource may hold; Istio's proxies bound the compiled program instead. */
+/**
+ * Maximum length of a regex in a resource. Istio's proxies limit the compiled program's size
+ * instead.
+ */
 export const REGEX_LENGTH_MAX = 1024;
 export const LIST_LENGTH_MAX = 4096;
 
@@ -14,11 +18,14 @@ export type Strict<S extends z.ZodRawShape> = z.ZodObject<S, z.core.$strict>;
 export interface FieldsOptions {
   /** Name of the shape in docs/reference/resources.md, where it is used in several places. */
   readonly named?: string;
-  /** Fields Istio has and we do not, each with what to do instead (may be empty). */
+  /** Istio fields that are not supported yet, each with an alternative (which may be empty). */
   readonly notYet?: Readonly<Record<string, string>>;
 }
 
-/** An object of known fields. Others are refused: with "not supported yet" if Istio has them, else with a did-you-mean. */
+/**
+ * An object schema that rejects other fields: with "not supported yet" if Istio has them, otherwise
+ * with a did-you-mean.
+ */
 export function fields<S extends z.ZodRawShape>(
   shape: S,
   { notYet = {}, named }: FieldsOptions = {},
@@ -27,7 +34,8 @@ export function fields<S extends z.ZodRawShape>(
   const refusal = z.unknown().refine(() => false, {
     error: (issue) => unknownField(String(issue.path?.at(-1)), known, notYet),
   });
-  // The catch-all instead of strictObject: one problem per field, with its own path, and rules of the object still run.
+  // A catch-all is used instead of strictObject, so that each unknown field gets its own problem
+  // and path, and the object's checks still run.
   const object = z.object(shape).catchall(refusal).meta({ notYet, named });
   return object as unknown as Strict<S>;
 }
@@ -48,7 +56,10 @@ function unknownField(
 
 type Rule<T> = (value: T) => string | undefined;
 
-/** A reason, or undefined if all is well. */
+/**
+ * Turns a rule into a zod check. The rule returns an error message, or undefined if the value is
+ * valid.
+ */
 const must =
   <T>(rule: Rule<T>) =>
   (context: z.core.ParsePayload<T>): void => {
@@ -62,10 +73,10 @@ const must =
       });
   };
 
-/** Text that keeps a rule. */
+/** A string that satisfies a rule. */
 const text = (rule: Rule<string>) => z.string().check(must(rule));
 
-/** Reports reasons at paths below the value: for rules between fields. */
+/** Reports an error at a path below the value, for checks across several fields. */
 export type Report = (reason: string, ...path: (string | number)[]) => void;
 export const across =
   <T>(rule: (value: T, report: Report) => void) =>
@@ -90,19 +101,19 @@ export const isDomain = (name: string): boolean => DOMAIN(name);
 
 export const nonEmpty = text((v) => (v === "" ? "must not be empty" : undefined));
 
-/** RFC 1123 label, lower case: what can be one part of a DNS name. */
+/** A lower-case RFC 1123 label. */
 export const dnsLabel = text((v) =>
   LABEL.test(v) && v === v.toLowerCase()
     ? undefined
     : "must be a DNS label: at most 63 of a-z, 0-9 and -, not first or last",
 );
 
-/** The same in any case. */
+/** An RFC 1123 label in any case. */
 export const portName = text((v) =>
   LABEL.test(v) ? undefined : "must be a port's name: at most 63 letters, digits and -",
 );
 
-/** A host that is called: no wildcard. Short names are looked up in the resource's namespace. */
+/** A destination host, without wildcards. Short names are looked up in the resource's namespace. */
 export const destinationHost = text((v) =>
   DOMAIN(v) ? undefined : "must be a host name such as `reviews` or `reviews.default.mesh`",
 );
@@ -110,7 +121,7 @@ export const destinationHost = text((v) =>
 /** A domain whose first label may be `*`, or begin with it: `*-dev.example.com`. */
 export const isWildcardDomain = (name: string): boolean => DOMAIN(name.replace(/^\*[.-]?/, ""));
 
-/** The same, or a wildcard as a ServiceEntry has it. */
+/** A destination host, or the wildcard host of a ServiceEntry. */
 export const servedHost = text((v) =>
   isWildcardDomain(v)
     ? undefined
@@ -155,20 +166,23 @@ export const wholePercent = z
   .int()
   .check(must((v: number) => (v >= 0 && v <= 100 ? undefined : "must be from 0 to 100")));
 
-/** As protobuf's JSON writes it; at least 1 ms, as Istio wants it. */
+/** A duration of at least 1 ms, as Istio requires, in protobuf JSON form. */
 export const duration = text((v) => {
   const parsed = parseDuration(v);
   if (!parsed.ok) return parsed.error;
   return parsed.value >= 1 ? undefined : "must be at least 1ms";
 });
 
-/** The same, or `0s`, which switches off what it bounds. */
+/** A duration, or `0s`, which disables the limit. */
 export const durationOrZero = text((v) => {
   const parsed = parseDuration(v);
   return parsed.ok ? undefined : parsed.error;
 });
 
-/** RE2: linear time whatever the input; backreferences and look-around do not exist in it. */
+/**
+ * An RE2 regex. Matching takes linear time on any input, and backreferences and look-around are not
+ * supported.
+ */
 export const regex = text(regexReason);
 export function regexReason(pattern: string): string | undefined {
   if (pattern === "") return "must not be empty";
@@ -186,7 +200,7 @@ const LABEL_VALUE = /^(?:[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?)?$/i;
 const LABEL_KEY =
   /^(?:[a-z0-9](?:[-a-z0-9.]{0,251}[a-z0-9])?\/)?[a-z0-9](?:[-a-z0-9_.]{0,61}[a-z0-9])?$/i;
 
-/** Labels that select or describe: exact names and values, no wildcards. */
+/** Labels with exact names and values, without wildcards. */
 export const labels = z.record(z.string(), z.string()).check(
   across((given, report) => {
     for (const [name, value] of Object.entries(given)) {
@@ -198,7 +212,7 @@ export const labels = z.record(z.string(), z.string()).check(
 );
 
 export const list = <T extends z.ZodType>(item: T) => z.array(item).max(LIST_LENGTH_MAX);
-/** A list that, if it is there, holds something: an empty one would mean the opposite of what its writer thinks. */
+/** A list that must not be empty, because an empty one would invert its author's intent. */
 export const nonEmptyList = <T extends z.ZodType>(item: T) =>
   z
     .array(item)
@@ -207,7 +221,7 @@ export const nonEmptyList = <T extends z.ZodType>(item: T) =>
       must((v) => (v.length === 0 ? "must not be empty: name something or remove it" : undefined)),
     );
 
-/** Namespaces in which a resource is seen. */
+/** Namespaces in which a resource is visible. */
 export const exportedTo = list(
   text((v) =>
     ["*", ".", "~"].includes(v) || (LABEL.test(v) && v === v.toLowerCase())
@@ -223,7 +237,7 @@ export const locality = text((v) =>
     ? undefined
     : "must be a place such as `us-west/zone1`",
 );
-/** The same, or all below one. */
+/** A locality, or a pattern that matches everything below one. */
 export const localityPattern = text((v) =>
   v === "*" ||
   (v.split("/").length <= 3 &&

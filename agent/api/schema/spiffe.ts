@@ -1,4 +1,4 @@
-// SPIFFE IDs (SPIFFE-ID.md 2): the only names that identity has in the mesh.
+// Formats and parses SPIFFE IDs (SPIFFE-ID.md 2), the mesh's only form of identity.
 import { err, ok, type Result } from "../../base/result.ts";
 
 /** `spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/SERVICE_ACCOUNT` */
@@ -22,7 +22,10 @@ export const serverIdentity = (trustDomain: string): string =>
 export const isTrustDomain = (text: string): boolean => /^[a-z0-9._-]{1,255}$/.test(text);
 const SEGMENT = /^[a-zA-Z0-9._-]{1,253}$/;
 
-/** Refuses everything but our own form: other paths are valid SPIFFE IDs but nobody in this mesh. */
+/**
+ * Accepts only the mesh's path form. Other paths are valid SPIFFE IDs but identify nothing in this
+ * mesh.
+ */
 export function parseSpiffeId(text: string): Result<MeshIdentity, string> {
   if (text.length > 2048 || !text.startsWith("spiffe://")) return err("not a SPIFFE ID");
   const [trustDomain = "", ns, namespace = "", sa, serviceAccount = "", ...rest] = text
@@ -39,7 +42,10 @@ export function parseSpiffeId(text: string): Result<MeshIdentity, string> {
   return ok({ trustDomain, namespace, serviceAccount });
 }
 
-/** `NAMESPACE/ACCOUNT`, as grants and options name an identity. Undefined: the text is no SPIFFE ID. */
+/**
+ * Returns `NAMESPACE/ACCOUNT`, the form used in grants and options. Returns undefined if the text
+ * is not a mesh SPIFFE ID.
+ */
 export function accountOf(identity: string): string | undefined {
   const id = parseSpiffeId(identity);
   return id.ok ? `${id.value.namespace}/${id.value.serviceAccount}` : undefined;

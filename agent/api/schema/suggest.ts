@@ -1,15 +1,19 @@
-// "Did you mean ...?" for a word nobody knows, from those somebody does.
+// Finds a "did you mean ...?" suggestion for a misspelt name.
 
-/** The nearest candidate that a slip of the keyboard could have turned into `word`; undefined if none is near. */
+/**
+ * Returns the candidate closest to `word` by edit distance, or undefined if none is close enough
+ * for a typo.
+ */
 export function suggest(word: string, candidates: readonly string[]): string | undefined {
   const wanted = fold(word);
   if (wanted.length > 64) return undefined;
   let best: string | undefined;
-  // Half of a short word, three letters of a long one: `sepc` for `spec`, but not `foo` for `tcp`.
+  // Allows edits in half of a short word, and at most three: `sepc` suggests `spec`, but `foo` does
+  // not suggest `tcp`.
   let bestDistance = Math.min(3, Math.floor(wanted.length / 2)) + 1;
   for (const candidate of candidates) {
     const known = fold(candidate);
-    // `retry` for `retries`, `match` for `matches`: one stem, another ending.
+    // The same stem with another ending is close: `retry` for `retries`, `match` for `matches`.
     const isStem = wanted.length >= 4 && known.startsWith(wanted.slice(0, -1));
     const distance = isStem ? 1 : editDistance(wanted, known);
     if (distance < bestDistance) {
@@ -20,10 +24,10 @@ export function suggest(word: string, candidates: readonly string[]): string | u
   return best;
 }
 
-/** `port_level_mtls` and `portlevelmtls` are the same slip. */
+/** Ignores case and separators, so `port_level_mtls` equals `portlevelmtls`. */
 const fold = (word: string): string => word.toLowerCase().replaceAll(/[-_]/g, "");
 
-/** Levenshtein, two rows. */
+/** Levenshtein distance, computed with two rows. */
 function editDistance(a: string, b: string): number {
   let previous = Array.from({ length: b.length + 1 }, (_, i) => i);
   for (let i = 1; i <= a.length; i++) {

@@ -1,4 +1,4 @@
-// `targetRefs` of policies: the Services or Gateways that they are for.
+// Schema of a policy's `targetRefs`: the Services or Gateways that it applies to.
 // https://istio.io/latest/docs/reference/config/type/workload-selector/#PolicyTargetReference
 import * as z from "zod";
 import { GATEWAY_API_GROUP } from "./route-refs.ts";
@@ -16,7 +16,7 @@ const targetRef = fields(
     kind: z
       .enum(["Service", "ServiceEntry", "Gateway", "GatewayClass"])
       .describe(
-        "Service: one that Workloads declare. ServiceEntry: one with a workloadSelector. Gateway: one of the Gateway API, for the clients of its listeners. GatewayClass: all Gateways of that class, for a policy in the root namespace.",
+        "Service: a service that Workloads declare. ServiceEntry: an entry with a workloadSelector. Gateway: a Gateway API Gateway, meaning the clients of its listeners. GatewayClass: all Gateways of that class, for a policy in the root namespace.",
       ),
     group: z
       .string()
@@ -24,7 +24,9 @@ const targetRef = fields(
       .describe(
         "Empty for a Service, the default; `networking.istio.io` for a ServiceEntry, `gateway.networking.k8s.io` for a Gateway or GatewayClass.",
       ),
-    name: nonEmpty.describe("Its name, in the policy's own namespace. A GatewayClass has none."),
+    name: nonEmpty.describe(
+      "Name of the target, in the policy's namespace. A GatewayClass has no namespace.",
+    ),
   },
   { notYet: { namespace: "a policy is for targets of its own namespace" } },
 ).check(
@@ -41,7 +43,7 @@ const targetRef = fields(
 export const targetRefs = nonEmptyList(targetRef)
   .optional()
   .describe(
-    "What it holds for, instead of a selector: calls to these Services, and clients of these Gateways. Callers without an agent do not say which Service they call, so it holds for all that they send to the same port of the app. Default: all.",
+    "Alternative to a selector: applies the policy to calls to these Services and to clients of these Gateways. Clients without an agent do not identify the Service, so the policy applies to all their traffic to the same app port. Default: all.",
   );
 
 interface PolicyTargeting {

@@ -1,3 +1,4 @@
+// Tests validation and expansion of the trace URL template.
 import { expect, test } from "bun:test";
 import { type Finding, readMetadata } from "./metadata.ts";
 import { TRACE_URL, traceUrlOf } from "./trace-url.ts";

@@ -1,8 +1,12 @@
-// Key sets of token issuers (RFC 7517): which keys may verify a signature here, and which are refused by name. No schema is loaded for it.
+// Parses and validates JSON Web Key Sets (RFC 7517), and selects the keys that may verify a JWT. No
+// schema is loaded here.
 import { isMapping } from "../schema/document.ts";
 
-/** Signature algorithms that are accepted, each with the family of its keys and their curve (RFC 7518 3.1, RFC 8037). Never `none`, and none
- *  by a shared secret: whoever verifies could sign. */
+/**
+ * The accepted signature algorithms, each with its key type and curve (RFC 7518 3.1, RFC 8037).
+ * `none` is never accepted. Neither are shared-secret algorithms, because every verifier could then
+ * sign.
+ */
 const FAMILY_OF: Readonly<Record<string, readonly [family: string, curve?: string]>> = {
   RS256: ["RSA"],
   RS384: ["RSA"],
@@ -22,14 +26,16 @@ export const isTokenAlgorithm = (name: unknown): name is string =>
 /** A public key as its issuer publishes it. */
 export type PublicKey = { readonly [name: string]: unknown };
 
-/** Keys of one issuer that are used; what an issuer publishes beyond that is ignored. */
+/** Maximum number of keys used per issuer. Further keys are ignored. */
 export const KEYS_MAX = 64;
 export const KEY_SET_CHARS_MAX = 256 * 1024;
 
 const FAMILIES = ["RSA", "EC", "OKP"];
 
-/** Keys that can verify signatures; others of the set (for encryption, of unknown kinds) are left out, as RFC 7517 (5) asks. Undefined: it
- *  is no key set. */
+/**
+ * Returns the keys that can verify signatures. Encryption keys and unknown types are skipped (RFC
+ * 7517 5). Returns undefined if the text is not a key set.
+ */
 export function parseKeySet(text: string): readonly PublicKey[] | undefined {
   if (text.length > KEY_SET_CHARS_MAX) return undefined;
   const set = parseJson(text);
@@ -55,7 +61,7 @@ const PUBLIC = ["kty", "kid", "alg", "use", "n", "e", "crv", "x", "y"];
 const publicPart = (key: PublicKey): PublicKey =>
   Object.fromEntries(Object.entries(key).filter(([name]) => PUBLIC.includes(name)));
 
-/** Why a resource must not hold this key set; undefined: it may. */
+/** Returns why this key set is not allowed in a resource, or undefined if it is allowed. */
 export function keySetProblem(text: string): string | undefined {
   const set = parseJson(text);
   if (!isMapping(set) || !Array.isArray(set["keys"]))
@@ -79,7 +85,10 @@ export function keysUrlProblem(text: string): string | undefined {
   return undefined;
 }
 
-/** Keys that may have signed a token with this header. A key or token without a `kid` may mean any, as in Envoy. */
+/**
+ * Returns the keys that could have signed a token with this header. A missing `kid` in the key or
+ * the token matches any, as in Envoy.
+ */
 export function keysFor(
   keys: readonly PublicKey[],
   algorithm: string,

@@ -1,3 +1,4 @@
+// Tests validation of JWT rules and of claim conditions.
 import { expect, test } from "bun:test";
 import { checkResource } from "../parse-resource.ts";
 
@@ -5,7 +6,7 @@ const RSA = { kty: "RSA", kid: "a", n: "AQAB", e: "AQAB" };
 const keySet = (...keys: object[]): string => JSON.stringify({ keys });
 const ISSUER = "https://login.example.com";
 
-/** Paths and reasons, without what is around the rule. */
+/** Returns paths and reasons, without the `spec.jwtRules` prefix. */
 const problemsOf = (...jwtRules: object[]): string[] =>
   checkResource({
     apiVersion: "security.istio.io/v1",
@@ -14,7 +15,7 @@ const problemsOf = (...jwtRules: object[]): string[] =>
     spec: { jwtRules },
   }).problems.map(({ path, reason }) => `${path.replace("spec.jwtRules", "")} ${reason}`);
 
-test("every field is accepted", () => {
+test("every field of a JWT rule is accepted", () => {
   const rule = {
     issuer: ISSUER,
     audiences: ["orders"],
@@ -32,7 +33,7 @@ test("every field is accepted", () => {
   expect(problemsOf({ issuer: "a@b", jwks_uri: "http://keys.default:8080/jwks" })).toEqual([]);
 });
 
-test("a rule without a way to keys is refused, and told what to write", () => {
+test("a JWT rule without a key source is rejected with advice", () => {
   expect(problemsOf({})).toEqual(["[0] must have an issuer, jwks or jwksUri"]);
   expect(problemsOf({ issuer: "testing@secure.istio.io" })).toEqual([
     "[0].issuer is no URL, so its keys cannot be found: add jwks or jwksUri beside it",
@@ -57,7 +58,7 @@ test("URLs of keys are http or https, and hold no password", () => {
   expect(reasons("https://me:secret@login.example.com")).toContain("must not hold a user");
 });
 
-test("claims go into no header that frames the message or names the caller, and not two into one", () => {
+test("claims cannot be written to framing or identity headers, or twice to one header", () => {
   const to = (...headers: string[]) =>
     problemsOf({
       issuer: ISSUER,
@@ -69,7 +70,7 @@ test("claims go into no header that frames the message or names the caller, and 
   expect(problemsOf({ issuer: ISSUER, outputPayloadToHeader: "te" }).join()).toContain("cannot");
 });
 
-test("conditions ask for claims by name, and nested ones", () => {
+test("conditions select claims by name, including nested claims", () => {
   const of = (key: string) =>
     checkResource({
       apiVersion: "security.istio.io/v1",

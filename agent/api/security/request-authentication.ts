@@ -1,4 +1,5 @@
-// security.istio.io RequestAuthentication: whose tokens name the end user of a request, and where they are found.
+// Schema of security.istio.io RequestAuthentication: the trusted JWT issuers, and where requests
+// carry their tokens.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
 import * as z from "zod";
 import { headerName } from "../schema/http-fields.ts";
@@ -15,7 +16,7 @@ import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
 import { keySetProblem, keysUrlProblem } from "./jwks.ts";
 import { selector } from "./security.ts";
 
-/** Fields that frame the message, or say who calls: no claim may be written there. */
+/** Headers that frame the message or identify the client. Claims must not be written to them. */
 const RESERVED =
   /^(?:host|connection|keep-alive|proxy-connection|te|trailer|transfer-encoding|upgrade|content-length|x-forwarded-client-cert)$/i;
 const claimHeader = headerName.refine((name) => !RESERVED.test(name), {
@@ -28,13 +29,13 @@ const tokenHeader = fields({
     .string()
     .regex(/^[\x20-\x7e]*$/, { error: "must be printable ASCII" })
     .optional()
-    .describe(
-      'What stands before the token, such as `"Bearer "`. Compared without regard to case.',
-    ),
+    .describe('Prefix before the token, such as `"Bearer "`. Compared case-insensitively.'),
 });
 
 const claimToHeader = fields({
-  header: claimHeader.describe("Header that the app gets. What a client sends in it is removed."),
+  header: claimHeader.describe(
+    "Header to set for the app. Any value that the client sent is removed.",
+  ),
   claim: nonEmpty.describe("Name of the claim; `a.b` is `b` inside `a`."),
 });
 
@@ -46,11 +47,13 @@ const jwtRule = fields(
   {
     issuer: nonEmpty
       .optional()
-      .describe("Must be the token's `iss`. Default: any issuer whose keys are named below."),
+      .describe(
+        "Must equal the token's `iss`. Default: any issuer, if the configured keys verify the token.",
+      ),
     audiences: nonEmptyList(nonEmpty)
       .optional()
       .describe(
-        "One of these must be in the token's `aud`, else the answer is 403. `https://` before and `/` after a name do not count. Default: any.",
+        "The token's `aud` must contain one of these, otherwise the response is 403. A leading `https://` and a trailing `/` are ignored. Default: any.",
       ),
     jwks: z
       .string()
@@ -62,7 +65,7 @@ const jwtRule = fields(
       .check(across(problemOf(keysUrlProblem)))
       .optional()
       .describe(
-        "Where the issuer publishes its keys. Default, without `jwks`: what the issuer's `/.well-known/openid-configuration` names.",
+        "URL of the issuer's key set. Default without `jwks`: the URL in the issuer's `/.well-known/openid-configuration`.",
       ),
     jwks_uri: z
       .string()
@@ -72,7 +75,7 @@ const jwtRule = fields(
     fromHeaders: nonEmptyList(tokenHeader)
       .optional()
       .describe(
-        "Headers that may hold a token. Default, when no place is named at all: `Authorization: Bearer TOKEN` and the query parameter `access_token`.",
+        "Headers that may carry a token. Default, if no location is set at all: `Authorization: Bearer TOKEN` and the query parameter `access_token`.",
       ),
     fromParams: nonEmptyList(parameterName)
       .optional()
@@ -81,25 +84,25 @@ const jwtRule = fields(
     outputPayloadToHeader: claimHeader
       .optional()
       .describe(
-        "Header in which the app gets the token's payload, in base64url as it was signed. What a client sends in it is removed.",
+        "Header in which the app receives the token's payload, in base64url as it was signed. Any value that the client sent is removed.",
       ),
     forwardOriginalToken: z
       .boolean()
       .optional()
       .describe(
-        "True: the app gets the token too. Default false: it is removed from headers and from the query. Cookies always stay.",
+        "Forwards the token to the app. Default false: it is removed from the headers and the query. Cookies are always kept.",
       ),
     outputClaimToHeaders: nonEmptyList(claimToHeader)
       .optional()
       .describe(
-        "Claims that the app gets as headers: text, numbers and booleans as they are, lists and objects as base64 of their JSON.",
+        "Claims to copy into headers for the app. Strings, numbers and booleans are copied as they are, and lists and objects as base64-encoded JSON.",
       ),
     timeout: duration.optional().describe("How long to wait for the issuer's keys. Default 5s."),
     spaceDelimitedClaims: list(nonEmpty)
       .max(64)
       .optional()
       .describe(
-        "Claims that policies read as a list of words. `scope` and `permission` always are.",
+        "Claims that policies treat as space-separated lists. `scope` and `permission` are always treated that way.",
       ),
   },
   { notYet: {} },
@@ -142,7 +145,7 @@ export const requestAuthenticationSpec = fields(
     jwtRules: list(jwtRule)
       .optional()
       .describe(
-        "A token must satisfy one of the rules that look where it stands. Rules of all RequestAuthentications that hold for a workload count together.",
+        "A token must satisfy one of the rules that read its location. The rules of all RequestAuthentications for a workload are combined.",
       ),
   },
   { notYet: { targetRef: "write targetRefs" } },

@@ -1,4 +1,5 @@
-// security.istio.io PeerAuthentication and AuthorizationPolicy: who must prove who they are, and who may do what.
+// Schemas of security.istio.io PeerAuthentication (mTLS modes) and AuthorizationPolicy (access
+// control).
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
 import * as z from "zod";
 import {
@@ -23,11 +24,11 @@ import {
 import { checkSelectorOrTargets, targetRefs } from "../schema/target-refs.ts";
 
 export const selector = fields({
-  matchLabels: labels.optional().describe("All of these labels must be the workload's."),
+  matchLabels: labels.optional().describe("The workload must have all of these labels."),
 })
   .optional()
   .describe(
-    "Workloads of this namespace that it holds for; in the root namespace, of any. Default: all.",
+    "Workloads in this namespace that the resource applies to. In the root namespace, it selects in all namespaces. Default: all.",
   );
 
 const mutualTls = fields({
@@ -35,17 +36,19 @@ const mutualTls = fields({
     .enum(["UNSET", "DISABLE", "PERMISSIVE", "STRICT"])
     .optional()
     .describe(
-      "STRICT: only mTLS. PERMISSIVE: mTLS and plaintext. DISABLE: only plaintext. UNSET: as the wider policy says, PERMISSIVE if none does.",
+      "STRICT: only mTLS. PERMISSIVE: mTLS and plaintext. DISABLE: only plaintext. UNSET: inherited from the wider policy, or PERMISSIVE if there is none.",
     ),
 });
 
 export const peerAuthenticationSpec = fields({
   selector,
-  mtls: mutualTls.optional().describe("What incoming connections must be."),
+  mtls: mutualTls.optional().describe("mTLS mode for incoming connections."),
   portLevelMtls: z
     .record(z.string(), mutualTls)
     .optional()
-    .describe("The same for single ports (the port the app listens on). Needs a selector."),
+    .describe(
+      "mTLS modes for individual ports, keyed by the port that the app listens on. Needs a selector.",
+    ),
 }).check(
   across((spec, report) => {
     if (spec.portLevelMtls === undefined) return;
@@ -83,7 +86,7 @@ const source = fields({
   principals: patterns
     .optional()
     .describe(
-      "Identities without `spiffe://`: `TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`, exact, `prefix*`, `*suffix` or `*` (anybody with an identity).",
+      "Identities without `spiffe://`: `TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`, exact, `prefix*`, `*suffix` or `*` (any authenticated client).",
     ),
   notPrincipals: patterns.optional().describe("None of these identities."),
   namespaces: patterns.optional().describe("Namespaces of the caller's identity."),
@@ -91,7 +94,7 @@ const source = fields({
   requestPrincipals: patterns
     .optional()
     .describe(
-      "End users, as a verified token names them: `ISSUER/SUBJECT`, exact, `prefix*`, `*suffix` or `*` (anybody with a valid token). Needs a RequestAuthentication.",
+      "End users from a verified token: `ISSUER/SUBJECT`, exact, `prefix*`, `*suffix` or `*` (any valid token). Needs a RequestAuthentication.",
     ),
   notRequestPrincipals: patterns
     .optional()
@@ -99,7 +102,7 @@ const source = fields({
   serviceAccounts: accounts
     .optional()
     .describe(
-      "Service accounts, in whatever trust domain: `NAMESPACE/ACCOUNT`, or `ACCOUNT` of the policy's own namespace. No patterns.",
+      "Service accounts in any trust domain: `NAMESPACE/ACCOUNT`, or `ACCOUNT` in the policy's namespace. Patterns are not allowed.",
     ),
   notServiceAccounts: accounts.optional().describe("None of these service accounts."),
   trustDomains: patterns.optional().describe("Trust domains of the caller's identity."),
@@ -109,7 +112,7 @@ const source = fields({
   remoteIpBlocks: nonEmptyList(cidr)
     .optional()
     .describe(
-      "Addresses that requests began at, behind the proxies that the Workload trusts (`numTrustedProxies`). It trusts none by default; then this is the same as `ipBlocks`.",
+      "Original client addresses, as reported by the proxies that the Workload trusts (`numTrustedProxies`). By default it trusts none, and this equals `ipBlocks`.",
     ),
   notRemoteIpBlocks: nonEmptyList(cidr).optional().describe("None of these addresses."),
 }).check(across(notEmptyObject));
@@ -117,7 +120,7 @@ const source = fields({
 export const operation = fields({
   hosts: patterns
     .optional()
-    .describe("Host header, without regard to case; HTTP only, like methods and paths."),
+    .describe("Host header, case-insensitive. HTTP only, like methods and paths."),
   notHosts: patterns.optional().describe("None of these hosts."),
   ports: portTexts.optional().describe("Port the app listens on."),
   notPorts: portTexts.optional().describe("None of these ports."),
@@ -153,7 +156,7 @@ const condition = fields({
     .string()
     .check(across(knownKey))
     .describe(
-      "`request.headers[NAME]` (`:authority` is the host, without regard to case), `source.ip`, `remote.ip` (where the request began, see `remoteIpBlocks`), `source.namespace`, `source.serviceAccount`, `source.trustDomain`, `source.principal`, `destination.ip` (the address that the caller dialled), `destination.port` or `connection.sni` (the server name that a client asks for by TLS: of a gateway, or of an app that terminates it itself, on ports of protocol TLS or HTTPS; elsewhere there is none). Of a verified token: `request.auth.principal` (as requestPrincipals), `request.auth.audiences`, `request.auth.presenter` (`azp`) or `request.auth.claims[NAME]`, `[A][B]` for claim B inside A; only text, and lists of which one text must match.",
+      "One of `request.headers[NAME]` (`:authority` is the host, case-insensitive), `source.ip`, `remote.ip` (the original client, see `remoteIpBlocks`), `source.namespace`, `source.serviceAccount`, `source.trustDomain`, `source.principal`, `destination.ip` (the address that the client dialled), `destination.port` or `connection.sni`. The SNI is available only at gateways, and on TLS or HTTPS ports whose app terminates TLS. From a verified token: `request.auth.principal` (like requestPrincipals), `request.auth.audiences`, `request.auth.presenter` (`azp`) or `request.auth.claims[NAME]`, with `[A][B]` for claim B inside A. A claim must be a string, or a list in which one string matches.",
     ),
   values: patterns.optional().describe("Any of these must match."),
   notValues: patterns.optional().describe("None of these may match."),
@@ -197,15 +200,15 @@ function checkAll(
 }
 
 const rule = fields({
-  from: nonEmptyList(fields({ source: source.describe("All that is given must hold.") }))
+  from: nonEmptyList(fields({ source: source.describe("All specified fields must match.") }))
     .optional()
-    .describe("Who calls: any of these. Default: everybody."),
-  to: nonEmptyList(fields({ operation: operation.describe("All that is given must hold.") }))
+    .describe("Sources of the request. Any entry may match. Default: any source."),
+  to: nonEmptyList(fields({ operation: operation.describe("All specified fields must match.") }))
     .optional()
-    .describe("What is called: any of these. Default: everything."),
+    .describe("Operations of the request. Any entry may match. Default: any operation."),
   when: nonEmptyList(condition)
     .optional()
-    .describe("Further conditions: all of these. Default: none."),
+    .describe("Further conditions. All must match. Default: none."),
 });
 
 export const authorizationPolicySpec = fields(
@@ -216,21 +219,21 @@ export const authorizationPolicySpec = fields(
       .enum(["ALLOW", "DENY", "AUDIT", "CUSTOM"])
       .optional()
       .describe(
-        "DENY policies are looked at first; then, once a workload has any ALLOW policy, only what one of them allows passes. AUDIT policies decide nothing: what they match is logged and counted. CUSTOM policies come before all: what they match is asked of an outside authority, which can refuse it and cannot overrule the others. Default ALLOW.",
+        "CUSTOM policies are evaluated first, then DENY, then ALLOW. CUSTOM sends matching requests to external authorization (ext_authz), which can deny them but cannot override other policies. Once a workload has an ALLOW policy, only requests that match one pass. AUDIT only logs and counts matches. Default ALLOW.",
       ),
     provider: fields({
       name: nonEmpty.describe(
-        "As `extensionProviders` of the MeshConfig has it. An unknown one refuses what the rules match.",
+        "Name of an entry in the MeshConfig's `extensionProviders`. If it does not exist, matching requests are denied.",
       ),
     })
       .optional()
-      .describe("The outside authority that a CUSTOM policy asks."),
+      .describe("The external authorization provider of a CUSTOM policy."),
     rules: z
       .array(rule)
       .max(512)
       .optional()
       .describe(
-        "Any of these. No rules: an ALLOW policy admits nobody. One empty rule `{}`: everybody.",
+        "Any rule may match. An ALLOW policy without rules allows nothing. The empty rule `{}` matches everything.",
       ),
   },
   { notYet: { targetRef: "write targetRefs" } },

@@ -1,12 +1,18 @@
-// What the agent's admin socket answers: JSON over HTTP on a unix socket that only its group may open. Read by `meshctl status`,
-// `meshctl config` and scripts.
+// Paths and response types of the agent's admin API: JSON over HTTP on a unix socket that only its
+// group may open. Used by `meshctl status`, `meshctl config` and scripts.
 import type { FailClosedResource } from "./session.ts";
 import type { HostBuilds } from "./upgrades.ts";
 
 export const ADMIN_SOCKET = "/run/ironmesh/admin.sock";
-/** The agent's user owns it. So it is not /var/log/ironmesh, where operators export the audit log. */
+/**
+ * Owned by the agent's user, and therefore separate from /var/log/ironmesh, where operators export
+ * the audit log.
+ */
 export const LOG_DIR = "/var/log/ironmesh-agent";
-/** Istio's path. It has durations in milliseconds, as Istio has; `/metrics` has seconds, as Prometheus' conventions demand. */
+/**
+ * Istio's metrics path, with durations in milliseconds as in Istio. `/metrics` uses seconds,
+ * following Prometheus conventions.
+ */
 export const ISTIO_METRICS_PATH = "/stats/prometheus";
 
 export interface AgentStatus {
@@ -19,7 +25,7 @@ export interface AgentStatus {
   /** Version of the snapshot in use; undefined before the first. */
   readonly epoch: number | undefined;
   readonly version: number | undefined;
-  /** `disk`: the last good one, since start; `server`: pushed. */
+  /** `disk`: the last good snapshot, loaded at start. `server`: pushed by the server. */
   readonly snapshotFrom: "disk" | "server" | undefined;
   readonly server: {
     readonly url: string;
@@ -27,17 +33,20 @@ export interface AgentStatus {
     readonly lastError: string | undefined;
   };
   readonly workers: number;
-  /** As many may serve under load. Absent: the agent is older, and all of them serve always. */
+  /**
+   * Maximum number of data threads under load. Absent: an older agent, which always runs all of
+   * them.
+   */
   readonly workersMax?: number;
   /** Data threads that died or stalled and were replaced, since start. */
   readonly threadsReplaced: number;
-  /** Those of old processes included. */
+  /** Includes the connections of old processes. */
   readonly openConnections: number;
-  /** Replaced by upgrades and still running, oldest first. Absent: the agent is older. */
+  /** Processes that upgrades replaced and that still run, oldest first. Absent: an older agent. */
   readonly oldProcesses?: readonly OldProcessStatus[];
   /** `--upgrade-processes-max`. */
   readonly oldProcessesMax?: number;
-  /** How small socket calls are made. */
+  /** The I/O backend for small socket calls. */
   readonly io: "io_uring" | "epoll";
   readonly redirect: {
     readonly backend: string;
@@ -46,20 +55,32 @@ export interface AgentStatus {
     readonly problem: string | undefined;
     /** The last change of the rules failed. Absent: `problem` names a limit of this host, or the agent is older. */
     readonly hasFailed?: true;
-    /** Workloads whose user or slice this host does not have yet, a sentence each; absent: an older agent. */
+    /**
+     * One sentence for each Workload whose user or slice does not exist on this host yet. Absent:
+     * an older agent.
+     */
     readonly missing?: readonly string[];
-    /** Workloads with a user that cannot be theirs or a port that cannot be redirected, a sentence each; absent: an older agent. */
+    /**
+     * One sentence for each Workload whose user conflicts or whose port cannot be redirected.
+     * Absent: an older agent.
+     */
     readonly conflicts?: readonly string[];
     /** Workloads (`NAMESPACE/NAME`) whose addresses on a container bridge the agent found in the kernel; absent: an older agent. */
     readonly bridged?: readonly string[];
-    /** Connections refused because nothing had redirected them; absent: an older agent. */
+    /**
+     * Connections rejected because they did not arrive through the redirect. Absent: an older
+     * agent.
+     */
     readonly refused?: number;
   };
-  /** Why the last version was refused. */
+  /** Why the last config version was rejected. */
   readonly problems: readonly string[];
-  /** Resources that refuse more than they say, because this agent does not know all of them; absent: an older agent, or none. */
+  /**
+   * Resources that run in a stricter, fail-closed form, because this agent does not support all
+   * their fields. Absent: none, or an older agent.
+   */
   readonly failClosed?: readonly FailClosedResource[] | undefined;
-  /** What else is wrong with this host as a member; absent: an older agent. */
+  /** Other warnings about this host's membership in the mesh. Absent: an older agent. */
   readonly warnings?: readonly AgentWarning[];
 }
 export interface OldProcessStatus {
@@ -73,7 +94,7 @@ export interface OldProcessStatus {
 }
 export interface AgentWarning {
   readonly found: string;
-  /** What the operator does. */
+  /** The action that the operator should take. */
   readonly next: string;
 }
 
@@ -84,26 +105,26 @@ export interface AgentCertificate {
   readonly notAfterMs: number;
 }
 
-/** A host name of endpoints, as this host knows it. */
+/** The DNS resolution state of an endpoint's host name on this host. */
 export interface DnsNameStatus {
   readonly name: string;
-  /** Somebody on this host used it of late, or it is not looked up. */
+  /** A local client used the name recently. Unused names are not resolved. */
   readonly isUsed: boolean;
-  /** Of the last good answer. */
+  /** The addresses of the last successful response. */
   readonly addresses: readonly string[];
-  /** What DNS_ROUND_ROBIN dials. */
+  /** The address that DNS_ROUND_ROBIN dials. */
   readonly first: string | undefined;
-  /** Addresses that the answer had and that are not dialled, each with why. */
+  /** Forbidden addresses in the response, each with the reason. */
   readonly refused: readonly string[];
-  /** Who gave that answer, for how long it was meant to hold, and how old it is; undefined: there was none. */
+  /** The resolver, TTL and age of that response. Undefined: there was no successful response. */
   readonly resolver: string | undefined;
   readonly ttlSeconds: number | undefined;
   readonly ageSeconds: number | undefined;
-  /** Why there is no newer one; undefined: none is due. */
+  /** Why the name could not be refreshed. Undefined: no refresh is due. */
   readonly failure: string | undefined;
 }
 
-/** Paths: GET /status, /snapshot (policy/snapshot.ts Snapshot), /certs, /names (LookedUpName[]), /members (agent/api/session/gossip.ts MembersAnswer), /metrics, /healthz/ready; PUT /access-log?mode=off|on|errors, /renew, and for tests /fault?thread=N&kind=throw|stall|toil */
+/** Paths: GET /status, /snapshot (policy/snapshot.ts Snapshot), /certs, /names (DnsNameStatus[]), /members (agent/api/session/gossip.ts MembersResponse), /metrics, /healthz/ready; PUT /access-log?mode=off|on|errors, /renew, and for tests /fault?thread=N&kind=throw|stall|toil */
 export const ADMIN_PATHS = {
   status: "/status",
   snapshot: "/snapshot",
@@ -111,18 +132,20 @@ export const ADMIN_PATHS = {
   names: "/names",
   metrics: "/metrics",
   members: "/members",
-  /** GET, with an id behind it: agent/api/session/decisions.ts DecisionAnswer. */
+  /** GET, with an id behind it: agent/api/session/decisions.ts DecisionResponse. */
   decisions: "/decisions/",
   ready: "/healthz/ready",
   accessLog: "/access-log",
   /** PUT ?level=debug&seconds=600: the level of the options returns afterwards. */
   logLevel: "/log-level",
-  /** Asks for new certificates now; answers how many: they come one after the other. */
+  /**
+   * Requests new certificates now. Responds with their number, and they are renewed one at a time.
+   */
   renew: "/renew",
-  /** PUT: see `meshctl upgrade`. Answers with the new process's id once it serves. */
+  /** PUT: see `meshctl upgrade`. Responds with the new process's id once it is serving. */
   upgrade: "/upgrade",
-  /** PUT: the same with the previous build of a package. */
+  /** PUT: like `upgrade`, but switches to the package's previous build. */
   rollback: "/rollback",
-  /** Only of an agent that was started with --test-faults. */
+  /** Available only if the agent was started with --test-faults. */
   fault: "/fault",
 } as const;

@@ -1,7 +1,8 @@
-// One step of `meshctl adopt --apply`: what the operator requests, what agents are sent, and what they report (record 72). Types and bounds only.
+// Types and limits for one step of `meshctl adopt --apply`: the operator's request, the unit sent
+// to agents, and their reports (ADR 72).
 //
-//   preparing --host armed its switch--> applying --host runs the step--> watching --host disarmed--> kept
-//        +---------------------------------+------------------------------------+--failure, deadline, operator--> undone
+//   preparing --host armed auto-revert--> applying --host runs the step--> watching --host disarmed--> kept
+//        +----------------------------------+------------------------------------+--failure, deadline, operator--> undone
 import type { WorkloadSpec } from "../ironmesh/workload.ts";
 
 export const STEP_WITHIN_MIN_MS = 10_000;
@@ -13,7 +14,7 @@ export const NOTE_CHARS_MAX = 300;
 
 export type StepPhase = "preparing" | "applying" | "watching" | "kept" | "undone";
 
-/** `greeting`: the probe sends nothing and reads what the server sends first. */
+/** With `greeting`, the probe sends nothing and reads the server's first bytes. */
 export const PROBE_KINDS = ["http", "tls", "postgres", "redis", "greeting"] as const;
 export type ProbeKind = (typeof PROBE_KINDS)[number];
 
@@ -27,7 +28,7 @@ export interface StepPort {
   readonly address?: string | undefined;
 }
 
-/** A caller that asks one port: in plaintext before the step, and through the mesh after it. */
+/** A client that probes one port: in plaintext before the step, and through the mesh after it. */
 export interface StepProbe {
   readonly host: string;
   /** `NAMESPACE/ACCOUNT`. Absent: the host's own identity. */
@@ -48,16 +49,16 @@ export interface StepChecks {
   readonly services: readonly string[];
   readonly ports: readonly StepPort[];
   readonly hasUdp: boolean;
-  /** The step changes the identity of the workload's own calls. */
+  /** The step changes the identity of the workload's outbound calls. */
   readonly isNewCaller: boolean;
   readonly probes: readonly StepProbe[];
-  /** Addresses of callers. The host's routes to them must not change. */
+  /** Addresses of clients. The host's routes to them must not change. */
   readonly routes: readonly string[];
   /** The step is undone by this time unless it was kept. */
   readonly withinMs: number;
   /** The checks must pass for this long. */
   readonly watchMs: number;
-  /** Refused and failed calls of real callers do not undo the step. */
+  /** Denied and failed calls of real clients do not undo the step. */
   readonly ignoresTraffic: boolean;
 }
 
@@ -69,29 +70,32 @@ export interface StepRequest extends StepChecks {
   readonly remove: readonly string[];
 }
 
-/** What the server reads from a step's resources. Older servers send none of it. */
+/** Details that the server derives from a step's resources. Older servers do not send them. */
 export interface StepContent {
-  /** Of the step's Workload. */
+  /** The process selector and address of the step's Workload. */
   readonly app?: Pick<WorkloadSpec, "process" | "address"> | undefined;
-  /** Resources (refOf) and names of services that the step changes. Agents store every other change during the step. */
+  /**
+   * Resources (refOf) and service names that the step changes. Agents persist all other changes
+   * during the step.
+   */
   readonly resources: readonly string[];
   readonly services: readonly string[];
 }
 
-/** The unit that every agent gets while a step is pending. */
+/** The config unit that every agent receives while a step is pending. */
 export interface PendingStep extends StepChecks {
   readonly id: string;
   readonly phase: Exclude<StepPhase, "kept" | "undone">;
-  /** Of the host that changes. */
+  /** The address of the host that changes. */
   readonly address: string;
-  /** An operator has confirmed it: the host keeps it as soon as it reaches the server. */
+  /** An operator has confirmed the step. The host commits it as soon as it reaches the server. */
   readonly isConfirmed: boolean;
-  /** Callers wait, because the host has not yet reported where its app listens. */
+  /** Probing clients wait, because the host has not yet reported where its app listens. */
   readonly isLocating?: boolean | undefined;
   readonly content?: StepContent | undefined;
 }
 
-/** `running`: any host asks how much time is left. It changes nothing. */
+/** `running` lets any host query the remaining time, and changes nothing. */
 export const STEP_EVENTS = [
   "ready",
   "armed",
@@ -109,7 +113,7 @@ export interface StepReport {
   readonly event: (typeof STEP_EVENTS)[number];
   /** Results of probes, or the reason for a failure. */
   readonly notes: readonly string[];
-  /** With `ready` of the step's host: where the app listens. */
+  /** Where the app listens. Sent with the `ready` event of the step's host. */
   readonly places?: readonly Pick<StepPort, "port" | "address">[] | undefined;
 }
 export interface StepReportResponse {
@@ -127,7 +131,7 @@ export interface StepView {
   readonly title: string;
   readonly by: string;
   readonly phase: StepPhase;
-  /** Until the server undoes it; 0 when it has ended. */
+  /** Time until the server undoes the step. 0 once it has ended. */
   readonly leftMs: number;
   readonly notes: readonly string[];
 }
@@ -143,6 +147,6 @@ export const isPendingPhase = (phase: StepPhase): phase is PendingStep["phase"] 
 export const undoAfterMs = ({ withinMs }: Pick<StepChecks, "withinMs">): number =>
   withinMs - Math.min(5_000, withinMs / 10);
 
-/** `postgresql on db1` */
+/** For example `postgresql on db1`. */
 export const stepTitle = ({ services, workload, host }: StepChecks): string =>
   `${services.join(", ") || `the identity ${workload.serviceAccount}`} on ${host}`;

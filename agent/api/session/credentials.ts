@@ -1,25 +1,29 @@
-// Certificates of gateways that the config server keeps: as operators give them to it, and as it gives them to the hosts that need them.
+// Types for the gateway certificates that the config server stores: the operator API, and the
+// messages to the hosts that need them.
 
-/** In `speaks` of an agent's hello: it keeps credentials that the server sends. */
+/** Feature in an agent's hello: the agent stores credentials that the server sends. */
 export const SPEAKS_CREDENTIALS = "credentials";
-/** What a Gateway's `credentialName` may be; also the name of a directory. */
+/** Valid values of a Gateway's `credentialName`, which is also used as a directory name. */
 export const CREDENTIAL_NAME = /^[a-z0-9][a-z0-9.-]{0,252}$/;
 export const CREDENTIALS_MAX = 1_000;
-/** Of each of its parts. */
+/** Maximum length of each part of a credential. */
 export const CREDENTIAL_PART_CHARS_MAX = 131_072;
-/** Operators are warned this long before a certificate ends. */
+/** Operators are warned this long before a certificate expires. */
 export const EXPIRES_SOON_MS = 14 * 86_400_000;
 
-/** What a host keeps under the name. PEM. */
+/** A credential as a host stores it, in PEM. */
 export interface HostCredential {
   readonly name: string;
-  /** Private key, then the chain, in one text: so they are replaced together. */
+  /** The private key followed by the chain, in one string so that both are replaced atomically. */
   readonly pair?: string | undefined;
-  /** Authorities of clients. */
+  /** CA certificates for verifying clients. */
   readonly authorities?: string | undefined;
 }
 
-/** An authority asks for http://HOST/.well-known/acme-challenge/TOKEN before it gives a certificate (RFC 8555 8.3). */
+/**
+ * An HTTP-01 challenge. The ACME server fetches http://HOST/.well-known/acme-challenge/TOKEN before
+ * it issues a certificate (RFC 8555 8.3).
+ */
 export interface AcmeChallenge {
   readonly token: string;
   readonly answer: string;
@@ -27,20 +31,20 @@ export interface AcmeChallenge {
 
 /** POST /v1/credentials/:name/order: the server gets the certificate by ACME, and renews it. */
 export interface OrderRequest {
-  /** Absent: those of the Gateways that name the credential. */
+  /** Absent: the hosts of the Gateways that reference the credential. */
   readonly hosts?: readonly string[] | undefined;
-  /** URL of the authority's directory; default LETS_ENCRYPT. */
+  /** URL of the ACME directory. Default LETS_ENCRYPT. */
   readonly directory?: string | undefined;
-  /** PEM roots of that URL, where browsers do not know them. */
+  /** PEM root CAs for that URL, if it is not publicly trusted. */
   readonly roots?: string | undefined;
   readonly email?: string | undefined;
   readonly agreesToTerms: boolean;
 }
 export const LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory";
 
-/** PUT /v1/credentials/:name. PEM. Replaces what is there. */
+/** PUT /v1/credentials/:name, with PEM values. Replaces an existing credential. */
 export interface CredentialRequest {
-  /** The server's certificate, then those above it. */
+  /** The server's certificate, followed by its chain. */
   readonly certificate?: string | undefined;
   readonly key?: string | undefined;
   readonly authorities?: string | undefined;
@@ -48,7 +52,7 @@ export interface CredentialRequest {
 export interface CredentialResponse {
   readonly credential: CredentialView;
   readonly isNew: boolean;
-  /** What clients may stumble over. */
+  /** Problems that may make clients reject the certificate. */
   readonly warnings: readonly string[];
 }
 
@@ -58,26 +62,29 @@ export interface CredentialsResponse {
 }
 export interface CredentialView {
   readonly name: string;
-  /** Absent: it has authorities only. */
+  /** Absent: the credential has only CA certificates. */
   readonly certificate?: CertificateView | undefined;
   readonly hasAuthorities: boolean;
   readonly changedAtMs: number;
   readonly changedBy: string;
-  /** Absent: operators replace it. */
+  /** The ACME order. Absent: operators replace the credential manually. */
   readonly order?: {
-    /** URL of the authority that gives it. */
+    /** URL of the ACME directory. */
     readonly directory: string;
-    /** A certificate for other hosts, or a newer one, is on its way. */
+    /** A renewal, or a certificate for changed hosts, is pending. */
     readonly isDue?: true;
-    /** Why the last try failed, and when the next is. */
+    /** Why the last attempt failed, and when the next one starts. */
     readonly problem?: string;
     readonly nextMs?: number;
   };
-  /** That have it, or get it when they connect: their agents serve a Gateway that names it. */
+  /**
+   * Hosts that have the credential or receive it when they connect, because they serve a Gateway
+   * that references it.
+   */
   readonly hosts: readonly string[];
 }
 export interface CertificateView {
-  /** Host names and addresses that it is for. */
+  /** Host names and addresses that the certificate is valid for. */
   readonly names: readonly string[];
   readonly issuer: string;
   readonly notBeforeMs: number;

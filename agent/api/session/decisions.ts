@@ -1,15 +1,18 @@
-// Decisions: what was refused, by whom, and the id under which it can be asked about. An id is in the answer (x-ironmesh-decision), in the
-// agent's log and in its access log; the record behind it stays on the host that refused (agent/observe/logs/denial-log.ts).
+// Types and ids of decisions, which record a denied call and the policy that denied it. The id
+// appears in the response (x-ironmesh-decision), the agent's log and the access log. The record
+// stays on the denying host (agent/observe/logs/denial-log.ts).
 import type { Explanation } from "./explain.ts";
 
-/** What an agent says in its hello when it can be asked about decisions. */
+/** Feature in an agent's hello: the agent can be queried about decisions. */
 export const SPEAKS_DECISIONS = "decisions/1";
-/** An answer as JSON; a longer one comes with fewer rules. */
+/** Maximum length of a response as JSON. A longer one is sent with fewer rules. */
 export const DECISION_RESPONSE_CHARS_MAX = 262_144;
 
-/** `authentication`: the end user's token; `by` says what is wrong with it. `connection`: no policy, but what the agent serves and how
- *  much of it; `by` is then the word in
- *  `ironmesh_connections_refused_total`. */
+/**
+ * `authentication`: the end user's token is invalid, and `by` gives the reason. `connection`: the
+ * agent itself rejected the connection, as unserved or over a limit. `by` is then the reason label
+ * of `ironmesh_connections_refused_total`.
+ */
 export type DecisionCause =
   | "authorization"
   | "peer_authentication"
@@ -18,17 +21,20 @@ export type DecisionCause =
   | "authentication"
   | "connection";
 
-/** The same call refused again by the same policies in the same version is the same decision, and has the same id. */
+/**
+ * Repeated denials of the same call by the same policies in the same config version share one
+ * record and id.
+ */
 export interface DecisionRecord {
   readonly id: string;
   readonly cause: DecisionCause;
-  /** The policies, as `NAMESPACE/NAME, ...`; the limit; or the reason's word. */
+  /** The policies as `NAMESPACE/NAME, ...`, the limit's name, or the reason label. */
   readonly by: string;
   /** Unix milliseconds. */
   readonly firstAtMs: number;
   readonly lastAtMs: number;
   readonly times: number;
-  /** Of the configuration by which it was decided. */
+  /** The epoch and version of the configuration that made the decision. */
   readonly epoch: number;
   readonly version: number;
   readonly from: {
@@ -42,19 +48,25 @@ export interface DecisionRecord {
     readonly service?: string | undefined;
     readonly address: string;
     readonly port: number;
-    /** Of the ClientHello of a connection; absent: it named none, or was not looked for. */
+    /** SNI of the connection's ClientHello. Absent: it had none, or it was not inspected. */
     readonly serverName?: string | undefined;
   };
-  /** Absent: a connection. */
+  /** Absent for an opaque connection. */
   readonly request?:
     | {
         readonly method: string;
         /** Without its query. */
         readonly path: string;
         readonly host: string;
-        /** Those that a clause of a policy asks for; claims of a verified token as `request.auth.claims[NAME]`, in JSON. */
+        /**
+         * Only the headers that a policy clause reads. Claims of a verified token appear as
+         * `request.auth.claims[NAME]`, with JSON values.
+         */
         readonly headers: readonly (readonly [name: string, value: string])[];
-        /** Of those, and of `:path` and `:authority`: what was too long to keep, or by its name a secret. */
+        /**
+         * Names of those headers, or `:path` and `:authority`, whose values were not recorded: too
+         * long, or named like a secret.
+         */
         readonly notKept: readonly string[];
       }
     | undefined;
@@ -62,25 +74,32 @@ export interface DecisionRecord {
 
 /** GET /decisions/ID on an agent's admin socket, GET /v1/decisions/ID on the server. */
 export interface DecisionResponse {
-  /** The host whose agent refused. */
+  /** The host whose agent denied the call. */
   readonly host: string;
   readonly record: DecisionRecord;
   /** One sentence. */
   readonly reason: string;
-  /** What to do; absent where the explanation says it. */
+  /** The suggested action. Absent if the explanation includes it. */
   readonly next?: string | undefined;
-  /** Clause by clause, by the policies of that moment; absent: they are not kept any more, or none decided. */
+  /**
+   * Clause-by-clause explanation under the policies of that time. Absent: they are no longer
+   * stored, or no policy decided.
+   */
   readonly explanation?: Explanation | undefined;
-  /** The same call by the policies that hold now; absent: they are the same, or none decided. */
+  /**
+   * The explanation of the same call under the current policies. Absent: they are unchanged, or no
+   * policy decided.
+   */
   readonly now?: Explanation | undefined;
 }
 
-// ---- ids: TAG-NONCE-COUNT in Crockford's base 32. The tag leads to the host without telling its name, the nonce is of a data thread's life.
+// Decision ids are TAG-NONCE-COUNT in Crockford's base 32. The tag locates the host without
+// revealing its name. The nonce is fixed for a data thread's lifetime.
 
 const DIGITS = "0123456789abcdefghjkmnpqrstvwxyz";
 const ID = /^([0-9a-hjkmnp-tv-z]{6})-[0-9a-hjkmnp-tv-z]{5}-[0-9a-hjkmnp-tv-z]{1,10}$/;
 
-/** `value` as that many digits at least. */
+/** Encodes `value`, padded to at least `digits` digits. */
 export function base32(value: number, digits: number): string {
   let text = "";
   for (let left = value; left > 0 || text.length < digits; left = Math.floor(left / 32))
@@ -88,7 +107,7 @@ export function base32(value: number, digits: number): string {
   return text;
 }
 
-/** 30 bits of FNV-1a. Two hosts may share one: both are asked then. */
+/** 30 bits of FNV-1a. If two hosts share a tag, both are queried. */
 export function hostTag(host: string): string {
   let hash = 0x811c9dc5;
   for (let i = 0; i < host.length; i++)
@@ -96,5 +115,5 @@ export function hostTag(host: string): string {
   return base32(hash % 2 ** 30, 6);
 }
 
-/** The tag of the host whose decision it is; undefined: no id. */
+/** Returns the host tag of a decision id, or undefined if the id is malformed. */
 export const tagOf = (id: string): string | undefined => ID.exec(id)?.[1];

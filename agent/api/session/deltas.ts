@@ -1,15 +1,19 @@
-// Deltas: how a version reaches an agent in bytes that follow the change (docs/decisions/0083-deltas.md).
-// A version is an ordered list of unit hashes. A delta builds it from ranges of the agent's list and from new units.
-// The server signs the result, never the edit, so a wrong base or a cut delta cannot produce an accepted version.
+// Delta encoding of config versions, so that a push is proportional to the change (ADR 83). A
+// version is an ordered list of unit hashes. A delta builds it from ranges of the agent's list and
+// from new units. The server signs the result, never the edit, so a wrong base or a truncated delta
+// cannot produce an accepted version.
 
 /** The agent accepts `packs` and `delta`. */
 export const SPEAKS_DELTAS = "deltas/1";
-/** The hello's `units` are chunks (pki/version-digest.ts), not hashes. An older server finds no known unit there, and sends all. */
+/**
+ * The hello's `units` are chunks (pki/version-digest.ts), not hashes. An older server recognises
+ * none of them and sends every unit.
+ */
 export const SPEAKS_CHUNKS = "chunks/1";
 
-/** Units of one version. */
+/** Maximum number of units in one version. */
 export const UNITS_MAX = 25_000;
-/** Hashes of one proof: enough for a million hosts. */
+/** Maximum number of hashes in a Merkle proof, enough for a million hosts. */
 export const PROOF_HASHES_MAX = 20;
 
 /** A range of the base list, or the number of new units that come next. */
@@ -26,11 +30,11 @@ export interface DeltaMessage {
   readonly type: "delta";
   readonly epoch: number;
   readonly version: number;
-  /** Of the resulting list; see digestOf(). */
+  /** Digest of the resulting list. See digestOf(). */
   readonly digest: string;
   readonly pieces: readonly Piece[];
   readonly packs: readonly string[];
-  /** Leads from this host's leaf to the batch's root; see pki/merkle-tree.ts. */
+  /** Merkle proof from this host's leaf to the batch's root. See pki/merkle-tree.ts. */
   readonly proof: readonly string[];
   /** JSON of a SignedBatch, and its signature, as in SignedManifest. */
   readonly payload: string;
@@ -39,13 +43,16 @@ export interface DeltaMessage {
   readonly certificates?: readonly string[] | undefined;
 }
 
-/** One signature covers the versions of all hosts that are sent one at the same moment. */
+/** One signature covers the versions of all hosts in the same push. */
 export interface SignedBatch {
   readonly root: string;
   readonly issuedAtMs: number;
 }
 
-/** Undefined: the pieces do not fit the base or the new units, or the result would exceed UNITS_MAX. */
+/**
+ * Builds the new list of hashes. Returns undefined if the pieces do not fit the base or the new
+ * units, or the result would exceed UNITS_MAX.
+ */
 export function applyPieces(
   base: readonly string[],
   pieces: readonly Piece[],

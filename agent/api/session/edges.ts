@@ -1,20 +1,27 @@
-// Who calls whom: what agents tell of it over their session, and what the config server answers to operators and to its own page.
-// Types and bounds only, so that a data thread that shares the histogram's bounds loads nothing else.
+// Types for the service graph: the traffic reports that agents send, and the views that the config
+// server returns to operators and the dashboard. The file has only types and limits, so a data
+// thread can import the histogram bounds without loading more.
 
 import type { RolloutView } from "../ironmesh/rollout-status.ts";
 
-/** Envoy's default histogram buckets (upper bounds), which Istio's metrics have in milliseconds and in bytes. */
+/**
+ * Envoy's default histogram buckets (upper bounds). Istio's metrics use them for milliseconds and
+ * for bytes.
+ */
 export const HISTOGRAM_BOUNDS: readonly number[] = [
   0.5, 1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000, 60_000, 300_000, 600_000,
   1_800_000, 3_600_000,
 ];
 
-/** Version of EdgeReport. A server counts and leaves out reports of a version it does not know; it is upgraded before its agents. */
+/**
+ * Format version of EdgeReport. A server counts and ignores reports with an unknown version.
+ * Servers are upgraded before agents.
+ */
 export const EDGES_FORMAT = 1;
 export const EDGE_REPORT_INTERVAL_MS = 5_000;
-/** Edges of one report, the busiest first; what is left out is counted. */
+/** Maximum edges per report, busiest first. The traffic of omitted edges is counted. */
 export const EDGES_PER_REPORT_MAX = 1_000;
-/** Kinds of failed answers of one edge in one report, the most frequent first. */
+/** Maximum kinds of failed responses per edge and report, most frequent first. */
 export const FAILURES_PER_EDGE_MAX = 8;
 /** A name or an identity that is not known, as Istio's metrics write it. */
 export const UNKNOWN = "unknown";
@@ -22,7 +29,10 @@ export const UNKNOWN = "unknown";
 /** These statuses are neither a success nor a failure. */
 export const DENIAL_STATUSES: readonly number[] = [401, 403, 429];
 
-/** gRPC says 200 whatever happens: its own status as HTTP has it, of answers that blame the server or refuse the caller. */
+/**
+ * Maps gRPC statuses to HTTP statuses, because gRPC always responds with 200. Lists only server
+ * errors and denials.
+ */
 export const GRPC_AS_HTTP: { readonly [status: string]: number } = {
   2: 500, // UNKNOWN
   4: 504, // DEADLINE_EXCEEDED
@@ -34,17 +44,20 @@ export const GRPC_AS_HTTP: { readonly [status: string]: number } = {
   16: 401, // UNAUTHENTICATED
 };
 
-/** Traffic of the last `overMs`, as one agent counted it: differences, never totals. */
+/** One agent's traffic during the last `overMs`. Counts are deltas, never totals. */
 export interface EdgeReport {
   readonly type: "edges";
   readonly format: typeof EDGES_FORMAT;
   readonly overMs: number;
   readonly edges: readonly EdgeSample[];
-  /** Requests and connections that belong to no edge of the list: more edges than fit, or the overflow series. */
+  /**
+   * Requests and connections that no listed edge covers: those of edges over the limit, and the
+   * overflow series.
+   */
   readonly omitted: number;
 }
 
-/** One end of an edge; every text may be UNKNOWN. */
+/** One end of an edge. Any field may be UNKNOWN. */
 export interface EdgeEnd {
   readonly workload: string;
   readonly namespace: string;
@@ -52,29 +65,29 @@ export interface EdgeEnd {
   readonly identity: string;
 }
 
-/** Of `tcp` and `udp` connections are counted; a flow of datagrams is one. */
+/** For `tcp` and `udp`, connections are counted. A UDP flow counts as one connection. */
 export type EdgeProtocol = "http" | "tcp" | "udp";
 
 export interface EdgeSample {
-  /** Which end this agent stands at. */
+  /** The end of the edge that this agent is on. */
   readonly reporter: "source" | "destination";
   readonly source: EdgeEnd;
   readonly destination: EdgeEnd;
-  /** Canonical host of the service that was meant. */
+  /** Canonical host of the target service. */
   readonly service: string;
   readonly protocol: EdgeProtocol;
-  /** `unknown`: no endpoint was reached, so nothing went anywhere. */
+  /** `unknown`: no endpoint was reached. */
   readonly security: "mutual_tls" | "none" | "unknown";
   readonly requests: number;
-  /** Of those: answered 5xx, or never answered though the client waited. */
+  /** Requests that got a 5xx, or no response although the client waited. */
   readonly failed: number;
-  /** Answers of 400 and more, and none (status 0), with Envoy's response flags. */
+  /** Responses with status 400 or above, or no response (status 0), with Envoy's response flags. */
   readonly answers: readonly FailedResponse[];
   /** [index into HISTOGRAM_BOUNDS, count]; the index after the last bound is +Inf. */
   readonly latencies: readonly (readonly [bucket: number, count: number])[];
-  /** Opaque connections. */
+  /** Opaque connections opened. */
   readonly opened: number;
-  /** Of those that ended: not by the will of either end. */
+  /** Connections that ended without either side closing them. */
   readonly broken: number;
   /** As Istio counts: `received` from downstream, `sent` to it. */
   readonly sentBytes: number;
@@ -99,15 +112,15 @@ export const WINDOW_SECONDS_DEFAULT = 60;
 export const WINDOW_SECONDS_MIN = 10;
 export const WINDOW_SECONDS_MAX = 3_600;
 
-/** What the graph does not show, and why. All counts are since the server started. */
+/** The data missing from the graph, by cause. All counts are since the server started. */
 export interface GraphNotes {
   /** Requests and connections that agents did not itemise. */
   readonly omitted: number;
   /** Edges that were dropped because the history was full. */
   readonly evicted: number;
-  /** Samples that were refused because the host may not say that, by reason. */
+  /** Samples rejected because the host is not entitled to report them, by reason. */
   readonly refused: { readonly [reason: string]: number };
-  /** A sentence for each other config server whose traffic is missing. Absent: none is. */
+  /** One sentence for each other config server whose traffic is missing. Absent: none. */
   readonly missing?: readonly string[];
 }
 
@@ -115,14 +128,20 @@ export interface GraphNotes {
 export type Health = "ok" | "degraded" | "failing" | "idle";
 
 export interface Figures {
-  /** In the window. */
+  /** Total in the window. */
   readonly requests: number;
   readonly requestsPerSecond: number;
-  /** Of requests and connections that were not refused; undefined: there were none. */
+  /** Relative to the requests and connections that were not denied. Undefined: there were none. */
   readonly successRatio: number | undefined;
-  /** Of all: answered 401, 403 or 429, which is neither a success nor a failure. Undefined: no traffic, or an older server. */
+  /**
+   * Share of all calls that got 401, 403 or 429, which count as neither success nor failure.
+   * Undefined: no traffic, or an older server.
+   */
   readonly refusedRatio?: number | undefined;
-  /** From histogram buckets, so as exact as they are wide. Undefined without requests. */
+  /**
+   * Estimated from histogram buckets, so precision depends on the bucket width. Undefined without
+   * requests.
+   */
   readonly p50Ms: number | undefined;
   readonly p95Ms: number | undefined;
   readonly p99Ms: number | undefined;
@@ -135,9 +154,12 @@ export interface NodeView {
   readonly id: string;
   readonly name: string;
   readonly namespace: string;
-  /** `workload`: backs no service; `host`: processes of no workload; `outside`: not of the mesh. */
+  /**
+   * `workload`: backs no service. `host`: processes of no workload. `outside`: external to the
+   * mesh.
+   */
   readonly kind: "service" | "workload" | "host" | "outside";
-  /** Of what arrives there. */
+  /** Health of the node's inbound traffic. */
   readonly health: Health;
   readonly figures: Figures;
   readonly endpoints: number;
@@ -153,20 +175,20 @@ export interface EdgeView {
   readonly mtls: "all" | "some" | "none" | "unknown";
   readonly health: Health;
   readonly figures: Figures;
-  /** What is wrong, in words; undefined while nothing is. */
+  /** Human-readable description of the problem. Undefined if there is none. */
   readonly problem: string | undefined;
-  /** Where calls are refused: what to ask `meshctl explain`, as its --from and --to. */
+  /** If calls are denied, the --from and --to arguments for `meshctl explain`. */
   readonly explain?: { readonly from: string; readonly to: string } | undefined;
 }
 
-/** What the page is pushed every two seconds. */
+/** Pushed to the dashboard every two seconds. */
 export interface LiveView {
   readonly graph: GraphView;
   readonly mesh: { readonly version: number; readonly hosts: number; readonly connected: number };
   readonly rollouts: readonly RolloutView[];
 }
 
-/** What the page shows of one service. */
+/** The dashboard's view of one service. */
 export interface ServiceView {
   readonly host: string;
   readonly name: string;
@@ -178,7 +200,7 @@ export interface ServiceView {
     readonly protocol: string;
   }[];
   readonly endpoints: readonly EndpointView[];
-  /** Resources that shape its traffic or guard it, as `KIND NAMESPACE/NAME`. */
+  /** Resources that route or protect its traffic, as `KIND NAMESPACE/NAME`. */
   readonly policies: readonly { readonly kind: string; readonly title: string }[];
   /** Newest first. */
   readonly changes: readonly {
@@ -195,6 +217,6 @@ export interface EndpointView {
   readonly workload: string;
   readonly version: string | undefined;
   readonly identity: string | undefined;
-  /** Whether its agent talks to a config server now; undefined where there is no agent. */
+  /** Whether its agent is connected to a config server. Undefined if it has no agent. */
   readonly isConnected: boolean | undefined;
 }

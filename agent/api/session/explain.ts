@@ -1,45 +1,55 @@
-// Why something was refused, or would be: what agents and the config server answer, and `meshctl explain` shows.
-// Types and bounds only, so that nobody loads more for them.
+// Query and response types of `meshctl explain`, which shows why a call was or would be denied.
+// Agents and the config server both respond with them. The file has only types and limits, so
+// importing it loads nothing else.
 
-/** Patterns of a list that are shown; what is left out is counted. */
+/** Maximum patterns displayed per list. The rest are counted. */
 export const LISTED_PATTERNS_MAX = 4;
-/** Of the sources (or operations) of one rule that fails in all of them, so many are shown. */
+/** Maximum sources (or operations) displayed for a rule in which none of them matches. */
 export const LISTED_ALTERNATIVES_MAX = 4;
-/** Rules that are shown in all, the matching ones first. */
+/** Maximum rules displayed in total, matching rules first. */
 export const LISTED_RULES_MAX = 256;
 export const LISTED_POLICIES_MAX = 64;
-/** Of a pattern, and of a value that was asked. */
+/** Maximum displayed length of a pattern or a queried value. */
 export const DISPLAY_CHARS_MAX = 256;
-/** Edits of one explanation; what would take more is not offered. */
+/** Maximum edits in one explanation. A fix that needs more is not suggested. */
 export const CHANGES_MAX = 64;
 
-/** Asked of what would happen, by names a person has at hand. */
+/** A hypothetical call, described with the names that an operator would use. */
 export interface ExplainQuery {
-  /** Workload, `NAMESPACE/NAME`, service, SPIFFE ID, host, or `plaintext`: a caller that proves nothing. */
+  /**
+   * Workload, `NAMESPACE/NAME`, service, SPIFFE ID, host, or `plaintext` for an unauthenticated
+   * client.
+   */
   readonly from: string;
   /** Service, workload, `NAMESPACE/NAME` or SPIFFE ID. */
   readonly to: string;
-  /** A service's port, or the one an app listens on. Default: the only one, or the only one that speaks HTTP. */
+  /**
+   * A service's port, or the port that an app listens on. Default: the only port, or the only HTTP
+   * port.
+   */
   readonly port?: number | undefined;
-  /** Undefined where the port speaks TCP, and otherwise GET. */
+  /** Default: none on a TCP port, otherwise GET. */
   readonly method?: string | undefined;
   readonly path?: string | undefined;
   /** Host field of the request. Default: the service's name. */
   readonly host?: string | undefined;
-  /** Also claims of its end user, as DecisionRecord has them. */
+  /** May include the end user's claims, encoded as in DecisionRecord. */
   readonly headers?: readonly (readonly [name: string, value: string])[] | undefined;
-  /** Where the caller's connection comes from. Default: its host's address. */
+  /** The client's source address. Default: its host's address. */
   readonly address?: string | undefined;
-  /** That the client asks for by TLS, where the app terminates it. */
+  /** The SNI that the client sends, if the app terminates TLS. */
   readonly serverName?: string | undefined;
-  /** As an opaque connection, where the port could be either. */
+  /** Treats the call as an opaque connection, on a port that could carry either. */
   readonly isTcp?: boolean | undefined;
 }
 
 export interface ExplainResponse {
   readonly epoch: number;
   readonly version: number;
-  /** One a workload: a service may be backed by several, each with policies of its own. */
+  /**
+   * One result per workload, because a service may be backed by several workloads with different
+   * policies.
+   */
   readonly results: readonly ExplainResult[];
   readonly notes: readonly string[];
 }
@@ -49,7 +59,7 @@ export interface ExplainResult {
   readonly explanation: Explanation;
 }
 
-/** Why a question has no answer, for who asked it. */
+/** Why a query could not be evaluated. */
 export interface ExplainError {
   readonly code:
     | "unknown_name"
@@ -63,19 +73,22 @@ export interface ExplainError {
 
 export interface Explanation {
   readonly verdict: "allowed" | "denied";
-  /** What decided, in one sentence. */
+  /** The deciding factor, in one sentence. */
   readonly reason: string;
   readonly asked: CallView;
-  /** Everything that was asked, in the order in which it is. */
+  /** Every check, in evaluation order. */
   readonly steps: readonly ExplainStep[];
-  /** What would admit it: all of these together. Empty when it is allowed, and when no edit of ours would do. */
+  /**
+   * Edits that together would allow the call. Empty if it is already allowed, or if no supported
+   * edit would help.
+   */
   readonly admit: readonly PolicyChange[];
   readonly notes: readonly string[];
 }
 
 export interface CallView {
   readonly from: {
-    /** SPIFFE ID; absent: in plaintext, nothing is proven. */
+    /** SPIFFE ID. Absent: an unauthenticated plaintext client. */
     readonly identity?: string | undefined;
     readonly address?: string | undefined;
   };
@@ -85,9 +98,9 @@ export interface CallView {
     readonly identity?: string | undefined;
     /** The port its app listens on. */
     readonly port: number;
-    /** Canonical host of the service that was meant. */
+    /** Canonical host of the target service. */
     readonly service?: string | undefined;
-    /** That a ClientHello asks for; absent: none, or nobody listened. */
+    /** SNI of the ClientHello. Absent: there was none, or it was not inspected. */
     readonly serverName?: string | undefined;
   };
   /** Absent: an opaque connection. */
@@ -98,23 +111,29 @@ export interface CallView {
 
 export interface ExplainStep {
   readonly kind: "PeerAuthentication" | "AuthorizationPolicy" | "RateLimit";
-  /** `NAMESPACE/NAME`; undefined: the default, nobody wrote one. */
+  /** `NAMESPACE/NAME`. Undefined: the default applies, because no policy exists. */
   readonly name?: string | undefined;
-  /** STRICT, PERMISSIVE, DISABLE; DENY, ALLOW; or the limit's rate. */
+  /** The mode (STRICT, PERMISSIVE, DISABLE), the action (DENY, ALLOW), or the limit's rate. */
   readonly says: string;
-  /** `no_match`: it has nothing to say. `counts`: a limit that counts the request; whether there is room changes all the time.
-   *  `unknown`: it asks for something that is not known. */
+  /**
+   * `no_match`: the policy does not affect the call. `counts`: a limit counts the request, and its
+   * remaining capacity changes constantly. `unknown`: the policy depends on a value that is not
+   * available.
+   */
   readonly outcome: "passes" | "allows" | "refuses" | "no_match" | "counts" | "unknown";
   readonly rules: readonly RuleTrace[];
-  /** Rules that are not shown. */
+  /** Number of rules omitted. */
   readonly rulesOmitted: number;
 }
 
 export interface RuleTrace {
-  /** In its resource: `spec.rules[0]`. */
+  /** Path in the resource, such as `spec.rules[0]`. */
   readonly path: string;
   readonly outcome: "match" | "no_match" | "unknown";
-  /** What failed first: one clause, or the first of each alternative (sources, operations). Empty: it matched. */
+  /**
+   * The first failing clause, or the first of each alternative (sources, operations). Empty: the
+   * rule matched.
+   */
   readonly clauses: readonly ClauseMiss[];
 }
 
@@ -123,7 +142,7 @@ export interface ClauseMiss {
   readonly path: string;
   readonly has: readonly string[];
   readonly omitted: number;
-  /** What was asked, or in words why there is nothing: `no identity`, `absent`, `not kept`. */
+  /** The call's actual value, or why there is none: `no identity`, `absent`, `not kept`. */
   readonly asked: string;
 }
 
@@ -132,11 +151,13 @@ export interface PolicyChange {
   readonly kind: "AuthorizationPolicy" | "PeerAuthentication" | "RateLimit";
   /** `NAMESPACE/NAME` */
   readonly name: string;
-  /** `add`: `value` is one more element of the list at `path` (made if it is not there). `set`: it becomes `value`. `create`: `value`
-   *  is a whole new resource. */
+  /**
+   * `add`: appends `value` to the list at `path`, creating the list if needed. `set`: replaces the
+   * field with `value`. `create`: `value` is a whole new resource.
+   */
   readonly edit: "add" | "set" | "create";
   readonly path: string;
   readonly value: unknown;
-  /** Who or what else is admitted by it; absent: nothing but what was asked. */
+  /** The other traffic that this edit would also allow. Absent: it allows only the queried call. */
   readonly widens?: string | undefined;
 }

@@ -1,13 +1,14 @@
-// What the server tells a member of the gossip pool: the keys, and who else is one. Names and addresses come from here alone.
+// Messages that give a gossip member its keys and the member list, and the types of the members
+// API. Member names and addresses come only from the config server.
 
 import { CLOCK_RIGHT_MS } from "../../base/clock.ts";
 import { GOSSIP_PORT } from "../schema/constants.ts";
 
-/** Config servers: another one, since a server may share a host with an agent. */
+/** Config servers use a different port, because a server may share a host with an agent. */
 export const SERVER_GOSSIP_PORT = 15947;
-/** The config server's name in the pool; no host can have it. */
+/** The config server's member name. It is not a valid host name. */
 export const SERVER_MEMBER = "_config-server";
-/** What an agent says in its hello when it takes part. */
+/** Feature in an agent's hello: the agent takes part in gossip. */
 export const SPEAKS_GOSSIP = "gossip/1";
 
 /** The agent accepts MemberChange. */
@@ -25,21 +26,24 @@ export interface GossipPeer {
 }
 
 export interface GossipView {
-  /** base64 of 32 bytes; the first seals, all open. */
+  /** Keys of 32 bytes, in base64. The first encrypts, and all of them decrypt. */
   readonly keys: readonly string[];
   readonly members: readonly GossipPeer[];
 }
 
-/** Turns one member list into another (record 85). Tags are hashes of the content, so all servers of a mesh agree on them. */
+/**
+ * A delta between two member lists (ADR 85). Tags are hashes of the content, so all servers of a
+ * mesh agree on them.
+ */
 export interface MemberChange {
   /** Tag of the list that the change applies to. Absent: `put` is the whole list. */
   readonly from?: string;
   readonly to: string;
   /** `NAME ADDRESS` or `NAME ADDRESS GENERATION`. A list includes the receiving host. */
   readonly put: readonly string[];
-  /** Names. */
+  /** Names of the members to remove. */
   readonly remove: readonly string[];
-  /** Comes with each whole list, and whenever it changes. */
+  /** Sent with each whole list, and whenever it changes. */
   readonly access?: PoolAccess;
 }
 
@@ -47,11 +51,11 @@ export interface PoolAccess {
   readonly tag: string;
   /** As in GossipView. */
   readonly keys: readonly string[];
-  /** The config server's address as a member. Absent: it is no member. */
+  /** The config server's gossip address. Absent: it is not a member. */
   readonly server?: string;
 }
 
-/** Names the list and the PoolAccess that an agent holds. */
+/** Identifies the member list and the PoolAccess that an agent has. */
 export interface PoolTags {
   readonly list: string;
   readonly access: string;
@@ -60,7 +64,10 @@ export interface PoolTags {
 export const isPoolTag = (value: unknown): value is string =>
   typeof value === "string" && /^[\w-]{1,24}$/.test(value);
 
-/** A word for the hello's `speaks`. It carries the tags, because older servers reject a hello with an unknown field. */
+/**
+ * Builds the feature string for the hello. It carries the tags, because older servers reject a
+ * hello with an unknown field.
+ */
 export const speaksMembers = (tags: PoolTags | undefined): string =>
   tags === undefined ? SPEAKS_MEMBERS : `${SPEAKS_MEMBERS}=${tags.list}.${tags.access}`;
 
@@ -78,30 +85,38 @@ export function peerOfEntry(entry: string): GossipPeer {
   return { name, address, port: GOSSIP_PORT, ...(generation === undefined ? {} : { generation }) };
 }
 
-/** How one member sees another; times are this host's wall clock. */
+/** One member's view of another. Times use this host's wall clock. */
 export interface MemberReport {
   readonly name: string;
   readonly address: string;
-  /** What the pool says; `unheard`: nothing yet. */
+  /** The status according to gossip. `unheard`: no information yet. */
   readonly status: "alive" | "suspect" | "dead" | "left" | "unheard";
   readonly sinceMs: number | undefined;
   readonly incarnation: number;
-  /** Whether this member sends no traffic there, by what it saw itself. */
+  /** Whether this member has stopped sending traffic there, based on its own observations. */
   readonly isDown: boolean;
   readonly rttMs: number | undefined;
-  /** Its wall clock against most of the pool's, to the second; absent: of an earlier version. */
+  /**
+   * The member's clock skew against the majority of the pool, rounded to seconds. Absent: an older
+   * version.
+   */
   readonly clockAheadMs?: number;
 }
 
-/** Undefined: that is not why it gets none. */
+/**
+ * Returns the clock skew if it is the reason that the member gets no traffic, otherwise undefined.
+ */
 export const wrongClockOf = ({ isDown, clockAheadMs = 0 }: MemberReport): number | undefined =>
   isDown && Math.abs(clockAheadMs) >= CLOCK_RIGHT_MS ? clockAheadMs : undefined;
 
 /** GET /v1/members on the server, GET /members on an agent's admin socket. */
 export interface MembersResponse {
-  /** Whose view this is. */
+  /** The member that produced this view. */
   readonly observer: string;
   readonly members: readonly MemberReport[];
-  /** Further members of a large pool, which this agent has not asked or heard of. Absent: none. */
+  /**
+   * Number of further members in a large pool about which this agent has no information. Absent:
+   * none.
+   */
   readonly unlisted?: number;
 }

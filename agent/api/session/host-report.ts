@@ -1,19 +1,20 @@
-// An agent's report about itself. The server asks for it only while an operator has a view of hosts or certificates open (record 92).
+// An agent's report about itself. The server requests it only while an operator has a view of hosts
+// or certificates open (ADR 92).
 
-/** In an agent's hello: the agent answers `report` messages. */
+/** Feature in an agent's hello: the agent replies to `report` messages. */
 export const SPEAKS_REPORTS = "reports";
 export const REPORT_TEXT_CHARS_MAX = 400;
 export const REPORT_PROBLEMS_MAX = 8;
 /** The host's own certificate, and one for each workload. */
 export const REPORT_CERTIFICATES_MAX = 100;
 
-/** The server cannot verify any of it. */
+/** Self-reported data, which the server cannot verify. */
 export interface HostReport {
   readonly uptimeSeconds: number;
-  /** Of the host, over one minute. */
+  /** The host's one-minute load average. */
   readonly loadAverage: number;
   readonly cores: number;
-  /** Of the agent. */
+  /** The agent's resident memory. */
   readonly residentBytes: number;
   readonly openConnections: number;
   readonly threads: number;
@@ -29,7 +30,7 @@ export interface HostReport {
   readonly certificates: readonly { readonly identity: string; readonly notAfterMs: number }[];
 }
 
-/** Answers a server's `report` message with the same `turn`. */
+/** The reply to a server's `report` message. It echoes that message's request id. */
 export interface ReportReply {
   readonly type: "report";
   readonly turn: number;

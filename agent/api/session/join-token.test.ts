@@ -1,3 +1,4 @@
+// Tests encoding and parsing of join tokens.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { parseJoinToken, writeJoinToken } from "./join-token.ts";
@@ -17,7 +18,7 @@ test("a join token reads back as it was written", () => {
   expect(parseJoinToken(`  ${writeJoinToken(TOKEN)}\n`)).toEqual({ ok: true, value: TOKEN });
 });
 
-test("a join token that was cut anywhere is refused and its secret is not shown", () => {
+test("a truncated join token is rejected without revealing its secret", () => {
   const text = writeJoinToken(TOKEN);
   for (let length = 0; length < text.length; length++) {
     const parsed = parseJoinToken(text.slice(0, length));
@@ -26,7 +27,7 @@ test("a join token that was cut anywhere is refused and its secret is not shown"
   }
 });
 
-test("garbage never parses and never throws", () => {
+test("garbage never parses as a join token and never throws", () => {
   fc.assert(
     fc.property(fc.string(), (text) => {
       expect(parseJoinToken(text).ok).toBe(false);

@@ -1,5 +1,6 @@
-// The text of a join token: `im1.` + base64url (RFC 4648 5, no padding) of the JSON of a JoinToken. Trust begins here, so the
-// whole is checked before a byte of it is used; what is wrong is told without showing the secret.
+// Encodes and parses join tokens: `im1.` + base64url (RFC 4648 5, no padding) of the JSON of a
+// JoinToken. The token is the root of trust, so it is fully validated before use. Errors never
+// include the secret.
 import { err, ok, type Result } from "../../base/result.ts";
 import { SYSTEM_NAMESPACE } from "../schema/spiffe.ts";
 import { isHttpsUrl, SERVERS_MAX } from "./server-list.ts";
@@ -21,7 +22,10 @@ const ACCOUNT =
 /** A host's name in the mesh: lower-case DNS labels, at most 128 bytes. */
 export const isHostName = (text: string): boolean => text.length <= 128 && HOST_NAME.test(text);
 
-/** Names of a group token: fixed text with one `*`, such as `web-*`. A bare `*` would also cover the names of all other hosts. */
+/**
+ * The host name pattern of a group token: fixed text with one `*`, such as `web-*`. A bare `*` is
+ * rejected because it would match all other hosts.
+ */
 export const isNamePattern = (text: string): boolean =>
   text.length > 1 && text.split("*").length === 2 && isHostName(text.replace("*", "x"));
 
@@ -64,7 +68,7 @@ function decode(base64url: string): { readonly [name: string]: unknown } | undef
     if (typeof value !== "object" || value === null || Array.isArray(value)) return undefined;
     return value as { readonly [name: string]: unknown };
   } catch {
-    return undefined; // Not base64, not UTF-8 or not JSON: damaged all the same.
+    return undefined; // Invalid base64, UTF-8 or JSON all mean a damaged token.
   }
 }
 

@@ -1,9 +1,9 @@
-// The mesh wire: what two agents say to each other before the first byte of traffic. See docs/decisions/0002-mesh-wire.md. TLS 1.3,
-// both ends authenticated by SPIFFE X.509-SVIDs; SNI names the target, ALPN names what flows and in which version. Peers that share no
-// ALPN share no version, so their handshake fails.
+// Port, ALPN and SNI conventions of the agent-to-agent protocol (ADR 2). It is TLS 1.3, with both
+// ends authenticated by SPIFFE X.509-SVIDs. The SNI names the target, and the ALPN names the inner
+// protocol and its version. Peers without a common ALPN fail the handshake.
 import { hostTag } from "./decisions.ts";
 
-/** What flows inside. */
+/** The protocol inside the TLS connection. */
 export type MeshAlpn =
   | "ironmesh/2+streams"
   | "ironmesh/1+streams"
@@ -15,26 +15,34 @@ export type MeshAlpn =
   | "ironmesh/1+datagrams"
   | "ironmesh/1+standing"
   | "h2";
-/** Many streams of HTTP/1.1 (docs/decisions/0013-mesh-streams.md). */
+/** Multiplexed HTTP/1.1 streams (ADR 13). */
 export const MESH_ALPN_STREAMS: MeshAlpn = "ironmesh/1+streams";
-/** The same, and a tunnel in them can be resumed: what agents dial. */
+/** Multiplexed streams with resumable tunnels. Agents dial this version. */
 export const MESH_ALPN_STREAMS_RESUMABLE: MeshAlpn = "ironmesh/2+streams";
 export const MESH_ALPN_HTTP: MeshAlpn = "ironmesh/1+http/1.1";
-/** Any bytes, as they are: its end may be forged by whoever sees the packets. Spoken only with agents that know no other. */
+/**
+ * Unframed opaque bytes. An on-path attacker can forge the end of the stream. Used only with agents
+ * that support nothing newer.
+ */
 export const MESH_ALPN_OPAQUE: MeshAlpn = "ironmesh/1+opaque";
-/** The same in frames, with an end of their own (docs/decisions/0024-ends-of-tls.md). */
+/** Framed opaque bytes with an explicit end of stream (ADR 24). */
 export const MESH_ALPN_OPAQUE_FRAMED: MeshAlpn = "ironmesh/2+opaque";
-/** The same with control frames, so that it can be resumed (docs/decisions/0073-resumed-connections.md): what agents dial. */
+/**
+ * Framed opaque bytes with control frames, so that the stream can be resumed (ADR 73). Agents dial
+ * this version.
+ */
 export const MESH_ALPN_OPAQUE_RESUMABLE: MeshAlpn = "ironmesh/3+opaque";
-/** A new connection for such a stream. */
+/** A new connection that resumes such a stream. */
 export const MESH_ALPN_RESUME: MeshAlpn = "ironmesh/3+resume";
-/** Keys and liveness of datagrams that go beside it, on UDP at the same port number (docs/decisions/0025-udp.md). */
+/**
+ * Key exchange and liveness for datagrams, which travel over UDP on the same port number (ADR 25).
+ */
 export const MESH_ALPN_DATAGRAMS: MeshAlpn = "ironmesh/1+datagrams";
-/** Whether the app listens (docs/decisions/0050-connect-fails-as-before.md). */
+/** Connect check: tests whether the app is listening (ADR 50). */
 export const MESH_ALPN_CONNECT_CHECK: MeshAlpn = "ironmesh/1+standing";
-/** HBONE of peers that are no agents, and towards them (docs/decisions/0030-hbone.md). */
+/** HBONE, from and to peers that are not agents (ADR 30). */
 export const MESH_ALPN_HBONE: MeshAlpn = "h2";
-/** What is accepted, the one to take of several first. */
+/** The accepted protocols, in order of preference. */
 export const MESH_ALPNS: readonly MeshAlpn[] = [
   MESH_ALPN_STREAMS_RESUMABLE,
   MESH_ALPN_STREAMS,
@@ -55,11 +63,17 @@ export interface MeshTargetName {
   readonly service: string;
   readonly workload: string;
   readonly namespace: string;
-  /** The host's label (hostLabel), for a gateway that passes the connection on to it. Absent: the host itself is dialled. */
+  /**
+   * The target host's label (hostLabel), for a gateway that forwards the connection. Absent: the
+   * host is dialled directly.
+   */
   readonly host?: string;
 }
 
-/** SNI: at most 250 bytes (longer ones are silently not sent by the runtime), which the bounds of the labels ensure. */
+/**
+ * Builds the SNI. The label limits keep it within 250 bytes. The runtime silently omits a longer
+ * one.
+ */
 export const writeServerName = ({
   port,
   service,
@@ -71,7 +85,10 @@ export const writeServerName = ({
 
 const HOST_CHARS_MAX = 40;
 
-/** A host as server names have it. A tag tells a name that is not whole there from others: `a.b` from `a-b`, and long ones that begin alike. */
+/**
+ * Encodes a host name as one SNI label. A name that was altered or truncated gets a hash suffix,
+ * which separates `a.b` from `a-b` and long names with a common prefix.
+ */
 export function hostLabel(name: string): string {
   const whole = name.toLowerCase();
   const label = whole.replace(/[^a-z0-9-]/g, "-");

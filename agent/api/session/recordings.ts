@@ -1,17 +1,21 @@
-// The flight recorder and the list of refused calls (record 93). Agents keep their last failed calls and refusals in memory.
-// A server reads them by a `watch` message that carries a Recall. A Recall starts nothing, and takes no place of a watch.
+// Types for the flight recorder and the list of denied calls (ADR 93). Agents keep their latest
+// failed and denied calls in memory. A server reads them with a `watch` message that carries a
+// RecordingQuery. Such a query starts no watch and does not count against the watch limit.
 import type { DecisionCause, DecisionRecord } from "./decisions.ts";
 import type { EdgeEnd, EdgeProtocol, EdgeSample } from "./edges.ts";
 import type { PolicyChange } from "./explain.ts";
 
-/** Lines of one answer. */
+/** Maximum number of lines in one response. */
 export const RECORDING_LINES_MAX = 100;
 export const RECORDED_PATH_CHARS_MAX = 256;
-/** Of each other text of a recorded call. */
+/** Maximum length of each other string in a recorded call. */
 export const RECORDED_CHARS_MAX = 128;
 
 export interface RecordingQuery {
-  /** `failures`: each line of the answer is the JSON of a FailedCall. `refusals`: of a DecisionRecord. */
+  /**
+   * Selects the JSON type of each response line: FailedCall for `failures`, DecisionRecord for
+   * `refusals`.
+   */
   readonly kind: "failures" | "refusals";
   /** For `failures`: see edgeKeyOf(). */
   readonly edge: string;
@@ -22,7 +26,10 @@ export interface RecordingQuery {
 
 type Named = Pick<EdgeEnd, "workload" | "namespace">;
 
-/** Names an edge at one host. `own`: the workload on that host. `caller`: a SPIFFE ID, or UNKNOWN. */
+/**
+ * The key of an edge at one host. `own` is the workload on that host. `caller` is a SPIFFE ID or
+ * UNKNOWN.
+ */
 export const edgeKeyOf = (
   reporter: EdgeSample["reporter"],
   own: Named,
@@ -30,7 +37,10 @@ export const edgeKeyOf = (
   service: string,
 ): string => `${reporter} ${own.namespace}/${own.workload} ${caller} ${service}`;
 
-/** Parameters after `;` in a path may hold a session id. Without them the path counts as not kept, so no edit names it. */
+/**
+ * Strips path parameters after `;`, which may hold a session id. The path is then marked as not
+ * recorded, so no suggested edit uses it.
+ */
 export function withoutParameters(record: DecisionRecord): DecisionRecord {
   const { request } = record;
   if (request?.path.includes(";") !== true) return record;
@@ -38,14 +48,19 @@ export function withoutParameters(record: DecisionRecord): DecisionRecord {
   return { ...record, request: { ...request, path, notKept: [...request.notKept, ":path"] } };
 }
 
-/** A request, connection or flow that failed or was refused. It holds no query, no body, and no header except `x-request-id`. */
+/**
+ * A request, connection or flow that failed or was denied. It holds no query, no body, and no
+ * header except `x-request-id`.
+ */
 export interface FailedCall {
-  /** The same in each answer of this host. */
+  /** Stable across this host's responses. */
   readonly id: string;
-  /** From its end to the answer, by the host's monotonic clock. */
+  /** Time from the call's end to this response, by the host's monotonic clock. */
   readonly agoMs: number;
   readonly protocol: EdgeProtocol;
-  /** Absent: no HTTP, an unreadable head, or a request that was too large to keep for a retry. */
+  /**
+   * Absent: not HTTP, an unparsable head, or a request that was too large to buffer for a retry.
+   */
   readonly method?: string | undefined;
   readonly path?: string | undefined;
   /** 0: no HTTP, or no response. */
@@ -61,15 +76,15 @@ export interface FailedCall {
   /** `ADDRESS:PORT` of the last endpoint that was tried. */
   readonly endpoint?: string | undefined;
   readonly requestId?: string | undefined;
-  /** Of a sampled request. */
+  /** Set only for a sampled request. */
   readonly traceId?: string | undefined;
   readonly decision?: DecisionRecord | undefined;
 }
 
-/** One period in which an edge was red. Times are Unix milliseconds of the server. */
+/** One period in which an edge was unhealthy. Times are Unix milliseconds on the server's clock. */
 export interface RecordingSummary {
   readonly id: string;
-  /** As EdgeView has it. */
+  /** The id of the EdgeView. */
   readonly edge: string;
   readonly source: string;
   readonly destination: string;
@@ -77,7 +92,7 @@ export interface RecordingSummary {
   readonly startedAtMs: number;
   readonly lastRedAtMs: number;
   readonly isOngoing: boolean;
-  /** At its worst moment. */
+  /** The worst health during the period. */
   readonly health: "failing" | "degraded";
   readonly problem: string;
 }
@@ -86,14 +101,14 @@ export interface RecordingSummary {
 export interface RecordingsPage {
   readonly atMs: number;
   readonly recordings: readonly RecordingSummary[];
-  /** All places hold ongoing recordings, so some red edge has none. */
+  /** The recording limit is reached with ongoing recordings, so some unhealthy edge has none. */
   readonly isFull: boolean;
   /** A sentence for each other config server whose data is missing. */
   readonly missing: readonly string[];
 }
 
 export interface FailedCallView extends Omit<FailedCall, "agoMs" | "decision"> {
-  /** The flags in words. */
+  /** Human-readable meaning of the flags. */
   readonly meaning: string | undefined;
   readonly atMs: number;
   readonly host: string;
@@ -121,9 +136,9 @@ export interface RecordingPage extends RecordingSummary {
   readonly gaps: readonly HostGap[];
 }
 
-/** Equal refusals of all hosts. */
+/** Identical denials, aggregated over all hosts. */
 export interface RefusalRow {
-  /** SPIFFE ID. Absent: the caller proved none. */
+  /** SPIFFE ID. Absent: the client was not authenticated. */
   readonly identity?: string | undefined;
   /** `NAMESPACE/NAME` */
   readonly workload?: string | undefined;
@@ -132,7 +147,7 @@ export interface RefusalRow {
   readonly reason: string;
   readonly times: number;
   readonly lastAtMs: number;
-  /** Of the newest one. Absent: the operator lacks `role`. */
+  /** The newest of these calls. Absent: the operator lacks `role`. */
   readonly call?: RefusedCall | undefined;
   readonly role: string;
 }
@@ -143,32 +158,32 @@ export interface RefusedCall {
   readonly fromAddress: string;
   readonly toAddress: string;
   readonly port: number;
-  /** Absent: a connection. */
+  /** Absent for an opaque connection. */
   readonly method?: string | undefined;
   readonly path?: string | undefined;
 }
 
-/** GET /dashboard/refusals: those of the last hour, newest first. */
+/** GET /dashboard/refusals: the denials of the last hour, newest first. */
 export interface RefusalsPage {
   readonly atMs: number;
   readonly rows: readonly RefusalRow[];
-  /** Some host has more refusals than it was asked for, or the rows were cut. */
+  /** Some host has more denials than were requested, or the rows were truncated. */
   readonly isCut: boolean;
   readonly hosts: number;
   readonly hostsAnswered: number;
   /** A sentence for each other config server whose data is missing. */
   readonly missing: readonly string[];
-  /** The first few. */
+  /** Only the first few gaps. */
   readonly gaps: readonly HostGap[];
 }
 
-/** GET /dashboard/refusal?id=ID: one refusal, judged by the policies that apply now. */
+/** GET /dashboard/refusal?id=ID: one denial, re-evaluated under the current policies. */
 export interface RefusalPage extends Omit<RefusalRow, "call" | "role"> {
   readonly atMs: number;
   readonly call: RefusedCall;
   /** Absent: no policy decided, or the workload is gone. */
   readonly now?: { readonly isAdmitted: boolean; readonly reason: string } | undefined;
-  /** All of them together admit the call. `yaml`: the text to paste. */
+  /** Edits that together would allow the call. `yaml` is the text to paste. */
   readonly edits: readonly (Omit<PolicyChange, "value"> & { readonly yaml: string })[];
   readonly notes: readonly string[];
 }

@@ -1,18 +1,21 @@
-// The config servers of a mesh, as a server names them to its agents (docs/decisions/0086-losing-a-server.md).
+// The list of config servers that a server sends to its agents, for failover (ADR 86).
 import { err, ok, type Result } from "../../base/result.ts";
 
 /** The agent accepts ServerList. */
 export const SPEAKS_SERVERS = "servers/1";
-/** Servers of one list, and URLs of each. */
+/** Maximum number of servers in a list, and of URLs per server. */
 export const SERVERS_MAX = 16;
 export const SPREAD_MS_MAX = 8_192;
 
-/** Comes after the hello, and again when it changes. */
+/** Sent after the hello, and again when it changes. */
 export interface ServerList {
   readonly type: "servers";
   /** The https URLs of each running server, the preferred one first. */
   readonly servers: readonly (readonly string[])[];
-  /** An agent that loses its session waits a random part of this time, so that all agents do not arrive at once. */
+  /**
+   * Reconnect jitter. An agent that loses its session waits a random part of this time, so that
+   * agents do not all reconnect at once.
+   */
   readonly spreadMs: number;
 }
 
@@ -41,7 +44,10 @@ export function interleaved(servers: ServerList["servers"]): string[] {
   return [...new Set(ranks.flatMap((rank) => servers.flatMap((urls) => urls[rank] ?? [])))];
 }
 
-/** Origin only: a path or credentials in it would be sent where nobody meant them to go. */
+/**
+ * Accepts only an https origin, because a path or credentials in the URL would be sent to
+ * unintended destinations.
+ */
 export function isHttpsUrl(text: string): boolean {
   const url = URL.parse(text);
   return (

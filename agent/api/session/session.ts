@@ -1,5 +1,6 @@
-// What an agent and the config server say to each other: JSON over one WebSocket each (mTLS), and over HTTPS to join and to
-// renew. Sources go out, every agent compiles for itself; so versions can differ. All sizes are bounded here.
+// The protocol between an agent and the config server: JSON over one mTLS WebSocket, and HTTPS for
+// joining and certificate renewal. The server sends source resources and each agent compiles them,
+// so their builds can differ. This file sets all size limits.
 
 import type { RolloutReport } from "../ironmesh/rollout-status.ts";
 import type { ResourceDocument } from "../schema/document.ts";
@@ -18,41 +19,56 @@ export const SERVER_PORT = 15010;
 export const UNIT_BYTES_MAX = 1_048_576;
 export const UNITS_PER_MESSAGE_MAX = 256;
 export const MESSAGE_BYTES_MAX = 8_388_608;
-/** How the server closes the session (RFC 6455 7.4.2) of a second machine that shows a host's certificate; with copyReason(). */
+/**
+ * WebSocket close code (RFC 6455 7.4.2) for a clone, a second machine that presents a host's
+ * certificate. Sent with cloneReason().
+ */
 export const CLONE_CLOSE_CODE = 4410;
-/** Agents of earlier versions show it as it is. */
+/** Older agents display this text verbatim. */
 export const cloneReason = (first: string): string =>
   `a copy of the machine at ${first}: join here with a token of its own`;
 export const originalInCloneReason = (reason: string): string | undefined =>
   /^a copy of the machine at ([0-9a-fA-F.:]{2,45}): /.exec(reason)?.[1];
 
-/** Of the request that opens a session: the addresses that the machine has, with commas. They only keep a host where it is: one that
- *  calls from another of its addresses (IPv4 then IPv6, another server) has not moved. */
+/**
+ * Header of the request that opens a session: the machine's addresses, separated by commas. They
+ * only prevent false moves. A host that connects from another of its addresses (IPv4 then IPv6,
+ * another server) keeps its address.
+ */
 export const ADDRESSES_HEADER = "ironmesh-addresses";
 export const ADDRESSES_MAX = 32;
-/** Places of one host that other programs have. */
+/** Maximum number of port conflicts that one host reports. */
 export const PORT_CONFLICTS_MAX = 256;
 
 /** POST /v1/addresses, from each address of the host that others may dial. */
 export interface AddressesRequest {
-  /** All that the host has. */
+  /** All addresses of the host. */
   readonly addresses: readonly string[];
-  /** Where other programs listen than the workloads that declared their ports (agent/base/net/listen-address.ts): calls there are none of the mesh's. */
+  /**
+   * Port conflicts: listen addresses where another program holds a port that a workload declared
+   * (agent/base/net/listen-address.ts). Connections to them are not mesh traffic.
+   */
   readonly taken?: readonly string[] | undefined;
 }
 export interface AddressesResponse {
-  /** Where the mesh knows the host now. */
+  /** The host's addresses as now registered. */
   readonly addresses: readonly string[];
 }
 
-/** POST /v1/readiness, whenever something changes. Workloads with a probe, as `NAMESPACE/NAME`; of others nothing changes. */
+/**
+ * POST /v1/readiness, sent on every change. Lists Workloads with a probe, as `NAMESPACE/NAME`.
+ * Unlisted ones keep their state.
+ */
 export interface ReadinessRequest {
   readonly ready: readonly string[];
   readonly unready: readonly string[];
-  /** All that the host has, so that the server can tell it from a copy. Older agents send none. */
+  /**
+   * All addresses of the host, so that the server can distinguish it from a clone. Older agents
+   * send none.
+   */
   readonly addresses?: readonly string[] | undefined;
 }
-/** As many as a host has workloads. */
+/** The maximum number of workloads on a host. */
 export const READY_MAX = 99;
 
 /** A piece of configuration addressed by the SHA-256 (hex) of its body's UTF-8 bytes. */
@@ -64,7 +80,10 @@ export interface ConfigUnit {
 
 export type UnitBody =
   | { readonly is: "resource"; readonly resource: ResourceDocument }
-  /** A service with the addresses the server allotted; derived from Workloads and ServiceEntries. */
+  /**
+   * A service with the virtual IPs that the server allocated. Derived from Workloads and
+   * ServiceEntries.
+   */
   | { readonly is: "service"; readonly service: CatalogService }
   /** All endpoints of one service. */
   | {
@@ -76,11 +95,13 @@ export type UnitBody =
   /** While a step of `meshctl adopt --apply` is pending. */
   | { readonly is: "step"; readonly step: PendingStep };
 
-/** A resource that refuses more than it says, because parts of it cannot be enforced on a host. */
+/**
+ * A resource that runs in a stricter, fail-closed form, because a host cannot enforce parts of it.
+ */
 export interface FailClosedResource {
   /** `KIND NAMESPACE/NAME` */
   readonly document: string;
-  /** Their paths; of many, the first. */
+  /** Paths of the unsupported fields. Only the first ones if there are many. */
   readonly unknown: readonly string[];
 }
 
@@ -94,14 +115,14 @@ export interface MeshSettings {
   readonly networkGateways?: readonly NetworkGateway[] | undefined;
 }
 
-/** Where hosts of other networks reach those of one. */
+/** The gateway through which other networks reach the hosts of one network. */
 export interface NetworkGateway {
   readonly network: string;
-  /** The member that serves it. */
+  /** The host that serves the gateway. */
   readonly host: string;
   readonly address: string;
   readonly port: number;
-  /** Services that it passes calls on to: `HOST` or `NAMESPACE/HOST`, with wildcards. */
+  /** Services that it forwards to: `HOST` or `NAMESPACE/HOST`, with wildcards. */
   readonly services: readonly string[];
 }
 
@@ -111,7 +132,10 @@ export interface CatalogService {
   readonly namespace: string;
   readonly vip4: string;
   readonly vip6: string;
-  /** Only a source knows it: a bare name means a declared service of the host's namespaces first. */
+  /**
+   * The service was discovered, not declared. A bare name resolves to a declared service in the
+   * host's namespaces first.
+   */
   readonly isFound?: true;
   /** Its source is not the registry's Consul, so it gets `NAME.service.consul` only if no other service has that name. */
   readonly isForeign?: true;
@@ -126,7 +150,7 @@ export interface CatalogService {
 export interface EndpointPort {
   readonly port: number;
   readonly targetPort: number;
-  /** Tells it from the TCP port of the same number. */
+  /** Distinguishes it from the TCP port with the same number. */
   readonly isUdp?: true;
 }
 
@@ -141,15 +165,21 @@ export interface CatalogEndpoint {
   readonly ports: readonly EndpointPort[];
   /** False for endpoints without an agent (WorkloadEntry): dialled in plaintext. */
   readonly hasAgent: boolean;
-  /** Of the same host, which showed that they are its own. */
+  /** Further verified addresses of the same host. */
   readonly otherAddresses?: readonly string[];
-  /** Of all these addresses and ports, those that another program of the host has (agent/base/net/listen-address.ts). */
+  /**
+   * Port conflicts: those of these addresses and ports that another program on the host holds
+   * (agent/base/net/listen-address.ts).
+   */
   readonly taken?: readonly string[];
-  /** The service by which its agent knows the port, where the list is another service's (one found in Consul); default: the list's. */
+  /**
+   * The service under which the endpoint's agent serves the port, if this list belongs to another
+   * service (one found in Consul). Default: the list's service.
+   */
   readonly calledAs?: string;
 }
 
-/** The server signs the exact bytes of `payload`; anybody entitled may pass it on. */
+/** The server signs the exact bytes of `payload`, so any entitled peer may relay it. */
 export interface SignedManifest {
   /** JSON of a Manifest. */
   readonly payload: string;
@@ -161,7 +191,7 @@ export interface SignedManifest {
 export interface Manifest {
   readonly epoch: number;
   readonly version: number;
-  /** Scope: an agent refuses a manifest made for another host. */
+  /** An agent rejects a manifest made for another host. */
   readonly host: string;
   /** Hashes of all units, in the order they are to be read. */
   readonly units: readonly string[];
@@ -173,14 +203,23 @@ export type AgentMessage =
       readonly type: "hello";
       readonly agentVersion: string;
       readonly host: string;
-      /** What this agent can enforce: `APIVERSION/KIND`, `KIND.FIELD` and `KIND.FIELD=WORD` (policy/enforced-fields.ts). In one list,
-       *  because a server of 0.1.0 refuses a hello with a field that it does not know. 0.1.0 names kinds only. */
+      /**
+       * The agent's capabilities: `APIVERSION/KIND`, `KIND.FIELD` and `KIND.FIELD=WORD`
+       * (agent/policy/fail-closed/enforced-fields.ts). They share one list, because a 0.1.0 server
+       * rejects a hello with an unknown field. 0.1.0 lists only kinds.
+       */
       readonly runs: readonly string[];
-      /** What it already has, so that a resume sends only what is missing. With SPEAKS_CHUNKS, `units` names chunks. */
+      /**
+       * The version that the agent already has, so that a resume sends only missing units. With
+       * SPEAKS_CHUNKS, `units` names chunks.
+       */
       readonly epoch: number;
       readonly version: number;
       readonly units: readonly string[];
-      /** What it understands beyond this, e.g. SPEAKS_GOSSIP: the server says nothing else to it. */
+      /**
+       * Optional protocol features that the agent supports, such as SPEAKS_GOSSIP. The server sends
+       * no messages for other features.
+       */
       readonly speaks?: readonly string[];
     }
   | { readonly type: "ack"; readonly epoch: number; readonly version: number }
@@ -199,7 +238,10 @@ export type AgentMessage =
   | WatchReply
   | DecisionReply;
 
-/** To a server's `decision`, whose `turn` it repeats: an answer, or one sentence why there is none. */
+/**
+ * The reply to a server's `decision` message, whose request id it echoes. It holds the result or a
+ * one-sentence error.
+ */
 export interface DecisionReply {
   readonly type: "decision";
   readonly turn: number;
@@ -208,32 +250,41 @@ export interface DecisionReply {
 }
 
 export type ServerMessage =
-  /** Units the agent lacks come first, in one or more `units` messages; the manifest makes them count. */
+  /**
+   * Missing units are sent first, in one or more `units` messages. The manifest then activates
+   * them.
+   */
   | { readonly type: "units"; readonly units: readonly ConfigUnit[] }
   | { readonly type: "manifest"; readonly manifest: SignedManifest }
-  /** Instead of those two, to agents that speak it; see deltas.ts. */
+  /** These replace `units` and `manifest` for agents that support deltas. See deltas.ts. */
   | PacksMessage
   | DeltaMessage
-  /** At any time, to agents that speak it; replaces what was said before. */
+  /** Sent at any time to agents that support gossip. Replaces the previous view. */
   | { readonly type: "gossip"; readonly gossip: GossipView }
-  /** In place of `gossip`, to agents that speak it. */
+  /** Replaces `gossip` for agents that support member deltas. */
   | ({ readonly type: "members" } & MemberChange)
-  /** To agents that speak it, before the version that needs them. All that the host is to have, in one or more messages. */
+  /**
+   * The host's complete set of credentials, in one or more messages. Sent to agents that support
+   * it, before the version that needs them.
+   */
   | {
       readonly type: "credentials";
       readonly credentials: readonly HostCredential[];
-      /** All, in each message. */
+      /** Every message carries all challenges. */
       readonly challenges: readonly AcmeChallenge[];
       readonly isLast: boolean;
     }
   | ServerList
-  /** To agents that speak it; see host-report.ts. */
+  /** Only for agents that support it. See host-report.ts. */
   | { readonly type: "report"; readonly turn: number }
-  /** To agents that speak it; see upgrades.ts. */
+  /** Only for agents that support it. See upgrades.ts. */
   | { readonly type: "upgrade"; readonly turn: number; readonly order: UpgradeOrder }
-  /** To agents that speak it: a Watch of watches.ts or a Recall of recordings.ts, which the agent checks when it answers. */
+  /**
+   * Only for agents that support it. Carries a Watch (watches.ts) or a RecordingQuery
+   * (recordings.ts), which the agent validates when it replies.
+   */
   | { readonly type: "watch"; readonly turn: number; readonly watch: unknown }
-  /** Why was that refused? To agents that speak it. */
+  /** Queries why a call was denied. Only for agents that support it. */
   | { readonly type: "decision"; readonly turn: number; readonly id: string };
 
 /** POST /v1/join, TLS verified against the CA that the token pins. */
@@ -243,7 +294,10 @@ export interface JoinRequest {
   readonly host: string;
   /** PKCS#10, PEM, for hostIdentity(host). */
   readonly csr: string;
-  /** By the host's clock; 403 `wrong_clock` if certificates would not be valid there. Earlier versions do not say it. */
+  /**
+   * The host's wall clock. The server responds 403 `wrong_clock` if certificates would be invalid
+   * at that time. Older agents omit it.
+   */
   readonly wallMs?: number | undefined;
 }
 export interface JoinResponse {
@@ -264,7 +318,7 @@ export interface CertificateRequest {
 /** Prometheus verifies DNS names and no SPIFFE IDs. RFC 6761 reserves `.invalid`, so no other server has this name. */
 export const METRICS_SERVER_NAME = "ironmesh-agent.invalid";
 export interface CertificateResponse {
-  /** In the order asked. */
+  /** In request order. */
   readonly issued: readonly {
     readonly identity: string;
     readonly certificates: readonly string[];
@@ -272,7 +326,9 @@ export interface CertificateResponse {
   readonly trustBundle: readonly string[];
 }
 
-/** GET /v1/self over the host's own mTLS: whom the server takes it for. */
+/**
+ * GET /v1/self over the host's own mTLS: the host's identity and grants as the server sees them.
+ */
 export interface SelfResponse {
   readonly host: string;
   /** `NAMESPACE/ACCOUNT`, as its token granted. */
@@ -290,24 +346,27 @@ export interface MembershipResponse {
   readonly reason?: string;
 }
 
-/** DELETE /v1/self over the host's own mTLS: it leaves, and the server forgets it. */
+/** DELETE /v1/self over the host's own mTLS: the host leaves, and the server deletes its record. */
 export interface LeaveResponse {
   readonly host: string;
 }
 
-/** Error body of every HTTP answer that is not 2xx. */
+/** Body of every HTTP response that is not 2xx. */
 export interface ApiError {
   readonly error: {
-    /** Stable word, e.g. `token_used`, `identity_not_granted`, `invalid_resource`. */
+    /** Stable error code, such as `token_used`, `identity_not_granted` or `invalid_resource`. */
     readonly code: string;
     readonly message: string;
-    /** What to do next. */
+    /** The suggested next action. */
     readonly next?: string;
     readonly problems?: readonly import("../../base/result.ts").Problem[];
   };
 }
 
-/** What `meshctl token create` prints: `im1.` + base64url JSON of this. The secret is stored only as SHA-256. */
+/**
+ * The content of a join token. `meshctl token create` prints it as `im1.` + base64url JSON. The
+ * server stores only the secret's SHA-256.
+ */
 export interface JoinToken {
   /** https URLs of the config servers that ran when the token was made. */
   readonly servers: readonly string[];
@@ -321,8 +380,11 @@ export interface JoinToken {
   readonly secret: string;
 }
 
-/** WebSocket close code for a session whose host is no member, or no longer one. */
+/** WebSocket close code for a session whose host is not a member, or no longer one. */
 export const NOT_ENTITLED_CLOSE_CODE = 4403;
-/** In the agent's state directory: `joinedAtMs` of the membership that the server ended during a session. Absence never ends one that
- *  way, so the first-boot unit takes the file for an operator's decision and does not join again. */
+/**
+ * File in the agent's state directory. It holds `joinedAtMs` of a membership that the server ended
+ * during a session. Removal for absence never happens during a session, so the first-boot unit
+ * treats the file as an operator's decision and does not rejoin.
+ */
 export const EXPELLED_FILE = "expelled";

@@ -1,5 +1,6 @@
-// Canary upgrades (record 74): the orders that an operator sends through the config server, and the agents' answers.
-// An order names no path and carries no code. It selects among the builds that root has installed on the host.
+// Types for canary upgrades of agents (ADR 74): the orders that an operator sends through the
+// config server, and the agents' replies. An order names no path and carries no code. It selects
+// among the builds that root has installed on the host.
 
 /** In an agent's hello: the agent accepts upgrade orders. */
 export const SPEAKS_UPGRADES = "upgrades";
@@ -13,11 +14,14 @@ export const UPGRADE_TEXT_CHARS_MAX = 500;
 
 export type UpgradeOrder =
   | { readonly action: "report" }
-  /** Starts the installed build, which must be `build`. Without `keep`, the agent reverts after `trialSeconds`. */
+  /**
+   * Starts the installed build as a canary. It must be `build`. Without a `keep` order, the agent
+   * reverts after `trialSeconds`.
+   */
   | { readonly action: "try"; readonly build: string; readonly trialSeconds: number }
-  /** Ends the trial of `build` and pins it: restarts and reboots run it from now on. */
+  /** Ends the canary of `build` and pins it, so that restarts and reboots run it from now on. */
   | { readonly action: "keep"; readonly build: string }
-  /** Ends a trial and starts the pinned build. Without a trial it changes nothing. */
+  /** Ends a canary and starts the pinned build. Does nothing if no canary is running. */
   | { readonly action: "revert" };
 
 /** The builds of a host whose agent was installed from a package. */
@@ -27,7 +31,7 @@ export interface HostBuilds {
   readonly installed: string;
   /** The build that `meshctl upgrade --rollback` starts. */
   readonly previous?: string | undefined;
-  /** Present during a trial: the time until the agent reverts. */
+  /** Present during a canary: the time until the agent reverts. */
   readonly trialSecondsLeft?: number | undefined;
   /** The agent is starting another build. */
   readonly isSwitching?: boolean | undefined;
@@ -36,11 +40,11 @@ export interface HostBuilds {
 }
 
 export interface UpgradeReport extends HostBuilds {
-  /** Why this agent is unhealthy; absent: it is healthy. */
+  /** Why this agent is unhealthy. Absent: it is healthy. */
   readonly trouble?: string | undefined;
 }
 
-/** Answers a server's `upgrade` message with the same `turn`. */
+/** The reply to a server's `upgrade` message. It echoes that message's request id. */
 export interface UpgradeReply {
   readonly type: "upgrade";
   readonly turn: number;
@@ -55,7 +59,10 @@ export interface UpgradesRequest {
 export interface UpgradesResponse {
   readonly hosts: readonly HostUpgrade[];
 }
-/** The `error` of a host without a session at the server that was asked. Older servers send the same text. */
+/**
+ * The `error` of a host that has no session with the queried server. Older servers send the same
+ * text.
+ */
 export const NOT_CONNECTED = "not connected to this config server";
 
 /** Has either `report` or `error`. */

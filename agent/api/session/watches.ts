@@ -1,17 +1,18 @@
-// `meshctl tap` and `meshctl logs` (record 90). The CLI starts a watch at one server, and then polls every server with its ticket.
-// Each server asks the agents that it has sessions with. Only agents keep state, and only for WATCH_LEASE_MS after the last poll.
+// Types for live traffic taps: `meshctl tap` and `meshctl logs` (ADR 90). The CLI starts a watch at
+// one server, and then polls every server with its ticket. Each server queries the agents connected
+// to it. Only agents keep state, and only for WATCH_LEASE_MS after the last poll.
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 
 export const SPEAKS_WATCHES = "watches";
-/** An agent forgets a watch that is not read for this long. */
+/** An agent drops a watch that is not polled for this long. */
 export const WATCH_LEASE_MS = 15_000;
-/** At one agent. When all are taken, the operator that holds most gives way. */
+/** Maximum watches per agent. At the limit, the operator with the most watches loses one. */
 export const WATCHES_MAX = 8;
-/** Calls a second, of one watch at one host. */
+/** Maximum calls per second, per watch and host. */
 export const WATCH_RATE_MAX = 500;
 /** Logged calls that a data thread keeps for each workload and direction. */
 export const TAIL_MAX = 100;
-/** Of the lines in one answer of an agent. */
+/** Maximum total length of the lines in one agent response. */
 export const WATCH_CHARS_MAX = 524_288;
 export const WATCH_FILTER_CHARS_MAX = 32_768;
 
@@ -20,12 +21,12 @@ export type WatchKind = "tap" | "logs";
 /** `inbound`: calls that the target receives. `outbound`: calls that it makes. `callers`: calls to it, as the callers' agents see them. */
 export type WatchSide = "inbound" | "outbound" | "callers";
 
-/** POST /v1/watches. All filters must hold. */
+/** POST /v1/watches. A call must match all filters. */
 export interface WatchRequest {
   readonly kind: WatchKind;
   /** A service or a workload. */
   readonly target: string;
-  /** Random. A request with the same text continues the watch at the agents. */
+  /** Random. A request with the same nonce continues the existing watch at the agents. */
   readonly nonce: string;
   /** Default: `inbound`; `outbound` for a workload without services; `callers` for a service without workloads. */
   readonly side?: WatchSide | undefined;
@@ -37,14 +38,14 @@ export interface WatchRequest {
   readonly from?: string | undefined;
   readonly method?: string | undefined;
   readonly pathPrefix?: string | undefined;
-  /** Calls a second from each host. */
+  /** Maximum calls per second from each host. */
   readonly rate: number;
-  /** Calls from before the start, from each host. */
+  /** Number of earlier calls to include from each host. */
   readonly tail: number;
 }
 
 export interface WatchResponse {
-  /** Sealed. It is good for this operator at all servers, for an hour. */
+  /** Encrypted. Valid for this operator at all servers for one hour. */
   readonly ticket: string;
   /** The target's full name. */
   readonly target: string;
@@ -67,10 +68,10 @@ export type HostCalls =
       WatchResult,
       "lines"
     >)
-  /** Without `error`: its agent has no session with this server. */
+  /** Without `error`, the host's agent has no session with this server. */
   | { readonly host: string; readonly error?: string | undefined };
 
-/** What a server asks an agent for. */
+/** The watch that a server requests from an agent. */
 export interface Watch {
   readonly id: string;
   /** The same for all watches of one operator. */
@@ -81,7 +82,10 @@ export interface Watch {
   readonly rate: number;
   readonly tail: number;
   readonly charsMax: number;
-  /** `NAMESPACE/NAME`. The answer's `isLogged` is about these; none: about any workload. */
+  /**
+   * `NAMESPACE/NAME` of the workloads that the response's `isLogged` refers to. Empty: any
+   * workload.
+   */
   readonly workloads: readonly string[];
   readonly direction: "inbound" | "outbound";
 }
@@ -89,9 +93,9 @@ export interface Watch {
 export interface WatchResult {
   /** Each is the JSON of an AccessRecord. */
   readonly lines: readonly string[];
-  /** Calls that matched and were left out, for the rate or the size. */
+  /** Matching calls that were dropped because of the rate or size limit. */
   readonly skipped: number;
-  /** The watch began with this question, so earlier calls were not collected. */
+  /** The watch began with this poll, so earlier calls were not collected. */
   readonly isNew: boolean;
   /** False: no access log is on for these calls. */
   readonly isLogged: boolean;
@@ -99,7 +103,7 @@ export interface WatchResult {
   readonly unseenConnections: number;
 }
 
-/** To a server's `watch`, whose `turn` it repeats. */
+/** The reply to a server's `watch` message. It echoes that message's request id. */
 export interface WatchReply {
   readonly type: "watch";
   readonly turn: number;

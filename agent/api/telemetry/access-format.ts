@@ -1,4 +1,5 @@
-// Formats of the access log, with Envoy's command operators. Data threads load this file, so it imports no schema.
+// Compiles access log formats that use Envoy's command operators. Data threads load this file, so
+// it imports no schema.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/observability/access_log/usage#command-operators
 import { addressIn, type Operator, partsOf, portIn } from "../../base/format/field-format.ts";
 import {
@@ -19,7 +20,7 @@ import { headerReader, withoutQuery } from "./call-filter.ts";
 export const ISTIO_TEXT_FORMAT =
   '[%START_TIME%] "%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%" %RESPONSE_CODE% %RESPONSE_FLAGS% %RESPONSE_CODE_DETAILS% %CONNECTION_TERMINATION_DETAILS% "%UPSTREAM_TRANSPORT_FAILURE_REASON%" %BYTES_RECEIVED% %BYTES_SENT% %DURATION% %RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)% "%REQ(X-FORWARDED-FOR)%" "%REQ(USER-AGENT)%" "%REQ(X-REQUEST-ID)%" "%REQ(:AUTHORITY)%" "%UPSTREAM_HOST%" %UPSTREAM_CLUSTER_RAW% %UPSTREAM_LOCAL_ADDRESS% %DOWNSTREAM_LOCAL_ADDRESS% %DOWNSTREAM_REMOTE_ADDRESS% %REQUESTED_SERVER_NAME% %ROUTE_NAME%\n';
 
-/** Formats by key, perhaps nested. */
+/** Format strings by JSON key, possibly nested. */
 export interface LogLabels {
   readonly [key: string]: string | number | boolean | LogLabels;
 }
@@ -27,7 +28,7 @@ export interface LogLabels {
 type Value = string | number | undefined;
 /** `host`: the name of this host in the mesh. */
 type Reader = (call: LoggedCall, host: string) => Value;
-/** Values that are longer than `valueCharsMax` are cut. */
+/** Values longer than `valueCharsMax` are truncated. */
 type Renderer<T> = (call: LoggedCall, valueCharsMax: number) => T;
 
 /** `text` wins over `labels`. With neither, or with empty `labels`, a line is the default JSON. */
@@ -43,7 +44,7 @@ export type RenderLine = (call: LoggedCall, json: string) => string;
 
 type FormatOptions = Pick<LogFormat, "omitsEmpty"> & { readonly host: string };
 
-/** `host`: this host's name in the mesh. The error reads after the name of the field. */
+/** `host` is this host's name in the mesh. An error is phrased to follow the field's name. */
 export function compileFormat(
   { text, labels = {}, omitsEmpty }: LogFormat,
   host: string,
@@ -91,8 +92,9 @@ function compileLabel(
   return read.ok ? ok((call, max) => read.value(call, max) ?? absent) : read;
 }
 
-// A value cannot end its line, its quotes or, outside of quotes, its field. The escapes are JSON's, so a text format may look like JSON.
-// journald reads `<3>` at the start of a line as a priority.
+// Escaping stops a value from ending its line, its quotes or its unquoted field. The escapes are
+// JSON's, so a text format may imitate JSON. A leading `<` is escaped because journald reads `<3>`
+// at the start of a line as a priority.
 const UNSAFE_IN_QUOTES = /[^ !#-[\]-~]/g;
 const UNSAFE_BARE = /[^!#-[\]-~]|^</g;
 const escaped = (character: string): string =>
@@ -151,7 +153,7 @@ const field =
   ({ record }: LoggedCall): Value =>
     record[name];
 
-/** `NAME?OTHER`: the other header's value where the first has none. */
+/** Reads a header. `NAME?OTHER` falls back to OTHER if NAME has no value. */
 function headers(
   of: "request" | "response",
   argument: string,

@@ -1,3 +1,4 @@
+// Tests the documented access log filter expressions.
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { TRUST_DOMAIN_DEFAULT } from "../../../registry/main.ts";

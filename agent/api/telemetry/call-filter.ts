@@ -1,5 +1,6 @@
-// Filters of the access log, and the headers that logs may read. Data threads load this file, so it imports no schema.
-// Attribute names are Envoy's: https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/advanced/attributes
+// Compiles CEL filters for the access log, and defines which headers logs may read. Data threads
+// load this file, so it imports no schema. Attribute names are Envoy's:
+// https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/advanced/attributes
 import { type CelEnvironment, compileCel } from "../../base/format/cel.ts";
 import { directionOf, type LoggedCall, ownWorkloadOf } from "../../base/format/logged-call.ts";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -7,7 +8,7 @@ import { parseDuration } from "../schema/duration.ts";
 
 export type CallFilter = (call: LoggedCall) => boolean;
 
-/** The error reads after the name of the field that holds the expression. */
+/** An error is phrased to follow the name of the field that holds the expression. */
 export const compileCallFilter = (expression: string): Result<CallFilter, string> =>
   compileCel(expression, VOCABULARY);
 
@@ -21,14 +22,18 @@ const field =
   ({ record }) =>
     record[name]?.toString();
 
-/** The record has these without tokens, or with the value that this agent made. */
+/**
+ * These are read from the access record, which has them without tokens, or with the value that this
+ * agent generated.
+ */
 const REQUEST_FIELDS = new Map<string, HeaderReader>([
   [":method", field("method")],
   [":path", field("path")],
   [":authority", field("authority")],
   ["host", field("authority")],
   ["x-request-id", field("request_id")],
-  // The record's path is the original one. A caller must not choose another with this header.
+  // The record already has the original path. A client must not be able to override it with this
+  // header.
   ["x-envoy-original-path", () => undefined],
 ]);
 const RESPONSE_FIELDS = new Map<string, HeaderReader>([
@@ -37,7 +42,10 @@ const RESPONSE_FIELDS = new Map<string, HeaderReader>([
   ["grpc-status", (call) => field("grpc_status")(call) || undefined],
 ]);
 
-/** The error is a sentence. */
+/**
+ * Returns a reader for a header. Fails for invalid names and credential headers, with a full
+ * sentence as the error.
+ */
 export function headerReader(
   of: "request" | "response",
   written: string,

@@ -1,4 +1,5 @@
-// The access log in the MeshConfig: `accessLogFile` and its format, and the providers that a Telemetry can name.
+// Schemas of the MeshConfig's access log settings: `accessLogFile`, its format, and the log
+// providers that a Telemetry can name.
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/#MeshConfig-ExtensionProvider-EnvoyFileAccessLogProvider
 import * as z from "zod";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -27,11 +28,14 @@ const LOCAL_FACILITIES = [
 export const facilityNumber = (name: string): number =>
   ({ user: 1, daemon: 3 })[name] ?? 16 + Number(name.slice("local".length));
 
-/** Leaves half of a line's bound for values. */
+/** Leaves half of the maximum line length for values. */
 const FORMAT_BYTES_MAX = 2_048;
 const LABELS_DEPTH_MAX = 4;
 
-/** The file's name in the agent's log directory. Undefined: the path leads elsewhere. A rotated file's name is never valid. */
+/**
+ * Returns the file's name in the agent's log directory, or undefined if the path points elsewhere.
+ * The name of a rotated file is never valid.
+ */
 export const logFileName = (path: string): string | undefined =>
   /^[A-Za-z0-9][\w.-]{0,99}\.log$/.exec(
     path.startsWith(`${LOG_DIR}/`) ? path.slice(LOG_DIR.length + 1) : path,
@@ -51,7 +55,7 @@ const areLabels = (value: unknown, depth = 1): value is LogLabels =>
 
 const LABELS_REASON = `must be a JSON object of formats, without lists or null, and at most ${LABELS_DEPTH_MAX} levels deep`;
 
-/** The error reads after the name of the field. */
+/** An error is phrased to follow the field's name. */
 function checkedFormat(text: string | undefined, labels?: unknown): Result<LogFormat, string> {
   if (labels !== undefined && !areLabels(labels)) return err(LABELS_REASON);
   const format = { text, labels };
@@ -111,7 +115,9 @@ const formatFields = {
     .record(z.string(), z.unknown())
     .check(formatCheck((labels) => checkedFormat(undefined, labels)))
     .optional()
-    .describe("Formats by key, for JSON lines or attributes of OTLP. `{}`: the default fields."),
+    .describe(
+      "Formats by key, for JSON lines or OTLP attributes. `{}` selects the default fields.",
+    ),
   omitEmptyValues: z
     .boolean()
     .optional()
@@ -180,7 +186,7 @@ export const logProviders = {
       })
       .optional()
       .describe(
-        "`/dev/log`, the default, `udp://HOST:PORT` or `tcp://HOST:PORT`. Agents dial it directly, past the mesh and without TLS.",
+        "`/dev/log` (default), `udp://HOST:PORT` or `tcp://HOST:PORT`. Agents connect directly, outside the mesh and without TLS.",
       ),
     facility: z
       .enum(["user", "daemon", ...LOCAL_FACILITIES])

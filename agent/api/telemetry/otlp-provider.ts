@@ -1,4 +1,4 @@
-// `extensionProviders[].opentelemetry` of the MeshConfig: a collector that receives OTLP.
+// Schema of `extensionProviders[].opentelemetry` in the MeshConfig: a collector that receives OTLP.
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/#MeshConfig-ExtensionProvider-OpenTelemetryTracingProvider
 import * as z from "zod";
 import { across, duration, fields, list, nonEmptyList } from "../schema/schema-parts.ts";
@@ -24,7 +24,7 @@ const headers = list(
         .regex(/^[\x20-\x7e]{0,2048}$/, { error: "must be at most 2048 of printable ASCII" })
         .refine((value) => value !== HIDDEN_VALUE, { error: HIDDEN_REASON })
         .describe(
-          "Its value. Admins, all agents and writers of the collector's namespace can read it.",
+          "Value of the header. Admins, all agents and writers of the collector's namespace can read it.",
         ),
     },
     { notYet: { envName: "write `value`, or let a collector of yours add the secret" } },
@@ -67,11 +67,11 @@ export const openTelemetryProvider = fields(
       .min(1)
       .max(4096)
       .optional()
-      .describe("Bytes of a path or a header value that a span keeps. Default 256."),
+      .describe("Maximum bytes of a path or header value in a span. Default 256."),
     propagation: nonEmptyList(z.enum(["W3C", "B3", "B3_SINGLE"]))
       .optional()
       .describe(
-        "Not in Istio. Formats of trace headers that the next hop always gets. Agents read all three, and update those that a request has. Default: W3C.",
+        "Not in Istio. Trace header formats that are always sent to the next hop. Agents read all three, and update those that a request already has. Default: W3C.",
       ),
     resourceDetectors: fields(
       {
@@ -82,7 +82,7 @@ export const openTelemetryProvider = fields(
       { notYet: { dynatrace: "" } },
     )
       .optional()
-      .describe("Further attributes of the resource of spans."),
+      .describe("Adds resource attributes to spans."),
   },
   { notYet: { dynatraceSampler: "", serviceAttributeEnrichment: "" } },
 ).check(

@@ -1,7 +1,11 @@
-// Headers that agents send to a provider often hold an API key. Only admins read their values.
+// Redacts the headers that agents send to providers, because they often hold an API key. Only
+// admins may read their values.
 import type { ResourceDocument } from "../schema/document.ts";
 
-/** In place of a value. The schemas refuse it, so that applying a reader's copy cannot destroy a key. */
+/**
+ * Placeholder for a redacted value. The schemas reject it, so that applying a redacted copy cannot
+ * overwrite a key.
+ */
 export const HIDDEN_VALUE = "(hidden)";
 export const HIDDEN_REASON =
   "is the placeholder that other roles than admin see: write the true value";

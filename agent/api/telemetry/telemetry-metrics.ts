@@ -1,9 +1,10 @@
-// `metrics` of a Telemetry. https://istio.io/latest/docs/reference/config/telemetry/#Metrics
+// Schema of `metrics` in a Telemetry.
+// https://istio.io/latest/docs/reference/config/telemetry/#Metrics
 import * as z from "zod";
 import { parseDuration } from "../schema/duration.ts";
 import { across, duration, fields, list } from "../schema/schema-parts.ts";
 
-/** Istio's standard metrics, by their words in `match.metric`. */
+/** Istio's standard metrics, keyed by their names in `match.metric`. */
 export const ISTIO_METRICS = {
   REQUEST_COUNT: "istio_requests_total",
   REQUEST_DURATION: "istio_request_duration_milliseconds",
@@ -20,11 +21,16 @@ export const ISTIO_METRICS = {
 const TAGS_MAX = 32;
 /** Prometheus or the agent sets these. */
 const RESERVED = /^(?:__.*|le|quantile|job|instance|overflow)$/;
-/** With another value in these, a workload could report traffic in the name of another. */
+/**
+ * These labels cannot be overridden, because a workload could then report traffic in the name of
+ * another.
+ */
 const MEASURED =
   /^(?:reporter|response_(?:code|flags)|grpc_response_status|request_protocol|connection_security_policy|(?:source|destination)_(?:workload|principal|app|version|canonical|service).*)$/;
 
-/** The text of a CEL string literal without escapes. Undefined: another expression. */
+/**
+ * Returns the text of a CEL string literal without escapes, or undefined for any other expression.
+ */
 export const literalOf = (expression: string): string | undefined =>
   /^(['"])((?:(?!\1)[ -[\]-~]){1,128})\1$/.exec(expression.trim())?.[2];
 
@@ -70,7 +76,7 @@ export const metricsEntry = <P extends z.ZodType, M extends z.ZodType>(providers
     providers: providers
       .optional()
       .describe(
-        "`prometheus` (built in) and `opentelemetry` providers. They replace the inherited ones. Default: inherited, at last from `defaultProviders.metrics`.",
+        "`prometheus` (built in) and `opentelemetry` providers. They replace the inherited ones. Default: inherited, ultimately from `defaultProviders.metrics`.",
       ),
     overrides: list(
       fields({
@@ -92,7 +98,7 @@ export const metricsEntry = <P extends z.ZodType, M extends z.ZodType>(providers
         disabled: z
           .boolean()
           .optional()
-          .describe("True: they are not exported. False: they are exported again."),
+          .describe("True stops exporting the series. False re-enables them."),
         tagOverrides: tagOverrides
           .optional()
           .describe("Labels to remove or add, by name. Series that become equal are added up."),

@@ -1,4 +1,5 @@
-// telemetry.istio.io Telemetry: what agents report about the traffic of workloads, and to which provider.
+// Schema of telemetry.istio.io Telemetry, which configures metrics, tracing and access logs for
+// workloads.
 // https://istio.io/latest/docs/reference/config/telemetry/
 
 import * as z from "zod";
@@ -11,7 +12,7 @@ const TAGS_MAX = 32;
 const CREDENTIALS = ["authorization", "proxy-authorization", "cookie"];
 
 const providerRefs = list(
-  fields({ name: nonEmpty.describe("As `extensionProviders` of the MeshConfig has it.") }),
+  fields({ name: nonEmpty.describe("Name of an entry in the MeshConfig's `extensionProviders`.") }),
 );
 
 const workloadMode = z
@@ -22,7 +23,9 @@ const workloadMode = z
   );
 
 const tagValue = z.string().max(1024);
-const defaultValue = tagValue.optional().describe("Used where it is absent. Default: no tag.");
+const defaultValue = tagValue
+  .optional()
+  .describe("Used if the source has no value. Default: no tag.");
 
 const customTag = fields(
   {
@@ -70,12 +73,12 @@ const tracing = fields(
       .max(1, { error: "must name one provider: let its collector forward to the others" })
       .optional()
       .describe(
-        "An `opentelemetry` provider. Default: inherited, at last from `defaultProviders.tracing`. Without a provider nothing is traced.",
+        "An `opentelemetry` provider. Default: inherited, ultimately from `defaultProviders.tracing`. Without a provider nothing is traced.",
       ),
     randomSamplingPercentage: percentValue
       .optional()
       .describe(
-        "Share of the requests that start a trace, of those for which no earlier hop decided. 0: the agent only continues traces. Default 1.",
+        "Percentage of requests that start a trace, among those without an earlier sampling decision. With 0, the agent only continues traces. Default 1.",
       ),
     outsideTracesPerSecond: z
       .int()
@@ -83,7 +86,7 @@ const tracing = fields(
       .max(1_000_000)
       .optional()
       .describe(
-        "Not in Istio. Sampled traces a second that each data thread continues for callers without a mesh identity. Further requests lose their trace headers, and are sampled by the percentage. Default: 100 at a gateway, otherwise no limit.",
+        "Not in Istio. Maximum sampled traces per second that each data thread continues for clients without a mesh identity. Further requests lose their trace headers and are sampled by the percentage. Default: 100 at a gateway, otherwise no limit.",
       ),
     disableSpanReporting: z
       .boolean()
@@ -111,7 +114,7 @@ const accessLogging = fields({
     .max(8)
     .optional()
     .describe(
-      "Providers of access logs, or `envoy` for standard output. They replace all inherited ones. Default: the inherited ones, at last from the MeshConfig.",
+      "Access log providers, or `envoy` for standard output. They replace all inherited ones. Default: inherited, ultimately from the MeshConfig.",
     ),
   disabled: z.boolean().optional().describe("True: these providers log nothing."),
   filter: fields({
@@ -135,14 +138,14 @@ const BY_SELECTOR = "write the labels of the Workload as selector";
 export const telemetrySpec = fields(
   {
     selector: fields({
-      matchLabels: labels.optional().describe("All of these labels must be the workload's."),
+      matchLabels: labels.optional().describe("The workload must have all of these labels."),
     })
       .optional()
       .describe("Workloads of this namespace that it applies to. Default: all."),
     metrics: list(metricsEntry(providerRefs.max(4), workloadMode))
       .max(16)
       .optional()
-      .describe("Where traffic metrics go, and which of them. See docs/tasks/metrics.md."),
+      .describe("Selects traffic metrics and their providers. See docs/tasks/metrics.md."),
     tracing: list(tracing)
       .max(16)
       .optional()
@@ -152,7 +155,7 @@ export const telemetrySpec = fields(
     accessLogging: list(accessLogging)
       .max(8)
       .optional()
-      .describe("Access logs. Of several entries for one provider, the last one holds."),
+      .describe("Access logs. If several entries name one provider, the last one applies."),
   },
   { notYet: { targetRef: BY_SELECTOR, targetRefs: BY_SELECTOR } },
 );

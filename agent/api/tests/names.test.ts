@@ -1,8 +1,9 @@
+// Tests mesh server names (SNI), host labels and SPIFFE IDs.
 import { expect, test } from "bun:test";
 import { hostIdentity, parseSpiffeId, spiffeIdOf } from "../schema/spiffe.ts";
 import { hostLabel, parseServerName, writeServerName } from "../session/mesh-wire.ts";
 
-test("a server name says port, service, workload and namespace, and comes back", () => {
+test("a server name round-trips port, service, workload and namespace", () => {
   const target = { port: 9080, service: "reviews", workload: "reviews-v1", namespace: "default" };
   expect(writeServerName(target)).toBe("9080.reviews.reviews-v1.default.ironmesh");
   expect(parseServerName(writeServerName(target))).toEqual(target);
@@ -13,7 +14,7 @@ test("a server name says port, service, workload and namespace, and comes back",
   expect(parseServerName(writeServerName(withHost))).toEqual(withHost);
 });
 
-test("a server name that is not exactly ours is nobody's", () => {
+test("a malformed server name does not parse", () => {
   for (const text of [
     "",
     "9080.reviews.default.ironmesh",
@@ -29,7 +30,7 @@ test("a server name that is not exactly ours is nobody's", () => {
   }
 });
 
-test("hosts whose long names begin alike have labels of their own, or one would get the calls of all", () => {
+test("long host names with a common prefix get distinct labels", () => {
   const [one, two] = ["1", "2"].map((number) =>
     hostLabel(`payments-production-eu-central-1-node-00${number}.example.com`),
   );
@@ -37,14 +38,14 @@ test("hosts whose long names begin alike have labels of their own, or one would 
   expect(one).not.toBe(two);
 });
 
-test("hosts whose names differ in a dot alone have labels of their own", () => {
+test("host names that differ only in punctuation get distinct labels", () => {
   const names = ["db-1", "db.1", "db_1", "-db.1", "db.1.", "db-1-"];
   expect(new Set(names.map(hostLabel)).size).toBe(names.length);
   expect(hostLabel("DB-1")).toBe("db-1");
   expect(hostLabel("DB.1")).toBe(hostLabel("db.1"));
 });
 
-test("the longest server name stays below what a ClientHello carries", () => {
+test("the longest server name fits in a ClientHello", () => {
   const label = "a".repeat(63);
   expect(
     writeServerName({

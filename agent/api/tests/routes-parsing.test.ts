@@ -1,4 +1,4 @@
-// Routes of the Gateway API that are refused.
+// Tests validation of Gateway API routes and of Gateway listeners.
 import { expect, test } from "bun:test";
 import { readResources } from "../read-yaml.ts";
 
@@ -15,7 +15,7 @@ spec: ${spec}`;
   return readResources(yaml, "the test").problems.map(({ path, reason }) => `${path} ${reason}`);
 }
 
-test("a GRPCRoute matches by names of gRPC or by regular expressions", () => {
+test("a GRPCRoute matches by gRPC names or by regular expressions", () => {
   const method = (fields: string) =>
     problemsIn("GRPCRoute", `{ rules: [{ matches: [{ method: { ${fields} } }] }] }`);
   const path = "spec.rules[0].matches[0].method";
@@ -66,7 +66,7 @@ test("UDPRoutes are for Gateways of the Gateway API, with one rule", () => {
   ]);
 });
 
-test("of a listener's `options` those are known that Istio has, where the agent ends the TLS", () => {
+test("a listener accepts Istio's TLS `options`, only in mode Terminate", () => {
   const withTls = (tls: string, protocol = "HTTPS"): readonly string[] => {
     const listener = `{ name: a, port: 443, protocol: ${protocol}, tls: { ${tls} } }`;
     return problemsIn(
@@ -92,7 +92,7 @@ test("of a listener's `options` those are known that Istio has, where the agent 
   expect(withTls(`${shop}, options: { example.com/any: a }`)).toHaveLength(1);
 });
 
-test("a waypoint's Gateway is refused with a word on what does its work", () => {
+test("a waypoint Gateway is rejected with an explanation", () => {
   const spec =
     "{ gatewayClassName: istio-waypoint, listeners: [{ name: mesh, port: 15008, protocol: HBONE }] }";
   expect(problemsIn("Gateway", spec)).toContainEqual(
@@ -103,7 +103,7 @@ test("a waypoint's Gateway is refused with a word on what does its work", () => 
   );
 });
 
-test("a server of Istio's Gateway has no TLS where its protocol has none, but may say so", () => {
+test("a plaintext server of an Istio Gateway rejects settings that terminate TLS", () => {
   const withTls = (protocol: string, tls: string): readonly string[] => {
     const server = `{ port: { number: 8443, name: a, protocol: ${protocol} }, hosts: ['*'], tls: { ${tls} } }`;
     return problemsIn("Gateway", `{ servers: [${server}] }`, "networking.istio.io/v1");
@@ -113,7 +113,7 @@ test("a server of Istio's Gateway has no TLS where its protocol has none, but ma
   expect(withTls("HTTP", "mode: SIMPLE, credentialName: a")).toEqual([
     `${path}.mode holds only for protocol HTTPS and TLS`,
   ]);
-  // Clients would come in plaintext.
+  // Clients would connect in plaintext.
   expect(withTls("HTTP", "serverCertificate: /a, privateKey: /b")).toHaveLength(2);
   expect(withTls("TCP", "credentialName: a")).toEqual([
     `${path} must not be there for TCP: write protocol TLS`,

@@ -1,5 +1,7 @@
-// The part of the Common Expression Language that filters of access logs use: https://github.com/google/cel-spec/blob/master/doc/langdef.md
-// An expression is type-checked once and becomes closures. It has no loops and no regular expressions, so its cost is bounded by its length.
+// Compiles the subset of the Common Expression Language (CEL) used by access log filters. An
+// expression is type-checked once and becomes closures. It has no loops or regular expressions, so
+// its length bounds its cost.
+// https://github.com/google/cel-spec/blob/master/doc/langdef.md
 import { err, ok, type Result } from "../result.ts";
 
 /** A duration is a number of milliseconds. */
@@ -15,13 +17,19 @@ interface Term<S> {
 export interface CelEnvironment<S> {
   /** By dotted name. */
   readonly attributes: ReadonlyMap<string, Term<S>>;
-  /** Maps of strings. Each returns the reader of one key, or the reason why the key is refused. */
+  /**
+   * Maps of strings. Each function returns the reader for one key, or the reason why the key is
+   * rejected.
+   */
   readonly maps: ReadonlyMap<string, (key: string) => Result<Term<S>["read"], string>>;
   /** Milliseconds. */
   parseDuration(text: string): Result<number, string>;
 }
 
-/** The predicate is false where CEL yields an error, as in Envoy. The error is a predicate about the expression, with the position. */
+/**
+ * Returns a predicate that is false where CEL yields an error, as in Envoy. A compile error reads
+ * "has an error at POSITION: REASON", for the caller to prefix.
+ */
 export function compileCel<S>(
   text: string,
   environment: CelEnvironment<S>,
@@ -232,7 +240,7 @@ class Parser<S> {
     if (!this.#take(token)) this.#fail(`expected \`${token}\``);
   }
 
-  /** `offset`: of the token to blame, from the next one. */
+  /** `offset`: the offending token, relative to the next token. */
   #fail(reason: string, offset = 0): never {
     const token = this.#tokens[this.#at + offset];
     const position = token === undefined ? "its end" : `character ${token.index + 1}`;

@@ -1,8 +1,9 @@
+// Tests `%OPERATOR%` format strings and time formatting.
 import { expect, test } from "bun:test";
 import { fillFormat, operatorsIn } from "./field-format.ts";
 import { formatTime, unknownTimeSpecifier } from "./time-format.ts";
 
-test("a value that is filled in early is no format to those who fill in the rest", () => {
+test("a value substituted in the first pass is not expanded in the second", () => {
   const early = fillFormat(
     "%A% 5%% %B(x?y):3%",
     ({ name }) => (name === "A" ? "%B%" : undefined),
@@ -12,7 +13,7 @@ test("a value that is filled in early is no format to those who fill in the rest
   expect(fillFormat(early, ({ name, argument }) => `${name}${argument}`, true)).toBe("%B% 5% Bx?");
 });
 
-test("a lone percent sign is told from operators", () => {
+test("a lone percent sign is distinguished from operators", () => {
   expect(operatorsIn("100%")).toBeUndefined();
   expect(operatorsIn("50% of %A%")).toBeUndefined();
   expect(operatorsIn("%a%")).toBeUndefined();

@@ -1,17 +1,21 @@
-// Text with operators in it, as Envoy writes field values: `%NAME%`, `%NAME(ARGUMENT)%`, `%NAME(ARGUMENT):LENGTH%`, and `%%` for a percent sign.
+// Envoy's format strings with command operators: `%NAME%`, `%NAME(ARGUMENT)%`,
+// `%NAME(ARGUMENT):LENGTH%`, and `%%` for a percent sign.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/observability/access_log/usage#command-operators
 
 const OPERATOR = /%(?:%|([A-Z][A-Z0-9_]*)(?:\(([^()]*)\))?(?::(\d{1,5}))?%)/g;
 
 export interface Operator {
   readonly name: string;
-  /** Empty: it has none. */
+  /** Empty if the operator has none. */
   readonly argument: string;
-  /** Longer values are cut. */
+  /** Longer values are truncated. */
   readonly length?: number | undefined;
 }
 
-/** Each operator replaced by its value. Undefined: it is not known yet, and stays, so that what is returned is a format again. */
+/**
+ * Replaces each operator by its value. Unless `isLast`, an operator that resolves to undefined is
+ * kept, and the result is again a format string.
+ */
 export const fillFormat = (
   format: string,
   resolve: (operator: Operator) => string | undefined,
@@ -25,7 +29,9 @@ export const fillFormat = (
     return isLast ? text : text.replaceAll("%", "%%");
   });
 
-/** Literal texts and operators, in order. Undefined: a percent sign stands where no operator does. */
+/**
+ * Splits a format into literals and operators. Returns undefined if it has a stray percent sign.
+ */
 export function partsOf(format: string): readonly (string | Operator)[] | undefined {
   if (format.replace(OPERATOR, "").includes("%")) return undefined;
   const parts: (string | Operator)[] = [];
@@ -45,7 +51,7 @@ export function partsOf(format: string): readonly (string | Operator)[] | undefi
 export const operatorsIn = (format: string): readonly Operator[] | undefined =>
   partsOf(format)?.filter((part) => typeof part !== "string");
 
-/** Of `ADDRESS:PORT`. */
+/** The address part of `ADDRESS:PORT`, without brackets. */
 export const addressIn = (addressAndPort: string): string =>
   addressAndPort.slice(0, addressAndPort.lastIndexOf(":")).replace(/^\[|\]$/g, "");
 export const portIn = (addressAndPort: string): string =>

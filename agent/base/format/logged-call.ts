@@ -1,7 +1,8 @@
-// A request, connection or flow at its end, as the access log and `meshctl tap` read it, and the bound of the line that it becomes.
+// The record of a finished request, connection or flow, for the access log and `meshctl tap`. Also
+// formats it as a line of bounded length.
 import { escapeJsonForTerminal } from "../log.ts";
 
-/** In the field names of Istio's JSON access log. */
+/** Uses the field names of Istio's JSON access log. */
 export interface AccessRecord {
   readonly [field: string]: string | number | undefined;
 }
@@ -13,7 +14,7 @@ interface CallEnd {
   readonly principal: string;
 }
 
-/** It may be a view of reused memory: read it at once, and do not keep it. */
+/** May be a view of reused memory: read it immediately and do not store it. */
 export interface LoggedCall {
   readonly traffic: {
     readonly reporter: "source" | "destination";
@@ -22,16 +23,16 @@ export interface LoggedCall {
     readonly service: { readonly host: string };
     readonly security: string;
   };
-  /** Undefined: no HTTP, or the client got no response. */
+  /** Undefined if the traffic is not HTTP, or the client got no response. */
   readonly status: number | undefined;
   /** Envoy's response flags; "-": none. */
   readonly flags: string;
   readonly durationMs: number;
-  /** An error status, a flag, a refusal or a failed gRPC call. */
+  /** True for an error status, a response flag, a denial or a failed gRPC call. */
   readonly isFailed: boolean;
   /** Built on first use, which costs more than all other fields. */
   readonly record: AccessRecord;
-  /** From the start until the head of the upstream's response. */
+  /** Time from the start until the upstream's response head. */
   readonly responseMs?: number | undefined;
   readonly grpcStatus?: string | undefined;
   readonly attempts?: number | undefined;
@@ -44,7 +45,10 @@ export const directionOf = ({ traffic }: LoggedCall): "inbound" | "outbound" =>
 
 const workloadNames = new WeakMap<LoggedCall["traffic"], string>();
 
-/** `NAMESPACE/NAME` of the workload on this host. `unknown/unknown`: a program of no workload. */
+/**
+ * `NAMESPACE/NAME` of the workload on this host, or `unknown/unknown` for a process outside any
+ * workload.
+ */
 export function ownWorkloadOf({ traffic }: LoggedCall): string {
   const known = workloadNames.get(traffic);
   if (known !== undefined) return known;
@@ -54,11 +58,17 @@ export function ownWorkloadOf({ traffic }: LoggedCall): string {
   return name;
 }
 
-/** The SPIFFE ID of the called workload. Undefined: it is not in the mesh, or no endpoint was chosen. */
+/**
+ * The SPIFFE ID of the destination workload. Undefined if it is not in the mesh, or no endpoint was
+ * chosen.
+ */
 export const calledIdentityOf = ({ traffic }: LoggedCall): string | undefined =>
   traffic.destination.principal === "unknown" ? undefined : traffic.destination.principal;
 
-/** A call that has only its record: a connection, a flow, or a request whose headers are gone. */
+/**
+ * Builds a LoggedCall from a record alone: a connection, a flow, or a request whose headers are
+ * gone.
+ */
 export const recordedCall = (
   traffic: LoggedCall["traffic"],
   isFailed: boolean,
@@ -71,7 +81,10 @@ export const recordedCall = (
   header: () => undefined,
 });
 
-/** A pipe takes such a line in one piece (PIPE_BUF), and neither journald nor rsyslog splits it. A caller could start a forged line at a split. */
+/**
+ * A line of this size is written to a pipe atomically (PIPE_BUF), and neither journald nor rsyslog
+ * splits it. A split would let a client forge a log line.
+ */
 export const LINE_BYTES_MAX = 4_000;
 const VALUE_CHARS_MAX = 2_048;
 

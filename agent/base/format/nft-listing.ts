@@ -1,9 +1,9 @@
-// Reads what `nft list table` and `nft list ruleset` print as text.
-// Never ask for these as JSON. nft 1.0.6 (Debian 12) prints garbage for the flags of a table that has one flag, such as `owner`.
-// At times it then stops in the middle of the listing and reports success.
+// Parses the text output of `nft list table` and `nft list ruleset`. Do not use JSON output for
+// these commands. nft 1.0.6 (Debian 12) prints garbage for a table with exactly one flag, such as
+// `owner`. Sometimes it then truncates the listing and still reports success.
 import { err, ok, type Result } from "../result.ts";
 
-/** What makes a chain a base chain. */
+/** The type, hook, priority and policy of a base chain. */
 export interface ChainBase {
   readonly type: string;
   readonly hook: string;
@@ -35,7 +35,10 @@ export interface ListedTable {
 const TABLE = /^table (\S+ .+?) \{(?: #.*)?$([\s\S]*?)^\}$/gm;
 const DORMANT = /^\tflags .*\bdormant\b/m;
 const CHAIN_OR_SET = /^\t(chain|set) (.+?) \{$([\s\S]*?)^\t\}$/gm;
-/** A statement begins two tabs deep. The lines of an anonymous chain are deeper, and its `}` is not. */
+/**
+ * A statement starts at two tabs. Lines of an anonymous chain are indented further, except for its
+ * closing `}`.
+ */
 const STATEMENT_START = /\n\t\t(?![\t}])/;
 const BASE = /^type (\S+) hook (\S+) .*?priority ([^;]+);(?: policy (\w+);)?/;
 const ELEMENT = /(?:"[^"]*"|[^,"])+/g;
@@ -64,7 +67,7 @@ function parseTable(name: string, text: string): ListedTable {
 }
 
 function parseChain(name: string, statements: readonly string[]): ListedChain {
-  // A rule has a statement before its comment, so a comment alone is the chain's.
+  // A rule's comment follows a statement, so a comment on its own belongs to the chain.
   const rules = statements.filter((one) => !one.startsWith('comment "'));
   const base = baseIn(rules[0] ?? "");
   return base === undefined ? { name, rules } : { name, base, rules: rules.slice(1) };

@@ -1,4 +1,4 @@
-// A moment in UTC, written by the words of C's strftime and Envoy's digits of a second.
+// Formats a UTC time with strftime specifiers and Envoy's fractional-second extensions.
 
 const padded = (value: number, digits = 2): string => `${value}`.padStart(digits, "0");
 const DAYS = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
@@ -22,7 +22,10 @@ const SPECIFIERS: { readonly [specifier: string]: (at: Date) => string } = {
   Z: () => "UTC",
   z: () => "+0000",
 };
-/** `%3f`: digits of a second; `%E3S`: seconds with them. Nine digits at most. */
+/**
+ * `%3f`: fractional digits of a second. `%E3S`: seconds with fractional digits. At most nine
+ * digits.
+ */
 const SPECIFIER = /%(?:E([1-9])S|([1-9])?f|(.))/gs;
 const DIGITS_MAX = 9;
 
@@ -36,7 +39,7 @@ export const formatTime = (format: string, at: Date): string =>
     return `${padded(at.getUTCSeconds())}.${fraction(at, Number(seconds))}`;
   });
 
-/** The first word that is not known. */
+/** Returns the first unsupported specifier, or undefined if the format is valid. */
 export const unknownTimeSpecifier = (format: string): string | undefined =>
   [...format.matchAll(SPECIFIER)].find(
     ([, , , specifier]) => specifier !== undefined && !(specifier in SPECIFIERS),

@@ -1,13 +1,16 @@
-// What `meshctl containers` tells the agent, as a line of JSON: everything that is known, each time.
+// The JSON line that `meshctl containers` sends to the agent. Each line carries the complete state.
 
 export interface ContainersLine {
-  /** Those that answer. */
+  /** The container runtimes that respond. */
   readonly runtimes: readonly string[];
   readonly containers: readonly (readonly [name: string, address: string])[];
-  /** Of running containers without an address: they use the host's network or another container's. Absent: none, or an older helper. */
+  /**
+   * Cgroups of running containers without an address, which use the host's or another container's
+   * network. Absent if there are none, or the helper is older.
+   */
   readonly cgroups?: readonly (readonly [name: string, path: string])[];
 }
 
-/** Other names cannot be in a Workload. */
+/** True for a container name that a Workload may contain. */
 export const isContainerName = (name: string): boolean =>
   /^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}$/.test(name);

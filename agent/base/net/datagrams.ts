@@ -1,89 +1,113 @@
-// The seam between the data path and the kernel for datagrams; agent/os implements it on sockets. Bytes that an event shows are valid
-// only while the handler runs, and may be overwritten by it.
+// UDP interfaces between the data path and the kernel, implemented in agent/os. The bytes of an
+// event are valid only while the handler runs, and the handler may overwrite them.
 import type { OriginalDestination, Scratch, Stream } from "./net.ts";
 
-/** Longest payload of UDP over IPv4 (65,535 less both heads). */
+/** Maximum UDP payload over IPv4: 65,535 minus both headers. */
 export const DATAGRAM_BYTES_MAX = 65_507;
 
 export interface DatagramEvents {
   onDatagram(bytes: Uint8Array, start: number, end: number): void;
-  /** The other end's host says that nobody is there (ICMP). What was sent is lost; the socket goes on. */
+  /**
+   * The peer's host reported by ICMP that the port is closed. The datagram is lost, but the socket
+   * stays usable.
+   */
   onRefused(): void;
-  /** So many of those that send() took are lost: the kernel has no room for them, or says so of one before. */
+  /**
+   * This many datagrams accepted by send() are lost: the kernel's buffer was full for them or for
+   * an earlier one.
+   */
   onNotSent(datagrams: number): void;
 }
 
-/** Connected: only its peer is heard. */
+/** A connected UDP socket: receives only from its peer. */
 export interface DatagramSocket {
   readonly localPort: number;
-  /** Leaves before the thread sleeps. False: it is lost. */
+  /** The datagram is sent before the thread sleeps. Returns false if it is dropped. */
   send(bytes: Uint8Array, start: number, end: number): boolean;
   /** No event follows. */
   close(): void;
 }
 
-/** A local app, and whom it is to see. */
+/** The address of a local app, and the client address that the app should see. */
 export interface AppCall {
   readonly address: string;
   readonly port: number;
-  /** The caller's address. */
+  /** The client's address. */
   readonly from: string;
-  /** Of a caller without an agent. The app answers him by itself, and no event shows it, unless only loopback leads to the app. */
+  /**
+   * The port of a client without an agent. The app replies to it directly, without an event, unless
+   * the app is reachable only over loopback.
+   */
   readonly fromPort: number | undefined;
-  /** As PlainTarget has them. */
+  /** As in PlainTarget. */
   readonly isPublished?: true | undefined;
   readonly isNeighbour?: true | undefined;
 }
 
-/** A datagram that the redirect brought to one of our listeners; valid during the event only. */
+/** A datagram redirected to one of the agent's listeners. Valid only during the event. */
 export interface CapturedDatagram {
-  /** The same text for the same two ends. */
+  /** Identifies the pair of source and destination. */
   readonly flowKey: string;
-  /** Made when asked. */
+  /** Computed on demand. */
   readonly from: OriginalDestination;
-  /** Where it was going. */
+  /** The original destination. */
   readonly to: OriginalDestination;
   readonly bytes: Uint8Array;
   readonly start: number;
   readonly end: number;
 }
 
-/** One that a client from outside sent to a port of ours. */
+/** A datagram that an external client sent directly to one of the agent's ports. */
 export interface DirectDatagram extends CapturedDatagram {
-  /** Outlives the event. Its answers come from the address and port that the client asked. */
+  /**
+   * The result stays valid after the event. Its replies come from the address and port that the
+   * client sent to.
+   */
   replySender(): ReplySender;
 }
 
-/** Says things to whom sent a datagram, from where it was going. */
+/** Sends replies to the source of a datagram, from the datagram's original destination. */
 export interface ReplySender {
-  /** False: the kernel does not take it now, and it is lost. */
+  /** Returns false if the kernel does not accept the datagram now. It is then lost. */
   send(bytes: Uint8Array, start: number, end: number): boolean;
 }
 
 export const TAG_BYTES = 16;
 /** AEAD (RFC 5116) with a nonce of 12 bytes and a tag of TAG_BYTES. */
 export interface Aead {
-  /** Seals bytes[start..end) in place; the tag takes the TAG_BYTES behind. */
+  /** Encrypts bytes[start..end) in place and writes the tag to the following TAG_BYTES. */
   seal(nonce: Uint8Array, aad: Uint8Array, bytes: Uint8Array, start: number, end: number): void;
-  /** Opens bytes[start..end) in place, tag included. False: forged, and what is there now means nothing. */
+  /**
+   * Decrypts bytes[start..end), which includes the tag, in place. Returns false if authentication
+   * fails; the range then holds garbage.
+   */
   open(nonce: Uint8Array, aad: Uint8Array, bytes: Uint8Array, start: number, end: number): boolean;
 }
 
 export interface DatagramNetwork {
   /** As Network.scratch. */
   readonly scratch: Scratch;
-  /** A text is the errno's name. */
+  /** Returns the errno name on failure. */
   connect(address: string, port: number, events: DatagramEvents): DatagramSocket | string;
   callApp(call: AppCall, events: DatagramEvents): DatagramSocket | string;
-  /** A socket between the same two addresses as a mesh stream. `from`: our port; undefined: the kernel's choice. */
+  /**
+   * Opens a UDP socket between the same two addresses as a mesh stream. `from` is the local port;
+   * undefined lets the kernel choose.
+   */
   connectAlongside(
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
   ): DatagramSocket | string;
-  /** False: this runtime's TLS exports no keys, so no datagram can be sealed and none goes to or comes from another mesh host. */
+  /**
+   * False if the runtime's TLS cannot export keys. Datagrams can then neither be encrypted nor
+   * exchanged with other mesh hosts.
+   */
   readonly canSeal: boolean;
-  /** The exporter of a mesh stream's TLS 1.3 session (RFC 8446 7.5): both ends get the same bytes, nobody else can. */
+  /**
+   * Exports keying material from a mesh stream's TLS 1.3 session (RFC 8446 7.5). Only the two ends
+   * can derive these bytes.
+   */
   exportKey(stream: Stream, label: string, bytes: number): Uint8Array;
   /** AES-128-GCM under a key of 16 bytes. */
   aead(key: Uint8Array): Aead;

@@ -1,6 +1,10 @@
-// IP addresses as text, told apart strictly. node:net's isIP() says the same, but an agent's start would wait 7 ms for that module.
+// Strict parsing of IP addresses. Agrees with isIP() of node:net, but loading that module would add
+// 7 ms to the agent's startup.
 
-/** 4, 6, or 0 for what is no IP address. No zone (`%eth0`), no block, no space. */
+/**
+ * Returns 4, 6, or 0 if the text is not an IP address. Rejects zones (`%eth0`), CIDR blocks and
+ * spaces.
+ */
 export function ipFamily(text: string): 0 | 4 | 6 {
   if (parseIpv4(text) !== undefined) return 4;
   return parseIpv6(text) === undefined ? 0 : 6;
@@ -8,7 +12,10 @@ export function ipFamily(text: string): 0 | 4 | 6 {
 
 export const isIpv6Text = (text: string): boolean => ipFamily(text) === 6;
 
-/** Its four bytes; undefined for anything but four decimal numbers without leading zeros. */
+/**
+ * Returns the four bytes, or undefined unless the text is four decimal numbers without leading
+ * zeros.
+ */
 export function parseIpv4(text: string): readonly number[] | undefined {
   const parts = text.split(".");
   if (parts.length !== 4) return undefined;
@@ -17,7 +24,10 @@ export function parseIpv4(text: string): readonly number[] | undefined {
     : undefined;
 }
 
-/** Its eight groups (RFC 4291 2.2, the last two perhaps as an IPv4 address). */
+/**
+ * Returns the eight groups, or undefined if invalid. The last two may be written as an IPv4 address
+ * (RFC 4291 2.2).
+ */
 export function parseIpv6(text: string): readonly number[] | undefined {
   const [head = "", tail, ...more] = text.split("::");
   if (more.length > 0) return undefined;
@@ -29,7 +39,10 @@ export function parseIpv6(text: string): readonly number[] | undefined {
   return [...left, ...new Array<number>(missing).fill(0), ...right];
 }
 
-/** Who may call from it as one: an IPv6 caller has a whole /64 to choose addresses from. */
+/**
+ * The network that counts as one client: the address itself for IPv4, and its /64 for IPv6, where a
+ * client can choose any address.
+ */
 export function networkOf(address: string): string {
   const groups = address.includes(":") ? parseIpv6(address) : undefined;
   if (groups === undefined) return address;
@@ -48,12 +61,15 @@ function groupsOf(text: string, isLast: boolean): readonly number[] | undefined 
   return [...parts.map((part) => Number.parseInt(part, 16)), ...end];
 }
 
-/** As the kernel writes it. Such an address means nothing without its interface. */
+/**
+ * Expects the kernel's canonical text form. A link-local address is meaningless without its
+ * interface.
+ */
 export const isLinkLocal = (address: string): boolean => /^fe[89ab]/.test(address);
 
-/** As the kernel writes it. */
+/** Expects the kernel's canonical text form. */
 export const isLoopback = (address: string): boolean =>
   address === "::1" || address.startsWith("127.");
 
-/** An IPv4 end as it is usually written, also where its socket is one of IPv6. */
+/** Rewrites an IPv4-mapped IPv6 end in plain IPv4 notation. */
 export const unmapped = (end: string): string => end.replace(/^\[::ffff:([\d.]+)\]/, "$1");

@@ -1,4 +1,4 @@
-// Where a program listens on a host, as text: `10.0.0.20 8090`, `10.0.0.20 514/udp`.
+// A listen address and its text form: `10.0.0.20 8090`, `10.0.0.20 514/udp`.
 
 export interface ListenAddress {
   readonly address: string;

@@ -1,83 +1,128 @@
-// The seam between the data path and the kernel: streams without buffers, events without allocation. agent/os implements
-// it on epoll and on the runtime's TLS; test/support/network/memory-network.ts in memory, on virtual time.
+// Stream interfaces between the data path and the kernel. Streams have no buffers, and events
+// allocate nothing. agent/os implements them on epoll and the runtime's TLS.
+// test/support/network/memory-network.ts implements them in memory, on virtual time.
 import type { TlsFacts } from "./tls-settings.ts";
 
-/** Bytes that an event shows are valid only while the handler runs. They lie in the thread's arena. Plain and TLS alike, the
- *  handler may overwrite [start, end + EDIT_ROOM): heads are edited in place and sent from where they were received. */
+/**
+ * The bytes of an event are in the thread's arena and valid only while the handler runs. For plain
+ * and TLS streams, the handler may overwrite [start, end + EDIT_HEADROOM). Heads are therefore
+ * edited in place and sent without a copy.
+ */
 export const EDIT_HEADROOM = 8192;
 
-/** A failed stream of HTTP/2 whose request its server did not begin with, by its own word or because none of it left (RFC 9113 8.7): it may
- *  be asked again, whatever it is. */
+/**
+ * Error code of an HTTP/2 stream whose request was not processed: the server reported so, or none
+ * of it was sent (RFC 9113 8.7). Any such request is safe to retry.
+ */
 export const UNPROCESSED = "unprocessed";
 
 export type CloseReason =
-  /** Both directions ended in order. */
+  /** Both directions closed normally. */
   | { readonly is: "ended" }
   /** RST, ETIMEDOUT, EPIPE and the like; `code` is the errno's name, or UNPROCESSED. */
   | { readonly is: "failed"; readonly code: string }
-  /** A dialled stream never opened: `code` is an errno name, or for a mesh stream one of the MeshRefusal words. */
+  /**
+   * A dialled stream never opened. `code` is an errno name or, for a mesh stream, a MeshRefusal.
+   */
   | { readonly is: "connect_failed"; readonly code: string };
 
 /** One connected byte stream. After `close()` or `reset()` no event follows; calls on a closed stream do nothing. */
 export interface Stream {
-  /** Receives this stream's events; may be replaced at any time (a pooled connection changes hands). */
+  /**
+   * Receives this stream's events. May be replaced at any time, for example when a pooled
+   * connection is reused.
+   */
   handler: StreamHandler;
-  /** Takes bytes[start..end) or a prefix and returns how many; 0 when blocked or not open yet (onWritable follows), or dead
-   *  (onClose follows). Never keeps a reference. Cheapest from the arena (an event's bytes, or Network.scratch). */
+  /**
+   * Writes bytes[start..end) or a prefix, and returns the count. Returns 0 if blocked or not yet
+   * open (onWritable follows), or dead (onClose follows). Never keeps a reference. Cheapest from
+   * the arena: an event's bytes or Network.scratch.
+   */
   write(bytes: Uint8Array, start: number, end: number): number;
   /** Stops onData and onEnd until resume(). Events stop at once, also for bytes already read. */
   pause(): void;
   /** onData never runs inside this call. */
   resume(): void;
-  /** Ends our direction (FIN or close_notify) after what write() took. The other direction stays open. */
+  /**
+   * Half-closes the stream (FIN or close_notify) after the bytes already written. The other
+   * direction stays open.
+   */
   endWrite(): void;
   close(): void;
   /** Closes with RST where the transport has one. */
   reset(): void;
-  /** Whether reset() would now discard bytes that write() took, not counting the last `exceptBytes`. In doubt it says yes, until the peer
-   *  has acknowledged everything. Costs a system call. Absent where a reset travels behind the data. */
+  /**
+   * Whether reset() would now discard written bytes, not counting the last `exceptBytes`. If
+   * unsure, returns true until the peer has acknowledged everything. Costs a system call. Absent on
+   * transports where a reset is ordered after the data.
+   */
   hasUndelivered?(exceptBytes: number): boolean;
-  /** From now on the peer gets a reset if this process dies, instead of a FIN that looks like a complete stream. Plain TCP alone has it. */
+  /**
+   * From now on the peer gets a reset if this process dies, rather than a FIN that looks like a
+   * complete stream. Plain TCP only.
+   */
   resetIfAbandoned?(): void;
-  /** Lets go of its descriptor, if `mayGo` says so: no event follows here. False: something is under way. Plain TCP alone has it. */
+  /**
+   * Gives up the descriptor if `mayRelease` returns true; no event follows. Returns false if an
+   * operation is in progress. Plain TCP only.
+   */
   release?(mayRelease: (fd: number) => boolean): boolean;
-  /** On a stream of a carrier: tells the agent that dialled that a link follows the next 101. False: that agent knows no links. */
+  /**
+   * On a MuxStream: notifies the dialling agent that a resumable stream follows the next 101.
+   * Returns false if that agent does not support them.
+   */
   announceLink?(): boolean;
-  /** At the end that dialled, after announceLink(): where the link is resumed. */
+  /** On the dialling side, after announceLink(): the target at which the stream is resumed. */
   readonly linkTarget?: MeshTarget | undefined;
   readonly isOpen: boolean;
-  /** The connection under it takes no new streams and waits for its last: whoever holds this one idle should close it. */
+  /**
+   * The underlying connection is draining and accepts no new streams. An idle stream should be
+   * closed.
+   */
   readonly isRetiring?: boolean;
-  /** The answer is complete, but the end of the stream has not come: later writes wait for it. */
+  /**
+   * The response is complete, but the end of the stream has not arrived. Later writes wait for it.
+   */
   readonly isSettling?: boolean;
-  /** It ended because the connection under it did, with all its streams: nobody meant this one. */
+  /**
+   * The stream ended only because its underlying connection did, together with all other streams.
+   */
   readonly isSessionGone?: boolean;
-  /** Bytes, or an end, may have arrived that no event has shown yet. Not known of every transport. */
+  /**
+   * Data or an end of stream may have arrived without an event yet. Not every transport can report
+   * this.
+   */
   readonly hasUnread?: boolean;
-  /** The request at hand asks for a tunnel (RFC 8441): the Sec-WebSocket-Accept that must come with a 101, and a 2xx that is none would
-   *  be taken for one. */
+  /**
+   * Set if the current request asks for a tunnel (RFC 8441): the Sec-WebSocket-Accept that a 101
+   * must carry. The client would mistake any 2xx response for an accepted tunnel.
+   */
   readonly awaitsAccept?: string | undefined;
-  /** What its peer speaks, as logs call it, when that is not the HTTP/1.1 which is read and written here. */
+  /**
+   * The peer's protocol as named in logs, if it differs from the HTTP/1.1 read and written here.
+   */
   readonly wireProtocol?: "HTTP/2";
-  /** Text of the remote address, without port; made when asked. IPv4-mapped addresses are shown as IPv4. */
+  /** The remote address without port, computed on demand. IPv4-mapped addresses appear as IPv4. */
   readonly peerAddress: string;
   readonly peerPort: number;
-  /** `ADDRESS:PORT` of our end of the socket under an open stream. Reading it costs a system call. */
+  /** Local `ADDRESS:PORT` of the socket under an open stream. Reading it costs a system call. */
   readonly localEnd?: string | undefined;
   /** Mesh streams only. */
   readonly mesh: MeshPeer | undefined;
-  /** Of a client whose TLS a gateway ends. Made when asked. */
+  /** Set if a gateway terminates the client's TLS. Computed on demand. */
   readonly tls?: TlsFacts | undefined;
 }
 
 export interface StreamHandler {
-  /** A dialled stream connected; a mesh stream has by now verified its peer's identity. `stream` is the one to use from here on: it
-   *  may be another than dial() returned. */
+  /**
+   * A dialled stream has connected, and a mesh stream has verified its peer's identity. Use
+   * `stream` from now on: it may differ from the one that dial() returned.
+   */
   onOpen(stream: Stream): void;
   onData(stream: Stream, bytes: Uint8Array, start: number, end: number): void;
-  /** write() may take more. May come without need. */
+  /** write() may accept more bytes. May be spurious. */
   onWritable(stream: Stream): void;
-  /** The peer ended its direction; ours is still open. */
+  /** The peer half-closed the stream. Writing is still possible. */
   onEnd(stream: Stream): void;
   /** Last event. The stream is already closed. */
   onClose(stream: Stream, reason: CloseReason): void;
@@ -86,12 +131,12 @@ export interface StreamHandler {
 export interface MeshPeer {
   /** The SPIFFE ID the peer proved, in TLS, on this connection. */
   readonly identity: string;
-  /** What it asked for: see agent/api/session/mesh-wire.ts. */
+  /** The requested SNI: see agent/api/session/mesh-wire.ts. */
   readonly serverName: string;
   readonly alpn: string;
-  /** Who it was shown to be speaking with: of the accepting side alone. */
+  /** The identity presented to the peer. Accepting side only. */
   readonly as?: string | undefined;
-  /** The address of ours that it dialled: of the accepting side alone. */
+  /** The local address that the peer dialled. Accepting side only. */
   readonly at?: string | undefined;
 }
 
@@ -106,41 +151,44 @@ export type MeshRefusal =
   | "ambiguous_identity"
   | "unknown_server_name"
   | "no_alpn"
-  /** It waited too long for its turn. */
+  /** The handshake waited too long in the queue. */
   | "overloaded"
   | "tls_error";
 
-/** Of the HTTP/2 connections to an endpoint. */
+/** Settings for the HTTP/2 connections to an endpoint. */
 export interface Http2Options {
-  /** Requests under way on one. */
+  /** Maximum concurrent requests per connection. */
   readonly streamsMax?: number;
   readonly pingEveryMs?: number;
-  /** The answer to a ping may take so long. */
+  /** Timeout for the reply to a ping. */
   readonly pongWithinMs?: number;
 }
 
-/** TLS to a server that is no agent. Files are PEM, of this host. */
+/** TLS origination to a server that is not an agent. Files are PEM files on this host. */
 export interface TlsOrigination {
-  /** Sent by name, unless it is an address. */
+  /** Sent as SNI, unless it is an IP address. */
   readonly serverName: string;
-  /** The certificate must be for one of these: host names, addresses or URIs. Absent: for `serverName`. */
+  /**
+   * The certificate must match one of these host names, addresses or URIs. Defaults to
+   * `serverName`.
+   */
   readonly names?: readonly string[] | undefined;
-  /** Absent: the authorities that the host trusts. */
+  /** Defaults to the host's trusted CAs. */
   readonly caFile?: string | undefined;
-  /** Name of a credential with these authorities, instead of a file; or names of several. */
+  /** One or more credentials with the trusted CAs, instead of a file. */
   readonly caCredential?: string | readonly string[] | undefined;
   readonly crlFile?: string | undefined;
   /** Name of a credential with the certificate and its key, instead of files. */
   readonly credential?: string | undefined;
   readonly certificateFile?: string | undefined;
   readonly keyFile?: string | undefined;
-  /** Whoever answers is believed. */
+  /** Accepts any server certificate. */
   readonly skipsVerification?: true | undefined;
-  /** What is offered by ALPN; absent: nothing. */
+  /** The protocol offered by ALPN, if any. */
   readonly alpn?: string | undefined;
 }
 
-/** What is absent is the host's setting (tcp(7)). */
+/** Absent fields use the host's settings (tcp(7)). */
 export interface KeepaliveTimes {
   readonly idleSeconds?: number;
   readonly intervalSeconds?: number;
@@ -151,28 +199,37 @@ export interface PlainTarget {
   readonly is: "plain";
   readonly address: string;
   readonly port: number;
-  /** The address that a local app sees as its caller's; it may be another host's. */
+  /** The source address that a local app sees. It may belong to another host. */
   readonly from?: string;
-  /** The address that the program bound for whom this is dialled. */
+  /** The source address bound by the program on whose behalf this is dialled. */
   readonly source?: string | undefined;
-  /** The port of `from`, where it can be had: some apps trust those below 1024, and the host has none to spare for each caller. */
+  /**
+   * The source port to use with `from`, if available. Some apps trust ports below 1024, and the
+   * host cannot spare a port for each client.
+   */
   readonly fromPort?: number;
-  /** The port may lead to a container. */
+  /** The port may be a container's published port. */
   readonly isPublished?: true | undefined;
-  /** The caller may be a container on the same bridge. */
+  /** The client may be a container on the same bridge. */
   readonly isNeighbour?: true | undefined;
-  /** What is written and read is HTTP/1.1; who is dialled speaks this (agent/protocol/http2/pools/app-connections.ts). */
+  /**
+   * The protocol on the wire. The stream itself is still read and written as HTTP/1.1
+   * (agent/protocol/http2/pools/app-connections.ts).
+   */
   readonly wireProtocol?: "http2" | undefined;
   readonly http2?: Http2Options | undefined;
   /** Addresses to try next if no program listens there. */
   readonly fallbackAddresses?: readonly string[] | undefined;
-  /** What is written and read goes through it. Absent: in the clear. */
+  /** TLS for the connection. Absent: plaintext. */
   readonly tls?: TlsOrigination | undefined;
-  /** What a connection with `tls` or `speaks` begins with, before both. */
+  /** For a connection with `tls` or `wireProtocol`: bytes sent first, before either starts. */
   readonly preamble?: Uint8Array | undefined;
-  /** Probes of TCP's own while the connection is idle. Absent: none. */
+  /** TCP keepalive. Absent: off. */
   readonly keepalive?: KeepaliveTimes | undefined;
-  /** Only asks whether a program listens. The app does not notice a stream that is reset in onOpen(). */
+  /**
+   * Only checks whether a program listens. The app does not notice a stream that is reset in
+   * onOpen().
+   */
   readonly isProbe?: true;
 }
 
@@ -188,39 +245,50 @@ export interface MeshTarget {
   readonly port: number;
   /** As PlainTarget.source. */
   readonly source?: string | undefined;
-  /** SPIFFE ID whose certificate we present; must be one this agent holds. */
+  /** SPIFFE ID of the certificate to present. This agent must hold it. */
   readonly as: string;
-  /** Empty: none is sent. */
+  /** Empty: no SNI is sent. */
   readonly serverName: string;
   readonly alpn: string;
-  /** Offered as well, for a peer that is not upgraded yet; MeshPeer.alpn says which it took. */
+  /**
+   * Also offered, for peers that are not upgraded yet. MeshPeer.alpn has the negotiated protocol.
+   */
   readonly olderAlpns?: readonly string[] | undefined;
-  /** The peer must prove one of these before a byte of a request leaves. */
+  /** The peer must prove one of these identities before any request byte is sent. */
   readonly peers: readonly string[];
-  /** `ADDRESS:PORT` that the peer is asked for by HTTP/2's CONNECT (HBONE); what flows is what that address gets. */
+  /**
+   * `ADDRESS:PORT` to request from the peer by HTTP/2 CONNECT (HBONE). The stream carries the bytes
+   * for that address.
+   */
   readonly tunnelTo?: string | undefined;
-  /** In another network: dialled by one of these gateways, never at its own address. */
+  /**
+   * Set for a host in another network, which is dialled through one of its gateways and never
+   * directly.
+   */
   readonly crossNetwork?: CrossNetworkHost | undefined;
 }
 export interface CrossNetworkHost {
   readonly host: string;
   readonly gateways: readonly GatewayAddress[];
-  /** Its callers give a dial up after this. */
+  /** The connect timeout that clients of this host use. */
   readonly connectTimeoutMs: number;
 }
 
 export type DialTarget = PlainTarget | MeshTarget;
 
-/** Where to go on after a dial that failed with `code`; undefined: nowhere. */
+/** Returns the next target after a dial failed with `code`, or undefined if there is none. */
 export function fallbackTargetOf(target: DialTarget, code: string): PlainTarget | undefined {
   if (target.is !== "plain" || code !== "ECONNREFUSED") return undefined;
   const [address, ...fallbackAddresses] = target.fallbackAddresses ?? [];
   return address === undefined ? undefined : { ...target, address, fallbackAddresses };
 }
 
-/** Where an accepted connection was going before the kernel redirected it. */
+/** The destination of an accepted connection before the kernel redirected it. */
 export interface OriginalDestination {
-  /** The accepted socket itself has this address and port: one that goes there from the caller's own must have another port. */
+  /**
+   * The accepted socket itself has this address and port. A connection to it from the client's
+   * address must therefore use another source port.
+   */
   readonly isOwn?: true;
   readonly address: string;
   readonly port: number;
@@ -233,13 +301,19 @@ export interface Scratch {
 }
 
 export interface Network {
-  /** A region of the arena in which the data path builds what it sends; contents do not survive an event. At least 64 KiB. */
+  /**
+   * An arena region of at least 64 KiB, in which the data path builds outgoing data. Its contents
+   * do not survive an event.
+   */
   readonly scratch: Scratch;
-  /** onOpen or onClose(connect_failed) follows, never inside this call. Has no deadline of its own: the caller has. */
+  /**
+   * onOpen or onClose(connect_failed) follows, never inside this call. The caller is responsible
+   * for the timeout.
+   */
   dial(target: DialTarget, handler: StreamHandler): Stream;
 }
 
-/** Whatever happens is ignored: for a stream that nobody has taken yet. */
+/** A handler that ignores all events, for a stream that has no owner yet. */
 export const IGNORE: StreamHandler = {
   onOpen() {},
   onData() {},

@@ -1,20 +1,22 @@
-// A call that waits in connect() until the agent knows what became of its server.
+// Types for a connect() that is kept pending until the agent has checked whether the server is
+// reachable.
 import type { OriginalDestination } from "./net.ts";
 
 /**
- * up           somebody listens, or nobody knows: the call goes on
- * refused      connect() fails with ECONNREFUSED
- * unreachable  with EHOSTUNREACH
- * silent       the caller hears nothing, asks again by itself and gives up when it likes
+ * The outcome that the client sees:
+ *   up           the server listens, or its state is unknown: the connect proceeds
+ *   refused      connect() fails with ECONNREFUSED
+ *   unreachable  connect() fails with EHOSTUNREACH
+ *   silent       no reply: the client retransmits until its own timeout
  */
 export type ConnectResult = "up" | "refused" | "unreachable" | "silent";
 
 export interface PendingConnect {
   readonly from: OriginalDestination;
   readonly to: OriginalDestination;
-  /** A program of this host calls. */
+  /** The client is a program on this host. */
   readonly isLocal: boolean;
-  /** The user of that program, if the kernel names it. */
+  /** The uid of that program, if the kernel reports it. */
   readonly uid?: number | undefined;
 }
 

@@ -1,8 +1,11 @@
-// A relayed TCP connection as plain data, so that another thread or process can continue it (docs/decisions/0073-resumed-connections.md).
-// Sockets move as descriptors. TLS connections cannot move: a link between two agents moves as an id and two offsets.
+// Serializable state of a relayed TCP connection, so that another thread or process can continue it
+// (ADR 73). Sockets move as descriptors. TLS connections cannot move, so a link (a ResumableStream
+// between two agents) moves as an id and two offsets.
 import type { MeshPeer, MeshTarget, OriginalDestination, Stream } from "./net.ts";
 
-/** Bytes that the agent has read from a socket and written to it, by the kernel's count. Only differences have a meaning. */
+/**
+ * The kernel's counts of bytes read from and written to a socket. Only differences are meaningful.
+ */
 export interface SocketCounters {
   readonly read: number;
   readonly written: number;
@@ -13,9 +16,11 @@ export interface MovedSocket {
   readonly fd: number;
   readonly peerAddress: string;
   readonly peerPort: number;
-  /** Of a redirected socket: its destination, and the workload whose listener accepted it. */
+  /**
+   * For a redirected socket: its original destination, and the workload whose listener accepted it.
+   */
   readonly call?: { readonly to: OriginalDestination; readonly workload: string } | undefined;
-  /** Only in a record that was written while the relay went on: the kernel's counts at that moment. */
+  /** Only in a checkpoint of a running relay: the kernel's counts at that moment. */
   readonly counters?: SocketCounters | undefined;
 }
 
@@ -26,15 +31,15 @@ export interface MovedLink {
   readonly peer: MeshPeer;
   readonly peerAddress: string;
   readonly peerPort: number;
-  /** Undefined at the end that accepted: the other end dials again. */
+  /** Undefined on the accepting side, because the other side redials. */
   readonly target?: MeshTarget | undefined;
   /** Payload bytes since the link began. */
   readonly sent: number;
   readonly received: number;
-  /** `sent` only when the peer has ended too: such a link needs no connection any more. */
+  /** `sent` only if the peer has ended too. Such a link no longer needs a connection. */
   readonly ownEnd: "none" | "due" | "sent";
   readonly hasPeerEnded: boolean;
-  /** False: its connection broke, or this agent was killed. */
+  /** False if the move is unplanned: the connection broke, or this agent was killed. */
   readonly isAnnounced: boolean;
 }
 
@@ -56,13 +61,19 @@ export interface MovedRelay {
   readonly up: MovedSide;
   readonly ageMs: number;
   readonly idleMs: number;
-  /** JSON from which the data path finds policies, limits and metrics again (agent/proxy/handover/restore-relay.ts). */
+  /**
+   * JSON from which the data path restores policies, limits and metrics
+   * (agent/proxy/handover/restore-relay.ts).
+   */
   readonly facts: unknown;
-  /** Shared slots that count it while it is parked: its caller's share, and `maxConnections`. A parcel omits them. */
+  /**
+   * Shared slots that count the relay while it is parked: its client's share, and `maxConnections`.
+   * Omitted when it is passed to another process.
+   */
   readonly slots?: readonly number[] | undefined;
 }
 
-/** What a link needs from its relay. */
+/** The interface that a relay provides to its link. */
 export interface LinkOwner {
   /** The relay could leave this thread now. */
   readonly canPark: boolean;
@@ -78,13 +89,19 @@ export interface MovableStream extends Stream {
   readonly canMove: boolean;
   /** Links only. */
   owner?: LinkOwner | undefined;
-  /** True: moveOut() may follow now. Otherwise a link asks its peer to pause, and calls its owner's park() when the peer has. */
+  /**
+   * Returns true if moveOut() may be called now. Otherwise a link asks its peer to pause, and then
+   * calls its owner's park().
+   */
   prepareMove(): boolean;
-  /** No event follows, and a descriptor belongs to the caller. Never call it inside an event of a socket. */
+  /**
+   * No event follows, and the caller now owns the descriptor. Never call this inside a socket
+   * event.
+   */
   moveOut(): MovedEnd;
-  /** A record for the case that this process is killed. `later`: bytes are under way. */
+  /** Returns a checkpoint in case this process is killed, or `later` while bytes are in flight. */
   checkpoint(): MovedSocket | MovedLink | "later" | "never";
-  /** Another process holds a copy of the relay's sockets from now on. */
+  /** Records that another process now holds a copy of the relay's sockets. */
   markCheckpointed(): void;
 }
 
@@ -93,10 +110,15 @@ export const movableOf = (stream: Stream | undefined): MovableStream | undefined
 
 export const NO_BYTES = new Uint8Array(0);
 
-/** How long a link waits for its peer: after a pause that both ends agreed on, and after its connection broke. */
+/**
+ * How long a link waits for its peer: longer after an agreed pause than after a broken connection.
+ */
 export const waitMsOf = (isAnnounced: boolean): number => (isAnnounced ? 20_000 : 10_000);
 
-/** Thousands of handshakes take time on a busy host. While other links of the same peer are resumed, the wait is repeated so often. */
+/**
+ * Maximum repeats of the wait while other links of the same peer are being resumed. Thousands of
+ * handshakes take time on a busy host.
+ */
 export const WAITS_MAX = 6;
 
 export const socketsOf = ({ down, up }: MovedRelay): readonly MovedSocket[] =>
@@ -105,13 +127,13 @@ export const socketsOf = ({ down, up }: MovedRelay): readonly MovedSocket[] =>
 export const bytesIn = ({ down, up }: MovedRelay): number =>
   down.unsent.length + down.unread.length + up.unsent.length + up.unread.length;
 
-/** For a relay that is lost: only its access record is still needed. */
+/** Drops the buffers of a lost relay, of which only the access record is still needed. */
 export function withoutBytes(relay: MovedRelay): MovedRelay {
   const none = { unsent: NO_BYTES, unread: NO_BYTES };
   return { ...relay, down: { ...relay.down, ...none }, up: { ...relay.up, ...none } };
 }
 
-/** The same relay with other sockets, or with more facts about them. */
+/** Returns a copy of the relay with `map` applied to each socket. */
 export function mapSockets(
   relay: MovedRelay,
   map: (socket: MovedSocket) => MovedSocket,
@@ -121,18 +143,24 @@ export function mapSockets(
   return { ...relay, down: mapped(relay.down), up: mapped(relay.up) };
 }
 
-/** A link is found only with its id, by the identity that opened it, under the same server name. */
+/**
+ * Lookup key of a link. Resuming requires its id, the identity that opened it and the same server
+ * name.
+ */
 export const claimKey = (id: string, { identity, serverName }: MeshPeer): string =>
   `${id} ${identity} ${serverName}`;
 
-/** Undefined: the relay does not wait for another agent to dial. */
+/** Undefined if the relay is not waiting for another agent to redial. */
 export function claimKeyOf({ down: { end } }: MovedRelay): string | undefined {
   if (end.is !== "link" || end.target !== undefined || end.ownEnd === "sent") return undefined;
   return claimKey(end.id, end.peer);
 }
 
-/** Brings the record of a killed agent up to date. `countersOf` returns undefined for a socket that has ended. Between two sockets every byte
- *  that was read must have been written. For a link the peer compares the offsets. */
+/**
+ * Updates the checkpoint of a killed agent from the kernel's counters. `countersOf` returns
+ * undefined for a socket that has ended. Between two sockets, every byte read must have been
+ * written. For a link, the peer compares the offsets.
+ */
 export function catchUp(
   relay: MovedRelay,
   countersOf: (socket: MovedSocket) => SocketCounters | undefined,

@@ -1,4 +1,4 @@
-// Destinations of the access log, on the real file system and sockets, and the level of the agent's own log.
+// Tests access log destinations on real files and sockets, and the level of the agent's own log.
 import { afterAll, expect, spyOn, test } from "bun:test";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -73,7 +73,7 @@ spec: { ${spec} }`);
     const bytes = mib * 2 ** 20;
     writeFileSync(`${logDir}/a.log`, "");
     for (let i = 0; i <= rotated; i++) {
-      // A sparse file, with room for the first line only.
+      // A sparse file with space left for the first line only.
       truncateSync(`${logDir}/a.log`, bytes - 2);
       logs.writeAccess("a\nb\n", 0, to);
       await logs.flush();
@@ -84,7 +84,10 @@ spec: { ${spec} }`);
   },
 );
 
-/** The log of an agent with this command line. Its lines go to `written` in place of standard error. */
+/**
+ * Creates the log of an agent with this command line. Its lines go to `written` instead of standard
+ * error.
+ */
 function ownLog(...args: string[]) {
   const written: string[] = [];
   using _stderr = spyOn(streams, "standardStream").mockReturnValue({
@@ -124,7 +127,7 @@ test("a changed level returns to that of the command line after 10 minutes", () 
   expect([writesDebug(), announced]).toEqual([false, ["debug", "warn"]]);
 });
 
-test("a second change of the level has its own `seconds`, and a wrong one changes nothing", () => {
+test("a second level change has its own duration, and an invalid change has no effect", () => {
   const { clock, announced, put } = ownLog();
   put("level=error&seconds=1");
   put("level=debug&seconds=5");
@@ -136,7 +139,7 @@ test("a second change of the level has its own `seconds`, and a wrong one change
   expect(announced).toEqual(["error", "debug", "info"]);
 });
 
-test("a link in the log directory leads no line into another file, and the loss is counted", async () => {
+test("a link in the log directory is not followed, and the dropped lines are counted", async () => {
   writeFileSync(`${directory}/key`, "secret");
   symlinkSync(`${directory}/key`, `${directory}/soft.log`);
   linkSync(`${directory}/key`, `${directory}/hard.log`);
@@ -154,7 +157,7 @@ test("a link in the log directory leads no line into another file, and the loss 
   );
 });
 
-test("a stalled destination costs a bounded queue and counted lines, and recovers", async () => {
+test("a stalled log destination has a bounded queue, counts dropped lines and recovers", async () => {
   const clock = new VirtualClock();
   const stall = Promise.withResolvers<void>();
   const events: unknown[] = [];
@@ -219,13 +222,13 @@ if $programname == "ironmesh" then action(type="omfile" file="${directory}/syslo
 );
 
 fullTierTest()(
-  "standard output that is not read blocks nothing, and later gets whole lines",
+  "unread standard output does not block, and later receives whole lines",
   async () => {
     const program = `import { standardStream } from "${import.meta.dir}/../../os/files/standard-stream.ts";
     const written = standardStream(1).write(("x".repeat(99) + "\\n").repeat(20_000));
     console.error(written === undefined ? "done" : "waiting");
     await written;`;
-    // The reader begins only after the writer has gone on.
+    // The reader starts only after the write call has returned.
     const script = '"$0" -e "$1" 2>"$2" | { until [ -s "$2" ]; do sleep 0.1; done; uniq -c; }';
     const shell = spawn("sh", ["-c", script, process.execPath, program, `${directory}/said`]);
     const [output] = await once(shell.stdout, "data");
@@ -234,7 +237,7 @@ fullTierTest()(
   60_000,
 );
 
-fullTierTest()("a syslog port that refuses datagrams is reported, and ends nothing", async () => {
+fullTierTest()("a syslog port that refuses datagrams is reported without a crash", async () => {
   const deps = { clock: systemClock(), timers: systemTimers(), onLevel() {} };
   const logs = new AgentLogs({ logLevel: "error", logDir: directory }, deps);
   const to = { is: "syslog", address: `udp://127.0.0.1:${await freePort()}`, facility: 1 } as const;

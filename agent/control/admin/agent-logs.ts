@@ -1,4 +1,5 @@
-// Everything that the main thread writes: the agent's own log, and the data threads' access lines. No write blocks this thread.
+// Writes the agent's own log and the data threads' access logs from the main thread. No write
+// blocks that thread.
 
 import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Clock, Timer, Timers } from "../../base/clock.ts";
@@ -21,13 +22,16 @@ export interface AgentLogsDeps {
   onLevel(): void;
 }
 
-/** Of each destination. */
+/** Queue capacity per destination. */
 const QUEUE_CHARS_MAX = 4_194_304;
 const BATCH_DELAY_MS = 100;
-/** A destination is closed after one to two of these without a line. */
+/** An idle destination is closed after one to two of these intervals. */
 const IDLE_MS = 300_000;
 const FLUSH_WITHIN_MS = 1_000;
-/** Of one destination. A dead UDP port, or a reader that is a little too slow, fails and recovers every second. */
+/**
+ * Rate limit for warnings, per destination. A dead UDP port or a slightly slow reader fails and
+ * recovers every second.
+ */
 const WARNINGS = { burst: 6, refillMs: 30_000 };
 const STDOUT: LogDestination = { is: "stdout" };
 
@@ -42,7 +46,7 @@ export class AgentLogs {
   readonly #config: AgentLogsConfig;
   readonly #deps: AgentLogsDeps;
   readonly #own: LineQueue;
-  /** By the JSON of their destination. */
+  /** Keyed by the destination's JSON. */
   readonly #sinks = new Map<string, Sink>();
   #dropped: GrownTable | undefined;
   #levelEnd: Timer | undefined;
@@ -57,7 +61,7 @@ export class AgentLogs {
     });
   }
 
-  /** The level of the options returns after `forMs`. */
+  /** Changes the log level for `forMs`, then restores the configured level. */
   setLevel(level: LogLevel, forMs: number): void {
     const use = (one: LogLevel): void => {
       this.log.level = one;
@@ -69,7 +73,7 @@ export class AgentLogs {
     this.log.info("log level changed", { to: level, seconds: forMs / 1_000 });
   }
 
-  /** `dropped`: lines that a data thread had no room for. */
+  /** `dropped` counts the lines that did not fit in the data thread's batch. */
   writeAccess(lines: string, dropped: number, to = STDOUT): void {
     const key = JSON.stringify(to);
     const sink = this.#sinks.get(key) ?? this.#open(key, to);
@@ -147,7 +151,7 @@ export class AgentLogs {
   }
 }
 
-/** The code for files and for syslog is loaded for the first line. */
+/** Loads the file or syslog writer lazily, at the first line. */
 function writerOf(to: LogDestination, name: string): LineWriter {
   if (to.is === "stdout") return standardStream(1);
   let writer: LineWriter | undefined;

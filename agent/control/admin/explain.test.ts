@@ -1,3 +1,4 @@
+// Tests explaining a recorded denial, and finding it across the data threads.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { serverWorkload, snapshot } from "../../../test/support/mesh/mesh-fixture.ts";
@@ -21,7 +22,7 @@ const id = denials.record({
   request: undefined,
 });
 
-test("a decision of this host is explained; one that is gone, or no id, is told in a sentence", async () => {
+test("a recorded decision is explained, and an unknown or invalid id gives a clear error", async () => {
   const handler = new ExplainHandler({
     find: async (queried) => denials.find(queried),
     snapshot: () => snapshot("north", { workloads: [serverWorkload(denyAll)] }),
@@ -51,7 +52,7 @@ class Threads {
   }));
 }
 
-test("all threads are asked, and the one that knows decides", async () => {
+test("a lookup queries all threads and returns the first decision found", async () => {
   const { search, all, queried } = new Threads();
   const found = search.find(all, id);
   const none = search.find(all, id);
@@ -59,14 +60,14 @@ test("all threads are asked, and the one that knows decides", async () => {
   const decision = denials.find(id) as Decision;
   search.onReply(1, undefined);
   search.onReply(1, decision);
-  search.onReply(1, undefined); // too late
+  search.onReply(1, undefined); // Arrives too late.
   search.onReply(2, undefined);
   search.onReply(2, undefined);
   expect(await found).toBe(decision);
   expect(await none).toBeUndefined();
 });
 
-test("a thread that says nothing holds nobody up for longer than a second", async () => {
+test("a lookup waits at most one second for an unresponsive thread", async () => {
   const { search, all, clock } = new Threads();
   const found = search.find(all, id);
   clock.pass(1_000);

@@ -1,11 +1,12 @@
-// Answers for decisions of this host: on its admin socket, and to its config server. What it explains with is loaded when somebody asks.
+// Handles `meshctl explain` for this host's decisions, on the admin socket and for the config
+// server. The explaining code is loaded on first use.
 import { type DecisionResponse, tagOf } from "../../api/session/decisions.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Recorded } from "../../policy/explain/explain-decision.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
 export interface ExplainHandlerDeps {
-  /** From the data threads; undefined: none knows it. */
+  /** Looks the decision up in the data threads. Undefined if none has it. */
   find(id: string): Promise<Recorded | undefined>;
   snapshot(): Snapshot | undefined;
 }
@@ -20,7 +21,7 @@ export class ExplainHandler {
     this.#deps = deps;
   }
 
-  /** The error is one sentence with what to do. */
+  /** The error is one sentence that includes the remedy. */
   async explain(id: string): Promise<Result<DecisionResponse, string>> {
     if (tagOf(id) === undefined)
       return err("that is no decision id: it stands in x-ironmesh-decision, and in the log");

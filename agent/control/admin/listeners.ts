@@ -1,4 +1,5 @@
-// Where the agent is looked at: the metrics port and the admin socket, opened at a start or taken over from a predecessor.
+// The listeners for the metrics port and the admin socket. They are opened at startup, or inherited
+// from the predecessor in an upgrade.
 import { rmSync } from "node:fs";
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
@@ -26,7 +27,7 @@ import {
 
 export interface AdminListenersConfig {
   readonly adminSocket: string;
-  /** Group that may use the admin socket; undefined: the agent's own. */
+  /** Group that may use the admin socket. Default: the agent's own group. */
   readonly adminGroup: string | undefined;
   readonly metricsAddress: string;
   readonly metricsPort: number;
@@ -49,7 +50,7 @@ export class AdminListeners {
     readonly metrics: Pick<MetricsExport, "tls">;
   };
   #retry: Timer | undefined;
-  /** Listening sockets; who asks before they are answered waits. */
+  /** Listening sockets that have no HTTP server yet. Clients wait in the backlog. */
   readonly #listening = new Map<Name, number>();
   readonly #servers = new Map<Name, LocalServer>();
 
@@ -71,8 +72,11 @@ export class AdminListeners {
     this.#explainHandler = deps.explainHandler;
   }
 
-  /** The port before the socket: a second agent ends here, before it takes connections of the first (agents of one user may share the
-   *  data threads' ports) or its socket. `handed`: a predecessor's, used where they are there. */
+  /**
+   * Binds the metrics port first. A second agent then fails here, before it takes the first agent's
+   * admin socket or connections (agents of one user can share the data threads' ports). Sockets in
+   * `inherited` come from a predecessor and are used if present.
+   */
   open(inherited: readonly NamedDescriptor[] = []): void {
     const { adminGroup, adminSocket } = this.#config;
     const fdOf = (name: Name) => inherited.find((socket) => socket.name === name)?.fd;
@@ -84,7 +88,10 @@ export class AdminListeners {
     if (adminGroup !== undefined || admin !== undefined) this.#setSocketGroup();
   }
 
-  /** A predecessor's socket may still admit the group of its options. A missing group costs operators the socket, never the host its traffic. */
+  /**
+   * An inherited socket may still have the predecessor's group. A missing group is only logged:
+   * operators lose the socket, but traffic is unaffected.
+   */
   #setSocketGroup(): void {
     const { adminGroup, adminSocket } = this.#config;
     const id = adminGroup === undefined ? process.getgid?.() : gidOf(adminGroup);
@@ -94,7 +101,10 @@ export class AdminListeners {
     this.#deps.log.error("cannot set the group of the admin socket", facts);
   }
 
-  /** Another user who has the port costs the host its metrics, never its traffic. */
+  /**
+   * If another user holds the port, logs and retries: the host loses its metrics, but traffic is
+   * unaffected.
+   */
   #listenForMetrics(tries = 0): void {
     const { metricsAddress, metricsPort } = this.#config;
     try {
@@ -104,13 +114,15 @@ export class AdminListeners {
       if (tries === 0) {
         const isInUse = error instanceof CannotListen && error.code === "EADDRINUSE";
         if (!isInUse || isListenerOf(process.getuid?.() ?? 0, metricsPort)) throw error;
-        this.#deps.log.error("no metrics port for now", { reason: error.message });
+        this.#deps.log.error("metrics port is in use; retrying", { reason: error.message });
       }
       this.#retry = this.#deps.timers.after(RETRY_MS, () => this.#listenForMetrics(tries + 1));
     }
   }
 
-  /** Loads an HTTP server: not before traffic flows. */
+  /**
+   * Starts the HTTP servers. Call only once traffic flows, because loading the HTTP module is slow.
+   */
   async serve(): Promise<void> {
     const tls = await this.#deps.metrics.tls();
     const handlers: { readonly [name in Name]: LocalHandler } = {
@@ -140,7 +152,7 @@ export class AdminListeners {
     ].map(([name, fd]) => ({ name, fd }));
   }
 
-  /** Asks no more; a successor has the sockets. */
+  /** Stops accepting, because a successor has the sockets. */
   handOver(): void {
     this.#retry?.cancel();
     for (const server of this.#servers.values()) server.close();
@@ -149,7 +161,7 @@ export class AdminListeners {
     this.#listening.clear();
   }
 
-  /** For good, unless they were given away. */
+  /** Closes the listeners and removes the admin socket file, unless they were handed over. */
   close(): void {
     if (this.#servers.size + this.#listening.size === 0) return;
     this.handOver();

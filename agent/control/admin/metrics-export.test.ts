@@ -1,3 +1,4 @@
+// Tests metric scrapes and exports: overflow, Telemetry overrides, collectors and idle series.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { compileDocuments } from "../../../test/support/mesh/document-mesh.ts";
@@ -87,7 +88,7 @@ function agent(cells = 8_192) {
       await new Promise((resolve) => setImmediate(resolve));
     }
   };
-  /** Lets an hour pass, as if a table were half full. */
+  /** Advances the clock by an hour, as if a table were half full. */
   const sweep = async (meanwhile = () => {}) => {
     metrics.onSeries({
       index: 2 ** 17,
@@ -105,14 +106,14 @@ function agent(cells = 8_192) {
   return { declare, pass, sweep, sent, sums, metrics, table, tables, warnings, call, scrape };
 }
 
-/** Of the lines of one metric that contain all parts. */
+/** Sums the samples of one metric whose lines contain all `parts`. */
 const sumOf = (text: string, name: string, ...parts: string[]): number =>
   text
     .split("\n")
     .filter((line) => line.startsWith(`${name}{`) && parts.every((part) => line.includes(part)))
     .reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
 
-test("a full table folds callers, keeps service and status, loses no count, and is reported once", async () => {
+test("a full table merges callers, keeps service and status, loses no count, and is reported once", async () => {
   const { metrics, table, tables, warnings, call, scrape } = agent();
   call("first", "web");
   expect(await scrape()).toContain("\nironmesh_series_overflow 0\n");
@@ -131,7 +132,7 @@ test("a full table folds callers, keeps service and status, loses no count, and 
   expect(edges.filter(({ source }) => source.workload === "unknown")).toEqual([]);
 });
 
-test("a large scrape comes in pieces of bounded size", async () => {
+test("a large scrape is sent in chunks of bounded size", async () => {
   const { metrics, call } = agent();
   for (let i = 0; i < 20; i++) call(`caller-${i}`, "web");
   const lengths = (await Array.fromAsync(metrics.scrape(false))).map(({ length }) => length);
@@ -139,7 +140,7 @@ test("a large scrape comes in pieces of bounded size", async () => {
   expect(Math.max(...lengths)).toBeLessThan(100_000);
 });
 
-test("scrapes that arrive during a sum share the next one, and see the calls before them", async () => {
+test("scrapes that arrive during an aggregation share the next one and include earlier calls", async () => {
   const { call, scrape, sums } = agent();
   call("client", "web");
   const first = scrape();
@@ -151,7 +152,7 @@ test("scrapes that arrive during a sum share the next one, and see the calls bef
   expect(sums.count).toBeLessThanOrEqual(3);
 });
 
-test("in seconds, a duration has the same counts under scaled bounds", async () => {
+test("a duration histogram in seconds has the same counts with scaled bounds", async () => {
   const { call, scrape } = agent();
   call("client", "web");
   const text = await scrape(true);
@@ -169,7 +170,7 @@ const forClient = (metrics: string) =>
     `selector: { matchLabels: { app: client } }, metrics: [${metrics}]`,
   );
 
-test("a removed tag adds series up, only for the selected workload and side, and the graph still sees every caller", async () => {
+test("removing a tag merges series only for the selected workload and side, and the graph keeps every caller", async () => {
   const { declare, call, scrape, tables } = agent();
   for (const to of ["client", "neighbour"]) for (const from of ["x", "y"]) call(from, to);
   call("client", "web", 200, "source");
@@ -245,7 +246,7 @@ test("an export that throws does not end the later ones", async () => {
   expect(sent.length).toBeGreaterThan(0);
 });
 
-test("idle series make room for new ones, and an old counter never writes into their cells", async () => {
+test("idle series are evicted for new ones, and an old counter never writes into their cells", async () => {
   const { table, tables, metrics, call, scrape, sweep } = agent();
   const oldCounter = table.counter("istio_tcp_sent_bytes_total", { reporter: "source" });
   oldCounter.add(7);

@@ -1,4 +1,5 @@
-// How an agent's metrics leave the host. Each way loads its code at its first use, so an agent that is not scraped pays nothing.
+// Exports an agent's metrics by Prometheus scrape and OTLP push. Each path loads its code on first
+// use, so unused ones cost nothing.
 import type { AgentStatus, AgentWarning } from "../../api/session/admin.ts";
 import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
@@ -25,7 +26,7 @@ type MetricsConfig = Pick<
 >;
 
 export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
-  /** As OTLP. The times are of the wall clock. */
+  /** Encodes as OTLP. The times are wall-clock times. */
   encode(
     families: readonly Family[],
     times: { startMs: number; nowMs: number },
@@ -45,7 +46,10 @@ const OVERFLOW: AgentWarning = {
   next: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see docs/tasks/metrics.md#cardinality",
 };
 
-/** Sweeps begin when a table is half full. Until then a rare series keeps its count, and the agent needs no timer. */
+/**
+ * Sweeps start when a table is half full. Until then, rarely used series retain their counts and
+ * the agent needs no timer.
+ */
 const SWEEP_FROM_CELLS = SERIES_TABLE_DEFAULTS.cells / 2;
 export const SWEEP_EVERY_MS = 3_600_000;
 
@@ -57,9 +61,9 @@ export class MetricsExport {
   #keys: ThreadKeys | undefined;
   #tls: MetricsTls | undefined;
   #outputCerts: OutputCerts | undefined;
-  /** Settles when the last sum for scrapes is done. */
+  /** Settles when the latest sum for scrapes is done. */
   #summed: Promise<unknown> = Promise.resolve();
-  /** A sum that has not begun. */
+  /** The queued sum, which has not started yet. */
   #nextSum: Promise<Family[]> | undefined;
   #sumsRunning = 0;
   #idle: IdleSeries | undefined;
@@ -72,25 +76,28 @@ export class MetricsExport {
     this.#deps = deps;
   }
 
-  /** Prometheus text. The values are read at the first piece. */
+  /** Yields Prometheus text. The values are read when the first chunk is requested. */
   async *scrape(wantsSeconds: boolean): AsyncGenerator<string> {
     const { inSeconds } = await import("../../observe/metrics/agent-metrics.ts");
     const families = await this.#sharedSum();
     yield* prometheusPieces(wantsSeconds ? families.map(inSeconds) : families);
   }
 
-  /** One sum runs at a time. Scrapes that arrive meanwhile share the next one, so none gets values from before its request. */
+  /**
+   * Runs one sum at a time. Scrapes that arrive meanwhile share the next one, so no scrape gets
+   * values older than its request.
+   */
   #sharedSum(): Promise<Family[]> {
     this.#nextSum ??= this.#summed.then(() => {
       this.#nextSum = undefined;
       return this.#families(undefined);
     });
-    // The array of families must not stay in memory.
+    // Drop the result, so that the families do not stay in memory.
     this.#summed = Promise.allSettled([this.#nextSum]).then(() => undefined);
     return this.#nextSum;
   }
 
-  /** `collector`: its name, or undefined for a scrape. */
+  /** `collector` is a collector's name, or undefined for a Prometheus scrape. */
   async #families(collector: string | undefined): Promise<Family[]> {
     const { stateFamilies, threadFamilies } = await import(
       "../../observe/metrics/agent-metrics.ts"
@@ -133,7 +140,7 @@ export class MetricsExport {
     };
   }
 
-  /** Undefined: the metrics port speaks plaintext. */
+  /** Returns undefined if the metrics port uses plaintext. */
   async tls(): Promise<MetricsTls | undefined> {
     if (this.#config.metricsScrapers.length === 0) return undefined;
     const { MetricsTls } = await import("./metrics-tls.ts");
@@ -173,7 +180,7 @@ export class MetricsExport {
     const { IdleSeries } = await import("../../observe/metrics/idle-series.ts");
     const deps = this.#deps;
     this.#idle ??= new IdleSeries({
-      // An old process reports the growth of its cells by their indexes, so its tables stay as they are.
+      // An old process reports deltas by cell index, so its series must not be freed.
       tables: () => (this.#isStopped ? [] : deps.series()),
       grouping: () => this.#rules.grouping(),
       isSumming: () => this.#sumsRunning > 0,
@@ -187,7 +194,7 @@ export class MetricsExport {
       .some(({ series }) => series.some((one) => isOverflow(one.labels)));
   }
 
-  /** Starts the sweeps of idle series, and logs the first series that did not fit. */
+  /** Starts the sweeps of idle series when needed, and logs the first overflow. */
   onSeries({ name, labels, index }: SeriesAnnouncement): void {
     if (index >= SWEEP_FROM_CELLS && this.#sweep === undefined) this.#sweepAfter(0);
     if (this.#hasOverflowed || !isOverflow(labels)) return;
@@ -204,7 +211,7 @@ export class MetricsExport {
     ];
   }
 
-  /** The agent ends, or a successor takes over its files. */
+  /** Call when the agent exits, or a successor takes over its files. */
   stop(): void {
     this.#isStopped = true;
     this.#pusher?.update([]);

@@ -1,4 +1,5 @@
-// Schedules the exports of metrics by OTLP. The main thread encodes them, and the first data thread sends them (OtlpExporter).
+// Schedules OTLP metric exports. The main thread encodes them, and the first data thread sends them
+// (OtlpExporter).
 import type { Random, Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { MetricsTarget } from "../../observe/metrics/metric-rules.ts";
@@ -16,7 +17,7 @@ export interface MetricsPusherDeps {
   readonly log: Log;
 }
 
-/** A full table is several times the exporter's queue, so it is handed over at 2.5 MB/s. */
+/** A full table is several times larger than the exporter's queue, so it is paced at 2.5 MB/s. */
 const BURST_BYTES = 262_144;
 const PAUSE_MS = 100;
 
@@ -27,14 +28,17 @@ interface Run {
 
 export class MetricsPusher {
   readonly #deps: MetricsPusherDeps;
-  /** By the collector's name and interval, so a new snapshot with the same ones keeps their schedule. */
+  /**
+   * Keyed by collector name and interval, so that a new snapshot does not reset unchanged
+   * schedules.
+   */
   #runs = new Map<string, Run>();
 
   constructor(deps: MetricsPusherDeps) {
     this.#deps = deps;
   }
 
-  /** Without targets it has no timer. */
+  /** Replaces the export targets. Without targets, no timer runs. */
   update(targets: readonly MetricsTarget[]): void {
     const before = this.#runs;
     this.#runs = new Map();
@@ -42,7 +46,7 @@ export class MetricsPusher {
       const run: Run = before.get(keyOf(target)) ?? { target };
       run.target = target;
       this.#runs.set(keyOf(target), run);
-      // All hosts get a version at once, and must not export at once.
+      // Random first delay: all hosts receive a version at once, and must not export at once.
       if (!before.delete(keyOf(target))) this.#wait(run, this.#deps.random.unit());
     }
     for (const { timer } of before.values()) timer?.cancel();
@@ -53,7 +57,7 @@ export class MetricsPusher {
       void this.#export(run)
         .catch((cause: unknown) => {
           const collector = run.target.collector.name;
-          this.#deps.log.error("an export of metrics failed", { collector, cause: String(cause) });
+          this.#deps.log.error("failed to export metrics", { collector, cause: String(cause) });
         })
         .then(() => this.#isWanted(run) && this.#wait(run));
     });

@@ -1,3 +1,4 @@
+// Tests mTLS authentication of scrapers on the metrics port.
 import { afterAll, expect, test } from "bun:test";
 import { once } from "node:events";
 import { connect as connectPlain } from "node:net";
@@ -49,7 +50,7 @@ function client(leaf?: TestLeaf): (path?: string) => Promise<string> {
     });
 }
 
-test("only a valid certificate of the mesh for a named account reads metrics", async () => {
+test("reading metrics requires a valid mesh certificate of a listed service account", async () => {
   expect(await client(await testLeaf(root, idOf("prometheus")))()).toBe("200");
   expect(await client()("/healthz/ready")).toBe("200");
   expect(await client()("/healthz/ready/../../metrics")).toBe("403");
@@ -62,7 +63,7 @@ test("only a valid certificate of the mesh for a named account reads metrics", a
     expect(await client(leaf)()).toMatch(/^(?:403|closed)$/);
 });
 
-test("a kept connection ends when its certificate has expired", async () => {
+test("a keep-alive connection closes when its certificate has expired", async () => {
   const request = client(await testLeaf(root, idOf("prometheus")));
   expect(await request()).toBe("200");
   aheadMs = 7_200_000;
@@ -71,7 +72,7 @@ test("a kept connection ends when its certificate has expired", async () => {
   expect(status).toBe("closed");
 });
 
-test("silent clients keep no scraper out, and the port closes them", async () => {
+test("idle clients do not block a scraper, and are closed", async () => {
   const closed: Promise<unknown>[] = [];
   for (let i = 0; i < 65; i++) {
     const socket = connectPlain(port, "127.0.0.1").on("error", () => socket.destroy());

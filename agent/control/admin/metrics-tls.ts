@@ -1,5 +1,6 @@
-// mTLS on the metrics port (`--metrics-scraper`). The port has a certificate of its own: the host's identity and METRICS_SERVER_NAME.
-// The agent renews it whenever the host's certificate was renewed, and keeps it on disk.
+// mTLS on the metrics port (`--metrics-scraper`). The port has its own certificate, with the host's
+// identity and METRICS_SERVER_NAME. The agent renews it after each renewal of the host's
+// certificate, and stores it on disk.
 import { constants, X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import { join } from "node:path";
@@ -27,7 +28,7 @@ import type { AdminResponse } from "./routes.ts";
 const FILE = "metrics-certificate.json";
 const FILE_BYTES_MAX = 65_536;
 const HANDSHAKE_MS = 5_000;
-/** One more ends the oldest handshake of the address that has most. */
+/** Beyond this, the oldest handshake of the address with the most handshakes is closed. */
 const HANDSHAKES_MAX = 64;
 
 interface Config {
@@ -121,7 +122,7 @@ export class MetricsTls {
     await writeDurably(join(this.#config.stateDir, FILE), JSON.stringify(this.#certificate));
   }
 
-  /** Until the port has its own certificate, the host's serves health checks. */
+  /** Until the port has its own certificate, the host's certificate serves health checks. */
   #options(own: OwnCertificate | undefined = this.#certificate ?? this.#keys?.identities[0]) {
     return {
       ...(own === undefined ? {} : { cert: own.certificates.join(""), key: own.keyPem }),
@@ -129,7 +130,7 @@ export class MetricsTls {
       minVersion: "TLSv1.3" as const,
       secureOptions: constants.SSL_OP_NO_TICKET,
       requestCert: true,
-      // Health checks have no certificate. refusal() judges each request.
+      // Health checks have no certificate. authorize() checks each request.
       rejectUnauthorized: false,
     };
   }
@@ -144,7 +145,8 @@ export class MetricsTls {
         accept(socket);
       },
     );
-    // Bun ignores handshakeTimeout, but shows the TLSSocket before its handshake. Deno obeys the option.
+    // Bun ignores handshakeTimeout, but exposes the TLSSocket before its handshake. Deno honours
+    // the option.
     server.on("connection", (socket: Socket) => {
       if (!(socket instanceof TLSSocket)) return;
       const caller = networkOf(socket.remoteAddress ?? "");
@@ -165,7 +167,7 @@ export class MetricsTls {
     return server;
   };
 
-  /** Undefined: the request may be answered. */
+  /** Returns a 403 response, or undefined if the request is allowed. */
   authorize(socket: Socket, target: string): AdminResponse | undefined {
     if (target === ADMIN_PATHS.ready) return undefined;
     // Deno reports every resumed session as authorized.

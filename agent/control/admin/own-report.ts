@@ -1,4 +1,4 @@
-// Builds this agent's HostReport. It is loaded at the first question of a server.
+// Builds this agent's HostReport. Loaded when a server first requests one.
 import { availableParallelism, loadavg } from "node:os";
 import type { AgentCertificate, AgentStatus } from "../../api/session/admin.ts";
 import {
@@ -8,7 +8,7 @@ import {
   REPORT_TEXT_CHARS_MAX,
 } from "../../api/session/host-report.ts";
 
-/** Cuts lists and texts to the bounds that the server enforces. */
+/** Truncates lists and texts to the limits that the server enforces. */
 export function ownReport(
   status: AgentStatus,
   certificates: readonly AgentCertificate[],

@@ -1,3 +1,4 @@
+// Tests the routes of the agent's admin API.
 import { expect, test } from "bun:test";
 import { type AdminSource, decisionIdIn, decisionResponse, handleAdminRequest } from "./routes.ts";
 
@@ -18,13 +19,13 @@ const SOURCE: AdminSource = {
   fault: () => "not_allowed",
 };
 
-test("a target that is no URL is refused and does not end the agent", () => {
+test("an invalid request target gets 400 and does not crash the agent", () => {
   for (const target of ["//", "http://", "//a:b"]) {
     expect(handleAdminRequest(SOURCE, "GET", target).status).toBe(400);
   }
 });
 
-test("a decision is asked for by its id, by GET alone", () => {
+test("a decision is fetched by id, with GET only", () => {
   expect(decisionIdIn("GET", "/decisions/3h7k2q-0a1b2-c")).toBe("3h7k2q-0a1b2-c");
   expect(decisionIdIn("PUT", "/decisions/3h7k2q-0a1b2-c")).toBeUndefined();
   expect(decisionIdIn("GET", "/status")).toBeUndefined();
@@ -34,7 +35,7 @@ test("a decision is asked for by its id, by GET alone", () => {
   });
 });
 
-test("a thread is harmed only where tests may, and only in ways there are", () => {
+test("thread fault injection must be enabled, and accepts only known threads and kinds", () => {
   const put = (source: AdminSource, queries: string): number =>
     handleAdminRequest(source, "PUT", `/fault?${queries}`).status;
   expect(put(SOURCE, "thread=0&kind=stall")).toBe(403);

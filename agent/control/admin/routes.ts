@@ -1,5 +1,5 @@
-// The agent's windows: the admin socket for people on the host, and the metrics port for Prometheus and health checks. Both are
-// answered by the main thread, which carries no traffic.
+// HTTP routes of the admin socket (for operators on the host) and the metrics port (for Prometheus
+// and health checks). The main thread, which carries no traffic, serves both.
 
 import type { AgentCertificate, AgentStatus, DnsNameStatus } from "../../api/session/admin.ts";
 import { ADMIN_PATHS, ISTIO_METRICS_PATH } from "../../api/session/admin.ts";
@@ -16,15 +16,18 @@ export interface AdminSource {
   certificates(): readonly AgentCertificate[];
   names(): readonly DnsNameStatus[];
   members(): MembersResponse;
-  /** Prometheus text. `inSeconds`: request durations are in seconds instead of Istio's milliseconds. */
+  /**
+   * Prometheus text. With `inSeconds`, request durations are in seconds instead of Istio's
+   * milliseconds.
+   */
   metrics(inSeconds: boolean): AdminResponse["body"];
-  /** Serving its snapshot on every thread. */
+  /** True if every thread serves the snapshot. */
   isReady(): boolean;
   setAccessLog(mode: AccessLogMode): void;
   setLogLevel(level: LogLevel, forMs: number): void;
-  /** Returns how many certificates are asked for. */
+  /** Starts renewal and returns the number of certificates requested. */
   renew(): number;
-  /** Makes a data thread throw, stall, or work for two seconds as if it had much to do; for tests. */
+  /** Fault injection for tests: makes a data thread throw, stall, or stay busy for two seconds. */
   fault(
     thread: number,
     kind: "throw" | "stall" | "toil",
@@ -52,7 +55,7 @@ const text = (
   body,
 });
 
-/** For the metrics port: nothing here tells configuration or changes anything. */
+/** Handles a request on the metrics port. No route here exposes configuration or changes state. */
 export function handleMetricsRequest(
   source: AdminSource,
   method: string,
@@ -70,7 +73,10 @@ export function handleMetricsRequest(
   return text(404, `try ${ADMIN_PATHS.metrics} or ${ADMIN_PATHS.ready}\n`);
 }
 
-/** The agent's own executable is started anew, and takes over: see agent/control/upgrade/upgrade.ts. Answered when it serves. */
+/**
+ * Matches the request to restart the agent's executable in place
+ * (agent/control/upgrade/upgrade.ts). The response is sent once the new process serves.
+ */
 export const isUpgrade = (method: string, target: string): boolean =>
   method === "PUT" && target === ADMIN_PATHS.upgrade;
 
@@ -83,7 +89,7 @@ export const upgradeResponse = (
     | { readonly ok: false; readonly error: string },
 ): AdminResponse => (outcome.ok ? json({ pid: outcome.value }) : text(500, `${outcome.error}\n`));
 
-/** The id that is asked about; undefined: another question. */
+/** Returns the requested decision id, or undefined for any other request. */
 export const decisionIdIn = (method: string, target: string): string | undefined =>
   method === "GET" && target.startsWith(ADMIN_PATHS.decisions)
     ? target.slice(ADMIN_PATHS.decisions.length)
@@ -95,13 +101,13 @@ export const decisionResponse = (
     | { readonly ok: false; readonly error: string },
 ): AdminResponse => (found.ok ? json(found.value) : text(404, `${found.error}\n`));
 
-/** For the admin socket. */
+/** Handles a request on the admin socket. */
 export function handleAdminRequest(
   source: AdminSource,
   method: string,
   target: string,
 ): AdminResponse {
-  // A target such as `//` is no URL, and what is thrown here would end the agent.
+  // A target such as `//` is not a URL, and an exception here would crash the agent.
   const url = URL.parse(target, "http://admin");
   if (url === null) return text(400, "not a path\n");
   if (method === "PUT") return handlePut(source, url);

@@ -1,3 +1,4 @@
+// Tests sd_notify messages: readiness, status and the watchdog.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { SystemdStatus } from "./systemd-status.ts";
@@ -11,7 +12,7 @@ function start(watchdogMs: number | undefined) {
   return { clock, sent, threads, systemd };
 }
 
-test("the watchdog is fed four times a period while all data threads answer", () => {
+test("the watchdog is notified four times per period while all data threads respond", () => {
   const { clock, sent, threads, systemd } = start(4_000);
   systemd.ready();
   clock.pass(3_500);
@@ -19,7 +20,7 @@ test("the watchdog is fed four times a period while all data threads answer", ()
   expect(threads.polls).toBe(4);
 });
 
-test("a thread that does not answer starves the watchdog, and one that answers again feeds it", () => {
+test("watchdog notifications stop while a thread is unresponsive, and resume with it", () => {
   const { clock, sent, threads, systemd } = start(4_000);
   systemd.ready();
   threads.areResponsive = false;
@@ -31,7 +32,7 @@ test("a thread that does not answer starves the watchdog, and one that answers a
   expect(sent).toEqual(["WATCHDOG=1"]);
 });
 
-test("without a watchdog nothing is asked, and after the end nothing is told", () => {
+test("threads are not polled without a watchdog, and nothing is sent after the end", () => {
   const without = start(undefined);
   without.systemd.ready();
   without.clock.pass(60_000);
@@ -45,7 +46,7 @@ test("without a watchdog nothing is asked, and after the end nothing is told", (
   expect(ended.sent).toEqual([]);
 });
 
-test("a status is one line, told once, and the end says how long it may take", () => {
+test("a status is one line and is sent once, and stopping extends the timeout", () => {
   const { sent, systemd } = start(undefined);
   systemd.status("version 7\n2 workloads");
   systemd.status("version 7\n2 workloads");

@@ -1,20 +1,21 @@
-// What the agent tells its service manager: that it is ready, how it is, that it still lives. The watchdog is fed by the main
-// thread and only while every data thread's loop has turned since the last time: an agent that carries no traffic is not alive.
+// Reports readiness, status and watchdog keep-alives to systemd (sd_notify(3)). The main thread
+// feeds the watchdog only if every data thread's loop has run since the last time. An agent that
+// cannot carry traffic therefore counts as dead.
 import type { Timer, Timers } from "../../base/clock.ts";
 
 export interface SystemdStatusDeps {
-  /** One message to the manager; see agent/os/process/sd-notify.ts. */
+  /** Sends one message to systemd. See agent/os/process/sd-notify.ts. */
   notify(assignments: readonly string[]): void;
   readonly timers: Timers;
   readonly threads: {
-    /** From now on every data thread owes a sign of life. */
+    /** Requests a new heartbeat from every data thread. */
     ping(): void;
-    /** Each has given it. */
+    /** True if every thread has responded to the last ping. */
     readonly areResponsive: boolean;
   };
 }
 
-/** Questions within one watchdog period: a thread may miss two of them before the manager ends the process. */
+/** Pings per watchdog period. A thread may miss two before systemd kills the process. */
 const PINGS_PER_PERIOD = 4;
 const STATUS_LENGTH_MAX = 200;
 
@@ -24,7 +25,7 @@ export class SystemdStatus {
   #timer: Timer | undefined;
   #status = "";
 
-  /** `watchdogMs`: the manager's period; undefined: it does not watch. */
+  /** `watchdogMs` is systemd's watchdog period, or undefined if the watchdog is off. */
   constructor(
     { watchdogMs }: { readonly watchdogMs: number | undefined },
     deps: SystemdStatusDeps,
@@ -33,13 +34,16 @@ export class SystemdStatus {
     this.#deps = deps;
   }
 
-  /** The period begins: a start counts as a sign of life, and its own length is the manager's TimeoutStartSec. */
+  /**
+   * Sends READY=1 and starts feeding the watchdog. Startup counts as a heartbeat; its duration is
+   * limited by TimeoutStartSec.
+   */
   ready(): void {
     this.#deps.notify(["READY=1"]);
     if (this.#everyMs !== undefined) this.#feedWatchdog(this.#everyMs);
   }
 
-  /** Shown by `systemctl status`; told only when it changes. */
+  /** Sets the line that `systemctl status` displays. Sent only when it changes. */
   status(text: string): void {
     const line = text.replaceAll(/[\r\n]/g, " ").slice(0, STATUS_LENGTH_MAX);
     if (line === this.#status) return;
@@ -47,7 +51,10 @@ export class SystemdStatus {
     this.#deps.notify([`STATUS=${line}`]);
   }
 
-  /** `withinMs`: how long the end may take, which may be longer than the unit says. The watchdog is fed until then. */
+  /**
+   * `withinMs` is the time allowed for shutdown, which may exceed the unit's timeout. The watchdog
+   * is fed until then.
+   */
   stopping(withinMs: number): void {
     this.#deps.notify(["STOPPING=1", `EXTEND_TIMEOUT_USEC=${Math.ceil(withinMs) * 1_000}`]);
   }

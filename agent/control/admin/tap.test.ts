@@ -1,10 +1,11 @@
+// Tests that operators share the limited number of taps fairly.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { WATCHES_MAX } from "../../api/session/watches.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { TapHandler } from "./tap.ts";
 
-test("an operator that holds all places gives way to others, down to an equal share", async () => {
+test("an operator that holds all taps yields to others, down to an equal share", async () => {
   const clock = new VirtualClock();
   const calls = { earlier: [], lines: [], skipped: 0, isLogged: false };
   const handler: TapHandler = new TapHandler({
@@ -14,7 +15,7 @@ test("an operator that holds all places gives way to others, down to an equal sh
     ],
   });
   const fixed = { kind: "tap", direction: "inbound", filter: "true", workloads: [] };
-  /** Polls more watches than there are places, and returns how many were served. */
+  /** Polls more taps than the limit allows, and returns how many were served. */
   const served = async (holder: string): Promise<number> => {
     let count = 0;
     for (let i = 0; i <= WATCHES_MAX; i++) {

@@ -1,4 +1,5 @@
-// Answers the server's questions for `meshctl tap`, `meshctl logs` and the flight recorder from all data threads. The agent enforces its own bounds, whatever a server asks.
+// Handles the server's requests for `meshctl tap`, `meshctl logs` and the flight recorder by
+// querying all data threads. The agent enforces its own limits, regardless of the request.
 
 import { RECORDING_LINES_MAX, type RecordingQuery } from "../../api/session/recordings.ts";
 import {
@@ -27,7 +28,7 @@ export interface TapHandlerDeps {
   readonly log: Log;
 }
 
-/** The server waits 3 s. */
+/** Shorter than the server's timeout of 3 s. */
 const REPLY_TIMEOUT_MS = 2_000;
 
 type ThreadQuery =
@@ -37,7 +38,7 @@ type ThreadQuery =
 export class TapHandler {
   readonly #deps: TapHandlerDeps;
   readonly #isWithinRate: (watch: Watch) => boolean;
-  /** By the watch's id, the oldest first. */
+  /** Keyed by watch id, oldest first. */
   readonly #leases = new Map<string, { readonly holder: string; readonly readMs: number }>();
   readonly #pending = new Map<number, (calls: ThreadCalls) => void>();
   #requestId = 0;
@@ -47,7 +48,7 @@ export class TapHandler {
     this.#isWithinRate = watchRateLimiter(deps.clock);
   }
 
-  /** `asked`: as the server sent it. The error is a sentence for the operator. */
+  /** `request` is unvalidated input from the server. The error is a sentence for the operator. */
   async read(request: unknown): Promise<Result<WatchResult, string>> {
     if (isRecall(request)) return this.#recall(request);
     const watch = parseWatch(request);
@@ -59,7 +60,7 @@ export class TapHandler {
     const isNew = !this.#leases.has(watch.id);
     if (isNew && !this.#admit(holder))
       return err(`it serves ${WATCHES_MAX} watches already; each ends 15 s after its command`);
-    if (isNew) this.#deps.log.info("an operator watches calls", { kind: watch.kind });
+    if (isNew) this.#deps.log.info("operator started a tap or log watch", { kind: watch.kind });
     this.#leases.set(watch.id, { holder, readMs: nowMs });
     const replies = await this.#queryThreads({
       type: "watch",
@@ -85,7 +86,10 @@ export class TapHandler {
     });
   }
 
-  /** Takes the place from an operator that then still has as many as `holder`, so two operators never take turns at one place. */
+  /**
+   * At the limit, evicts a watch only from an operator that still has as many as `holder`
+   * afterwards. Two operators therefore never evict each other in turn.
+   */
   #admit(holder: string): boolean {
     if (this.#leases.size < WATCHES_MAX) return true;
     const byHolder = Map.groupBy(this.#leases.keys(), (id) => this.#leases.get(id)?.holder);

@@ -1,5 +1,6 @@
-// A probe must ask the step's own app. That app may listen on any address of its host, and another program may have the same port number at
-// another one. So the host finds each port's addresses by the rule that its redirect will use (agent/redirect/port-conflicts.ts).
+// Finds the addresses at which to probe a step's app. The app may listen on any address of its
+// host, and another program may use the same port on another address. The addresses are therefore
+// chosen by the redirect's own rule (agent/redirect/port-conflicts.ts).
 import type { PendingStep } from "../../api/session/adoption.ts";
 import { selectorOf } from "../../policy/compile/workloads/workloads.ts";
 import { addressesOfApp, type HostSockets } from "../../redirect/port-conflicts.ts";

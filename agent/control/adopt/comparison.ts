@@ -1,4 +1,5 @@
-// Before = after: a set of checks, each a question whose answer is recorded before a step and compared after it.
+// Before/after comparison for a step of `meshctl adopt`: records the result of each check before
+// the step, and compares it afterwards.
 
 import { hostIdentity, spiffeIdOf } from "../../api/schema/spiffe.ts";
 import type { PendingStep, StepPort } from "../../api/session/adoption.ts";
@@ -10,7 +11,7 @@ import type { IssuedIdentity } from "../identity/identity-files.ts";
 import { isResponse, probePort } from "./port-probe.ts";
 
 export interface Check {
-  /** For people: `port 5432 for default/app on web1`. */
+  /** Display name, such as `port 5432 for default/app on web1`. */
   readonly name: string;
   before(): Promise<string>;
   after(before: string): Promise<string>;
@@ -18,7 +19,7 @@ export interface Check {
 
 export class Comparison {
   readonly #baseline: readonly (readonly [Check, before: string])[];
-  /** One line for each check: its answer, or why it is left out. */
+  /** One line per check: its result, or why it is skipped. */
   readonly notes: readonly string[];
 
   private constructor(baseline: readonly (readonly [Check, string])[], notes: readonly string[]) {
@@ -26,7 +27,10 @@ export class Comparison {
     this.notes = notes;
   }
 
-  /** Asks each check twice. A check that gets no answer, or two different ones, is left out. */
+  /**
+   * Records the baseline by running each check twice. A check with no response, or two different
+   * results, is skipped.
+   */
   static async record(checks: readonly Check[]): Promise<Comparison> {
     const samples = await Promise.all(
       checks.map(async (check) => {
@@ -47,7 +51,10 @@ export class Comparison {
     return this.#baseline.length === 0;
   }
 
-  /** One line for each answer that differs. A check is asked up to three times, with `pause` in between, because one failure may be chance. */
+  /**
+   * Returns one line per result that differs. A check runs up to three times, with `pause` in
+   * between, because one failure may be transient.
+   */
   async differences(pause: () => Promise<void>): Promise<readonly string[]> {
     const lines = await Promise.all(
       this.#baseline.map(async ([check, before]) => {
@@ -63,7 +70,7 @@ export class Comparison {
   }
 }
 
-/** The app itself, asked by its own host's agent at the first of `addresses` that answers. */
+/** Probes the app from its own host, at the first of `addresses` that responds. */
 export function appCheck({ port, kind }: StepPort, addresses: readonly string[]): Check {
   let found: string | undefined;
   return {
@@ -90,7 +97,10 @@ export interface Caller {
 
 const noKey = (): Promise<string> => Promise.resolve("no answer (no certificate for that caller)");
 
-/** The step's probes that this host runs. An agent holds the keys of its own workloads only, so it probes as no other caller. */
+/**
+ * The step's probes that this host runs. An agent has only its own workloads' keys, so it cannot
+ * probe as any other client.
+ */
 export function callerChecks(step: PendingStep, caller: Caller): readonly Check[] {
   const { host, trust } = caller;
   const { trustDomain } = trust;
@@ -105,7 +115,7 @@ export function callerChecks(step: PendingStep, caller: Caller): readonly Check[
     const own = caller.identities().find((candidate) => candidate.identity === identity);
     if (from !== host || declared === undefined) return [];
     const { address = step.address, kind } = declared;
-    if (isLoopback(address)) return []; // callers reach it only after the step
+    if (isLoopback(address)) return []; // clients can reach it only after the step
     const name = `port ${port} for ${account ?? "the host"} on ${host}`;
     if (own === undefined) return [{ name, before: noKey, after: noKey }];
     const target = { address, port, kind };
@@ -123,7 +133,10 @@ export function callerChecks(step: PendingStep, caller: Caller): readonly Check[
   });
 }
 
-/** The kernel's choice of gateway and device. Open connections and the server's own route would hide a lost route to a caller. */
+/**
+ * Checks the gateway and device that the kernel chooses. Open connections and the route to the
+ * server would hide a lost route to a client.
+ */
 export function routeCheck(address: string, runner: Runner): Check {
   const check = async (): Promise<string> => {
     const { code, stdout } = await runner.run(["ip", "route", "get", address]);

@@ -1,4 +1,5 @@
-// steps.ts and its probes, loaded when the server first sends a step of `meshctl adopt`.
+// Lazy wrapper: loads steps.ts and its probes when the server first sends a step of `meshctl
+// adopt`.
 import type { PendingStep } from "../../api/session/adoption.ts";
 import type { StepDeps } from "./step-run.ts";
 import type { Steps, StepVerdict } from "./steps.ts";

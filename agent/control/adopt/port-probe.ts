@@ -1,5 +1,6 @@
-// Asks a port one harmless question in its protocol, and reduces the answer to a part that does not change between calls. A probe never replays
-// observed traffic, and sends nothing to a port whose protocol is unknown.
+// Probes a port with one harmless request in its protocol, and reduces the response to its stable
+// part. A probe never replays observed traffic, and sends nothing to a port whose protocol is
+// unknown.
 import { connect as connectHttp2 } from "node:http2";
 import { connect as connectTcp } from "node:net";
 import type { Duplex } from "node:stream";
@@ -11,7 +12,7 @@ import { type OwnCertificate, uriIn } from "../client/server-tls.ts";
 
 const CONNECT_MS = 4_000;
 const RESPONSE_TIMEOUT_MS = 5_000;
-/** A server that has sent nothing by then waits for its client. */
+/** A server that has sent nothing by then is assumed to wait for the client. */
 const GREETING_MS = 1_500;
 const SILENT = "an open connection";
 const CLOSED = "a closed connection";
@@ -22,28 +23,31 @@ export interface ProbeAddress {
   readonly port: number;
 }
 
-/** The way of a caller in the mesh. */
+/** mTLS settings for probing as a client in the mesh. */
 export interface MeshProbeTls {
   readonly own: OwnCertificate;
   readonly roots: readonly string[];
   readonly serverName: string;
-  /** SPIFFE ID that the other agent must prove. */
+  /** SPIFFE ID that the remote agent must present. */
   readonly peer: string;
 }
 
 export interface ProbeTarget extends ProbeAddress {
   readonly kind: ProbeKind;
-  /** Absent: in plaintext, past the redirect, since the agent's own user is exempt. */
+  /**
+   * If absent, the probe uses plaintext and bypasses the redirect, because the agent's user is
+   * exempt.
+   */
   readonly mesh?: MeshProbeTls | undefined;
-  /** The answer before the step. A probe waits longer for a greeting that it expects. */
+  /** The result before the step. A probe waits longer if it expects a greeting. */
   readonly before?: string | undefined;
 }
 
-/** False: the app did not answer, so an equal answer later proves nothing. */
+/** False if the app did not respond. An equal result later then proves nothing. */
 export const isResponse = (result: string): boolean =>
   result !== CLOSED && !result.startsWith(NO_RESPONSE);
 
-/** Never rejects. The result is a few words, such as `HTTP 200` or `no answer (ECONNREFUSED)`. */
+/** Never rejects. The result is a short text, such as `HTTP 200` or `no answer (ECONNREFUSED)`. */
 export function probePort(target: ProbeTarget): Promise<string> {
   return new Promise((resolve) => {
     const open: { destroy(): void }[] = [];
@@ -72,7 +76,7 @@ export function probePort(target: ProbeTarget): Promise<string> {
 interface Probe {
   end(result: string): void;
   fail(error: NodeJS.ErrnoException): void;
-  /** It is closed when the probe ends. */
+  /** Registers a resource to close when the probe ends. */
   closeAtEnd(open: { destroy(): void }): void;
   /** Replaces the deadline. */
   endIn(ms: number, result: string): void;
@@ -87,7 +91,10 @@ function dial({ address, port }: ProbeAddress, probe: Probe, then: (stream: Dupl
 const authorityOf = (address: string, port: number): string =>
   `${address.includes(":") ? `[${address}]` : address}:${port}`;
 
-/** By HBONE (record 30): the other agent applies its policies and dials the app from this host's address, as for every caller. */
+/**
+ * Connects by HBONE (ADR 30). The remote agent applies its policies and dials the app from this
+ * host's address, as for any client.
+ */
 function tunnel(
   to: ProbeAddress,
   mesh: MeshProbeTls,
@@ -157,13 +164,14 @@ function requestOf(kind: "http" | "postgres" | "redis", { address, port }: Probe
     return Buffer.from(
       `HEAD / HTTP/1.1\r\nHost: ${authorityOf(address, port)}\r\nUser-Agent: ironmesh-probe\r\nConnection: close\r\n\r\n`,
     );
-  // StartupMessage of protocol 3.0. The server consults pg_hba.conf and answers before it needs a password.
+  // StartupMessage of protocol 3.0. The server checks pg_hba.conf and responds before it needs a
+  // password.
   const message = Buffer.from("\0\0\0\0\0\x03\0\0user\0ironmesh-probe\0database\0postgres\0\0");
   message.writeUInt32BE(message.length);
   return message;
 }
 
-/** Leaves out dates, salts and process ids. */
+/** Summarizes a response without its variable parts: dates, salts and process ids. */
 export function summarizeResponse(kind: ProbeKind, received: Buffer): string {
   const text = received.toString("latin1");
   const [, status] = /^HTTP\/1\.[01] (\d{3})/.exec(text) ?? [];

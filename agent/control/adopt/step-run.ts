@@ -1,4 +1,5 @@
-// What the parts of a step share: a host's dependencies, and the run of one step with its reports to the server.
+// Shared parts of a `meshctl adopt` step: the host's dependencies, and the state of one running
+// step with its reports to the server.
 import type { AgentStatus } from "../../api/session/admin.ts";
 import {
   NOTE_CHARS_MAX,
@@ -25,7 +26,9 @@ export interface StepDeps {
   readonly host: string;
   readonly stateDir: string;
   readonly trust: TrustRoots;
-  /** Opens a new connection for each request, so an answer proves that the server is reachable now. */
+  /**
+   * Opens a new connection for each request, so a response proves that the server is reachable now.
+   */
   readonly client: ServerClient;
   readonly clock: Clock;
   readonly timers: Timers;
@@ -34,21 +37,24 @@ export interface StepDeps {
   identities(): readonly IssuedIdentity[];
   hostAddresses(): readonly string[];
   series(): readonly TableView[];
-  /** Writes the running version to disk, and resolves when it is there. */
+  /** Persists the running version. Resolves when it is on disk. */
   persist(): Promise<void>;
-  /** Returns to the last version without a pending step. False: this agent is stopping, and changes no rules any more. */
+  /**
+   * Reverts to the last version without a pending step. Resolves to false if the agent is stopping
+   * and no longer changes rules.
+   */
   fallBack(): Promise<boolean>;
 }
 
-/** Between two tries of a check or a report. */
+/** Delay between two attempts of a check or a report. */
 export const PAUSE_MS = 1_000;
 const POLL_INTERVAL_MS = 100;
 
-/** Ends a run whose step is over. */
+/** Thrown to abort a run whose step has ended. */
 export class StepOver extends Error {}
 
 export class StepRun {
-  /** As the server sent it last. */
+  /** The step as the server last sent it. */
   step: PendingStep;
   isOver = false;
   readonly #deps: StepDeps;
@@ -68,7 +74,7 @@ export class StepRun {
     while (!isDone()) await this.pause(POLL_INTERVAL_MS);
   }
 
-  /** Repeats the report until the server has answered it. */
+  /** Retries the report until the server responds. Rejects with StepOver if the step has ended. */
   async sendReport(
     event: StepReport["event"],
     notes: readonly string[] = [],
@@ -88,7 +94,7 @@ export class StepRun {
   }
 }
 
-/** Undefined: no server answered. */
+/** Sends one report. Resolves to undefined if no server responded. */
 export async function report(
   client: ServerClient,
   { notes, ...rest }: StepReport,

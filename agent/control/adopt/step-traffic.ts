@@ -1,11 +1,14 @@
-// Judges a step by the calls of real callers, from the agent's counters. This covers callers without an agent, which no probe can stand for.
+// Evaluates a step of `meshctl adopt` against real traffic, using the agent's counters. This covers
+// clients without an agent, which no probe can simulate.
 import type { PendingStep } from "../../api/session/adoption.ts";
 import { type EdgeSample, UNKNOWN } from "../../api/session/edges.ts";
 import { EdgeSummary } from "../../observe/metrics/edges.ts";
 import type { TableView } from "../../observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "../../observe/metrics/series.ts";
 
-/** One caller's failures undo a step when there are this many, and they are most of its calls. */
+/**
+ * A step is undone if one client has at least this many failures, and they are most of its calls.
+ */
 const FAILURES_MIN = 3;
 
 export class StepTraffic {
@@ -29,7 +32,7 @@ export class StepTraffic {
     return [...this.#edges.values()].reduce((sum, { calls }) => sum + calls, 0);
   }
 
-  /** One line for each sign that callers fare worse than before the step. */
+  /** Returns one line for each sign that traffic is worse than before the step. */
   regressions(): readonly string[] {
     for (const edge of this.#summary.take(this.#series()).edges)
       if (this.#isOfStep(edge)) this.#count(edge);
@@ -63,7 +66,8 @@ export class StepTraffic {
     this.#edges.set(name, counts);
     counts.calls += edge.requests + edge.opened;
     counts.failures += edge.broken;
-    // Probes arrive by mTLS and compare the app's answers themselves. A 403 or 500 may be its normal answer to them.
+    // Probes arrive by mTLS and compare the app's responses themselves. A 403 or 500 may be the
+    // app's normal response to a probe.
     const mayBeProbe = edge.reporter === "destination" && edge.security === "mutual_tls";
     for (const { status, flags, count } of edge.answers) {
       const isBad = status === 403 || status >= 500;
@@ -72,7 +76,9 @@ export class StepTraffic {
     }
   }
 
-  /** Requests and datagrams that a policy refused. Datagrams are counted for the whole host. */
+  /**
+   * Counts requests and datagrams that a policy denied. Datagrams are counted for the whole host.
+   */
   #deniedOthers(): number {
     const { ports, hasUdp } = this.#step;
     const counts = ({ name, labels }: SeriesAnnouncement): boolean =>

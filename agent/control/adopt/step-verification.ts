@@ -1,5 +1,8 @@
-// A step on the host that it changes: record the answers, arm the dead-man's switch, run the step, compare, then keep or undo it.
-// The host disarms before it reports `kept`, and the server keeps a step only on that report. So the server never keeps a step that the host has undone.
+// Verifies a step of `meshctl adopt` on the host that it changes: records a baseline, arms the
+// auto-revert watchdog, applies the step, compares, then commits or undoes it.
+//
+// The host disarms before it reports `kept`, and the server commits a step only on that report. The
+// server therefore never commits a step that the host has undone.
 import { undoAfterMs } from "../../api/session/adoption.ts";
 import { uidOf } from "../../os/host/host-facts.ts";
 import { listListening } from "../../os/host/listening.ts";
@@ -44,7 +47,7 @@ export class StepVerification {
   readonly #deps: StepDeps;
   #record: UndoRecord | undefined;
   #problemBefore: string | undefined;
-  /** `armed`: versions with the step may run, and stay off the disk. */
+  /** While `armed`, versions that contain the step may run but are not persisted. */
   state: "preparing" | "armed" | "kept" | "undone" = "preparing";
 
   constructor(run: StepRun, deps: StepDeps) {
@@ -52,7 +55,7 @@ export class StepVerification {
     this.#deps = deps;
   }
 
-  /** Resolves when the step is kept or undone on this host. Never rejects. */
+  /** Resolves when the step is committed or undone on this host. Never rejects. */
   async serve(): Promise<void> {
     const { log, client } = this.#deps;
     const { id } = this.#run.step;
@@ -65,7 +68,7 @@ export class StepVerification {
       if (this.state === "kept") return; // the server's next version decides
       const notes = cause instanceof StepFailed ? cause.notes : [String(cause)];
       const reasons = cause instanceof StepOver ? ["the server has ended the step"] : notes;
-      // The report does not wait for the undo, nor the undo for a server that may be unreachable.
+      // Report and undo run concurrently, because the server may be unreachable.
       const reported = report(client, { id, event: "failed", notes: reasons });
       await this.#undo().catch((error: unknown) =>
         log.error("failed to undo a step; its watchdog will", { id, cause: String(error) }),
@@ -75,7 +78,7 @@ export class StepVerification {
     }
   }
 
-  /** Resolves to the results of the probes if the step may be kept. */
+  /** Resolves to the probe results if the step may be committed. */
   async #verify(): Promise<readonly string[]> {
     const { redirect } = this.#deps;
     const run = this.#run;
@@ -94,12 +97,12 @@ export class StepVerification {
     return await Promise.race([this.#watchUndoRecord(), this.#watch(probes, hostState, traffic)]);
   }
 
-  /** Also tells the other hosts where to probe. */
+  /** Builds this host's probes, and reports the app's addresses for the other hosts' probes. */
   async #probes(): Promise<readonly Check[]> {
     const { step } = this.#run;
     if (step.ports.length === 0) return [];
     const listed = await listListening(hostRunner());
-    // Without the list the redirect cannot tell programs apart either.
+    // Without the list, the redirect cannot distinguish programs either.
     const sockets = listed.ok ? listed.value : [];
     const addresses = this.#deps.hostAddresses();
     const found = appAddressesOf(step, { sockets, addresses, owners: { uidOf } });
@@ -114,7 +117,8 @@ export class StepVerification {
     const { stateDir } = this.#deps;
     this.#problemBefore = status.problem;
     await this.#deps.persist(); // the undo returns to the version on disk
-    // An earlier agent's step: this process has applied the rules of the version on disk since.
+    // Close steps left by an earlier agent: this process has since applied the rules of the version
+    // on disk.
     for (const old of readRecords(stateDir))
       if (old.kind === "step" && isPending(old)) transition(old, "undone");
     const order = { back: ruleOptionsOf(settings), pid: process.pid };
@@ -127,7 +131,7 @@ export class StepVerification {
     this.state = "armed";
   }
 
-  /** Resolves when root has confirmed the step on this host, and rejects when the switch has fired. */
+  /** Resolves when root confirms the step on this host. Rejects when the auto-revert fires. */
   async #watchUndoRecord(): Promise<readonly string[]> {
     while (this.state === "armed") {
       const record = this.#record && reread(this.#deps.stateDir, this.#record);
@@ -158,7 +162,7 @@ export class StepVerification {
         failIfAny([...found.flat(), ...(run.step.ignoresTraffic ? [] : regressions)]);
     };
     const untilMs = clock.nowMs() + run.step.watchMs;
-    // Apps are probed twice only, because some count connections that do not log in.
+    // Apps are probed only twice, because some count connections that do not log in.
     await check([probes, hostState]);
     while (clock.nowMs() < untilMs && !run.step.isConfirmed && this.state === "armed") {
       await run.pause();
@@ -188,13 +192,13 @@ export class StepVerification {
     this.#run.isOver = true;
     const isBack = await this.#deps.fallBack();
     const record = this.#record && reread(this.#deps.stateDir, this.#record);
-    // If the agent could not restore the rules, the watchdog tries until it succeeds.
+    // If the agent could not restore the rules, the watchdog retries until it succeeds.
     const isRestored = isBack && this.#deps.redirect?.status.problem === this.#problemBefore;
     if (record?.state === "armed") transition(record, isRestored ? "undone" : "undoing");
   }
 }
 
-/** A new problem means that the step's rules are not as the step describes them. */
+/** A new redirect problem means that the rules do not match the step. */
 function redirectCheck(redirect: RedirectView): Check {
   const check = (): Promise<string> => {
     const { problem, missing = [], conflicts = [] } = redirect.status;

@@ -1,3 +1,4 @@
+// Tests how a host reverts overdue adoption steps, and which address it probes.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { PendingStep } from "../../api/session/adoption.ts";
@@ -12,7 +13,10 @@ const STEP = {
   content: { resources: [], services: [] },
 } as unknown as PendingStep;
 
-/** A caller's host. `leftMs`: the server's answer; undefined: the server is gone. */
+/**
+ * Creates a caller's host. `leftMs` is the server's response; undefined means that the server is
+ * unreachable.
+ */
 function caller(leftMs: number | undefined) {
   const clock = new VirtualClock();
   const beganMs = clock.nowMs();
@@ -46,7 +50,7 @@ test("a caller that receives a step late undoes it at the server's deadline", as
   expect(fallBacksAtMs).toEqual([7_000]);
 });
 
-test("a late caller that loses the server before its answer undoes the step after 5 s", async () => {
+test("a late caller that loses the server before it responds undoes the step after 5 s", async () => {
   const { steps, pass, fallBacksAtMs } = caller(undefined);
   steps.update(STEP);
   await pass(120_000);
@@ -54,7 +58,7 @@ test("a late caller that loses the server before its answer undoes the step afte
   expect(steps.evaluate(STEP)).toBe("pending");
 });
 
-test("without an answer, a caller that saw the preparation counts from then", async () => {
+test("without a response, a caller counts the deadline from the step's preparation", async () => {
   const { steps, pass, fallBacksAtMs } = caller(undefined);
   steps.update({ ...STEP, phase: "preparing" });
   await pass(20_000);
@@ -63,7 +67,7 @@ test("without an answer, a caller that saw the preparation counts from then", as
   expect(fallBacksAtMs).toEqual([55_000]);
 });
 
-test("a probe asks the step's own app, and never another program with the same port number", () => {
+test("a probe targets the step's own app, not another program on the same port number", () => {
   const [FIRST, SECOND, APP, OTHER] = ["10.0.0.1", "10.0.0.2", 1_001, 1_002];
   const at = (address: string, uid: number): Listening => ({
     ...{ isUdp: false, address, port: 80, uid, cgroup: undefined },

@@ -1,12 +1,12 @@
-// This agent's part in the steps of `meshctl adopt --apply`. Loaded when the first step arrives.
-// A pending step is never written to disk, on any host. A restart or a reboot therefore begins without it.
+// Runs this agent's part in the steps of `meshctl adopt --apply`. Loaded when the first step
+// arrives. No host ever persists a pending step, so a restart or reboot starts without it.
 import { type PendingStep, undoAfterMs } from "../../api/session/adoption.ts";
 import type { Timer } from "../../base/clock.ts";
 import { Comparison, callerChecks } from "./comparison.ts";
 import { report, type StepDeps, StepOver, StepRun } from "./step-run.ts";
 import { StepVerification } from "./step-verification.ts";
 
-/** `pending`: run the version, and keep it off the disk. */
+/** `pending` means: run the version, but do not persist it. */
 export type StepVerdict = "settled" | "pending" | { readonly refusal: string };
 
 const NOT_ARMED = "this host has undone the step, or its agent has restarted since the step began";
@@ -16,11 +16,14 @@ export class Steps {
   readonly #deps: StepDeps;
   #run: StepRun | undefined;
   #verification: StepVerification | undefined;
-  /** Ends another host's step here if the server falls silent. */
+  /** Undoes another host's step locally if the server stops responding. */
   #deadline: Timer | undefined;
-  /** When this agent first saw the step in preparation. The server's time for it begins later. */
+  /** When this agent first saw the step in preparation. The server's timeout starts later. */
   #preparingAtMs: number | undefined;
-  /** The step whose deadline has passed here. A server that cannot write to its store keeps sending it. */
+  /**
+   * The step whose deadline has passed locally. A server that cannot write to its store continues
+   * to send it.
+   */
   #overdueId: string | undefined;
 
   constructor(deps: StepDeps) {
@@ -59,7 +62,7 @@ export class Steps {
   #startRun(run: StepRun): void {
     const { step } = run;
     this.#run = run;
-    if (step.phase !== "preparing") return; // too late to record the answers before the step
+    if (step.phase !== "preparing") return; // too late to record the baseline
     this.#preparingAtMs = this.#deps.clock.nowMs();
     if (step.host === this.#deps.host) {
       this.#verification = new StepVerification(run, this.#deps);
@@ -71,19 +74,22 @@ export class Steps {
   #spawn(task: Promise<void>): void {
     task.catch((cause: unknown) => {
       if (!(cause instanceof StepOver))
-        this.#deps.log.error("failed to follow a step: this is a bug", { cause: String(cause) });
+        this.#deps.log.error("internal error while running a step of `meshctl adopt`", {
+          cause: String(cause),
+        });
     });
   }
 
   /**
-   * Undoes another host's step at the server's deadline, because this host would otherwise keep dialling an agent that has undone it. A version may
-   * arrive late and clocks may differ, so the agent asks for the remaining time, and counts it from the moment of its question.
+   * Undoes another host's step at the server's deadline. Otherwise this host would continue to dial
+   * an agent that has undone it. Versions can arrive late and clocks can differ, so the agent
+   * requests the remaining time and counts from when it sent that request.
    */
   async #enforceDeadline(run: StepRun): Promise<void> {
     const { clock, client } = this.#deps;
     const { id, withinMs, content } = run.step;
     const fullMs = undoAfterMs(run.step);
-    if (content === undefined) return this.#undoIn(fullMs, id); // an older server cannot be asked
+    if (content === undefined) return this.#undoIn(fullMs, id); // an older server does not support the request
     const knownMs = (this.#preparingAtMs ?? Number.NEGATIVE_INFINITY) + fullMs - clock.nowMs();
     this.#undoIn(Math.max(knownMs, withinMs - fullMs), undefined);
     for (;;) {
@@ -96,7 +102,10 @@ export class Steps {
     }
   }
 
-  /** `overdueId`: undefined while the deadline is a guess, so that the server may send the step again. */
+  /**
+   * `overdueId` is undefined while the deadline is only an estimate, so that the server may send
+   * the step again.
+   */
   #undoIn(afterMs: number, overdueId: string | undefined): void {
     this.#deadline?.cancel();
     this.#deadline = this.#deps.timers.after(Math.max(0, afterMs), () => {
@@ -108,10 +117,10 @@ export class Steps {
     });
   }
 
-  /** Probes another host's step as its callers on this host. */
+  /** Probes another host's step on behalf of its clients on this host. */
   async #probe(run: StepRun): Promise<void> {
     await run.until(() => run.step.isLocating !== true);
-    if (run.step.phase !== "preparing") return; // the step has begun without this host
+    if (run.step.phase !== "preparing") return; // the step has started without this host
     const probes = await Comparison.record(callerChecks(run.step, this.#deps));
     await run.sendReport("ready");
     await run.until(() => run.step.phase === "watching");

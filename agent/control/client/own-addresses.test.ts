@@ -1,3 +1,4 @@
+// Tests how the agent reports its host's addresses to the server.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { ADDRESSES_MAX } from "../../api/session/session.ts";
@@ -5,7 +6,7 @@ import { SILENT_LOG } from "../../base/log.ts";
 import { err, ok } from "../../base/result.ts";
 import { OwnAddresses, POLL_INTERVAL_MS } from "./own-addresses.ts";
 
-test("the agent calls the server once from each address, and soon again if the server was away", async () => {
+test("the agent calls the server once from each address, and retries while the server is unreachable", async () => {
   const clock = new VirtualClock();
   const all = ["10.0.0.1", "fd00::1"];
   const calls: string[] = [];
@@ -30,7 +31,7 @@ test("the agent calls the server once from each address, and soon again if the s
   expect([await poll(), await poll()]).toEqual([all, []]);
 });
 
-test("a host with more addresses than the server takes reports the first of them", async () => {
+test("a host with too many addresses reports only the first ones", async () => {
   const clock = new VirtualClock();
   const all = Array.from({ length: ADDRESSES_MAX + 1 }, (_, i) => `10.0.0.${i + 1}`);
   const bodies: unknown[] = [];

@@ -1,5 +1,6 @@
-// Shows the config server all addresses of this host. The server accepts an address when the host's certificate calls from it, so the agent calls
-// once from each. Other agents then carry traffic to every one of them.
+// Registers all addresses of this host with the config server. The server accepts an address when a
+// request with the host's certificate comes from it, so the agent sends one request from each.
+// Other agents then send traffic to all of them.
 import {
   ADDRESSES_MAX,
   type AddressesRequest,
@@ -11,16 +12,18 @@ import { parseListenAddress } from "../../base/net/listen-address.ts";
 import type { ServerClient } from "./server-client.ts";
 
 export const POLL_INTERVAL_MS = 5_000;
-/** One that does not reach the server, such as a container bridge's, is not tried all the time. */
+/**
+ * Polls between retries for an address that cannot reach the server, such as a container bridge's.
+ */
 const RETRY_POLLS = 120;
 
 export interface OwnAddressesDeps {
   readonly timers: Timers;
   readonly log: Log;
   hostAddresses(): readonly string[];
-  /** See AddressesRequest. */
+  /** Workload ports that another program has bound. See AddressesRequest. */
   portConflicts(): readonly string[];
-  /** Calls the server from that address. */
+  /** Returns a client that connects from that address. */
   clientFrom(localAddress: string): ServerClient;
 }
 
@@ -28,7 +31,7 @@ export class OwnAddresses {
   readonly #deps: OwnAddressesDeps;
   #reported = "";
   #polls = 0;
-  /** The server may know of some. */
+  /** True if the server may still have port conflicts on record. */
   #hasPortConflicts = true;
   #timer: Timer | undefined;
 
@@ -36,7 +39,7 @@ export class OwnAddresses {
     this.#deps = deps;
   }
 
-  /** To be called when the server is there. */
+  /** Call once the server is available. */
   start(): void {
     this.stop();
     this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => void this.#poll());
@@ -66,14 +69,14 @@ export class OwnAddresses {
     if (this.#timer === timer) this.start(); // unless it was stopped meanwhile
   }
 
-  /** False: the server was reached from none of them, so it is away. */
+  /** Resolves to false if no address reached the server, which means that it is unavailable. */
   async #report(body: AddressesRequest): Promise<boolean> {
     let isReached = false;
     for (const address of body.addresses) {
       const response = await this.#deps.clientFrom(address).post("/v1/addresses", body);
       if (response.ok) isReached = true;
       else
-        this.#deps.log.debug("the server was not called from an address of this host", {
+        this.#deps.log.debug("cannot reach the config server from a local address", {
           address,
           reason: "reason" in response.error ? response.error.reason : response.error.message,
         });

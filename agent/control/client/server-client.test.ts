@@ -1,3 +1,4 @@
+// Tests that a truncated response of the config server counts as unreachable.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { AddressInfo } from "node:net";
 import { createServer, type Server, type TLSSocket } from "node:tls";
@@ -6,7 +7,7 @@ import { apiRequest } from "../../../test/support/server/config-server-client.ts
 import { postJson } from "./server-client.ts";
 
 const HEAD = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 9\r\n\r\n";
-/** How far a server comes with its answer before it is killed. */
+/** How much of its response a server sends before it is killed. */
 const CUTS = {
   nothing: "",
   "half a head": HEAD.slice(0, 40),
@@ -30,9 +31,10 @@ beforeAll(async () => {
 });
 afterAll(() => void server.close());
 
-// The runtime reports it in the answer's "error" event only. Without that, a host would wait for its next certificate forever.
+// The runtime reports this only in the response's "error" event. Without a handler, a host would
+// wait for its next certificate forever.
 for (const [name, text] of Object.entries(CUTS))
-  test(`a server that ends after ${name} is unreachable at once`, async () => {
+  test(`a server that closes after ${name} is reported as unreachable at once`, async () => {
     response = text;
     const tls = {
       ca: [pem.certificatePem],

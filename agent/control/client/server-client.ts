@@ -1,4 +1,5 @@
-// Single requests to the config server over HTTPS: bounded in time and size, refusals as values.
+// HTTPS client for one-off requests to the config server. Requests have a timeout and a size limit,
+// and failures are returned as values.
 import type { ApiError } from "../../api/session/session.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { ServerTlsOptions } from "./server-tls.ts";
@@ -7,7 +8,7 @@ export const REQUEST_TIMEOUT_MS = 10_000;
 export const RESPONSE_BYTES_MAX = 4_194_304;
 
 export type RequestFailure =
-  /** The server answered and said no; see ApiError. */
+  /** The server rejected the request. See ApiError. */
   | {
       readonly is: "refused";
       readonly status: number;
@@ -15,26 +16,31 @@ export type RequestFailure =
       readonly message: string;
       readonly next?: string;
     }
-  /** The server answered 429: not before that time. */
+  /** The server responded with 429. Retry after `retryAfterMs`. */
   | { readonly is: "too_soon"; readonly reason: string; readonly retryAfterMs: number }
-  /** No answer that counts: connect, TLS, timeout, or not of the form agreed on. `isBusy`: it was a timeout. */
+  /**
+   * No usable response: a connect or TLS error, a timeout, or a malformed response. `isBusy` marks
+   * a timeout.
+   */
   | { readonly is: "unreachable"; readonly reason: string; readonly isBusy?: true };
 
 export interface ServerClient {
   post(path: string, body: unknown): Promise<Result<unknown, RequestFailure>>;
 }
 
-/** A server that names no time, and the longest that is believed. */
+/** Default when Retry-After is missing, and the largest value accepted. */
 const RETRY_AFTER_SECONDS = 10;
 const RETRY_AFTER_SECONDS_MAX = 3_600;
 
 export interface ClientConfig {
   readonly servers: readonly string[];
-  /** Of this host; default: the kernel's choice. */
+  /** Source address. Default: chosen by the kernel. */
   readonly localAddress?: string | undefined;
 }
 
-/** Tries the servers in turn; a refusal is final, silence is not. */
+/**
+ * Tries the servers in order. A rejection is final; an unreachable server fails over to the next.
+ */
 export class HttpsServerClient implements ServerClient {
   readonly #config: ClientConfig;
   readonly #tls: () => ServerTlsOptions;
@@ -67,7 +73,7 @@ export async function postJson(
     readonly signal?: AbortSignal;
   },
 ): Promise<Result<unknown, RequestFailure>> {
-  const { request } = await import("node:https"); // Renewals are rare: an agent's start does not pay for it.
+  const { request } = await import("node:https"); // lazy: renewals are rare, so this stays out of startup
   const text = JSON.stringify(body);
   return new Promise((resolve) => {
     const fail = (reason: string, isBusy = false): void =>
@@ -112,7 +118,7 @@ export async function postJson(
   });
 }
 
-/** RFC 9110 10.2.3; our servers write seconds. */
+/** Parses Retry-After (RFC 9110 10.2.3). Our servers send seconds. */
 function tooSoon(retryAfter: string | undefined): RequestFailure {
   const requested = /^\d{1,9}$/.test(retryAfter ?? "") ? Number(retryAfter) : RETRY_AFTER_SECONDS;
   const seconds = Math.min(RETRY_AFTER_SECONDS_MAX, Math.max(1, requested));

@@ -1,10 +1,11 @@
-// How an agent knows its config server: TLS 1.3 under the trust domain's roots, and the server's SPIFFE ID instead of its host
-// name, so that an address may change hands without anybody being fooled. The check runs inside the handshake: a refused server
-// never sees a byte of ours, nor our certificate.
+// TLS options for authenticating the config server: TLS 1.3, the trust domain's roots, and the
+// server's SPIFFE ID instead of its host name. A reassigned address therefore cannot impersonate
+// the server. The check runs inside the handshake, so a rejected server receives neither our data
+// nor our certificate.
 import { serverIdentity } from "../../api/schema/spiffe.ts";
 import type { TrustRoots } from "../../pki/trust-bundle.ts";
 
-/** PEM. Without a certificate one can only join. */
+/** In PEM. Without a certificate, a host can only join. */
 export interface OwnCertificate {
   /** Leaf first. */
   readonly certificates: readonly string[];
@@ -37,7 +38,10 @@ export function serverTls(trust: TrustRoots, own: OwnCertificate | undefined): S
   };
 }
 
-/** The only URI in a SAN as node:tls writes it. A quoted entry holds characters that could forge a separator: none of ours does. */
+/**
+ * Returns the only URI of a SAN in node:tls format, or undefined. Quoted entries are rejected: they
+ * can forge a separator, and ours never need quotes.
+ */
 export function uriIn(subjectAltName: string): string | undefined {
   if (subjectAltName.includes('"')) return undefined;
   const uris = subjectAltName.split(", ").filter((entry) => entry.startsWith("URI:"));

@@ -1,3 +1,4 @@
+// Tests how the agent validates, compiles, applies and stores config versions.
 import { beforeEach, expect, test } from "bun:test";
 import type { PendingStep } from "../../api/session/adoption.ts";
 import type { ConfigUnit, Manifest, SignedManifest, UnitBody } from "../../api/session/session.ts";
@@ -76,7 +77,7 @@ beforeEach(() => {
   applier = world.open();
 });
 
-test("a version whose units are there is compiled, run and kept on disk", async () => {
+test("a version with all its units is compiled, applied and stored", async () => {
   expect((await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH))).ok).toBe(true);
   await applier.flush();
   expect(world.versions).toEqual(["1.5"]);
@@ -84,7 +85,7 @@ test("a version whose units are there is compiled, run and kept on disk", async 
   expect(world.stored?.sources.units).toEqual([MESH]);
 });
 
-test("units of the running version need not come again", async () => {
+test("units of the running version need not be sent again", async () => {
   await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
   expect((await applier.accept(...versionOf(1, 6, ["mesh", "empty"]), arrived(EMPTY))).ok).toBe(
     true,
@@ -92,7 +93,7 @@ test("units of the running version need not come again", async () => {
   expect(applier.unitHashes).toEqual(["mesh", "empty"]);
 });
 
-test("a version with a unit that never came is not run", async () => {
+test("a version with a missing unit is not applied", async () => {
   const refused = await applier.accept(...versionOf(1, 5, ["mesh", "empty"]), arrived(MESH));
   expect(refused).toEqual({ ok: false, error: { is: "unit_missing", count: 1 } });
   expect(world.ran).toEqual([]);
@@ -106,7 +107,7 @@ test("a lower version is refused unless the epoch rises, and a lower epoch alway
   expect(world.versions).toEqual(["2.5", "3.1"]);
 });
 
-test("a version that does not compile is refused with its reasons, and the last good one goes on", async () => {
+test("a version that does not compile is rejected with reasons, and the last good one stays", async () => {
   await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
   world.problems = [
     { path: "spec.hosts", reason: "is wrong", severity: "error" },
@@ -122,7 +123,7 @@ test("a version that does not compile is refused with its reasons, and the last 
   expect(world.stored?.compiled.snapshot.version).toBe(5);
 });
 
-test("a unit of a kind that this agent does not know is left out and named, and the rest is run", async () => {
+test("a unit of an unknown kind is skipped and reported, and the rest is applied", async () => {
   const odd = { hash: "odd", body: JSON.stringify({ is: "quota" }) };
   const ran = await applier.accept(...versionOf(1, 5, ["mesh", "odd"]), arrived(MESH, odd));
   expect([ran.ok, world.ran[0]?.failClosed]).toEqual([
@@ -131,7 +132,7 @@ test("a unit of a kind that this agent does not know is left out and named, and 
   ]);
 });
 
-test("a policy that is known in part is run closed, in the version that it came with", async () => {
+test("a policy with unknown fields fails closed, and its version is applied", async () => {
   const metadata = { name: "x", namespace: "default" };
   const spec = { action: "PONDER", over: "it", rules: [{}] };
   const resource = { apiVersion: "security.istio.io/v1", kind: "AuthorizationPolicy", metadata };
@@ -144,7 +145,7 @@ test("a policy that is known in part is run closed, in the version that it came 
   ]);
 });
 
-test("a start from disk runs the last good version without compiling, and knows its units after", async () => {
+test("a start from disk applies the last good version without compiling, then loads its units", async () => {
   await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
   await applier.flush();
   const again = world.open();
@@ -154,7 +155,7 @@ test("a start from disk runs the last good version without compiling, and knows 
   expect([again.position, again.unitHashes]).toEqual([{ epoch: 1, version: 5 }, ["mesh"]]);
 });
 
-test("sources newer than the compiled snapshot, or without one, are compiled at the start", async () => {
+test("sources newer than the compiled snapshot are compiled at startup", async () => {
   await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
   await applier.flush();
   const before = world.stored;
@@ -169,7 +170,7 @@ test("sources newer than the compiled snapshot, or without one, are compiled at 
   expect(again.position.version).toBe(6);
 });
 
-test("another host's state, copied here, is not run", async () => {
+test("state copied from another host is not applied", async () => {
   await applier.accept(...versionOf(1, 5, ["mesh"]), arrived(MESH));
   await applier.flush();
   const { stored } = world;
@@ -204,7 +205,7 @@ test("a burst of versions is written twice at most: the first and the newest", a
   expect(world.stored?.compiled.snapshot.version).toBe(20);
 });
 
-test("two versions that come at once are judged one after the other", async () => {
+test("two concurrent versions are validated in order", async () => {
   const both = [6, 5].map((version) =>
     applier.accept(...versionOf(1, version, ["mesh"]), arrived(MESH)),
   );
@@ -212,7 +213,7 @@ test("two versions that come at once are judged one after the other", async () =
   expect(world.versions).toEqual(["1.6"]);
 });
 
-test("an undo and a restart lose the pending step, and keep the changes that came during it", async () => {
+test("an undo or a restart drops the pending step and keeps other changes made meanwhile", async () => {
   const step = {
     ...{ host: "db", workload: { namespace: "default", name: "a", serviceAccount: "a" } },
     content: { resources: ["security.istio.io/AuthorizationPolicy/default/a"], services: ["a"] },
@@ -238,7 +239,7 @@ test("an undo and a restart lose the pending step, and keep the changes that cam
     expect([position.version, ...unitHashes]).toEqual([1, "mesh", "lockdown", "old a"]);
 });
 
-test("an old process follows the serving agent's versions, also back, and stores none", async () => {
+test("an old process applies the serving agent's versions, including rollbacks, and stores none", async () => {
   const serving = new World().open();
   const follow = async (version: number, ...units: readonly ConfigUnit[]): Promise<void> => {
     await serving.applyFromSuccessor({ manifest: versionOf(1, version, ["mesh"])[1], units });

@@ -1,9 +1,11 @@
-// Which version this agent runs: units and manifests in, compiled snapshots out.
+// Applies configuration versions: compiles a manifest and its units into the snapshot that this
+// agent runs.
 //
 //   none --accept--> running(N) --accept(M >= N, or a higher epoch)--> running(M)
-//                        ^------- refuse: the compiler found errors, a lower version, a unit is missing; N stays
+//                        ^------- reject (compile errors, lower version, missing unit): N stays
 //
-// The last good version is on disk before long and is what an agent begins with. Sockets and signatures are server-session's.
+// The last good version is persisted soon afterwards, and the agent starts from it. Sockets and
+// signatures are handled by the server session.
 import type { PendingStep } from "../../api/session/adoption.ts";
 import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
@@ -33,14 +35,17 @@ export interface Position {
   readonly version: number;
 }
 
-/** Why a version was not taken. `unit_missing`: ask for all again; the others go to the server as they are. */
+/**
+ * Why a version was rejected. On `unit_missing`, request all units again. Other reasons are
+ * reported to the server unchanged.
+ */
 export type VersionRejection =
   | { readonly is: "unit_missing"; readonly count: number }
   | { readonly is: "refused"; readonly reasons: readonly string[] };
 
 export interface ConfigApplierConfig {
   readonly host: string;
-  /** Shared slots that compile() may hand out: [first, capacity). */
+  /** Range of shared-memory slots that compile() may allocate: [slotFirst, slotCapacity). */
   readonly slotFirst: number;
   readonly slotCapacity: number;
   /** Default: PACKED_FROM_SERVICES. */
@@ -49,29 +54,29 @@ export interface ConfigApplierConfig {
 
 export interface ConfigApplierDeps {
   readonly store: SnapshotStore;
-  /** The compiler; see loadCompiler for the one that costs nothing until it is needed. */
+  /** The compiler. loadCompiler() loads it lazily. */
   compile(input: CompileInput): Promise<Compiled> | Compiled;
-  /** For whole compiles of large versions. */
+  /** Runs full compiles of large versions off the main thread. */
   readonly threadCompiler?: ThreadCompiler | undefined;
-  /** This host's own addresses, asked at each compilation. */
+  /** This host's addresses, read at each compile. */
   hostAddresses(): readonly string[];
-  /** Zeroes slots that change hands, before the snapshot that uses them goes live. */
+  /** Zeroes reassigned slots before the snapshot that uses them goes live. */
   clearSlots(slots: readonly number[]): void;
-  /** Resolves when it is served; then the server is told. */
+  /** Resolves when the snapshot is served. The ack to the server follows. */
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
-  /** Absent: versions with a pending step of `meshctl adopt` are refused. */
+  /** If absent, versions with a pending step of `meshctl adopt` are rejected. */
   readonly steps?: StepGate | undefined;
   readonly log: Log;
 }
 
 export interface StepGate {
-  /** `pending`: the version runs, and stays off the disk until keep(). */
+  /** `pending` means that the version runs, but is not written to disk until persist(). */
   evaluate(step: PendingStep): Promise<"settled" | "pending" | { readonly refusal: string }>;
   /** Called when a version from the server is served. */
   update(step: PendingStep | undefined): void;
 }
 
-/** Keeps the compiler and all it needs out of an agent's start. */
+/** Compiles with a lazily loaded compiler, which keeps it and its dependencies out of startup. */
 export async function loadCompiler(input: CompileInput): Promise<Compiled> {
   return (await import("../../policy/compile/compile.ts")).compile(input);
 }
@@ -84,17 +89,17 @@ export class ConfigApplier {
   #slots: SlotAllocator;
   #ports = new PortAllocator();
   #running: RunningVersion | undefined;
-  /** Unpacked, and kept only while a caller holds them. */
+  /** Cache of unpacked sources. An entry lives only while a caller references it. */
   readonly #sources = new WeakMap<RunningVersion, WeakRef<Sources>>();
   #snapshot: Snapshot | undefined;
-  /** From bootCompiled() to bootSources(). */
+  /** Set between bootCompiled() and bootSources(). */
   #booted: Pick<CompiledSources, "manifestHash" | "packed"> | undefined;
   readonly #writer: VersionWriter;
   /** The last version without a pending step. */
   #settled: RunningVersion | undefined;
-  /** Stores the running version; undefined: it has no pending step. */
+  /** Persists the running version. Undefined if that version has no pending step. */
   #persistPending: (() => void) | undefined;
-  /** Versions are judged one after the other, whichever connection they came by. */
+  /** Serializes the processing of versions, across all connections. */
   #queue: Promise<unknown> = Promise.resolve();
 
   constructor(config: ConfigApplierConfig, deps: ConfigApplierDeps) {
@@ -108,7 +113,7 @@ export class ConfigApplier {
     return this.#snapshot;
   }
 
-  /** Of the running version, for old processes. Each version has a new object. */
+  /** The running version's sources, for old processes. Each version has a new object. */
   get sources(): Sources | undefined {
     const version = this.#running;
     if (version === undefined) return undefined;
@@ -118,20 +123,22 @@ export class ConfigApplier {
     return sources;
   }
 
-  /** Those of packed services too, which it unpacks for that. */
+  /** All slot assignments, including those of packed services, which this unpacks. */
   get slotKeys(): SlotAllocator["entries"] {
     const opened = this.#running === undefined ? [] : openSources(this.#running.cache);
     return [...this.#slots.entries, ...opened.flatMap(({ slots }) => slots)];
   }
 
-  /** In an old process: runs the serving agent's version, also a lower one, and never stores it. */
+  /**
+   * In an old process: runs the serving agent's version, even a lower one, and never persists it.
+   */
   applyFromSuccessor({
     manifest: signed,
     units,
   }: Sources): Promise<Result<Position, VersionRejection>> {
     return this.#serialize(async () => {
       this.#deps.threadCompiler?.resume();
-      // The manifest does not decide it: an undone step keeps its manifest with newer units.
+      // Compare units, not manifests: after an undone step, the same manifest has newer units.
       if (this.unitHashes.join() === units.map(({ hash }) => hash).join()) return ok(this.position);
       const byHash = new Map(units.map((unit) => [unit.hash, unit]));
       const manifest = { ...(JSON.parse(signed.payload) as Manifest), units: [...byHash.keys()] };
@@ -141,7 +148,7 @@ export class ConfigApplier {
     });
   }
 
-  /** What this agent runs, as the hello message states it. */
+  /** The running epoch and version, as sent in the hello message. */
   get position(): Position {
     const { epoch, version } = this.#snapshot ?? { epoch: 0, version: 0 };
     return { epoch, version };
@@ -156,7 +163,10 @@ export class ConfigApplier {
     return this.#running && cachedUnit(this.#running.cache, hash);
   }
 
-  /** First half of the start: serve the last good snapshot. True: there was one. */
+  /**
+   * First startup phase: serves the last good snapshot from disk. Resolves to true if there was
+   * one.
+   */
   async bootCompiled(): Promise<boolean> {
     const stored = await this.#deps.store.loadCompiled();
     if (stored === undefined || stored.snapshot.host.name !== this.#config.host) {
@@ -183,7 +193,10 @@ export class ConfigApplier {
     return true;
   }
 
-  /** Second half, off the path to the first request: the sources, compiled if the snapshot on disk was not made of them. */
+  /**
+   * Second startup phase, off the critical path: loads the stored sources, and compiles them if the
+   * stored snapshot was built from others.
+   */
   bootSources(): Promise<void> {
     return this.#serialize(() => this.#readSources());
   }
@@ -205,7 +218,10 @@ export class ConfigApplier {
     }
   }
 
-  /** True: the snapshot from disk was made of these sources, so it is the running version. */
+  /**
+   * Returns true if the stored snapshot was built from these sources. It then becomes the running
+   * version.
+   */
   #resume(
     signed: SignedManifest,
     parsed: Manifest,
@@ -227,8 +243,11 @@ export class ConfigApplier {
     return true;
   }
 
-  /** `arrived`: units that came with this manifest; the running version's are known. The manifest's signature, host and
-   *  origin have been checked. */
+  /**
+   * Validates, compiles and runs a version. `arrived` holds the units sent with this manifest; the
+   * running version's units are cached. The caller has verified the manifest's signature, host and
+   * origin.
+   */
   accept(
     manifest: Manifest,
     signed: SignedManifest,
@@ -239,7 +258,7 @@ export class ConfigApplier {
 
   #serialize<T>(task: () => Promise<T>): Promise<T> {
     const done = this.#queue.then(task);
-    this.#queue = done.catch(() => undefined); // Its caller is told; the next one's turn comes all the same.
+    this.#queue = done.catch(() => undefined); // the caller gets the error; the next task still runs
     return done;
   }
 
@@ -267,7 +286,10 @@ export class ConfigApplier {
     return accepted;
   }
 
-  /** Stores the other changes of the running, pending version. The result keeps an older number and has no signature, because the server never made it. */
+  /**
+   * Persists the running version without its pending step. The result has an older version number
+   * and no signature, because the server never issued it.
+   */
   async #storeWithout(step: PendingStep, pending: Manifest): Promise<void> {
     const { withoutStep } = await import("./without-step.ts");
     const units = withoutStep(step, unitsIn(this.#running), unitsIn(this.#settled));
@@ -287,7 +309,7 @@ export class ConfigApplier {
     this.#writer.write(this.#settled);
   }
 
-  /** `find` is asked for the units that the running version lacks. */
+  /** `find` looks up the units that the running version lacks. */
   #changeTo(manifest: Manifest, find: FindUnit): Result<VersionChange, VersionRejection> {
     const { added: hashes, removed } = changeBetween(this.unitHashes, manifest.units);
     const added = hashes.flatMap((hash) => find(hash) ?? []);
@@ -296,13 +318,16 @@ export class ConfigApplier {
     return ok({ manifest, added, removed, running: this.#running });
   }
 
-  /** Stores the running version although its step is pending. Resolves when it is on disk. */
+  /** Persists the running version although its step is pending. Resolves when it is on disk. */
   async persist(): Promise<void> {
     await this.#serialize(async () => this.#persistPending?.());
     await this.#writer.written();
   }
 
-  /** Runs the last version without a pending step again. False: it runs already. */
+  /**
+   * Reverts to the last version without a pending step. Resolves to false if that version already
+   * runs.
+   */
   fallBack(): Promise<boolean> {
     return this.#serialize(async () => {
       if (this.#persistPending === undefined || this.#settled === undefined) return false;
@@ -312,20 +337,21 @@ export class ConfigApplier {
     });
   }
 
-  /** Resolves when nothing is left to write, and the files are complete for an older agent too. */
+  /** Resolves when all writes are done and the files are also usable by an older agent. */
   flush(): Promise<void> {
-    // Its version would go live, and to the disk, after a successor has read the files.
+    // Otherwise the compiled version would go live and be written after a successor has read the
+    // files.
     this.#deps.threadCompiler?.abandon();
     return this.#writer.complete();
   }
 
-  /** After settled(), when the successor has failed. It also ends a pending step. */
+  /** Resumes after flush() when the successor has failed. Also undoes a pending step. */
   resume(): void {
     this.#deps.threadCompiler?.resume();
     void this.fallBack();
   }
 
-  /** Changes nothing: the slots and ports are drafts. */
+  /** Has no side effects: the slot and port assignments are drafts. */
   async #compile(change: VersionChange, signed: SignedManifest) {
     const compiled = await compileVersion(change, {
       compile: (input) => this.#deps.compile(input),
@@ -363,7 +389,8 @@ export class ConfigApplier {
       this.#writer.write(version);
     };
     if (isPending) this.#persistPending = save;
-    // Before any rule points to a new port; else traffic and the server's ack need not wait for the disk.
+    // New ports must be saved before any rule points to them. Otherwise, traffic and the ack need
+    // not wait for the disk.
     if (hasNewPorts && !isPending) save();
     await this.#deps.onSnapshot(snapshot);
     if (!hasNewPorts && !isPending) save();
@@ -371,7 +398,7 @@ export class ConfigApplier {
     const closed = snapshot.failClosed?.map(({ document }) => document);
     if (closed !== undefined)
       this.#deps.log.warn(
-        "cannot enforce all of these resources, so they refuse more than they say: upgrade this agent",
+        "cannot fully enforce these resources, so they fail closed; upgrade this agent",
         {
           closed,
         },
@@ -383,7 +410,7 @@ export class ConfigApplier {
 export const isLower = (a: Position, than: Position): boolean =>
   a.epoch < than.epoch || (a.epoch === than.epoch && a.version < than.version);
 
-/** True: nothing is wrong with the version. */
+/** True if the compile was cancelled, so nothing is wrong with the version. */
 export const isAbandoned = (rejection: VersionRejection): boolean =>
   reasonsOf(rejection) === ABANDONED;
 
@@ -392,7 +419,10 @@ export const reasonsOf = (rejection: VersionRejection): readonly string[] =>
     ? rejection.reasons
     : [`${rejection.count} units of the version are missing`];
 
-/** Bodies are canonical JSON, so `is` comes before `step`, and no other unit need be parsed. */
+/**
+ * Finds the pending step. Bodies are canonical JSON, so `is` precedes `step` and no other unit
+ * needs parsing.
+ */
 function stepIn({ added, removed, running }: VersionChange): PendingStep | undefined {
   const unit = [...added, ...(running?.cache.core.values() ?? [])].find(
     ({ hash, body }) => body.startsWith('{"is":"step"') && !removed.includes(hash),

@@ -1,5 +1,5 @@
-// Runs each whole compile of a large version in a thread of its own, which then ends (record 87).
-// So the main thread keeps answering, and the compile's garbage does not share pages with objects that stay.
+// Runs each full compile of a large version in a short-lived worker thread (ADR 87). The main
+// thread stays responsive, and the compile's garbage does not share pages with long-lived objects.
 import type { Log } from "../../base/log.ts";
 import { err } from "../../base/result.ts";
 import type { ThreadPort } from "../../os/sys/thread.ts";
@@ -13,12 +13,12 @@ import {
 type Port = ThreadPort<Outcome, CompileJob>;
 
 export interface CompilerThreadsDeps {
-  /** Throws when the system has no thread left. */
+  /** Throws if the system cannot create another thread. */
   start(events: Port["events"]): Port;
   readonly log: Log;
 }
 
-/** For one compile at a time. */
+/** Supports one compile at a time. */
 export class CompilerThreads implements ThreadCompiler {
   readonly #deps: CompilerThreadsDeps;
   #settle: ((outcome: Outcome) => void) | undefined;
@@ -38,7 +38,7 @@ export class CompilerThreads implements ThreadCompiler {
       thread.send(job);
       return await promise;
     } catch (cause) {
-      this.#deps.log.warn("the compiler's thread failed; compiling in the main thread", {
+      this.#deps.log.warn("compiler thread failed; compiling in the main thread", {
         reason: String(cause),
       });
       return undefined;

@@ -1,5 +1,7 @@
-// Keeps the stored sources usable after a rollback. An agent from before Telemetry takes unknown fields of a MeshConfig for guards, and denies all calls.
-// So the file holds a MeshConfig without the fields that only report traffic. The true one lies beside it, where that agent does not look.
+// Keeps the stored sources usable after a rollback. An agent that predates Telemetry treats unknown
+// MeshConfig fields as security settings, and denies all calls. The file therefore holds a
+// MeshConfig without the telemetry fields. The original is stored under a key that the older agent
+// ignores.
 import type { ConfigUnit, SignedManifest } from "../../api/session/session.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { REPORTING_FIELDS } from "../../policy/fail-closed/enforced-fields.ts";
@@ -10,7 +12,10 @@ interface Sources {
 }
 
 export interface StoredSources extends Sources {
-  /** The true unit for each substitute's hash. A substitute has its own hash, so the server replaces it if an older agent has stored it again. */
+  /**
+   * The original unit for each substitute's hash. A substitute has its own hash, so the server
+   * replaces it if an older agent has stored it again.
+   */
   readonly substituted?: readonly (readonly [hash: string, unit: ConfigUnit])[];
 }
 

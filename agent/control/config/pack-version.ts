@@ -1,4 +1,5 @@
-// Packs the services of a compile that the core does not need, and puts them in the place of the parts that were opened for it (record 84).
+// Packs (compresses) the compiled services that the core does not need into parts. These replace
+// the parts that were unpacked for this compile (ADR 84).
 import { networksOfHosts } from "../../api/networks.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
@@ -15,10 +16,10 @@ export interface PackInput {
   /** Compiled from `units`, without errors. */
   readonly snapshot: Snapshot;
   readonly units: readonly ConfigUnit[];
-  /** Of `units`, parsed. */
+  /** The parsed bodies of `units`. */
   readonly bodies: readonly UnitBody[];
   readonly slots: SlotDraft;
-  /** Absent: `units` are all of the version. */
+  /** Absent if `units` is the whole version. */
   readonly before?:
     | {
         readonly cache: PackedSources;
@@ -31,16 +32,19 @@ export interface PackInput {
 export interface PackedVersion {
   readonly snapshot: Snapshot;
   readonly cache: UnitCache;
-  /** Keys of the slots that the new parts keep themselves. */
+  /** Keys of the slots that are stored inside the new parts. */
   readonly packedSlots: readonly string[];
 }
 
-/** Undefined: this version cannot be packed, or not beside the parts of `before`. */
+/**
+ * Returns undefined if this version cannot be packed, or cannot be combined with the parts of
+ * `before`.
+ */
 export function packVersion(input: PackInput): PackedVersion | undefined {
   const { snapshot, before } = input;
   const resources = input.bodies.flatMap((body) => (body.is === "resource" ? body.resource : []));
   const { viewers, viewpoint, context } = viewOf(snapshot, resources);
-  // The list of closed resources covers the whole version.
+  // The list of fail-closed resources applies to the whole version.
   if (snapshot.failClosed !== undefined) return undefined;
   if (before !== undefined && before.cache.viewpoint !== viewpoint) return undefined;
   const groups = groupUnits(input, context);
@@ -64,7 +68,7 @@ export function packVersion(input: PackInput): PackedVersion | undefined {
     table: withRows(before?.compiled.table, replaced.map(rowOf), created.map(rowOf)),
     ...{ viewers, limited: facts("hides "), names },
     ...{ httpPorts: facts("http ").map(Number), tlsPorts: facts("tls ").map(Number) },
-    // Taking a slot keeps it with its host.
+    // Taking the slot keeps it assigned to its host.
     hostSlots: facts("host ").map((host) => [host, input.slots.take(`host|${host}`) ?? 0]),
   };
   const rows = created.map(({ id, sources }) => sourceRow(id, sources));
@@ -84,7 +88,10 @@ interface Numbered {
   readonly part: Part;
 }
 
-/** Workloads of one namespace see the same, unless a Sidecar or a DestinationRule there selects some. So tasks come and go without a whole compile. */
+/**
+ * Workloads of one namespace share a view, unless a Sidecar or DestinationRule there has a workload
+ * selector. Adding or removing tasks therefore needs no full compile.
+ */
 function viewOf({ host, workloads }: Snapshot, resources: readonly ResourceDocument[]) {
   const selecting = resources.flatMap(({ kind, metadata: { namespace }, spec }) => {
     const { workloadSelector: by } = (spec ?? {}) as { workloadSelector?: { labels?: Labels } };
@@ -105,10 +112,13 @@ function viewOf({ host, workloads }: Snapshot, resources: readonly ResourceDocum
   return { viewers: ["", ...own], viewpoint, context };
 }
 
-/** The label of wildcards, whose group is the core. */
+/** The label of wildcard hosts. Its group is the core. */
 const CORE = "*";
 
-/** Labels that one unit names belong together (union-find). Undefined: a unit refers to every service. */
+/**
+ * Groups the labels that appear in the same unit (union-find). Returns undefined if a unit refers
+ * to every service.
+ */
 function groupUnits({ snapshot, units, bodies }: PackInput, context: ReachContext) {
   const parents = new Map<string, string>();
   const rootOf = (label: string): string => {
@@ -152,7 +162,7 @@ const slotsOf = ({ clusters, endpoints }: Part): number[] => [
   ),
 ];
 
-/** What is known of all parts together without opening one. */
+/** Updates the aggregate facts about all parts, so that they can be read without unpacking. */
 function tally(
   before: PackInput["before"],
   replaced: readonly Numbered[],

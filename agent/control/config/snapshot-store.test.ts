@@ -1,3 +1,4 @@
+// Tests storing snapshots and their sources on disk, including damaged files.
 import { afterAll, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -44,7 +45,7 @@ beforeEach(() => {
 });
 const path = (name: string): string => join(stateDir, "snapshot", name);
 
-test("what was saved is there for the next start, for its owner alone", async () => {
+test("a saved snapshot loads at the next start, and only its owner can read it", async () => {
   expect(await store.loadCompiled()).toBeUndefined();
   expect(await store.loadSources()).toBeUndefined();
   await store.save(sources, compiled);
@@ -55,14 +56,14 @@ test("what was saved is there for the next start, for its owner alone", async ()
   expect(logged).toEqual([]);
 });
 
-test("an agent of another version compiles the sources anew instead of running the old one's result", async () => {
+test("an agent of another build loads the sources but not the compiled snapshot", async () => {
   await store.save(sources, compiled);
   const updated = open("1.1.0");
   expect(await updated.loadCompiled()).toBeUndefined();
   expect(await updated.loadSources()).toEqual(sources);
 });
 
-test("an agent from before Telemetry finds a MeshConfig without its fields, and a newer one the true version", async () => {
+test("a pre-Telemetry agent reads a MeshConfig without telemetry fields, and a newer agent reads all of it", async () => {
   const guard = { pathNormalization: { normalization: "STRICT" } };
   const spec = { accessLogFile: "/dev/stdout", defaultProviders: { tracing: ["otel"] }, ...guard };
   const body = JSON.stringify({ is: "resource", resource: { kind: "MeshConfig", spec } });
@@ -80,7 +81,7 @@ test("an agent from before Telemetry finds a MeshConfig without its fields, and 
   expect(JSON.parse(older.manifest.payload).units).toEqual(["h", sha256Hex(seen)]);
 });
 
-test("an update of the agent keeps the workloads' ports, which the rules in the kernel still name", async () => {
+test("an agent upgrade keeps the workloads' ports, which the kernel rules still use", async () => {
   expect(await store.loadPorts()).toEqual([]);
   const workloads = [
     { namespace: "default", name: "b", outboundPort: 15102 },
@@ -94,7 +95,7 @@ test("an update of the agent keeps the workloads' ports, which the rules in the 
   ]);
 });
 
-test("a torn, a changed and an empty file are each passed over and told, wherever the damage is", async () => {
+test("a truncated, altered or empty file is skipped and logged", async () => {
   await store.save(sources, compiled);
   const whole = readFileSync(path("compiled.json"), "utf8");
   const damaged = [whole.replace("vm-1", "vm-2"), "", "\n", "rubbish\n{}"];
@@ -108,20 +109,20 @@ test("a torn, a changed and an empty file are each passed over and told, whereve
   expect(await store.loadSources()).toEqual(sources);
 });
 
-test("a file that takes the other's place is not taken for it", async () => {
+test("the sources file is not accepted as the compiled file", async () => {
   await store.save(sources, compiled);
   writeFileSync(path("compiled.json"), readFileSync(path("sources.json")));
   expect(await store.loadCompiled()).toBeUndefined();
 });
 
-test("a write that was cut off leaves the last good version, and its rest is cleared away", async () => {
+test("an interrupted write keeps the last good version, and its temporary file is removed", async () => {
   await store.save(sources, compiled);
   writeFileSync(path("sources.json.abc.draft"), "half a fi");
   expect(await open().loadSources()).toEqual(sources);
   expect(readdirSync(path("")).sort()).toEqual(["compiled.json", "sources.json"]);
 });
 
-test("a durable write that fails says so and leaves nothing behind", async () => {
+test("a failed durable write throws and leaves no file behind", async () => {
   const blocked = join(stateDir, "file", "below");
   writeFileSync(join(stateDir, "file"), "");
   await expect(writeDurably(blocked, "text")).rejects.toThrow();

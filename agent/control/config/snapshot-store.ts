@@ -1,8 +1,14 @@
-// The last good version on disk, so that an agent serves without its server, after a reboot too. Two files: `sources.json` has
-// the manifest and its units, `compiled.json` the Snapshot made of them. A boot reads only the second: no compiler, no zod, one
-// JSON.parse. Each file's first line names its format and the SHA-256 of what follows, so a torn or altered one is noticed,
-// told and passed over. Sources are written first: after a crash between the two the newer sources are compiled again.
-// In a large mesh small changes are appended to a third file, `changes.log`, a sealed line each. The next save() removes it.
+// Persists the last good version, so that an agent can serve without its server, even after a
+// reboot.
+//
+//   sources.json   the manifest and its units
+//   compiled.json  the Snapshot compiled from them
+//   changes.log    in a large mesh, small changes as checksummed lines; save() removes it
+//
+// Startup reads only compiled.json: one JSON.parse, without compiler or zod. The first line of each
+// JSON file has its format and the SHA-256 of the rest, so a torn or altered file is logged and
+// ignored. Sources are written first; after a crash between the two writes, they are compiled
+// again.
 import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
 import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
@@ -21,31 +27,31 @@ import { forOlderAgents, originalSources, type StoredSources } from "./older-sou
 import type { PackedSources } from "./unit-cache.ts";
 import { type ListPiece, listOf } from "./unit-list.ts";
 
-/** What the manifest of a version names, all of it. */
+/** A version's manifest and all the units that it lists. */
 export interface Sources {
   readonly manifest: SignedManifest;
   readonly units: readonly ConfigUnit[];
 }
 
 export interface CompiledSources {
-  /** See hashOfManifest: says of which sources this was made. */
+  /** Identifies the sources of this snapshot. See hashOfManifest. */
   readonly manifestHash: string;
   readonly snapshot: Snapshot;
-  /** SlotBook.entries when it went live. */
+  /** SlotAllocator.entries at the time the snapshot went live. */
   readonly slots: readonly (readonly [key: string, slot: number])[];
-  /** Present where the snapshot has parts. */
+  /** Present if the snapshot has packed parts. */
   readonly packed?:
     | {
         readonly parts: PackedSources;
-        /** Hashes of the units in no part. */
+        /** Hashes of the units that belong to no part. */
         readonly core: readonly string[];
-        /** The first so many of `slots` belong to no part. */
+        /** Number of leading `slots` that belong to no part. */
         readonly coreSlots: number;
       }
     | undefined;
 }
 
-/** A version, as its difference from the one stored before it. */
+/** A version, as a delta from the previously stored one. */
 export interface StoredChange {
   /** hashOfManifest of the last save(). */
   readonly base: string;
@@ -56,18 +62,25 @@ export interface StoredChange {
 
 export interface SnapshotStore {
   save(sources: Sources, compiled: CompiledSources): Promise<void>;
-  /** Absent: every version is saved whole. After an error, the next write must be a save().
-   *  False: nothing was written, because another process has changed the files. */
+  /**
+   * If absent, every version is saved in full. After an error, the next write must be a save().
+   * Resolves to false, without writing, if another process has changed the files.
+   */
   append?(change: StoredChange): Promise<boolean>;
-  /** Undefined: there is none, it is damaged, changes were appended since, or another build wrote it, whose compiler may read policies otherwise. */
+  /**
+   * Resolves to undefined if the file is missing or corrupt, or changes were appended since. The
+   * same holds if another build wrote it, because its compiler may interpret policies differently.
+   */
   loadCompiled(): Promise<CompiledSources | undefined>;
   loadSources(): Promise<Sources | undefined>;
-  /** Outbound ports of the workloads, whichever build of the agent wrote them: an update must not give a port to another workload,
-   *  while rules of before still send the first one's connections there. Empty: nothing was stored. */
+  /**
+   * The workloads' outbound ports, from any build's file; empty if nothing is stored. An upgrade
+   * must not reassign a port while old rules still send the first workload's connections there.
+   */
   loadPorts(): Promise<readonly (readonly [workload: string, port: number])[]>;
 }
 
-/** More than any mesh has; a file beyond it is not ours. */
+/** Larger than any real mesh. The agent cannot have written a larger file. */
 export const STORED_BYTES_MAX = 512 * 1_048_576;
 
 export const hashOfManifest = (manifest: SignedManifest): string => sha256Hex(manifest.payload);
@@ -77,10 +90,13 @@ export class DiskSnapshotStore implements SnapshotStore {
   readonly #build: string;
   readonly #isReadOnly: boolean;
   readonly #log: Log;
-  /** #fileState when this process last read or wrote the files. A successor that fails may have written them since. */
+  /**
+   * #fileState when this process last read or wrote the files. A failed successor may have written
+   * them since.
+   */
   #knownState: string | undefined;
 
-  /** `build`: see AGENT_BUILD. Read-only is for a process that is not the agent. */
+  /** For `build`, see AGENT_BUILD. Processes other than the agent must set `isReadOnly`. */
   constructor(
     config: { stateDir: string; build: string; isReadOnly?: boolean },
     deps: { log: Log },
@@ -93,7 +109,7 @@ export class DiskSnapshotStore implements SnapshotStore {
 
   async save(sources: Sources, compiled: CompiledSources): Promise<void> {
     if (this.#isReadOnly) return;
-    // First what is under way: the ack.
+    // Yield, so that the pending ack is sent first.
     await new Promise((resolve) => setImmediate(resolve));
     await writeDurably(this.#path(SOURCES), seal(SOURCES, this.#build, forOlderAgents(sources)));
     const stored = withBuffers(compiled, (bytes) => Buffer.from(bytes).toString("base64"));
@@ -125,7 +141,7 @@ export class DiskSnapshotStore implements SnapshotStore {
   }
 
   async loadCompiled(): Promise<CompiledSources | undefined> {
-    // The snapshot on disk is older than the changes, and may allow what they forbid.
+    // The stored snapshot is older than the changes, and may allow traffic that they deny.
     if (this.#hasChanges) return undefined;
     const stored = (await this.#load(COMPILED)) as CompiledSources | undefined;
     return stored && withBuffers(stored, (text) => sharedCopy(Buffer.from(`${text}`, "base64")));
@@ -139,7 +155,7 @@ export class DiskSnapshotStore implements SnapshotStore {
     return saved && this.#hasChanges ? withChanges(saved, await this.#loadChanges()) : saved;
   }
 
-  /** Up to the first damaged line. */
+  /** Reads up to the first corrupt line. */
   async #loadChanges(): Promise<readonly StoredChange[]> {
     const path = this.#path(CHANGES);
     const changes: StoredChange[] = [];
@@ -151,7 +167,10 @@ export class DiskSnapshotStore implements SnapshotStore {
       }
     } catch (cause) {
       const reason = cause instanceof Error ? cause.message : "unknown";
-      this.#log.error("cannot read the last stored changes; using those before", { path, reason });
+      this.#log.error("cannot read the latest stored changes; using the earlier ones", {
+        path,
+        reason,
+      });
     }
     return changes;
   }
@@ -167,7 +186,10 @@ export class DiskSnapshotStore implements SnapshotStore {
     );
   }
 
-  /** The hash vouches for the shape: only save() writes these files, and they are ours alone (0600). */
+  /**
+   * The hash stands in for schema validation: only save() writes these files, and their mode is
+   * 0600.
+   */
   async #load(file: StoredFile, ofAnyVersion = file !== COMPILED): Promise<unknown> {
     const path = this.#path(file);
     try {
@@ -175,14 +197,14 @@ export class DiskSnapshotStore implements SnapshotStore {
       if (text === undefined) return undefined;
       const opened = await unseal(file, text);
       if (opened === undefined) {
-        this.#log.error("a stored version is damaged and passed over", { path });
+        this.#log.error("ignoring a corrupt stored configuration", { path });
         return undefined;
       }
       if (!ofAnyVersion && opened.build !== this.#build) return undefined;
       return JSON.parse(opened.body);
     } catch (cause) {
       const reason = cause instanceof Error ? cause.message : "unknown";
-      this.#log.error("a stored version cannot be read and is passed over", { path, reason });
+      this.#log.error("ignoring an unreadable stored configuration", { path, reason });
       return undefined;
     }
   }
@@ -198,7 +220,10 @@ const CHANGES = "changes.log";
 type StoredFile = typeof SOURCES | typeof COMPILED;
 const FORMAT = "ironmesh/1";
 
-/** Changes of another base are ignored: a crash, or an older agent, left them behind after a newer save. */
+/**
+ * Ignores changes with a different base. A crash or an older agent left them behind after a newer
+ * save.
+ */
 function withChanges(saved: Sources, all: readonly StoredChange[]): Sources {
   const base = hashOfManifest(saved.manifest);
   const changes = all.filter((change) => change.base === base);
@@ -217,7 +242,10 @@ function withChanges(saved: Sources, all: readonly StoredChange[]): Sources {
   };
 }
 
-/** JSON has no bytes, so on disk base64 stands in the place of each buffer of the packed tables. */
+/**
+ * Converts each buffer of the packed tables. On disk they are base64, because JSON has no binary
+ * type.
+ */
 function withBuffers(
   compiled: CompiledSources,
   convert: (buffer: SharedArrayBuffer) => SharedArrayBuffer | string,
@@ -255,7 +283,7 @@ async function unseal(
   return { build, body };
 }
 
-/** As sha256Hex, by the runtime's WebCrypto, which needs no loading: a start waits for this one. */
+/** Like sha256Hex, but uses WebCrypto, which needs no module load. Startup waits for this hash. */
 async function digestOf(text: string): Promise<string> {
   const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text));
   return Buffer.from(digest).toString("hex");

@@ -1,3 +1,4 @@
+// Tests reading the stored snapshot from outside the agent.
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -34,7 +35,7 @@ const UNITS = [
   }),
 ];
 
-/** As an agent of that build leaves the directory. */
+/** Writes the state directory as an agent of `build` would. */
 async function serve(build: string): Promise<void> {
   const applier = new ConfigApplier(
     { host: "vm-1", slotFirst: 0, slotCapacity: 1_000 },
@@ -55,7 +56,7 @@ async function serve(build: string): Promise<void> {
   await applier.flush();
 }
 
-test("after an upgrade and a reboot, the redirect still knows what the last good version declares", async () => {
+test("after an upgrade and a reboot, the redirect can still read the last good version", async () => {
   await writeHostState(stateDir, {
     ...{ host: "vm-1", trustDomain: "mesh.test", servers: [], joinedAtMs: 0 },
   });

@@ -1,6 +1,7 @@
-// The last good version for whoever is not the agent: `meshctl redirect`, at boot above all. If another build of the executable compiled
-// what is on disk, it is compiled again from its sources. Otherwise a host that was upgraded and rebooted would have no rules until its
-// agent serves, and its ports would be open to everybody. Nothing is written: the files belong to the agent.
+// Reads the last good version from outside the agent, mainly for `meshctl redirect` at boot. If
+// another build compiled the stored snapshot, the sources are compiled again. Otherwise an upgraded
+// and rebooted host would have no rules, and open ports, until its agent serves. Never writes,
+// because the files belong to the agent.
 import type { Log } from "../../base/log.ts";
 import { wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
@@ -8,7 +9,7 @@ import { readHostState } from "../state/host-state.ts";
 import { ConfigApplier, loadCompiler } from "./applier.ts";
 import { DiskSnapshotStore } from "./snapshot-store.ts";
 
-/** Undefined: the host has not joined, or its agent never had a version. */
+/** Resolves to undefined if the host has not joined, or its agent never received a version. */
 export async function readStoredSnapshot(
   config: {
     readonly stateDir: string;

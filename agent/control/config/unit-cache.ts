@@ -1,4 +1,5 @@
-// The units of a version as an agent holds them: those of the core as they came, all others packed, part by part (record 84).
+// The in-memory cache of a version's config units. Core units are stored as received; all others
+// are packed (compressed) in parts (ADR 84).
 import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { reachOf } from "../../policy/compile/unit-reach.ts";
@@ -11,19 +12,19 @@ import {
 } from "../../policy/packed-table.ts";
 
 export interface UnitCache {
-  /** By hash. Compiled at every change. */
+  /** Keyed by hash. Recompiled at every change. */
   readonly core: ReadonlyMap<string, ConfigUnit>;
-  /** Absent: all units are in the core. */
+  /** Absent if all units are in the core. */
   readonly parts?: PackedSources | undefined;
 }
 
 export interface PackedSources {
-  /** SourcePart, under the id of the compiled part; found by labels and by the hashes of units. */
+  /** SourcePart rows under the id of the compiled part, indexed by label and by unit hash. */
   readonly table: PackedTable;
   readonly nextId: number;
-  /** How many parts have each fact (pack-version.ts). */
+  /** Number of parts that have each fact (pack-version.ts). */
   readonly tallies: readonly (readonly [fact: string, parts: number])[];
-  /** All that parts take from this host's Workloads, as text. */
+  /** Serialized form of everything that the parts depend on in this host's Workloads. */
   readonly viewpoint: string;
 }
 
@@ -31,7 +32,7 @@ export type SlotEntry = readonly [key: string, slot: number];
 
 interface SourcePart {
   readonly labels: readonly string[];
-  /** Without their hashes, which do not compress. */
+  /** Hashes are omitted, because they do not compress. */
   readonly bodies: readonly string[];
   readonly slots: readonly SlotEntry[];
 }
@@ -56,7 +57,7 @@ export function sourceRow(
   return { id, keys: keysOf(labels, units), value };
 }
 
-/** Without `ids`: all parts. */
+/** Unpacks the parts with these ids, or all parts. */
 export function openSources({ parts }: UnitCache, ids?: Iterable<number>): OpenedSources[] {
   if (parts === undefined) return [];
   return [...(ids ?? idsOf(parts.table))].map((id) => {
@@ -83,7 +84,7 @@ export function cachedUnit(cache: UnitCache, hash: string): ConfigUnit | undefin
   return opened.flatMap(({ units }) => units).find((unit) => unit.hash === hash);
 }
 
-/** Ids of the parts that must be compiled again. Undefined: all. */
+/** Ids of the parts that must be recompiled. Undefined means all. */
 export function affectedParts(
   { core, parts }: UnitCache,
   added: readonly ConfigUnit[],

@@ -1,11 +1,12 @@
-// The difference between the unit lists of two versions.
+// Computes and applies the delta between the unit lists of two versions, and stores long manifests
+// compactly.
 import type { Manifest, SignedManifest } from "../../api/session/session.ts";
 
-/** A run of the older list, or a hash that the older list lacks there. */
+/** A range copied from the older list, or a new hash. */
 export type ListPiece = readonly [from: number, count: number] | string;
 
 export interface ListChange {
-  /** The newer list. */
+  /** The newer list, expressed in terms of the older one. */
   readonly pieces: readonly ListPiece[];
   readonly added: readonly string[];
   readonly removed: readonly string[];
@@ -39,11 +40,14 @@ export const listOf = (before: readonly string[], pieces: readonly ListPiece[]):
     ),
   );
 
-/** Longer lists are kept as bytes, which need half of the memory of their text. */
+/** Longer lists are stored as bytes, which take half the memory of hex text. */
 const TEXT_UNITS_MAX = 1_000;
 const HASH_BYTES = 32;
 
-/** The parsed form of a manifest has a string for each unit, so it is kept only until the next garbage collection. */
+/**
+ * Stores a manifest compactly. The parsed form has one string per unit, so it is cached only until
+ * the next garbage collection.
+ */
 export class CompactManifest {
   readonly #stored:
     | SignedManifest
@@ -57,7 +61,10 @@ export class CompactManifest {
     this.#parsed = new WeakRef(parsed);
   }
 
-  /** A long one has lost its signature. Nobody needs it, because a stored version is not verified again. */
+  /**
+   * A long manifest loses its signature. That is safe, because a stored version is not verified
+   * again.
+   */
   get signed(): SignedManifest {
     if ("payload" in this.#stored) return this.#stored;
     const payload = JSON.stringify({ ...this.#stored.head, units: this.parsed.units });

@@ -1,5 +1,6 @@
-// From the units of a version to its snapshot. In a large mesh only the core and the parts that a change concerns are compiled (record 84).
-// Whenever that gives an error or cannot be packed, everything is compiled, so a version is refused for the same reasons as ever.
+// Compiles the units of a version into a snapshot. In a large mesh the compile is incremental: only
+// the core and the affected parts (ADR 84). If that fails or cannot be packed, a full compile
+// follows, so rejection reasons are the same in both modes.
 
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import type {
@@ -21,18 +22,18 @@ import type {
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { affectedParts, openSources, type UnitCache, unitsOf } from "./unit-cache.ts";
 
-/** A mesh with fewer services is compiled whole at every change, and nothing of it is packed. */
+/** A mesh with fewer services is fully compiled at every change, and never packed. */
 export const PACKED_FROM_SERVICES = 100;
 
-/** A whole compile of this many units takes long enough to delay gossip and names, and leaves sparse pages behind (record 87). */
+/** A full compile of this many units delays gossip and DNS, and fragments the heap (ADR 87). */
 const THREAD_COMPILE_FROM_UNITS = 1_000;
 
 export interface VersionChange {
   readonly manifest: Manifest;
-  /** Units that the running version lacks, and hashes of those that only it has. */
+  /** Units that the running version lacks, and hashes of the units that only it has. */
   readonly added: readonly ConfigUnit[];
   readonly removed: readonly string[];
-  /** Absent: no version runs, or its units are unknown. */
+  /** Absent if no version runs, or its units are unknown. */
   readonly running?: { readonly cache: UnitCache; readonly snapshot: Snapshot } | undefined;
 }
 
@@ -42,47 +43,51 @@ export interface CompilerDeps {
   readonly slots: SlotAllocator;
   readonly ports: PortAllocator;
   readonly packsFromServices: number;
-  /** Absent: this thread compiles everything. */
+  /** If absent, the current thread compiles everything. */
   readonly threadCompiler?: ThreadCompiler | undefined;
 }
 
-/** A whole compile as plain data. */
+/** A full compile, as plain data that can be sent to a thread. */
 export interface CompileJob extends Pick<CompilerDeps, "host" | "packsFromServices"> {
   readonly change: VersionChange;
   readonly slots: AllocatorState;
   readonly ports: AllocatorState;
 }
 
-/** The reasons of a compile that the agent's stop or upgrade ended. */
+/** The rejection reasons of a compile that was cancelled by a stop or an upgrade. */
 export const ABANDONED: readonly string[] = ["the agent stopped during the compile"];
 
 export interface ThreadCompiler {
-  /** Undefined: no thread could do it. The error is ABANDONED if abandon() ended it. */
+  /**
+   * Resolves to undefined if no thread could run the job. The error is ABANDONED if abandon()
+   * cancelled it.
+   */
   compile(job: CompileJob): Promise<Outcome | undefined>;
-  /** Ends the compile that is under way, and refuses others until resume(). */
+  /** Cancels the running compile, and rejects new ones until resume(). */
   abandon(): void;
   resume(): void;
 }
 
-/** The books adopt both changes when it goes live. */
+/** The allocators commit `slots` and `ports` when the version goes live. */
 export interface CompiledVersion {
   readonly snapshot: Snapshot;
   readonly cache: UnitCache;
-  /** Without the slots of parts, which keep theirs. */
+  /** Excludes the slots that parts store themselves. */
   readonly slots: AllocatorChange;
   readonly ports: AllocatorChange;
 }
 
 export type Outcome = Result<CompiledVersion, readonly string[]>;
 
-/** The error lists the reasons of the refusal. */
+/** The error lists the reasons for rejecting the version. */
 export async function compileVersion(change: VersionChange, deps: CompilerDeps): Promise<Outcome> {
   const { running, added, removed } = change;
   const ids = running && affectedParts(running.cache, added, removed);
   const partial = ids && (await compileParts(change, deps, ids));
   const isPacked = partial?.ok === true && partial.value.cache.parts !== undefined;
   if (isPacked) return partial;
-  // A mesh that cannot be packed is compiled whole at every change. A new thread each time would cost too much.
+  // A mesh that cannot be packed is fully compiled at every change. A new thread each time would be
+  // too expensive.
   const isRare = running === undefined || running.cache.parts !== undefined;
   const isLarge = change.manifest.units.length >= THREAD_COMPILE_FROM_UNITS;
   const outcome =
@@ -98,7 +103,7 @@ function jobOf({ running, ...change }: VersionChange, deps: CompilerDeps): Compi
   };
 }
 
-/** Without `ids`: all parts. With them the outcome holds only if it is packed. */
+/** Without `ids`, compiles all parts. With `ids`, the result is valid only if it is packed. */
 export async function compileParts(
   { manifest, added, running }: VersionChange,
   deps: CompilerDeps,
@@ -142,12 +147,14 @@ export async function compileParts(
   });
 }
 
-/** `strangers`: kinds of units that this version does not know. */
+/** `unknownKinds` lists the unit kinds that this build does not support. */
 type CompileParts = Pick<CompileInput, "mesh" | "resources" | "services" | "endpoints"> & {
   readonly unknownKinds: readonly string[];
 };
 
-/** Nothing that guards travels in them (docs/decisions/0040-closed-forms.md), so the rest of the version is served. */
+/**
+ * Unknown unit kinds never carry security settings (ADR 40), so the rest of the version is served.
+ */
 const withUnknownKinds = (snapshot: Snapshot, unknownKinds: readonly string[]): Snapshot =>
   unknownKinds.length === 0
     ? snapshot
@@ -159,7 +166,10 @@ const withUnknownKinds = (snapshot: Snapshot, unknownKinds: readonly string[]): 
         ],
       };
 
-/** Bodies come from a server whose signature held: their shape is its promise, but a kind of unit may be newer than we are. */
+/**
+ * The server's signature was verified, so the bodies' shape is trusted. A unit's kind may still be
+ * newer than this build.
+ */
 function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
   let mesh: MeshSettings | undefined;
   const resources: ResourceDocument[] = [];

@@ -1,5 +1,6 @@
-// Brings versions to disk: one write at a time, and after it only the newest, so a burst of versions costs the disk two.
-// A change of a few parts is appended as a difference. The whole files are written again when the differences pile up, and before the agent ends.
+// Writes versions to disk, one at a time. Queued versions are coalesced, so a burst costs two
+// writes. A change to a few parts is appended as a delta. The full files are rewritten when deltas
+// pile up, and before the agent exits.
 import type { ConfigUnit } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
@@ -12,26 +13,26 @@ export interface RunningVersion {
   readonly manifest: CompactManifest;
   readonly cache: UnitCache;
   readonly snapshot: Snapshot;
-  /** Those of no part. */
+  /** Slots that belong to no part. */
   readonly slots: readonly SlotEntry[];
 }
 
-/** Bounds the work of a start after a crash, which reads them all. */
+/** Limits the startup work after a crash, which replays all deltas. */
 const APPENDED_MAX = 4_096;
 const APPENDED_CHARS_MAX = 16 * 1_048_576;
 
 interface OnDisk {
   readonly version: RunningVersion;
-  /** hashOfManifest of the whole files. */
+  /** hashOfManifest of the full files. */
   readonly base: string;
-  /** Changes since then, and the size of their units. */
+  /** Number of deltas appended since, and the size of their units. */
   readonly appended: number;
   readonly chars: number;
 }
 
 export class VersionWriter {
   readonly #deps: { readonly store: SnapshotStore; readonly log: Log };
-  /** Undefined: unknown, or a write failed. */
+  /** Undefined if unknown, or after a failed write. */
   #onDisk: OnDisk | undefined;
   #writing: Promise<void> | undefined;
   #next: { readonly version: RunningVersion; readonly isWhole: boolean } | undefined;
@@ -42,7 +43,7 @@ export class VersionWriter {
     this.#deps = deps;
   }
 
-  /** The whole files hold this version. */
+  /** Records that the full files contain this version. */
   resume(version: RunningVersion, base: string): void {
     this.#onDisk = { version, base, appended: 0, chars: 0 };
   }
@@ -57,7 +58,10 @@ export class VersionWriter {
     if (this.#writing !== undefined) await new Promise<void>((done) => this.#waiting.push(done));
   }
 
-  /** Resolves when the whole files hold the last version, or a write failed. Older agents read only those files. */
+  /**
+   * Resolves when the full files contain the last version, or a write failed. Older agents read
+   * only those files.
+   */
   async complete(): Promise<void> {
     for (;;) {
       while (this.#writing !== undefined) await this.#writing;
@@ -78,7 +82,7 @@ export class VersionWriter {
       } catch (cause) {
         const reason = cause instanceof Error ? cause.message : "unknown";
         this.#deps.log.error(
-          "the last good version is not on disk: a restart would begin with an older one",
+          "failed to write the configuration to disk; a restart would use an older version",
           { reason },
         );
       }
@@ -88,19 +92,19 @@ export class VersionWriter {
     for (const done of this.#waiting.splice(0)) done();
   }
 
-  /** Undefined: the version must be saved whole. */
+  /** Resolves to undefined if the version must be saved in full. */
   async #append(version: RunningVersion, before: OnDisk): Promise<OnDisk | undefined> {
     const { store } = this.#deps;
     const [old, now] = [before.version, version];
     const dictionary = now.cache.parts?.table.dictionary;
     const isSmall = dictionary !== undefined && dictionary === old.cache.parts?.table.dictionary;
-    // After a crash the workloads' ports are read from the whole files.
+    // After a crash, the workloads' ports are read from the full files.
     if (!isSmall || portsOf(old.snapshot) !== portsOf(now.snapshot)) return undefined;
     const isFull = before.appended >= APPENDED_MAX || before.chars > APPENDED_CHARS_MAX;
     if (isFull || store.append === undefined) return undefined;
     const { units, ...manifest } = now.manifest.parsed;
     const { pieces, added: hashes, removed } = changeBetween(old.manifest.parsed.units, units);
-    // An older agent that starts after a crash reads only the whole files.
+    // An older agent that starts after a crash reads only the full files.
     if (hasSecurityPolicy(now, hashes) || hasSecurityPolicy(old, removed)) return undefined;
     const added = hashes.map((hash) => cachedUnit(now.cache, hash) as ConfigUnit);
     const change: StoredChange = { base: before.base, manifest, pieces, added };
@@ -131,7 +135,7 @@ const hasSecurityPolicy = ({ cache }: RunningVersion, hashes: readonly string[])
     .flatMap((hash) => cache.core.get(hash) ?? [])
     .some((unit) => unit.body.includes('"apiVersion":"security.istio.io/') || isMeshConfig(unit));
 
-/** All its units, in the manifest's order. */
+/** All units of the version, in manifest order. */
 export function unitsIn(
   version: RunningVersion | undefined,
   opened = version && openSources(version.cache),
@@ -141,7 +145,7 @@ export function unitsIn(
   return version.manifest.parsed.units.map((hash) => byHash.get(hash) as ConfigUnit);
 }
 
-/** As the rules name them. */
+/** The workloads' outbound ports that the redirect rules refer to, as one comparable string. */
 export const portsOf = (snapshot: Snapshot | undefined): string =>
   (snapshot?.workloads ?? [])
     .map(({ namespace, name, outboundPort }) => `${namespace}/${name} ${outboundPort}`)

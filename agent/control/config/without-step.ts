@@ -1,11 +1,15 @@
-// A version without its pending step. Agents store it and return to it, so an undo or a restart loses no other change that came during the step. Pure.
+// Removes a pending step of `meshctl adopt` from a version. Agents persist the result and revert to
+// it, so an undo or restart loses no other change made during the step. Pure.
 
 import type { WorkloadSpec } from "../../api/ironmesh/workload.ts";
 import { refOf } from "../../api/resource.ts";
 import type { PendingStep } from "../../api/session/adoption.ts";
 import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
 
-/** `settled`: the last units without the step. Undefined: only the step differs from them, or an older server has undone it at any change. */
+/**
+ * `settled` holds the last units without the step. Returns undefined if only the step differs from
+ * them, or for an older server, which undoes the step at any change.
+ */
 export function withoutStep(
   step: PendingStep,
   pending: readonly ConfigUnit[],
@@ -29,7 +33,7 @@ function onlyIn(units: readonly ConfigUnit[], others: readonly ConfigUnit[]) {
     .map((unit) => ({ unit, body: JSON.parse(unit.body) as UnitBody }));
 }
 
-/** The same for all versions of one unit. */
+/** A key that is the same for all versions of one unit. */
 function keyOf(body: UnitBody): string {
   if (body.is === "resource") return refOf(body.resource);
   if (body.is === "service") return `service ${body.service.host}`;

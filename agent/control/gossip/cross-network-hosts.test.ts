@@ -1,8 +1,9 @@
+// Tests the backoff for unreachable hosts of other networks.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { CrossNetworkHosts, PAUSE_MS, PAUSE_MS_MAX } from "./cross-network-hosts.ts";
 
-test("a lost host takes no traffic for a while, longer each time, until it is well", () => {
+test("a lost host is ejected with exponential backoff, which resets after it stays healthy", () => {
   const clock = new VirtualClock();
   const events: string[] = [];
   const onHealth = (host: string, health: string) => events.push(`${host} ${health}`);
@@ -10,7 +11,7 @@ test("a lost host takes no traffic for a while, longer each time, until it is we
   const pauseOf = (): number => {
     events.length = 0;
     hosts.markUnreachable("b");
-    hosts.markUnreachable("b"); // another thread found out, too
+    hosts.markUnreachable("b"); // A second thread reports the same loss.
     const sinceMs = clock.nowMs();
     clock.until(() => events.length > 1, 2 * PAUSE_MS_MAX);
     expect(events).toEqual(["b silent", "b up"]);

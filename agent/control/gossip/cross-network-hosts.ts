@@ -1,5 +1,6 @@
-// Hosts of other networks that no gateway gets through to. The gossip pool of this network does not know them, so their callers find out: a lost
-// host takes no traffic for a while, and is tried again. While it stays lost the pauses grow.
+// Passive health tracking for hosts in other networks, which this network's gossip pool does not
+// cover. A host that no gateway can reach is ejected for a while and then retried, with exponential
+// backoff.
 import type { Clock, Timer, Timers } from "../../base/clock.ts";
 
 export const PAUSE_MS = 5_000;
@@ -13,7 +14,7 @@ export interface CrossNetworkHostsDeps {
 
 interface Ejection {
   readonly pauseMs: number;
-  /** When it is tried again. */
+  /** When the host is retried. */
   readonly untilMs: number;
   readonly timer: Timer;
 }
@@ -30,7 +31,7 @@ export class CrossNetworkHosts {
     const { clock, timers, onHealth } = this.#deps;
     const nowMs = clock.nowMs();
     const before = this.#ejected.get(host);
-    if (before !== undefined && nowMs < before.untilMs) return; // another thread said so
+    if (before !== undefined && nowMs < before.untilMs) return; // another thread already reported it
     const pauseMs = before === undefined ? PAUSE_MS : Math.min(2 * before.pauseMs, PAUSE_MS_MAX);
     before?.timer.cancel();
     const timer = timers.after(pauseMs, () => {
@@ -41,7 +42,7 @@ export class CrossNetworkHosts {
     onHealth(host, "silent");
   }
 
-  /** One that is not lost again by then is well. */
+  /** Resets the backoff if the host does not fail again within `pauseMs`. */
   #forgetLater(host: string, pauseMs: number): void {
     const known = this.#ejected.get(host);
     if (known === undefined) return;

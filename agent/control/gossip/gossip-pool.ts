@@ -1,4 +1,5 @@
-// This host's seat in the gossip pool, and what the pool says of others as data threads read it.
+// This host's membership in the gossip pool. Publishes the health of other hosts to the data
+// threads.
 
 import { GOSSIP_PORT } from "../../api/schema/constants.ts";
 import { type MembersResponse, SERVER_MEMBER } from "../../api/session/gossip.ts";
@@ -28,9 +29,9 @@ export interface GossipPoolDeps {
   readonly random: Random;
   readonly log: Log;
   readonly slots: Slots;
-  /** A data thread sends heartbeats: DataThreads. */
+  /** Passes the plan to the data thread that sends heartbeats. See DataThreads. */
   sendHeartbeats(plan: HeartbeatPlan | undefined): void;
-  /** Some host takes no traffic any more, or does again. */
+  /** Called when a host is marked down or up. */
   onChange(): void;
 }
 
@@ -70,19 +71,22 @@ export class GossipPool {
     return this.#session?.warning;
   }
 
-  /** To be called before threads get the snapshot. */
+  /** Call before the threads receive the snapshot. */
   useSnapshot(snapshot: Snapshot): void {
     this.#hosts.useSnapshot(snapshot);
     this.#session?.callsChanged();
   }
 
-  /** Loads what join() needs. A successor does so before its predecessor falls silent. */
+  /**
+   * Loads the state and code for join(). A successor calls it before its predecessor stops
+   * gossiping.
+   */
   async load(): Promise<typeof GossipSession> {
     await this.list.load();
-    return (await import("./gossip-session.ts")).GossipSession; // not before traffic flows
+    return (await import("./gossip-session.ts")).GossipSession; // lazy: loaded only once traffic flows
   }
 
-  /** As the host of that name. Traffic does not wait for it. */
+  /** Joins the pool under this host name. Traffic does not wait for it. */
   async join(name: string, isSuccessor: boolean): Promise<void> {
     const session = await (await this.load()).open(
       {
@@ -110,7 +114,7 @@ export class GossipPool {
     this.#session?.onHeartbeatEvent(event);
   }
 
-  /** Of another network, whose members are in another pool. */
+  /** Ejects a host of another network, which belongs to another gossip pool. */
   markUnreachable(host: string): void {
     if (!this.#hasLeft) this.#crossNetworkHosts.markUnreachable(host);
   }
@@ -120,11 +124,14 @@ export class GossipPool {
     const isDown = health !== "up";
     const wasDown = this.#hosts.isDown(host);
     this.#hosts.set(host, health);
-    if (isDown && !wasDown) log.warn("a host takes no traffic", { host, health });
-    else if (wasDown && !isDown) log.info("a host takes traffic again", { host });
+    if (isDown && !wasDown)
+      log.warn("host is down; no longer sending traffic to it", { host, health });
+    else if (wasDown && !isDown) log.info("host is up again; sending traffic to it", { host });
   }
 
-  /** Says nothing more, and no goodbye: a successor goes on as the same member. */
+  /**
+   * Stops gossiping without announcing a leave, because a successor continues as the same member.
+   */
   handOver(): void {
     this.#deps.sendHeartbeats(undefined);
     this.#ports = undefined;
@@ -132,7 +139,7 @@ export class GossipPool {
     this.#session = undefined;
   }
 
-  /** Tells the others that no more traffic should come. */
+  /** Announces to the other members that they should stop sending traffic. */
   leave(): void {
     this.#hasLeft = true;
     this.#hosts.stop();

@@ -1,4 +1,4 @@
-// Gossip over real sockets of this machine's loopback.
+// Tests gossip over real loopback sockets.
 import { afterEach, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -83,7 +83,7 @@ const knowsAll = (nodes: readonly Node[]): boolean =>
     session.members.every(({ status, rttMs }) => status === "alive" && rttMs !== undefined),
   );
 
-test("members find each other, one that ends without a word gets no more traffic, and is back when it is", async () => {
+test("members discover each other, mark a crashed member down, and mark it up when it returns", async () => {
   const [a, b, c] = [await node("a"), await node("b"), await node("c")];
   introduce([a, b, c]);
   await until(() => knowsAll([a, b, c]));
@@ -95,7 +95,7 @@ test("members find each other, one that ends without a word gets no more traffic
   await until(() => a.down.size + b.down.size === 0 && knowsAll([a, b, back]));
 }, 30_000);
 
-test("keys turn while members talk, and who has none of them is nobody", async () => {
+test("keys rotate without an outage, and a member without a valid key is ignored", async () => {
   const [a, b, staleMember] = [await node("a"), await node("b"), await node("c")];
   introduce([a, b]);
   await until(() => knowsAll([a, b]));
@@ -106,7 +106,7 @@ test("keys turn while members talk, and who has none of them is nobody", async (
   expect(staleMember.session.members.map(({ status }) => status)).toEqual(["unheard", "unheard"]);
 }, 30_000);
 
-test("garbage on either socket ends nothing, and a stream that announces too much is closed", async () => {
+test("garbage on either socket is harmless, and a stream with an oversized length is closed", async () => {
   const [a, b] = [await node("a"), await node("b")];
   introduce([a, b]);
   await until(() => knowsAll([a, b]));
@@ -125,7 +125,7 @@ test("garbage on either socket ends nothing, and a stream that announces too muc
   expect(a.down.size + b.down.size).toBe(0);
 }, 30_000);
 
-test("a port that is taken is tried again until it is free", async () => {
+test("binding a port that is in use is retried until it is free", async () => {
   const [a, b] = [await node("a"), await node("b")];
   const deps = {
     clock: systemClock(),
@@ -146,12 +146,12 @@ test("a port that is taken is tried again until it is free", async () => {
   const late = { session, list, peer: { ...b.peer, name: "c" }, down: new Set<string>() };
   open.push(late);
   introduce([a, late]);
-  expect(errors).toEqual(["no part in the gossip pool for now"]);
+  expect(errors).toEqual(["cannot listen on the gossip port; retrying"]);
   b.session.stop();
   await until(() => knowsAll([a, late]));
 }, 30_000);
 
-test("keys and members outlive a restart without a server, for the agent's eyes only; a damaged file is passed over", async () => {
+test("keys and members persist across a restart in a private file, and a damaged file is ignored", async () => {
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-gossip-"));
   directories.push(directory);
   const [a, b] = [await node("a", directory), await node("b")];

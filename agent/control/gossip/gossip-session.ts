@@ -15,9 +15,9 @@ import type { HostHealth } from "./host-health.ts";
 import type { Pool } from "./member-list.ts";
 
 export interface GossipConfig {
-  /** A predecessor keeps the port until this process serves. */
+  /** If true, a predecessor holds the port until this process serves. */
   readonly isSuccessor?: boolean;
-  /** As the server calls this member. */
+  /** The member name that the server uses. */
   readonly name: string;
   readonly port: number;
   readonly hasIpv6: boolean;
@@ -33,13 +33,16 @@ export interface GossipDeps {
   readonly heartbeats: HeartbeatEndpoint | undefined;
   /** As in SwimDeps. */
   isCalled?(host: string): boolean;
-  /** Traffic should, or should not, go to that host. */
+  /** Called when traffic to that host should stop or resume. */
   onHealth(host: string, health: HostHealth): void;
 }
 
-/** The port is taken: how soon it is tried again. */
+/** Retry interval while the port is in use. */
 const RETRY_MS = 500;
-/** The same while a predecessor may have it. Peers take a host for dead after about a second of silence. */
+/**
+ * Retry interval while a predecessor may hold the port. Peers declare a host dead after about a
+ * second of silence.
+ */
 const HANDOVER_RETRY_MS = 20;
 const HANDOVER_TRIES = 1_500;
 
@@ -55,8 +58,10 @@ export class GossipSession {
   #keys: readonly string[] | undefined;
   #warning: AgentWarning | undefined;
 
-  /** Without its port the member is there and hears nobody: it says so once, and tries
-   *  again, for whoever has the port may be the process that this one replaces. */
+  /**
+   * If the port is in use, logs that once and retries in the background, because the predecessor
+   * may still hold it. Until then the member receives nothing.
+   */
   static async open(config: GossipConfig, deps: GossipDeps): Promise<GossipSession> {
     const session = new GossipSession(config, deps);
     await session.#listen();
@@ -101,14 +106,17 @@ export class GossipSession {
       const reason = cause instanceof Error ? cause.message : String(cause);
       const quietTries = this.#config.isSuccessor === true ? HANDOVER_TRIES : 0;
       if (tries === quietTries)
-        this.#deps.log.error("no part in the gossip pool for now", { reason });
+        this.#deps.log.error("cannot listen on the gossip port; retrying", { reason });
       if (this.#isStopped) return;
       const afterMs = tries < quietTries ? HANDOVER_RETRY_MS : RETRY_MS;
       this.#retry = this.#deps.timers.after(afterMs, () => void this.#listen(tries + 1));
     }
   }
 
-  /** Not before it can hear answers: it would take everybody for unreachable. */
+  /**
+   * SWIM starts only once it can receive replies. Otherwise it would consider every member
+   * unreachable.
+   */
   #startIfReady(): void {
     if (this.#isStarted || this.#isStopped) return;
     if (this.#socket === undefined || this.#keys === undefined) return;
@@ -119,7 +127,8 @@ export class GossipSession {
   update({ keys, roster }: Pool): void {
     if (keys !== this.#keys) this.#keyring.replace(keys.map((key) => Buffer.from(key, "base64")));
     this.#keys = keys;
-    // The snapshot decides what remains of a removed member.
+    // Clear gossip's verdict on removed members. From now on, only the snapshot decides about their
+    // endpoints.
     for (const name of this.#swim.setMembers(roster)) this.#deps.onHealth(name, "up");
     this.#startIfReady();
   }
@@ -142,17 +151,17 @@ export class GossipSession {
       .sort((a, b) => (a.name < b.name ? -1 : 1));
   }
 
-  /** Other members of the pool. `members` may have fewer. */
+  /** Number of other members in the pool. `members` may list fewer. */
   get size(): number {
     return this.#swim.size;
   }
 
-  /** Undefined: this host's clock is right, as far as the pool can tell. */
+  /** A clock skew warning. Undefined if this host's clock agrees with the pool. */
   get warning(): AgentWarning | undefined {
     return this.#warning;
   }
 
-  /** From whoever runs this member's end of heartbeats. */
+  /** Handles an event from the thread that sends and receives this member's heartbeats. */
   onHeartbeatEvent(event: HeartbeatEvent): void {
     switch (event.is) {
       case "opened":
@@ -170,17 +179,17 @@ export class GossipSession {
     }
   }
 
-  /** `isCalled` may have become true for some hosts. */
+  /** Call when `isCalled` may have become true for some hosts. */
   callsChanged(): void {
     this.#swim.callsChanged();
   }
 
-  /** Nobody answers at the host's address. */
+  /** True if nothing responds at the host's address. */
   isSilent(host: string): boolean {
     return this.#swim.isSilent(host);
   }
 
-  /** No more traffic should come here; questions are answered until stop(). */
+  /** Announces that traffic to this host should stop. Probes still get replies until stop(). */
   leave(): void {
     this.#swim.leave();
   }
@@ -202,7 +211,7 @@ export class GossipSession {
     const { log } = this.#deps;
     if (aheadMs === undefined) {
       this.#warning = undefined;
-      log.info("this machine's clock is right again");
+      log.info("this machine's clock is in sync again");
       return;
     }
     const seconds = Math.round(Math.abs(aheadMs) / 1_000);

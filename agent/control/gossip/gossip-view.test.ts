@@ -1,3 +1,4 @@
+// Tests parsing of the gossip keys and members that the server sends.
 import { expect, test } from "bun:test";
 import { GOSSIP_KEYS_MAX } from "../../api/session/gossip.ts";
 import { parseGossipView } from "./gossip-view.ts";
@@ -5,7 +6,7 @@ import { parseGossipView } from "./gossip-view.ts";
 const key = Buffer.alloc(32, 7).toString("base64");
 const member = { name: "vm-1", address: "10.0.0.1", port: 15946 };
 
-test("keys and members are taken, and nothing else of the message", () => {
+test("a gossip view keeps keys and members, and drops unknown fields", () => {
   const view = {
     keys: [key],
     members: [
@@ -19,7 +20,7 @@ test("keys and members are taken, and nothing else of the message", () => {
   });
 });
 
-test("whatever is not exactly that is refused", () => {
+test("a malformed gossip view is rejected", () => {
   const bad: unknown[] = [
     undefined,
     {},

@@ -1,3 +1,4 @@
+// Tests the shared table of host health that data threads read.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import {
@@ -21,7 +22,7 @@ function fixture() {
   return { clock, slots, table, changes: () => changes };
 }
 
-test("a host that goes down is written where threads look, once, and threads are told", () => {
+test("a host that goes down is written to shared memory once, and threads are notified", () => {
   const { slots, table, changes } = fixture();
   const [generation, before] = [slots.read(HEALTH_GENERATION_SLOT), changes()];
   table.set("a", "silent");
@@ -41,7 +42,7 @@ test("a host without endpoints is remembered until a snapshot gives it some", ()
   expect([slots.read(200), slots.read(300)]).toEqual([1, 0]);
 });
 
-test("what a success vouched for counts for a while, then what gossip sees counts again", () => {
+test("a successful request overrides gossip for a limited time", () => {
   const { clock, slots, table } = fixture();
   table.set("a", "silent");
   slots.write(100, 2);
@@ -56,7 +57,7 @@ test("what a success vouched for counts for a while, then what gossip sees count
   expect(slots.read(100)).toBe(0);
 });
 
-test("a host that asks for no traffic itself is told apart from a silent one, also when it was that before", () => {
+test("a leaving host is distinguished from a silent one, even if it was silent before", () => {
   const { slots, table } = fixture();
   table.set("a", "silent");
   table.set("a", "leaving");

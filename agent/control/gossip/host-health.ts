@@ -1,5 +1,5 @@
-// The hosts that take no traffic, as data threads read them: one shared slot a host (base/slots.ts). The gossip session says who is
-// down; this writes it where every balancer looks, also when a snapshot gives a host its slot.
+// Publishes host health from gossip to the load balancers of the data threads, in one shared-memory
+// slot per host (base/slots.ts). It also fills in the slots that a new snapshot assigns.
 import type { Timer, Timers } from "../../base/clock.ts";
 import {
   HEALTH_GENERATION_SLOT,
@@ -12,17 +12,20 @@ import {
 } from "../../base/slots.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
-/** How long a success of ours outweighs what gossip saw. It begins anew with the next. */
+/**
+ * How long a successful local connection overrides gossip's verdict. Each new success restarts the
+ * period.
+ */
 export const VOUCHED_MS = 10_000;
 
-/** `leaving`: it asks for no traffic itself, which no success of ours outweighs. */
+/** `leaving`: the host itself requested no more traffic. A local success does not override that. */
 export type HostHealth = "up" | "silent" | "leaving";
 const VALUES = { up: HOST_UP, silent: HOST_DOWN, leaving: HOST_LEAVING } as const;
 
 export interface HostHealthTableDeps {
   readonly slots: Slots;
   readonly timers: Timers;
-  /** Data threads look at once, for what waits at a host that is down. */
+  /** Wakes the data threads, so that they check the calls waiting on a host that is down. */
   onChange(): void;
 }
 
@@ -44,12 +47,12 @@ export class HostHealthTable {
     return this.#down.has(host);
   }
 
-  /** In the newest snapshot. */
+  /** Whether the host has endpoints in the latest snapshot. */
   hasEndpoints(host: string): boolean {
     return this.#slotOf.has(host);
   }
 
-  /** To be called before threads get the snapshot: slots that changed hands are 0 by then. */
+  /** Call before the threads receive the snapshot. Reassigned slots must already be zeroed. */
   useSnapshot({ endpoints, parts }: Pick<Snapshot, "endpoints" | "parts">): void {
     this.#slotOf = new Map(parts?.hostSlots);
     for (const { host, slots } of endpoints) {
@@ -73,7 +76,7 @@ export class HostHealthTable {
     this.#expiryTimer?.cancel();
   }
 
-  /** While anybody is down: what was vouched for long ago counts no more. */
+  /** While any host is down, periodically expires the overrides from local successes. */
   #expireOverrides(): void {
     this.#expiryTimer = this.#deps.timers.after(VOUCHED_MS, () => {
       this.#expiryTimer = undefined;

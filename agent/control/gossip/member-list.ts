@@ -1,5 +1,6 @@
-// The gossip pool's keys and members, as the server sends them: whole, or as deltas (record 85). They are kept on disk (0600), so that a
-// restarted agent finds the pool without a server, and needs no whole list from one.
+// The gossip pool's keys and members, which the server sends in full or as deltas (ADR 85). They
+// are persisted (mode 0600), so that a restarted agent can rejoin without a server, and needs no
+// full list from one.
 import { join } from "node:path";
 import {
   GOSSIP_MEMBERS_MAX,
@@ -33,13 +34,13 @@ export interface PoolListDeps {
 
 const FILE = "gossip.json";
 const FILE_BYTES_MAX = 4 * 1_048_576;
-/** The pause after a write grows with the list, so the bytes written per second do not. */
+/** The delay after a write grows with the list, so that the write rate in bytes stays constant. */
 const WRITE_PAUSE_MS_PER_MEMBER = 5;
 
 export class PoolList {
-  /** Undefined: neither the server nor the disk has given one yet. */
+  /** Undefined until received from the server or loaded from disk. */
   pool: Pool | undefined;
-  /** Undefined: the list is missing, or came whole from an older server. */
+  /** Undefined if there is no list, or an older server sent it in full. */
   tags: PoolTags | undefined;
   readonly #path: string | undefined;
   readonly #deps: PoolListDeps;
@@ -54,10 +55,10 @@ export class PoolList {
     this.#deps = deps;
   }
 
-  /** Reads the disk, once. A list that the server sent meanwhile wins. Never rejects. */
+  /** Loads the list from disk, once. A list that the server sent meanwhile wins. Never rejects. */
   load(): Promise<void> {
     this.#loaded ??= this.#read().catch((cause: unknown) =>
-      this.#deps.log.warn("the stored gossip pool is damaged; waiting for the server's", {
+      this.#deps.log.warn("stored gossip member list is corrupt; waiting for the server's", {
         path: this.#path,
         cause: String(cause),
       }),
@@ -69,7 +70,7 @@ export class PoolList {
     this.#use({ keys, roster: Roster.of(members) }, undefined);
   }
 
-  /** An error leaves the pool as it was, and clears the tags. */
+  /** Applies a delta. On error, the pool is unchanged and the tags are cleared. */
   apply({ from, to, put, remove, access }: MemberChange): Result<void, string> {
     const base = from !== undefined && from === this.tags?.list ? this.pool : undefined;
     const keys = access?.keys ?? base?.keys;
@@ -123,9 +124,12 @@ export class PoolList {
     const members = pool.roster.entries.map(({ ringPosition: _, ...member }) => member);
     await writeDurably(this.#path, `${JSON.stringify({ keys: pool.keys, members, tags })}\n`).catch(
       (cause: unknown) =>
-        this.#deps.log.warn("the gossip pool is not on disk: a restart waits for the server", {
-          cause: String(cause),
-        }),
+        this.#deps.log.warn(
+          "failed to write the gossip member list; a restart would wait for the server",
+          {
+            cause: String(cause),
+          },
+        ),
     );
   }
 

@@ -1,3 +1,4 @@
+// Tests watching container names and addresses from the container runtimes.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { ContainerEvents } from "../../os/host/container-names.ts";
@@ -32,7 +33,7 @@ function watch() {
   return { clock, subscriptions, updates, watched, open: () => open };
 }
 
-test("nobody is asked before a Workload names a container, nor after", () => {
+test("containers are watched only while a Workload names one", () => {
   const { subscriptions, updates, watched, open } = watch();
   watched.update(workloads({ is: "network", network: "172.18.0.0/16" }));
   expect(subscriptions).toEqual([]);
@@ -45,7 +46,7 @@ test("nobody is asked before a Workload names a container, nor after", () => {
   expect(updates.at(-1)).toEqual({ containers: [], isLive: true });
 });
 
-test("a container that does not run is missing, and so is a runtime that does not answer", () => {
+test("a container that is not running and a runtime that does not respond are reported", () => {
   const { subscriptions, updates, watched } = watch();
   watched.update(JOBS);
   expect([watched.missing, watched.warning]).toEqual([[], undefined]);
@@ -57,7 +58,7 @@ test("a container that does not run is missing, and so is a runtime that does no
   expect(watched.warning?.next).toContain("podman.socket");
 });
 
-test("names end with whom they come from, who is asked again", () => {
+test("container names are cleared when their source ends, and the watch reconnects", () => {
   const { clock, subscriptions, updates, watched } = watch();
   watched.update(JOBS);
   subscriptions[0]?.onReport({ runtimes: ["Docker"], containers: [["jobs", "172.17.0.2"]] });

@@ -1,5 +1,6 @@
-// Follows which containers run on this host and at which addresses, while a Workload names one. Only root may ask Docker and podman, so a process of root does
-// (agent/os/host/container-runtimes.ts), and tells the agent nothing else.
+// Tracks this host's running containers and their addresses, as long as a Workload names a
+// container. Only root may query Docker and podman, so a root helper does that
+// (agent/os/host/container-runtimes.ts) and reports nothing else to the agent.
 import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { ContainersLine } from "../../base/net/containers-line.ts";
@@ -10,7 +11,7 @@ import { containersOf } from "../../policy/lookup/process-selectors.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
 const RECONNECT_MS = 1_000;
-/** Calls wait for the first answer. */
+/** The state before the helper's first report. Calls wait for that report. */
 const NO_REPORT_YET: ContainerNames = { containers: [], isLive: true };
 
 export interface ContainerWatchDeps {
@@ -25,12 +26,15 @@ export class ContainerWatch {
   readonly #deps: ContainerWatchDeps;
   /** Containers that workloads name. */
   #wanted: readonly string[] = [];
-  /** Workloads by the container that must run. A task's further containers may run for a part of its life. */
+  /**
+   * Workloads keyed by the container that must be running. A task's other containers may run for
+   * only part of its life.
+   */
   #needed: ReadonlyMap<string, string> = new Map();
   #connection: { close(): void } | undefined;
   #reconnectTimer: Timer | undefined;
   #lastReport: ContainersLine | undefined;
-  /** Why nothing is told. */
+  /** The error code, while the helper is unavailable. */
   #code: string | undefined;
 
   constructor(deps: ContainerWatchDeps) {
@@ -71,7 +75,8 @@ export class ContainerWatch {
         this.#deps.publish({ containers, isLive: runtimes.length > 0 });
       },
       onEnd: (code) => {
-        // One that ended without a word will not do better in a moment.
+        // Reconnect at once only after a clean exit. A helper that ended without any report would
+        // fail again.
         const isLive = code === undefined && this.#lastReport !== undefined;
         this.#connection = undefined;
         this.#lastReport = undefined;
@@ -84,7 +89,7 @@ export class ContainerWatch {
     });
   }
 
-  /** Workloads whose container does not run, a sentence each. */
+  /** One sentence for each workload whose container is not running. */
   get missing(): readonly string[] {
     const { runtimes = [], containers = [] } = this.#lastReport ?? {};
     if (runtimes.length === 0) return [];

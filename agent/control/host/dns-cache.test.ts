@@ -1,3 +1,4 @@
+// Tests the cache of resolved endpoint host names.
 import { expect, test } from "bun:test";
 import { endpoint } from "../../../test/support/mesh/mesh-fixture.ts";
 import { SILENT_LOG } from "../../base/log.ts";
@@ -47,7 +48,7 @@ function setUp(lookup: NameLookup = LOOKUP) {
   return { cache, slots, updates, requests, logged, time, resolveTo, fail, last };
 }
 
-test("a name is looked up when it is used, and none that no endpoint has", () => {
+test("a name is resolved on first use, and only if an endpoint has it", () => {
   const { cache, requests } = setUp();
   expect(cache.names).toMatchObject([{ name: NAME, isUsed: false, addresses: [] }]);
   cache.used(NAME);
@@ -55,7 +56,7 @@ test("a name is looked up when it is used, and none that no endpoint has", () =>
   expect([requests, cache.wanted]).toEqual([["want db.example"], [NAME]]);
 });
 
-test("an address keeps its place, and its counters; one that comes in another's place begins with counters of its own", () => {
+test("an address keeps its index and counters, and a replacement starts with reset counters", () => {
   const { cache, slots, updates, resolveTo } = setUp();
   cache.used(NAME);
   resolveTo(["192.0.2.1", "192.0.2.2"]);
@@ -63,17 +64,17 @@ test("an address keeps its place, and its counters; one that comes in another's 
   resolveTo(["192.0.2.3", "192.0.2.2"]);
   expect(updates.at(-1)?.positions?.slice(0, 3)).toEqual(["192.0.2.3", "192.0.2.2", undefined]);
   expect([201, 203, 206, 208].map((slot) => slots.read(slot))).toEqual([0, 0, 9, 9]);
-  expect(slots.read(205)).toBe(9); // requests under way are counted off by whoever made them
+  expect(slots.read(205)).toBe(9); // Requests in progress decrement this counter themselves.
 });
 
-test("more addresses than there are places for are left out", () => {
+test("addresses beyond the limit per name are dropped", () => {
   const { cache, resolveTo, last } = setUp();
   cache.used(NAME);
   resolveTo(Array.from({ length: 40 }, (_, i) => `192.0.2.${i + 1}`));
   expect(last()).toHaveLength(ADDRESSES_PER_NAME_MAX);
 });
 
-test("the last good answer is kept while resolvers fail, is shown as stale, and not for longer than a day", () => {
+test("the last good result is served as stale while resolvers fail, for at most a day", () => {
   const { cache, time, resolveTo, fail, last, logged } = setUp();
   cache.used(NAME);
   resolveTo(["192.0.2.1"]);
@@ -81,7 +82,7 @@ test("the last good answer is kept while resolvers fail, is shown as stale, and 
   fail();
   fail();
   expect(last()).toEqual(["192.0.2.1"]);
-  expect(logged).toEqual(["a host name cannot be looked up"]);
+  expect(logged).toEqual(["cannot resolve a host name"]);
   expect(cache.names).toMatchObject([
     { addresses: ["192.0.2.1"], ageSeconds: 60, resolver: "r", failure: "r answers SERVFAIL" },
   ]);
@@ -90,10 +91,10 @@ test("the last good answer is kept while resolvers fail, is shown as stale, and 
   expect(last()).toEqual([]);
   resolveTo(["192.0.2.2"]);
   expect(last()).toEqual(["192.0.2.2"]);
-  expect(logged.at(-1)).toBe("a host name is looked up again");
+  expect(logged.at(-1)).toBe("host name resolves again");
 });
 
-test("that there is no address empties a name, but one that is logical stays where it was (Envoy's two kinds of DNS)", () => {
+test("an empty result clears a strict DNS name, but a logical DNS name keeps its address (as in Envoy)", () => {
   const { cache, updates, resolveTo, last } = setUp();
   cache.used(NAME);
   resolveTo(["192.0.2.2", "192.0.2.1"]);
@@ -101,7 +102,7 @@ test("that there is no address empties a name, but one that is logical stays whe
   expect([last(), updates.at(-1)?.first]).toEqual([[], "192.0.2.2"]);
 });
 
-test("a first failure is told too: who waits for the name need not wait longer", () => {
+test("a first failure is published, so that waiting clients stop waiting", () => {
   const { cache, fail, last } = setUp();
   cache.used(NAME);
   fail();
@@ -109,7 +110,7 @@ test("a first failure is told too: who waits for the name need not wait longer",
   expect(cache.results).toHaveLength(1);
 });
 
-test("a name that nobody uses, or that no endpoint has any more, is forgotten everywhere", () => {
+test("a name that is unused or has no endpoint is removed everywhere", () => {
   for (const forget of [
     ({ cache }: ReturnType<typeof setUp>) => cache.onLookupEvent({ is: "unused", name: NAME }),
     ({ cache }: ReturnType<typeof setUp>) => cache.update({ endpoints: [endpoint(0)] }),
@@ -124,21 +125,21 @@ test("a name that nobody uses, or that no endpoint has any more, is forgotten ev
       [],
       [],
     ]);
-    one.resolveTo(["192.0.2.1"]); // on its way meanwhile
+    one.resolveTo(["192.0.2.1"]); // This result was already in flight.
     expect(one.cache.results).toEqual([]);
   }
 });
 
-test("an answer that leads where it may not is told once to the log, and always to people", () => {
+test("a forbidden address is logged once and always appears in the status", () => {
   const { cache, resolveTo, logged } = setUp();
   cache.used(NAME);
   resolveTo([], ["127.0.0.1: loopback"]);
   resolveTo([], ["127.0.0.1: loopback"]);
-  expect(logged).toEqual(["a host name leads where it may not"]);
+  expect(logged).toEqual(["host name resolves to a forbidden address"]);
   expect(cache.names).toMatchObject([{ refused: ["127.0.0.1: loopback"] }]);
 });
 
-test("names below a wildcard are looked up when clients ask for them, but not any number", () => {
+test("names under a wildcard are resolved on demand, up to a limit", () => {
   const { cache, requests, updates } = setUp();
   const wild = endpoint(1, { address: "*.example", lookup: { takes: "first" } });
   const named = endpoint(0, { address: NAME, lookup: LOOKUP });

@@ -1,5 +1,6 @@
-// Host names of endpoints as this host knows them: the last good answer of each, where its addresses' counters are, and since when it
-// cannot be had again. Data threads say which names are used, one of them looks them up (proxy/name-watch.ts), all are told what is here.
+// Caches the DNS results for endpoints that have host names: the last good addresses, the counter
+// slots of each address, and any lookup failure. Data threads report which names they use, one
+// thread resolves them (proxy/name-watch.ts), and all threads receive the results.
 import type { DnsNameStatus } from "../../api/session/admin.ts";
 import type { Log } from "../../base/log.ts";
 import type { Slots } from "../../base/slots.ts";
@@ -10,9 +11,15 @@ import { idsAt, idsOf, type PackedTable, readRow } from "../../policy/packed-tab
 import type { ResolutionEvent, ResolvedHost } from "../../policy/resolved-hosts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
-/** How long a last good answer is used while the resolvers give no other. RFC 8767 (5) recommends one to three days. */
+/**
+ * How long stale addresses are served while lookups fail. RFC 8767 section 5 recommends one to
+ * three days.
+ */
 export const STALE_MS_MAX = 86_400_000;
-/** Names below a `*.x` that this host looks up at a time. Requests for more wait until one is unused, and fail. */
+/**
+ * Maximum number of names under a wildcard (`*.x`) that this host resolves at a time. Requests for
+ * further names wait for one to fall out of use, and fail otherwise.
+ */
 export const WILDCARD_NAMES_MAX = 512;
 
 interface CacheEntry {
@@ -29,28 +36,30 @@ export interface DnsCacheDeps {
   readonly slots: Slots;
   readonly log: Log;
   nowMs(): number;
-  /** To the thread that looks names up. */
+  /** Makes the resolving thread start looking up the name. */
   want(name: string): void;
-  /** The same; it need not any more. */
+  /** Makes the resolving thread stop looking up the name. */
   drop(name: string): void;
-  /** To all threads. */
+  /** Sends results to all threads. */
   publish(names: readonly ResolvedHost[]): void;
 }
 
 export class DnsCache {
   readonly #deps: DnsCacheDeps;
   readonly #entries = new Map<string, CacheEntry>();
-  /** Endpoints of each name of the snapshot. */
+  /** The snapshot's endpoints, keyed by host name. */
   #endpoints: ReadonlyMap<string, readonly Endpoint[]> = new Map();
   #packed: PackedTable | undefined;
-  /** `*.x` among them. */
+  /** The wildcard names (`*.x`) among them. */
   #patterns: readonly string[] = [];
 
   constructor(deps: DnsCacheDeps) {
     this.#deps = deps;
   }
 
-  /** Before the threads get it: what they ask for by it is known then. */
+  /**
+   * Call before the threads receive the snapshot, so that the names they request are already known.
+   */
   update({ endpoints, parts }: Pick<Snapshot, "endpoints" | "parts">): void {
     this.#packed = parts?.table;
     const byName = new Map<string, Endpoint[]>();
@@ -70,7 +79,10 @@ export class DnsCache {
     return [...(this.#endpoints.get(name) ?? []), ...packed];
   }
 
-  /** Endpoints with host names, of the parts that may have this one. Without a name: of all parts. */
+  /**
+   * Endpoints with host names, from the packed parts that may contain `name`. Without a name, from
+   * all parts.
+   */
   #packedLookups(name?: string): readonly Endpoint[] {
     const table = this.#packed;
     if (table === undefined) return [];
@@ -79,18 +91,18 @@ export class DnsCache {
     return endpoints.filter(({ lookup }) => lookup !== undefined);
   }
 
-  /** An endpoint has the name, or all names below one that it is below. */
+  /** Whether an endpoint has this name, or a wildcard that covers it. */
   #isConfigured(name: string): boolean {
     return (
       this.#endpointsOf(name).length > 0 || this.#patterns.some((one) => isNameBelow(one, name))
     );
   }
 
-  /** Somebody on this host uses it. */
+  /** Called when a data thread uses the name. */
   used(name: string): void {
-    if (!this.#isConfigured(name)) return; // of a snapshot that is over
+    if (!this.#isConfigured(name)) return; // from an outdated snapshot
     if (!this.#entries.has(name)) {
-      // Clients choose these names: there may be any number.
+      // Clients choose the names under a wildcard, so their number needs a limit.
       const isUnderWildcard = this.#endpointsOf(name).length === 0;
       if (isUnderWildcard && this.#entries.size >= WILDCARD_NAMES_MAX) return;
       this.#entries.set(name, emptyEntry());
@@ -117,21 +129,25 @@ export class DnsCache {
   #resolved(entry: CacheEntry, event: Extract<ResolutionEvent, { readonly is: "answered" }>): void {
     const { name, addresses, refused, ttlSeconds, resolver } = event;
     const { log } = this.#deps;
-    if (entry.failure !== undefined) log.info("a host name is looked up again", { name });
+    if (entry.failure !== undefined) log.info("host name resolves again", { name });
     const isNew = refused.length > 0 && refused.join() !== entry.refused.join();
     if (isNew)
-      log.warn("a host name leads where it may not", { name, refused: refused.join(", ") });
+      log.warn("host name resolves to a forbidden address", { name, refused: refused.join(", ") });
     entry.failure = undefined;
     entry.resolvedAtMs = this.#deps.nowMs();
     entry.ttlSeconds = ttlSeconds;
     entry.resolver = resolver;
     entry.refused = refused;
     this.#assignPositions(name, entry, addresses);
-    // One that is logical stays where it was when there is nothing else (Envoy's LOGICAL_DNS).
+    // If there is no new address, a logical endpoint retains its previous one (Envoy's
+    // LOGICAL_DNS).
     entry.first = addresses[0] ?? entry.first;
   }
 
-  /** Who stays keeps its place; who is new takes a free one, with counters of its own. */
+  /**
+   * Existing addresses retain their position. A new address takes a free position, with fresh
+   * counters.
+   */
   #assignPositions(name: string, entry: CacheEntry, addresses: readonly string[]): void {
     const used = addresses.slice(0, ADDRESSES_PER_NAME_MAX);
     const { addressTable } = entry;
@@ -145,7 +161,9 @@ export class DnsCache {
     }
   }
 
-  /** Requests under way at who had the place before are still counted off there. */
+  /**
+   * Leaves the active-request count, because requests to the previous address still decrement it.
+   */
   #clearCounters(name: string, position: number): void {
     for (const { lookup } of this.#endpointsOf(name)) {
       const first = lookup?.takes === "all" ? lookup.slots[position] : undefined;
@@ -164,8 +182,7 @@ export class DnsCache {
       entry.first = undefined;
     }
     const addresses = addressesOf(entry).join(" ") || "none";
-    if (isFirst)
-      this.#deps.log.warn("a host name cannot be looked up", { name, reason, addresses });
+    if (isFirst) this.#deps.log.warn("cannot resolve a host name", { name, reason, addresses });
   }
 
   #forget(name: string): void {
@@ -174,7 +191,7 @@ export class DnsCache {
     this.#deps.publish([{ name, positions: undefined, first: undefined }]);
   }
 
-  /** For a thread that is new. */
+  /** All current results, for a new thread. */
   get results(): readonly ResolvedHost[] {
     return [...this.#entries]
       .filter(
@@ -183,12 +200,12 @@ export class DnsCache {
       .map(([name, entry]) => resolvedHostOf(name, entry));
   }
 
-  /** For one that is to look names up in another's place. */
+  /** The names in use, for a thread that takes over the lookups. */
   get wanted(): readonly string[] {
     return [...this.#entries.keys()];
   }
 
-  /** All names of the snapshot, for people. */
+  /** All host names of the snapshot, for display. */
   get names(): readonly DnsNameStatus[] {
     const nowMs = this.#deps.nowMs();
     const packed = this.#packedLookups().map(({ address }) => address);

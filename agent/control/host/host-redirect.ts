@@ -1,5 +1,5 @@
-// The host's redirect as an agent keeps it: the rules as each version wants them, and the lease by which names stay captured only while
-// the agent lives.
+// Manages the host's redirect in the agent: applies the rules of each version, and renews the lease
+// that captures DNS only while the agent is alive.
 
 import { MESH_PORT } from "../../api/schema/constants.ts";
 import type { AgentStatus } from "../../api/session/admin.ts";
@@ -26,7 +26,7 @@ import {
 
 export interface HostRedirectFacts {
   readonly hasIpv6: boolean;
-  /** Whose port 53 is taken; none: names are not captured. */
+  /** Resolvers whose port 53 is redirected. If empty, DNS is not captured. */
   readonly resolvers: readonly string[];
 }
 
@@ -41,7 +41,7 @@ export class HostRedirect {
   readonly #kernel = new KernelRules();
   readonly #resolved = new ResolvedCache(hostRunner());
   #lease: DnsLease | undefined;
-  /** Names too, where they are to be. */
+  /** True once the DNS lease has started, or none is needed. */
   #isCapturing = false;
 
   constructor(
@@ -85,12 +85,15 @@ export class HostRedirect {
   get #isWanted(): boolean {
     return this.#options.redirect !== "none";
   }
-  /** Everything that should be redirected is. */
+  /** True if all configured traffic is redirected. */
   get isReady(): boolean {
     if (!this.#isWanted || this.#reconciler.isWithheld) return true;
     return this.#reconciler.isApplied && this.#reconciler.isIntact && this.#isCapturing;
   }
-  /** The kernel has none of our routing rules yet: the host is new, or has just booted. */
+  /**
+   * True if the kernel has none of our routing rules yet, because the host is new or has just
+   * booted.
+   */
   get isAbsent(): boolean {
     const [routingRules] = this.#isWanted ? this.#kernel.routes() : [];
     return routingRules === 0;
@@ -114,12 +117,12 @@ export class HostRedirect {
       refused,
     };
   }
-  /** For who reads the service's status. */
+  /** One line for `systemctl status`. */
   get summary(): string {
     return this.#reconciler.problem ?? `redirect by ${this.#reconciler.backend}`;
   }
 
-  /** Resolves when the kernel is as this snapshot wants it, or when that failed and was told. */
+  /** Resolves when the kernel's rules match this snapshot, or after the failure was logged. */
   async update(snapshot: Snapshot): Promise<void> {
     if (!this.#isWanted) return;
     if (this.#lease === undefined) await this.#takeOverLease();
@@ -128,15 +131,18 @@ export class HostRedirect {
       if (this.#isCapturing) this.#lease?.renewNow();
       this.#startLease();
       if (this.#resolvers.length > 0) this.#resolved.update(snapshot);
-    } else this.#deps.log.error("the redirect is not as it should be", { reason: applied.error });
+    } else this.#deps.log.error("failed to apply the redirect rules", { reason: applied.error });
   }
 
-  /** Another program may have changed rules, routes, users or slices. */
+  /** Call when another program may have changed rules, routes, users or slices. */
   hostChanged(): void {
     this.#reconciler.hostChanged();
   }
 
-  /** The rules ask a set for each family; it must be there before the lease puts a resolver into it. */
+  /**
+   * The rules use one set per address family. The set must exist before the lease adds a resolver
+   * to it.
+   */
   async useResolvers(resolvers: readonly string[]): Promise<void> {
     if (!this.#isWanted || resolvers.join() === this.#resolvers.join()) return;
     const hadFamily = (one: string): boolean =>
@@ -145,7 +151,7 @@ export class HostRedirect {
     this.#resolvers = resolvers;
     const applied = await this.#reconciler.useResolvers(resolvers, hasSets);
     if (!applied.ok)
-      this.#deps.log.error("failed to redirect names to the agent", { reason: applied.error });
+      this.#deps.log.error("failed to redirect DNS to the agent", { reason: applied.error });
     else if (this.#isCapturing) {
       this.#lease?.use(resolvers);
       this.#resolved.flush();
@@ -154,7 +160,7 @@ export class HostRedirect {
 
   async #takeOverLease(): Promise<void> {
     const backend = await this.#reconciler.chooseBackend();
-    if (!backend.ok) return; // told when the rules are applied
+    if (!backend.ok) return; // logged when the rules are applied
     this.#lease = new DnsLease(
       { backend: backend.value, resolvers: this.#resolvers },
       { ...this.#deps, kernel: this.#kernel, standby: new NetfilterStandby() },
@@ -168,24 +174,27 @@ export class HostRedirect {
     this.#isCapturing = true;
   }
 
-  /** The rules stay: they are what keeps traffic from going in plaintext while the agent is away. Names are ordinary again, unless
-   *  somebody keeps our sockets for the next agent: then their capture goes on to this process's end and a second more. */
+  /**
+   * Leaves the rules in place, because they prevent plaintext traffic while the agent is down. DNS
+   * capture ends, unless our sockets are retained for the next agent. In that case it lasts until a
+   * second after this process exits.
+   */
   stop(areSocketsKept: boolean): void {
     this.#reconciler.stop();
     if (!areSocketsKept) this.#lease?.stop();
   }
 
-  /** A successor may have other rules: nobody restores ours. */
+  /** Stops reconciling during an upgrade, because the successor may have different rules. */
   pause(): void {
     this.#reconciler.stop();
   }
 
-  /** It did not succeed. */
+  /** Resumes reconciling after a failed upgrade. */
   resume(): void {
     this.#reconciler.resume();
   }
 
-  /** A successor keeps all of it. */
+  /** Leaves the rules and the DNS lease to the successor. */
   handOver(): void {
     this.#reconciler.stop();
     this.#lease?.release();

@@ -1,4 +1,5 @@
-// readiness.ts and run-probe.ts, loaded when a workload of this host first has a probe.
+// Lazy wrapper: loads readiness.ts and run-probe.ts when a local workload first has a readiness
+// probe.
 import type { AgentWarning } from "../../api/session/admin.ts";
 import { ADDRESSES_MAX } from "../../api/session/session.ts";
 import type { Timers } from "../../base/clock.ts";
@@ -25,7 +26,7 @@ export class LazyProbes {
     this.#deps = deps;
   }
 
-  /** Apps that are not ready. */
+  /** One warning for each app that is not ready. */
   get warnings(): readonly AgentWarning[] {
     return this.#loaded?.warnings ?? [];
   }

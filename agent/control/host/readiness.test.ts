@@ -1,3 +1,4 @@
+// Tests the scheduling of readiness probes and their reports to the server.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { ReadinessProbe } from "../../api/schema/probe.ts";
@@ -28,7 +29,7 @@ function appWith(probe: ReadinessProbe) {
   });
   const update = (...workloads: object[]) =>
     readiness.update({ workloads: workloads as unknown as Snapshot["workloads"] });
-  /** Lets promises settle between the seconds. */
+  /** Advances the clock and lets promises settle in between. */
   const pass = async (seconds: number) => {
     for (let i = 0; i < seconds * 10; i++) {
       clock.pass(100);
@@ -42,7 +43,7 @@ const READY = { ready: ["default/web"], unready: [] };
 const UNREADY = { ready: [], unready: ["default/web"] };
 const tcpSocket = { port: 80 };
 
-test("thresholds, delay, period and time-out are those of the probe", async () => {
+test("the probe's thresholds, delay, period and timeout apply", async () => {
   const times = { initialDelaySeconds: 3, periodSeconds: 2, timeoutSeconds: 4 };
   const { app, reports, pass } = appWith({
     tcpSocket,
@@ -63,7 +64,7 @@ test("thresholds, delay, period and time-out are those of the probe", async () =
   expect(reports).toEqual([READY, UNREADY]);
 });
 
-test("without numbers it is asked every 10 s, ready at once and not ready after three failures", async () => {
+test("by default a probe runs every 10 s, is ready at once, and is unready after three failures", async () => {
   const { app, reports, pass, readiness } = appWith({ tcpSocket });
   await pass(0.5);
   expect([app.probes, app.timeoutMs, reports]).toEqual([1, 1_000, [READY]]);
@@ -75,7 +76,7 @@ test("without numbers it is asked every 10 s, ready at once and not ready after 
   expect(readiness.warnings[0]?.found).toBe("the app of default/web is not ready: down");
 });
 
-test("what a server did not hear, or lost, is told again; so is that a workload is gone", async () => {
+test("readiness reports are retried and repeated, and a removed workload is reported as unready", async () => {
   const { server, reports, pass, update, readiness } = appWith({ tcpSocket, periodSeconds: 3_600 });
   server.isReachable = false;
   await pass(1);

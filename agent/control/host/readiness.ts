@@ -1,5 +1,5 @@
-// Asks the apps of this host's workloads whether they are ready, as their probes want it, and tells the config server what changes. Callers then
-// leave out the endpoints that are not.
+// Runs the readiness probes of this host's workloads, and reports changes to the config server.
+// Clients then skip endpoints that are not ready.
 
 import type { ReadinessProbe } from "../../api/schema/probe.ts";
 import type { AgentWarning } from "../../api/session/admin.ts";
@@ -12,7 +12,7 @@ import type { RequestFailure } from "../client/server-client.ts";
 import type { RunProbe } from "./run-probe.ts";
 
 export const RETRY_MS = 5_000;
-/** A server may have lost what it was told. */
+/** Interval for repeating the report, because a server may have lost it. */
 export const REPEAT_MS = 600_000;
 
 export interface ReadinessDeps {
@@ -25,7 +25,7 @@ export interface ReadinessDeps {
 export class Readiness {
   readonly #deps: ReadinessDeps;
   readonly #probers = new Map<string, AppProber>();
-  /** Gone from this host, which the server does not know yet. */
+  /** Workloads that left this host and are not yet reported to the server. */
   readonly #gone = new Set<string>();
   #timer: Timer | undefined;
   #isReporting = false;
@@ -92,7 +92,7 @@ export class Readiness {
     });
     this.#isReporting = false;
     if (result.ok) for (const name of gone) this.#gone.delete(name);
-    else this.#deps.log.debug("cannot tell the server which apps are ready", { ...result.error });
+    else this.#deps.log.debug("cannot report readiness to the config server", { ...result.error });
     if (result.ok && this.#hasChanges) void this.#report();
     else this.#timer = this.#deps.timers.after(waitAfter(result), () => void this.#report());
   }
@@ -105,7 +105,7 @@ function waitAfter(result: Result<unknown, RequestFailure>): number {
 
 const positive = (given: number | undefined, otherwise: number): number => given || otherwise;
 
-/** The app of one workload. */
+/** Probes one workload's app periodically. */
 class AppProber {
   readonly #name: string;
   readonly #probe: ReadinessProbe;
@@ -114,10 +114,10 @@ class AppProber {
   readonly #changed: () => void;
   #timer: Timer;
   #isStopped = false;
-  /** Answers of one kind in a row. */
+  /** Consecutive results of each kind. */
   #successes = 0;
   #failures = 0;
-  /** Undefined: too few answers yet. Until then the server's last verdict holds. */
+  /** Undefined until a threshold is reached. Until then, the server's last state applies. */
   isReady: boolean | undefined;
   /** Why the last probe failed. */
   reason: string | undefined;
@@ -166,8 +166,8 @@ class AppProber {
     if (isReady === this.isReady) return;
     this.isReady = isReady;
     const about = { workload: this.#name, ...(reason === undefined ? {} : { reason }) };
-    if (isReady === true) this.#deps.log.info("the app is ready", about);
-    else this.#deps.log.warn("the app is not ready: callers leave this host out", about);
+    if (isReady === true) this.#deps.log.info("app is ready", about);
+    else this.#deps.log.warn("app is not ready; clients skip this host", about);
     this.#changed();
   }
 }

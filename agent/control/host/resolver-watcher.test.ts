@@ -1,3 +1,4 @@
+// Tests which resolvers are captured when the host's DNS settings change.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { Log } from "../../base/log.ts";
@@ -25,7 +26,7 @@ function world() {
   return { clock, host, changes, errors, watch };
 }
 
-test("a new resolver is answered for, and so is the former one, which programs ask that read resolv.conf only once", () => {
+test("a new resolver is captured along with the former one, for programs that read resolv.conf once", () => {
   const { host, changes, watch } = world();
   watch.check();
   host.resolvers = ["192.168.7.1"];
@@ -36,7 +37,7 @@ test("a new resolver is answered for, and so is the former one, which programs a
   ]);
 });
 
-test("a host that moves from network to network is answered for at its last eight resolvers", () => {
+test("at most the last eight resolvers are captured", () => {
   const { host, changes, watch } = world();
   for (let i = 1; i <= 20; i++) {
     host.resolvers = [`192.168.${i}.1`];
@@ -46,7 +47,7 @@ test("a host that moves from network to network is answered for at its last eigh
   expect(changes.at(-1)?.captured[0]).toBe("192.168.20.1");
 });
 
-test("a file that is empty while it is rewritten changes nothing, one that stays empty does", () => {
+test("a briefly empty resolv.conf is ignored, but one that stays empty is applied", () => {
   const { clock, host, changes, watch } = world();
   host.resolvers = [];
   watch.check();
@@ -59,7 +60,7 @@ test("a file that is empty while it is rewritten changes nothing, one that stays
   expect(changes).toMatchObject([{ resolvers: [], captured: ["10.0.0.53"] }]);
 });
 
-test("an IPv6 address that comes later is noticed, and a resolver at an address of this host stands in for no other", () => {
+test("a new IPv6 address is noticed, and a resolver on this host is not used as a fallback", () => {
   const { host, changes, watch } = world();
   host.addresses = ["10.0.0.1", "fd00::1", "10.0.0.53"];
   watch.check();
@@ -68,7 +69,7 @@ test("an IPv6 address that comes later is noticed, and a resolver at an address 
   ]);
 });
 
-test("where programs ask systemd-resolved without DNS, its own questions are answered too, each by the server that it asked", () => {
+test("the upstream servers of systemd-resolved are captured too, without fallback resolvers", () => {
   const { host, changes, watch } = world();
   host.resolvers = ["127.0.0.53"];
   host.ofResolved = ["10.0.0.53", "10.8.0.1"];
@@ -82,7 +83,7 @@ test("where programs ask systemd-resolved without DNS, its own questions are ans
   ]);
 });
 
-test("a resolver that cannot be answered for is told once, and those before it stay", () => {
+test("a resolver that cannot be captured is logged once, and earlier ones stay captured", () => {
   const { host, changes, errors, watch } = world();
   host.resolvers = ["fe80::1%eth0"];
   watch.check();

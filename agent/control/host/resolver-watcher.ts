@@ -1,5 +1,6 @@
-// Follows the host's resolvers and addresses. They decide which queries the agent answers, which servers it asks, and whether it can reach other
-// hosts by IPv6. DHCP clients and VPNs rewrite /etc/resolv.conf at any time.
+// Watches the host's DNS resolvers and addresses. They determine which queries the agent captures,
+// where it forwards them, and whether it can use IPv6. DHCP clients and VPNs can rewrite
+// /etc/resolv.conf at any time.
 import type { Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { hasIpv6 } from "../../os/host/host-facts.ts";
@@ -7,12 +8,15 @@ import type { HostResolvers } from "../../os/host/host-resolvers.ts";
 import { RESOLVERS_MAX, refuseResolvers } from "../../redirect/plan/input.ts";
 
 export interface HostDns {
-  /** The agent itself asks these. */
+  /** The resolvers that the agent itself queries. */
   readonly resolvers: readonly string[];
   /** See proxy/names.ts. */
   readonly fallbackResolvers: readonly string[];
   readonly searchDomains: readonly string[];
-  /** Those whose port 53 is taken. Former ones stay among them: many programs read resolv.conf only when they start. */
+  /**
+   * Resolvers whose port 53 is redirected. Includes former ones, because many programs read
+   * resolv.conf only at startup.
+   */
   readonly captured: readonly string[];
   readonly hasIpv6: boolean;
 }
@@ -25,7 +29,10 @@ export interface ResolverWatcherDeps {
   onChange(names: HostDns): void;
 }
 
-/** A program that rewrites the file in place empties it first. */
+/**
+ * Grace period for an empty resolv.conf. A program that rewrites the file in place truncates it
+ * first.
+ */
 const EMPTY_FOR_MS = 2_000;
 
 export class ResolverWatcher {
@@ -34,7 +41,7 @@ export class ResolverWatcher {
   #names: HostDns;
   #refusal: string | undefined;
 
-  /** Throws, in words for the operator, when the agent cannot answer in the place of these resolvers. */
+  /** Throws an error for the operator if the agent cannot capture these resolvers. */
   constructor(isCaptureWanted: boolean, deps: ResolverWatcherDeps) {
     this.#isCaptureWanted = isCaptureWanted;
     this.#deps = deps;
@@ -49,7 +56,7 @@ export class ResolverWatcher {
     return this.#names;
   }
 
-  /** Call when the host may have changed. */
+  /** Call when the host's resolvers or addresses may have changed. */
   check(acceptsEmpty = false): void {
     const { timers, log } = this.#deps;
     const host = this.#deps.readResolvers();
@@ -60,18 +67,19 @@ export class ResolverWatcher {
     const wanted = this.#isCaptureWanted ? capturedOf(host) : [];
     const refusal = refuseResolvers(wanted);
     if (refusal !== undefined && refusal !== this.#refusal)
-      log.error("names of the mesh do not resolve by the new /etc/resolv.conf", {
+      log.error("mesh names do not resolve with the new /etc/resolv.conf", {
         reason: refusal,
       });
     this.#refusal = refusal;
     const now = namesOf(host, this.#deps.hostAddresses());
-    // A resolver on this host may ask a former one, and what it answers is not to come from the agent.
+    // A local resolver may forward to a former one. Those queries must not be captured by the
+    // agent.
     const former = host.listed.length > now.fallbackResolvers.length ? [] : this.#names.captured;
     const captured = new Set([...(refusal === undefined ? wanted : []), ...former]);
     const names = { ...now, captured: [...captured].slice(0, RESOLVERS_MAX) };
     if (JSON.stringify(names) === JSON.stringify(this.#names)) return;
     if (names.resolvers.join() !== this.#names.resolvers.join())
-      log.info("this host asks other resolvers now", { resolvers: names.resolvers });
+      log.info("the host's DNS resolvers changed", { resolvers: names.resolvers });
     this.#names = names;
     this.#deps.onChange(names);
   }
@@ -88,9 +96,10 @@ function namesOf(
     resolver.startsWith("127.") || resolver === "::1" || addresses.includes(resolver);
   const others = listed.filter((one) => !isLocal(one));
   return {
-    // A resolver on this host may ask the agent in turn, which would then answer its own question with a virtual IP.
+    // Avoid local resolvers: one may forward to the agent, which would then resolve its own query
+    // to a virtual IP.
     resolvers: others.length > 0 ? others : ofResolved.length > 0 ? ofResolved : listed,
-    // Each of systemd-resolved's servers may have names of its own.
+    // No fallback under systemd-resolved, because each of its servers may serve different domains.
     fallbackResolvers: ofResolved.length > 0 ? [] : others,
     searchDomains,
     hasIpv6: hasIpv6(addresses),

@@ -1,4 +1,4 @@
-// Each kind of probe against a real server or program.
+// Tests each kind of probe against a real server or program.
 import { afterAll, expect, test } from "bun:test";
 import { createServer as createHttp } from "node:http";
 import { createServer as createHttp2, type ServerHttp2Stream } from "node:http2";
@@ -25,7 +25,7 @@ const closedPort = async (): Promise<number> => {
   return port;
 };
 
-test("httpGet: a status from 200 to 399 is ready, and the request is the one that was written", async () => {
+test("httpGet: a status from 200 to 399 is ready, and the request has the configured headers", async () => {
   const seen: string[] = [];
   const port = await listen(
     createHttp((request, response) => {
@@ -48,7 +48,7 @@ test("httpGet: a status from 200 to 399 is ready, and the request is the one tha
   expect(await get({ scheme: "HTTPS" })).toBeString();
 });
 
-test("tcpSocket: a connection is ready; at the host's address where nothing listens on loopback", async () => {
+test("tcpSocket: a connection means ready, with a fallback from loopback to the host's address", async () => {
   const port = await listen(createServer());
   expect(await check({ tcpSocket: { port } })).toBeUndefined();
   expect(await check({ tcpSocket: { port, host: "127.0.0.3" } })).toContain("REFUSED");
@@ -60,7 +60,7 @@ test("tcpSocket: a connection is ready; at the host's address where nothing list
   expect(await check({ tcpSocket: { port: await closedPort() } })).toContain("REFUSED");
 });
 
-test("grpc: only SERVING is ready, for the service that is asked for", async () => {
+test("grpc: only SERVING for the requested service is ready", async () => {
   const server = createHttp2();
   server.on("stream", (stream: ServerHttp2Stream, headers) => {
     let body = Buffer.alloc(0);
@@ -91,7 +91,7 @@ test("exec: exit code 0 is ready; without privileges, and only where the host al
   expect(refused).toContain("--exec-probes");
 });
 
-test("an app that does not answer in time is not ready", async () => {
+test("an app that does not respond in time is not ready", async () => {
   const port = await listen(createServer(() => {}));
   expect(await check({ httpGet: { port } }, 100)).toBe("no answer within 100 ms");
   expect(await check({ exec: { command: ["sleep", "60"] } }, 100)).toBe("no answer within 100 ms");

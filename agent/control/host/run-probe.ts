@@ -1,17 +1,18 @@
-// One question to an app: is it ready? Each kind of probe has its own way to ask. Few hosts have probes, so agents load this file when one comes.
+// Runs one readiness probe: httpGet, tcpSocket, grpc or exec. Few hosts have probes, so agents load
+// this file on demand.
 import type { ReadinessProbe } from "../../api/schema/probe.ts";
 
-/** Undefined: it is ready. Else why not, in a few words. */
+/** Resolves to undefined if the app is ready, otherwise to a short reason. */
 export type RunProbe = (probe: ReadinessProbe, timeoutMs: number) => Promise<string | undefined>;
 
 export interface ProbeHost {
-  /** Of the host, as the mesh knows it. */
+  /** The host's address in the mesh. */
   readonly address: string | undefined;
   readonly mayExec: boolean;
 }
 
 type StartProbe = (end: OnProbeEnd) => () => void;
-/** The outcome of a probe; called once. */
+/** Receives the probe's outcome, once. */
 type OnProbeEnd = (reason: string | undefined) => void;
 
 export async function runProbe(
@@ -39,7 +40,7 @@ function overNetwork({ httpGet, grpc, tcpSocket }: ReadinessProbe, host: string)
   return grpc === undefined ? connect(host, tcpSocket?.port ?? 0) : checkHealth(grpc, host);
 }
 
-/** Nothing listens at that address; the app may do so at another. */
+/** Nothing listens at that address, so the next address is worth trying. */
 const REFUSED = /ECONNREFUSED|ConnectionRefused/;
 
 function within(timeoutMs: number, start: StartProbe): Promise<string | undefined> {
@@ -82,14 +83,17 @@ const getOver =
     return () => sent.destroy();
   };
 
-/** `HealthCheckRequest` within a message of gRPC: a name of at most 127 bytes has a length of one. */
+/**
+ * Encodes a `HealthCheckRequest` as a gRPC message. The name is cut to 127 bytes, so that its
+ * length fits in one byte.
+ */
 function healthRequest(service: string): Buffer {
   const name = Buffer.from(service).subarray(0, 127);
   const message =
     name.length === 0 ? name : Buffer.concat([Buffer.from([0x0a, name.length]), name]);
   return Buffer.concat([Buffer.from([0, 0, 0, 0, message.length]), message]);
 }
-/** Field 1 (`status`) is 1 (`SERVING`), behind the 5 bytes that begin a message. */
+/** The 5-byte gRPC message prefix, then field 1 (`status`) = 1 (`SERVING`). */
 const SERVING = Buffer.from([0, 0, 0, 0, 2, 0x08, 1]);
 
 const checkHealth =
@@ -115,7 +119,7 @@ const checkHealth =
     return () => session.destroy();
   };
 
-/** The agent may change the host's firewall; what it starts for a probe may not. */
+/** Drops capabilities: the agent may change the host's firewall, but a probe command must not. */
 const WITHOUT_PRIVILEGES = ["setpriv", "--no-new-privs", "--ambient-caps=-all", "--inh-caps=-all"];
 
 const run =
@@ -124,7 +128,7 @@ const run =
     const [program = "", ...args] = [...WITHOUT_PRIVILEGES, "--", ...command];
     const child = process.getBuiltinModule("node:child_process").spawn(program, args, {
       stdio: "ignore",
-      detached: true, // a group of its own, so that its children end with it
+      detached: true, // own process group, so that its children are killed with it
       env: { PATH: "/usr/local/bin:/usr/bin:/bin", LC_ALL: "C" },
     });
     child.on("error", (error) => end(reasonOf(error)));
@@ -134,7 +138,7 @@ const run =
       try {
         process.kill(-child.pid, "SIGKILL");
       } catch {
-        // It has just ended.
+        // The process has just exited.
       }
     };
   };

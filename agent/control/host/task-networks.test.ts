@@ -1,4 +1,5 @@
-// The kernel's part is in test/e2e/platforms/mesos.test.ts and test/e2e/platforms/nomad-networks.test.ts.
+// Tests mapping task network addresses to workloads. The kernel side is tested in
+// test/e2e/platforms/mesos.test.ts and test/e2e/platforms/nomad-networks.test.ts.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { OwnNetwork } from "../../os/host/network-namespaces.ts";
@@ -27,7 +28,7 @@ function setUp(kernel: OwnNetwork[], containers: 0 | 1 = 0) {
 }
 const at = (...addresses: string[]): OwnNetwork => ({ is: "bridged", addresses });
 
-test("calls of unknown addresses wait only while a task is about to start", () => {
+test("connections from unknown addresses wait only while a task is about to start", () => {
   const kernel: OwnNetwork[] = [{ is: "absent" }];
   const { clock, last } = setUp(kernel);
   expect(last()?.isLive ?? true).toBe(true);
@@ -41,7 +42,7 @@ test("calls of unknown addresses wait only while a task is about to start", () =
   expect(last()?.isLive).toBe(false);
 });
 
-test("a shared address gives no identity, and every task without one is named", () => {
+test("a shared address gives no identity, and every task without an identity is reported", () => {
   const { networks, last } = setUp([
     at("10.1.0.2", "fd01::2"),
     at("10.1.0.2"),
@@ -57,7 +58,7 @@ test("a shared address gives no identity, and every task without one is named", 
   ]);
 });
 
-test("calls wait while CNI builds the network of a task that has a process already", () => {
+test("connections wait while CNI sets up the network of a task that already has a process", () => {
   const kernel: OwnNetwork[] = [{ is: "absent" }];
   const { clock, last } = setUp(kernel);
   for (const step of [{ is: "host" }, { is: "routed" }, at()] as const) {
@@ -69,7 +70,7 @@ test("calls wait while CNI builds the network of a task that has a process alrea
   expect(last()?.isLive).toBe(false);
 });
 
-test("a task that joined the Docker network of another workload is named", () => {
+test("a task that joined the Docker network of another workload is reported", () => {
   const { networks, last } = setUp([at("10.1.0.2"), at("10.1.0.2")], 1);
   networks.onContainers({ containers: [["c0", "10.1.0.2"]], isLive: true });
   expect(last()?.containers).toEqual([

@@ -1,5 +1,7 @@
-// Gives the data threads the addresses of tasks on container bridges, together with the names from Docker and podman. No runtime knows an
-// address that CNI assigned, so the kernel is asked (agent/os/host/network-namespaces.ts). An address leaves with its veth, whatever the server says.
+// Sends the data threads the addresses of tasks on container bridges, merged with the container
+// names from Docker and podman. No runtime reports an address that CNI assigned, so these are read
+// from the kernel (agent/os/host/network-namespaces.ts). An address is removed when its veth
+// disappears, regardless of the server's configuration.
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { NetworkOwner, OwnNetwork } from "../../os/host/network-namespaces.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
@@ -9,17 +11,20 @@ import type { Snapshot } from "../../policy/snapshot.ts";
 
 /** Shorter than the time for which a call from an unknown address waits (agent/proxy/context/container-callers.ts). */
 const POLL_INTERVAL_MS = 1_000;
-/** After this many looks, calls stop waiting for a task that does not start. */
+/** After this many polls, calls stop waiting for a task that does not start. */
 export const POLLS_FOR_TASK_MAX = 600;
-/** The same for a task that has a process and no address: Mesos starts the process first, and CNI builds its network in steps. */
+/**
+ * The limit for a task that has a process but no address. Mesos starts the process first, and CNI
+ * builds its network in steps.
+ */
 export const POLLS_FOR_NETWORK_MAX = 20;
 
 export interface TaskNetworksDeps {
   readonly timers: Timers;
   read(owners: readonly NetworkOwner[]): readonly OwnNetwork[];
-  /** Undefined: the container has an address from its runtime, or does not run. */
+  /** Returns undefined if the container has an address from its runtime, or is not running. */
   cgroupOfContainer(name: string): string | undefined;
-  /** To the data threads. */
+  /** Sends the names to the data threads. */
   publish(names: ContainerNames): void;
 }
 
@@ -29,14 +34,14 @@ export class TaskNetworks {
   readonly #deps: TaskNetworksDeps;
   #workloads: readonly LocalWorkload[] = [];
   #ofRuntimes: ContainerNames = { containers: [], isLive: true };
-  /** Looks that are left for each workload without an address, by its name and state. */
+  /** Remaining polls for each workload without an address, keyed by name and state. */
   #pollsLeft: ReadonlyMap<string, number> = new Map();
   #published = JSON.stringify(this.#ofRuntimes);
   #timer: Timer | undefined;
   #isStopped = false;
-  /** Workloads, as `NAMESPACE/NAME`, that the kernel shows on a bridge. */
+  /** Workloads (`NAMESPACE/NAME`) that are attached to a bridge. */
   bridged: readonly string[] = [];
-  /** Workloads that run and cannot call as their identity, a sentence each. */
+  /** One sentence for each running workload that cannot use its identity. */
   conflicts: readonly string[] = [];
 
   constructor(deps: TaskNetworksDeps) {
@@ -58,7 +63,7 @@ export class TaskNetworks {
     this.#timer?.cancel();
   }
 
-  /** Also call it when the host's links change. */
+  /** Reads the networks and publishes changes. Also call it when the host's links change. */
   poll(): void {
     if (this.#isStopped) return;
     this.#timer?.cancel();
@@ -82,7 +87,7 @@ export class TaskNetworks {
       this.#timer = this.#deps.timers.after(POLL_INTERVAL_MS, () => this.poll());
   }
 
-  /** Counts this look. True: some workload may get its address in a moment. */
+  /** Counts this poll. Returns true if a workload may still get its address soon. */
   #awaits(found: readonly Found[]): boolean {
     const pending = found.filter((one) => one.is !== "bridged" || one.addresses.length === 0);
     this.#pollsLeft = new Map(
@@ -95,7 +100,10 @@ export class TaskNetworks {
     return [...this.#pollsLeft.values()].some((left) => left >= 0);
   }
 
-  /** Workloads by the address that a runtime gave their container. The data threads take the first, also before the kernel's claims. */
+  /**
+   * Workloads keyed by the address that a runtime gave their container. The data threads use the
+   * first entry, in preference to addresses from the kernel.
+   */
   #holders(): ReadonlyMap<string, string> {
     const byContainer = new Map(
       this.#workloads.flatMap((one) =>
@@ -110,7 +118,7 @@ export class TaskNetworks {
     return holders;
   }
 
-  /** Undefined: only a runtime can know its address. */
+  /** Returns undefined if only a container runtime can supply the address. */
   #ownerOf(workload: LocalWorkload): (NetworkOwner & { readonly name: string }) | undefined {
     const { namespace, name, selector, task } = workload;
     const cgroups = [
@@ -122,7 +130,10 @@ export class TaskNetworks {
   }
 }
 
-/** An address that two workloads share goes to neither, unless a runtime gave it to one: its packets do not show which of them calls. */
+/**
+ * An address that two workloads share is assigned to neither, unless a runtime gave it to one. Its
+ * packets do not identify the sender.
+ */
 function claimsOf(found: readonly Found[], holders: ReadonlyMap<string, string>) {
   const all = found.flatMap((one) =>
     one.is === "bridged" ? one.addresses.map((address) => [one.name, address] as const) : [],

@@ -1,4 +1,5 @@
-// The CertificateMaker on pki, which is loaded at the first certificate that is asked for, not at an agent's start.
+// Creates CSRs and verifies issued certificates. The pki modules are loaded at the first
+// certificate request, not at startup.
 import { err, ok, type Result } from "../../base/result.ts";
 import type { CertificateMaker } from "./identity.ts";
 

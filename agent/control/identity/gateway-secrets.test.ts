@@ -1,3 +1,4 @@
+// Tests storing gateway secrets and ACME challenges that the server sends.
 import { afterAll, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -31,7 +32,7 @@ const receive = (
 ) => secrets.receive({ type: "credentials", credentials, challenges: [], isLast });
 const read = (path: string): string => readFileSync(join(directory, path), "utf8");
 
-test("each credential is a directory whose files only the agent reads, and is replaced", async () => {
+test("each secret is stored in a directory with private files, and an update replaces them", async () => {
   await receive([{ name: "shop", pair: "one", authorities: "above" }]);
   expect([read("shop/tls.pem"), read("shop/ca.crt")]).toEqual(["one", "above"]);
   expect(statSync(join(directory, "shop/tls.pem")).mode & 0o777).toBe(0o600);
@@ -40,7 +41,7 @@ test("each credential is a directory whose files only the agent reads, and is re
   expect(read("shop/tls.pem")).toBe("two");
 });
 
-test("one that is not needed any more stays for connections under way, then goes", async () => {
+test("an unused secret is kept for open connections, then removed", async () => {
   await receive([{ name: "old", pair: "x" }], false);
   await receive([{ name: "new", pair: "y" }]);
   expect(readdirSync(directory).sort()).toEqual(["new", "old"]);
@@ -52,7 +53,7 @@ test("one that is not needed any more stays for connections under way, then goes
   expect(readdirSync(directory)).toEqual(["new"]);
 });
 
-test("answers for authorities are files that threads read, and go when they are not needed", async () => {
+test("ACME challenge responses are stored as files and removed when no longer needed", async () => {
   const challenges = [{ token: "a-token_of-base64url", answer: "yes" }];
   await secrets.receive({ type: "credentials", credentials: [], challenges, isLast: true });
   const responseTo = (token: string) => readChallenge(join(stateDir, GIVEN_CHALLENGES), token);
@@ -64,7 +65,7 @@ test("answers for authorities are files that threads read, and go when they are 
   expect(responseTo("a-token_of-base64url")).toBeUndefined();
 });
 
-test("names that lead elsewhere are refused at the door", () => {
+test("invalid secret names and path traversal are rejected by the parser", () => {
   const parse = (name: unknown) =>
     parseServerMessage(
       JSON.stringify({ type: "credentials", credentials: [{ name }], challenges: [] }),

@@ -1,5 +1,6 @@
-// Certificates of gateways as the config server gives them to this host: kept in the state directory, where data threads find them
-// (agent/os/tls/tls-files.ts), also while the server is away.
+// Stores the gateway certificates and ACME challenge responses that the config server sends. Data
+// threads read them from the state directory (agent/os/tls/tls-files.ts), even while the server is
+// unavailable.
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { isMapping } from "../../api/schema/document.ts";
@@ -19,16 +20,19 @@ import { namesIn, readIfExists, removeDurably, writeDurably } from "../../os/fil
 
 export type CredentialsMessage = Extract<ServerMessage, { type: "credentials" }>;
 
-/** Below the state directory. Nobody else writes there. */
+/** Subdirectory of the state directory. Only this module writes there. */
 export const GIVEN_CREDENTIALS = "given-credentials";
-/** The same for agent/os/tls/challenge-files.ts. */
+/** Subdirectory for ACME challenges, read by agent/os/tls/challenge-files.ts. */
 export const GIVEN_CHALLENGES = "given-challenges";
-/** Data threads may still serve a version that needs what the newest does not. */
+/**
+ * Delay before unused credentials are removed. Data threads may still serve an older version that
+ * needs them.
+ */
 export const REMOVAL_DELAY_MS = 60_000;
-/** UTF-8. */
+/** UTF-8 takes up to 4 bytes per character. */
 const FILE_BYTES_MAX = 4 * CREDENTIAL_PART_CHARS_MAX;
 
-/** Key and chain are one file, so that no thread ever finds those of different pairs. */
+/** Key and chain share one file, so that a thread never reads a mismatched pair. */
 const FILES = { pair: "tls.pem", authorities: "ca.crt" } as const;
 
 export interface GatewaySecretsDeps {
@@ -40,7 +44,7 @@ export class GatewaySecrets {
   readonly #directory: string;
   readonly #challenges: string;
   readonly #deps: GatewaySecretsDeps;
-  /** Of messages that are not the last. */
+  /** Credentials accumulated until the last message of a batch. */
   #received: HostCredential[] = [];
   #removalTimer: Timer | undefined;
 
@@ -50,7 +54,10 @@ export class GatewaySecrets {
     this.#deps = deps;
   }
 
-  /** Resolves when all is on disk, or the log says why it is not: versions go on without it. */
+  /**
+   * Resolves when everything is on disk or the failure is logged. A failure does not block new
+   * versions.
+   */
   async receive({ credentials, challenges, isLast }: CredentialsMessage): Promise<void> {
     this.#received.push(...credentials);
     if (this.#received.length > CREDENTIALS_MAX) throw new Error("credentials without end");
@@ -59,29 +66,35 @@ export class GatewaySecrets {
     this.#received = [];
     for (const one of given)
       await this.#store(one).catch((cause: unknown) =>
-        this.#deps.log.error("cannot store a credential: its gateway keeps the earlier one", {
-          name: one.name,
-          cause: String(cause),
-          next: "does the state directory's file system have room, and does the directory belong to the agent?",
-        }),
+        this.#deps.log.error(
+          "cannot store a credential; its gateway continues with the previous one",
+          {
+            name: one.name,
+            cause: String(cause),
+            next: "does the state directory's file system have room, and does the directory belong to the agent?",
+          },
+        ),
       );
     await this.#storeChallenges(challenges).catch((cause: unknown) =>
-      this.#deps.log.error("cannot store answers for an authority: it will give no certificate", {
-        cause: String(cause),
-      }),
+      this.#deps.log.error(
+        "cannot store ACME challenge responses; certificate issuance will fail",
+        {
+          cause: String(cause),
+        },
+      ),
     );
     const names = new Set(given.map(({ name }) => name));
     this.#removalTimer?.cancel();
     this.#removalTimer = this.#deps.timers.after(REMOVAL_DELAY_MS, () => {
       this.#removeOthers(names).catch((cause: unknown) =>
-        this.#deps.log.warn("cannot remove credentials that this host does not need any more", {
+        this.#deps.log.warn("cannot remove unused credentials", {
           cause: String(cause),
         }),
       );
     });
   }
 
-  /** A new session begins with all of them. */
+  /** Discards a partial batch, because a new session sends all credentials again. */
   discardPartial(): void {
     this.#received = [];
   }
@@ -102,7 +115,7 @@ export class GatewaySecrets {
       if (text === undefined) await removeDurably(path);
       else await writeDurably(path, text);
     }
-    if (isChanged) this.#deps.log.info("the config server gave a credential", { name });
+    if (isChanged) this.#deps.log.info("stored a credential from the config server", { name });
   }
 
   async #storeChallenges(challenges: readonly AcmeChallenge[]): Promise<void> {
@@ -119,12 +132,15 @@ export class GatewaySecrets {
     for (const name of await namesIn(this.#directory)) {
       if (needed.has(name)) continue;
       await rm(join(this.#directory, name), { recursive: true, force: true });
-      this.#deps.log.info("removed a credential that this host does not need any more", { name });
+      this.#deps.log.info("removed an unused credential", { name });
     }
   }
 }
 
-/** Names become paths here: only what cannot lead elsewhere. */
+/**
+ * Validates the message. Names become file paths, so only names that cannot escape the directory
+ * are accepted.
+ */
 export function parseCredentials(message: {
   readonly [name: string]: unknown;
 }): Result<CredentialsMessage, string> {

@@ -1,3 +1,4 @@
+// Tests the host names generated from a join token's name pattern.
 import { expect, test } from "bun:test";
 import { isNamePattern, matchesPattern } from "../../api/session/join-token.ts";
 import { namesFor } from "./group-names.ts";
@@ -13,7 +14,7 @@ test.each([
   ["web-*", "_odd__name_", "web-odd-name"],
   ["*.eu.example", "localhost", "localhost.eu.example"],
 ])(
-  "pattern %s makes of hostname %s the name %s, then one with a random end",
+  "pattern %s and hostname %s give the name %s, then one with a random suffix",
   (pattern, host, first) => {
     const second = first.replace(/^[^.]+/, "$&-a1b2c3");
     expect(names(pattern, host)).toEqual([first, second]);
@@ -30,7 +31,7 @@ test("long and empty hostnames and long patterns still give valid names", () => 
   expect(names(`${long}*`, "host")).toEqual([`${long}hos`, `${long}2c3`]);
 });
 
-test("names that the machine had come first, unless they belong to another pattern", () => {
+test("a machine's previous names come first, if they match the pattern", () => {
   expect(names("web-*", "x", ["web-old", undefined, "db-1"])).toEqual([
     "web-old",
     "web-x",

@@ -1,11 +1,15 @@
-// The names that a host proposes with a group token, best first. Hostnames of cloned machines repeat, and clouds use upper case and
-// long domain names, so the hostname is only a starting point.
+// Generates the names that a host proposes when it joins with a group token, best first. Cloned
+// machines share hostnames, and clouds use upper case and long domain names, so the hostname is
+// only a starting point.
 import { matchesPattern } from "../../api/session/join-token.ts";
 
 /** One is nearly always enough. */
 const RANDOM_NAMES = 3;
 
-/** `known`: names that this machine had or asked for before. `random` returns a few letters and digits. Every result matches `pattern`. */
+/**
+ * `known` lists names that this machine had or requested before. `random` returns a few letters and
+ * digits. Every result matches `pattern`.
+ */
 export function namesFor(
   pattern: string,
   known: readonly (string | undefined)[],

@@ -1,5 +1,6 @@
-// Keys and certificates on disk, one 0600 file per identity under STATE/identities, so that key and certificate can never be of
-// different generations. A file that is damaged is passed over and told: its identity is asked for anew.
+// Stores keys and certificates under STATE/identities. Each identity is one file (mode 0600), so
+// key and certificate always match. A corrupt file is logged and skipped, and its certificate is
+// requested again.
 import { join } from "node:path";
 import { parseSpiffeId } from "../../api/schema/spiffe.ts";
 import type { Log } from "../../base/log.ts";
@@ -15,9 +16,9 @@ export interface IssuedIdentity {
   readonly identity: string;
   /** PEM, leaf first. */
   readonly certificates: readonly string[];
-  /** PKCS#8, PEM. Made on this host; never leaves it. */
+  /** PKCS#8 in PEM. Generated on this host, and never leaves it. */
   readonly keyPem: string;
-  /** This host's wall clock when the certificate came. */
+  /** When the certificate was received, by this host's wall clock. */
   readonly issuedAtMs: number;
   readonly notAfterMs: number;
 }
@@ -46,7 +47,8 @@ export class DiskIdentityFiles implements IdentityFiles {
       if (!name.endsWith(".json")) continue;
       const issued = await this.#read(join(this.#directory, name));
       if (issued !== undefined && fileOf(issued.identity) === name) found.push(issued);
-      else this.#log.error("a stored identity is damaged and asked for anew", { file: name });
+      else
+        this.#log.error("stored identity is corrupt; requesting a new certificate", { file: name });
     }
     return found;
   }
@@ -67,12 +69,15 @@ export class DiskIdentityFiles implements IdentityFiles {
     try {
       return checked(JSON.parse(text));
     } catch {
-      return undefined; // Torn: told by load().
+      return undefined; // torn write; load() logs it
     }
   }
 }
 
-/** Neither part can hold a slash or an `@` (see parseSpiffeId). */
+/**
+ * The name is unambiguous and safe, because neither part can contain a slash or `@` (see
+ * parseSpiffeId).
+ */
 function fileOf(identity: string): string {
   const id = parseSpiffeId(identity);
   if (!id.ok) throw new Error(`not an identity: ${id.error}`);

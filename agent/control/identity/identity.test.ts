@@ -1,3 +1,4 @@
+// Tests requesting, storing and renewing workload certificates.
 import { beforeEach, expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { CertificateRequest } from "../../api/session/session.ts";
@@ -19,7 +20,9 @@ const settled = (): Promise<void> => new Promise((resolve) => setImmediate(resol
 const root = (await createRoot({ trustDomain: "mesh.test", nowMs: 0, lifetimeMs: HOUR }))
   .certificatePem;
 
-/** Keys are numbered, certificates name what they are for: the keeper looks into neither. */
+/**
+ * Keys are numbered and certificates only name their identity, because the renewer parses neither.
+ */
 class World {
   readonly clock = new VirtualClock();
   readonly disk = new Map<string, IssuedIdentity>();
@@ -79,7 +82,7 @@ class World {
     }
   }
 
-  /** Joined: the host's own identity is on disk. */
+  /** Starts as a joined host, with the host's own identity on disk. */
   async start(): Promise<void> {
     const issuedAtMs = this.clock.wallMs();
     const notAfterMs = issuedAtMs + LIFETIME;
@@ -101,14 +104,14 @@ beforeEach(async () => {
   await world.start();
 });
 
-test("a workload that appears gets key and certificate at once, on disk before they are handed out", async () => {
+test("a new workload gets a key and certificate at once, stored before they are used", async () => {
   await world.renewer.setIdentities([A]);
   expect(world.requests).toEqual([[A]]);
   expect(world.disk.get(A)?.keyPem).toBe("key 1");
   expect(world.emitted.at(-1)).toEqual([`${HOST} key 0`, `${A} key 1`]);
 });
 
-test("an identity that was refused is asked for again soon after a new version, which may have granted it", async () => {
+test("a denied identity is requested again soon after a new version, which may grant it", async () => {
   world.response = "deny B";
   void world.renewer.setIdentities([B]);
   await world.pass(600_000);
@@ -120,7 +123,7 @@ test("an identity that was refused is asked for again soon after a new version, 
   expect(world.disk.has(B)).toBe(true);
 });
 
-test("a new version does not make the agent ask sooner than the server wants", async () => {
+test("a new version does not cause a retry before the server's retry-after time", async () => {
   world.response = "too soon";
   void world.renewer.setIdentities([B]);
   await world.pass(5_000, 500);
@@ -160,7 +163,7 @@ test("a certificate is renewed with a new key between half and six tenths of its
   expect(keys).toEqual(["key 2", "key 3"]);
 });
 
-test("all are renewed at once when that is asked for, long before they are due", async () => {
+test("renewAll renews all certificates before they are due", async () => {
   await world.renewer.setIdentities([A]);
   expect(world.renewer.renewAll()).toBe(2);
   await world.pass(100, 10);
@@ -168,7 +171,7 @@ test("all are renewed at once when that is asked for, long before they are due",
   expect(world.renewer.own?.keyPem).not.toBe("key 0");
 });
 
-test("while the server is away renewals are tried with back-off and the old certificate serves on", async () => {
+test("while the server is unreachable, renewals back off and the old certificate stays in use", async () => {
   world.response = "unreachable";
   await world.pass(0.61 * LIFETIME, 60_000);
   const before = world.requests.length;
@@ -182,7 +185,7 @@ test("while the server is away renewals are tried with back-off and the old cert
   expect(world.renewer.own?.keyPem).not.toBe("key 0");
 });
 
-test("a server that was asked too often is asked again when it said, and for all at once", async () => {
+test("a rate-limited request is retried after the given time, with all identities in one batch", async () => {
   world.response = "too soon";
   void world.renewer.setIdentities([A, B]);
   await world.pass(89_000);
@@ -195,7 +198,7 @@ test("a server that was asked too often is asked again when it said, and for all
   ]);
 });
 
-test("one identity that is refused does not cost the others theirs", async () => {
+test("a denied identity does not block the other identities", async () => {
   world.response = "deny B";
   const all = world.renewer.setIdentities([A, B]);
   await world.pass(100, 10);
@@ -206,7 +209,7 @@ test("one identity that is refused does not cost the others theirs", async () =>
   expect(world.renewer.identities.map(({ identity }) => identity)).toEqual([HOST, A, B]);
 });
 
-test("a certificate for somebody else is not taken", async () => {
+test("a certificate for another identity is rejected", async () => {
   world.response = "wrong";
   void world.renewer.setIdentities([A]);
   await world.pass(100, 10);
@@ -214,7 +217,7 @@ test("a certificate for somebody else is not taken", async () => {
   expect(world.renewer.identities.map(({ identity }) => identity)).toEqual([HOST]);
 });
 
-test("the key of a workload that left is forgotten, on disk too, and the host's own never", async () => {
+test("the key of a removed workload is deleted from memory and disk, and the host's key stays", async () => {
   await world.renewer.setIdentities([A, B]);
   await world.renewer.setIdentities([B]);
   await settled();
@@ -222,7 +225,7 @@ test("the key of a workload that left is forgotten, on disk too, and the host's 
   expect(world.emitted.at(-1)?.map((text) => text.split(" ")[0])).toEqual([HOST, B]);
 });
 
-test("a restart serves what is on disk and asks for nothing that is not due", async () => {
+test("a restart uses the stored certificates and requests none that is not due", async () => {
   await world.renewer.setIdentities([A]);
   world.renewer.stop();
   const again = world.open();

@@ -1,10 +1,12 @@
-// Keeps this host's own identity and one per local workload: keys made here, certificates asked of the config server over mTLS,
-// renewed from half their life by proof of possession. One task at a time:
+// Obtains and renews the certificates of this host and its workloads. Keys are generated locally,
+// and the config server signs them over mTLS. Renewal starts at half the lifetime, by proof of
+// possession. One task runs at a time:
 //
-//   wanted --due--> asking --issued, verified, on disk--> held --half-life + jitter--> due
-//                      \--refused or unreachable--> wanted or held, with back-off: the old certificate serves on
+//   wanted --due--> requesting --issued, verified, on disk--> issued --half-life + jitter--> due
+//                      \--rejected or unreachable--> retry with backoff; the old certificate stays
 //
-// A refusal of many is asked again one by one, so that one identity outside the grant does not cost the others theirs.
+// A rejected batch is retried one identity at a time, so that one identity outside the grant does
+// not block the others.
 
 import { hostIdentity } from "../../api/schema/spiffe.ts";
 import type { CertificateRequest, CertificateResponse } from "../../api/session/session.ts";
@@ -16,10 +18,10 @@ import type { TrustBundle } from "../../pki/trust-bundle.ts";
 import type { RequestFailure, ServerClient } from "../client/server-client.ts";
 import type { IdentityFiles, IssuedIdentity } from "./identity-files.ts";
 
-/** The parts of pki that are loaded when first needed: a start from disk needs none of them. */
+/** The lazily loaded parts of pki. Starting from disk needs none of them. */
 export interface CertificateMaker {
   createCsr(identity: string): Promise<{ readonly csrPem: string; readonly keyPem: string }>;
-  /** Err says why the chain is not what was asked for. */
+  /** Verifies an issued chain against the request. The error describes the mismatch. */
   check(
     request: { readonly identity: string; readonly keyPem: string },
     certificates: readonly string[],
@@ -39,29 +41,38 @@ export interface IdentityDeps {
   readonly timers: Timers;
   readonly random: Random;
   readonly log: Log;
-  /** All that may be used now, the host's own first; after boot() and whenever one came, went or changed. */
+  /**
+   * Receives all usable identities, the host's own first. Called after boot() and after every
+   * change.
+   */
   onIdentities(identities: readonly IssuedIdentity[]): void;
-  /** The server told of other roots; they are in `trust` already. */
+  /** Called when the server has sent new roots. `trust` already contains them. */
   onTrust(trust: TrustBundle): Promise<void> | void;
 }
 
-/** As many as the server signs at once. */
+/** The server's batch limit. */
 export const CSRS_PER_REQUEST_MAX = 64;
 export const RETRY_BASE_MS = 1_000;
 export const RETRY_MAX_MS = 60_000;
-/** Timers count monotonic time, certificates wall time: looking this often keeps the two together. */
+/**
+ * Timers use monotonic time and certificates use wall time. Polling at this interval limits the
+ * drift.
+ */
 export const POLL_INTERVAL_MS = 60_000;
-/** Renewals of many hosts that joined together spread over this share of a lifetime, after its half. */
+/**
+ * Spreads the renewals of hosts that joined together over this share of the lifetime, after its
+ * midpoint.
+ */
 const JITTER_SHARE = 0.1;
-/** Refused to the last: when less than this is left, someone has to act. */
+/** Renewal failures are logged as errors once less than this lifetime remains. */
 const ALARM_MS = 3_600_000;
 
 interface Wanted {
   current: IssuedIdentity | undefined;
-  /** Wall time; renewal, or the first request. */
+  /** Wall time of the next renewal, or of the first request. */
   dueAtMs: number;
   readonly backoff: Backoff;
-  /** The server asked for patience until then. */
+  /** Earliest retry, from the server's Retry-After. */
   notBeforeMs: number;
 }
 
@@ -74,7 +85,7 @@ export class CertificateRenewer {
   #work: Promise<unknown> = Promise.resolve();
   #isRequesting = false;
   #isStarted = false;
-  /** Of the newest follow(). */
+  /** Resolves the latest setIdentities(). */
   #waiting: (() => void) | undefined;
 
   constructor(config: IdentityConfig, deps: IdentityDeps) {
@@ -95,12 +106,15 @@ export class CertificateRenewer {
     return own === undefined ? others : [own, ...others];
   }
 
-  /** The host's own: presented to the config server. */
+  /** The host's own identity, which is presented to the config server. */
   get own(): IssuedIdentity | undefined {
     return this.#wanted.get(this.#own)?.current;
   }
 
-  /** Whatever lies on disk serves at once; whose it is no longer is told by follow(). Asks for nothing yet. */
+  /**
+   * Loads and publishes all stored identities. setIdentities() later removes the obsolete ones.
+   * Sends no request.
+   */
   async boot(): Promise<void> {
     for (const current of await this.#deps.files.load()) this.#install(current);
     if (!this.#wanted.has(this.#own)) this.#want(this.#own);
@@ -118,7 +132,9 @@ export class CertificateRenewer {
     this.#settle();
   }
 
-  /** All become due now: keys may have leaked, or the authority is another. Returns how many. */
+  /**
+   * Renews all certificates now, for example after a key leak or a CA change. Returns their number.
+   */
   renewAll(): number {
     const nowMs = this.#deps.clock.wallMs();
     for (const wanted of this.#wanted.values()) wanted.dueAtMs = nowMs;
@@ -126,8 +142,11 @@ export class CertificateRenewer {
     return this.#wanted.size;
   }
 
-  /** SPIFFE IDs of the workloads that run here now. Others are forgotten, on disk too. Resolves when all have a certificate,
-   *  which a refusal may put off for ever: whoever waits has a deadline. Before start() nothing can come, so it resolves. */
+  /**
+   * Sets the SPIFFE IDs of the local workloads, and deletes all others, also from disk. Resolves
+   * when all have a certificate. A rejection can delay that indefinitely, so callers need a
+   * timeout. Before start(), it resolves at once.
+   */
   setIdentities(identities: readonly string[]): Promise<void> {
     const local = new Set([...identities, this.#own]);
     for (const identity of local) if (!this.#wanted.has(identity)) this.#want(identity);
@@ -138,18 +157,22 @@ export class CertificateRenewer {
     if (lost.length > 0) {
       this.#deps.onIdentities(this.identities);
       this.#serialize(() => this.#forget(lost)).catch((cause: unknown) =>
-        this.#deps.log.error("identities that left are still on disk", { cause: String(cause) }),
+        this.#deps.log.error("failed to delete unused identities from disk", {
+          cause: String(cause),
+        }),
       );
     }
     this.#poll();
-    this.#waiting?.(); // Another set is waited for now.
+    this.#waiting?.(); // release the previous caller
     return new Promise((resolve) => {
       this.#waiting = resolve;
       this.#settle();
     });
   }
 
-  /** A new version may hold the grant that was missing, so workloads without a certificate ask again at once. */
+  /**
+   * A new version may contain the missing grant, so workloads without a certificate retry at once.
+   */
   #retrySoon(): void {
     const nowMs = this.#deps.clock.wallMs();
     for (const wanted of this.#wanted.values()) {
@@ -190,12 +213,13 @@ export class CertificateRenewer {
     wanted.backoff.reset();
   }
 
-  /** Asks for what is due; sets the timer for what comes next. */
+  /** Requests the certificates that are due, and schedules the next check. */
   #poll(): void {
     if (!this.#isStarted || this.#isRequesting) return;
     this.#timer?.cancel();
     const nowMs = this.#deps.clock.wallMs();
-    // After days without power the server renews the host's own alone; by that it knows the host again.
+    // With an expired host certificate (after days powered off), the server renews only the host's
+    // own identity. That certificate then authenticates the other requests.
     const isExpired = (this.own?.notAfterMs ?? nowMs) < nowMs;
     const open = [...this.#wanted].filter(([identity]) => !isExpired || identity === this.#own);
     const due = open.filter(([, { dueAtMs }]) => dueAtMs <= nowMs).map(([identity]) => identity);
@@ -203,7 +227,7 @@ export class CertificateRenewer {
       this.#isRequesting = true;
       this.#serialize(() => this.#renew(due.slice(0, CSRS_PER_REQUEST_MAX)))
         .catch((cause: unknown) => {
-          // E.g. a full disk: the certificate that could not be kept is asked for again.
+          // For example a full disk. A certificate that could not be stored is requested again.
           this.#postpone(due, cause instanceof Error ? cause.message : "unknown");
         })
         .finally(() => {
@@ -218,7 +242,7 @@ export class CertificateRenewer {
 
   #serialize(task: () => Promise<void>): Promise<void> {
     const done = this.#work.then(task);
-    this.#work = done.catch(() => undefined); // Told to whoever asked for it.
+    this.#work = done.catch(() => undefined); // the caller gets the error
     return done;
   }
 
@@ -246,7 +270,7 @@ export class CertificateRenewer {
     );
   }
 
-  /** Ok: how many are new and on disk. */
+  /** Resolves to the number of certificates issued and stored. */
   async #request(identities: readonly string[]): Promise<Result<number, RequestFailure>> {
     const { client, maker, trust, clock, files } = this.#deps;
     const requests: { identity: string; csrPem: string; keyPem: string }[] = [];
@@ -267,7 +291,7 @@ export class CertificateRenewer {
         this.#postpone([identity], `the certificate that came is not ours: ${checked.error}`);
         continue;
       }
-      if (!this.#wanted.has(identity)) continue; // Its workload left meanwhile.
+      if (!this.#wanted.has(identity)) continue; // its workload was removed meanwhile
       const { notAfterMs } = checked.value;
       const current = { identity, certificates, keyPem, issuedAtMs: clock.wallMs(), notAfterMs };
       await files.write(current);
@@ -285,7 +309,9 @@ export class CertificateRenewer {
     const { trust, log } = this.#deps;
     const replaced = trust.replace(roots);
     if (!replaced.ok)
-      log.error("the server's trust bundle is refused, ours goes on", { reason: replaced.error });
+      log.error("rejected the server's trust bundle; keeping the current one", {
+        reason: replaced.error,
+      });
     else if (replaced.value) {
       log.info("trust bundle replaced", { hash: trust.hash, roots: trust.roots.length });
       await this.#deps.onTrust(trust);

@@ -1,4 +1,5 @@
-// The request of a join, kept on disk until its answer is there too. A server answers the same request again, so a lost answer costs no token.
+// Persists a join request until its response is stored. The server accepts a repeat of the same
+// request, so a lost response does not waste the token.
 import { join } from "node:path";
 import { readIfExists, removeDurably, writeDurably } from "../../os/files/atomic-file.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
@@ -15,7 +16,7 @@ interface StoredAttempt extends Attempt {
 const BYTES_MAX = 16_384;
 const pathIn = (stateDir: string): string => join(stateDir, "join-attempt.json");
 
-/** The request that was made for this token and identity before, or else a new one. */
+/** Returns the earlier request for this token and identity, or creates and stores a new one. */
 export async function attemptOf(
   stateDir: string,
   { secret, identity }: { readonly secret: string; readonly identity: string },
@@ -30,7 +31,10 @@ export async function attemptOf(
   return made;
 }
 
-/** The host name of the request that was made for this token before. The server may have admitted it although no answer came. */
+/**
+ * The host name in an earlier request with this token. The server may have admitted it although no
+ * response arrived.
+ */
 export async function attemptedName(stateDir: string, secret: string): Promise<string | undefined> {
   const stored = await readAttempt(stateDir);
   if (stored?.secretSha256 !== sha256Hex(secret)) return undefined;
@@ -39,7 +43,7 @@ export async function attemptedName(stateDir: string, secret: string): Promise<s
 
 export const forgetAttempt = (stateDir: string): Promise<void> => removeDurably(pathIn(stateDir));
 
-/** A damaged file is replaced. */
+/** Returns undefined for a missing or corrupt file, which is then overwritten. */
 async function readAttempt(stateDir: string): Promise<StoredAttempt | undefined> {
   try {
     return JSON.parse((await readIfExists(pathIn(stateDir), BYTES_MAX)) ?? "") as StoredAttempt;

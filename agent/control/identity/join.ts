@@ -1,6 +1,8 @@
-// `meshctl join`: how a host becomes a member. Trust begins with the token, which pins the root by its SHA-256. So: look
-// at the server's chain without sending anything; take the root out of it only if it is the pinned one; then connect anew, fully
-// verified under that root, and only then show the secret.
+// Implements `meshctl join`. Trust starts with the token, which pins the root CA by its SHA-256:
+//
+//   1. Fetch the server's certificate chain, without sending anything.
+//   2. Accept its root only if it matches the pin.
+//   3. Reconnect with full verification under that root, and only then send the secret.
 import { rm } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
@@ -39,9 +41,9 @@ export interface JoinRefusal {
     | "bad_answer"
     | "joined_as_another";
   readonly message: string;
-  /** What to do. */
+  /** The remedy for the user. */
   readonly next: string;
-  /** Present: the server is there but busy. The least time to wait before the next try. */
+  /** Minimum delay before a retry. Present if the server is reachable but busy. */
   readonly retryAfterMs?: number;
 }
 
@@ -52,23 +54,26 @@ export interface JoinDeps {
 
 /** With a group token the host proposes its name. */
 export interface NameChoice {
-  /** This name and no other. */
+  /** Use exactly this name. */
   readonly name?: string | undefined;
-  /** The name that this machine had before. It is kept if it fits the token and is free. Default: the one in the state directory. */
+  /**
+   * This machine's previous name, reused if it matches the token and is free. Default: the name in
+   * the state directory.
+   */
   readonly previous?: string | undefined;
 }
 
 const NEW_TOKEN = "ask an operator for a new token: meshctl token create --host HOST";
 const PEEK_TIMEOUT_MS = 5_000;
-/** An autoscaler starts hundreds of hosts at once, so a busy server is tried again. */
+/** An autoscaler starts hundreds of hosts at once, so a busy server is retried. */
 const BUSY_TRIES = 6;
 const BUSY_BACKOFF = { baseMs: 1_000, maxMs: 16_000 };
 const BUSY_WAIT_MAX_MS = 60_000;
 const CHAIN_CERTIFICATES_MAX = 10;
-/** As much as a host's own identity takes. */
+/** Size of the write test: about the size of the host's identity file. */
 const WRITE_TEST_BYTES = 8_192;
 
-/** Tries the token's servers in turn. When it resolves with ok, all is on disk and the agent can start. */
+/** Tries the token's servers in order. On success, all state is on disk and the agent can start. */
 export async function joinHost(
   tokenText: string,
   stateDir: string,
@@ -93,10 +98,10 @@ export async function joinHost(
       next: `if that is not the time, set the clock; else ${NEW_TOKEN}`,
     });
   }
-  // The token is good for one use, so a disk that cannot keep the host's keys must be noticed before.
+  // The token is single-use, so check first that the disk can store the host's keys.
   const written = await tryWriting(stateDir);
   if (!written.ok) return written;
-  const before = await readHostState(stateDir).catch(() => undefined); // damaged: it is written anew
+  const before = await readHostState(stateDir).catch(() => undefined); // a corrupt file is overwritten
   if (isGroup) return joinGroup(token.value, stateDir, deps, { previous: before?.host, ...choice });
   if (before !== undefined && before.host !== token.value.host) {
     const message = `this host joined as ${before.host}; the token is for ${token.value.host}`;
@@ -106,7 +111,7 @@ export async function joinHost(
   return joinByAny(token.value, stateDir, deps);
 }
 
-/** Tries one name after the other until the server finds one free. */
+/** Tries the candidate names in order until one is free. */
 async function joinGroup(
   token: JoinToken,
   stateDir: string,
@@ -224,11 +229,11 @@ async function joinBy(
   const { notAfterMs } = checked.value;
   await writeTrust(stateDir, { trustDomain, roots });
   const files = new DiskIdentityFiles({ stateDir }, deps);
-  // A host that joins again may have another CA or another grant: what it held before is asked for anew.
+  // A host that rejoins may have a different CA or grant, so its old certificates are discarded.
   await rm(join(stateDir, "identities"), { recursive: true, force: true });
   await files.write({ identity, certificates, keyPem, issuedAtMs, notAfterMs });
   const state = { host: token.host, trustDomain, servers: token.servers, joinedAtMs: issuedAtMs };
-  await writeHostState(stateDir, state); // After all others: it is what says that the host joined.
+  await writeHostState(stateDir, state); // last, because this file marks the host as joined
   await forgetAttempt(stateDir);
   return ok(state);
 }
@@ -237,11 +242,14 @@ interface PeerChain {
   /** PEM, leaf first, as far as the server sent it. */
   readonly chain: readonly string[];
   readonly identity: string | undefined;
-  /** Of the leaf. */
+  /** The leaf's validity period. */
   readonly validMs: readonly [from: number, to: number];
 }
 
-/** Looks at who answers. Unverified on purpose: nothing is sent on this connection, and nothing it shows is believed. */
+/**
+ * Fetches the server's certificate chain. Deliberately unverified: nothing is sent on this
+ * connection, and nothing from it is trusted.
+ */
 async function peek(url: URL): Promise<Result<PeerChain, JoinRefusal>> {
   const { connect } = await import("node:tls");
   const host = url.hostname.replace(/^\[|\]$/g, "");
@@ -258,7 +266,8 @@ async function peek(url: URL): Promise<Result<PeerChain, JoinRefusal>> {
       finish(ok({ chain: chainOf(leaf), identity: uriIn(leaf.subjectaltname ?? ""), validMs }));
     });
     let isConnected = false;
-    // A server that accepts a connection and then stalls or cuts it is overloaded, or throttles this address.
+    // A server that accepts a connection and then stalls or resets it is overloaded, or is
+    // throttling this address.
     const fail = (message: string): void => finish(err(unreachable(message, isConnected)));
     const deadline = setTimeout(
       () => fail(`no answer within ${PEEK_TIMEOUT_MS} ms`),
@@ -294,8 +303,11 @@ function chainOf(leaf: DetailedPeerCertificate): string[] {
   return chain;
 }
 
-/** The pinned root, if the server showed it. The trust domain is what the server says it is, and holds only if its certificate
- *  proves under that root to be this trust domain's config server: serverTls checks it before the secret is sent. */
+/**
+ * Returns the pinned root if the server presented it. The trust domain is only the server's claim.
+ * Before the secret is sent, serverTls() verifies under that root that the peer is this trust
+ * domain's config server.
+ */
 function findAnchor(
   peer: PeerChain,
   token: JoinToken,
@@ -322,7 +334,10 @@ function findAnchor(
   return ok({ trustDomain: identity.value.trustDomain, root });
 }
 
-/** A certificate that is not valid now makes TLS fail, which says nothing of clocks. */
+/**
+ * Reports clock skew explicitly, because the TLS error for a certificate outside its validity does
+ * not mention clocks.
+ */
 function checkClock(
   { validMs: [from, to] }: PeerChain,
   server: string,

@@ -1,4 +1,5 @@
-// How this host gets an issuer's keys: by itself, or by its config server where it cannot reach the issuer.
+// Fetches a JWT issuer's keys (JWKS): directly, or through the config server if this host cannot
+// reach the issuer.
 import { type PublicKey, parseKeySet } from "../../api/security/jwks.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { fetchKeys, type KeyServerAddress } from "../../pki/fetch-keys.ts";
@@ -8,7 +9,7 @@ import type { ServerClient } from "../client/server-client.ts";
 
 interface FetchDeps {
   readonly snapshot: Snapshot | undefined;
-  /** Undefined: the agent has not begun to talk with its server. */
+  /** Undefined until the agent has a config server client. */
   readonly client: ServerClient | undefined;
 }
 
@@ -32,8 +33,10 @@ export async function fetchIssuerKeys(
   return err(`${own.error}; nor by the config server: ${reason}`);
 }
 
-/** Endpoints that are tried for a URL that names a service of the mesh. The agent's own calls take no part in the mesh: they are plaintext or
- *  the URL's own TLS. */
+/**
+ * Number of endpoints tried for a URL that names a mesh service. The agent's own requests bypass
+ * the mesh: they use plaintext or the URL's own TLS.
+ */
 const ENDPOINTS_MAX = 3;
 
 function endpointsOf(url: URL, snapshot: Snapshot): readonly KeyServerAddress[] {

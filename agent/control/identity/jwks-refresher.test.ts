@@ -1,3 +1,4 @@
+// Tests fetching, storing and refreshing the JWKS of token issuers.
 import { beforeEach, describe, expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { workload } from "../../../test/support/mesh/mesh-fixture.ts";
@@ -60,13 +61,13 @@ async function pass(ms: number): Promise<void> {
   await settle();
 }
 
-test("a host without issuers asks and stores nothing", async () => {
+test("a host without issuers fetches no keys", async () => {
   refresher.update(using());
   await pass(REFRESH_MS);
   expect([fetched, published, refresher.warning]).toEqual([[], [], undefined]);
 });
 
-test("keys are fetched at once, told, stored, and fetched again every few minutes", async () => {
+test("keys are fetched at once, published, stored, and refreshed every few minutes", async () => {
   refresher.update(using(URL, URL));
   await settle();
   expect([fetched, published, stored]).toEqual([[URL], ["a"], { [URL]: [A] }]);
@@ -78,8 +79,8 @@ test("keys are fetched at once, told, stored, and fetched again every few minute
   expect(fetched.length).toBe(2);
 });
 
-describe("an issuer that is away", () => {
-  test("keeps its keys in use, and is asked again soon", async () => {
+describe("an unreachable issuer", () => {
+  test("keeps its keys in use, and is retried soon", async () => {
     refresher.update(using(URL));
     await settle();
     response = DOWN;
@@ -93,7 +94,7 @@ describe("an issuer that is away", () => {
     expect([published.at(-1), refresher.warning]).toEqual(["b", undefined]);
   });
 
-  test("is no loss over a restart", async () => {
+  test("keeps its stored keys across a restart", async () => {
     stored = { [URL]: [A] };
     response = DOWN;
     refresher.update(using(URL));
@@ -102,8 +103,8 @@ describe("an issuer that is away", () => {
   });
 });
 
-describe("a key that no thread knows", () => {
-  test("is asked for at once, and more and more seldom where it is never there", async () => {
+describe("a request for an unknown key", () => {
+  test("triggers a fetch at once, with backoff if the key never appears", async () => {
     refresher.update(using(URL));
     await settle();
     await pass(1_000);
@@ -111,7 +112,7 @@ describe("a key that no thread knows", () => {
       refresher.wanted(URL);
       await pass(100);
     }
-    expect(published.length).toBeGreaterThan(600); // each question is answered
+    expect(published.length).toBeGreaterThan(600); // Each request gets a reply.
     expect(fetched.length).toBeLessThan(10);
     response = ok([B]);
     await pass(60_000);
@@ -120,7 +121,7 @@ describe("a key that no thread knows", () => {
     expect(published.at(-1)).toBe("b");
   });
 
-  test("of an issuer that is in use no more is answered, too", () => {
+  test("gets a reply even if the issuer is no longer in use", () => {
     refresher.wanted("https://gone");
     expect([published, fetched]).toEqual([["none"], []]);
   });

@@ -1,5 +1,6 @@
-// Keys of token issuers as this host knows them: fetched once for all threads, and again every few minutes. The last good set stays in use
-// while an issuer is away, also over a restart. Where the host cannot reach an issuer, its config server asks for it.
+// Fetches the keys of JWT issuers (JWKS) once for all threads, and refreshes them every few
+// minutes. The last good set stays in use while an issuer is unavailable, even across a restart. If
+// the host cannot reach an issuer, the config server fetches for it.
 
 import type { PublicKey } from "../../api/security/jwks.ts";
 import type { AgentWarning } from "../../api/session/admin.ts";
@@ -10,14 +11,17 @@ import type { JwksUpdate } from "../../policy/jwt/jwks-cache.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
-/** Keys that an issuer took back are used no longer than this. */
+/** Upper limit on how long a revoked key stays in use. */
 export const REFRESH_MS = 300_000;
-/** After a failure, and between questions for keys that were not there: doubled each time, up to ASK_MS_MAX. */
+/**
+ * Backoff after a failure, or after a fetch that brought no new key. Doubles each time, up to
+ * RETRY_MS_MAX.
+ */
 export const RETRY_MS_MIN = 1_000;
 const RETRY_MS_MAX = 60_000;
 
 export interface KeyStore {
-  /** What was written last, by URL; empty: nothing that can be read. */
+  /** The last stored keys by URL. Empty if nothing is readable. */
   read(): Promise<Readonly<Record<string, readonly PublicKey[]>>>;
   write(keys: Readonly<Record<string, readonly PublicKey[]>>): Promise<void>;
 }
@@ -29,7 +33,7 @@ export interface JwksRefresherDeps {
   readonly log: Log;
   readonly store: KeyStore;
   fetch(url: string, timeoutMs: number): Promise<Result<readonly PublicKey[], string>>;
-  /** To all data threads. */
+  /** Sends the keys to all data threads. */
   publish(keys: readonly JwksUpdate[]): void;
 }
 
@@ -39,7 +43,7 @@ interface Source {
   keys: readonly PublicKey[] | undefined;
   failure: string | undefined;
   isFetching: boolean;
-  /** Questions in a row that brought nothing new. */
+  /** Consecutive fetches that brought nothing new. */
   unchangedFetches: number;
   fetchedAtMs: number;
   timer: Timer | undefined;
@@ -54,7 +58,9 @@ export class JwksRefresher {
     this.#deps = deps;
   }
 
-  /** Before the threads get the snapshot: what they ask for by it is known then. */
+  /**
+   * Call before the threads receive the snapshot, so that the URLs they request are already known.
+   */
   update({ workloads }: Pick<Snapshot, "workloads">): void {
     const wanted = sourcesOf(workloads);
     for (const [url, { timer }] of this.#sources) {
@@ -87,13 +93,16 @@ export class JwksRefresher {
     await this.#refresh(source);
   }
 
-  /** Some token names a key that the threads do not know. Always answered, by new keys or the same. */
+  /**
+   * Called when a token names a key that the threads lack. Always leads to a publish(), with new or
+   * unchanged keys.
+   */
   wanted(url: string): void {
     const source = this.#sources.get(url);
     if (source === undefined)
-      this.#deps.publish([{ url, keys: undefined }]); // of a snapshot that is over
+      this.#deps.publish([{ url, keys: undefined }]); // from an outdated snapshot
     else if (source.isFetching)
-      return; // the answer goes to all
+      return; // the running fetch publishes to all threads
     else if (this.#deps.clock.nowMs() < source.fetchedAtMs + backoffMsOf(source))
       this.#deps.publish([keySetOf(source)]);
     else void this.#refresh(source);
@@ -112,7 +121,7 @@ export class JwksRefresher {
     source.unchangedFetches = isNew ? 0 : source.unchangedFetches + 1;
     if (found.ok) {
       if (source.failure !== undefined)
-        log.info("keys of a token issuer are fetched again", { url });
+        log.info("fetching the keys of a token issuer works again", { url });
       source.failure = undefined;
       source.keys = found.value;
       if (isNew) void this.#write();
@@ -141,12 +150,12 @@ export class JwksRefresher {
       );
   }
 
-  /** For a thread that is new. */
+  /** All current keys, for a new thread. */
   get keySets(): readonly JwksUpdate[] {
     return [...this.#sources.values()].filter(({ keys }) => keys !== undefined).map(keySetOf);
   }
 
-  /** Undefined: all issuers answer. */
+  /** Undefined if all issuers are reachable. */
   get warning(): AgentWarning | undefined {
     const failed = [...this.#sources.values()].filter(({ failure }) => failure !== undefined);
     const [first] = failed;
@@ -172,7 +181,7 @@ const backoffMsOf = ({ unchangedFetches }: Source): number =>
 
 const keySetOf = ({ url, keys }: Source): JwksUpdate => ({ url, keys });
 
-/** By URL, each with the longest time that a rule gives it. */
+/** The JWKS URLs, each with the longest timeout that any rule sets. */
 function sourcesOf(workloads: readonly LocalWorkload[]): ReadonlyMap<string, number> {
   const found = new Map<string, number>();
   for (const { tokenRules = [] } of workloads)

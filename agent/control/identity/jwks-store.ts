@@ -1,4 +1,5 @@
-// Keys of token issuers on disk, so that an agent verifies tokens after a restart while their issuer is away.
+// Persists the keys of JWT issuers, so that a restarted agent can verify tokens while their issuer
+// is unavailable.
 import { join } from "node:path";
 import { isMapping } from "../../api/schema/document.ts";
 import { parseKeySet } from "../../api/security/jwks.ts";
@@ -7,7 +8,7 @@ import type { KeyStore } from "./jwks-refresher.ts";
 
 const BYTES_MAX = 16 * 1_048_576;
 
-/** `mayWrite`: false in an old process, because the state directory has one writer. */
+/** `mayWrite` returns false in an old process, because the state directory has a single writer. */
 export function issuerKeyStore(stateDir: string, mayWrite = (): boolean => true): KeyStore {
   const path = join(stateDir, "issuer-keys.json");
   return {
@@ -21,7 +22,7 @@ export function issuerKeyStore(stateDir: string, mayWrite = (): boolean => true)
   };
 }
 
-/** What cannot be read is fetched again. */
+/** Skips unreadable entries, which are fetched again. */
 function keysIn(text: string) {
   try {
     const found: unknown = JSON.parse(text);

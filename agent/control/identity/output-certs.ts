@@ -1,4 +1,5 @@
-// `--output-certs`: keeps one workload's certificate in files, for a program that speaks mTLS itself. Istio calls this OUTPUT_CERTS.
+// Implements `--output-certs`: writes one workload's certificate and key to files, for a program
+// that does its own mTLS. Istio calls this OUTPUT_CERTS.
 import { stat } from "node:fs/promises";
 import { join } from "node:path";
 import { accountOf } from "../../api/schema/spiffe.ts";
@@ -15,7 +16,7 @@ interface Wanted {
   readonly directory: string;
 }
 
-/** The directory's setgid bit chooses the group that reads the key. */
+/** Group-readable. The directory's setgid bit selects the group. */
 const MODE = 0o640;
 
 export class OutputCerts {

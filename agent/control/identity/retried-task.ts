@@ -1,4 +1,5 @@
-// A background task that runs on request, one run at a time, and again after a failure. The last failure shows in `meshctl check`.
+// A background task that runs on request, one run at a time, and retries after a failure. The last
+// failure appears in `meshctl check`.
 import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
@@ -14,7 +15,7 @@ export class RetriedTask {
   #isStopped = false;
   warning: AgentWarning | undefined;
 
-  /** `run` rejects with the reason, which is appended to `words.found`. */
+  /** If `run` rejects, its reason is appended to the message of `template`. */
   constructor(
     template: AgentWarning,
     run: () => Promise<void>,

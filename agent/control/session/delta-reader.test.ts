@@ -1,3 +1,4 @@
+// Tests reading and verifying delta config updates.
 import { expect, test } from "bun:test";
 import { deflateRawSync } from "node:zlib";
 import {
@@ -73,7 +74,7 @@ test("a delta is refused for another host, version, epoch, base or content", asy
   expect((await readerOf().read(DELTA, BASE.toReversed())).ok).toBe(false);
 });
 
-test("the hello lists all hashes after a flat manifest, and asks for one after two deltas that did not fit", async () => {
+test("the hello lists all hashes after a flat manifest, and requests one after two failed deltas", async () => {
   const reader = readerOf();
   expect(reader.startSession(BASE).speaks).toEqual([SPEAKS_DELTAS, SPEAKS_CHUNKS]);
   for (let i = 0; i < 2; i++) await reader.read(DELTA, []);

@@ -1,5 +1,6 @@
-// The agent's side of deltas (agent/api/session/deltas.ts): builds the whole version from a delta, and checks it against the server's signature.
-// The result is a manifest of the flat form, so the config plane and the files on disk are the same for both forms.
+// Applies configuration deltas (agent/api/session/deltas.ts): rebuilds the full version and
+// verifies it against the server's signature. The result is a flat manifest, so ConfigApplier and
+// the stored files handle both forms alike.
 import {
   applyPieces,
   type DeltaMessage,
@@ -24,12 +25,14 @@ import { rootOf } from "../../pki/merkle-tree.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { chunksOf, digestOf, versionLeaf } from "../../pki/version-digest.ts";
 
-/** Units that came before their manifest or delta. */
+/** Size limit for units that arrive before their manifest or delta. */
 export const ARRIVED_BYTES_MAX = 256 * 1_048_576;
-/** After this many deltas in a row that did not fit, the next session asks for flat manifests. */
+/**
+ * After this many consecutive deltas that did not apply, the next session requests flat manifests.
+ */
 const MISMATCHES_MAX = 2;
 
-/** Checks the signer and the signature, and returns the payload. */
+/** Verifies the signer and the signature, and returns the payload. */
 export type VerifySigned = (signed: SignedManifest) => Promise<Result<string, string>>;
 
 export interface ArrivedVersion {
@@ -39,7 +42,7 @@ export interface ArrivedVersion {
   readonly arrived: ReadonlyMap<string, ConfigUnit>;
 }
 
-/** One for an agent's life. Every error means that the session must end. */
+/** One instance lasts for the agent's lifetime. After any error, the session must be closed. */
 export class DeltaReader {
   readonly #host: string;
   readonly #verify: VerifySigned;
@@ -54,7 +57,7 @@ export class DeltaReader {
     this.#verify = verify;
   }
 
-  /** Begins a session. Returns the hello's `units`, and the words to add to its `speaks`. */
+  /** Starts a session. Returns the hello's `units`, and the features to announce in it. */
   startSession(hashes: readonly string[]): { units: readonly string[]; speaks: string[] } {
     this.#takeAdded();
     this.#certificates = [];
@@ -63,13 +66,16 @@ export class DeltaReader {
     return { units: chunksOf(hashes), speaks: [SPEAKS_DELTAS, SPEAKS_CHUNKS] };
   }
 
-  /** The server sent a flat manifest, so it may not read chunks. The next hello lists all hashes. */
+  /**
+   * Call when the server sends a flat manifest. It may not support chunks, so the next hello lists
+   * all hashes.
+   */
   onFlatManifest(): void {
     this.#isServerFlat = true;
     this.#mismatches = 0;
   }
 
-  /** Keeps new units for the next delta. Returns the error, if any. */
+  /** Buffers new units for the next delta. Returns the error, if any. */
   gather(packs: readonly string[]): string | undefined {
     for (const pack of packs) {
       const units = unpack(pack);
@@ -84,7 +90,7 @@ export class DeltaReader {
     return undefined;
   }
 
-  /** `base`: the hashes of the running version. */
+  /** `base` lists the unit hashes of the running version. */
   async read(
     delta: DeltaMessage,
     base: readonly string[],
@@ -110,7 +116,7 @@ export class DeltaReader {
     this.#mismatches = 0;
     this.#isServerFlat = false;
     const manifest = { epoch, version, host, units, issuedAtMs: batch.issuedAtMs };
-    // The disk needs only the payload: a stored version is not verified again.
+    // Only the payload is needed, because a stored version is not verified again.
     const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
     return ok({ manifest, signed, arrived: new Map(added.map((unit) => [unit.hash, unit])) });
   }
@@ -123,7 +129,7 @@ export class DeltaReader {
   }
 }
 
-/** The units of one pack. It may inflate to MESSAGE_BYTES_MAX at most. */
+/** Decompresses the units of one pack, up to MESSAGE_BYTES_MAX. */
 export function unpack(pack: string): Result<ConfigUnit[], string> {
   let bytes: Buffer;
   try {
@@ -148,7 +154,7 @@ export function unpack(pack: string): Result<ConfigUnit[], string> {
 
 type Fields = { readonly [name: string]: unknown };
 
-/** Reads a message of type `packs` or `delta`. */
+/** Parses a message of type `packs` or `delta`. */
 export function parseDeltaMessage(message: Fields): Result<PacksMessage | DeltaMessage, string> {
   const { packs, epoch, version, digest, pieces, proof, payload, signature, certificates } =
     message;

@@ -1,14 +1,14 @@
-// Tells the config server every few seconds who called whom. What happened while no server was there is not told later: the
-// history has a gap then, instead of an hour's traffic in one moment.
+// Reports traffic per edge of the service graph to the config server every few seconds. Traffic
+// during a server outage is never reported. The history then has a gap rather than a false spike.
 import { EDGE_REPORT_INTERVAL_MS, EDGES_FORMAT, type EdgeReport } from "../../api/session/edges.ts";
 import type { Clock, Timer, Timers } from "../../base/clock.ts";
 import { EdgeSummary } from "../../observe/metrics/edges.ts";
 import type { TableView } from "../../observe/metrics/prometheus.ts";
 
 export interface EdgeReporterDeps {
-  /** Tables of all data threads, those of dead ones included. */
+  /** The tables of all data threads, including dead ones. */
   series(): readonly TableView[];
-  /** False: there is no server to tell. */
+  /** Returns false if no server is connected. */
   report(report: EdgeReport): boolean;
   readonly clock: Clock;
   readonly timers: Timers;

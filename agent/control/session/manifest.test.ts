@@ -1,3 +1,4 @@
+// Tests verification of signed manifests and of the server's identity.
 import { beforeAll, expect, test } from "bun:test";
 import { hostIdentity, serverIdentity } from "../../api/schema/spiffe.ts";
 import { UNITS_MAX } from "../../api/session/deltas.ts";
@@ -42,7 +43,7 @@ const reasonFor = async (signed: SignedManifest, nowMs = NOW): Promise<string> =
   return verified.ok ? "believed" : verified.error;
 };
 
-test("a manifest signed by the config server for this host is believed", async () => {
+test("a manifest signed by the config server for this host is accepted", async () => {
   expect(await verifyManifest(await signedBy(SERVER), "vm-1", trust, NOW)).toEqual({
     ok: true,
     value: MANIFEST,
@@ -58,7 +59,7 @@ test("a manifest signed by a host or a workload of the same mesh is refused", as
   }
 });
 
-test("a manifest that was altered, or whose signature is another's, is refused", async () => {
+test("an altered manifest or a wrong signature is rejected", async () => {
   const signed = await signedBy(SERVER);
   const altered = { ...signed, payload: PAYLOAD.replace('"version":2', '"version":3') };
   expect(await reasonFor(altered)).toContain("does not hold");
@@ -77,7 +78,7 @@ test("a manifest for another host, by an expired certificate, or without a chain
   );
 });
 
-test("a payload of another form is no manifest", () => {
+test("a malformed payload is not parsed as a manifest", () => {
   for (const change of [
     { epoch: -1 },
     { version: 1.5 },
@@ -94,7 +95,7 @@ test("a payload of another form is no manifest", () => {
   expect(parseManifest("null")).toBeUndefined();
 });
 
-test("the server's one SPIFFE ID decides, whatever else its certificate says and wherever it runs", () => {
+test("only the SPIFFE ID identifies the server, regardless of other SANs and its address", () => {
   const { checkServerIdentity } = serverTls(trust, undefined);
   const check = (subjectaltname: string) => checkServerIdentity("10.0.0.1", { subjectaltname });
   expect(check(`URI:${SERVER}, DNS:a.example`)).toBeUndefined();
@@ -103,7 +104,7 @@ test("the server's one SPIFFE ID decides, whatever else its certificate says and
   expect(checkServerIdentity("10.0.0.1", {})).toBeInstanceOf(Error);
 });
 
-test("a SAN that tries to forge a second entry, or has two URIs, names nobody", () => {
+test("a SAN with a forged second entry or two URIs gives no identity", () => {
   expect(uriIn(`DNS:"a, URI:${SERVER}"`)).toBeUndefined();
   expect(uriIn(`URI:${SERVER}, URI:${SERVER}`)).toBeUndefined();
 });

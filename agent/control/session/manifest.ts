@@ -1,4 +1,5 @@
-// Whether a manifest may be believed: signed by the config server's own identity, under the trust domain's roots, for this host.
+// Verifies a manifest: it must be signed by the config server's identity, chain to the trust
+// domain's roots, and be addressed to this host.
 
 import { serverIdentity } from "../../api/schema/spiffe.ts";
 import { UNITS_MAX } from "../../api/session/deltas.ts";
@@ -9,7 +10,10 @@ import type { TrustRoots } from "../../pki/trust-bundle.ts";
 import { verifyChain } from "../../pki/verify-chain.ts";
 import { isCount, isHash, isList } from "./delta-reader.ts";
 
-/** Err says which rule did not hold. Time is an argument: what lies on disk was checked when it came. */
+/**
+ * The error names the failed check. Stored manifests are not passed here: they were verified on
+ * arrival.
+ */
 export async function verifyManifest(
   signed: SignedManifest,
   host: string,

@@ -1,3 +1,4 @@
+// Tests when an agent reports rollout counters to the server.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { RolloutReport } from "../../api/ironmesh/rollout-status.ts";
@@ -7,7 +8,7 @@ import { COUNTER, ROLLOUT_COUNTERS } from "../../policy/rollout-counters.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { RolloutReporter } from "./rollout-reporter.ts";
 
-test("figures are told once a second when they changed, a stop at once, and all to a server that was away", () => {
+test("changed counters are reported once a second, a stop at once, and all again after a server outage", () => {
   const clock = new VirtualClock();
   const slots = new SharedSlots(new ArrayBuffer(4 * ROLLOUT_COUNTERS));
   const slotIndexes = Array.from({ length: ROLLOUT_COUNTERS }, (_, i) => i);
@@ -66,7 +67,7 @@ test("an agent without rollouts does not wake up for them", () => {
   expect(polls).toBe(1);
   const slots = Array.from({ length: ROLLOUT_COUNTERS }, (_, i) => i);
   rollouts = [{ name: "default/shop", sinceMs: 7, percent: 10, slots }] as never;
-  reporter.start(); // a new version
+  reporter.start(); // Simulates a new version.
   clock.pass(1_000);
   expect(polls).toBeGreaterThan(5);
   reporter.stop();

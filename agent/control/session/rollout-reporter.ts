@@ -1,4 +1,5 @@
-// Tells the config server what this host sees of rollouts: soon after something changed, and now and then, since the server may be another one.
+// Reports this host's rollout counters to the config server: soon after a change, and periodically
+// because the server may have been replaced.
 import { ROLLOUTS_PER_REPORT_MAX, type RolloutReport } from "../../api/ironmesh/rollout-status.ts";
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Slots } from "../../base/slots.ts";
@@ -6,15 +7,17 @@ import { countsOf } from "../../policy/rollout-counters.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
 const POLL_INTERVAL_MS = 250;
-/** In looks: a change of figures is told this often, and that a version was stopped at once. */
+/**
+ * In polls. Changed counters are reported at this interval; a stopped version is reported at once.
+ */
 const REPORT_EVERY = 4;
-/** In looks: then all is told again, changed or not. */
+/** In polls. Everything is reported again at this interval, even if unchanged. */
 const REPEAT_EVERY = 40;
 
 interface RolloutReporterDeps {
   readonly slots: Slots;
   snapshot(): Snapshot | undefined;
-  /** False: there is no server to tell. */
+  /** Returns false if no server is connected. */
   report(report: RolloutReport): boolean;
   readonly timers: Timers;
 }
@@ -30,7 +33,7 @@ export class RolloutReporter {
     this.#deps = deps;
   }
 
-  /** Call at each new version too: one without rollouts is not looked at again. */
+  /** Also call it for each new version, because polling stops while there are no rollouts. */
   start(): void {
     this.#timer?.cancel();
     if (this.#rollouts.length === 0) return;

@@ -1,4 +1,5 @@
-// What the server says over the session, read at the door: bounded, of a known form, every unit's body matching its hash.
+// Parses and validates the config server's session messages: size limits, known shapes, and a
+// matching hash for every unit's body.
 import { parseServerList } from "../../api/session/server-list.ts";
 import {
   type ConfigUnit,

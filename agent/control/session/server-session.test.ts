@@ -1,3 +1,4 @@
+// Tests the agent's session with the config server: hello, ack and nack, keepalive and reconnects.
 import { beforeEach, expect, spyOn, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
@@ -44,7 +45,7 @@ class Dialled {
 class World {
   readonly clock = new VirtualClock();
   readonly dialled: Dialled[] = [];
-  /** What a manifest's signature is made to be. */
+  /** Whether manifest signatures verify. */
   isSigned = true;
   readonly applier = new ConfigApplier(
     { host: "vm-1", slotFirst: 0, slotCapacity: 100 },
@@ -122,7 +123,7 @@ beforeEach(() => {
   world.session.start();
 });
 
-test("a session says hello with what it runs, and acks what it takes", async () => {
+test("a session sends a hello with its capabilities, and acks an accepted version", async () => {
   world.last.events.onOpen();
   await world.receive({ type: "units", units: [MESH] });
   await world.receiveManifest(4, [MESH.hash]);
@@ -167,9 +168,9 @@ test("the debug log has each message of the server, and each version with its co
   ]);
 });
 
-test("what a refused version brought is not counted as known", async () => {
+test("units of a rejected version are not kept", async () => {
   world.last.events.onOpen();
-  // A version without the mesh's settings is refused, whatever else came.
+  // A version without the mesh settings is rejected, regardless of its other units.
   await world.receive({ type: "units", units: [unitOf({ is: "quota" }), MESH] });
   await world.receiveManifest(4, [unitOf({ is: "quota" }).hash]);
   expect(world.last.sent[1]).toMatchObject({ type: "nack", epoch: 1, version: 4 });
@@ -178,7 +179,7 @@ test("what a refused version brought is not counted as known", async () => {
   expect(world.last.isClosed).toBe(true);
 });
 
-test("a manifest that is not believed ends the connection and changes nothing", async () => {
+test("a manifest with a bad signature closes the connection and changes nothing", async () => {
   world.last.events.onOpen();
   world.isSigned = false;
   await world.receive({ type: "units", units: [MESH] });
@@ -191,7 +192,7 @@ test("a manifest that is not believed ends the connection and changes nothing", 
   });
 });
 
-test("a question about a decision is answered under its turn, also where the answer fails", async () => {
+test("a decision query gets a reply with its request id, even if the lookup fails", async () => {
   world.last.events.onOpen();
   expect(world.last.sent[0]).toMatchObject({ type: "hello", speaks: ["decisions/1"] });
   await world.receive({ type: "decision", turn: 7, id: "3h7k2q-0a1b2-c" });
@@ -204,7 +205,7 @@ test("a question about a decision is answered under its turn, also where the ans
     expect(parseServerMessage(JSON.stringify({ type: "decision", ...invalid })).ok).toBe(false);
 });
 
-test("a silent server is noticed within 3 s, one that answers pings never", () => {
+test("a silent server is dropped within 3 s, and one that replies to pings is kept", () => {
   world.last.events.onOpen();
   for (let second = 0; second < 60; second++) {
     world.clock.pass(1_000);
@@ -216,10 +217,10 @@ test("a silent server is noticed within 3 s, one that answers pings never", () =
   expect(world.dialled[0]?.isClosed).toBe(true);
 });
 
-test("after a stall the agent reads the waiting answer before it gives up its server", () => {
+test("after a stall the agent reads the pending pong before it drops the server", () => {
   const { last } = world;
   last.events.onOpen();
-  world.clock.pass(1_000); // a ping leaves
+  world.clock.pass(1_000); // A ping is sent.
   world.clock.stall(5_000);
   last.events.onPong();
   world.clock.pass(1_000);
@@ -229,7 +230,7 @@ test("after a stall the agent reads the waiting answer before it gives up its se
   expect(last.isClosed).toBe(true);
 });
 
-test("after a stall, other overdue timers do not bring the verdict forward", () => {
+test("after a stall, other overdue timers do not shorten the wait for the pong", () => {
   const { last, clock } = world;
   last.events.onOpen();
   clock.pass(1_000);
@@ -237,19 +238,19 @@ test("after a stall, other overdue timers do not bring the verdict forward", () 
   const after = clock.after.bind(clock);
   spyOn(clock, "after").mockImplementation((ms, task) => after(ms, task));
   clock.stall(5_000);
-  clock.pass(20); // the other timers' work, before any socket is read
+  clock.pass(20); // The other timers run here, before any socket is read.
   expect(last.isClosed).toBe(false);
   clock.pass(500);
   expect(last.isClosed).toBe(true);
 });
 
-test("a server that accepts and says nothing is given up after the connect timeout", () => {
+test("a server that accepts but stays silent is dropped after the connect timeout", () => {
   world.clock.pass(CONNECT_TIMEOUT_MS);
   expect(world.last.isClosed).toBe(true);
   expect(world.session.status.state).toBe("waiting");
 });
 
-test("reconnects go to the servers in turn, ever more slowly, never slower than the bound", () => {
+test("reconnects rotate through the servers with bounded exponential backoff", () => {
   const times: number[] = [];
   for (let i = 0; i < 14; i++) {
     const before = world.dialled.length;
@@ -268,7 +269,7 @@ test("reconnects go to the servers in turn, ever more slowly, never slower than 
   ]);
 });
 
-test("a stopped session dials no more and hears nothing", async () => {
+test("a stopped session does not reconnect", async () => {
   world.last.events.onOpen();
   world.session.stop();
   expect(world.last.isClosed).toBe(true);
@@ -278,7 +279,7 @@ test("a stopped session dials no more and hears nothing", async () => {
   expect(world.dialled).toHaveLength(1);
 });
 
-test("messages beyond their bounds, of unknown types or with altered units are nonsense", () => {
+test("oversized messages, unknown types and altered units are rejected", () => {
   const reasonOf = (message: unknown): string => {
     const parsed = parseServerMessage(
       typeof message === "string" ? message : JSON.stringify(message),
@@ -299,7 +300,7 @@ test("messages beyond their bounds, of unknown types or with altered units are n
   expect(reasonOf(" ".repeat(MESSAGE_BYTES_MAX + 1))).toContain("too large");
 });
 
-test("a machine that is refused as a copy says so and what to do, asks less often, and forgets it once it is served", async () => {
+test("an agent rejected as a clone warns with a hint, retries slowly, and clears the warning once served", async () => {
   world.last.events.onOpen();
   const closed = { code: CLONE_CLOSE_CODE, text: cloneReason("10.0.0.7") };
   world.last.events.onClose("closed", closed);

@@ -1,9 +1,12 @@
-// The agent's talk with the config server: one connection at a time, for as long as the agent lives.
+// The agent's session with the config server: one connection at a time, reconnecting for as long as
+// the agent runs.
 //
-//   waiting --timer--> connecting --onOpen, hello--> open --onClose, silence, nonsense--> waiting (back-off, next server)
+//   waiting --timer--> connecting --onOpen, hello--> open
+//      ^----- onClose, timeout, invalid message (backoff, next server) -----/
 //
-// Sockets, time and chance are arguments, so that test/simulation runs it as it is. What it learns goes to the ConfigPlane, one
-// message after the other: a manifest is checked and compiled before the next message is read.
+// Sockets, clock and randomness are injected, so that test/simulation runs it unchanged. Messages
+// go to the ConfigApplier in order: a manifest is verified and compiled before the next message is
+// handled.
 
 import type { RolloutReport } from "../../api/ironmesh/rollout-status.ts";
 import type { AgentWarning } from "../../api/session/admin.ts";
@@ -48,28 +51,31 @@ import { parseServerMessage } from "./server-messages.ts";
 export interface Connection {
   send(text: string): void;
   ping(): void;
-  /** onClose need not follow. */
+  /** onClose may or may not follow. */
   close(): void;
 }
 export interface ConnectionEvents {
-  /** The server's certificate and SPIFFE ID have been checked. */
+  /** The server's certificate and SPIFFE ID have been verified. */
   onOpen(): void;
   onText(text: string): void;
   onPong(): void;
-  /** Last event; also of a connection that never opened. `closed`: as the server said it (RFC 6455 7.1.5). */
+  /**
+   * The last event, even if the connection never opened. `closed` is the server's close code and
+   * reason (RFC 6455 7.1.5).
+   */
   onClose(reason: string, closed?: { readonly code: number; readonly text: string }): void;
 }
 export interface Transport {
-  /** Events never come inside this call. */
+  /** Never emits events synchronously. */
   connect(serverUrl: string, events: ConnectionEvents): Connection;
 }
 
 export interface SessionConfig {
   readonly host: string;
   readonly agentVersion: string;
-  /** See the hello message. */
+  /** This agent's capabilities. See the hello message. */
   readonly runs: readonly string[];
-  /** https URLs; tried in turn. */
+  /** https URLs, tried in order. */
   readonly servers: readonly string[];
 }
 
@@ -77,23 +83,23 @@ export interface SessionDeps {
   readonly transport: Transport;
   readonly applier: ConfigApplier;
   verify(signed: SignedManifest): Promise<Result<Manifest, string>>;
-  /** Undefined: this agent asks for flat manifests. */
+  /** If undefined, this agent requests flat manifests. */
   readonly verifySigned?: VerifySigned | undefined;
-  /** Undefined: this host takes no part, and says so. */
+  /** If undefined, the hello does not announce gossip support. */
   readonly pool?: Pick<PoolList, "tags" | "replace" | "apply"> | undefined;
-  /** Of what this host refused; undefined: it cannot be asked, and says so. */
+  /** Explains one of this host's denials. If undefined, the hello does not announce the feature. */
   explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
-  /** For `meshctl tap` and `meshctl logs`. Undefined: this agent cannot be watched. */
+  /** Serves `meshctl tap` and `meshctl logs`. If undefined, they are unsupported. */
   watch?: ((watch: unknown) => Promise<Result<WatchResult, string>>) | undefined;
-  /** For the dashboard. Undefined: this agent gives no report about itself. */
+  /** Builds the host report for the dashboard. If undefined, reports are unsupported. */
   ownReport?: (() => Promise<HostReport>) | undefined;
-  /** Undefined: this agent accepts no upgrade orders. */
+  /** If undefined, this agent accepts no upgrade orders. */
   upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
-  /** Undefined: this host keeps none, and says so. */
+  /** Stores gateway secrets. If undefined, the hello does not announce the feature. */
   readonly credentials?: Pick<GatewaySecrets, "receive" | "discardPartial"> | undefined;
-  /** Undefined: this agent learns of no servers beyond those of its config. */
+  /** If undefined, this agent uses only its configured servers. */
   readonly choice?: ServerChoice | undefined;
-  /** The server ended this host's membership during a session. */
+  /** Called when the server removes this host from the mesh during a session. */
   onExpelled?: (() => void) | undefined;
   readonly clock: Clock;
   readonly timers: Timers;
@@ -102,7 +108,10 @@ export interface SessionDeps {
 }
 
 export const PING_INTERVAL_MS = 1_000;
-/** Silence, pongs included, after which the server is taken for dead: noticed within 3 s, the interval included. */
+/**
+ * The server counts as dead after this long without a message or pong. With the ping interval,
+ * detection takes at most 3 s.
+ */
 export const SILENCE_MAX_MS = 2_000;
 const UNEXPECTED_DELTA = "the server sent a delta that this agent did not ask for";
 const NACK_REASONS_MAX = 32;
@@ -111,15 +120,20 @@ const NACK_REASON_CHARS_MAX = 1_024;
 export interface SessionStatus {
   readonly state: "stopped" | "waiting" | "connecting" | "open";
   readonly server: string | undefined;
-  /** Monotonic; since when the state holds. */
+  /** When the state was entered (monotonic clock). */
   readonly sinceMs: number;
   readonly lastError: string | undefined;
   readonly lastNack: readonly string[] | undefined;
-  /** Where the machine is that serves as this host: the server refuses this one as a copy of it. */
+  /**
+   * Address of the other machine with this host's name, if the server rejects this one as its
+   * clone.
+   */
   readonly copyOf: string | undefined;
 }
 
-/** One connection's own things: what belongs to an earlier one can never be taken for this one's. */
+/**
+ * Per-connection state, so that late events of an earlier connection cannot affect the current one.
+ */
 interface Attempt {
   connection: Connection | undefined;
   readonly arrived: Map<string, ConfigUnit>;
@@ -166,7 +180,7 @@ export class ServerSession {
     this.#setStatus({ state: "stopped", server: undefined });
   }
 
-  /** Ends the connection and makes a new one at once, e.g. with a renewed certificate. */
+  /** Closes the connection and reconnects at once, for example to use a renewed certificate. */
   reconnect(): void {
     if (this.#status.state === "stopped") return;
     this.#attempt?.connection?.close();
@@ -175,7 +189,7 @@ export class ServerSession {
     this.#connect();
   }
 
-  /** False: nobody is there to hear it; it is not kept for later. */
+  /** Returns false if no server is connected. The report is then dropped. */
   report(report: EdgeReport | RolloutReport): boolean {
     const attempt = this.#attempt;
     if (attempt === undefined || this.#status.state !== "open") return false;
@@ -186,7 +200,7 @@ export class ServerSession {
   #connect(): void {
     const { servers, connectTimeoutMs } = this.#choice;
     const [server] = servers;
-    if (server === undefined) return; // A token without servers is refused when it is read.
+    if (server === undefined) return; // a token without servers is rejected when it is parsed
     const nowMs = this.#deps.clock.nowMs();
     const attempt: Attempt = {
       connection: undefined,
@@ -243,22 +257,24 @@ export class ServerSession {
 
   #keepAlive(attempt: Attempt, isFinalCheck = false): void {
     this.#timer?.cancel();
-    // With slack, the last look would run with any other overdue timer, before the socket is read.
+    // No timer slack for the final check. It would otherwise run with any other overdue timer,
+    // before the socket is read.
     const [afterMs, slackMs] = isFinalCheck ? [SLACK_MS, 0] : [PING_INTERVAL_MS, SLACK_MS];
     const dueMs = this.#deps.clock.nowMs() + afterMs;
     const ping = (): void => {
       if (this.#attempt !== attempt) return;
-      // Time in which this thread could not listen (it compiled) is not the server's silence.
+      // Time in which this thread was blocked (by a compile, for example) does not count against
+      // the server.
       const lateMs = Math.max(0, this.#deps.clock.nowMs() - dueMs);
       attempt.receivedAtMs += lateMs;
       const silentMs = this.#deps.clock.nowMs() - attempt.receivedAtMs;
       if (silentMs >= SILENCE_MAX_MS) {
-        // Timers run before sockets are read. After a stall, the answer may be waiting there.
+        // Timers run before sockets are read. After a stall, the pong may already be waiting.
         if (lateMs > 0 && !isFinalCheck) this.#keepAlive(attempt, true);
         else this.#fail(attempt, `silent for ${Math.round(silentMs)} ms`);
         return;
       }
-      // A connection that lasted is worth a fresh back-off, even if nothing changed meanwhile.
+      // A long-lived connection resets the backoff, even if no version arrived.
       if (this.#deps.clock.nowMs() - this.#status.sinceMs > RECONNECT_MAX_MS)
         this.#choice.succeeded();
       attempt.connection?.ping();
@@ -288,7 +304,7 @@ export class ServerSession {
       type: message.value.type,
       chars: text.length,
     });
-    // One after the other, each a task of its own with its one catch.
+    // Handle messages in order. Each task catches its own errors.
     attempt.work = attempt.work.then(async () => {
       if (this.#attempt !== attempt) return;
       try {
@@ -312,11 +328,11 @@ export class ServerSession {
     else if (message.type === "servers") this.#choice.update(message);
     else if (message.type === "credentials") await this.#deps.credentials?.receive(message);
     else if (message.type === "upgrade") this.#upgrade(attempt, message.turn, message.order);
-    // Versions do not wait for an explanation.
+    // Not awaited, so that versions do not wait for an explanation.
     else if (message.type === "decision") void this.#explain(attempt, message.turn, message.id);
   }
 
-  /** After a failure the next hello names no list, so the server sends a whole one. */
+  /** After a failure, the next hello has no list tag, so the server sends the full list. */
   #changeMembers(attempt: Attempt, change: MemberChange): void {
     const applied = this.#deps.pool?.apply(change);
     if (applied?.ok === false) this.#fail(attempt, applied.error);
@@ -324,7 +340,9 @@ export class ServerSession {
 
   async #reportOwn(attempt: Attempt, requestId: number): Promise<void> {
     const hostReport = await this.#deps.ownReport?.().catch((cause: unknown) => {
-      this.#deps.log.error("a report failed: this is a bug", { cause: String(cause) });
+      this.#deps.log.error("internal error while building the host report", {
+        cause: String(cause),
+      });
       return undefined;
     });
     this.#send(attempt, {
@@ -341,10 +359,10 @@ export class ServerSession {
     this.#send(attempt, { type: "upgrade", turn: requestId, ...reply });
   }
 
-  /** It waits for no version, and no version waits for it. */
+  /** Runs independently of the queue of versions. */
   async #watch(attempt: Attempt, requestId: number, watch: unknown): Promise<void> {
     const read = await this.#deps.watch?.(watch).catch((cause: unknown) => {
-      this.#deps.log.error("a watch failed: this is a bug", { cause: String(cause) });
+      this.#deps.log.error("internal error while serving a tap", { cause: String(cause) });
       return undefined;
     });
     const reply = read?.ok ? { answer: read.value } : { error: read?.error ?? "see its log" };
@@ -359,7 +377,7 @@ export class ServerSession {
       const reply = found.ok ? { answer: found.value } : { error: found.error };
       this.#send(attempt, { type: "decision", turn: requestId, ...reply });
     } catch (cause) {
-      log.error("a decision cannot be explained: this is a bug", { cause: String(cause) });
+      log.error("internal error while explaining a decision", { cause: String(cause) });
       this.#send(attempt, {
         type: "decision",
         turn: requestId,
@@ -404,8 +422,11 @@ export class ServerSession {
   async #applyVersion(attempt: Attempt, verified: Result<ArrivedVersion, string>): Promise<void> {
     if (this.#attempt !== attempt) return;
     if (!verified.ok) {
-      // Without a believed manifest there is no version to answer for: whoever sent it is not our server.
-      this.#deps.log.error("a manifest is refused", { reason: verified.error });
+      // No nack: without a verified manifest there is no version to reject, and the sender is not
+      // our server.
+      this.#deps.log.error("rejected a manifest that failed verification", {
+        reason: verified.error,
+      });
       this.#fail(attempt, verified.error);
       return;
     }
@@ -437,7 +458,7 @@ export class ServerSession {
       .slice(0, NACK_REASONS_MAX)
       .map((reason) => reason.slice(0, NACK_REASON_CHARS_MAX));
     this.#status = { ...this.#status, lastNack: reasons };
-    this.#deps.log.error("a version is refused, the last good one goes on", {
+    this.#deps.log.error("rejected a configuration version; keeping the last good one", {
       epoch,
       version,
       reasons,
@@ -466,7 +487,7 @@ export class ServerSession {
     const { server, state, copyOf } = this.#status;
     const waitMs = this.#choice.failed(state === "open");
     const afterMs = copyOf === undefined ? waitMs : RECONNECT_MAX_MS;
-    // Told once; that it is still so is no news.
+    // Only the first failure is a warning. Repeats are logged at debug level.
     const level = this.#status.lastError === undefined ? "warn" : "debug";
     const message = "no config server; the last good version goes on";
     this.#deps.log[level](message, { server, reason, afterMs });

@@ -1,4 +1,5 @@
-// The session's transport: one WebSocket over mTLS (RFC 6455), by npm `ws`, which the runtime replaces by its own.
+// The session's transport: one WebSocket (RFC 6455) over mTLS. Uses npm `ws`, for which the runtime
+// substitutes its own implementation.
 import type { ClientOptions, WebSocket } from "ws";
 import { ADDRESSES_HEADER, ADDRESSES_MAX, MESSAGE_BYTES_MAX } from "../../api/session/session.ts";
 import type { ServerTlsOptions } from "../client/server-tls.ts";
@@ -7,7 +8,7 @@ import type { Connection, ConnectionEvents, Transport } from "./server-session.t
 export const SESSION_PATH = "/v1/session";
 
 export interface TransportDeps {
-  /** Asked for each connection, so that a renewed certificate is used by the next. */
+  /** Called for each connection, so that the next one uses a renewed certificate. */
   tls(): ServerTlsOptions;
   hostAddresses(): readonly string[];
 }
@@ -26,7 +27,7 @@ export class WebSocketTransport implements Transport {
       if (!hasClosed) events.onClose(reason, how);
       hasClosed = true;
     };
-    // Not before traffic flows: an agent's start would wait for it.
+    // Loaded lazily, so that startup does not wait for it.
     import("ws")
       .then((ws) => {
         if (!hasClosed) socket = this.#open(ws, serverUrl, { ...events, onClose: closed });
@@ -52,7 +53,8 @@ export class WebSocketTransport implements Transport {
     const url = new URL(SESSION_PATH, serverUrl);
     url.protocol = "wss:";
     const bounds = { maxPayload: MESSAGE_BYTES_MAX, perMessageDeflate: false };
-    // The package's types give checkServerIdentity a boolean; what runs is node:tls's, which takes an Error or undefined.
+    // The package's types declare a boolean for checkServerIdentity, but node:tls, which runs it,
+    // expects an Error or undefined.
     const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX).join(",");
     const headers = { [ADDRESSES_HEADER]: addresses };
     const options = { ...this.#deps.tls(), ...bounds, headers } as unknown as ClientOptions;

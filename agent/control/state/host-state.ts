@@ -1,5 +1,6 @@
-// What a host knows of itself once it joined: `host.json` (who, where the servers are) and `trust.json` (whom it believes), in
-// the agent's state directory. Keys lie beside them, in identities/; see agent/control/identity/identity-files.ts.
+// Reads and writes a joined host's state files: `host.json` (name and server URLs) and `trust.json`
+// (trusted roots). Keys are stored next to them in identities/; see
+// agent/control/identity/identity-files.ts.
 import { join } from "node:path";
 import { isUrlList } from "../../api/session/server-list.ts";
 import { EXPELLED_FILE } from "../../api/session/session.ts";
@@ -18,7 +19,7 @@ export interface HostState {
 
 const STATE_BYTES_MAX = 1_048_576;
 
-/** Undefined: this host has not joined. */
+/** Resolves to undefined if this host has not joined. Throws if the file is corrupt. */
 export async function readHostState(stateDir: string): Promise<HostState | undefined> {
   return (await readJson(join(stateDir, "host.json"))) as HostState | undefined;
 }
@@ -26,7 +27,10 @@ export async function writeHostState(stateDir: string, state: HostState): Promis
   await writeDurably(join(stateDir, "host.json"), `${JSON.stringify(state, undefined, 2)}\n`);
 }
 
-/** The token's servers, and those in `servers.json`. That file is ignored if it is damaged or of an earlier membership. */
+/**
+ * Combines the token's servers with those in `servers.json`. That file is ignored if it is corrupt
+ * or from an earlier membership.
+ */
 export async function openServerChoice(
   stateDir: string,
   { host, servers, joinedAtMs }: HostState,
@@ -66,7 +70,10 @@ export async function writeTrust(
   );
 }
 
-/** The bundle as the last join or renewal left it. Throws when there is none: a member without roots trusts nobody. */
+/**
+ * Loads the trust bundle from the last join or renewal. Throws if there is none, because no peer
+ * could be verified.
+ */
 export async function openTrust(stateDir: string): Promise<TrustBundle> {
   const stored = await readTrust(stateDir);
   const trust = new TrustBundle(stored?.trustDomain ?? "");

@@ -1,10 +1,10 @@
-// What an agent is started with, and what of its own is the same on every host.
+// The agent's command-line options, and its fixed ports and build identifiers.
 
 import type { LogLevel } from "../../base/log.ts";
 import type { DemoHostConfig } from "../../base/net/demo-address.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 
-/** What proxy/config.ts says of the same names. */
+/** See the fields of the same names in proxy/config.ts. */
 export interface HttpOptions {
   readonly headersMax: number;
   readonly headerTimeoutMs: number;
@@ -16,49 +16,64 @@ export interface HttpOptions {
 export interface AgentOptions {
   readonly stateDir: string;
   readonly adminSocket: string;
-  /** Where a process of root tells the names of containers (agent/os/host/container-runtimes.ts). */
+  /**
+   * Socket of the root helper that reports container names (agent/os/host/container-runtimes.ts).
+   */
   readonly containersSocket: string;
-  /** Group that may use the admin socket; undefined: the agent's own. */
+  /** Group that may use the admin socket. Default: the agent's own group. */
   readonly adminGroup: string | undefined;
   readonly metricsAddress: string;
   readonly metricsPort: number;
-  /** `NAMESPACE/ACCOUNT` of the workloads that may scrape. If there is one, the metrics port speaks only mTLS. */
+  /**
+   * `NAMESPACE/ACCOUNT` of the workloads that may scrape. If not empty, the metrics port requires
+   * mTLS.
+   */
   readonly metricsScrapers: readonly string[];
   /** The agent writes the certificate and key of this local `NAMESPACE/ACCOUNT` to the directory. */
   readonly outputCerts: { readonly account: string; readonly directory: string } | undefined;
-  /** Data threads; 0: one, and more while it is busy, up to one for each core. */
+  /** Number of data threads. 0 means autoscaling: from one, up to one per core under load. */
   readonly workers: number;
-  /** How long fewer data threads must have been enough before some end. */
+  /** How long fewer data threads must have sufficed before the agent scales down. */
   readonly quietMs: number;
   readonly redirect: "auto" | "iptables" | "nft" | "none";
   readonly mode: "declared" | "all";
-  /** Whether port 53 towards the host's resolvers is taken. */
+  /** Whether port 53 of the host's resolvers is redirected to the agent. */
   readonly dns: boolean;
   readonly io: "auto" | "epoll";
-  /** Whether mesh connections that this agent dials resume earlier sessions (record 28). Default auto. Never: two signatures more each. */
+  /**
+   * Whether outbound mesh connections resume TLS sessions (ADR 28). Default auto. `never` costs two
+   * more signatures per connection.
+   */
   readonly tlsResumption: "auto" | "never";
   readonly accessLog: AccessLogMode;
   readonly logLevel: LogLevel;
   /** Resources can name log files in this directory only. */
   readonly logDir: string;
-  /** Downstream connections of all threads together. */
+  /** Limit on downstream connections, across all threads. */
   readonly connectionsMax: number;
   readonly http: HttpOptions;
-  /** How long open requests and connections may take to end when the agent is told to stop; what is left then is cut.
-   *  Default 10,000. Lower cuts slow answers at a restart; higher makes a restart wait for opaque connections, which never end
-   *  on their own, and apps without the mesh meanwhile. */
+  /**
+   * Time for open requests and connections to finish at shutdown, before they are cut. Default
+   * 10,000. A lower value cuts slow responses at a restart. A higher one makes a restart wait for
+   * opaque connections, which never end by themselves, and leaves apps without the mesh meanwhile.
+   */
   readonly drainTimeoutMs: number;
-  /** How long an old process may keep connections that cannot move. Default Infinity. A limit cuts long streams, and frees that process's memory. */
+  /**
+   * How long an old process may serve connections that cannot be handed over. Default Infinity. A
+   * limit cuts long streams and frees that process's memory.
+   */
   readonly upgradeDrainMs: number;
-  /** Beyond this many old processes with lasting connections, the oldest ends. Default 16. */
+  /**
+   * Maximum number of old processes that still hold connections. Beyond it, the oldest exits.
+   * Default 16.
+   */
   readonly upgradeProcessesMax: number;
-  /** What stood behind the executable's name: an upgrade starts with the same. */
+  /** The command-line arguments. An upgrade starts the successor with the same ones. */
   readonly args: readonly string[];
   readonly excludeUids: readonly number[];
   readonly excludeCidrs: readonly string[];
   readonly excludePorts: readonly number[];
-  /** Whether the admin socket may make a data thread throw or stall. */
-  /** Probes may run programs. */
+  /** Whether readiness probes may run programs. */
   readonly execProbes: boolean;
   readonly allowsTestFaults: boolean;
   /** Set only in the demo's rootless mode. */
@@ -66,12 +81,15 @@ export interface AgentOptions {
 }
 
 export const AGENT_VERSION = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
-/** Tells builds of one version apart: each may compile the same policy to something else. */
+/** Distinguishes builds of one version, because each may compile the same policy differently. */
 export const AGENT_BUILD = `${AGENT_VERSION}+${process.env["IRONMESH_COMMIT"] ?? "source"}`;
 export const HOST_LISTENER_PORT = 15001;
 export const INBOUND_PORT = 15006;
-/** For calls of this host's containers. */
+/** Listener for connections from this host's containers. */
 export const CONTAINER_PORT = 15007;
 export const DNS_PORT = 15053;
-/** Where the process that holds the guard reads its commands (agent/redirect/guard/owner-process.ts). */
+/**
+ * The pipe from which the guard's owner process reads commands
+ * (agent/redirect/guard/owner-process.ts).
+ */
 export const guardPipe = (stateDir: string): string => `${stateDir}/guard`;

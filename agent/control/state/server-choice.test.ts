@@ -1,3 +1,4 @@
+// Tests failover between config servers, and the stored server list.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -20,7 +21,7 @@ const THREE = { servers: [[A], [B], [C]], spreadMs: 2_000 };
 const choiceOf = (n: number): ServerChoice =>
   new ServerChoice({ host: `vm-${n}`, servers: [A] }, { random: new SeededRandom(n + 1) });
 
-test("the hosts of a lost server spread over the other servers, and over the time that it named", () => {
+test("the hosts of a lost server spread over the other servers and over the announced time", () => {
   const moves = Array.from({ length: 400 }, (_, n) => {
     const choice = choiceOf(n);
     choice.update(THREE);
@@ -63,7 +64,7 @@ test("every server is tried before the first pause, and only the last one gets t
   expect(tried[4]?.waitMs).toBeGreaterThanOrEqual(THREE.spreadMs / 2);
 });
 
-test("a server that left the list is tried last, the token's is never forgotten, and the rest is bounded", () => {
+test("a removed server is tried last, the join token's server is always kept, and the list is bounded", () => {
   const choice = choiceOf(0);
   choice.update(THREE);
   choice.update({ servers: [[A], [C]], spreadMs: 0 });
@@ -95,7 +96,7 @@ test("learned servers survive a restart, but not a new join or a damaged file", 
   rmSync(directory, { recursive: true });
 });
 
-test("a list holds only https origins, and cannot keep an agent away for long", () => {
+test("a server list accepts only https origins, and its reconnect delay is capped", () => {
   const read = (more: object) =>
     parseServerMessage(JSON.stringify({ type: "servers", ...THREE, ...more }));
   expect(read({ spreadMs: 1e9 })).toMatchObject({ ok: true, value: { spreadMs: SPREAD_MS_MAX } });

@@ -1,6 +1,7 @@
-// Which config server an agent dials next, and when (docs/decisions/0086-losing-a-server.md).
-// The URLs form a queue. The first is in use, and moves to the end when it fails. The agent backs off only after a whole round has failed.
-// Each host orders the servers by a hash of both names (rendezvous hashing), so the hosts of a lost server spread over all others.
+// Config server failover: selects the server to dial next, and the delay (ADR 86). The URLs form a
+// queue. The first is in use, and moves to the end when it fails. Backoff starts only after a whole
+// round has failed. Each host orders the servers by rendezvous hashing, so the hosts of a lost
+// server spread over all others.
 import { interleaved, SERVERS_MAX, type ServerList } from "../../api/session/server-list.ts";
 import { Backoff } from "../../base/backoff.ts";
 import type { Random } from "../../base/clock.ts";
@@ -9,16 +10,16 @@ import { sha256Hex } from "../../pki/sha256.ts";
 export const RECONNECT_BASE_MS = 100;
 export const RECONNECT_MAX_MS = 10_000;
 export const CONNECT_TIMEOUT_MS = 5_000;
-/** In the first round, while another server is left to try. */
+/** Connect timeout in the first round, while another server remains to be tried. */
 export const FAILOVER_TIMEOUT_MS = 3_000;
-/** URLs that servers named. Those of the token come on top. */
+/** Limit on URLs learned from servers. The token's URLs do not count. */
 export const LEARNED_MAX = 2 * SERVERS_MAX;
 
 export interface ChoiceConfig {
   readonly host: string;
   /** https URLs of the join token. They are never forgotten. */
   readonly servers: readonly string[];
-  /** What onLearned() reported last, before this start. */
+  /** The last list passed to onLearned() before this start. */
   readonly learned?: readonly string[];
 }
 
@@ -35,7 +36,7 @@ export class ServerChoice {
   #queue: readonly string[];
   #serverCount = 1;
   #spreadMs = 0;
-  /** Since the last session that worked. */
+  /** Failures since the last successful session. */
   #failures = 0;
 
   constructor(config: ChoiceConfig, deps: ChoiceDeps) {
@@ -53,7 +54,10 @@ export class ServerChoice {
     this.#queue = [...new Set([...unlisted, ...listed, ...learned])];
   }
 
-  /** All URLs in the order to try them. Single requests use it too, so they skip a server that the session found dead. */
+  /**
+   * All URLs in the order to try. One-off requests use it too, so they skip a server that the
+   * session found dead.
+   */
   get servers(): readonly string[] {
     return this.#queue;
   }
@@ -63,7 +67,10 @@ export class ServerChoice {
     return hasAnother ? FAILOVER_TIMEOUT_MS : CONNECT_TIMEOUT_MS;
   }
 
-  /** The session stays where it is. Servers that the list no longer names are tried last, because they may return. */
+  /**
+   * Applies a new server list without moving the session. Servers that are no longer listed are
+   * tried last, because they may return.
+   */
   update({ servers, spreadMs }: Omit<ServerList, "type">): void {
     const rankOf = (urls: readonly string[]): string =>
       sha256Hex(`${this.#config.host} ${urls[0]}`);
@@ -76,20 +83,23 @@ export class ServerChoice {
     this.#spreadMs = spreadMs;
   }
 
-  /** The session has worked, so the next failure starts a first round. */
+  /** Resets the backoff after a successful session. */
   succeeded(): void {
     this.#failures = 0;
     this.#backoff.reset();
   }
 
-  /** Moves on to the next URL, and returns the milliseconds to wait. `wasOpen`: a session ended, not just an attempt. */
+  /**
+   * Advances to the next URL, and returns the delay in milliseconds. `wasOpen` is true if an
+   * established session ended.
+   */
   failed(wasOpen: boolean): number {
     this.#queue = [...this.#queue.slice(1), ...this.#queue.slice(0, 1)];
     const unit = this.#deps.random.unit();
     const backoffMs = this.#backoff.nextMs();
     const isRoundOver = ++this.#failures % this.#queue.length === 0;
     const waitMs = isRoundOver ? backoffMs : (RECONNECT_BASE_MS * (1 + unit)) / 2;
-    // The pause between rounds keeps the agents apart until a server returns.
+    // The jittered pause between rounds keeps the agents spread out until a server returns.
     const pauseMs = isRoundOver ? (this.#spreadMs * (1 + unit)) / 2 : 0;
     return Math.round(Math.max(waitMs, wasOpen ? this.#spreadMs * unit : pauseMs));
   }

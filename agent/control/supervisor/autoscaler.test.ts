@@ -1,3 +1,4 @@
+// Tests autoscaling of data threads, and the handover of listeners and connections between them.
 import { expect, test } from "bun:test";
 import { SILENT_LOG } from "../../base/log.ts";
 import { type ScaledThread, ThreadAutoscaler } from "./autoscaler.ts";
@@ -7,21 +8,21 @@ import { ThreadDemand } from "./thread-demand.ts";
 const POLL_MS = 500;
 const QUIET_MS = 10_000;
 
-/** What is wanted look by look, of threads as busy as that. */
+/** Returns the desired thread count after each poll, given each thread's load. */
 function wanted(most: number, samples: readonly (readonly number[])[]): readonly number[] {
   const demand = new ThreadDemand({ threadsMax: most, quietMs: QUIET_MS }, 0);
   return samples.map((busy, at) => demand.threadsFor(busy, (at + 1) * POLL_MS));
 }
 
-test("a thread that is busy for a second gets another, one that is saturated gets three at once, up to the most there may be", () => {
+test("a thread busy for a second adds one thread and a saturated one adds three, up to the maximum", () => {
   expect(wanted(8, [[0.65], [0.65]])).toEqual([1, 2]);
   expect(wanted(8, [[0.65], [0.2], [0.65]])).toEqual([1, 1, 1]);
   expect(wanted(8, [[0.95]])).toEqual([4]);
   expect(wanted(3, [[0.95]])).toEqual([3]);
-  expect(wanted(8, [[0.95, 0.1]])).toEqual([2]); // connections are for the other
+  expect(wanted(8, [[0.95, 0.1]])).toEqual([2]); // The other thread can take connections.
 });
 
-test("threads end once fewer would have been enough all the time, and not before", () => {
+test("threads are removed only after fewer would have sufficed for the whole quiet period", () => {
   const quiet = Array.from({ length: QUIET_MS / POLL_MS }, () => [0.1, 0.1, 0.1, 0.1]);
   expect(wanted(4, quiet).at(-2)).toBe(4);
   expect(wanted(4, quiet).at(-1)).toBe(2);
@@ -29,7 +30,7 @@ test("threads end once fewer would have been enough all the time, and not before
   expect(wanted(4, withBurst).at(-1)).toBe(4);
 });
 
-/** The other side of each thread: what it was told, and what it is made to answer. */
+/** Fakes the data threads. Records the messages that they receive, and sends their replies. */
 function world(most: number) {
   const sent = new Map<number, RebalanceToThread[]>();
   const threads: ScaledThread[] = [];
@@ -81,7 +82,7 @@ function world(most: number) {
   };
 }
 
-/** Two threads serve. */
+/** Creates a world with two serving threads. */
 function grown() {
   const on = world(2);
   on.poll(0);
@@ -96,14 +97,14 @@ test("a new thread opens its listeners once it serves the newest version, and is
   on.poll(0);
   on.poll(0.9);
   expect(on.threads).toHaveLength(2);
-  on.growth.serves(on.thread(1)); // an old version
+  on.growth.serves(on.thread(1)); // The thread still serves an old version.
   expect(on.all(1)).toEqual([]);
   on.serves(1);
   expect(on.all(1)).toEqual(["take_listeners"]);
   expect(on.last(0)).toEqual({ type: "share", part: 0.5, to: [{ serial: 1, epoll: 101 }] });
 });
 
-test("threads that come together share once, when the last of them serves", () => {
+test("threads that start together cause one rebalance, when the last of them serves", () => {
   const on = world(4);
   on.poll(0);
   on.poll(0.9);
@@ -115,7 +116,7 @@ test("threads that come together share once, when the last of them serves", () =
   expect(on.all(0)).toEqual(["share"]);
 });
 
-test("a thread that ends gives its listeners to the first one, and gets them back when there is work again", () => {
+test("a retiring thread hands its listeners to the first thread, and gets them back when load returns", () => {
   const on = grown();
   for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
   expect(on.last(1)).toEqual({ type: "give_listeners", set: 1, to: { serial: 0, epoll: 100 } });
@@ -132,7 +133,7 @@ test("a thread that ends gives its listeners to the first one, and gets them bac
   expect(on.thread(1).stage).toBe("serves");
 });
 
-test("connections on their way to a thread that has died are nobody's", () => {
+test("connections are forwarded only to a thread that exists", () => {
   const on = grown();
   const connections = [{ fd: 9, workload: "default/client" }];
   on.sendFrom(0, { type: "gave_connections", to: 1, connections });
@@ -141,7 +142,7 @@ test("connections on their way to a thread that has died are nobody's", () => {
   expect(on.last(1)).toEqual({ type: "take_connections", connections });
 });
 
-test("while a successor is told of the listeners none changes hands, and those on their way arrive first", async () => {
+test("listener handovers finish before an upgrade, and no new one starts during it", async () => {
   const on = grown();
   for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
   let isStill = false;
@@ -160,7 +161,7 @@ test("while a successor is told of the listeners none changes hands, and those o
   expect(on.last(1)?.type).toBe("stay");
 });
 
-test("a thread that died takes the listeners along that it had, and whoever waited for them opens others", () => {
+test("a thread that waits for a dead thread's listeners opens new ones", () => {
   const on = grown();
   for (let i = 0; i <= QUIET_MS / POLL_MS + 2; i++) on.poll(0, 0);
   on.sendFrom(1, { type: "gave_listeners", set: 1, sockets: SOCKETS });

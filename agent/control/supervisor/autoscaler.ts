@@ -1,5 +1,6 @@
-// Data threads that come when others are busy, and end when all is quiet. The first one always serves. A new one gets its listeners when it
-// serves the newest version, so it refuses nobody; one that ends has given them to the first one and has no connection left.
+// Adds data threads under load and removes them when idle. The first thread always serves. A new
+// thread gets its listeners only once it serves the latest version, so it rejects no client. A
+// thread exits only after passing its listeners to the first thread, with no connection left.
 //
 //   loads --serves the newest version, gave_listeners--> serves --quiet, gave_listeners--> leaves --drained--> ended
 //                                                          ^-------- busy again, stays ------/
@@ -10,12 +11,12 @@ import type { RebalanceFromThread, RebalanceToThread, ThreadTarget } from "./reb
 import { ThreadDemand, type ThreadDemandConfig } from "./thread-demand.ts";
 
 export interface ScaledThread {
-  /** Of each thread there ever was another. */
+  /** Unique among all threads that this process has started. */
   readonly serial: number;
   readonly config: { readonly index: number };
   readonly handle: { send(message: RebalanceToThread): void };
   readonly descriptors: { readonly epoll: number } | undefined;
-  /** Undefined: not known yet. */
+  /** The kernel's thread id. Undefined until the thread reports it. */
   readonly tid: number | undefined;
   stage: "loads" | "serves" | "leaves";
 }
@@ -24,26 +25,35 @@ export interface ThreadAutoscalerDeps {
   readonly clock: Pick<Clock, "nowMs">;
   readonly log: Log;
   readonly threads: () => readonly ScaledThread[];
-  /** How long that thread ran or waited for a core, in all. */
+  /** Total time that the thread has run or waited for a core. */
   timeMs(tid: number): number;
   start(index: number): void;
-  /** It serves the newest version. */
+  /** Whether the thread serves the latest version. */
   isCurrent(thread: ScaledThread): boolean;
 }
 
-/** A thread this busy gives connections to others that have less to do, if it is for at least such a part of them. */
+/**
+ * A thread at least this busy passes connections to less busy threads, provided the share to move
+ * is at least PART_MIN.
+ */
 const SHARES_FROM = 0.5;
 const PART_MIN = 0.2;
 const FAST_POLL_FROM = 0.2;
-/** After threads came. Each time it takes twice as long to the next: one heavy connection would go round for ever. */
+/**
+ * First rebalancing interval after scaling up. It doubles each time, or one heavy connection would
+ * circulate forever.
+ */
 const SHARE_AGAIN_MS = 1_000;
 
 export class ThreadAutoscaler {
   readonly #deps: ThreadAutoscalerDeps;
   readonly #demand: ThreadDemand;
-  /** Which thread accepts on each set of listeners, but the first one's own, which stays. */
+  /**
+   * The thread that accepts on each listener set. Excludes the first thread's own set, which never
+   * moves.
+   */
   readonly #holders = new Map<number, ScaledThread>();
-  /** For which thread a set was asked of its holder. */
+  /** The target thread of each listener set that was requested from its holder. */
   readonly #moving = new Map<number, ScaledThread>();
   readonly #times = new WeakMap<ScaledThread, number>();
   readonly #busy = new WeakMap<ScaledThread, number>();
@@ -60,7 +70,9 @@ export class ThreadAutoscaler {
     this.#demand = new ThreadDemand(config, this.#polledMs);
   }
 
-  /** To be called every LOOK_EVERY_MS, or less often while nothing isBusy. */
+  /**
+   * Measures load and scales. Call at every check interval, or less often while `isBusy` is false.
+   */
   poll(): void {
     const nowMs = this.#deps.clock.nowMs();
     const sinceMs = Math.max(1, nowMs - this.#polledMs);
@@ -77,12 +89,15 @@ export class ThreadAutoscaler {
     else if (nowMs >= this.#shareAtMs) this.#rebalance();
   }
 
-  /** Some thread may soon need others. */
+  /** True if a thread may soon need help. */
   get isBusy(): boolean {
     return this.#deps.threads().some((one) => (this.#busy.get(one) ?? 0) >= FAST_POLL_FROM);
   }
 
-  /** False: it was busy with a new version, or with its own start. */
+  /**
+   * Returns false if there is no valid sample, because the thread was starting or loading a new
+   * version.
+   */
   #measure(thread: ScaledThread, sinceMs: number): boolean {
     const before = this.#times.get(thread);
     this.#times.delete(thread);
@@ -102,7 +117,7 @@ export class ThreadAutoscaler {
   }
 
   #grow(more: number): void {
-    this.#deps.log.info("data threads are busy: more serve", { more });
+    this.#deps.log.info("data threads are busy; adding threads", { more });
     const leaving = this.#all("leaves").slice(0, more);
     for (const { handle } of leaving) handle.send({ type: "stay" });
     const used = new Set(this.#deps.threads().map(({ config }) => config.index));
@@ -116,7 +131,7 @@ export class ThreadAutoscaler {
   #shrink(fewer: number): void {
     const first = this.#first;
     if (first === undefined) return;
-    this.#deps.log.info("data threads have little to do: fewer serve", { fewer });
+    this.#deps.log.info("data threads are idle; removing threads", { fewer });
     const others = this.#all("serves").filter((one) => one !== first);
     for (const { config } of others.slice(-fewer)) this.#move(config.index, first);
   }
@@ -134,7 +149,7 @@ export class ThreadAutoscaler {
     const to = this.#moving.get(set);
     this.#moving.delete(set);
     this.#holders.delete(set);
-    if (to === undefined || !this.#deps.threads().includes(to)) return; // they were closed with it
+    if (to === undefined || !this.#deps.threads().includes(to)) return; // the sockets were closed with that thread
     to.handle.send({ type: "take_listeners", set, sockets });
     this.#holders.set(set, to);
     if (to.config.index === set) this.#began(to);
@@ -145,7 +160,7 @@ export class ThreadAutoscaler {
     thread.stage = "serves";
     this.#busy.set(thread, 0);
     this.#shareEveryMs = SHARE_AGAIN_MS;
-    if (this.#all("loads").length === 0) this.#rebalance(); // once for all that came together
+    if (this.#all("loads").length === 0) this.#rebalance(); // once for all threads that started together
   }
 
   #leave(thread: ScaledThread, to: ScaledThread): void {
@@ -154,7 +169,7 @@ export class ThreadAutoscaler {
     if (target !== undefined) thread.handle.send({ type: "leave", to: target });
   }
 
-  /** What is busier than the others gives them some of its connections. */
+  /** Makes threads with above-average load pass some connections to the others. */
   #rebalance(): void {
     const serving = this.#all("serves").map((thread) => ({
       thread,
@@ -170,13 +185,13 @@ export class ThreadAutoscaler {
     this.#shareEveryMs *= 2;
   }
 
-  /** It serves a version. */
+  /** Call when the thread serves a version. */
   serves(thread: ScaledThread): void {
     if (this.#isPaused || !this.#deps.isCurrent(thread)) return;
     if (thread.stage === "loads") this.#move(thread.config.index, thread);
     else if (thread === this.#first && thread !== this.#lastFirst) {
       this.#lastFirst = thread;
-      this.#leaveAll(); // what left for one that died
+      this.#leaveAll(); // redirect threads that were draining to a first thread that died
     }
   }
 
@@ -193,7 +208,7 @@ export class ThreadAutoscaler {
         this.#resolvePause();
         return;
       case "gave_connections": {
-        // If that thread has died since, they ended with it.
+        // If that thread has died since, the connections were closed with it.
         const to = this.#deps.threads().find(({ serial }) => serial === message.to);
         to?.handle.send({ type: "take_connections", connections: message.connections });
         return;
@@ -205,26 +220,29 @@ export class ThreadAutoscaler {
     }
   }
 
-  /** Its sockets are closed. */
+  /** Call after the thread's sockets are closed. */
   ended(thread: ScaledThread): void {
     for (const set of this.setsOf(thread)) {
       this.#holders.delete(set);
-      this.#moving.delete(set); // its answer will not come
+      this.#moving.delete(set); // its reply will never arrive
     }
     this.#resolvePause();
   }
 
-  /** A process before this one had more threads. */
+  /**
+   * Assigns the first thread the extra listener sets inherited from a predecessor that had more
+   * threads.
+   */
   assignInherited(first: ScaledThread, sets: Iterable<number>): void {
     for (const set of sets) if (set !== first.config.index) this.#holders.set(set, first);
   }
 
-  /** Beside what it opened as it began. */
+  /** The listener sets that the thread holds, apart from the one it opened at startup. */
   setsOf(thread: ScaledThread): readonly number[] {
     return [...this.#holders].flatMap(([set, holder]) => (holder === thread ? [set] : []));
   }
 
-  /** From now on no listener changes hands. Resolves when none is on its way. */
+  /** Stops moving listeners between threads. Resolves when none is in transit. */
   pause(): Promise<void> {
     this.#isPaused = true;
     return new Promise((resolve) => {

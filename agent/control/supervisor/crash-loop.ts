@@ -1,15 +1,18 @@
-// Whether data threads die too often to go on.
+// Detects a crash loop of data threads.
 
-/** More deaths than this in DEATHS_WINDOW_MS are a bug that new threads do not mend: the process ends, systemd decides. */
+/**
+ * More deaths than this within DEATHS_WINDOW_MS indicate a bug that new threads cannot fix. The
+ * process then exits, and systemd takes over.
+ */
 const DEATHS_MAX = 5;
-/** An agent lives for months: what happens once a week is worth a report, and no end. */
+/** An agent runs for months. A crash once a week deserves a report, but not an exit. */
 export const DEATHS_WINDOW_MS = 600_000;
 
 export class CrashLoopDetector {
-  /** When threads died, DEATHS_MAX of them at most. */
+  /** Times of the last DEATHS_MAX deaths. */
   readonly #atMs: number[] = [];
 
-  /** Notes a death. True: it is one too many. */
+  /** Records a death. Returns true if it exceeds the limit. */
   isTooOften(nowMs: number): boolean {
     const oldest = this.#atMs[0];
     const isFull = this.#atMs.length >= DEATHS_MAX;

@@ -1,4 +1,4 @@
-// One data thread as the main thread knows it, and what data-threads.ts is given to run them.
+// The main thread's record of one data thread, and the dependencies of data-threads.ts.
 
 import type { Clock, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
@@ -32,23 +32,26 @@ export interface DataThreadsDeps {
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
   log: Log;
-  /** Closes the sockets of a thread that runs no more, and gives its memory back. `sets`: whose listeners it had. */
+  /**
+   * Closes a dead thread's sockets and releases its memory. `sets` are the listener sets that it
+   * held.
+   */
   closeLeftBehind(left: LeftBehind, sets: readonly number[]): void;
-  /** A thread ended that was not needed any more. */
+  /** Called when a thread exits after scaling down. */
   onScaledDown(): void;
-  /** Host names of endpoints: agent/control/host/dns-cache.ts. */
+  /** The DNS cache for endpoint host names: agent/control/host/dns-cache.ts. */
   readonly names: {
     used(name: string): void;
     onLookupEvent(event: ResolutionEvent): void;
     readonly results: readonly ResolvedHost[];
     readonly wanted: readonly string[];
   };
-  /** Keys of token issuers: agent/control/identity/jwks-refresher.ts. */
+  /** Keys of JWT issuers: agent/control/identity/jwks-refresher.ts. */
   readonly issuerKeys: {
     wanted(url: string): void;
     readonly keySets: readonly JwksUpdate[];
   };
-  /** Another program may have changed the host. */
+  /** Another program may have changed the host's configuration. */
   onHostChanged(): void;
   onHeartbeatEvent(event: HeartbeatEvent): void;
   /** See agent/control/upgrade/relay-moves.ts. */
@@ -56,16 +59,16 @@ export interface DataThreadsDeps {
   /** All threads serve this version. */
   onServing(epoch: number, version: number): void;
   onSeries?(series: SeriesAnnouncement): void;
-  /** The agent cannot go on; the error says why, for the operator. */
+  /** Reports a fatal error. The message is for the operator. */
   onFatal(error: Error): void;
 }
 
-/** One thread's numbers and what they are called. */
+/** One thread's metric values and their names. */
 export interface ThreadSeries extends TableView {
   series: SeriesAnnouncement[];
 }
 
-/** Threads that come and go. */
+/** Settings for thread autoscaling. */
 export interface Autoscaling {
   readonly threadsMax: number;
   /** See ThreadDemandConfig. */
@@ -83,22 +86,22 @@ export interface Thread extends ScaledThread {
   tid: number | undefined;
   descriptors: LeftBehind["descriptors"] | undefined;
   resources: LeftBehind["resources"];
-  /** Who waits for its sockets. */
+  /** Resolves the pending request for its sockets. */
   resolveSockets: ((sockets: readonly NamedDescriptor[]) => void) | undefined;
-  /** Callers that wait for the list of redirected connections. */
+  /** Resolves the pending request for its redirected connections. */
   resolveCalls: ((calls: readonly RedirectedCall[]) => void) | undefined;
-  /** Who waits until it takes nothing any more. */
+  /** Resolves the wait until the thread has stopped accepting work. */
   resolveEnded: (() => void) | undefined;
-  /** Told to end. */
+  /** True once the thread was asked to exit. */
   isEnding: boolean;
-  /** Its beat when it was last asked for a sign of life. */
+  /** Its heartbeat counter at the last ping. */
   beatAtPing: number | undefined;
   readonly stallDetector: StallDetector;
 }
 
 export const beatOf = ({ beat }: ThreadConfig): number => Atomics.load(new Int32Array(beat), 0);
 
-/** It has just been started, and told nothing. */
+/** The record of a thread that has just been spawned and has received no message. */
 export const newThread = (serial: number, config: ThreadConfig, handle: ThreadHandle): Thread => ({
   serial,
   tid: undefined,

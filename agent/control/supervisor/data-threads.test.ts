@@ -1,3 +1,4 @@
+// Tests supervision of data threads: snapshot delivery, replacement, stall detection and draining.
 import { expect, spyOn, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
@@ -67,7 +68,10 @@ const snapshot = (version: number, endpoints = 1): Snapshot => ({
   outboundPolicy: "allow_any",
 });
 
-/** The other side: keeps what it is told, and takes pieces in when the test says so. */
+/**
+ * A fake data thread. Records the messages that it receives, and acks snapshot chunks when the test
+ * requests it.
+ */
 class FakeThread implements ThreadHandle {
   readonly received: ToThread[] = [];
   readonly events: ThreadEvents;
@@ -94,13 +98,13 @@ class FakeThread implements ThreadHandle {
     this.ended = reason;
   }
 
-  /** One turn of its loop. */
+  /** Simulates one loop iteration. */
   iterate(): void {
     const [first] = this.received;
     if (first?.type === "start") Atomics.add(new Int32Array(first.config.beat), 0, 1);
   }
 
-  /** Takes in what came; returns how many pieces lay there at once. */
+  /** Processes the pending chunks, and returns how many were queued. */
   take(): number {
     const queued = this.#untaken;
     const pieces = this.received
@@ -115,7 +119,7 @@ class FakeThread implements ThreadHandle {
     return queued;
   }
 
-  /** Takes in all there is, a turn after the other; returns the most that lay there at once. */
+  /** Processes chunks until none is left, and returns the most that were queued at once. */
   takeAll(): number {
     let most = 0;
     for (let queued = this.take(); queued > 0; queued = this.take()) most = Math.max(most, queued);
@@ -188,7 +192,7 @@ test("a version is served only when all threads serve it, one that fell behind i
   expect(served).toEqual([8]);
 });
 
-test("no two pieces of a snapshot lie before a thread at once, and a newer one overtakes what was left", () => {
+test("a thread has at most one snapshot chunk queued, and a newer snapshot supersedes the rest", () => {
   const { threads, served, thread } = start(1);
   threads.setSnapshot(snapshot(1, 50 * PIECE_ITEMS_MAX));
   for (let i = 0; i < 10; i++) expect(thread(0).take()).toBe(1);
@@ -198,7 +202,7 @@ test("no two pieces of a snapshot lie before a thread at once, and a newer one o
   expect(thread(0).received.filter((m) => m.type === "snapshot")).toHaveLength(11 + 2);
 });
 
-test("redirected connections are told by all threads, and whether one of them was too busy to answer", async () => {
+test("redirected connections are collected from all threads, and a missing reply marks the list incomplete", async () => {
   const { threads, thread, clock } = start(2);
   const call = {
     from: { address: "10.0.0.1", port: 40_000 },
@@ -217,7 +221,7 @@ test("redirected connections are told by all threads, and whether one of them wa
   expect(await some).toEqual({ calls: [call], isWhole: false });
 });
 
-test("threads that start under the level debug write debug lines, and all follow a change", () => {
+test("threads start with the current debug level, and all receive a change", () => {
   const log = { ...SILENT_LOG, isDebug: true };
   const { threads, spawned } = start(2, NO_NAMES, undefined, log);
   for (const isDebug of [false, true]) {
@@ -250,7 +254,7 @@ test("a replacement gets the keys and the last snapshot, and the death of a thre
   expect([threads.restarts, threads.count]).toEqual([1, 2]);
 });
 
-test("names are looked up by one thread for all, and who comes in a dead one's place knows what the others know", () => {
+test("one thread resolves names for all, and its replacement receives the known names", () => {
   const received = [{ name: "db.example", positions: ["192.0.2.1"], first: "192.0.2.1" }];
   const used: string[] = [];
   const names = {
@@ -278,7 +282,7 @@ test("names are looked up by one thread for all, and who comes in a dead one's p
   expect(nameMessages(2)).toEqual([{ type: "names", names: received }, lookUp]);
 });
 
-test("what a dead thread left open is closed, and what it counted stays counted, beside what its replacement counts", () => {
+test("a dead thread's descriptors are closed, and its counts are added to its replacement's", () => {
   const { threads, closed, thread } = start(1);
   const count = (by: FakeThread, requests: number): void => {
     const table = new SeriesTable({ cells: 1024 }, (series) =>
@@ -302,7 +306,7 @@ test("what a dead thread left open is closed, and what it counted stays counted,
   expect(renderPrometheus(threads.series)).toContain('requests_total{code="200"} 7\n');
 });
 
-test("threads are stopped once each takes nothing more, or after half a second", async () => {
+test("threads are stopped once all have ended, or after half a second", async () => {
   const { threads, clock, thread } = start(2);
   const stopped = threads.stop();
   const all = [thread(0), thread(1)];
@@ -328,7 +332,7 @@ test("a thread that was stopped, or was replaced before, is not replaced when it
   expect([spawned.length, thread(1).isStopped]).toEqual([2, true]);
 });
 
-test("a replacement logs accesses as was asked last", () => {
+test("a replacement uses the latest access log setting", () => {
   const { threads, thread } = start(1);
   threads.setAccessLog("errors");
   thread(0).events.onExit("gone");
@@ -338,13 +342,13 @@ test("a replacement logs accesses as was asked last", () => {
   });
 });
 
-test("a thread that cannot listen ends the agent in its own words, and none is started in its place", () => {
+test("a thread that cannot listen ends the agent with its reason, and is not replaced", () => {
   const { spawned, unable, thread } = start(1);
   thread(0).events.onMessage({ type: "unable", reason: "port 15001 is taken" });
   expect([unable, spawned.length]).toEqual([["port 15001 is taken"], 1]);
 });
 
-test("a thread whose loop stands still for 2 s is ended and replaced, the others and the process go on", () => {
+test("a thread that stalls for 2 s is replaced, while the others keep running", () => {
   const { threads, clock, spawned, unable, thread } = start(2);
   const iterateBoth = (): void => {
     thread(0).iterate();
@@ -359,7 +363,7 @@ test("a thread whose loop stands still for 2 s is ended and replaced, the others
   thread(0).events.onExit(thread(0).ended ?? "");
   for (let i = 0; i < 10; i++, clock.pass(500)) thread(1).iterate();
   expect([spawned.length, threads.restarts, unable.length]).toEqual([3, 1, 0]);
-  expect(thread(2).ended).toBeUndefined(); // it may take longer to load than to turn
+  expect(thread(2).ended).toBeUndefined(); // Loading may take longer than a loop iteration.
 });
 
 test("a thread that cannot be ended ends the agent", () => {
@@ -376,7 +380,7 @@ test("a thread that cannot be ended ends the agent", () => {
 test.each([
   ["waits behind a late timer", 0, 5_000],
   ["comes after 8 s, as under Deno", 8_000, 8_000],
-])("a stalled thread is replaced if the news of its exit %s", (_, exitDelayMs, passedMs) => {
+])("a stalled thread is replaced if its exit event %s", (_, exitDelayMs, passedMs) => {
   const { clock, unable, spawned, thread } = start(1);
   thread(0).exitDelayMs = exitDelayMs;
   thread(0).iterate();
@@ -398,7 +402,7 @@ test("threads that die again and again end the agent, with the last one's reason
   expect(unable[0]).toContain("the last straw");
 });
 
-test("threads that die now and then are replaced for as long as the agent lives; its counts neither fall nor grow in tables", () => {
+test("occasional thread deaths are tolerated indefinitely, with counts kept and tables bounded", () => {
   const { later, threads, unable, thread } = start(1);
   for (let i = 0; i < 40; i++) {
     const series: SeriesAnnouncement[] = [];
@@ -415,19 +419,19 @@ test("threads that die now and then are replaced for as long as the agent lives;
     for (const one of series) events.onMessage({ type: "series", series: one });
     events.onExit("once in a while");
     later.ms += 1;
-    // Not until the time is over is the first of five forgotten.
+    // The first of five deaths is forgotten only when the window has passed.
     if (i % 5 === 4) later.ms += DEATHS_WINDOW_MS - 5;
   }
   expect([threads.restarts, unable]).toEqual([40, []]);
   expect(renderPrometheus(threads.series)).toContain("requests_total 40\n");
   expect(threads.series.length).toBeLessThan(12);
-  thread(40).events.onExit("again"); // the first of the last five is just forgotten
+  thread(40).events.onExit("again"); // The first of the last five deaths has just left the window.
   expect(unable).toEqual([]);
-  thread(41).events.onExit("again"); // the second is not
+  thread(41).events.onExit("again"); // The second is still inside it.
   expect(unable).toHaveLength(1);
 });
 
-test("draining is over when every thread says so or is dead, and who dies then is not replaced", async () => {
+test("draining ends when every thread has drained or died, and dead threads are not replaced", async () => {
   const { threads, spawned, thread } = start(3);
   let isOver = false;
   const over = threads.drain().then(() => {
@@ -469,7 +473,7 @@ test.each([
   expect(spawned).toHaveLength(count);
 });
 
-test("a thread that has nothing left to do ends, is not replaced, and is no death", () => {
+test("a drained thread ends, is not replaced, and does not count as a restart", () => {
   const { threads, spawned, fewer, unable, thread } = start(2);
   for (let i = 0; i < 2; i++) thread(1).events.onMessage({ type: "drained", resources: NOTHING });
   expect([thread(1).ended, thread(0).ended]).toEqual(["it has nothing left to do", undefined]);
@@ -478,7 +482,7 @@ test("a thread that has nothing left to do ends, is not replaced, and is no deat
   expect(unable).toEqual([]);
 });
 
-test("what a dead thread held is given back, once, and what others hold or all know stays", () => {
+test("a dead thread's held slots are released once, and other counts stay", () => {
   const { thread } = start(2);
   const slotsOf = (index: number): SharedSlots => {
     const [first] = thread(index).received;
@@ -499,7 +503,7 @@ test("what a dead thread held is given back, once, and what others hold or all k
   expect(other.read(3)).toBe(5);
 });
 
-test("threads that were asked owe a turn of their loop, and a new one in a dead one's place owes nothing", () => {
+test("a liveness check waits for a loop iteration of each thread, except a new replacement", () => {
   const { threads, thread } = start(2);
   thread(0).iterate();
   thread(1).iterate();

@@ -1,5 +1,6 @@
-// The main thread's side of the data threads: starts them, hands them keys and snapshots, gathers their series and log lines,
-// and replaces one that died. What is said between the two is typed here; agent/thread/worker.ts is the other side.
+// Supervises the data threads from the main thread: starts them, sends them keys and snapshots,
+// collects their series and log lines, and replaces dead ones. The other side is
+// agent/thread/worker.ts.
 import { SLACK_MS, type Timer } from "../../base/clock.ts";
 import { releaseThreadSlots } from "../../base/slots.ts";
 import type { HeartbeatPlan } from "../../membership/heartbeats.ts";
@@ -35,16 +36,19 @@ import type {
   ToThread,
 } from "./thread-messages.ts";
 
-/** Index of the thread that looks host names up, and sends heartbeats. */
+/** Index of the thread that resolves host names and sends heartbeats. */
 const FIRST = 0;
-/** A thread that is told to end and does not in this time cannot be replaced: the process ends. */
+/** A thread that does not exit within this time cannot be replaced, so the process exits. */
 const END_WITHIN_MS = 2_000;
-/** Timers run before messages are read, so the news of a thread's exit may still be waiting. */
+/**
+ * One extra wait: timers run before messages are read, so the thread's exit event may still be
+ * queued.
+ */
 const FINAL_CHECK_MS = 50;
 const STOP_WITHIN_MS = 500;
 const REPLY_TIMEOUT_MS = 1_000;
 
-/** Thread 0 does not exist, so a thread that has not started counts as blocked. */
+/** No thread has id 0, so a thread that has not started counts as blocked. */
 const activityOf = ({ tid }: Thread) => threadActivity(tid ?? 0);
 
 export class DataThreads {
@@ -72,7 +76,7 @@ export class DataThreads {
     this.#decisions = new DecisionSearch(deps.timers);
   }
 
-  /** `growth`: more may come; undefined: these serve for as long as the agent lives. */
+  /** Without `autoscaling`, the number of threads is fixed. */
   start(configs: readonly ThreadConfig[], autoscaling?: Autoscaling): void {
     this.#threadsMax = autoscaling?.threadsMax ?? configs.length;
     if (autoscaling !== undefined)
@@ -108,7 +112,7 @@ export class DataThreads {
     const everyMs = this.#autoscaler?.isBusy === true ? POLL_INTERVAL_MS : 2 * POLL_INTERVAL_MS;
     const fromMs = clock.nowMs();
     const poll = (): void => {
-      // A process that was frozen looks late: that is no threads' fault.
+      // If the whole process was frozen, the timer fires late. That time does not count as a stall.
       const intervals = Math.min(clock.nowMs() - fromMs, everyMs) / POLL_INTERVAL_MS;
       for (const thread of this.#threads)
         if (thread.stallDetector.hasStalled(intervals, () => activityOf(thread)))
@@ -143,7 +147,7 @@ export class DataThreads {
     });
   }
 
-  /** False: there is no such thread. */
+  /** Injects a test fault. Returns false if there is no such thread. */
   fault(index: number, fault: ThreadFault): boolean {
     const thread = this.#threads.find(({ config }) => config.index === index);
     thread?.handle.send({ type: "fault", fault });
@@ -196,11 +200,11 @@ export class DataThreads {
       return;
     }
     this.restarts++;
-    // What was kept for it has ended with it.
+    // The inherited sockets were closed with the dead thread.
     this.#threads[at] = this.#spawn({ ...thread.config, kept: [] });
   }
 
-  /** What a thread that runs no more had, and held. */
+  /** Releases the sockets, memory and limit usage of a dead thread. */
   #closeAll(thread: Thread): void {
     const { descriptors, resources, config, series } = thread;
     if (series !== undefined) this.#retired.add(series);
@@ -321,12 +325,12 @@ export class DataThreads {
         return;
       case "bug":
         this.bugs++;
-        this.#deps.log.error("a bug of ours closed a connection", { bug: message.message });
+        this.#deps.log.error("internal error closed a connection", { bug: message.message });
         return;
     }
   }
 
-  /** The others have no listeners yet. */
+  /** The threads that have listeners. */
   get #accepting(): readonly Thread[] {
     return this.#threads.filter(({ stage }) => stage !== "loads");
   }
@@ -349,19 +353,19 @@ export class DataThreads {
   exportMetric(message: Extract<ToThread, { type: "metric" }>): void {
     this.#threads.find(({ config }) => config.index === FIRST)?.handle.send(message);
   }
-  /** One thread looks names up for all. */
+  /** Starts and stops lookups on the one thread that resolves names for all. */
   lookUp(names: readonly string[], dropped: readonly string[]): void {
     const thread = this.#threads.find(({ config }) => config.index === FIRST);
     thread?.handle.send({ type: "look_up", names, dropped });
   }
-  /** Of this host, as they are now. */
+  /** Sends this host's current DNS settings. */
   useHostNames(names: ThreadNamesConfig): void {
     const thread = this.#threads.find(({ config }) => config.index === FIRST);
     if (thread === undefined) return;
     thread.config = { ...thread.config, ...names };
     thread.handle.send({ type: "host_names", names });
   }
-  /** Undefined: this process sends none any more. */
+  /** An undefined plan stops this process's heartbeats. */
   sendHeartbeats(plan: HeartbeatPlan | undefined): void {
     this.#heartbeats = plan;
     const thread = this.#threads.find(({ config }) => config.index === FIRST);
@@ -384,26 +388,32 @@ export class DataThreads {
     this.#accessLog = mode;
     for (const thread of this.#threads) thread.handle.send({ type: "access_log", mode });
   }
-  /** Call when the level of the log has changed. */
+  /** Call when the log level has changed. */
   syncLogLevel(): void {
     const isOn = this.#deps.log.isDebug === true;
     for (const thread of this.#threads) thread.handle.send({ type: "debug", isOn });
   }
-  /** From now on each owes a turn of its loop. */
+  /** Starts a liveness check: each thread must now complete a loop iteration. */
   ping(): void {
     for (const thread of this.#threads) thread.beatAtPing = beatOf(thread.config);
   }
-  /** Each has turned since it was asked; one that is new has not been asked, and one that loads its code is not yet to turn. */
+  /**
+   * True if every thread's loop has run since ping(). Threads that are new or still loading are
+   * exempt.
+   */
   get areResponsive(): boolean {
     return this.#threads.every(({ beatAtPing, config }) => {
       const beat = beatOf(config);
       return beatAtPing === undefined || beat === 0 || beat !== beatAtPing;
     });
   }
-  /** No more connections are accepted, idle ones end, others with what is under way. Resolves when none is open, at the latest
-   *  drainTimeoutMs (and a moment for the cut itself) later, unless a thread stalls. */
+  /**
+   * Stops accepting, closes idle connections, and lets the others finish their requests. Resolves
+   * when none is open: at most a moment after drainTimeoutMs, unless a thread stalls.
+   */
   drain(how: { readonly sparesMovable?: true } = {}): Promise<void> {
-    // A later thread would never drain, and a restart would wait for it instead of storing relays.
+    // A thread started later would never drain, and a restart would wait for it instead of storing
+    // relays.
     void this.#autoscaler?.pause();
     return new Promise((resolve) => {
       this.#whenDrained = resolve;
@@ -411,7 +421,10 @@ export class DataThreads {
       this.#notifyDrained();
     });
   }
-  /** All listening sockets, for a successor. A thread that dies meanwhile passes none on: whoever waits has a deadline. */
+  /**
+   * All listening sockets, for a successor. Never resolves if a thread dies meanwhile, so the
+   * caller needs a timeout.
+   */
   async sockets(): Promise<readonly NamedDescriptor[]> {
     await this.#autoscaler?.pause();
     const all = this.#threads.map(
@@ -423,11 +436,14 @@ export class DataThreads {
     );
     return (await Promise.all(all)).flat();
   }
-  /** There is no successor after all. */
+  /** Resumes autoscaling after a failed upgrade. */
   resume(): void {
     if (this.#whenDrained === undefined) this.#autoscaler?.resume();
   }
-  /** Where local programs' connections were going before the redirect. One question at a time. */
+  /**
+   * The original destinations of local programs' redirected connections. Supports one request at a
+   * time.
+   */
   async redirectedCalls(): Promise<ReportedCalls> {
     const all = this.#threads.map(
       (thread) =>
@@ -446,12 +462,15 @@ export class DataThreads {
       isWhole: !replies.includes(undefined),
     };
   }
-  /** What some thread refused; undefined: none knows it (any more). */
+  /** Looks up a denial in all threads. Resolves to undefined if none has it. */
   decision(id: string): Promise<Decision | undefined> {
     const handles = this.#threads.map(({ handle }) => handle);
     return this.#decisions.find(handles, id);
   }
-  /** As drain(), but a successor has the sockets, and no connection is ended before it is used once more. */
+  /**
+   * Like drain(), but a successor has the sockets, and no connection is closed before it is used
+   * once more.
+   */
   handOver(limitMs: number): Promise<void> {
     return new Promise((resolve) => {
       this.#whenDrained = resolve;
@@ -459,7 +478,10 @@ export class DataThreads {
       this.#notifyDrained();
     });
   }
-  /** After handOver(): threads end with their last connection. The first one stays, because it looks up names for the others. */
+  /**
+   * After handOver(): each thread exits with its last connection. The first one stays, because it
+   * resolves names for the others.
+   */
   shrink(): void {
     this.#isShrinking = true;
     for (const thread of this.#threads) {
@@ -475,7 +497,10 @@ export class DataThreads {
   #notifyDrained(): void {
     if (this.#threads.every((thread) => thread.isDrained)) this.#whenDrained?.();
   }
-  /** Each is let finish what it has begun to answer; at the latest LETS_GO_WITHIN_MS later it is ended all the same. */
+  /**
+   * Lets each thread finish the responses that it has started, for at most STOP_WITHIN_MS, then
+   * terminates it.
+   */
   async stop(): Promise<void> {
     this.#pollTimer?.cancel();
     const threads = this.#threads.splice(0);
@@ -496,7 +521,7 @@ export class DataThreads {
   get keys(): ThreadKeys | undefined {
     return this.#keys;
   }
-  /** Undefined: as the options say. */
+  /** Undefined if the command-line mode applies. */
   get accessLog(): AccessLogMode | undefined {
     return this.#accessLog;
   }
@@ -505,31 +530,34 @@ export class DataThreads {
     return this.#threads;
   }
 
-  /** Whether the kernel let the threads have io_uring. */
+  /** Whether the threads could set up io_uring. */
   get usesUring(): boolean {
     return this.#threads.some((thread) => thread.descriptors?.ring !== undefined);
   }
 
-  /** Of all threads there ever were: no counter falls. */
+  /** The tables of all threads, including dead ones, so that no counter decreases. */
   get series(): readonly TableView[] {
     return [...this.#retired.all, ...this.#liveSeries];
   }
-  /** The same without those that died long ago: what follows growth has followed theirs. */
+  /**
+   * Like `series`, without threads that died long ago. Readers of deltas have already seen their
+   * final counts.
+   */
   get growingSeries(): readonly TableView[] {
     return [...this.#retired.recent, ...this.#liveSeries];
   }
   get #liveSeries(): readonly TableView[] {
     return this.#threads.flatMap((t) => (t.series === undefined ? [] : [t.series]));
   }
-  /** Every thread serves some version: none is being replaced. */
+  /** True if every thread serves a version, so none is being replaced. */
   get allServe(): boolean {
     return this.#accepting.every(({ serving }) => serving.version >= 0);
   }
-  /** Those that serve now. */
+  /** Number of threads that serve now. */
   get count(): number {
     return this.#accepting.length;
   }
-  /** As many as there may be under load. */
+  /** Maximum number of threads under load. */
   get threadsMax(): number {
     return this.#threadsMax;
   }

@@ -1,10 +1,10 @@
-// Asks all data threads for a decision: the id does not say which of them made it.
+// Looks up a decision in all data threads, because its id does not identify the thread.
 import type { Timers } from "../../base/clock.ts";
 import type { Decision } from "../../observe/logs/denial-log.ts";
 
-/** A thread that does not answer in this time is busy dying. */
+/** A thread that does not reply within this time is assumed to be dying. */
 const REPLY_TIMEOUT_MS = 1_000;
-/** Questions at once; the next find nothing. */
+/** Maximum concurrent lookups. Further ones return undefined. */
 const LOOKUPS_MAX = 64;
 
 interface PendingLookup {

@@ -1,40 +1,53 @@
-// What the main thread and a data thread say to each other when threads come and go under load (autoscaler.ts, agent/thread/rebalance.ts).
+// Messages between the main thread and a data thread for autoscaling and rebalancing connections
+// (autoscaler.ts, agent/thread/rebalance.ts).
 import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 
-/** A thread as others reach it: its epoll keeps what is on its way to it (Loop.holdFor). */
+/**
+ * The target of a transfer between threads. Its epoll instance holds the sockets that are in
+ * transit to it (Loop.holdFor).
+ */
 export interface ThreadTarget {
-  /** Of each thread there ever was another. */
+  /** Unique among all threads that this process has started. */
   readonly serial: number;
   readonly epoll: number;
 }
 
-/** A connection between two requests. */
+/** An idle connection, between two requests. */
 export interface MovedConnection {
   readonly fd: number;
-  /** Whose own listener accepted it, as NAMESPACE/NAME; "": one of the agent's. */
+  /**
+   * NAMESPACE/NAME of the workload whose listener accepted it, or "" for one of the agent's own
+   * listeners.
+   */
   readonly workload: string;
 }
 
 export type RebalanceToThread =
-  /** Answered by `gave_listeners`. A set is named by the thread that would open it. */
+  /**
+   * The reply is `gave_listeners`. A listener set is identified by the index of the thread that
+   * would open it.
+   */
   | { readonly type: "give_listeners"; readonly set: number; readonly to: ThreadTarget }
-  /** What is not among the sockets is opened. */
+  /** Listeners missing from `sockets` are opened. */
   | {
       readonly type: "take_listeners";
       readonly set: number;
       readonly sockets: readonly NamedDescriptor[];
     }
-  /** That part of the connections is for these threads. */
+  /** Moves this fraction of the connections to these threads. */
   | { readonly type: "share"; readonly part: number; readonly to: readonly ThreadTarget[] }
   | { readonly type: "take_connections"; readonly connections: readonly MovedConnection[] }
-  /** All is for that thread. Answered by `drained` once nothing is left, unless `stay` comes first. */
+  /**
+   * Moves everything to that thread. The reply is `drained` once nothing is left, unless `stay`
+   * arrives first.
+   */
   | { readonly type: "leave"; readonly to: ThreadTarget }
-  /** Answered by `stays`, or `drained` is on its way. */
+  /** The reply is `stays`, unless `drained` was already sent. */
   | { readonly type: "stay" };
 
 export type RebalanceFromThread =
   | { readonly type: "stays" }
-  /** Undefined: it keeps them, since they cannot be given. */
+  /** `sockets` is undefined if they cannot be transferred. The thread then retains them. */
   | {
       readonly type: "gave_listeners";
       readonly set: number;

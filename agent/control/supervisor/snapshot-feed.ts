@@ -1,5 +1,6 @@
-// Hands snapshots to one data thread, a piece at a time. A thread takes in all messages that wait for it at once, so the next piece
-// leaves only when the one before was taken: between them its traffic has its turn.
+// Sends snapshots to one data thread in chunks. A thread processes all queued messages at once, so
+// the next chunk is sent only after the previous one is acknowledged. The thread serves traffic in
+// between.
 
 import { type SnapshotPiece, splitSnapshot } from "../../policy/lookup/snapshot-chunks.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
@@ -13,14 +14,17 @@ export class SnapshotFeed {
     this.#send = send;
   }
 
-  /** What was left of an older one is not sent any more: the beginning of this one tells the thread to drop it. */
+  /**
+   * Abandons any older snapshot still in transit. The first chunk of this one makes the thread
+   * discard it.
+   */
   offer(snapshot: Snapshot): void {
     const parts = snapshot.parts && { parts: { ...snapshot.parts, hostSlots: undefined } };
     this.#left = splitSnapshot({ ...snapshot, ...parts });
     if (!this.#isUnderWay) this.#sendNext();
   }
 
-  /** The thread took a piece in. */
+  /** Call when the thread acknowledges a chunk. */
   onChunkAck(): void {
     this.#isUnderWay = false;
     this.#sendNext();

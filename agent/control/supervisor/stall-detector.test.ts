@@ -1,7 +1,11 @@
+// Tests detection of stalled data threads.
 import { expect, test } from "bun:test";
 import { StallDetector } from "./stall-detector.ts";
 
-/** The number of looks until a thread whose loop stands still counts as stalled, or undefined. */
+/**
+ * Returns the number of polls until a thread whose loop does not advance counts as stalled, or
+ * undefined.
+ */
 function pollsUntilStalled(ranMsPerPoll: number, isRunnable: boolean): number | undefined {
   const beat = new SharedArrayBuffer(4);
   new Int32Array(beat)[0] = 1;
@@ -12,17 +16,17 @@ function pollsUntilStalled(ranMsPerPoll: number, isRunnable: boolean): number | 
   return undefined;
 }
 
-test("a blocked or spinning thread has stalled after four looks", () => {
+test("a blocked or spinning thread counts as stalled after four polls", () => {
   expect(pollsUntilStalled(0, false)).toBe(4);
   expect(pollsUntilStalled(500, true)).toBe(4);
 });
 
-test("a thread that waits for a core has not stalled until it has used 300 ms without a turn", () => {
+test("a thread that waits for a core counts as stalled only after 300 ms of CPU without progress", () => {
   expect(pollsUntilStalled(10, true)).toBeUndefined();
   expect(pollsUntilStalled(50, true)).toBe(7);
 });
 
-test("a starved thread that turns and falls asleep during the look has not stalled", () => {
+test("a starved thread that advances and sleeps during the poll does not count as stalled", () => {
   const beat = new Int32Array(new SharedArrayBuffer(4)).fill(1);
   const detector = new StallDetector(beat.buffer);
   expect(detector.hasStalled(4, () => ({ ranMs: 0, isRunnable: true }))).toBe(false);

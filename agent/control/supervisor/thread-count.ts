@@ -1,4 +1,5 @@
-// The number of data threads that the last version asked for. Threads start before the agent reads any version, so it has a file of its own.
+// Persists the number of data threads that the last version configured. It has its own file,
+// because threads start before the agent reads any version.
 import { join } from "node:path";
 import type { Log } from "../../base/log.ts";
 import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
@@ -15,19 +16,19 @@ export class ThreadCount {
     this.#log = log;
   }
 
-  /** Threads to start now: `cores` at most, and `cores` where no version set a number. */
+  /** Number of threads to start: at most `cores`, which is also the default. */
   async read(cores: number): Promise<number> {
     const text = await readIfExists(this.#path, BYTES_MAX).catch(() => undefined);
     this.#stored = Math.trunc(Number(text ?? 0)) || undefined;
     return Math.max(1, Math.min(this.#stored ?? cores, cores));
   }
 
-  /** For the next start. */
+  /** Stores the number for the next start. */
   async write(count: number | undefined): Promise<void> {
     if (count === this.#stored) return;
     this.#stored = count;
     await writeDurably(this.#path, `${count ?? 0}\n`).catch((cause: unknown) =>
-      this.#log.warn("cannot keep the number of threads", { cause: String(cause) }),
+      this.#log.warn("cannot store the number of threads", { cause: String(cause) }),
     );
   }
 }

@@ -1,23 +1,29 @@
-// How many data threads the load needs. Few at first, since each costs memory and compiles its own code; many as soon as they have work.
+// Calculates how many data threads the load needs. It starts with few, because each costs memory
+// and JIT-compiles its own code, and scales up quickly under load.
 
-/** Shares of the time in which a thread runs or waits for a core, on average over all. From BUSY on requests wait noticeably for each other. */
+/**
+ * Average utilization (time running or waiting for a core) from which requests queue noticeably.
+ */
 const BUSY = 0.6;
 const BUSY_POLLS = 2;
-/** Nobody knows how much more there would be to do. */
+/** At this utilization the real demand is unknown, so the count quadruples. */
 const SATURATED = 0.8;
-/** Threads end once the others are less busy than this without them: half of what starts one. */
+/**
+ * Threads are removed if the others would stay below this utilization, which is half the threshold
+ * for adding one.
+ */
 const SPARE = 0.3;
 
 export interface ThreadDemandConfig {
   readonly threadsMax: number;
-  /** How long fewer threads must have been enough before some end. */
+  /** How long fewer threads must have sufficed before scaling down. */
   readonly quietMs: number;
 }
 
 export class ThreadDemand {
   readonly #config: ThreadDemandConfig;
   #busyPolls = 0;
-  /** The most that was needed since #sinceMs. */
+  /** Peak number of threads needed since #sinceMs. */
   #needed = 1;
   #sinceMs: number;
 
@@ -26,7 +32,9 @@ export class ThreadDemand {
     this.#sinceMs = nowMs;
   }
 
-  /** To be called every LOOK_EVERY_MS. `busy`: for each thread that serves, its share of the time since the last look. */
+  /**
+   * Call every POLL_INTERVAL_MS. `busy` is each serving thread's utilization since the last call.
+   */
   threadsFor(busy: readonly number[], nowMs: number): number {
     const { threadsMax, quietMs } = this.#config;
     const count = busy.length;

@@ -1,4 +1,5 @@
-// What the main thread and a data thread say to each other, and what a data thread is started with.
+// The messages between the main thread and a data thread, and a data thread's startup
+// configuration.
 
 import type { RecordingQuery } from "../../api/session/recordings.ts";
 import type { Watch } from "../../api/session/watches.ts";
@@ -39,13 +40,16 @@ export interface ThreadConfig {
   readonly index: number;
   readonly seed: number;
   readonly slots: SharedArrayBuffer;
-  /** What this thread holds of the slots (base/slots.ts). */
+  /** This thread's contribution to the shared slots, released if it dies (base/slots.ts). */
   readonly slotUsage: SharedArrayBuffer;
-  /** One cell, which each turn of the thread's loop counts up: what stands still has stalled. */
+  /** One cell that each loop iteration increments. The main thread uses it to detect stalls. */
   readonly beat: SharedArrayBuffer;
-  /** Tests may make it throw or stall. */
+  /** Whether tests may make the thread throw or stall. */
   readonly allowsTestFaults: boolean;
-  /** Rate limits' buckets of callers (resilience/keyed-buckets.ts), and the secret that says where each lies. */
+  /**
+   * Per-client rate limit buckets (resilience/keyed-buckets.ts), and the secret hash seed that
+   * locates them.
+   */
   readonly buckets: {
     readonly memory: SharedArrayBuffer;
     readonly seed: readonly [number, number];
@@ -55,7 +59,7 @@ export interface ThreadConfig {
   /** See proxy/config.ts. */
   readonly callerSlots: { readonly first: number; readonly count: number };
   readonly http: HttpOptions;
-  /** Once told to drain, open connections that are left after this are cut. */
+  /** Connections still open this long after `drain` are cut. */
   readonly drainTimeoutMs: number;
   readonly accessLog: AccessLogMode;
   readonly hostListenerPort: number;
@@ -64,36 +68,39 @@ export interface ThreadConfig {
   readonly meshPort: number;
   /** Set only in the demo's rootless mode. */
   readonly demo?: DemoHostConfig | undefined;
-  /** Other hosts can be reached by IPv6. */
+  /** Other hosts are reachable by IPv6. */
   readonly hasIpv6: boolean;
-  /** This host's own programs, or its neighbours, can come by IPv6. */
+  /** Local programs or neighbouring hosts can connect by IPv6. */
   readonly listensIpv6: boolean;
   readonly usesUring: boolean;
   readonly resumesSessions: boolean;
-  /** Reports that another program may have changed the host (agent/os/host/host-changes.ts). */
+  /** Whether this thread reports host changes by other programs (agent/os/host/host-changes.ts). */
   readonly watchesHost: boolean;
-  /** This host has a redirect, or will have it in a moment. */
+  /** The redirect is installed, or is about to be. */
   readonly isRedirected: boolean;
-  /** It answers for servers while their callers wait in connect(). */
+  /** Whether this thread checks a server's availability while its client waits in connect(). */
   readonly checksConnects: boolean;
-  /** Where names are redirected to this thread; undefined: it answers none. */
+  /** The port to which DNS is redirected. Undefined if this thread serves no DNS. */
   readonly dns: { readonly port: number } | undefined;
-  /** The agent asks these for endpoints' names; for the one thread that looks them up. */
+  /** Resolvers for endpoint host names. Only the resolving thread uses them. */
   readonly resolvers: readonly string[];
   /** See proxy/names.ts. */
   readonly fallbackResolvers: readonly string[];
   readonly searchDomains: readonly string[];
-  /** Where listeners are given to, that they outlive the process (agent/os/tcp/listener-store.ts); undefined: nobody keeps them. */
+  /**
+   * systemd's notify socket, for storing listeners across restarts
+   * (agent/os/tcp/listener-store.ts). Undefined if there is no store.
+   */
   readonly notifySocket: string | undefined;
-  /** Directories in which certificates of gateways lie by their names. */
+  /** Directories that hold gateway certificates by name. */
   readonly credentialDirs: readonly string[];
-  /** The directory of agent/os/tls/challenge-files.ts. */
+  /** Directory of ACME challenges. See agent/os/tls/challenge-files.ts. */
   readonly challengeDir: string;
-  /** False: it is given them once it serves. */
+  /** If false, the thread receives its listeners once it serves a version. */
   readonly opensListeners: boolean;
-  /** Datagrams of programs, and of gateways' clients, come to it. */
+  /** Whether this thread receives the datagrams of local programs and gateway clients. */
   readonly receivesDatagrams: boolean;
-  /** Listeners that were kept for this thread, and for others whose part it has. */
+  /** Inherited listeners: this thread's own, and those of other threads that it stands in for. */
   readonly kept: readonly { readonly fd: number; readonly name: string }[];
 }
 
@@ -103,17 +110,20 @@ export type ThreadNamesConfig = Pick<
   "hasIpv6" | "resolvers" | "fallbackResolvers" | "searchDomains"
 >;
 
-/** What a test may do to a thread. */
+/** Faults that a test can inject. */
 export type ThreadFault = "throw" | "stall" | "toil";
 
-/** Conntrack does not know a container's connection any more. The thread that has it tells conntrack where it was going. */
+/**
+ * Conntrack has lost a container's connection. The thread that owns it restores the original
+ * destination in conntrack.
+ */
 interface ConntrackEntryLost {
   readonly type: "forgotten";
-  /** Its end, as the agent sees it. */
+  /** The container's address and port, as the agent sees them. */
   readonly container: OriginalDestination;
 }
 
-/** A container sent a packet of a connection that conntrack does not know. */
+/** A container sent a packet of a connection that is not in conntrack. */
 interface FlowOwnerQuery {
   readonly type: "whose_call";
   readonly requestId: number;
@@ -138,59 +148,70 @@ export type ToThread =
   | HandoverToThread
   | { readonly type: "start"; readonly config: ThreadConfig }
   | { readonly type: "keys"; readonly keys: ThreadKeys }
-  /** Each is answered by `taken`. */
+  /** Each chunk is acknowledged. */
   | { readonly type: "snapshot"; readonly piece: SnapshotPiece }
   | { readonly type: "access_log"; readonly mode: AccessLogMode }
   /** Whether the agent logs at level debug. */
   | { readonly type: "debug"; readonly isOn: boolean }
-  /** Answered by `watch`. */
+  /** The reply is `watch`. */
   | { readonly type: "watch"; readonly requestId: number; readonly watch: Watch }
   | { readonly type: "free_series"; readonly dropped: DroppedSeries }
-  /** Answered by `watch`. */
+  /** The reply is `watch`. */
   | { readonly type: "recall"; readonly requestId: number; readonly recall: RecordingQuery }
-  /** To the first thread alone: an encoded OTLP Metric with that many data points. */
+  /** First thread only: an encoded OTLP Metric and its number of data points. */
   | {
       readonly type: "metric";
       readonly collector: Collector;
       readonly item: Uint8Array;
       readonly points: number;
     }
-  /** Some host went down or came back; the slots say which. */
+  /** A host went down or came back. The slots hold the details. */
   | { readonly type: "hosts" }
-  /** Another thread let a caller in beyond the limit: silent connections are dropped to make up for it. */
+  /**
+   * Another thread admitted a client beyond the limit. Silent connections are dropped to
+   * compensate.
+   */
   | { readonly type: "shed" }
-  /** To the first thread alone: names of endpoints that it is to look up, again and again, and those that it need not any more. */
+  /**
+   * First thread only: endpoint host names to start resolving periodically, and names to stop
+   * resolving.
+   */
   | {
       readonly type: "look_up";
       readonly names: readonly string[];
       readonly dropped: readonly string[];
     }
   | { readonly type: "names"; readonly names: readonly ResolvedHost[] }
-  /** Answers `keys_wanted`, and comes whenever an issuer's keys change. */
+  /** The reply to `keys_wanted`. Also sent when an issuer's keys change. */
   | { readonly type: "issuer_keys"; readonly keys: readonly JwksUpdate[] }
   | { readonly type: "containers"; readonly names: ContainerNames }
   | ConntrackEntryLost
-  /** Answered by `call_known`. */
+  /** The reply is `call_known`. */
   | FlowOwnerQuery
-  /** To the first thread, which asked: one answer of as many as there are threads. */
+  /** To the first thread, which sent the query. One of `threads` replies. */
   | (FlowOwnerReply & { readonly threads: number })
-  /** To the first thread alone. */
+  /** First thread only. */
   | { readonly type: "host_names"; readonly names: ThreadNamesConfig }
-  /** To the first thread alone. Undefined: no heartbeats any more. */
+  /** First thread only. An undefined plan stops the heartbeats. */
   | { readonly type: "heartbeats"; readonly plan: HeartbeatPlan | undefined }
-  /** `sparesMovable`: the next process takes relays over. Answered by `only_movable` then. */
+  /**
+   * With `sparesMovable`, the next process takes over the relays, and the reply is `only_movable`.
+   */
   | { readonly type: "drain"; readonly sparesMovable?: true }
-  /** Answered by `sockets`. */
+  /** The reply is `sockets`. */
   | { readonly type: "name_sockets" }
-  /** A successor accepts on all of them: drain slowly, for `limitMs` at most, which may be Infinity. */
+  /**
+   * A successor now accepts on all listeners. Drain slowly, for at most `limitMs`, which may be
+   * Infinity.
+   */
   | { readonly type: "hand_over"; readonly limitMs: number }
   /** After `hand_over`: reset all connections now. */
   | { readonly type: "cut" }
-  /** The process is about to end: what is asked from now on waits for the next one. Answered by `ended`. */
+  /** The process is about to exit: leave new requests for the next one. The reply is `ended`. */
   | { readonly type: "end" }
-  /** Answered by `decision`. */
+  /** The reply is `decision`. */
   | { readonly type: "decision"; readonly requestId: number; readonly id: string }
-  /** Answered by `redirected_calls`. */
+  /** The reply is `redirected_calls`. */
   | { readonly type: "list_redirected" }
   /** For tests. */
   | { readonly type: "fault"; readonly fault: ThreadFault };
@@ -201,39 +222,45 @@ export type FromThread =
   | {
       readonly type: "started";
       readonly resources: ThreadResources;
-      /** As the kernel numbers it. */
+      /** The kernel's thread id. */
       readonly tid: number;
       readonly series: SharedArrayBuffer;
       readonly descriptors: LoopDescriptors;
     }
   | { readonly type: "series"; readonly series: SeriesAnnouncement }
   | { readonly type: "taken" }
-  /** It has no silent connection left to drop, and the agent has more connections than it may: `shed` goes to the others. */
+  /**
+   * The agent is over its connection limit, and this thread has no silent connection left to drop.
+   * `shed` is forwarded to the others.
+   */
   | { readonly type: "shed" }
-  /** Another program may have changed the host. */
+  /** Another program may have changed the host's configuration. */
   | { readonly type: "host_changed" }
-  /** These go to all threads. */
+  /** These are forwarded to all threads. */
   | ConntrackEntryLost
   | FlowOwnerQuery
   | FlowOwnerReply
   | { readonly type: "heartbeat_news"; readonly news: HeartbeatEvent }
-  /** Somebody dials an endpoint of that name. */
+  /** The thread dials an endpoint with this host name. */
   | { readonly type: "name_used"; readonly name: string }
-  /** Of another network: no gateway gets through to it. */
+  /** No gateway can reach this host of another network. */
   | { readonly type: "host_lost"; readonly host: string }
-  /** Some token needs newer keys than the thread knows of that URL. */
+  /** A token needs newer keys from this URL than the thread has. */
   | { readonly type: "keys_wanted"; readonly url: string }
   | { readonly type: "name_news"; readonly news: ResolutionEvent }
-  /** It cannot do its work, and another in its place could not either: a port is taken. One sentence for the operator. */
+  /**
+   * A fatal error that a replacement thread would hit too, such as a port in use. One sentence for
+   * the operator.
+   */
   | { readonly type: "unable"; readonly reason: string }
   | { readonly type: "sockets"; readonly sockets: readonly NamedDescriptor[] }
   | { readonly type: "redirected_calls"; readonly calls: readonly RedirectedCall[] }
-  /** After `drain` or `hand_over`: no connection is open any more, and its last log lines are told. */
+  /** After `drain` or `hand_over`: all connections are closed, and the last log lines are sent. */
   | { readonly type: "drained"; readonly resources: ThreadResources }
   | { readonly type: "ended" }
   /** The snapshot is in use and all its listeners are open. */
   | { readonly type: "serving"; readonly epoch: number; readonly version: number }
-  /** Without `to`: for standard output. */
+  /** Without `to`, the lines go to standard output. */
   | {
       readonly type: "access";
       readonly lines: string;
@@ -247,16 +274,16 @@ export type FromThread =
       readonly message: string;
       readonly fields?: LogFields | undefined;
     }
-  /** Undefined: this thread does not know it. */
+  /** `found` is undefined if this thread has no such decision. */
   | { readonly type: "decision"; readonly requestId: number; readonly found: Decision | undefined }
   | { readonly type: "bug"; readonly message: string };
 
 /** The part of a Worker that is used here. */
 export interface ThreadHandle {
   send(message: ToThread): void;
-  /** Ends it, whatever it does; onExit follows. */
+  /** Terminates the thread unconditionally. onExit follows. */
   end(reason: string): void;
-  /** After end(), onExit comes no sooner than this. Default: 0. */
+  /** Minimum delay between end() and onExit. Default 0. */
   readonly exitDelayMs?: number;
   stop(): void;
 }

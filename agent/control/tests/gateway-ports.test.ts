@@ -1,3 +1,4 @@
+// Tests that gateway ports cannot collide with the agent's own ports.
 import { expect, test } from "bun:test";
 import {
   GOSSIP_PORT,
@@ -14,7 +15,7 @@ test("no gateway shares a port with the agent that serves it", () => {
   const outbound = [OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST];
   for (const port of [...own, ...outbound, METRICS_PORT, GOSSIP_PORT])
     expect([port, gatewayPort.safeParse(port).success]).toEqual([port, false]);
-  // Istio's own gateways have these.
+  // Ports of Istio's own gateways, and ports just outside the outbound range.
   for (const port of [
     80,
     443,

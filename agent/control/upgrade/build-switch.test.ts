@@ -1,4 +1,5 @@
-// Each BuildSwitch stands for one process of a host. They share real links in a temporary directory.
+// Tests canary upgrades, pinning and rollback of builds. Each BuildSwitch represents one process of
+// a host. They share real links in a temporary directory.
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -46,7 +47,7 @@ class Host {
 
   buildsAt = (path: string) => findBuilds({ root: this.root, stateDir: this.root }, path);
 
-  /** A process that does not serve yet. */
+  /** Creates a process that does not serve yet. */
   load(executable: string, trialMs?: number): BuildSwitch {
     return new BuildSwitch(
       { canaryMs: trialMs },
@@ -89,7 +90,7 @@ class Host {
     }
   }
 
-  /** Returns whether the old process may end by now. */
+  /** Starts a canary. The returned function reports whether the old process may end. */
   async try(): Promise<() => boolean> {
     const old = this.agent;
     expect(old.order({ action: "try", build: "2.0", trialSeconds: 10 }).ok).toBe(true);
@@ -102,7 +103,7 @@ class Host {
   }
 }
 
-test("a trial leaves the pin alone, and `keep` moves it and ends the supervisor", async () => {
+test("a canary does not move the pin, and `keep` moves it and ends the old process", async () => {
   const host = new Host();
   const hasOldEnded = await host.try();
   await host.wait(1_000);
@@ -114,7 +115,7 @@ test("a trial leaves the pin alone, and `keep` moves it and ends the supervisor"
   expect(host.agent.status).toMatchObject({ running: "2.0", trialSecondsLeft: undefined });
 });
 
-test("a trial without confirmation reverts at its deadline", async () => {
+test("an unconfirmed canary reverts at its deadline", async () => {
   const host = new Host();
   await host.try();
   await host.wait(60_000);
@@ -132,7 +133,7 @@ test("the old process kills a build that hangs in its revert", async () => {
   expect([host.killed, hasOldEnded(), host.pinned]).toEqual([[2], true, "1.0"]);
 });
 
-test("a trial goes on serving while the previous build does not start, and reverts once it does", async () => {
+test("a canary keeps serving while the previous build fails to start, and reverts once it starts", async () => {
   const host = new Host();
   await host.try();
   host.isStartable = false;
@@ -147,14 +148,14 @@ test("a trial goes on serving while the previous build does not start, and rever
   expect(host.agent.status?.running).toBe("1.0");
 });
 
-test("a process that does not serve yet obeys no order, and reports that it is switching", () => {
+test("a process that does not serve yet rejects orders, and reports that it is switching", () => {
   const host = new Host();
   const early = host.load(host.pathOf("2.0"), 10_000);
   expect(early.order({ action: "keep", build: "2.0" }).ok).toBe(false);
   expect([early.status?.isSwitching, host.pinned]).toEqual([true, "1.0"]);
 });
 
-test("no trial begins without a build to revert to", () => {
+test("a canary needs a build to revert to", () => {
   const host = new Host();
   rmSync(host.pathOf("1.0"));
   expect(host.agent.order({ action: "try", build: "2.0", trialSeconds: 10 })).toEqual(
@@ -162,7 +163,7 @@ test("no trial begins without a build to revert to", () => {
   );
 });
 
-test("the old process ends at once when the build on trial crashes", async () => {
+test("the old process ends at once when the canary crashes", async () => {
   const host = new Host();
   const hasOldEnded = await host.try();
   host.isAlive = false;
@@ -182,7 +183,7 @@ test("a build that does not start is reported, and is never pinned", async () =>
 test("a rollback pins the previous build, and a second one does not undo it", async () => {
   const host = new Host();
   await host.agent.upgrade();
-  await host.agent.upgrade(); // a reinstallation
+  await host.agent.upgrade(); // A reinstallation.
   expect(host.agent.status).toMatchObject({ running: "2.0", previous: "1.0" });
   await host.agent.rollBack();
   expect(host.pinned).toBe("1.0");
@@ -204,7 +205,7 @@ test("a server can neither start another build than the installed one nor undo a
   expect(parses({ action: "try", build: "2.0", trialSeconds: 1e12 })).toBe(false);
 });
 
-test("a link that leads out of the builds selects nothing, and other executables have no builds", () => {
+test("a link outside the builds directory selects nothing, and other executables have no builds", () => {
   const host = new Host();
   rmSync(join(host.root, "build-pinned"));
   symlinkSync("/tmp/..", join(host.root, "build-pinned"));
@@ -212,7 +213,7 @@ test("a link that leads out of the builds selects nothing, and other executables
   expect(host.buildsAt("/opt/1.0/meshctl")).toBeUndefined();
 });
 
-test("a failed redirect fails a trial, and the weaker guard of an old kernel does not", () => {
+test("a failed redirect fails a canary, but the weaker guard of an old kernel does not", () => {
   const { status } = agentFacts();
   const redirect = { ...status.redirect, problem: "no table owners" };
   expect(healthProblemOf({ ...status, redirect })).toBeUndefined();
@@ -225,7 +226,7 @@ test.each<[string, number, string | undefined, string]>([
   ["ran briefly", PROVEN_AFTER_MS - 1, undefined, "1.0"],
   ["was never healthy", 3 * PROVEN_AFTER_MS, "the redirect failed", "1.0"],
   ["proved itself", PROVEN_AFTER_MS, undefined, "2.0"],
-])("the way back from 3.0, after a 2.0 that %s", async (_, ms, problem, previous) => {
+])("the rollback target of 3.0, after a 2.0 that %s", async (_, ms, problem, previous) => {
   const host = new Host();
   host.problem = problem;
   await host.agent.upgrade();
@@ -235,7 +236,7 @@ test.each<[string, number, string | undefined, string]>([
   expect(host.agent.status).toMatchObject({ running: "3.0", previous });
 });
 
-test("a build that passed its trial is the way back at once", async () => {
+test("a build that passed its canary is the rollback target at once", async () => {
   const host = new Host();
   await host.try();
   host.agent.order({ action: "keep", build: "2.0" });

@@ -1,12 +1,16 @@
-// Switches a packaged agent between the builds on its host (record 74). Each switch is an upgrade in place.
+// Canary upgrades and rollbacks of a packaged agent between the builds on its host (ADR 74). Each
+// switch is an upgrade in place.
 //
-//   pinned --try--> trial --keep--> pinned (the new build)
+//   pinned --try--> canary --keep--> pinned (the new build)
 //                     \--revert, deadline, crash, restart, reboot--> pinned (the old build)
 //
-// A trial does not move the pin, so every start by systemd ends it. The process that started a trial stays as its supervisor.
-// It kills a successor that misses its deadline, so the way back does not depend on the new build.
-// If the pinned build fails to start, the build on trial keeps serving: a kill could leave the host without an agent.
-// A build that was pinned without a trial is unproven at first. It does not replace the previous build, so bad builds cannot evict a good one.
+// A canary does not move the pin, so any start by systemd ends it. The process that started a
+// canary stays as its supervisor. It kills a successor that misses its deadline, so the rollback
+// does not depend on the new build.
+//
+// If the pinned build fails to start, the canary continues to serve, because killing it could leave
+// the host without an agent. A build pinned without a canary is unproven at first. An unproven
+// build never becomes the previous build, so bad builds cannot evict a good one.
 import type { AgentStatus } from "../../api/session/admin.ts";
 import {
   type HostBuilds,
@@ -21,27 +25,30 @@ import type { Builds } from "../../os/process/builds.ts";
 import type { SuccessorTarget } from "../../os/process/successor.ts";
 
 export interface BuildSwitchDeps {
-  /** Undefined: no package installed this executable. */
+  /** Undefined if this executable was not installed from a package. */
   readonly builds: Builds | undefined;
   /** Resolves to the successor's pid. Without a target, the successor starts from this process's own path. */
   start(target?: SuccessorTarget): Promise<Result<number, string>>;
   /** Returns false if the process has ended. */
   signal(pid: number, signal: "SIGKILL" | 0): boolean;
-  /** Why this agent is unhealthy; undefined: it is healthy. */
+  /** Returns why this agent is unhealthy, or undefined if it is healthy. */
   healthProblem(): string | undefined;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
 }
 
-/** An upgrade closes the session, so the reply to its order leaves first. */
+/**
+ * Delay before a switch. An upgrade closes the session, so the reply to the order must be sent
+ * first.
+ */
 const REPLY_MS = 200;
 const SUPERVISE_EVERY_MS = 250;
-/** Time after the deadline for a revert in place, which may take 30 s. */
+/** Time allowed after the deadline for a revert in place, which may take 30 s. */
 export const REVERT_GRACE_MS = 45_000;
 /** Time between two attempts to start a pinned build that has failed to start. */
 export const REVERT_AGAIN_MS = 60_000;
-/** A build has proved itself if it is healthy after running this long without a restart. */
+/** A build is proven if it is healthy after running this long without a restart. */
 export const PROVEN_AFTER_MS = 600_000;
 const NOT_PACKAGED = "its agent was not installed from a package";
 const BUSY = "an upgrade is already running on this host: try again";
@@ -52,11 +59,14 @@ export class BuildSwitch {
   readonly #abandoned = Promise.withResolvers<void>();
   #canary: { readonly untilMs: number; readonly timer: Timer } | undefined;
   #supervision = Promise.resolve();
-  /** A successor has its session with the server before it serves, so it is busy until begin(). */
+  /**
+   * Starts true: a successor connects to the server before it serves, and must reject orders until
+   * begin().
+   */
   #isBusy = true;
   #failure: string | undefined;
 
-  /** `trialMs`: the predecessor started this process on trial for this long. */
+  /** `canaryMs` is set if the predecessor started this process as a canary for that long. */
   constructor({ canaryMs }: { readonly canaryMs: number | undefined }, deps: BuildSwitchDeps) {
     this.#canaryMs = canaryMs;
     this.#deps = deps;
@@ -94,18 +104,20 @@ export class BuildSwitch {
     this.#endCanary();
     const timer = timers.after(ms, () => {
       if (this.#isBusy) return this.#revertAfter(SUPERVISE_EVERY_MS, builds);
-      log.warn("the trial ended without confirmation: reverting", { build: builds.running });
+      log.warn("canary was not confirmed in time; reverting", { build: builds.running });
       void this.rollBack();
     });
     this.#canary = { untilMs: clock.nowMs() + ms, timer };
   }
 
-  /** Resolves when this process may end: it has drained, and a trial that it started is over. */
+  /**
+   * Resolves when this process may exit: it has drained, and any canary that it started is over.
+   */
   until(drained: Promise<void>): Promise<void> {
     return Promise.race([drained.then(() => this.#supervision), this.#abandoned.promise]);
   }
 
-  /** Undefined: no package installed this executable. */
+  /** Undefined if this executable was not installed from a package. */
   get running(): string | undefined {
     return this.#deps.builds?.running;
   }
@@ -119,7 +131,7 @@ export class BuildSwitch {
     const { builds, start } = this.#deps;
     if (builds === undefined) return start();
     if (this.#isBusy) return err(BUSY);
-    // The successor takes the pinned build as its previous one.
+    // The successor records the pinned build as its previous one.
     if (this.#canary === undefined) pin(builds);
     return this.#start({ executable: builds.executableOf(builds.installed) });
   }
@@ -140,14 +152,17 @@ export class BuildSwitch {
 
   #keepServing(reason: string, builds: Builds): void {
     this.#failure = reason.slice(0, UPGRADE_TEXT_CHARS_MAX);
-    this.#deps.log.error("cannot revert: the build on trial keeps serving and retries", { reason });
-    // A new link ends the supervision. So does a missing one, which also works on a full disk.
+    this.#deps.log.error("cannot revert; the canary build keeps serving and retries", { reason });
+    // Rewriting the link ends the supervision. So does removing it, which also works on a full
+    // disk.
     if (!writing(() => builds.write("trial", builds.running)).ok)
       writing(() => builds.write("trial", undefined));
     this.#revertAfter(REVERT_AGAIN_MS, builds);
   }
 
-  /** Answers at once. `try` and `revert` switch a moment later; later reports show the outcome. */
+  /**
+   * Returns at once. `try` and `revert` switch a moment later, and later reports show the outcome.
+   */
   order(order: UpgradeOrder): Result<UpgradeReport, string> {
     const { builds } = this.#deps;
     if (builds === undefined) return err(NOT_PACKAGED);
@@ -227,8 +242,8 @@ export class BuildSwitch {
       if (isLate) signal(pid, "SIGKILL");
       if (isLate || !signal(pid, 0)) {
         const reason = isLate ? "it did not revert at its deadline" : "it ended";
-        log.error("the build on trial failed: systemd starts the pinned one", { reason });
-        // The successor is our child, so systemd notices its end only when this process ends too.
+        log.error("canary build failed; systemd starts the pinned build", { reason });
+        // The successor is our child, so systemd notices its exit only when this process exits too.
         this.#abandoned.resolve();
         return;
       }
@@ -253,7 +268,7 @@ export class BuildSwitch {
   }
 }
 
-/** The faults that fail a trial, and that exclude a host from a canary upgrade. Undefined: none. */
+/** Returns the fault that fails a canary or excludes a host from a canary upgrade, or undefined. */
 export function healthProblemOf(status: AgentStatus): string | undefined {
   const { version, redirect, problems, threadsReplaced, builds } = status;
   if (version === undefined) return "the agent serves no configuration";
@@ -264,7 +279,10 @@ export function healthProblemOf(status: AgentStatus): string | undefined {
   return hasLostThreads ? `${threadsReplaced} data threads crashed or stalled` : undefined;
 }
 
-/** Pins the running build and ends a trial. A rollback leaves no previous build, so a second one cannot restart the rejected build. */
+/**
+ * Pins the running build and ends any canary. A rollback leaves no previous build, so a second
+ * rollback cannot restart the rejected one.
+ */
 const pin = (builds: Builds): Result<void, string> =>
   writing(() => {
     const { running } = builds;

@@ -1,4 +1,5 @@
-// Puts both sides of record 80 together. An agent first leads older processes, and after its own upgrade it follows its successor.
+// Wires both sides of the old-process protocol (ADR 80). An agent first supervises older processes.
+// After its own upgrade, it takes its configuration from its successor.
 import type { Clock, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok } from "../../base/result.ts";

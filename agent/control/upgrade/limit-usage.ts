@@ -1,25 +1,26 @@
-// The places that an old process holds under the host's limits, and their count in the serving agent (record 80).
-// Each process numbers its slots itself, so limits travel by their keys in the SlotBook.
+// Reads an old process's usage of the host's connection and request limits, and adds it to the
+// serving agent's counters (ADR 80). Each process numbers its own slots, so limits are identified
+// by their SlotAllocator keys.
 import type { Slots } from "../../base/slots.ts";
 import type { ClusterSlots } from "../../policy/clusters.ts";
 import { wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 
 export interface LimitUsage {
-  /** Under `--connections-max`. */
+  /** Counted against `--connections-max`. */
   readonly connections: number;
-  /** By the offset of the caller's slot. All generations hash callers with the same seed. */
+  /** Keyed by the offset of the client's slot. All generations hash clients with the same seed. */
   readonly callers: readonly (readonly [offset: number, connections: number])[];
-  /** Under `maxConnections` and `http2MaxRequests`. */
+  /** Counted against `maxConnections` and `http2MaxRequests`. */
   readonly limits: readonly (readonly [key: string, connections: number, requests: number])[];
 }
 
 export interface LimitCountersDeps {
   readonly slots: Slots;
-  /** Slots that count callers' connections: one in every `step`. */
+  /** The slots that count connections per client: every `step`th slot of the range. */
   readonly callerSlots: { readonly first: number; readonly count: number; readonly step: number };
   snapshot(): Snapshot | undefined;
-  /** See SlotBook.entries. */
+  /** See SlotAllocator.entries. */
   slotKeys(): readonly (readonly [key: string, slot: number])[];
 }
 
@@ -37,7 +38,7 @@ export class LimitCounters {
     return this.#deps.slots.read(CONNECTIONS_SLOT);
   }
 
-  /** The places of this process. */
+  /** This process's usage. */
   read(): LimitUsage {
     const { slots, callerSlots } = this.#deps;
     const callers: [number, number][] = [];
@@ -53,7 +54,7 @@ export class LimitCounters {
     return { connections: this.connections, callers, limits };
   }
 
-  /** Counts another process's places here. Returns the function that releases them. */
+  /** Adds another process's usage to the local counters. Returns a function that releases it. */
   count({ connections, callers, limits }: LimitUsage): () => void {
     const { slots, callerSlots } = this.#deps;
     const counts: [slot: number, count: number][] = [[CONNECTIONS_SLOT, connections]];

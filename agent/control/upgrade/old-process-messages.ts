@@ -1,5 +1,6 @@
-// What the serving agent and an old process send each other (record 80). The two are different builds, perhaps years apart.
-// So a reader ignores unknown messages and fields, and any other change needs a new FORMAT.
+// Messages between the serving agent and an old process (ADR 80). The two are different builds,
+// perhaps years apart. Readers therefore ignore unknown messages and fields, and any other change
+// needs a new FORMAT.
 import type { ConfigUnit, SignedManifest } from "../../api/session/session.ts";
 import type { AccessLogMode } from "../../observe/logs/access-log.ts";
 import type { GrownSeries } from "../../observe/metrics/series-growth.ts";
@@ -13,13 +14,16 @@ export const REPORT_EVERY_MS = 1_000;
 export const socketDirectory = (stateDir: string): string => `${stateDir}/old`;
 export const socketPath = (stateDir: string, pid: number): string =>
   `${socketDirectory(stateDir)}/${pid}.${FORMAT}`;
-/** Undefined: the file is no socket of this format. */
+/** Returns undefined if the file is not a socket of this format. */
 export const pidOfSocket = (name: string): number | undefined =>
   Number(new RegExp(`^([1-9][0-9]{0,9})\\.${FORMAT}$`).exec(name)?.[1]) || undefined;
 
 export type ToOldProcess =
   | { readonly type: "keys"; readonly keys: ThreadKeys }
-  /** A hash stands for a unit of the previous `version` on this connection. Answered by `applied`. */
+  /**
+   * A bare hash refers to a unit of the previous `version` on this connection. The reply is
+   * `applied`.
+   */
   | {
       readonly type: "version";
       readonly manifest: SignedManifest;
@@ -33,14 +37,14 @@ export type ToOldProcess =
 
 export interface OldProcessReport {
   readonly type: "report";
-  /** The package's name of the build, or else the agent's version. */
+  /** The build's name in the package, or else the agent's version. */
   readonly build: string;
   readonly replacedSeconds: number;
   readonly connections: number;
   readonly residentBytes: number;
-  /** Absent while its relays still move. */
+  /** Limit usage. Absent while relays are still being handed over. */
   readonly held?: LimitUsage | undefined;
-  /** Since its previous report. */
+  /** Metric deltas since the previous report. */
   readonly series: readonly GrownSeries[];
 }
 

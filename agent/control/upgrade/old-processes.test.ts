@@ -1,4 +1,4 @@
-// The serving agent and an old process, joined by a channel in memory.
+// Tests the serving agent and an old process, connected by an in-memory channel.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
@@ -156,7 +156,7 @@ test("each count of an old process appears once, in the agent that serves at tha
   expect([second.status, world.events.includes("cut")]).toEqual([[], false]);
 });
 
-test("its places count under the agent's limits once its relays have moved, and until it ends", async () => {
+test("an old process's usage counts against the agent's limits from the relay handover until it ends", async () => {
   const world = new World();
   for (const slot of [70, 72, 202]) world.old.slots.write(slot, 2);
   const { slots } = world.startAgent();
@@ -173,7 +173,7 @@ test("its places count under the agent's limits once its relays have moved, and 
   expect(held()).toEqual([0, 0, 0, 0]);
 });
 
-test("beyond the bound the oldest process ends, but not for young or empty ones", () => {
+test("beyond the limit the oldest process is stopped, not counting recent or empty ones", () => {
   const clock = new VirtualClock();
   const channels = new Map<number, LineEvents<FromOldProcess>>();
   const stopped: number[] = [];
@@ -205,7 +205,7 @@ test("beyond the bound the oldest process ends, but not for young or empty ones"
   expect(stopped).toEqual([2]);
 });
 
-test("an old process that follows an agent has no time limit", async () => {
+test("an old process that is attached to an agent has no time limit", async () => {
   const world = new World();
   world.startAgent();
   await world.pass(1_000);

@@ -1,6 +1,7 @@
-// The serving agent's side of old processes that still hold connections (record 80). It sends them its keys and configuration, and
-// counts their connections and metrics as its own. It kills one that stops following, and ends the oldest of too many.
-// replaced-process.ts is the other side.
+// Supervises the old processes that still hold connections after an upgrade (ADR 80). The serving
+// agent sends them its keys and configuration, and counts their connections and metrics as its own.
+// It kills one that stops responding, and stops the oldest if there are too many. The other side is
+// replaced-process.ts.
 import type { OldProcessStatus } from "../../api/session/admin.ts";
 import { SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
@@ -18,7 +19,7 @@ import {
   type ToOldProcess,
 } from "./old-process-messages.ts";
 
-/** A part is sent again when it is another object. Undefined: not loaded yet. */
+/** A field is sent again when its object identity changes. Undefined means not loaded yet. */
 export interface SharedState {
   readonly keys: ThreadKeys | undefined;
   readonly sources: Sources | undefined;
@@ -36,9 +37,15 @@ export interface OldProcessesDeps {
   readonly log: Log;
 }
 
-/** Looks without a report, or without `applied`, before the process is killed. They are counted, so a paused machine kills none. */
+/**
+ * Polls without a report, or without `applied`, before the process is killed. Counting polls
+ * instead of time means that a paused machine kills none.
+ */
 export const SILENT_POLLS_MAX = 30;
-/** A process counts under the bound from this age on. By then its idle HTTP connections have ended, so they cost no older stream its life. */
+/**
+ * A process counts against the limit only from this age. By then its idle HTTP connections have
+ * closed, so they cannot cause an older process's streams to be cut.
+ */
 export const LASTING_SECONDS = 960;
 
 interface Old {
@@ -48,7 +55,7 @@ interface Old {
   report: OldProcessReport | undefined;
   release: (() => void) | undefined;
   silentPolls: number;
-  /** Undefined: it has applied the last version. */
+  /** Undefined once the process has applied the latest version. */
   behindPolls: number | undefined;
   isEnding: boolean;
 }
@@ -76,7 +83,7 @@ export class OldProcesses {
       .sort((one, other) => other.replacedSeconds - one.replacedSeconds);
   }
 
-  /** Counts of old processes since this one serves. */
+  /** Metrics that old processes have counted since this one started serving. */
   get series(): readonly TableView[] {
     return this.#table === undefined ? [] : [this.#table];
   }
@@ -97,7 +104,10 @@ export class OldProcesses {
     this.#schedulePoll();
   }
 
-  /** `replaced`: they follow the successor. `stop`: they drain and exit, as this process does. */
+  /**
+   * On `replaced`, the old processes switch to the successor. On `stop`, they drain and exit, like
+   * this process.
+   */
   detach(reason: "replaced" | "stop"): void {
     this.#pollTimer?.cancel();
     for (const { channel, release } of this.#all) {
@@ -108,7 +118,10 @@ export class OldProcesses {
     this.#all.clear();
   }
 
-  /** Call when the state has changed. A process gets the newest version once it has applied the previous one. */
+  /**
+   * Call when the state has changed. A process gets the latest version once it has applied the
+   * previous one.
+   */
   publish(): void {
     if (this.#all.size === 0) return;
     const { keys, sources, accessLog } = this.#deps.state();
@@ -135,7 +148,7 @@ export class OldProcesses {
     if (message.type !== "report") return;
     old.report = message;
     old.silentPolls = 0;
-    // Released first: a moment of too few places refuses no caller.
+    // Release first: a brief undercount rejects no client, but an overcount could.
     old.release?.();
     old.release = message.held && this.#deps.usage.count(message.held);
     for (const grown of message.series) {
@@ -166,7 +179,10 @@ export class OldProcesses {
     this.#pollTimer = this.#deps.timers.after(REPORT_EVERY_MS - SLACK_MS, poll, SLACK_MS);
   }
 
-  /** A refused upgrade would lose nothing, but any client of a gateway could then block a security fix. */
+  /**
+   * Stops the oldest processes beyond the limit. Rejecting the upgrade instead would lose no
+   * connection, but any gateway client could then block a security fix.
+   */
   #endSurplus(): void {
     const ageOf = ({ report }: Old): number => report?.replacedSeconds ?? 0;
     const lasting = [...this.#all]
@@ -185,7 +201,7 @@ export class OldProcesses {
   #checkLiveness(old: Old): void {
     if (old.behindPolls !== undefined) old.behindPolls++;
     if (Math.max(++old.silentPolls, old.behindPolls ?? 0) !== SILENT_POLLS_MAX) return;
-    this.#deps.log.error("an old process stopped following the configuration: killing it", {
+    this.#deps.log.error("an old process stopped applying the configuration; killing it", {
       pid: old.pid,
     });
     this.#deps.kill(old.pid);

@@ -1,4 +1,5 @@
-// The memory of parked relays. agent/proxy/handover/relay-mover.test.ts has their life.
+// Tests the memory limit of parked relays. Their life cycle is tested in
+// agent/proxy/handover/relay-mover.test.ts.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { type MovedRelay, NO_BYTES } from "../../base/net/relay-state.ts";
@@ -24,7 +25,7 @@ function parking() {
   return { parked, park, dropped };
 }
 
-test("a host that has filled the memory gives way to another host's relay", () => {
+test("a host that has filled the memory loses a relay to make space for another host's", () => {
   const { park, dropped } = parking();
   for (let at = 0; at < 8; at++) park("hostile", PARKED_BYTES_MAX / 8);
   park("honest", 10 << 20);

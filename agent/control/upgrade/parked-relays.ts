@@ -1,5 +1,6 @@
-// Relays that no data thread has at the moment. One whose peer dials again waits here for the thread that gets the new connection. The others
-// go to a thread at once. A process that ends passes all of them on.
+// Parks the relays that no data thread owns during an upgrade or restart. A relay whose peer will
+// reconnect waits for the thread that accepts the new connection. Other relays go to a thread at
+// once. An exiting process passes all of them to the next.
 //
 //   holding --serve()--> serving --hold()--> holding --passOn()--> passing on
 import type { Timer, Timers } from "../../base/clock.ts";
@@ -16,24 +17,30 @@ import type { Slots } from "../../base/slots.ts";
 export interface ParkedRelaysDeps {
   readonly timers: Timers;
   readonly slots: Pick<Slots, "add">;
-  /** False: no thread serves. */
+  /** Gives the relay to a thread. Returns false if none is serving. */
   adopt(relay: MovedRelay): boolean;
-  /** Resets its sockets. `reason`: a label of ironmesh_connections_lost_total. */
+  /** Resets the relay's sockets. `reason` is a label of ironmesh_connections_lost_total. */
   drop(relay: MovedRelay, reason: string): void;
 }
 
-/** Gives relays to the next process, and closes our descriptors of those that were sent. */
+/** Sends relays to the next process, and closes our descriptors of those that were sent. */
 export type PassOn = (relays: readonly MovedRelay[]) => "sent" | "full" | "failed";
-/** False: the thread that asked has ended. */
+/** Returns false if the requesting thread has exited. */
 type ClaimReply = (relay: MovedRelay | undefined) => boolean;
 
-/** Of all relays here. Beyond it the host with the most bytes gives way. Its relays with few bytes are taken up to twice as much. */
+/**
+ * Limit on the buffered bytes of all parked relays. Beyond it, relays of the host with the most
+ * bytes are dropped. That host's small relays are still accepted, up to twice the limit.
+ */
 export const PARKED_BYTES_MAX = 256 << 20;
 const FEW_BYTES = 131_072;
-/** A request to resume may overtake its relay, which another thread or the old process is still parking. */
+/**
+ * A resume request may arrive before its relay, which another thread or the old process is still
+ * parking.
+ */
 const CLAIM_MS = 2_000;
 const RETRY_MS = 20;
-/** Of one parcel. */
+/** Limits of one batch. */
 const RELAYS_MAX = 126;
 const BYTES_MAX = 16 << 20;
 
@@ -45,11 +52,11 @@ interface Parked {
 
 export class ParkedRelays {
   readonly #deps: ParkedRelaysDeps;
-  /** By the host that calls. */
+  /** Grouped by client host. */
   readonly #all: FairSet<Parked>;
   readonly #byKey = new Map<string, Parked>();
   readonly #claims = new Map<string, { readonly reply: ClaimReply; readonly limit: Timer }>();
-  /** Relays that were claimed while others waited, by the host that calls. */
+  /** Per client host, the number of relays claimed while others waited. */
   readonly #progress = new Map<string, number>();
   readonly #bytesOf = new Map<string, number>();
   #bytes = 0;
@@ -94,7 +101,9 @@ export class ParkedRelays {
     return true;
   }
 
-  /** The largest relay of the host with the most bytes. Undefined: no host has more than `bytes`. */
+  /**
+   * The largest relay of the host with the most bytes. Undefined if no host has more than `bytes`.
+   */
   #largestOfHostAbove(bytes: number): Parked | undefined {
     let [host, most] = ["", bytes];
     for (const [one, parkedBytes] of this.#bytesOf)
@@ -126,7 +135,10 @@ export class ParkedRelays {
     parked.limit = this.#deps.timers.after(waitMs, check, 0);
   }
 
-  /** `answer` gets undefined if no relay has that key within CLAIM_MS, whether the id is wrong or the identity. */
+  /**
+   * `reply` receives undefined if no relay has that key within CLAIM_MS. A wrong id and a wrong
+   * identity look the same.
+   */
   claim(key: string, reply: ClaimReply): void {
     this.#takeClaim(key)?.(undefined);
     const limit = this.#deps.timers.after(CLAIM_MS, () => this.#takeClaim(key)?.(undefined));
@@ -150,13 +162,13 @@ export class ParkedRelays {
     this.flush();
   }
 
-  /** Peers ask again, and reach the next process. */
+  /** Fails the pending claims. Their peers retry, and reach the next process. */
   #setState(state: "holding" | PassOn): void {
     this.#state = state;
     for (const key of [...this.#claims.keys()]) this.#takeClaim(key)?.(undefined);
   }
 
-  /** Gives away what can go now. */
+  /** Passes on every relay that can move now. */
   flush(): void {
     this.#retry?.cancel();
     this.#retry = undefined;

@@ -1,5 +1,6 @@
-// The main thread's part in moving relays between processes (docs/decisions/0073-resumed-connections.md). In an upgrade they go through a
-// mailbox that the successor inherits. In a restart they wait in the service manager's store.
+// Hands relays over between processes, on the main thread (ADR 73). In an upgrade they pass through
+// a mailbox socket that the successor inherits. In a restart they wait in systemd's file descriptor
+// store.
 import { type Clock, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { type MovedRelay, withoutBytes } from "../../base/net/relay-state.ts";
@@ -25,17 +26,23 @@ export interface RelayMovesDeps {
   threads(): readonly HandoverThread[];
 }
 
-/** The name tells the format: a successor that does not know it closes the mailbox, and relays stay with the old process. */
+/**
+ * The name encodes the format. A successor that does not support it closes the mailbox, and the
+ * relays stay with the old process.
+ */
 const MAILBOX = `mailbox.${RELAY_BATCH_FORMAT}`;
 export const holdsRelays = ({ name }: NamedDescriptor): boolean =>
   name === MAILBOX || name === STORED_RELAYS_NAME;
 
-/** In a restart, how long peers may take to pause. A stalled link needs 1.5 s until it reads again. */
+/**
+ * In a restart, how long peers may take to pause. A stalled stream needs 1.5 s before it reads
+ * again.
+ */
 export const MOVE_LIMIT_MS = 5_000;
 const CUT_MS = 500;
 const POLL_MS = 5;
 const POLL_QUIET_MS = 300;
-/** After this long without a parcel the predecessor has moved what it could. */
+/** After this long without a batch, the predecessor has sent all that it could. */
 const QUIET_MS = 3_000;
 
 export class RelayMoves {
@@ -51,7 +58,7 @@ export class RelayMoves {
   #nextThread = 0;
   #hasServed = false;
 
-  /** `kept`: the descriptors that holdsRelays() is true for. */
+  /** `kept` lists the inherited descriptors for which holdsRelays() is true. */
   constructor(
     { relaysMax, kept }: { readonly relaysMax: number; readonly kept: readonly NamedDescriptor[] },
     deps: RelayMovesDeps,
@@ -86,7 +93,7 @@ export class RelayMoves {
     return this.#lazyFdPassing;
   }
 
-  /** A predecessor can pass its relays on to this process. */
+  /** True while a predecessor can pass its relays to this process. */
   get hasInbox(): boolean {
     return this.#inbox !== undefined;
   }
@@ -94,14 +101,14 @@ export class RelayMoves {
     return this.#parked.size === 0;
   }
 
-  /** The threads serve a snapshot. */
+  /** Call when the threads serve a snapshot. */
   serve(): void {
     if (this.#hasServed) return;
     this.#hasServed = true;
     this.#parked.serve();
   }
 
-  /** This process is the host's agent from now on: its predecessor begins to send. */
+  /** Call when this process has become the host's agent. Its predecessor then starts sending. */
   succeed(): void {
     this.#receivedAtMs = this.#deps.clock.nowMs();
     this.#pollInbox();
@@ -140,7 +147,7 @@ export class RelayMoves {
     if (descriptors !== undefined) this.#fdPassing.holdIn(descriptors.epoll, relay);
   }
 
-  /** One log line and one message a second at most. */
+  /** Batches the counts into at most one report per second. */
   #countLost(reason: string, count: number): void {
     if (this.#lost.size === 0) this.#deps.timers.after(1_000, () => this.#reportLost());
     this.#lost.set(reason, (this.#lost.get(reason) ?? 0) + count);
@@ -187,13 +194,13 @@ export class RelayMoves {
 
   // ---- to the next process
 
-  /** For a successor that is about to start. settleMailbox() follows. */
+  /** Opens the mailbox for a successor that is about to start. Call settleMailbox() afterwards. */
   openMailbox(): readonly NamedDescriptor[] {
     this.#outbox = this.#fdPassing.openMailbox();
     return this.#outbox === undefined ? [] : [{ name: MAILBOX, fd: this.#outbox.reader }];
   }
 
-  /** `isTaken`: the successor serves, and reads the mailbox. */
+  /** `isInUse` is true if the successor serves and reads the mailbox. */
   settleMailbox(isInUse: boolean): void {
     if (this.#outbox === undefined) return;
     this.#fdPassing.close(this.#outbox.reader);
@@ -202,7 +209,10 @@ export class RelayMoves {
     this.#outbox = undefined;
   }
 
-  /** An upgrade. `drain` begins the threads' drain. Resolves when they have drained and the successor has every relay. */
+  /**
+   * For an upgrade. `drain` starts draining the threads. Resolves when they have drained and the
+   * successor has every relay.
+   */
   async handOver(drain: () => Promise<void>): Promise<void> {
     const writer = this.#outbox?.writer;
     this.#hasServed = true;
@@ -230,7 +240,10 @@ export class RelayMoves {
     await this.#until(() => this.isEmpty);
   }
 
-  /** A restart. Relays go on until all other connections have ended, so that their pause is short. `drain` is as in handOver(). */
+  /**
+   * For a restart. Relays continue until all other connections have ended, so that their pause is
+   * short. `drain` is as in handOver().
+   */
   async store(drain: () => Promise<unknown>, notifier: Pick<Notifier, "notify">): Promise<void> {
     this.#hasServed = true;
     this.#parked.hold();
@@ -238,9 +251,9 @@ export class RelayMoves {
     const isReady = (thread: HandoverThread): boolean =>
       thread.isDrained || this.#ready.has(thread);
     await Promise.race([this.#until(() => this.#deps.threads().every(isReady)), drained]);
-    await this.#until(() => this.#isInboxQuiet); // the predecessor is told to stop too
+    await this.#until(() => this.#isInboxQuiet); // the predecessor is stopping too
     this.#broadcast({ type: "move_out", limitMs: MOVE_LIMIT_MS });
-    // Peers wait from now on, so a reader that takes its last bytes slowly must not delay the restart.
+    // Peers are waiting from now on, so a slow reader of the last bytes must not delay the restart.
     await Promise.race([drained, this.#wait(MOVE_LIMIT_MS + CUT_MS)]);
     this.#closeInbox();
     const connections = this.#parked.size;

@@ -1,5 +1,6 @@
-// This process after an upgrade, while it holds connections that cannot move (record 80). It has no session with the server.
-// The serving agent (old-processes.ts) sends it keys and configuration, and it reports its connections and metrics.
+// Runs this process after an upgrade, while it holds connections that cannot be handed over (ADR
+// 80). It has no session with the server. The serving agent (old-processes.ts) sends it keys and
+// configuration, and it reports its connections and metrics.
 //
 //   unattended --an agent connects--> following --that agent is replaced--> unattended --15 minutes--> cuts its connections
 //                                         \--that agent dies, or a version does not compile--> cuts its connections
@@ -17,12 +18,12 @@ import type { LimitCounters } from "./limit-usage.ts";
 import { type FromOldProcess, REPORT_EVERY_MS, type ToOldProcess } from "./old-process-messages.ts";
 
 export interface ReplacedProcessConfig {
-  /** A service manager restarts the agent when it dies. */
+  /** True if a service manager restarts the agent when it dies. */
   readonly isManaged: boolean;
 }
 
 export interface ReplacedProcessDeps {
-  /** Throws if the socket cannot be made. */
+  /** Throws if the socket cannot be created. */
   listen(accept: (channel: LineChannel<FromOldProcess>) => LineEvents<ToOldProcess>): {
     close(): void;
   };
@@ -40,11 +41,14 @@ export interface ReplacedProcessDeps {
   readonly log: Log;
 }
 
-/** For a successor from before record 80, which sends no configuration. It is the limit that such builds have themselves. */
+/**
+ * For a successor that predates ADR 80 and sends no configuration. Such builds use the same limit
+ * themselves.
+ */
 export const UNATTENDED_MS = 900_000;
-/** Between two compilations, so that a burst of versions costs few. */
+/** Minimum delay between two compiles, so that a burst of versions causes few. */
 const REST_MS = 250;
-/** For the last access records, and for the last report. */
+/** Time to flush the last access log records and the last report. */
 const FLUSH_MS = 200;
 
 export class ReplacedProcess {
@@ -61,7 +65,7 @@ export class ReplacedProcess {
   #replacedMs: number | undefined;
   #unattended: Timer | undefined;
   #reporting: Timer | undefined;
-  /** At the previous report; `settled` once two reports agreed. */
+  /** The count at the previous report, or `settled` once two reports agreed. */
   #connections: number | "settled" = -1;
 
   constructor(config: ReplacedProcessConfig, deps: ReplacedProcessDeps) {
@@ -69,7 +73,7 @@ export class ReplacedProcess {
     this.#deps = deps;
   }
 
-  /** Resolves when the serving agent says that the service stops. */
+  /** Resolves when the serving agent announces that the service is stopping. */
   get stopped(): Promise<void> {
     return this.#stopped.promise;
   }
@@ -79,7 +83,10 @@ export class ReplacedProcess {
     return this.#abandoned.promise;
   }
 
-  /** Call before the successor starts: it connects as soon as it serves. begin() or close() follows. */
+  /**
+   * Call before the successor starts, because it connects as soon as it serves. Call begin() or
+   * close() afterwards.
+   */
   open(): void {
     try {
       this.#listener = this.#deps.listen((channel) => this.#accept(channel));
@@ -88,7 +95,7 @@ export class ReplacedProcess {
     }
   }
 
-  /** The successor serves. */
+  /** Call when the successor serves. */
   begin(): void {
     this.#replacedMs = this.#deps.clock.nowMs();
     this.#growth.take(this.#deps.series()); // the successor's counters begin at 0
@@ -98,7 +105,7 @@ export class ReplacedProcess {
     this.#reportSoon();
   }
 
-  /** Resolves when the last report has left. */
+  /** Resolves when the last report is sent. */
   async close(): Promise<void> {
     this.#report(true);
     this.#unattended?.cancel();
@@ -145,12 +152,13 @@ export class ReplacedProcess {
 
   #loseAgent(isExpected: boolean): void {
     this.#agent = undefined;
-    if (this.#replacedMs === undefined) return; // the upgrade fails
+    if (this.#replacedMs === undefined) return; // the upgrade is failing
     if (isExpected || !this.#config.isManaged) {
       this.#awaitAgent();
       return;
     }
-    // The dead agent descends from this process, so systemd misses its end while this one lives. The restart would kill this one anyway.
+    // The dead agent is a descendant of this process, so systemd misses its exit while this one
+    // lives. The restart would kill this process anyway.
     this.#cut("the serving agent died", "systemd restarts the service");
     void this.#wait(FLUSH_MS).then(this.#abandoned.resolve);
   }
@@ -172,7 +180,8 @@ export class ReplacedProcess {
   #reportSoon(): void {
     const report = (): void => {
       const { connections } = this.#deps.usage;
-      // A relay that moves would count twice for a second, and the successor could refuse it.
+      // Report usage only once the count is stable. A relay in transit would count twice for a
+      // second, and the successor could reject it.
       if (this.#connections !== "settled")
         this.#connections = this.#connections === connections ? "settled" : connections;
       this.#report();

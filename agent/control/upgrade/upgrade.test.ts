@@ -1,3 +1,4 @@
+// Tests the order of steps in an in-place upgrade.
 import { expect, test } from "bun:test";
 import { SILENT_LOG } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -5,7 +6,7 @@ import { Upgrade } from "./upgrade.ts";
 
 const SOCKETS = [{ name: "tcp 127.0.0.1 15001", fd: 7 }];
 
-/** What was done, in order. */
+/** Creates an upgrade that records its steps in order. */
 function world(started: () => Promise<Result<number, string>>) {
   const steps: string[] = [];
   const drained = Promise.withResolvers<void>();
@@ -33,7 +34,7 @@ function world(started: () => Promise<Result<number, string>>) {
   return { steps, upgrade, drained, lingered };
 }
 
-test("what writes to disk rests before a successor starts, and what accepts goes on until it serves", async () => {
+test("disk writers pause before the successor starts, and listeners are released only once it serves", async () => {
   const serves = Promise.withResolvers<Result<number, string>>();
   const { steps, upgrade, drained, lingered } = world(() => serves.promise);
   const outcome = upgrade.run();
@@ -48,13 +49,13 @@ test("what writes to disk rests before a successor starts, and what accepts goes
   });
   drained.resolve();
   await new Promise((resolve) => setImmediate(resolve));
-  expect([upgrade.isDone, isOver]).toEqual([true, false]); // names asked for are answered yet
+  expect([upgrade.isDone, isOver]).toEqual([true, false]); // Pending DNS queries are still being served.
   lingered.resolve();
   await upgrade.over;
   expect(steps.at(-1)).toBe("shrink");
 });
 
-test("a successor that does not serve leaves everything as it was, and may be tried again", async () => {
+test("a successor that fails to start changes nothing, and the upgrade can be retried", async () => {
   const { steps, upgrade } = world(async () => err("it ended with 1"));
   expect(await upgrade.run()).toEqual(err("it ended with 1"));
   expect([steps.at(-1), upgrade.isDone]).toEqual(["resume", false]);
@@ -62,7 +63,7 @@ test("a successor that does not serve leaves everything as it was, and may be tr
   expect(steps.filter((one) => one === "pause")).toHaveLength(2);
 });
 
-test("one upgrade at a time", async () => {
+test("only one upgrade runs at a time", async () => {
   const { steps, upgrade } = world(() => new Promise(() => {}));
   void upgrade.run();
   expect(await upgrade.run()).toMatchObject({ ok: false });

@@ -1,4 +1,5 @@
-// An upgrade in place, step by step; agent/os/process/successor.ts draws it. This side is the old agent's:
+// The old agent's side of an in-place upgrade (hot restart). agent/os/process/successor.ts has the
+// full sequence.
 //
 //   serving --run()--> paused: no session, nothing written to disk --the new one serves--> handed over: drains, then ends
 //                          \--it does not--> serving, as before
@@ -8,9 +9,9 @@ import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 import type { SuccessorTarget } from "../../os/process/successor.ts";
 
 export interface UpgradeConfig {
-  /** What the agent was started with, behind the executable's name. */
+  /** The agent's command-line arguments. */
   readonly args: readonly string[];
-  /** How long connections may live on in the old process; Infinity: no limit. */
+  /** How long connections may stay in the old process. May be Infinity. */
   readonly drainLimitMs: number;
 }
 
@@ -23,22 +24,27 @@ export interface UpgradeDeps {
   ): Promise<Result<number, string>>;
   /** Every listening socket of this process. */
   sockets(): Promise<readonly NamedDescriptor[]>;
-  /** Ends the talk with the server and all writing to the state directory; the data path goes on. */
+  /**
+   * Closes the server session and stops all writes to the state directory. The data path continues.
+   */
   pause(): Promise<void>;
   resume(): void;
-  /** The successor, by its process id, has what is not a connection: answers no more queries, renews no lease. */
+  /**
+   * Hands everything except connections to the successor `pid`. This process stops serving queries
+   * and renewing the DNS lease.
+   */
   release(pid: number): void;
   /** Resolves when the last connection has ended. */
   drain(limitMs: number): Promise<void>;
-  /** Gives back threads and memory that the remaining connections do not need. */
+  /** Releases the threads and memory that the remaining connections do not need. */
   shrink(): void;
   wait(ms: number): Promise<void>;
   readonly log: Log;
 }
 
-/** The new process loads, compiles if its version is another, applies the redirect. */
+/** Time for the new process to load, recompile if its build differs, and apply the redirect. */
 const SERVES_WITHIN_MS = 30_000;
-/** Names that were asked for are answered yet (RESOLVER_TIMEOUT_MS, three resolvers). */
+/** Time for DNS queries in flight to finish (RESOLVER_TIMEOUT_MS, three resolvers). */
 const LINGER_MS = 6_000;
 
 export class Upgrade {
@@ -52,17 +58,17 @@ export class Upgrade {
     this.#deps = deps;
   }
 
-  /** Another process answers for this host. */
+  /** True once another process is this host's agent. */
   get isDone(): boolean {
     return this.#state === "done";
   }
 
-  /** Resolves when nothing is left for this process to do; never without an upgrade. */
+  /** Resolves when this process may exit. Never resolves without an upgrade. */
   get over(): Promise<void> {
     return this.#over.promise;
   }
 
-  /** Resolves to the successor's process id, or to why there is none. */
+  /** Resolves to the successor's pid, or the reason for the failure. */
   async run(target?: SuccessorTarget): Promise<Result<number, string>> {
     if (this.#state !== "none") return err("an upgrade is under way already, or done");
     this.#state = "under_way";
@@ -73,7 +79,7 @@ export class Upgrade {
     );
     if (outcome.ok) {
       this.#state = "done";
-      log.info("a new process serves in place of this one, which ends with its last connection", {
+      log.info("upgrade succeeded; the old process exits after its last connection", {
         pid: outcome.value,
         limitSeconds: Number.isFinite(drainLimitMs) ? drainLimitMs / 1_000 : undefined,
       });
@@ -82,7 +88,7 @@ export class Upgrade {
     }
     this.#state = "none";
     this.#deps.resume();
-    log.error("the upgrade failed and this process goes on", { reason: outcome.error });
+    log.error("upgrade failed; this process keeps serving", { reason: outcome.error });
     return outcome;
   }
 
@@ -96,7 +102,7 @@ export class Upgrade {
     const { release, drain, shrink, wait, log } = this.#deps;
     release(pid);
     await Promise.all([drain(this.#config.drainLimitMs), wait(LINGER_MS).then(shrink)]);
-    log.info("nothing is left with this process", { successor: pid });
+    log.info("last connection closed; the old process exits", { successor: pid });
     this.#over.resolve();
   }
 }

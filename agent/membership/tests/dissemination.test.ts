@@ -1,3 +1,4 @@
+// Tests SWIM dissemination: claim precedence, retransmission and suspicion timeouts.
 import { expect, test } from "bun:test";
 import { BroadcastQueue } from "../broadcast-queue.ts";
 import { type Claim, overrides, type Status } from "../claim.ts";
@@ -11,7 +12,7 @@ const claim = (name: string, status: Status, incarnation = 0): Claim => ({
   by: "vm-0",
 });
 
-test("only a higher incarnation takes an accusation back", () => {
+test("only a higher incarnation refutes a suspicion", () => {
   const suspect = claim("a", "suspect", 3);
   expect(overrides(claim("a", "alive", 3), suspect)).toBe(false);
   expect(overrides(claim("a", "alive", 4), suspect)).toBe(true);
@@ -22,7 +23,7 @@ test("only a higher incarnation takes an accusation back", () => {
   expect(overrides(claim("a", "alive", 0), undefined)).toBe(true);
 });
 
-test("a claim rides a number of times that grows with the pool, the least travelled first, within the room there is", () => {
+test("claims are retransmitted a bounded number of times, least transmitted first, within the byte limit", () => {
   const queue = new BroadcastQueue();
   queue.add(claim("a", "suspect"));
   expect(queue.take(1_000, 9)).toHaveLength(1);
@@ -35,7 +36,7 @@ test("a claim rides a number of times that grows with the pool, the least travel
   expect(queue.take(1_000, 9)).toEqual([]);
 });
 
-test("newer news of a member replaces older, older does not replace newer, and nobody is told of himself", () => {
+test("only a newer claim replaces a queued one, and a packet's subject is omitted", () => {
   const queue = new BroadcastQueue();
   queue.add(claim("a", "dead", 2));
   queue.add(claim("a", "alive", 1));
@@ -45,7 +46,7 @@ test("newer news of a member replaces older, older does not replace newer, and n
   expect(queue.take(1_000, 9)[0]).toMatchObject({ status: "alive", incarnation: 3 });
 });
 
-test("each independent accuser shortens a suspicion, to the minimum; the same one twice does not", () => {
+test("each independent confirmation shortens a suspicion down to the minimum, and a repeated one does not", () => {
   const suspicion = new Suspicion({ minMs: 1_000, wanted: 3 }, "a", 500);
   expect(suspicion.dueMs).toBe(4_500);
   expect(suspicion.confirm("a")).toBe(false);
@@ -57,6 +58,6 @@ test("each independent accuser shortens a suspicion, to the minimum; the same on
   expect(suspicion.confirm("e")).toBe(false);
 });
 
-test("where nobody can confirm, a suspicion takes the shortest time", () => {
+test("a suspicion that needs no confirmations uses the minimum timeout", () => {
   expect(new Suspicion({ minMs: 1_000, wanted: 0 }, "a", 0).dueMs).toBe(1_000);
 });

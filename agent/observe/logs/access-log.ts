@@ -1,5 +1,6 @@
-// The access log of a data thread: one record a request or connection, written at its end. This file serves `--access-log`.
-// The logs that resources ask for, and the watches of operators, are in access-outputs.ts, which is loaded when one is needed.
+// The access log of a data thread (`--access-log`): one record per request or connection, written
+// when it ends. Logs configured by resources, and operators' taps, are in access-outputs.ts, which
+// is loaded on demand.
 import {
   type AccessRecord,
   callLine,
@@ -11,17 +12,25 @@ export type AccessLogMode = "off" | "on" | "errors";
 
 export interface AccessLogConfig {
   readonly mode: AccessLogMode;
-  /** How many characters may wait for the next flush. Default 1 MiB; more are dropped and counted. */
+  /**
+   * Maximum characters buffered until the next flush. Default 1 MiB. Further lines are dropped and
+   * counted.
+   */
   readonly batchCharsMax: number;
 }
 export const ACCESS_LOG_DEFAULTS: AccessLogConfig = { mode: "off", batchCharsMax: 1_048_576 };
 
 export interface AccessLogSink {
-  /** `lines`: each ends in a line feed. `dropped`: lines that this batch had no room for. */
+  /**
+   * Each of `lines` ends in a line feed. `dropped` counts the lines that did not fit in this batch.
+   */
   write(lines: string, dropped: number): void;
 }
 
-/** Gathers lines, so the sink is called once a turn of the loop. A full batch drops lines and never waits. */
+/**
+ * Batches lines, so that the sink is called once per loop iteration. A full batch drops lines and
+ * never blocks.
+ */
 export class LineBatch {
   readonly #sink: AccessLogSink;
   readonly #charsMax: number;
@@ -50,9 +59,9 @@ export class LineBatch {
 }
 
 export interface CallListener {
-  /** False: it needs only the calls that the mode logs. */
+  /** If false, the listener needs only the calls that the current mode logs. */
   readonly isActive: boolean;
-  /** `line`: what the mode wrote for this call. */
+  /** `line` is the line that the current mode wrote for this call, if any. */
   ended(call: LoggedCall, line: string | undefined): void;
   flush(): void;
 }
@@ -60,11 +69,11 @@ export interface CallListener {
 export class AccessLog extends LineBatch {
   mode: AccessLogMode;
   listener: CallListener | undefined;
-  /** Gets the failed calls, in every mode. */
+  /** Receives failed calls, in every mode. */
   recorder: { record(call: LoggedCall): void } | undefined;
-  /** Some format or filter reads headers of responses. */
+  /** True if a format or filter reads response headers. */
   readsResponses = false;
-  /** Some format has the local address of upstream connections. */
+  /** True if a format includes the local address of upstream connections. */
   readsLocalAddresses = false;
 
   constructor(config: AccessLogConfig, sink: AccessLogSink) {
@@ -72,17 +81,20 @@ export class AccessLog extends LineBatch {
     this.mode = config.mode;
   }
 
-  /** False: keep nothing of a call, and report its end only if it failed. */
+  /** If false, callers need not collect details of a call, and report its end only if it failed. */
   get isOn(): boolean {
     return this.mode !== "off" || this.listener?.isActive === true;
   }
 
-  /** False: nothing reads a call that succeeded. */
+  /** If false, successful calls have no consumer. */
   get wantsAll(): boolean {
     return this.mode === "on" || this.listener?.isActive === true;
   }
 
-  /** Whether to report the end of a connection or flow. `DC`: its client reset it, which many do when they are done. */
+  /**
+   * Whether to report the end of a connection or flow. `DC` (client reset) is no failure, because
+   * many clients close that way.
+   */
   wantsEnd(flags: string, isRefused = false): boolean {
     return this.isOn || isRefused || (flags !== "-" && flags !== "DC");
   }
@@ -99,12 +111,12 @@ export class AccessLog extends LineBatch {
     if (call.isFailed) this.recorder?.record(call);
   }
 
-  /** Writes it in every mode. */
+  /** Writes the record regardless of the mode. */
   add(record: AccessRecord): void {
     this.addLine(jsonLine(record));
   }
 
-  /** Called by the thread's loop between rounds of events. */
+  /** Called once per iteration of the thread's event loop. */
   override flush(): void {
     super.flush();
     this.listener?.flush();

@@ -1,4 +1,5 @@
-// From a MeshConfig and Telemetry resources to lines, through the compiler and two real data planes.
+// Tests access logs and taps from MeshConfig and Telemetry resources to written lines, through the
+// compiler and two real data planes.
 import { expect, test } from "bun:test";
 import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
 import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
@@ -29,7 +30,7 @@ const logging = (name: string, ...entries: object[]): string =>
 const to = (...names: string[]) => ({ providers: names.map((name) => ({ name })) });
 const STDOUT = { accessLogFile: "/dev/stdout" };
 
-/** The logs of the host that runs `server`. */
+/** Captures the logs of the host that runs `server`. */
 function logged(documents: string) {
   const mesh = new DocumentMesh(documents);
   const app = { response: OK };
@@ -55,7 +56,7 @@ function logged(documents: string) {
   return { mesh, app, outputs, accessLog, request };
 }
 
-test("accessLogFile writes Istio's default line, without tokens or a path that the caller made up", () => {
+test("accessLogFile writes Istio's default line, without tokens or a forged original path", () => {
   const { request } = logged(meshConfig(STDOUT));
   expect(
     request("/a?access_token=s&b=1", "user-agent: curl 8", "x-envoy-original-path: /lie"),
@@ -125,7 +126,7 @@ test("filters choose by status, duration and caller, and an absent attribute mat
   }
 });
 
-test("a wrong filter is refused with its position", () => {
+test("an invalid filter is rejected with its position", () => {
   for (const [expression, reason] of [
     ["response.code >= '500'", "character 18: expected int, not string"],
     ["request.duration > 500", "such as duration('500ms')"],
@@ -144,7 +145,7 @@ test("a wrong filter is refused with its position", () => {
     });
 });
 
-test("a resource can name no file outside of the log directory, and no unknown operator", () => {
+test("files outside the log directory and unknown format operators are rejected", () => {
   const refusal = (spec: object) => readResources(meshConfig(spec), "x").problems[0]?.reason;
   for (const path of [
     ...[
@@ -214,7 +215,7 @@ test("named providers replace inherited ones; an entry without providers changes
   expect(logsOf(logging("default/a", to("nope")))[2]).toContain("is in no `extensionProviders`");
 });
 
-test("an older agent ignores the log's fields, and refuses no traffic for them", () => {
+test("an older agent ignores the access log fields instead of failing closed", () => {
   const [document] = readResources(
     meshConfig({ ...STDOUT, accessLogEncoding: "JSON" }),
     "x",
@@ -231,7 +232,7 @@ const WATCH: Watch = {
   ...{ workloads: ["default/server"], direction: "inbound" },
 };
 
-test("a tap needs no log, leaves out the query, keeps to its rate, and ends with its lease", () => {
+test("a tap works without a log, omits the query, is rate limited, and ends with its lease", () => {
   const { mesh, outputs, accessLog, request } = logged("");
   expect([accessLog.isOn, outputs.read(WATCH).isLogged]).toEqual([false, false]);
   for (let i = 0; i < 5; i++) expect(request("/a?secret")).toBe("");
@@ -246,7 +247,7 @@ test("a tap needs no log, leaves out the query, keeps to its rate, and ends with
   expect(accessLog.isOn).toBe(false);
 });
 
-test("a watch of logs gets only the calls that a log wrote, also earlier ones", () => {
+test("tailing the logs returns only logged calls, including earlier ones", () => {
   const filter = { expression: "request.path != '/quiet'" };
   const { outputs, request } = logged(logging("default/a", { ...to("envoy"), filter }));
   const watch: Watch = { ...WATCH, kind: "logs", tail: 5, filter: "request.path != '/other'" };
@@ -288,7 +289,7 @@ test("the log of errors has the trace id of a failed request too", () => {
   expect(ids).toEqual([mesh.take().client?.traceId ?? "no span"]);
 });
 
-test("the log of errors names a request by its normalised line, with or without a Host", () => {
+test("the error log has the normalised request line, with or without a Host", () => {
   const { mesh, app } = logged(meshConfig({}));
   mesh.client.plane.deps.accessLog.mode = "errors";
   app.response = OK.replace("200", "404");

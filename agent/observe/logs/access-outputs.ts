@@ -1,4 +1,5 @@
-// A data thread's part of the access logs that resources ask for: it filters and formats each call for each output, and feeds the watches.
+// Writes the access logs that resources configure, on a data thread. Filters and formats each call
+// for each output, and feeds the taps.
 
 import type { Watch } from "../../api/session/watches.ts";
 import { compileFormat, type RenderLine } from "../../api/telemetry/access-format.ts";
@@ -24,10 +25,10 @@ export interface AccessOutputsDeps {
   write(to: LogDestination, lines: string, dropped: number): void;
 }
 
-/** `line`: the call's default JSON. */
+/** `line` is the call in the default JSON format. */
 type Write = (call: LoggedCall, line: string) => void;
 
-/** The workload under whose identity an export is made. No port: the host. */
+/** The workload whose identity an export uses. Without a port, it is the host. */
 interface Owner {
   readonly outboundPort: number | undefined;
   readonly identity: string;
@@ -50,12 +51,12 @@ const NO_RULES: readonly Rule[] = [];
 export class AccessOutputs implements CallListener {
   readonly #deps: AccessOutputsDeps;
   readonly #taps: CallWatches;
-  /** By the JSON of their destination. */
+  /** Keyed by the destination's JSON. */
   #batches = new Map<string, LineBatch>();
-  /** By ownWorkloadOf(). */
+  /** Keyed by ownWorkloadOf(). */
   #rules = new Map<string, { readonly inbound: Rule[]; readonly outbound: Rule[] }>();
   #appliedConfig = "";
-  /** Some batch has lines. */
+  /** True if any batch has unflushed lines. */
   #hasLines = false;
 
   constructor(deps: AccessOutputsDeps) {
@@ -68,7 +69,10 @@ export class AccessOutputs implements CallListener {
     return this.#rules.size > 0 || this.#taps.hasTaps;
   }
 
-  /** `openExport`: needed if some rule names a collector. The compiler has checked all formats and filters. */
+  /**
+   * Rebuilds the rules from a snapshot. `openExport` is required if a rule names a collector. The
+   * compiler has validated all formats and filters.
+   */
   update({ host, workloads }: Snapshot, openExport?: OpenLogExport): void {
     const owners = [
       {

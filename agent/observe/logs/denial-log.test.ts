@@ -1,3 +1,4 @@
+// Tests the bounded log of denied requests that `explain` reads.
 import { describe, expect, test } from "bun:test";
 import { serverWorkload } from "../../../test/support/mesh/mesh-fixture.ts";
 import { hostTag, tagOf } from "../../api/session/decisions.ts";
@@ -52,7 +53,7 @@ class Fixture {
 }
 
 describe("a decision", () => {
-  test("has an id that leads to its host without naming it, and is found by it", () => {
+  test("is found by an id that identifies its host without naming it", () => {
     const { denials } = new Fixture();
     const id = denials.record(denial());
     expect(id).toMatch(/^[0-9a-z]{6}-00007-1$/);
@@ -82,7 +83,7 @@ describe("a decision", () => {
     expect(denials.find(`${id}0`)).toBeUndefined();
   });
 
-  test("that is made again is the same, counted; any difference makes another", () => {
+  test("is counted when repeated, and any difference creates a new record", () => {
     const fixture = new Fixture();
     const { denials } = fixture;
     const id = denials.record(denial());
@@ -111,8 +112,8 @@ describe("a decision", () => {
   });
 });
 
-describe("what is kept of a request", () => {
-  test("is bounded: a long path and host are cut and said to be", () => {
+describe("a recorded request", () => {
+  test("has a long path and host truncated and marked as such", () => {
     const { denials } = new Fixture();
     const long = { ...request(`/${"p".repeat(60_000)}`), authority: "h".repeat(300) };
     const { record } = denials.find(denials.record(denial({ request: long }))) ?? {};
@@ -126,7 +127,7 @@ describe("what is kept of a request", () => {
     });
   });
 
-  test("is no header but those that a clause names, and of those no secret and nothing long", () => {
+  test("keeps only headers that a policy names, except secrets and long values", () => {
     const { denials } = new Fixture();
     const workload = server("x-team", "authorization", "cookie", "x-api-key", "x-long", "x-absent");
     const headers = {
@@ -150,8 +151,8 @@ describe("what is kept of a request", () => {
   });
 });
 
-describe("a flood", () => {
-  test("of strangers pushes out no record of a caller who proves who he is", () => {
+describe("a flood of denials", () => {
+  test("from unauthenticated callers evicts no record of an authenticated caller", () => {
     const { denials } = new Fixture();
     const ids = Array.from({ length: 8 }, (_, i) =>
       denials.record(denial({ request: request(`/${i}`) })),
@@ -166,7 +167,7 @@ describe("a flood", () => {
     expect(ids.map((id) => denials.find(id)?.record.times)).toEqual(ids.map(() => 1));
   });
 
-  test("of one proven caller leaves most others' records, and never takes more than its part", () => {
+  test("from one authenticated caller is limited to its share and keeps most other records", () => {
     const { denials } = new Fixture();
     const of = (name: string) => ({
       identity: `spiffe://mesh/ns/default/sa/${name}`,
@@ -182,7 +183,7 @@ describe("a flood", () => {
     expect(others.filter((id) => denials.find(id) !== undefined).length).toBeGreaterThan(36);
   });
 
-  test("is logged once a decision, and not more than ten lines a second", () => {
+  test("is logged once per decision, at most ten lines a second", () => {
     const fixture = new Fixture();
     for (let i = 0; i < 100; i++) fixture.denials.record(denial());
     expect(fixture.lines).toHaveLength(1);

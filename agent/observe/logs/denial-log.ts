@@ -1,6 +1,9 @@
-// One thread's memory of what it refused, so that somebody may ask why. Nothing here is touched by what is allowed. A refusal that is
-// like one in the book counts that up and has its id; another takes a place, in a part of the book that its caller's hash chooses: so a
-// flood displaces its own records and those of few others. Callers that prove who they are never share a part with those that do not.
+// Records a thread's recent denials, so that `meshctl explain` can look them up. Allowed traffic
+// never reaches this code.
+//
+// A repeated denial increments the existing record and shares its id. A new one goes into a
+// partition chosen by the hash of its client, so a flood evicts its own records and those of few
+// others. Authenticated and unauthenticated clients never share a partition.
 import {
   base32,
   type DecisionCause,
@@ -17,49 +20,58 @@ import { claimsToRecord } from "../../policy/authz/recorded-claims.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 
-/** Parts for callers with an identity, and for all others. */
+/** Number of partitions for clients with an identity, and for all others. */
 const AUTHENTICATED_PARTITIONS = 48;
 const ANONYMOUS_PARTITIONS = 16;
-/** Records of a part. In all 1,024 a thread, of 2 KB at most. */
+/** Records per partition. A thread holds 1,024 in total, of at most 2 KB each. */
 const RECORDS_PER_PARTITION = 16;
-/** Policies of so many versions are kept for records of them. */
+/** Number of configuration versions whose policies are retained for their records. */
 const VERSIONS_KEPT = 4;
-/** Of the names of all policies that did not allow it. */
+/** Length limit for the joined names of the policies that did not allow the call. */
 const BY_CHARS_MAX = 1_024;
 const METHOD_CHARS_MAX = 32;
 const PATH_CHARS_MAX = 512;
 const HOST_CHARS_MAX = 256;
-/** Headers that policies name: how many are looked at, how many kept, and what of each. */
+/**
+ * Limits for headers that policies refer to: names examined, headers stored, and characters per
+ * value.
+ */
 const NAMED_MAX = 64;
 const HEADERS_MAX = 8;
 const VALUE_CHARS_MAX = 128;
-/** An issuer is a URL, and groups are a list. */
+/** Larger than for headers, because an issuer is a URL and groups are a list. */
 const CLAIM_CHARS_MAX = 512;
 const CLAIMS_MAX = 16;
-/** Of a log line for each new record; the others are counted. */
+/** Rate limit for logging new records. Excess lines are only counted. */
 const LINES_PER_SECOND_MAX = 10;
 
-/** By their names these carry secrets, whatever a policy asks of them. */
+/**
+ * Headers with these names carry secrets. Their values are never stored, even if a policy matches
+ * on them.
+ */
 const SECRET = /auth|cookie|token|secret|passw|credential|session|signature|api-?key|jwt|bearer/;
 
 export interface Denial {
   readonly cause: DecisionCause;
   readonly by: string;
   readonly caller: Caller;
-  /** The workload that was called, as it was compiled; undefined: none. */
+  /** The compiled destination workload, if any. */
   readonly workload: LocalWorkload | undefined;
   readonly service: string | undefined;
   readonly destination: { readonly address: string; readonly port: number };
-  /** Of a ClientHello, as client-hello.ts reads it: 255 characters at most, and fit for a log. */
+  /** SNI as client-hello.ts parses it: at most 255 characters, and safe to log. */
   readonly serverName?: string | undefined;
-  /** Undefined: a connection. */
+  /** Undefined for a denied connection. */
   readonly request: RequestView | undefined;
 }
 
 export interface DenialLogConfig {
-  /** Of this thread's life; 25 bits. Not secret: whoever may ask has a token. */
+  /**
+   * 25 bits, unique to this run of the thread. Not a secret, because looking up a decision requires
+   * a token.
+   */
   readonly nonce: number;
-  /** So that nobody can choose whose part he shares; 32 bits. */
+  /** 32 bits. Prevents a client from choosing which partition it shares. */
   readonly hashSeed: number;
 }
 
@@ -68,10 +80,13 @@ export interface DenialLogDeps {
   readonly log: Log;
 }
 
-/** What is found in the book. */
+/** The result of a lookup in the denial log. */
 export interface Decision {
   readonly record: DecisionRecord;
-  /** As it was then; undefined: none, or too many versions ago. */
+  /**
+   * The workload as compiled at the time. Undefined if there was none, or its version is no longer
+   * retained.
+   */
   readonly workload: LocalWorkload | undefined;
 }
 
@@ -81,7 +96,7 @@ interface Entry {
   readonly id: string;
   readonly denial: Omit<Denial, "workload" | "request">;
   readonly workload: string | undefined;
-  /** Undefined once its version is not kept any more. */
+  /** Undefined once its configuration version is no longer retained. */
   compiledWorkload: LocalWorkload | undefined;
   readonly request: RecordedRequest | undefined;
   readonly generation: number;
@@ -117,7 +132,10 @@ export class DenialLog {
     this.#prefix = `${hostTag("")}-${this.#nonce}-`;
   }
 
-  /** From now on that version decides. */
+  /**
+   * Attributes later denials to this configuration version, and releases the policies of old
+   * versions.
+   */
   update(host: string, { epoch, version }: Version): void {
     this.#prefix = `${hostTag(host)}-${this.#nonce}-`;
     this.#version = { epoch, version };
@@ -128,7 +146,7 @@ export class DenialLog {
         if (entry.generation <= oldest) entry.compiledWorkload = undefined;
   }
 
-  /** Returns the decision's id. */
+  /** Records a denial and returns its decision id. */
   record(denial: Denial): string {
     const nowMs = this.#deps.wallMs();
     const partition = this.#partitionOf(denial.caller);
@@ -165,7 +183,10 @@ export class DenialLog {
     return undefined;
   }
 
-  /** Refusals of the last `withinMs`: the newest of each part first, so that a cut list has all kinds of callers. */
+  /**
+   * Denials of the last `withinMs`. The newest of each partition come first, so that a truncated
+   * list still covers different clients.
+   */
   recent(withinMs: number): DecisionRecord[] {
     const sinceMs = this.#deps.wallMs() - withinMs;
     const partitions = Array.from(this.#partitions, (partition) =>
@@ -212,7 +233,7 @@ export class DenialLog {
     };
   }
 
-  /** Headers that clauses of its policies ask for; most ask for none. */
+  /** Names of the headers that the workload's policies match on. Usually empty. */
   #policyHeadersOf(workload: LocalWorkload): readonly string[] {
     const known = this.#policyHeaders.get(workload);
     if (known !== undefined) return known;
@@ -223,7 +244,7 @@ export class DenialLog {
     return named;
   }
 
-  /** Not for each refusal: for each that is unlike those in the book, and of those not more than anybody reads. */
+  /** Logs a new record, subject to a rate limit. Repeated denials are not logged. */
   #log(entry: Entry, nowMs: number): void {
     const second = Math.floor(nowMs / 1_000);
     if (second !== this.#second) {
@@ -267,7 +288,7 @@ function recordClaims(
     else notKept.push(name);
 }
 
-/** Headers that decide whether the rule holds. */
+/** Names of the headers that the rule depends on. */
 const headersMatchedBy = ({ from, when }: AuthorizationRule): string[] => [
   ...from.flatMap(({ remoteIpBlocks, notRemoteIpBlocks }) =>
     (remoteIpBlocks ?? notRemoteIpBlocks) === undefined ? [] : FORWARDED_FOR,
@@ -280,7 +301,7 @@ const headersMatchedBy = ({ from, when }: AuthorizationRule): string[] => [
 
 class Partition {
   readonly entries: Entry[] = [];
-  /** Where the next goes, over the oldest. */
+  /** Next write position in the ring. The oldest entry is overwritten. */
   #at = 0;
 
   find(
@@ -299,7 +320,7 @@ class Partition {
   }
 }
 
-/** Would be explained in the same words. */
+/** Whether both denials would get the same explanation. */
 function isSameDenial(
   { denial, compiledWorkload, request }: Entry,
   to: Denial,
@@ -357,11 +378,11 @@ function recordOf({ id, denial, workload, request, version, ...rest }: Entry): D
 
 const decoder = new TextDecoder();
 
-/** A piece of a text holds on to all of it: what is cut is copied. */
+/** Truncates by copying, because a slice would keep the whole string in memory. */
 const truncated = (text: string, charsMax: number): string =>
   text.length <= charsMax ? text : decoder.decode(bytesOf(text.slice(0, charsMax)));
 
-/** FNV-1a over UTF-16 units, mixed at its end: low bits choose the part. */
+/** FNV-1a over UTF-16 code units, with a final mix because the low bits select the partition. */
 function hashOf(text: string, seed: number): number {
   let hash = seed | 0;
   for (let i = 0; i < text.length; i++) hash = Math.imul(hash ^ text.charCodeAt(i), 0x01000193);

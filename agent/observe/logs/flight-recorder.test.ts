@@ -1,3 +1,4 @@
+// Tests the flight recorder of failed and denied requests.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import { Hop, OK, respondEach } from "../../../test/support/http/one-hop.ts";
@@ -13,7 +14,10 @@ const response = (status: number, more = ""): string =>
 const get = (target: string, more = ""): string =>
   `GET ${target} HTTP/1.1\r\nhost: server\r\n${more}\r\n`;
 
-/** Returns a reader of all that the host records from now on, under the keys that the server would ask for. */
+/**
+ * Returns a reader of everything that the host records from now on, under the keys that the server
+ * would query.
+ */
 function recorded(host: Host): () => FailedCall[] {
   const { recorder, decisions } = host;
   const keys = new Set<string>();
@@ -86,7 +90,7 @@ test("gRPC counts by its own status, and an app's 404 is left out, as in the gra
   expect(read()).toMatchObject([{ path: "/s/13", status: 200, grpcStatus: "13" }]);
 });
 
-test.each(["http", "tcp"] as const)("a refusal of %s is kept with its decision", (protocol) => {
+test.each(["http", "tcp"] as const)("a denial of %s is recorded with its decision", (protocol) => {
   const hop = new Hop(respondEach(OK), { way: "mesh", protocol });
   const read = recorded(hop.mesh.server);
   const ports = serverWorkload().ports.map((port) => ({ ...port, protocol }));
@@ -104,7 +108,7 @@ test.each(["http", "tcp"] as const)("a refusal of %s is kept with its decision",
   expect([read(), recorder.recall({ ...RECALL, kind: "refusals" }, decisions)]).toEqual([[], []]);
 });
 
-test("memory is bounded, and neither a loud edge nor its refusals displace other failures", () => {
+test("memory is bounded, and a noisy edge or its rejections evict no other failures", () => {
   const clock = new VirtualClock();
   const recorder = new FlightRecorder(clock);
   const fail = (host: string, status: number, path = "/"): void => {

@@ -1,5 +1,5 @@
-// A data thread's part of the flight recorder (record 93): the last failed and the last refused calls of each edge.
-// Successful calls never reach it, and it has no timer.
+// The flight recorder of a data thread (ADR 93): ring buffers of the last failed and the last
+// rejected calls of each edge. Successful calls never reach it, and it has no timer.
 import type { DecisionRecord } from "../../api/session/decisions.ts";
 import { DENIAL_STATUSES, GRPC_AS_HTTP } from "../../api/session/edges.ts";
 import {
@@ -15,13 +15,16 @@ import { LINE_BYTES_MAX, type LoggedCall, truncate } from "../../base/format/log
 import { interleave } from "../../base/interleave.ts";
 import type { DenialLog } from "./denial-log.ts";
 
-/** An edge has a ring for failures and one for refusals. One more ring replaces the one that was quiet for longest. */
+/**
+ * Each edge has one ring for failures and one for rejections. Beyond this limit, the least recently
+ * written ring is evicted.
+ */
 export const RINGS_MAX = 128;
 export const CALLS_PER_RING = 16;
-/** A full ring takes one call in this time, so a flood of failures costs little. */
+/** A full ring accepts one call per this interval, so that a flood of failures is cheap. */
 export const SAMPLE_EVERY_MS = 20;
 
-/** The client left, or a delay was injected. */
+/** The client disconnected (DC), or a delay was injected (DI). */
 const HARMLESS_FLAGS = ["DC", "DI"];
 
 interface RingEntry {
@@ -44,12 +47,15 @@ export class FlightRecorder {
     this.#clock = clock;
   }
 
-  /** For a call whose `isFailed` holds. An app's ordinary 4xx is left out, because it turns no edge red. */
+  /**
+   * Records a call whose `isFailed` is true. An app's ordinary 4xx is skipped, because it does not
+   * mark an edge as failing.
+   */
   record(call: LoggedCall): void {
     const { flags, grpcStatus = "" } = call;
     const status = GRPC_AS_HTTP[grpcStatus] ?? call.status ?? 0;
     const isRefused = DENIAL_STATUSES.includes(status);
-    // Without a flag and a status, it is a refused connection.
+    // A call with neither flag nor status is a denied connection.
     const isHarmless = flags === "-" ? status > 0 : HARMLESS_FLAGS.includes(flags);
     if (isHarmless && status < 500 && !isRefused) return;
     const key = this.#keysOf(call.traffic)[isRefused ? 1 : 0];
@@ -64,7 +70,10 @@ export class FlightRecorder {
     if (this.#rings.size > RINGS_MAX) this.#rings.delete(leastRecent);
   }
 
-  /** The lines of the answer, the most important first. Each has at most LINE_BYTES_MAX characters. */
+  /**
+   * Returns the matching JSON lines, most important first. Each has at most LINE_BYTES_MAX
+   * characters.
+   */
   recall({ kind, edge, withinMs, linesMax }: RecordingQuery, decisions: Decisions): string[] {
     if (kind === "refusals")
       return decisions
@@ -99,7 +108,9 @@ const ringKeys = (edge: string) => [`failed ${edge}`, `refused ${edge}`] as cons
 const isShort = (line: string): boolean => line.length <= LINE_BYTES_MAX;
 const same = (record: DecisionRecord): object => record;
 
-/** One line, if need be without the values of headers. None: it is still too long. */
+/**
+ * Returns one line, without header values if necessary. Returns no line if it is still too long.
+ */
 function fitted(original: DecisionRecord, wrap: (record: DecisionRecord) => object): string[] {
   const record = withoutParameters(original);
   const whole = JSON.stringify(wrap(record));

@@ -1,11 +1,12 @@
-// Lines on their way to one destination. The queue has a bound and one write under way, so a slow destination costs lines and nothing else.
+// A bounded queue of log lines for one destination, with one write in flight. A slow destination
+// loses lines and has no other effect.
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { LineWriter } from "../../base/log.ts";
 
 export interface LineQueueConfig {
-  /** More are dropped. */
+  /** Queue capacity. Further lines are dropped. */
   readonly charsMax: number;
-  /** The pause after a write that had to wait. Lines gather meanwhile. */
+  /** Delay after an asynchronous write, during which lines are batched. */
   readonly batchDelayMs: number;
 }
 
@@ -15,7 +16,7 @@ export interface LineQueueDeps {
   onDropped(lines: number): void;
   /** Called once for a series of failures. */
   onFailing(reason: string): void;
-  /** `lost`: lines since `onFailing`. */
+  /** `lost` counts the lines dropped since `onFailing`. */
   onRecovered(lost: number): void;
 }
 
@@ -28,7 +29,7 @@ export class LineQueue {
   #writing: Promise<void> | undefined;
   #pause: Timer | undefined;
   #lost = 0;
-  /** Why lines do not arrive. Undefined: they do. */
+  /** The current write error. Undefined while writes succeed. */
   failure: string | undefined;
 
   constructor(config: LineQueueConfig, deps: LineQueueDeps) {
@@ -45,14 +46,14 @@ export class LineQueue {
     if (this.#writing === undefined && this.#pause === undefined) this.#write();
   }
 
-  /** Tries once to write what waits. It may never resolve: the caller needs a deadline. */
+  /** Tries once to write the queued lines. It may never resolve, so the caller needs a timeout. */
   async flush(): Promise<void> {
     await this.#writing;
     if (this.#writing === undefined) this.#write();
     await this.#writing;
   }
 
-  /** Drops what waits. */
+  /** Drops the queued lines and closes the writer. */
   close(): void {
     this.#pause?.cancel();
     this.#deps.onDropped(countLines(this.#pending));
@@ -80,7 +81,7 @@ export class LineQueue {
     });
   }
 
-  /** Undefined: the lines are written already, as a log line before an exit must be. */
+  /** Returns undefined if the write was synchronous, which a log line just before exit requires. */
   #send(): Promise<void> | undefined {
     const [lines, lost] = [this.#pending, this.#lost];
     this.#pending = "";

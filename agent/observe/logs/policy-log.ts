@@ -1,5 +1,5 @@
-// Counts and logs what policies say that decide nothing: those of action AUDIT, and those in dry run. A person asked for each of these
-// lines, so they are written in every mode of the access log.
+// Counts and logs matches of AUDIT and dry-run policies, which never deny. An operator configured
+// these policies for their output, so the lines are written in every access log mode.
 import type { Clock } from "../../base/clock.ts";
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 import type { Authorization } from "../../policy/authorization-rules.ts";
@@ -15,7 +15,7 @@ import type { RequestView } from "../../policy/request-view.ts";
 import type { SeriesTable } from "../metrics/series.ts";
 import type { AccessLog } from "./access-log.ts";
 
-/** Of the names of several policies. */
+/** Length limit for the joined names of several policies. */
 const POLICY_CHARS_MAX = 256;
 
 interface PolicyLogDeps {
@@ -26,7 +26,7 @@ interface PolicyLogDeps {
 
 const texts = new WeakMap<Authorization, string>();
 
-/** The policies that decide nothing, to be compared; "": there are none. */
+/** Serializes the AUDIT and dry-run policies for comparison. Returns "" if there are none. */
 export function auditPoliciesKey(authorization: Authorization): string {
   if (!hasAuditOrDryRun(authorization)) return "";
   const { audit, dryRun } = authorization;
@@ -37,14 +37,17 @@ export function auditPoliciesKey(authorization: Authorization): string {
 
 export class PolicyLog {
   readonly #deps: PolicyLogDeps;
-  /** What was told of each tunnel. */
+  /** The serialized policies at each tunnel's last check. */
   readonly #lastPolicies = new WeakMap<RequestView, string>();
 
   constructor(deps: PolicyLogDeps) {
     this.#deps = deps;
   }
 
-  /** Of a request that became a tunnel: told anew when those policies have changed. */
+  /**
+   * For a request that became a tunnel: logs it again if the AUDIT or dry-run policies have
+   * changed.
+   */
   recordTunnel(
     workload: LocalWorkload,
     query: AuthzInput & { readonly request: RequestView },
@@ -57,7 +60,10 @@ export class PolicyLog {
     if (before !== undefined && before !== now) this.record(workload, query);
   }
 
-  /** Only for workloads that have such policies. An open connection is asked about again whenever these change. */
+  /**
+   * Call only for workloads that have such policies. Open connections are evaluated again whenever
+   * these change.
+   */
   record({ name, namespace, authorization }: LocalWorkload, query: AuthzInput): void {
     const { metrics } = this.#deps;
     const workload = `${namespace}/${name}`;
@@ -74,7 +80,7 @@ export class PolicyLog {
     this.#write({ dry_run_would: would, policy }, workload, query);
   }
 
-  /** In the words of the access log, so that both can be searched alike. */
+  /** Uses the access log's field names, so that one search covers both. */
   #write(
     fields: AccessRecord,
     workload: string,

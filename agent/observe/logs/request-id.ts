@@ -1,5 +1,6 @@
-// Gives a request that carries none an x-request-id (a random UUID, RFC 9562). It is written into a template whose hexadecimal digits are
-// replaced in place: no strings, no allocation. Traces begin in proxy/telemetry/tracer.ts, and only where a Telemetry asks for them.
+// Generates an x-request-id (a random UUID, RFC 9562) for a request that has none. The hex digits
+// of a template are overwritten in place, without allocation. Traces are started in
+// proxy/telemetry/tracer.ts, and only where a Telemetry enables them.
 
 import { bytesOf } from "../../base/bytes.ts";
 import type { Random } from "../../base/clock.ts";
@@ -21,7 +22,7 @@ export class RequestIds {
     this.#random = random;
   }
 
-  /** Writes a whole new field to out[at..]; returns its end. */
+  /** Writes a complete header field with a new id to out[at..]. Returns the end offset. */
   write(out: Uint8Array, at: number): number {
     const field = this.#field;
     this.#writeDigits(0, 4, this.#random.int32());

@@ -1,4 +1,5 @@
-// A data thread's part of `meshctl tap` and `meshctl logs`: it collects the matching calls of each watch until the main thread reads them.
+// Serves `meshctl tap` and `meshctl logs` on a data thread: buffers the calls that match each watch
+// until the main thread reads them.
 
 import {
   TAIL_MAX,
@@ -19,20 +20,20 @@ import {
 import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 
 export interface ThreadCalls {
-  /** JSON of the calls from before the watch began. Only its first read has them. */
+  /** JSON of calls from before the watch began. Only the first read returns them. */
   readonly earlier: readonly string[];
   readonly lines: readonly string[];
   readonly skipped: number;
   readonly isLogged: boolean;
 }
 
-/** A call costs a second's worth divided by its watch's rate. Two seconds' worth pass at once. */
+/** Rate limiter for watches. A call costs 1 s divided by its watch's rate, and the burst is 2 s. */
 export const watchRateLimiter = (clock: Pick<Clock, "nowMs">) => {
   const limiter = new KeyedRateLimiter({ burst: 2_000, refillMs: 1 }, clock);
   return ({ id, rate }: Watch): boolean => limiter.take(id, 1_000 / rate) === 0;
 };
 
-/** Workloads and directions that have a history. One more replaces the oldest. */
+/** Number of (workload, direction) pairs with a history. Beyond it, the oldest is evicted. */
 const HISTORIES_MAX = 256;
 
 interface ActiveWatch {
@@ -55,7 +56,7 @@ export class CallWatches {
   readonly #isWithinRate: (watch: Watch) => boolean;
   #watching: readonly ActiveWatch[] = [];
   readonly #histories = new Map<string, Logged[]>();
-  /** Some watch needs calls that no log writes. */
+  /** True if a tap is active. Taps also need the calls that no log writes. */
   hasTaps = false;
 
   constructor({ clock, timers }: { readonly clock: Clock; readonly timers: Timers }) {
@@ -63,7 +64,7 @@ export class CallWatches {
     this.#isWithinRate = watchRateLimiter(clock);
   }
 
-  /** `line`: the call's default JSON, if some access log wrote the call. */
+  /** `line` is the call in the default JSON format, if any access log wrote it. */
   ended(call: LoggedCall, line: string | undefined): void {
     if (line !== undefined) this.#remember(call, line);
     for (const one of this.#watching) {
@@ -92,7 +93,10 @@ export class CallWatches {
       history.shift();
   }
 
-  /** Begins the watch, or renews its lease. The main thread bounds the number of watches. */
+  /**
+   * Starts the watch or renews its lease, and returns the buffered calls. The main thread limits
+   * the number of watches.
+   */
   read(watch: Watch, filter: CallFilter): Omit<ThreadCalls, "isLogged"> {
     const before = this.#watching.find((one) => one.watch.id === watch.id);
     before?.lease?.cancel();
@@ -124,7 +128,7 @@ const TAPPED = [
   ...["upstream_host", "request_id", "trace_id", "decision_id"],
 ];
 
-/** A query may hold secrets, so a tap leaves it out. */
+/** Formats a call for a tap. Omits the query string, which may contain secrets. */
 const tapLine = (call: LoggedCall): string =>
   jsonLine({
     ...Object.fromEntries(TAPPED.map((name) => [name, call.record[name]])),

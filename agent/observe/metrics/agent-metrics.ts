@@ -1,4 +1,5 @@
-// All that an agent exports: the series of its data threads, and gauges of its state at the time of the export.
+// Builds the metrics that an agent exports: the series of its data threads, and gauges of its state
+// at export time.
 import type { AgentCertificate, AgentStatus } from "../../api/session/admin.ts";
 import { helpOf } from "./metric-help.ts";
 import { processFamilies } from "./process-metrics.ts";
@@ -13,7 +14,10 @@ export interface AgentFacts {
   readonly certificates: readonly AgentCertificate[];
 }
 
-/** Summed before other tasks get a turn. A full table has 14,000 series, and takes about 200 ms. */
+/**
+ * Series summed before yielding to other tasks. A full table has 14,000 series and takes about 200
+ * ms.
+ */
 const SERIES_PER_BATCH = 1_000;
 
 export async function threadFamilies(
@@ -93,7 +97,10 @@ export function stateFamilies(facts: AgentFacts): Family[] {
   ];
 }
 
-/** Replaces Istio's duration in milliseconds by its older name in seconds, which `promtool check metrics` accepts. */
+/**
+ * Converts Istio's duration in milliseconds to its older metric in seconds, which `promtool check
+ * metrics` accepts.
+ */
 export function inSeconds(family: Family): Family {
   if (family.name !== "istio_request_duration_milliseconds") return family;
   const samples = family.samples.map(({ labels, buckets, cells }) => ({

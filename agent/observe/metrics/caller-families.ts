@@ -1,10 +1,11 @@
-// The metric families of one endpoint, by caller. Workloads with one identity share their endpoints, and each needs a family of its own.
+// Caches the metric families of one endpoint by source workload. Workloads with one identity share
+// their endpoints, but each needs its own family.
 import type { Party, Traffic } from "./request-metrics.ts";
 
 export class CallerFamilies<F extends { readonly traffic: Traffic }> {
-  /** Most endpoints have one caller, which then costs no lookup. */
+  /** Fast path: most endpoints have a single source workload. */
   #newest: F | undefined;
-  /** Weak, because each snapshot makes new parties. */
+  /** Weak, because each snapshot creates new Party objects. */
   #older: WeakMap<Party, F> | undefined;
 
   get(caller: Party): F | undefined {

@@ -1,3 +1,4 @@
+// Tests summarising metric series into edges of the service graph.
 import { describe, expect, test } from "bun:test";
 import {
   EDGES_PER_REPORT_MAX,
@@ -31,7 +32,7 @@ const traffic = (parts: Partial<Traffic> = {}): Traffic => ({
 });
 
 describe("edges", () => {
-  test("what threads count of one edge is told once, as growth", () => {
+  test("the counts of all threads for one edge are reported once, as a delta", () => {
     const [one, two] = [thread(), thread()];
     const summary = new EdgeSummary();
     const first = new RequestFamily(one.table, traffic());
@@ -77,7 +78,7 @@ describe("edges", () => {
     expect(again).toMatchObject({ requests: 1, failed: 0, answers: [{ status: 404, count: 1 }] });
   });
 
-  test("a request nobody answered has failed, unless its client went away; latencies beyond all bounds are kept", () => {
+  test("a request without a response fails unless its client disconnected, and extreme latencies are kept", () => {
     const { table, view } = thread();
     const family = new RequestFamily(table, traffic());
     family.record(0, "DC", 1e9, 1, 1);
@@ -90,7 +91,7 @@ describe("edges", () => {
     });
   });
 
-  test("an opaque connection tells bytes, and is broken unless an end wanted it to end", () => {
+  test("an opaque connection reports bytes, and counts as broken unless an end closed it", () => {
     const { table, view } = thread();
     const family = new ConnectionFamily(table, traffic({ security: "none" }));
     for (const flags of ["-", "DC", "UF"]) {
@@ -109,7 +110,7 @@ describe("edges", () => {
     });
   });
 
-  test("a gRPC call that failed or was refused is told as that, though its status is 200", () => {
+  test("a failed or denied gRPC call is reported as such despite its HTTP status 200", () => {
     const { table, view } = thread();
     const family = new RequestFamily(table, traffic());
     for (const grpc of ["0", "5", "7", "14"]) family.record(200, "-", 1, 1, 1, grpc);
@@ -124,7 +125,7 @@ describe("edges", () => {
     ]);
   });
 
-  test("a connection that policy denied is told as refused, not as broken", () => {
+  test("a connection that policy denied is reported as denied, not as broken", () => {
     const { table, view } = thread();
     const family = new ConnectionFamily(table, traffic({ reporter: "destination" }));
     family.denied();
@@ -134,7 +135,7 @@ describe("edges", () => {
     ]);
   });
 
-  test("more edges than a report holds are counted as omitted, the busiest are told", () => {
+  test("only the busiest edges fit in a report, and the rest count as omitted", () => {
     const { table, view } = thread(2_000_000);
     const summary = new EdgeSummary();
     const count = EDGES_PER_REPORT_MAX + 3;
@@ -159,7 +160,7 @@ describe("edges", () => {
     expect(omitted).toBeGreaterThan(0);
   });
 
-  test("an app that makes up statuses uses up no other service's series", () => {
+  test("an app with many distinct statuses does not exhaust another service's series", () => {
     const { table, view } = thread();
     const family = new RequestFamily(table, traffic());
     for (let status = 200; status < 600; status++)
@@ -177,7 +178,7 @@ describe("edges", () => {
     ]);
   });
 
-  test("kinds of failed answers are bounded, the most frequent stay", () => {
+  test("kinds of failed responses are bounded, and the most frequent are kept", () => {
     const { table, view } = thread();
     const family = new RequestFamily(table, traffic());
     for (let i = 0; i <= FAILURES_PER_EDGE_MAX; i++) {

@@ -1,5 +1,6 @@
-// Who calls whom, from the counters there are: the main thread reads the tables of all threads, and what they grew by since it
-// looked last is told by edge. The data path counts nothing for it. Edges are as bounded as the series they are made of.
+// Derives the edges of the service graph from the existing counters. The main thread reads the
+// tables of all threads and reports their growth since the last read, per edge. This adds no work
+// to the data path. The number of edges is bounded by the number of series.
 import {
   EDGES_PER_REPORT_MAX,
   type EdgeEnd,
@@ -15,14 +16,14 @@ import { cellsOf, isOverflow, type SeriesAnnouncement, type SeriesLabels } from 
 
 export interface EdgeReport {
   readonly edges: readonly EdgeSample[];
-  /** Requests and connections of no edge in the list. */
+  /** Requests and connections that belong to no listed edge. */
   readonly omitted: number;
 }
 
-/** Ways a connection ends that are nobody's fault: in order, and by the downstream's own will. */
+/** Response flags that are not failures: a normal close, and a close by the downstream. */
 const NORMAL_END_FLAGS = ["-", "DC"];
 
-/** What one series adds to its edge. `grown` holds the growth of each of its cells. */
+/** Adds one series to its edge. `grown` holds the delta of each cell. */
 type Adder = (edge: TrafficCounters, grown: Float64Array) => void;
 
 interface TrackedSeries {
@@ -42,11 +43,13 @@ interface TrackedTable {
 export class EdgeSummary {
   readonly #tables = new Map<SharedArrayBuffer, TrackedTable>();
   readonly #edges = new Map<string, TrafficCounters>();
-  /** Takes what series without an edge of their own grow by (see series.ts, overflow). */
+  /** Collects the growth of series that have no edge (see overflow in series.ts). */
   readonly #unattributed = new TrafficCounters(undefined);
 
-  /** What came since the last call, busiest edges first; each table's first call tells all it ever counted.
-   *  A table that is missing once must not come back. */
+  /**
+   * Returns the growth since the last call, busiest edges first. A new table contributes its total
+   * counts. A table that is omitted once must not be passed again.
+   */
   take(tables: readonly TableView[]): EdgeReport {
     const hasNewLists = tables.some((one) => this.#tables.get(one.memory)?.list !== one.series);
     for (const table of tables) this.#read(table);
@@ -110,7 +113,10 @@ export class EdgeSummary {
   }
 }
 
-/** The threads write meanwhile: each cell is read once, so that nothing is told twice or lost. */
+/**
+ * Threads write concurrently, so each cell is read exactly once. No count is then lost or reported
+ * twice.
+ */
 function grow({ index, seen, edge, add }: TrackedSeries, cells: Float64Array): void {
   let grown: Float64Array | undefined;
   for (let i = 0; i < seen.length; i++) {
@@ -129,7 +135,7 @@ type EdgeFacts = Pick<
   "reporter" | "source" | "destination" | "service" | "protocol" | "security"
 >;
 
-/** Undefined: an overflow series, which is of no edge. */
+/** Returns undefined for an overflow series, which has no edge. */
 function factsOf(labels: SeriesLabels): EdgeFacts | undefined {
   const { reporter, request_protocol, connection_security_policy: security } = labels;
   if (isOverflow(labels) || (reporter !== "source" && reporter !== "destination")) return undefined;
@@ -149,7 +155,7 @@ const endOf = (labels: SeriesLabels, side: "source" | "destination"): EdgeEnd =>
   identity: labels[`${side}_principal`] ?? UNKNOWN,
 });
 
-/** Undefined: a series that says nothing of edges. */
+/** Returns undefined for a metric that does not contribute to edges. */
 function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
   switch (name) {
     case "istio_requests_total": {
@@ -189,7 +195,7 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
   }
 }
 
-/** What one edge grew by since it was cleared. */
+/** The growth of one edge since the last clear(). */
 class TrafficCounters {
   readonly #facts: EdgeFacts | undefined;
   readonly #latencies = new Float64Array(HISTOGRAM_BOUNDS.length + 1);
@@ -220,7 +226,7 @@ class TrafficCounters {
     if (status >= 400 || status === 0) this.#addFailedResponse(status, flags, count);
   }
 
-  /** Told as a 403, which a connection has no other word for. */
+  /** Reports denied connections as 403, because connections have no status code of their own. */
   denied(count: number): void {
     this.opened += count;
     this.#addFailedResponse(403, "-", count);

@@ -1,4 +1,5 @@
-// Figures of datagrams. Istio has none for UDP: these carry the labels of its TCP metrics, with request_protocol="udp".
+// Metrics for UDP flows. Istio has none, so these use the labels of its TCP metrics with
+// request_protocol="udp".
 import { type Traffic, trafficLabels } from "./request-metrics.ts";
 import type { Counter, SeriesLabels, SeriesTable } from "./series.ts";
 
@@ -29,19 +30,22 @@ export class FlowFamily {
     this.#opened.add();
   }
 
-  /** From downstream, as Istio counts: what was passed on, not what was lost before. */
+  /**
+   * Counts a datagram from downstream. As in Istio, only forwarded data counts, not data dropped
+   * earlier.
+   */
   received(bytes: number): void {
     this.#received.add();
     this.#receivedBytes.add(bytes);
   }
 
-  /** To downstream. */
+  /** Counts a datagram sent to downstream. */
   sent(bytes: number): void {
     this.#sent.add();
     this.#sentBytes.add(bytes);
   }
 
-  /** `flags` is one of a few words. */
+  /** `flags` must come from a small fixed set, because each value creates a series. */
   closed(flags: string): void {
     let counter = this.#closed.get(flags);
     if (counter === undefined) {

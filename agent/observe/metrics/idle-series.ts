@@ -1,5 +1,6 @@
-// Frees the traffic series that have not counted for a long time, so that departed workloads and old versions do not fill the tables.
-// An export adds series up, across threads and overridden labels. Prometheus reads a falling sum as a restart, so all parts of a sum go together.
+// Expires idle traffic series, so that removed workloads and old versions do not fill the tables.
+// An export sums series across threads and overridden labels. Prometheus treats a falling sum as a
+// counter reset, so all parts of a sum are freed together.
 import type { TableView } from "./prometheus.ts";
 import { cellsOf, isOverflow, type SeriesAnnouncement } from "./series.ts";
 
@@ -7,9 +8,9 @@ export interface IdleSeriesDeps {
   tables(): readonly TableView[];
   /** See MetricRules.grouping(). */
   grouping(): (series: SeriesAnnouncement) => string;
-  /** An export is reading the tables, and must not meet a reused cell. */
+  /** True while an export reads the tables. Cells must not be reused meanwhile. */
   isSumming(): boolean;
-  /** Resolves after other tasks have had a turn. */
+  /** Yields to other tasks. */
   pause(): Promise<void>;
 }
 
@@ -53,7 +54,7 @@ export class IdleSeries {
     return count;
   }
 
-  /** Adds the groups of the other series to `busy`. */
+  /** Returns the table's idle series, and adds the groups of the active ones to `busy`. */
   async #idleIn(table: TableView, busy: Set<string>): Promise<Idle[]> {
     const groupOf = this.#deps.grouping();
     const all = new Float64Array(table.memory);

@@ -1,4 +1,5 @@
-// Applies the `metrics` of Telemetry resources to an export. The tables stay as they are, because the graph and `meshctl adopt` read them.
+// Applies the `metrics` overrides of Telemetry resources at export time. The tables stay unchanged,
+// because the graph and `meshctl adopt` read them.
 import { accountOf, SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
 import { taskWorkloadOf } from "../../base/task-mark.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
@@ -10,14 +11,19 @@ type Providers = readonly MetricsProvider[];
 export type MetricsTarget = NonNullable<MetricsProvider["export"]>;
 
 const ONLY_SCRAPED: Providers = [{ overrides: [] }];
-/** Of departed workloads too. The oldest is forgotten first. */
+/** Includes removed workloads. The oldest is evicted first. */
 const WORKLOADS_MAX = 4_096;
 
 export class MetricRules {
   #ofHost = ONLY_SCRAPED;
-  /** By `NAMESPACE/NAME`. A departed workload's series may stay in the tables, so its rules stay too. */
+  /**
+   * Keyed by `NAMESPACE/NAME`. A removed workload's series may stay in the tables, so its rules
+   * stay too.
+   */
   readonly #ofWorkloads = new Map<string, Providers>();
-  /** One for each collector, with the shortest interval that the host or a workload asks for. */
+  /**
+   * One target per collector, with the shortest interval that the host or a workload configures.
+   */
   targets: readonly MetricsTarget[] = [];
 
   update({ host, workloads }: Pick<Snapshot, "host" | "workloads">): void {
@@ -38,7 +44,10 @@ export class MetricRules {
     this.targets = [...new Map(all.map((one) => [one.collector.name, one])).values()];
   }
 
-  /** Whether the agent's own metrics go there. `collector`: its name, or undefined for a scrape. */
+  /**
+   * Whether the agent's own metrics are exported to `collector`. Undefined means a Prometheus
+   * scrape.
+   */
   getsAgentMetrics(collector: string | undefined): boolean {
     return (
       collector === undefined ||
@@ -46,7 +55,7 @@ export class MetricRules {
     );
   }
 
-  /** `collector`: its name, or undefined for a scrape. */
+  /** `collector` is a collector's name, or undefined for a Prometheus scrape. */
   relabelFor(collector: string | undefined): Relabel {
     return (series) => {
       const { labels } = series;
@@ -59,7 +68,7 @@ export class MetricRules {
     };
   }
 
-  /** Returns a function that gives one key to all series that some export may add up. */
+  /** Returns a function that gives the same key to all series that any export may sum. */
   grouping(): (series: SeriesAnnouncement) => string {
     const tags = [this.#ofHost, ...this.#ofWorkloads.values()]
       .flat()
@@ -70,7 +79,10 @@ export class MetricRules {
   }
 }
 
-/** Agents know the workloads of other hosts only by their endpoints. A caller without one is named after its verified service account. */
+/**
+ * Agents identify remote workloads only by their endpoints. A client without an endpoint is named
+ * after its verified service account.
+ */
 function withNamedCaller(labels: SeriesLabels): SeriesLabels {
   if (labels["source_workload"] !== "unknown") return labels;
   const [namespace, name] = accountOf(labels["source_principal"] ?? "")?.split("/") ?? [];

@@ -1,15 +1,15 @@
-// Adds up the tables of all threads, and renders them as Prometheus text (exposition format 0.0.4). A scrape sees one agent,
-// whatever its number of threads.
+// Sums the series tables of all threads and renders them as Prometheus text (exposition format
+// 0.0.4). A scrape sees one agent, regardless of its thread count.
 import type { DroppedSeries, SeriesAnnouncement, SeriesLabels, SeriesType } from "./series.ts";
 
 export const PROMETHEUS_TEXT = "text/plain; version=0.0.4; charset=utf-8";
 
-/** One thread's table as the reader has it: its memory, and what it has announced. */
+/** The main thread's view of one thread's table: its memory and the series announced so far. */
 export interface TableView {
   readonly memory: SharedArrayBuffer;
-  /** A list only grows. It is replaced when idle series are dropped (idle-series.ts). */
+  /** Append-only. The list is replaced when idle series are dropped (idle-series.ts). */
   series: readonly SeriesAnnouncement[];
-  /** Passes them to SeriesTable.free(). Absent: nothing writes to the table. */
+  /** Forwards to SeriesTable.free(). Absent if the table no longer has a writer. */
   free?(dropped: DroppedSeries): void;
 }
 
@@ -27,10 +27,13 @@ export interface Family {
   readonly samples: readonly Sample[];
 }
 
-/** The labels under which a series is exported. Undefined: it is not exported. */
+/** Returns the labels under which a series is exported, or undefined to omit it. */
 export type Relabel = (series: SeriesAnnouncement) => SeriesLabels | undefined;
 
-/** Adds up the series that Prometheus would treat as one: it ignores empty labels and their order. */
+/**
+ * Sums the series that Prometheus would treat as one. Prometheus ignores empty labels and label
+ * order.
+ */
 export class FamilySums {
   readonly #families = new Map<string, { type: SeriesType; samples: Map<string, Sample> }>();
 
@@ -53,7 +56,7 @@ export class FamilySums {
   }
 }
 
-/** For small tables. */
+/** Sums synchronously, so use it only for small tables. */
 export function sumFamilies(tables: readonly TableView[]): Family[] {
   const sums = new FamilySums();
   for (const table of tables) sums.add(table);
@@ -90,7 +93,9 @@ export const familyOf = (
   ),
 });
 
-/** About the length of a piece. A full table renders as 200 MB of text, which must never be one string. */
+/**
+ * Approximate chunk size. A full table renders as 200 MB of text, which must never be one string.
+ */
 const PIECE_CHARS = 65_536;
 
 export function* prometheusPieces(families: readonly Family[]): Generator<string> {
@@ -109,7 +114,7 @@ export function* prometheusPieces(families: readonly Family[]): Generator<string
   if (text !== "") yield text;
 }
 
-/** For small tables. */
+/** Renders one string, so use it only for small tables. */
 export const renderPrometheus = (tables: readonly TableView[]): string =>
   [...prometheusPieces(sumFamilies(tables))].join("");
 

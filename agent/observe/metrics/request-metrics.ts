@@ -1,10 +1,11 @@
-// Istio's standard metrics (istio.io/latest/docs/reference/config/metrics), under their exact names and labels, so that
-// dashboards and Kiali work unchanged. A family is what is known before a request ends (who talks to whom); each outcome of
-// it is a set of series, found without building a string when it repeats.
+// Istio's standard metrics (istio.io/latest/docs/reference/config/metrics) with their exact names
+// and labels, so that dashboards and Kiali work unchanged. A family holds the labels known before a
+// request ends (source and destination). Each outcome has a set of series, and a repeated outcome
+// is found without building a string.
 import { HISTOGRAM_BOUNDS as BUCKETS } from "../../api/session/edges.ts";
 import type { Counter, Histogram, SeriesLabels, SeriesTable } from "./series.ts";
 
-/** One side of a request. What is not known is "unknown", as Istio writes it. */
+/** The source or destination of a request. Missing values are "unknown", as in Istio. */
 export interface Party {
   readonly workload: string;
   readonly namespace: string;
@@ -24,7 +25,7 @@ export interface Traffic {
   readonly reporter: "source" | "destination";
   readonly source: Party;
   readonly destination: Party;
-  /** Canonical host, its name and namespace. */
+  /** The service's canonical host, name and namespace. */
   readonly service: { readonly host: string; readonly name: string; readonly namespace: string };
   readonly security: "mutual_tls" | "none" | "unknown";
 }
@@ -104,7 +105,7 @@ const isOf = (
   grpc: string | undefined,
 ): boolean => series.status === status && series.flags === flags && series.grpc === grpc;
 
-/** Kinds of outcomes that one caller's requests to one service are told apart by. */
+/** Maximum distinct outcomes tracked for one client and service. */
 const OUTCOMES_MAX = 64;
 
 export class RequestFamily {
@@ -113,7 +114,7 @@ export class RequestFamily {
   readonly #labels: SeriesLabels;
   readonly #known: RequestSeries[] = [];
   #last: RequestSeries | undefined;
-  /** Messages of gRPC calls; made for the first. */
+  /** gRPC message counters, created on first use. */
   #requestMessages: Counter | undefined;
   #responseMessages: Counter | undefined;
 
@@ -123,7 +124,7 @@ export class RequestFamily {
     this.#labels = trafficLabels(traffic);
   }
 
-  /** `grpc`: the status of a gRPC call, "" if it said none; undefined: it is no gRPC. */
+  /** `grpc` is the gRPC status: "" if the call had none, undefined if it is not gRPC. */
   record(
     status: number,
     flags: string,
@@ -140,7 +141,9 @@ export class RequestFamily {
     series.record(durationMs, requestBytes, responseBytes);
   }
 
-  /** Of a gRPC call under way, whose outcome is not known: these series have none (as Istio's). */
+  /**
+   * Counts messages of a gRPC call in progress. As in Istio, these series have no outcome labels.
+   */
   messages(requests: number, responses: number): void {
     if (requests > 0) {
       this.#requestMessages ??= this.#messageCounter("istio_request_messages_total");
@@ -156,7 +159,10 @@ export class RequestFamily {
     return this.#table.counter(name, { ...this.#labels, request_protocol: "grpc" });
   }
 
-  /** An app may make up any status: past OUTCOMES_MAX one counts as the first of its class, so that no app uses up the table that all share. */
+  /**
+   * An app can return any status. Beyond OUTCOMES_MAX, a status counts as the first of its class,
+   * so that one app cannot fill the shared table.
+   */
   #find(status: number, flags: string, grpc: string | undefined): RequestSeries {
     const known = this.#known.find((series) => isOf(series, status, flags, grpc));
     if (known !== undefined) return known;
@@ -192,18 +198,18 @@ export class ConnectionFamily {
     this.#opened.add();
   }
 
-  /** By policy, before it was opened. */
+  /** Counts a connection that policy denied before it was opened. */
   denied(): void {
     this.#table.counter("ironmesh_tcp_connections_denied_total", this.#labels).add();
   }
 
-  /** As Istio counts: `received` from downstream, `sent` to it. */
+  /** As in Istio, `received` is bytes from downstream and `sent` is bytes to downstream. */
   addBytes(received: number, sent: number): void {
     if (received > 0) this.#received.add(received);
     if (sent > 0) this.#sent.add(sent);
   }
 
-  /** `flags` is one of a few words. */
+  /** `flags` must come from a small fixed set, because each value creates a series. */
   closed(flags: string): void {
     let counter = this.#closed.get(flags);
     if (counter === undefined) {

@@ -1,5 +1,5 @@
-// Series tables of threads that died. Their counts stay, so that no counter ever falls; but however many die, only some tables are
-// kept as they were, and the rest as one sum.
+// Retains the series tables of dead threads, so that no counter ever decreases. Only the most
+// recent tables stay separate. Older ones are merged into one.
 import type { TableView } from "./prometheus.ts";
 import {
   cellsOf,
@@ -8,7 +8,10 @@ import {
   type SeriesLabels,
 } from "./series.ts";
 
-/** Kept as they were for whoever follows growth and has not read their last (EdgeSummary, every few seconds). */
+/**
+ * Number of tables that stay separate, so that EdgeSummary (which polls every few seconds) can read
+ * their final growth.
+ */
 export const RECENT_MAX = 8;
 
 export class RetiredTables {
@@ -32,7 +35,10 @@ export class RetiredTables {
 
 const OVERFLOW: SeriesLabels = { overflow: "true" };
 
-/** One table that says what these say together. No larger than a thread's own: what does not fit is counted without its labels. */
+/**
+ * Merges tables into one that is no larger than a thread's table. Series that do not fit are
+ * counted without labels.
+ */
 export function sumOf(
   tables: readonly TableView[],
   cellsMax: number = SERIES_TABLE_DEFAULTS.cells,
@@ -45,7 +51,7 @@ export function sumOf(
     if (known !== undefined) return known.index;
     const index = cells.length;
     const isFull = index + cellsOf(one) > cellsMax;
-    // Names are few and ours, so what overflows takes no more than its own cells beyond.
+    // Metric names are a small fixed set, so overflow series exceed the limit by only a few cells.
     if (isFull && labels !== OVERFLOW) return allocate(one, OVERFLOW);
     allocated.set(key, { ...one, index, labels });
     for (let i = 0; i < cellsOf(one); i++) cells.push(0);

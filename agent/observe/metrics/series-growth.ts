@@ -1,4 +1,5 @@
-// Counters of an old process, on their way into the metrics of the serving agent (record 80). Only growth travels, so each count appears once.
+// Transfers the counters of an old process into the metrics of the serving agent (ADR 80). Only
+// deltas are sent, so each count appears once.
 import type { TableView } from "./prometheus.ts";
 import {
   type DroppedSeries,
@@ -13,7 +14,7 @@ export interface GrownSeries extends Omit<SeriesAnnouncement, "index"> {
 }
 
 export class SeriesGrowth {
-  /** Cells at the last take(), by the index of their series. */
+  /** Cell values at the last take(), keyed by series index. */
   readonly #seen = new WeakMap<SharedArrayBuffer, Map<number, Float64Array>>();
 
   /** Counters and histograms that grew since the last call. */
@@ -37,7 +38,7 @@ export class SeriesGrowth {
   }
 }
 
-/** The sum of all growth that was reported, in a table of the usual bound. */
+/** Accumulates all reported deltas in a table of the default size. */
 export class GrownTable implements TableView {
   series: SeriesAnnouncement[] = [];
   readonly #table = new SeriesTable(SERIES_TABLE_DEFAULTS, (one) => this.series.push(one));
@@ -50,7 +51,7 @@ export class GrownTable implements TableView {
 
   add(grown: GrownSeries): void {
     const bounds = String(grown.buckets);
-    // Two builds may have other buckets for one histogram. The first wins.
+    // Two builds may use different buckets for one histogram. The first one reported wins.
     if ((this.#bounds.get(grown.name) ?? bounds) !== bounds) return;
     this.#bounds.set(grown.name, bounds);
     this.#table.add(grown, grown.cells);

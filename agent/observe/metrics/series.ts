@@ -1,34 +1,44 @@
-// Metric series. Each thread owns a table of doubles in shared memory and writes it without locks; the main thread reads all
-// tables and adds them up (agent/observe/metrics/prometheus.ts). A series is registered once, off the hot path, and is then an
-// index: counting is an add. What a series is called travels to the reader through `announce`, not through the memory.
+// Lock-free counters, gauges and histograms. Each thread writes its own table of doubles in shared
+// memory, and the main thread sums all tables (prometheus.ts). A series is registered once, off the
+// hot path; after that, counting is one addition at an index. Names and labels reach the reader
+// through `announce`, not through the memory.
 import { assert } from "../../base/assert.ts";
 
 export type SeriesType = "counter" | "gauge" | "histogram";
 export type SeriesLabels = { readonly [name: string]: string };
 
-/** What a reader must know to make sense of the cells at `index`. */
+/** Describes the cells at `index` to the reader. */
 export interface SeriesAnnouncement {
   readonly index: number;
   readonly name: string;
   readonly type: SeriesType;
   readonly labels: SeriesLabels;
-  /** Upper bounds, ascending, without +Inf. Histograms take buckets.length + 2 cells: one a bucket, +Inf, then the sum. */
+  /**
+   * Ascending upper bounds, without +Inf. A histogram uses buckets.length + 2 cells: one per
+   * bucket, +Inf, then the sum.
+   */
   readonly buckets: readonly number[] | undefined;
 }
 
 export interface SeriesTableConfig {
-  /** How many doubles the table holds. Default 262,144 (2 MiB, touched only as used; a kind of request takes 64). Series that do not fit lose
-   *  labels (see overflowOf), so a flood of labels costs detail and never memory. */
+  /**
+   * Capacity in doubles. Default 262,144 (2 MiB, paged in as used; one request outcome takes 64).
+   * Series that do not fit lose labels (see overflowOf), so high cardinality costs detail but never
+   * memory.
+   */
   readonly cells: number;
 }
 export const SERIES_TABLE_DEFAULTS: SeriesTableConfig = { cells: 262_144 };
 
-/** Series that the reader has dropped: the index of each, followed by its cells as the reader saw them. */
+/**
+ * Series that the reader has dropped: each index, followed by the cell values that the reader last
+ * saw.
+ */
 export type DroppedSeries = Float64Array;
 
 /** The cells of one series. */
 interface Allocation {
-  /** FREED: its counters must ask for a new place. */
+  /** FREED if the series was dropped. Its counters must then allocate again. */
   index: number;
   readonly key: string;
   readonly series: SeriesAnnouncement;
@@ -43,7 +53,7 @@ export class SeriesTable {
   readonly #cells: Float64Array;
   readonly #byKey = new Map<string, Allocation>();
   readonly #byIndex = new Map<number, Allocation>();
-  /** Indexes of freed series, by their number of cells. */
+  /** Indexes of freed series, keyed by size in cells. */
   readonly #freed = new Map<number, number[]>();
   readonly #announce: (series: SeriesAnnouncement) => void;
   #used = 0;
@@ -54,7 +64,10 @@ export class SeriesTable {
     this.#announce = announce;
   }
 
-  /** Registers the series, or finds it again. Not for the hot path: keep the returned object. */
+  /**
+   * Registers the series, or returns the existing one. Too slow for the hot path: store the
+   * returned object.
+   */
   counter(name: string, labels: SeriesLabels = {}): Counter {
     return new Counter(this.#cells, () => this.#register(name, "counter", labels, undefined));
   }
@@ -71,7 +84,7 @@ export class SeriesTable {
     );
   }
 
-  /** Adds to each cell of a series that another process has counted. */
+  /** Adds counts from another process to each cell of a series. */
   add(
     { name, type, labels, buckets }: Omit<SeriesAnnouncement, "index">,
     by: readonly number[],
@@ -81,7 +94,10 @@ export class SeriesTable {
       this.#cells[index + at] = (this.#cells[index + at] as number) + amount;
   }
 
-  /** Frees these series for others. A count that the reader has not seen begins the series anew. */
+  /**
+   * Frees these series for reuse. A series with counts that the reader has not seen is registered
+   * again with those counts.
+   */
   free(dropped: DroppedSeries): void {
     for (let at = 0; at < dropped.length; ) {
       const index = dropped[at++] as number;
@@ -124,7 +140,7 @@ export class SeriesTable {
     return allocation;
   }
 
-  /** Undefined: the first `room` cells have no space for it. */
+  /** Returns undefined if there is no space within the first `limit` cells. */
   #allocate(size: number, limit: number): number | undefined {
     const freed = this.#freed.get(size) ?? [];
     const at = freed.findLastIndex((index) => index + size <= limit);
@@ -140,16 +156,22 @@ export class SeriesTable {
   }
 }
 
-/** Kept for the overflow series of each metric name. */
+/** Reserved for the overflow series of each metric name. */
 const OVERFLOW_CELLS = 512;
-/** The rest of a table is for folded traffic series and the agent's own metrics. */
+/**
+ * Share of a table for fully labelled traffic series. The rest is for overflowed traffic series and
+ * the agent's own metrics.
+ */
 const DETAILED_SHARE = 7 / 8;
 
 export const isOverflow = (labels: SeriesLabels): boolean => labels["overflow"] !== undefined;
 const isDetailed = (labels: SeriesLabels): boolean =>
   labels["reporter"] !== undefined && !isOverflow(labels);
 
-/** A traffic series first loses its peer, and keeps the labels that error alerts read. Any other series loses all labels. */
+/**
+ * A traffic series first loses its peer labels, and retains those that error alerts use. Any other
+ * series loses all labels.
+ */
 function overflowOf(labels: SeriesLabels): SeriesLabels {
   if (!isDetailed(labels)) return { overflow: "true" };
   const own = `${labels["reporter"]}_workload`;

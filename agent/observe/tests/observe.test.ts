@@ -1,3 +1,4 @@
+// Tests metric rendering, access log batching, log escaping and request ids.
 import { describe, expect, test } from "bun:test";
 import { SeededRandom } from "../../base/clock.ts";
 import { LineLog } from "../../base/log.ts";
@@ -52,7 +53,7 @@ describe("metrics", () => {
   });
 });
 
-test("what a peer wrote steers no terminal that shows a log", () => {
+test("control characters from a peer are escaped in logs", () => {
   const fields = { user_agent: "x\u009b2J\u007f\u202ey" };
   const written: string[] = [];
   const write = (text: string): void => void written.push(text);
@@ -74,14 +75,14 @@ describe("access log", () => {
     return { log: made, written };
   }
 
-  test("off wants nothing, errors wants errors, on wants all", () => {
+  test("mode off logs nothing, errors logs errors, and on logs everything", () => {
     expect(log("off").log.wants(true)).toBe(false);
     expect(log("errors").log.wants(false)).toBe(false);
     expect(log("errors").log.wants(true)).toBe(true);
     expect(log("on").log.wants(false)).toBe(true);
   });
 
-  test("records are lines, written in one batch; what has no room is counted", () => {
+  test("records are written as lines in one batch, and overflow is counted as dropped", () => {
     const { log: it, written } = log("on", 30);
     for (let i = 0; i < 5; i++) it.add({ a: i, missing: undefined });
     it.flush();

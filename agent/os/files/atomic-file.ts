@@ -1,10 +1,10 @@
-// Files that survive power loss and are never half there: written beside, flushed, renamed, the directory flushed. 0600, since
-// most of them hold keys or say who is trusted.
+// Atomic, durable file writes: write a temporary file, fsync, rename, then fsync the directory. The
+// mode is 0600, because most of these files hold keys or trust settings.
 import type { FileHandle } from "node:fs/promises";
 import { mkdir, open, readdir, readFile, rename, rm, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
 
-/** `mode` replaces 0600, whatever the umask. */
+/** `mode` overrides 0600, regardless of the umask. */
 export async function writeDurably(path: string, text: string, mode?: number): Promise<void> {
   const directory = dirname(path);
   const draft = `${path}.${crypto.randomUUID()}${DRAFT_SUFFIX}`;
@@ -25,7 +25,7 @@ export async function writeDurably(path: string, text: string, mode?: number): P
   await flushDirectory(directory);
 }
 
-/** After a power loss the file may end in a part of `text`. Its directory must exist. */
+/** After a power loss the file may end with only part of `text`. The directory must exist. */
 export async function appendDurably(path: string, text: string): Promise<void> {
   const file = await open(path, "a", 0o600);
   try {
@@ -40,7 +40,7 @@ export async function appendDurably(path: string, text: string): Promise<void> {
 
 const DRAFT_SUFFIX = ".draft";
 
-/** With its directory, where that is missing. */
+/** Creates the directory too, if it is missing. */
 async function create(path: string): Promise<FileHandle> {
   try {
     return await open(path, "wx", 0o600);
@@ -51,7 +51,7 @@ async function create(path: string): Promise<FileHandle> {
   }
 }
 
-/** Drafts that a crash left behind. */
+/** Removes temporary files left by a crash. */
 export async function removeDrafts(directory: string): Promise<void> {
   for (const name of await namesIn(directory)) {
     if (name.endsWith(DRAFT_SUFFIX)) await rm(join(directory, name), { force: true });

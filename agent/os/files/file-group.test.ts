@@ -1,3 +1,4 @@
+// Tests granting a group access to a file.
 import { afterAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { chmodSync, chownSync, mkdtempSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -10,9 +11,9 @@ const directory = mkdtempSync(join(tmpdir(), "ironmesh-group-"));
 afterAll(() => rmSync(directory, { recursive: true }));
 const [OWN, FIRST, SECOND, USER] = [64_001, 64_002, 64_003, 64_004];
 
-// test/vm/service.test.ts does it as the agent's user.
+// test/vm/service.test.ts tests this as the agent's user.
 test.skipIf(isSkipped("group of a file", NEEDS_ROOT))(
-  "a file is given to one group at a time, and to nobody else",
+  "a file is accessible to exactly one group at a time",
   () => {
     const path = join(directory, "file");
     chmodSync(directory, 0o755);
@@ -32,6 +33,6 @@ test.skipIf(isSkipped("group of a file", NEEDS_ROOT))(
   },
 );
 
-test("what cannot be done is told", () => {
+test("setting the group of a missing file returns ENOENT", () => {
   expect(setGroupOfFile(join(directory, "absent"), FIRST)).toEqual({ ok: false, error: "ENOENT" });
 });

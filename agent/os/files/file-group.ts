@@ -1,5 +1,6 @@
-// One more group for a file of ours, by a POSIX ACL (acl(5)). Its owner may set that without being root or a member of the group, which
-// chown(2) would ask for: the agent's user need not join `sudo` for `sudo` to use the admin socket.
+// Grants a group access to a file with a POSIX ACL (acl(5)). Unlike chown(2), this does not require
+// the owner to be root or a group member. The `sudo` group can thus use the admin socket without
+// the agent's user joining it.
 import { err, ok, type Result } from "../../base/result.ts";
 import { errnoReader, mapArena, openLibrary } from "../sys/ffi.ts";
 import { errnoName } from "../sys/libc.ts";
@@ -13,7 +14,10 @@ const NAME = "system.posix_acl_access\0";
 const VALUE_AT = 64;
 const PATH_AT = 256;
 
-/** Read and write for the file's owner and this group, in place of the file's own group. */
+/**
+ * Grants read and write access to the owner and this group, and none to the file's own group. The
+ * error is an errno name.
+ */
 export function setGroupOfFile(path: string, groupId: number): Result<void, string> {
   const { base, bytes, buffer } = mapArena(8_192);
   const entries = [

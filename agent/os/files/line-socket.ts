@@ -1,17 +1,18 @@
-// JSON messages between two agent processes of one host: one line each, over a unix socket in a directory that only the agent's user can open.
+// Line-delimited JSON messages between two agent processes on one host. They use a unix socket in a
+// directory that only the agent's user can open.
 import { mkdirSync, readdirSync, rmSync } from "node:fs";
 import type { Socket } from "node:net";
 import { dirname } from "node:path";
 
 export interface LineChannel<Out> {
   send(message: Out): void;
-  /** Resolves when the kernel has all sent messages. No event follows. */
+  /** Resolves when all sent messages have reached the kernel. No event follows. */
   close(): Promise<void>;
 }
 
 export interface LineEvents<In> {
   onMessage(message: In): void;
-  /** The peer closed, could not be reached, or sent a line that is too long or no JSON. */
+  /** The peer closed, was unreachable, or sent a line that is too long or invalid JSON. */
   onClose(): void;
 }
 
@@ -38,7 +39,7 @@ export function listenForLines<In, Out>(
   };
 }
 
-/** Removes the socket's file if its process has ended. */
+/** Removes the socket file if the listening process has exited. */
 export function connectForLines<In, Out>(path: string, events: LineEvents<In>): LineChannel<Out> {
   const socket = process.getBuiltinModule("node:net").connect(path);
   socket.on("error", ({ code }: NodeJS.ErrnoException) => {

@@ -1,7 +1,10 @@
-// Lines of text from a socket.
+// Reads lines of text from a socket.
 import type { Socket } from "node:net";
 
-/** Calls `onLine` for each line, without its end. A longer one than `max` characters ends the connection. */
+/**
+ * Calls `onLine` for each line, without the line feed. A line longer than `max` characters closes
+ * the connection.
+ */
 export function readLines(socket: Socket, max: number, onLine: (line: string) => void): void {
   let rest = "";
   socket.setEncoding("utf8");

@@ -1,4 +1,5 @@
-// A log file with rotation by size. Each batch opens the file anew, so logrotate, a deletion and an old process of the agent need no signal.
+// A log file with size-based rotation. Each batch reopens the file, so logrotate, deletion and old
+// agent processes need no signal.
 import { constants } from "node:fs";
 import { type FileHandle, open, rename } from "node:fs/promises";
 import type { LineWriter } from "../../base/log.ts";
@@ -7,16 +8,19 @@ export interface LogFileConfig {
   readonly path: string;
   /** A file is rotated before it would grow beyond this. 0: never. */
   readonly maxBytes: number;
-  /** Rotated files that are kept, from PATH.1 (the newest) on. */
+  /** Number of rotated files to keep. PATH.1 is the newest. */
   readonly maxFiles: number;
 }
 
 const { O_WRONLY, O_APPEND, O_CREAT, O_NOFOLLOW, O_NONBLOCK } = constants;
-/** The agent's group may read, as a log shipper must. */
+/** Readable by the agent's group, for log shippers. */
 const MODE = 0o640;
 const LINE_FEED = 10;
 
-/** All files take turns. A frozen disk then blocks one thread of the runtime's pool, which keys and snapshots need too. */
+/**
+ * Serializes writes across all files. A frozen disk then blocks only one thread of the runtime's
+ * pool, which keys and snapshots also need.
+ */
 let lastWrite: Promise<unknown> = Promise.resolve();
 
 export function logFile(config: LogFileConfig): LineWriter {
@@ -43,7 +47,7 @@ async function append(config: LogFileConfig, bytes: Buffer): Promise<void> {
   }
 }
 
-/** Appends as many whole lines as fit, and returns their bytes. */
+/** Appends as many whole lines as fit, and returns the number of bytes written. */
 async function fill(
   file: FileHandle,
   { path, maxBytes }: LogFileConfig,
@@ -60,7 +64,7 @@ async function fill(
   try {
     await file.appendFile(bytes.subarray(0, length));
   } catch (cause) {
-    // A full disk leaves half a line, and the next line would join it.
+    // A full disk leaves a partial line, which would merge with the next one.
     if ((await file.stat()).size > size) await file.truncate(size);
     throw cause;
   }

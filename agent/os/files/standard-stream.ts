@@ -1,14 +1,16 @@
-// Standard output and error without blocking. The runtime's own streams wait for a full pipe or a stalled journald, and the watchdog would end the agent.
-// O_NONBLOCK would change the descriptor for other processes too. So each write follows a poll(2), and is small enough for the room that POLLOUT promises.
+// Non-blocking writes to standard output and error. The runtime's own streams block on a full pipe
+// or a stalled journald, and the watchdog would then kill the agent. O_NONBLOCK would affect other
+// processes that share the descriptor. So each write follows a poll(2) and fits the space that
+// POLLOUT guarantees.
 import { writeSync } from "node:fs";
 import type { LineWriter } from "../../base/log.ts";
 import { mapArena, openLibrary } from "../sys/ffi.ts";
 
-/** A pipe takes this much in one piece, so lines of an old and a new process do not mix. */
+/** Pipe writes up to this size are atomic, so lines of an old and a new process do not mix. */
 const PIPE_BUF = 4_096;
 const POLLOUT = 4;
 const LINE_FEED = 10;
-/** The pause doubles while the reader takes nothing. */
+/** The pause doubles while the reader consumes nothing. */
 const PAUSE_MS_MAX = 256;
 
 let canWrite: ((fd: number) => boolean) | undefined;
@@ -33,7 +35,7 @@ export function standardStream(fd: 1 | 2): LineWriter {
   return { write: (lines) => write(Buffer.from(lines), 1) };
 }
 
-/** Returns the bytes that found no room. */
+/** Returns the bytes that could not be written yet. */
 function writeSome(fd: number, bytes: Buffer): Buffer | Error {
   canWrite ??= openPoll();
   let rest = bytes;

@@ -1,4 +1,5 @@
-// Lines as syslog messages: RFC 5424 over UDP (RFC 5426) or TCP (octet counting, RFC 6587 3.4.1), and the BSD form on a local socket.
+// Sends log lines to syslog: RFC 5424 over UDP (RFC 5426) or TCP (octet counting, RFC 6587 3.4.1),
+// or the BSD format on a local socket.
 import { createSocket, type Socket as DatagramSocket } from "node:dgram";
 import { lookup } from "node:dns/promises";
 import { once } from "node:events";
@@ -11,7 +12,7 @@ import { AF_UNIX, EAGAIN, errnoName, openLibc, SOCK_DGRAM, SOCK_FLAGS } from "..
 
 const INFORMATIONAL = 6;
 const APP_NAME = "ironmesh";
-/** A server that takes nothing for this long is dialled again. */
+/** The writer reconnects if the server accepts nothing for this long. */
 const STALL_MS = 10_000;
 
 /** `address`: `udp://HOST:PORT`, `tcp://HOST:PORT`, or the path of a datagram socket. The port defaults to 514. */
@@ -39,7 +40,10 @@ type Server = { readonly host: string; readonly port: number };
 
 function tcpWriter(server: Server, messagesOf: (lines: string) => string[]): LineWriter {
   let socket: Socket | undefined;
-  /** Resolves with `done`. A failure ends the connection, so half a message is never continued. */
+  /**
+   * Resolves when `done` is called. A failure closes the connection, so a partial message is never
+   * continued.
+   */
   const withTimeout = (of: Socket, begin: (done: (cause?: Error | null) => void) => void) =>
     new Promise<void>((resolve, reject) => {
       const done = (cause?: Error | null): void => {
@@ -113,7 +117,10 @@ const MESSAGE_AT = 128;
 const MESSAGE_BYTES_MAX = 8_064;
 let memory: Arena | undefined;
 
-/** Each message names the path, because the daemon makes its socket anew at a restart. journald parses only the BSD form (RFC 3164). */
+/**
+ * Addresses each message by path, because the daemon recreates its socket on restart. journald
+ * parses only the BSD format (RFC 3164).
+ */
 function localWriter(path: string, priority: string): LineWriter {
   const [libc, errno] = [openLibc(), errnoReader()];
   memory ??= mapArena(MESSAGE_AT + MESSAGE_BYTES_MAX);

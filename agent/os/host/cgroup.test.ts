@@ -1,3 +1,4 @@
+// Tests reading cgroups and validating their paths.
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -7,7 +8,7 @@ import { readCgroup } from "./cgroup.ts";
 const netCls = mkdtempSync(`${tmpdir()}/ironmesh-cgroups-`);
 afterAll(() => rmSync(netCls, { recursive: true }));
 
-test("a cgroup of version 1 counts only with a class id of its own", () => {
+test("a cgroup v1 is usable only with its own net_cls class id", () => {
   for (const [path, classId] of Object.entries({
     m: 7,
     "m/own": 8,
@@ -24,6 +25,6 @@ test("a cgroup of version 1 counts only with a class id of its own", () => {
 });
 
 test.each(["", "/mesos", "mesos/../x", "a b", 'a"', "a\n-j ACCEPT", "-x", "a//b"])(
-  "%j never reaches a firewall command",
+  "the cgroup path %j is rejected before it reaches a firewall command",
   (path) => expect(isCgroupPath(path)).toBe(false),
 );

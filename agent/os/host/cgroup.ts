@@ -9,7 +9,10 @@ export interface CgroupMounts {
   readonly freezer?: string | undefined;
 }
 
-/** `path`: below the root of the hierarchy. Undefined: the cgroup does not exist, or no rule can match it. */
+/**
+ * `path` is relative to the root of the hierarchy. Returns undefined if the cgroup does not exist
+ * or no rule can match it.
+ */
 export function readCgroup(
   path: string,
   { unified, netCls }: CgroupMounts = cgroupMounts(),
@@ -42,7 +45,7 @@ function inodeOf(directory: string): number | undefined {
     const found = statSync(directory);
     return found.isDirectory() ? found.ino : undefined;
   } catch {
-    return undefined; // it does not exist, or a parent is closed to the agent
+    return undefined; // it does not exist, or the agent cannot access a parent
   }
 }
 
@@ -57,14 +60,20 @@ function classIdOf(directory: string): number {
 export type Owner =
   | { readonly is: "uid"; readonly uid: number }
   | { readonly is: "gid"; readonly gid: number }
-  /** A systemd slice, which stays when a unit restarts (its own cgroup does not, and a rule would miss the new one). */
+  /**
+   * A systemd slice. Unlike a unit's own cgroup, it survives a restart of the unit, so the rule
+   * keeps matching.
+   */
   | {
       readonly is: "slice";
       readonly slice: string;
-      /** Its cgroup's number when it was last looked at, where that is known. */
+      /** The id of its cgroup at the last check, if known. */
       readonly cgroup?: number;
     }
-  /** A cgroup of version 2 and all below it. A cgroup that is made anew has another inode, and needs a new rule. */
+  /**
+   * A cgroup of version 2 and all its descendants. A recreated cgroup has another inode, and needs
+   * a new rule.
+   */
   | { readonly is: "cgroup"; readonly path: string; readonly inode: number }
   /** The `net_cls.classid` of a cgroup of version 1. */
   | { readonly is: "class"; readonly classId: number };

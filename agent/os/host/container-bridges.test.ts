@@ -1,10 +1,11 @@
+// Tests detection of the bridges of container runtimes.
 import { expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { containerBridges } from "./container-bridges.ts";
 
-test("a bridge is a container runtime's unless a port of it leads to other machines", () => {
+test("a bridge counts as a container bridge unless one of its ports connects to other machines", () => {
   const root = mkdtempSync(join(tmpdir(), "im-bridges-"));
   const make = (path: string, text?: string): void => {
     if (text === undefined) mkdirSync(join(root, path), { recursive: true });

@@ -1,5 +1,6 @@
-// Bridges of container runtimes (Docker, podman, CNI): every port is one end of a virtual cable (veth(4)). One with a network card, a virtual machine or a
-// tunnel among its ports leads to other machines, whose traffic this host merely carries.
+// Finds the bridges of container runtimes (Docker, podman, CNI): those whose ports are all veth(4)
+// devices. A bridge with a NIC, VM or tunnel port leads to other machines, whose traffic this host
+// only forwards.
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 
@@ -8,10 +9,10 @@ export interface ContainerBridge {
   readonly addresses: readonly string[];
 }
 
-/** By rules of every firewall. */
+/** Interface names that the rules of every firewall backend accept. */
 const NAMEABLE = /^[A-Za-z0-9_.:@-]{1,15}$/;
 
-/** In the order of their names. One without ports is waiting for its first container. */
+/** Sorted by name. Includes bridges without ports, which are waiting for their first container. */
 export function containerBridges(root = "/sys/class/net"): readonly ContainerBridge[] {
   const names = list(root).filter(
     (name) =>
@@ -26,7 +27,10 @@ export function containerBridges(root = "/sys/class/net"): readonly ContainerBri
     .map((name) => ({ name, addresses: (all[name] ?? []).map(({ address }) => address) }));
 }
 
-/** The kernel shows a virtual cable by what others have and it lacks: hardware, a device below it, a type of its own, a far end outside of this machine. */
+/**
+ * Identifies a veth by elimination. In sysfs it has no hardware, no lower device, no device type
+ * and no peer outside this machine.
+ */
 function isVeth(port: string): boolean {
   const files = list(port);
   if (files.some((file) => ["device", "tun_flags"].includes(file) || file.startsWith("lower_")))
@@ -35,7 +39,7 @@ function isVeth(port: string): boolean {
     const read = (file: string): string => readFileSync(`${port}/${file}`, "utf8");
     return !read("uevent").includes("DEVTYPE=") && read("iflink").trim() !== "0";
   } catch {
-    return true; // it was taken away meanwhile
+    return true; // it was removed meanwhile
   }
 }
 

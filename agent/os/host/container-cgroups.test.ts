@@ -1,3 +1,4 @@
+// Tests the stored mapping from containers to their cgroups.
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

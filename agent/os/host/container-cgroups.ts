@@ -1,5 +1,6 @@
-// The cgroups of named containers that have no address of their own, as `meshctl containers` reported them. Each path contains its
-// container's id, so it stays true while the cgroup exists. The file lets the next agent and `meshctl redirect` plan the same rules.
+// Persists the cgroups of named containers without an address of their own, as reported by `meshctl
+// containers`. Each path contains its container's id, so it stays valid while the cgroup exists.
+// The file lets the next agent and `meshctl redirect` plan the same rules.
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { isCgroupPath } from "../../base/net/cgroup-path.ts";
@@ -16,7 +17,7 @@ export class ContainerCgroups {
     this.#mounts = mounts;
   }
 
-  /** Undefined: the container has an address, or does not run. */
+  /** Returns undefined if the container has an address or is not running. */
   of(container: string): string | undefined {
     const path = this.#known.get(container);
     return path !== undefined && this.#exists(path) ? path : undefined;
@@ -36,7 +37,8 @@ export class ContainerCgroups {
       writeFileSync(`${this.#file}.${process.pid}`, text);
       renameSync(`${this.#file}.${process.pid}`, this.#file);
     } catch {
-      // The disk is full. This agent has the entries in memory, and the next one asks the runtimes.
+      // The disk is full. This agent has the entries in memory, and the next one queries the
+      // runtimes.
     }
   }
 

@@ -1,4 +1,5 @@
-// The agent's end of `meshctl containers`, which systemd starts when the agent connects. Its death ends the connection, so that no name outlives it.
+// The agent's client for `meshctl containers`, which systemd starts when the agent connects. If the
+// helper dies, the connection closes, so no stale name survives it.
 import type { ContainersLine } from "../../base/net/containers-line.ts";
 import { readLines } from "../files/lines.ts";
 
@@ -6,12 +7,12 @@ const LINE_MAX = 2 * 1_048_576;
 
 export interface ContainerEvents {
   onReport(report: ContainersLine): void;
-  /** Last event. `code`: why it could not connect; undefined: the other end ended. */
+  /** Last event. `code` is the connect error, or undefined if the helper closed the connection. */
   onEnd(code: string | undefined): void;
 }
 
 export function watchContainers(path: string, events: ContainerEvents): { close(): void } {
-  const { connect } = process.getBuiltinModule("node:net"); // not before traffic flows
+  const { connect } = process.getBuiltinModule("node:net"); // loaded lazily, to keep it out of startup
   const socket = connect({ path });
   let code: string | undefined;
   readLines(socket, LINE_MAX, (line) => events.onReport(JSON.parse(line) as ContainersLine));

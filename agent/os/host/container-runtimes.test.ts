@@ -1,4 +1,4 @@
-// Against runtimes that answer as Docker and podman do.
+// Tests watching containers, against fake runtimes that respond as Docker and podman do.
 import { afterAll, afterEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createServer, type Server, type Socket } from "node:net";
@@ -16,7 +16,7 @@ afterAll(() => rmSync(directory, { recursive: true, force: true }));
 interface FakeContainer {
   readonly name: string;
   readonly address: string;
-  /** The answer comes when this does. */
+  /** The response is delayed until this resolves. */
   readonly after?: Promise<void>;
 }
 
@@ -26,7 +26,7 @@ class FakeRuntime {
   readonly #listeners = new Set<Socket>();
   readonly #open = new Set<Socket>();
   #server: Server | undefined;
-  /** Connections. */
+  /** Number of accepted connections. */
   connections = 0;
 
   constructor(name: string) {
@@ -46,7 +46,7 @@ class FakeRuntime {
   }
 
   async #respond(socket: Socket, target: string): Promise<void> {
-    // As podman: not a byte before the first event.
+    // Like podman, sends no byte before the first event.
     if (target.startsWith("/events")) this.#listeners.add(socket);
     else if (target === "/containers/json")
       sendJson(
@@ -80,7 +80,7 @@ class FakeRuntime {
 const sendJson = (socket: Socket, value: unknown): void =>
   void socket.end(`HTTP/1.0 200 OK\r\n\r\n${JSON.stringify(value)}`);
 
-/** What is told. */
+/** Watches the runtimes and collects the reported lines. */
 async function watch(...runtimes: readonly FakeRuntime[]) {
   const lines: string[] = [];
   let wake: (() => void) | undefined;
@@ -94,7 +94,7 @@ async function watch(...runtimes: readonly FakeRuntime[]) {
   return {
     lines,
     last: () => JSON.parse(lines.at(-1) ?? "{}"),
-    /** Resolves when a line has as many containers. */
+    /** Resolves when the last line has `count` containers. */
     async until(count: number): Promise<void> {
       while (JSON.parse(lines.at(-1) ?? "{}").containers?.length !== count)
         await new Promise<void>((resolve) => {
@@ -104,7 +104,7 @@ async function watch(...runtimes: readonly FakeRuntime[]) {
   };
 }
 
-test("containers are told when they start, and forgotten when they end", async () => {
+test("containers are reported when they start, and removed when they end", async () => {
   const docker = new FakeRuntime("docker");
   docker.containers.set("1", { name: "jobs", address: "172.17.0.2" });
   docker.containers.set("2", { name: "no\u001bname", address: "fd00::2" });
@@ -129,7 +129,7 @@ test("containers are told when they start, and forgotten when they end", async (
   expect(watcher.last().containers).toEqual([nameless, ["other", "172.17.0.2"]]);
 });
 
-test("an answer that is older than a container's end counts for nothing", async () => {
+test("an inspect response that is older than the container's end is ignored", async () => {
   const docker = new FakeRuntime("docker");
   const response = Promise.withResolvers<void>();
   docker.containers.set("0", { name: "first", address: "172.17.0.9" });
@@ -150,7 +150,7 @@ test("an answer that is older than a container's end counts for nothing", async 
   ]);
 });
 
-test("a runtime that does not run is not started by a question", async () => {
+test("a stopped runtime is not started by socket activation", async () => {
   const docker = new FakeRuntime("docker");
   await docker.start();
   const activation = { unit: directory, pidFile: join(directory, "pid") };
@@ -160,7 +160,7 @@ test("a runtime that does not run is not started by a question", async () => {
   expect([lines, docker.connections]).toEqual([['{"runtimes":[],"containers":[]}'], 0]);
 });
 
-test("a runtime that ends takes its containers with it, and is asked again", async () => {
+test("a stopped runtime's containers are removed, and return when it restarts", async () => {
   const docker = new FakeRuntime("docker");
   docker.containers.set("1", { name: "jobs", address: "172.17.0.2" });
   await docker.start();

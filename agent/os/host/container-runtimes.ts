@@ -1,6 +1,7 @@
-// Names, addresses and cgroups of this host's containers, as Docker and podman tell them. Whoever may ask them is as good as root, so this runs in a process of its
-// own (`meshctl containers`) that does nothing else.
-// Both speak Docker's API. In HTTP/1.0 an answer ends with its connection, and needs no further parsing.
+// Watches Docker and podman for the names, addresses and cgroups of this host's containers. Access
+// to their sockets is equivalent to root, so this runs in a dedicated process (`meshctl
+// containers`). Both runtimes serve Docker's API. HTTP/1.0 is used because a response then ends
+// with its connection and needs no further parsing.
 import { existsSync, readFileSync } from "node:fs";
 import { connect, type Socket } from "node:net";
 import { isCgroupPath } from "../../base/net/cgroup-path.ts";
@@ -11,7 +12,10 @@ import { readLines } from "../files/lines.ts";
 interface RuntimeEndpoint {
   readonly name: string;
   readonly socket: string;
-  /** Where this unit is, systemd starts the runtime for whoever connects. Without the other file it does not run, and is left alone. */
+  /**
+   * If this unit exists, connecting would socket-activate the runtime. Without the pid file the
+   * runtime is not running, and we do not connect.
+   */
   readonly activation?: { readonly unit: string; readonly pidFile: string };
 }
 const RUNTIMES: readonly RuntimeEndpoint[] = [
@@ -23,29 +27,35 @@ const RUNTIMES: readonly RuntimeEndpoint[] = [
   { name: "podman", socket: "/run/podman/podman.sock" },
 ];
 
-/** Doubled while a runtime fails: systemd gives a socket up whose service fails 5 times in 10 s. */
+/**
+ * Doubles while a runtime fails, because systemd disables a socket whose service fails 5 times in
+ * 10 s.
+ */
 const RETRY_MS = 1_000;
 const RETRY_MAX_MS = 16_000;
 const RESPONSE_BYTES_MAX = 64 * 1_048_576;
 const EVENT_MAX = 1_048_576;
-/** Asked about at a time. */
+/** Maximum concurrent inspect requests. */
 const INSPECTS_MAX = 8;
 const CONTAINERS_MAX = 4_096;
-/** Of containers without an address. With CONTAINERS_MAX it keeps a line within what the agent reads. */
+/**
+ * Maximum number of containers without an address. With CONTAINERS_MAX, it keeps a line within the
+ * agent's length limit.
+ */
 const CGROUPS_MAX = 1_024;
 
-/** Both runtimes' words. */
+/** Event names of both runtimes. */
 const ENDS = new Set(["die", "died", "cleanup", "destroy", "remove"]);
 const CHANGES = new Set(["start", "restart", "rename", "connect", "disconnect"]);
 
 interface Container {
   readonly name: string;
   readonly addresses: readonly string[];
-  /** Of one without addresses. */
+  /** Set only for a container without addresses. */
   readonly cgroup: string | undefined;
 }
 
-/** Calls `tell` with a line at the start, and after each change. */
+/** Calls `emit` with a line at the start and after each change. */
 export async function reportContainers(
   emit: (line: string) => void,
   endpoints: readonly RuntimeEndpoint[] = RUNTIMES,
@@ -62,7 +72,7 @@ export async function reportContainers(
   const runtimes = endpoints.map(
     (endpoint) =>
       new Runtime(endpoint, () => {
-        // Many may end or start at once.
+        // Batches changes, because many containers may start or stop at once.
         if (hasBegun) timer ??= setTimeout(write, 1);
       }),
   );
@@ -89,12 +99,15 @@ function lineOf(runtimes: readonly Runtime[]): string {
 class Runtime {
   readonly endpoint: RuntimeEndpoint;
   readonly containers = new Map<string, Container>();
-  /** It runs, and tells of its containers as soon as it can. */
+  /** The runtime is running. Its containers are reported as soon as they are known. */
   isLive = false;
   #isInspectingAll = false;
   #retryMs = RETRY_MS;
   readonly #onChange: () => void;
-  /** The last question about each container: what happens to it meanwhile makes the answer void. */
+  /**
+   * The latest inspect request for each container. A later event for the container invalidates the
+   * response.
+   */
   readonly #pending = new Map<string, object>();
 
   constructor(endpoint: RuntimeEndpoint, onChange: () => void) {
@@ -102,7 +115,10 @@ class Runtime {
     this.#onChange = onChange;
   }
 
-  /** Resolves when it is known whether it runs. */
+  /**
+   * Subscribes to events and reconnects after failures. Resolves once it is known whether the
+   * runtime is running.
+   */
   watch(): Promise<void> {
     const { activation } = this.endpoint;
     const again = (afterMs: number): void => void setTimeout(() => void this.watch(), afterMs);
@@ -111,7 +127,8 @@ class Runtime {
       return Promise.resolve();
     }
     return new Promise((resolve) => {
-      // From a second ago: podman begins to listen some time after it was asked.
+      // Starts a second in the past, because podman begins streaming events some time after the
+      // request.
       const target = `/events?since=${Math.floor(Date.now() / 1_000) - 1}`;
       const events = request(this.endpoint.socket, target);
       readLines(events, EVENT_MAX, (line) => this.#onEventLine(line));
@@ -122,7 +139,7 @@ class Runtime {
         resolve();
       });
       events.once("close", () => {
-        // Before it answers again, it may have given their addresses to others.
+        // The runtime may reassign these addresses before it responds again.
         this.isLive = false;
         this.containers.clear();
         this.#pending.clear();
@@ -147,7 +164,7 @@ class Runtime {
     this.#onChange();
   }
 
-  /** Lines of the answer's head are no JSON. */
+  /** Skips the lines of the response head, which are not JSON. */
   #onEventLine(line: string): void {
     if (!line.startsWith("{")) return;
     const { Type, Action = "", Actor } = JSON.parse(line) as RuntimeEvent;
@@ -160,7 +177,7 @@ class Runtime {
     } else if (CHANGES.has(Action)) void this.#inspect(id);
   }
 
-  /** Docker answers for a container that is being started once it runs. */
+  /** For a container that is starting, Docker responds once it runs. */
   async #inspect(id: string): Promise<void> {
     const token = {};
     this.#pending.set(id, token);
@@ -196,7 +213,7 @@ interface InspectedContainer {
   };
 }
 
-/** Undefined: it is gone. */
+/** The argument is undefined if the container is gone. */
 function containerOf({
   Id = "",
   Name = "",
@@ -222,8 +239,11 @@ function cgroupsOfProcess(pid: number): string {
   }
 }
 
-/** The container's own cgroup, given /proc/PID/cgroup of its first process (cgroups(7)): the path down to the part with its id. So a
- *  reused PID, a cgroup that all containers share, and a sub-cgroup of the container are never taken for it. Version 2 comes first. */
+/**
+ * Returns the container's own cgroup, given /proc/PID/cgroup of its first process (cgroups(7)). The
+ * path ends at the component with the container's id. This rules out a reused PID, a cgroup shared
+ * by all containers, and sub-cgroups. cgroups v2 is tried first.
+ */
 export function cgroupOf(id: string, lines: string): string | undefined {
   if (!/^[0-9a-f]{64}$/.test(id)) return undefined;
   const below = (hierarchy: string): string | undefined =>

@@ -1,4 +1,5 @@
-// Lets apps see their callers' addresses. The kernel must give an app's answers the mark of the request, or they would leave the host.
+// Enables the sysctls that let apps see their clients' addresses. The kernel must give an app's
+// replies the fwmark of the request, or they would leave the host.
 import type { Runner } from "../process/exec.ts";
 
 export const CALLER_SYSCTLS = [
@@ -16,7 +17,10 @@ const SET = `for f in ${CALLER_SYSCTLS.map(pathOf).join(" ")}; do
   [ "$(cat $f)" = 1 ] || echo $f
 done`;
 
-/** Undefined: apps see them. Units may not write there, so \`meshctl join\` leaves a file in /etc/sysctl.d. */
+/**
+ * Returns a warning if a sysctl stays off, otherwise undefined. systemd units may not write to
+ * /proc/sys, so `meshctl join` installs a file in /etc/sysctl.d.
+ */
 export async function enableSourcePreservation(runner: Runner): Promise<string | undefined> {
   const { stdout } = await runner.run(["sh", "-c", SET]);
   const off = CALLER_SYSCTLS.filter((one) => stdout.includes(pathOf(one)));

@@ -1,6 +1,7 @@
-// Reports that another program may have changed this host: firewall tables, routing rules, our routes, interfaces, addresses, files of
-// /etc and resolv.conf. It reads no details: the listener compares the host with what it wants. The kernel sends the events
-// (netlink(7), inotify(7)), so an idle host costs nothing.
+// Detects that another program may have changed this host: firewall tables, routing rules, our
+// routes, interfaces, addresses, files in /etc and resolv.conf. It reads no details, because the
+// listener compares the host with the desired state. The kernel pushes the events (netlink(7),
+// inotify(7)), so an idle host costs nothing.
 import { realpathSync } from "node:fs";
 import { dirname } from "node:path";
 import { ARGUMENTS_AT, type Loop, SCRATCH_AT, type Watcher } from "../loop/loop.ts";
@@ -9,9 +10,12 @@ import { ENOBUFS, SO_RCVBUF, SOCK_FLAGS, SOCK_RAW, SOL_SOCKET } from "../sys/lib
 import { ROUTE_PROTOCOL } from "../sys/marks.ts";
 import { DYNAMIC_USERS } from "./host-users.ts";
 
-/** Programs change several things in a row: the first report waits for the others. */
+/** Debounce delay, because programs make several changes in a row. */
 const GATHER_MS = 20;
-/** Under a storm of changes (Docker restarting 50 containers) this thread wakes and reports this often. */
+/**
+ * Minimum interval between reports during a burst of changes, such as Docker restarting 50
+ * containers.
+ */
 const REPORT_EVERY_MS = 250;
 
 const AF_NETLINK = 16;
@@ -21,7 +25,7 @@ const NETLINK_NETFILTER = 12;
 const ROUTE_GROUPS = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | 0x4_0000;
 /** NFNLGRP_NFTABLES */
 const NFTABLES_GROUP = 0x40;
-/** A full queue loses events, not the fact that there were some. */
+/** A full queue drops events, but the overflow itself is still reported. */
 const QUEUE_BYTES = 16_384;
 const READ_BYTES = 4_096;
 
@@ -38,10 +42,13 @@ const isEqual = (value: number, ifTrue: number, ifFalse: number): Instruction =>
 const verdict = (value: number): Instruction => [0x06, 0, 0, value];
 /** Low byte of nlmsg_type; x86-64 and arm64 are little-endian. */
 const TYPE_AT = 4;
-/** rtm_protocol, behind struct nlmsghdr. */
+/** rtm_protocol, after struct nlmsghdr. */
 const PROTOCOL_AT = 16 + 5;
 
-/** Without set elements, which the DNS lease renews three times a second, and the notice that ends each transaction. */
+/**
+ * Drops set element events, which the DNS lease causes three times a second, and the notice that
+ * ends each transaction.
+ */
 const NFTABLES_FILTER = [
   loadByte(TYPE_AT),
   isEqual(12, 3, 0), // NFT_MSG_NEWSETELEM
@@ -50,7 +57,10 @@ const NFTABLES_FILTER = [
   verdict(PASS),
   verdict(DROP),
 ];
-/** Of routes only removed ones of ours: a router's host may change thousands a second. */
+/**
+ * Of the route events, passes only deletions of our routes. A router may change thousands of routes
+ * a second.
+ */
 const ROUTE_FILTER = [
   loadByte(TYPE_AT),
   isEqual(24, 4, 0), // RTM_NEWROUTE
@@ -77,7 +87,7 @@ export class HostChanges implements Watcher {
     this.#loop = loop;
     this.#report = report;
     this.#files = loop.libc.inotify_init1(SOCK_FLAGS); // IN_NONBLOCK and IN_CLOEXEC have the same values
-    // What the kernel refuses is missing here, and found by whoever looks from time to time.
+    // Sources that the kernel rejects are left out. The periodic check finds their changes.
     this.#descriptors = [
       this.#listen(NETLINK_NETFILTER, NFTABLES_GROUP, NFTABLES_FILTER),
       this.#listen(NETLINK_ROUTE, ROUTE_GROUPS, ROUTE_FILTER),
@@ -99,7 +109,7 @@ export class HostChanges implements Watcher {
     wheel.after(Math.max(GATHER_MS, restMs), () => this.#reportAll());
   }
 
-  /** Queues are emptied before the report: what comes later is reported again. */
+  /** Drains the queues before reporting, so that later events cause another report. */
   #reportAll(): void {
     if (this.#isClosed) return;
     this.#isGathering = false;
@@ -128,7 +138,7 @@ export class HostChanges implements Watcher {
     }
   }
 
-  /** -1: the kernel refuses. */
+  /** Returns the descriptor, or -1 if the kernel rejects the subscription. */
   #listen(protocol: number, groups: number, filter: readonly Instruction[]): number {
     const { libc, arena } = this.#loop;
     const fd = libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, protocol);
@@ -154,15 +164,17 @@ export class HostChanges implements Watcher {
     this.#loop.libc.setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, program, 16);
   }
 
-  /** resolv.conf is often a link to a file of the program that writes it: whichever of the two is replaced, its directory says so. The file itself
-   *  is watched for where it was mounted. Watching again what is watched already changes nothing. */
+  /**
+   * resolv.conf is often a symlink, so the directories of both the link and its target are watched.
+   * The file itself is watched in case it is a mount point. Adding a watch twice has no effect.
+   */
   #watchFiles(): void {
     const link = "/etc/resolv.conf";
     const paths = new Set([dirname(link), link, "/run/systemd/resolve", DYNAMIC_USERS]);
     try {
       paths.add(dirname(realpathSync(link)));
     } catch {
-      // a dangling link, or none: /etc tells when that changes
+      // dangling or missing link: the watch on /etc reports when that changes
     }
     for (const path of paths) {
       const at = this.#loop.at(SCRATCH_AT);

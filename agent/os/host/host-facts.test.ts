@@ -1,10 +1,11 @@
+// Tests detection of IPv6 on the host.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { listensIpv6 } from "./host-facts.ts";
 
-test("a host with nothing but ::1 and link-local addresses is reached by IPv6; one that switched it off is not", () => {
+test("a host with only ::1 and link-local addresses listens on IPv6, unlike one with IPv6 disabled", () => {
   const directory = mkdtempSync(join(tmpdir(), "im-facts-"));
   const path = join(directory, "if_inet6");
   writeFileSync(

@@ -1,8 +1,8 @@
-// What the agent asks its host once: addresses, resolvers, users. Read, never changed.
+// Read-only facts about this host: addresses, IPv6 support, users and groups.
 import { existsSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 
-/** Addresses of this host that other hosts may dial; loopback and link-local ones are not. */
+/** Addresses of this host that other hosts can dial. Excludes loopback and link-local addresses. */
 export function hostAddresses(): readonly string[] {
   return Object.values(networkInterfaces())
     .flatMap((addresses) => addresses ?? [])
@@ -13,7 +13,10 @@ export function hostAddresses(): readonly string[] {
     .map((one) => one.address);
 }
 
-/** Where programs of this host can be called by each other; link-local addresses, which need a zone, are left out. */
+/**
+ * Addresses at which local programs can reach each other. Excludes link-local addresses, which need
+ * a zone.
+ */
 export const everyAddress = (): readonly string[] =>
   Object.values(networkInterfaces())
     .flatMap((addresses) => addresses ?? [])
@@ -33,7 +36,7 @@ export function listensIpv6(path = "/proc/net/if_inet6"): boolean {
   }
 }
 
-/** An address may still come: what a host that is only booting has to reckon with. */
+/** The kernel supports IPv6, so a host that is still booting may get an address later. */
 export const kernelHasIpv6 = (): boolean => existsSync("/proc/net/if_inet6");
 
 /** Numeric uid of a user of /etc/passwd; undefined when there is none. */

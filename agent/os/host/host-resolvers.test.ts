@@ -1,3 +1,4 @@
+// Tests reading resolv.conf, nsswitch.conf and the servers of systemd-resolved.
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -32,7 +33,7 @@ nameserver 10.0.0.2\nnameserver fd00::1\nnameserver 10.0.0.4\nsearch Corp.exampl
   expect(read({ resolvConf: "nameserver 127.0.0.53\nsearch .\n" }).searchDomains).toEqual([]);
 });
 
-test("servers of systemd-resolved matter where programs ask it, by DNS or without", () => {
+test("the servers of systemd-resolved count if programs use it, through NSS or its stub", () => {
   const files = {
     resolvConf: "nameserver 127.0.0.53\nsearch .\n",
     ofResolved: "nameserver 10.0.0.1\nnameserver fe80::1%2\nsearch corp.example\n",

@@ -1,22 +1,26 @@
-// Whom this host's programs ask for names. Most ask the resolvers of /etc/resolv.conf (resolv.conf(5)). Where nsswitch.conf has `resolve`, programs ask
-// systemd-resolved without any DNS (nss-resolve(8)), and it asks its own servers (systemd-resolved.service(8)).
+// Finds the DNS resolvers that this host's programs use. Most use those in /etc/resolv.conf
+// (resolv.conf(5)). If nsswitch.conf lists `resolve`, programs call systemd-resolved without DNS
+// (nss-resolve(8)), and it queries its own servers (systemd-resolved.service(8)).
 import { readFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { ipFamily } from "../../base/net/ip-text.ts";
 
 export interface HostResolvers {
-  /** Of resolv.conf, at most three as in glibc (MAXNS). */
+  /** From resolv.conf; at most three, as in glibc (MAXNS). */
   readonly listed: readonly string[];
-  /** Servers of systemd-resolved, if programs ask it. Containers ask them directly, since its own address means nothing to them. */
+  /**
+   * The upstream servers of systemd-resolved, if programs use it. Containers query them directly,
+   * because they cannot reach its loopback address.
+   */
   readonly ofResolved: readonly string[];
-  /** What programs append to a name, lower case, without dots at either end. */
+  /** Search domains in lower case, without leading or trailing dots. */
   readonly searchDomains: readonly string[];
 }
 
 export interface ResolverFiles {
   readonly resolvConf: string;
   readonly nsswitch: string;
-  /** Written by systemd-resolved, whoever wrote the other one. */
+  /** Always written by systemd-resolved, whichever program writes resolv.conf. */
   readonly ofResolved: string;
 }
 
@@ -26,7 +30,7 @@ const FILES: ResolverFiles = {
   ofResolved: "/run/systemd/resolve/resolv.conf",
 };
 
-/** Its DNS server on loopback. */
+/** The stub listeners of systemd-resolved. */
 const STUBS = ["127.0.0.53", "127.0.0.54"];
 
 export function readHostResolvers(files = FILES): HostResolvers {
@@ -59,9 +63,9 @@ const serversIn = (text: string): readonly string[] =>
   text
     .split("\n")
     .map((line) => /^\s*nameserver\s+(\S+)/.exec(line)?.[1] ?? "")
-    .filter((address) => ipFamily(address.split("%", 1)[0] ?? "") !== 0); // a zone is refused by name later
+    .filter((address) => ipFamily(address.split("%", 1)[0] ?? "") !== 0); // an address with a zone is rejected later, with a specific error
 
-/** The last line counts. Without one it is the domain of the host's own name. */
+/** The last `search` or `domain` line wins. The default is the domain of the host name. */
 function searchedIn(text: string): readonly string[] {
   const last = [...text.matchAll(/^\s*(?:search|domain)\s+(.*)$/gm)].at(-1)?.[1];
   const domains = last?.split(/\s+/) ?? [hostname().split(".").slice(1).join(".")];

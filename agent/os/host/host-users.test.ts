@@ -1,10 +1,11 @@
+// Tests resolving user names to uids, with caching.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, symlinkSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { HostUsers, knownUidOf } from "./host-users.ts";
 
-/** A directory server that knows `alice`, and a clock. */
+/** Creates a clock and a directory server that has the user `alice`. */
 function world() {
   const directory = new Map([["alice", 70_001]]);
   const lookups: string[] = [];
@@ -22,7 +23,7 @@ function world() {
       },
     },
   });
-  /** As the redirect's keeper asks, once a second. */
+  /** Queries once a second, as the redirect reconciler does. */
   const after = async (seconds: number, user: string): Promise<number | undefined> => {
     for (let i = 0; i < seconds; i++) {
       host.nowMs += 1_000;
@@ -34,7 +35,7 @@ function world() {
   return { host, users, after };
 }
 
-test("users of /etc/passwd are never looked up elsewhere, others are asked for every ten seconds at most", async () => {
+test("users in /etc/passwd need no lookup, and others are looked up at most every ten seconds", async () => {
   const { host, users, after } = world();
   await users.learn(["postgres", "alice"]);
   expect([users.uidOf("postgres"), users.uidOf("alice")]).toEqual([105, 70_001]);
@@ -43,17 +44,17 @@ test("users of /etc/passwd are never looked up elsewhere, others are asked for e
   expect(host.lookups.length).toBeLessThanOrEqual(7);
 });
 
-test("a user who comes later is found, and kept for a while when the directory server is away", async () => {
+test("a user added later is found, and stays cached for a while if the directory server is unavailable", async () => {
   const { host, after } = world();
   expect(await after(5, "bob")).toBeUndefined();
   host.directory.set("bob", 70_002);
-  expect(await after(1, "bob")).toBe(70_002); // the directory server may have started after the agent
+  expect(await after(1, "bob")).toBe(70_002); // The directory server may have started after the agent.
   host.directory.clear();
   expect(await after(200, "bob")).toBe(70_002);
   expect(await after(200, "bob")).toBeUndefined();
 });
 
-test("the uid of a unit's dynamic user is forgotten at once: another unit may get it", async () => {
+test("the uid of a dynamic user is dropped at once, because another unit may get it", async () => {
   const { host, after } = world();
   host.directory.set("web", 61_500);
   expect(await after(11, "web")).toBe(61_500);
@@ -61,13 +62,13 @@ test("the uid of a unit's dynamic user is forgotten at once: another unit may ge
   expect(await after(11, "web")).toBeUndefined();
 });
 
-test("a user whom nobody knows is asked for every ten seconds in the end", async () => {
+test("lookups of an unknown user back off to every ten seconds", async () => {
   const { host, after } = world();
   await after(600, "nobody-here");
   expect(host.lookups.length).toBeLessThan(120);
 });
 
-test("systemd's dynamic users are known without a question while their units run", () => {
+test("systemd's dynamic users resolve without a lookup while their units run", () => {
   const dynamic = mkdtempSync(join(tmpdir(), "ironmesh-dynamic-"));
   symlinkSync("61500", join(dynamic, "direct:job"));
   symlinkSync("job", join(dynamic, "direct:61500"));
@@ -76,7 +77,7 @@ test("systemd's dynamic users are known without a question while their units run
   rmSync(dynamic, { recursive: true });
 });
 
-test("a name of digits is no uid", async () => {
+test("a numeric user name is not treated as a uid", async () => {
   const { host, users } = world();
   host.directory.set("0", 0);
   await users.learn(["0"]);

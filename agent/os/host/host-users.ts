@@ -1,5 +1,6 @@
-// Users of this host by name: those of /etc/passwd, and those that only NSS knows (LDAP, SSSD, extrausers, systemd's DynamicUser). getent(1) asks NSS
-// in a process of its own: a directory server that does not answer delays nobody here.
+// Resolves user names to uids, from /etc/passwd and from NSS (LDAP, SSSD, extrausers, systemd's
+// DynamicUser). NSS lookups run in a getent(1) process, so an unresponsive directory server blocks
+// nothing here.
 import { readlinkSync } from "node:fs";
 import type { Runner } from "../process/exec.ts";
 import { type CgroupMounts, cgroupMounts, readCgroup } from "./cgroup.ts";
@@ -8,22 +9,28 @@ import type { ContainerCgroups } from "./container-cgroups.ts";
 import { uidOf } from "./host-facts.ts";
 import { readSlice } from "./slice.ts";
 
-/** How old an answer may be when a name is asked for again. */
+/** How long a cached result is used. */
 const FRESH_FOR_MS = 10_000;
-/** The same while the user was never found, for as many questions: the directory server may start after the agent. */
+/**
+ * Shorter cache time for a user that was never found, for the first UNFOUND_MAX lookups. The
+ * directory server may start after the agent.
+ */
 const UNFOUND_FRESH_FOR_MS = 500;
 const UNFOUND_MAX = 60;
-/** What start and changes of rules wait for. A later answer counts as a change. */
+/** How long startup and rule changes wait for a lookup. A later result counts as a change. */
 const WAIT_MS = 1_000;
-/** How long a user is kept while NSS does not know him: getent tells no missing user from a directory server that is away. */
+/**
+ * How long a uid is kept after NSS stops returning it. getent cannot distinguish a missing user
+ * from an unavailable directory server.
+ */
 const STALE_FOR_MS = 300_000;
-/** systemd gives these uids to another unit at once (systemd.exec(5), DynamicUser=). */
+/** systemd reassigns these uids to other units immediately (systemd.exec(5), DynamicUser=). */
 const DYNAMIC_UIDS = [61_184, 65_519] as const;
 
 /** Where systemd keeps the users of running units with DynamicUser=, each as a link to its uid (nss-systemd reads the same). */
 export const DYNAMIC_USERS = "/run/systemd/dynamic-uid";
 
-/** Of /etc/passwd and systemd: needs no process. */
+/** Looks a user up in /etc/passwd and among systemd's dynamic users, without starting a process. */
 export function knownUidOf(user: string, dynamic = DYNAMIC_USERS): number | undefined {
   const uid = uidOf(user);
   if (uid !== undefined || user.includes("/")) return uid;
@@ -35,7 +42,7 @@ export function knownUidOf(user: string, dynamic = DYNAMIC_USERS): number | unde
   }
 }
 
-/** Who is who on this host, as the redirect asks. */
+/** The lookups of users, slices, cgroups and bridges that the redirect needs. */
 export function ownersOfHost(runner: Pick<Runner, "run">, containers: ContainerCgroups) {
   const users = new HostUsers({ runner, nowMs: () => performance.now() });
   let mounts: CgroupMounts | undefined;
@@ -56,7 +63,7 @@ interface CacheEntry {
   uid: number | undefined;
   foundMs: number;
   lookedUpMs: number;
-  /** Questions before the first answer. */
+  /** Number of lookups before the first success. */
   unfound: number;
   pendingLookup: Promise<void> | undefined;
 }
@@ -76,7 +83,7 @@ export class HostUsers {
     this.#deps = deps;
   }
 
-  /** What is known now; asks NSS again in the background when that is old. */
+  /** Returns the cached uid, and refreshes a stale entry from NSS in the background. */
   uidOf(user: string): number | undefined {
     const uid = (this.#deps.uidOf ?? knownUidOf)(user);
     if (uid !== undefined) return uid;
@@ -84,7 +91,7 @@ export class HostUsers {
     return this.#cache.get(user)?.uid;
   }
 
-  /** Resolves when NSS was asked for each of them once, or after a second. */
+  /** Resolves when each user has been looked up in NSS once, or after a second. */
   async learn(users: readonly string[]): Promise<void> {
     const unknown = users.filter(
       (user) => !this.#cache.has(user) && (this.#deps.uidOf ?? knownUidOf)(user) === undefined,
@@ -118,10 +125,10 @@ export class HostUsers {
   }
 
   async #queryNss(user: string, entry: CacheEntry): Promise<void> {
-    if (/^\d*$/.test(user)) return; // getent would take it for a uid
+    if (/^\d*$/.test(user)) return; // getent would read it as a uid
     const { stdout } = await this.#deps.runner.run(["getent", "passwd", "--", user]);
     const nowMs = this.#deps.nowMs();
-    // A directory may spell the name in another way than it was asked for.
+    // The directory may spell the name differently from the query.
     const uid = /^[^:\n]+:[^:\n]*:(\d+):/.exec(stdout)?.[1];
     if (uid !== undefined) {
       entry.uid = Number(uid);

@@ -1,3 +1,4 @@
+// Tests listing the listening sockets of the host.
 import { afterAll, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
@@ -10,7 +11,7 @@ afterAll(() => {
   for (const socket of [one, all, datagrams]) socket.close();
 });
 
-test("the kernel's list and that of ss name who listens, and a socket for one address is told from one for all", async () => {
+test("the kernel and ss list listening sockets, and distinguish specific from wildcard addresses", async () => {
   const kernel = new ListeningSockets();
   await once(one.listen(0, "127.0.0.9"), "listening");
   await once(all.listen(0, "::"), "listening");

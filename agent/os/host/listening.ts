@@ -1,4 +1,5 @@
-// Who takes connections and datagrams on this host. The kernel is asked again and again whether something changed; ss(8) then tells all of it.
+// Lists this host's listening TCP and UDP sockets. A cheap sock_diag poll detects changes, and
+// ss(8) then provides the details.
 
 import { unmapped } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -12,30 +13,33 @@ export interface Listening {
   /** `*`: all addresses of both families; `0.0.0.0` or `::`: all of one. */
   readonly address: string;
   readonly port: number;
-  /** Of the process that made the socket: root's, where a server changes its user later. */
+  /** The uid that created the socket. It is root if the server dropped privileges afterwards. */
   readonly uid: number;
-  /** Its systemd unit's, as a path; undefined: this host does not tell. */
+  /** The cgroup path of the owning systemd unit. Undefined if this host does not report it. */
   readonly cgroup: string | undefined;
 }
 
 const AF_NETLINK = 16;
 const NETLINK_SOCK_DIAG = 4;
 const SOCK_DIAG_BY_FAMILY = 20;
-/** An older question (linux/inet_diag.h), which is answered for both families at once. */
+/** An older request type (linux/inet_diag.h) that covers both address families at once. */
 const TCPDIAG_GETSOCK = 18;
 const NLMSG_DONE = 3;
 const NLMSG_ERROR = 2;
 const REQUEST_DUMP = 0x301;
 const IPPROTO_UDP = 17;
-/** Bits of states: of TCP listening ones, of UDP those that take datagrams of everybody (TCP_LISTEN, TCP_CLOSE). */
+/** State masks: listening TCP sockets (TCP_LISTEN) and unconnected UDP sockets (TCP_CLOSE). */
 const TCP_STATES = 1 << 10;
 const UDP_STATES = 1 << 7;
 
 const HEADER_BYTES = 16;
-/** Where the states are in struct inet_diag_req and inet_diag_req_v2, and how long these are. */
+/**
+ * Offset of the state mask in struct inet_diag_req and inet_diag_req_v2, and the lengths of these
+ * requests.
+ */
 const TCP_REQUEST = { statesAt: HEADER_BYTES + 52, bytes: HEADER_BYTES + 60 };
 const UDP_REQUEST = { statesAt: HEADER_BYTES + 4, bytes: HEADER_BYTES + 56 };
-/** Of an answer: struct inet_diag_msg behind its header. */
+/** Offsets in a response: struct inet_diag_msg after its header. */
 const [PORT_AT, ADDRESS_AT, UID_AT, INODE_AT, MESSAGE_BYTES] = [20, 24, 80, 84, 88];
 const MEMORY_BYTES = 65_536;
 const RESPONSE_AT = 1_024;
@@ -45,15 +49,18 @@ interface Ports {
   readonly udp: ReadonlySet<number>;
 }
 
-/** The kernel's list of listening sockets (sock_diag(7)). /proc/net/tcp would go through its table of connections too, which takes milliseconds. */
+/**
+ * The kernel's list of listening sockets (sock_diag(7)). Reading /proc/net/tcp would also walk the
+ * connection table, which takes milliseconds.
+ */
 export class ListeningSockets {
   readonly #libc = openLibc();
   readonly #arena = mapArena(MEMORY_BYTES);
   readonly #view = new DataView(this.#arena.buffer);
-  /** Open until an answer breaks off. */
+  /** Stays open until a response is cut short. */
   #fd = -1;
 
-  /** Changes when somebody begins or ceases to listen on one of these ports. */
+  /** A fingerprint that changes when a process starts or stops listening on one of these ports. */
   text({ tcp, udp }: Ports): string {
     const rows: string[] = [];
     if (tcp.size > 0) this.#list(TCPDIAG_GETSOCK, AF_INET, tcp, rows);
@@ -76,7 +83,7 @@ export class ListeningSockets {
     view.setUint32(statesAt, isTcp ? TCP_STATES : UDP_STATES, true);
     if (this.#fd < 0)
       this.#fd = this.#libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_SOCK_DIAG);
-    // The kernel lists on as it is read.
+    // The kernel produces the dump as it is read.
     let end = this.#libc.send(this.#fd, base, length, 0);
     for (let isOver = false; end > 0 && !isOver; ) {
       end = this.#libc.recv(this.#fd, base + RESPONSE_AT, MEMORY_BYTES - RESPONSE_AT, MSG_DONTWAIT);
@@ -87,7 +94,7 @@ export class ListeningSockets {
     this.#fd = -1;
   }
 
-  /** True: that was the last. */
+  /** Returns true after the last message. */
   #read(end: number, ports: ReadonlySet<number>, rows: string[]): boolean {
     const view = this.#view;
     for (let at = RESPONSE_AT; at + 16 <= end; ) {
@@ -107,7 +114,7 @@ export class ListeningSockets {
   }
 }
 
-/** To one address, not to all. */
+/** True if any socket in the fingerprint is bound to a specific address. */
 export const isAnyBound = (text: string): boolean => /(^|,)[^*,]/.test(text);
 
 export async function listListening(runner: Runner): Promise<Result<readonly Listening[], string>> {
@@ -122,14 +129,14 @@ function readLine(line: string): readonly Listening[] {
   const [protocol = "", , , , local = ""] = line.trim().split(/\s+/);
   const [, address = "", port = ""] = /^(.+):(\d+)$/.exec(unmapped(local)) ?? [];
   if (address === "") return [];
-  // Where cgroups are not of version 2, all sockets have the root's.
+  // Without cgroups v2, all sockets report the root cgroup.
   const [, cgroup] = / cgroup:(\/\S+)/.exec(line) ?? [];
   return [
     {
       isUdp: protocol === "udp",
       address: address.replace(/%.*/, "").replace(/[[\]]/g, ""),
       port: Number(port),
-      uid: Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0), // root's is left out
+      uid: Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0), // ss omits the uid for root
       cgroup,
     },
   ];

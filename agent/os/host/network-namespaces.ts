@@ -1,6 +1,7 @@
-// Finds the addresses of a task that has a network namespace of its own, by asking the kernel only:
+// Finds the addresses of a task with its own network namespace, using only the kernel:
 //   cgroup -> its processes -> their namespace -> the host's veth that ends there -> the addresses of that end
-// The agent's CAP_NET_ADMIN is enough. A namespace that a task makes for itself has no veth of the host, so it counts for nothing.
+// The agent's CAP_NET_ADMIN is enough. A namespace that a task creates for itself has no veth on
+// the host, so it is ignored.
 import { closeSync, existsSync, openSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { readIpv4, readIpv6 } from "../loop/address.ts";
@@ -27,10 +28,13 @@ const INDEX_AT = 4;
 /** In struct ifaddrmsg. */
 const SCOPE_AT = 3;
 
-/** Of one cgroup's tree. A task's processes share its namespace, so the first few are enough. */
+/**
+ * Limits for walking one cgroup tree. A task's processes share its namespace, so the first few are
+ * enough.
+ */
 const DIRECTORIES_MAX = 8;
 const PROCESSES_PER_DIRECTORY_MAX = 8;
-/** Of one veth. */
+/** Per veth. */
 const ADDRESSES_MAX = 8;
 
 export interface NetworkOwner {
@@ -44,7 +48,7 @@ export type OwnNetwork =
   | { readonly is: "absent" }
   /** No veth of this host leads to it. Usually it runs in the host's network. */
   | { readonly is: "host" }
-  /** Its veth is on no bridge of containers, so the agent takes none of its calls. */
+  /** Its veth is not on a container bridge, so the agent does not intercept its connections. */
   | { readonly is: "routed" }
   /** `addresses` is empty before Linux 4.20, and for a moment after the start. */
   | { readonly is: "bridged"; readonly addresses: readonly string[] };
@@ -71,7 +75,7 @@ export class NetworkNamespaces {
 
   /** One result for each owner, in the same order. */
   read(owners: readonly NetworkOwner[]): OwnNetwork[] {
-    // First: the kernel gives a namespace its id when it lists a link that ends there.
+    // Must run first: the kernel assigns a namespace its id when it lists a link that ends there.
     const veths = this.#veths();
     this.#mounts ??= cgroupMounts();
     const mounts = this.#mounts;
@@ -142,7 +146,8 @@ export class NetworkNamespaces {
         if (view.getInt32(at + INDEX_AT, true) !== peer) return;
         const found = all();
         const addressAt = found.get(IFA_LOCAL) ?? found.get(IFA_ADDRESS);
-        // A kernel that ignores the attribute answers with the host's own addresses, and without the attribute.
+        // A kernel that ignores the attribute returns the host's own addresses, and omits the
+        // attribute.
         if (addressAt === undefined || !found.has(IFA_TARGET_NETNSID)) return;
         if (bytes[at + SCOPE_AT] === RT_SCOPE_UNIVERSE && addresses.length < ADDRESSES_MAX)
           addresses.push((bytes[at] === AF_INET ? readIpv4 : readIpv6)(bytes, addressAt));

@@ -1,4 +1,5 @@
-// systemd's naming of slices: a dash nests (systemd.slice(5)), so a-b.slice lives in a.slice/a-b.slice; and whether one is there.
+// Maps systemd slices to cgroup paths and checks that they exist. A dash nests (systemd.slice(5)),
+// so a-b.slice is at a.slice/a-b.slice.
 import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { cgroupMounts } from "./cgroup.ts";
@@ -9,22 +10,27 @@ export function slicePath(slice: string): string {
 }
 
 export type SliceState =
-  /** `cgroup`: its number in the kernel; made anew it has another, and rules hold the one that was. */
+  /**
+   * `cgroup` is the kernel's id. A recreated slice has a new id, while installed rules keep the old
+   * one.
+   */
   | { readonly is: "here"; readonly cgroup: number }
   | { readonly is: "absent" }
-  /** cgroups cannot be seen from here: the kernel will tell. */
+  /**
+   * The cgroup hierarchy is not visible from here. The kernel decides when the rule is installed.
+   */
   | { readonly is: "unknown" };
 
 export function readSlice(slice: string, root = cgroupRoot()): SliceState {
-  // A rule for a slice would fail there, and with it the redirect of all other workloads.
+  // With only cgroups v1, a slice rule would fail, and with it the redirect of all other workloads.
   if (root === undefined) return { is: hasOnlyCgroupV1() ? "absent" : "unknown" };
   const found = statSync(join(root, slicePath(slice)), { throwIfNoEntry: false });
   return found === undefined ? { is: "absent" } : { is: "here", cgroup: found.ino };
 }
 
-/** RHEL 8 boots so by default. */
+/** This is the default on RHEL 8. */
 export const hasOnlyCgroupV1 = (mounts = readFileSync("/proc/self/mountinfo", "utf8")): boolean =>
   mounts.includes(" - cgroup ") && !mounts.includes(" - cgroup2 ");
 
-/** Where the one hierarchy of cgroups v2 is mounted, which rules go by (proc_pid_mountinfo(5)). */
+/** Mount point of the cgroups v2 hierarchy, which the rules refer to (proc_pid_mountinfo(5)). */
 export const cgroupRoot = (): string | undefined => cgroupMounts().unified;

@@ -1,3 +1,4 @@
+// Tests conversion between address text and sockaddr.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { readAddress, readPort, writeSockaddr } from "./address.ts";
@@ -9,7 +10,7 @@ const through = (address: string): string => {
   return readAddress(bytes, 4);
 };
 
-test("addresses come back as RFC 5952 writes them", () => {
+test("addresses are formatted as in RFC 5952", () => {
   expect(through("10.99.1.10")).toBe("10.99.1.10");
   expect(through("::")).toBe("::");
   expect(through("::1")).toBe("::1");
@@ -19,7 +20,7 @@ test("addresses come back as RFC 5952 writes them", () => {
   expect(through("::ffff:a00:1")).toBe("10.0.0.1");
 });
 
-test("what is no address is refused, not guessed", () => {
+test("invalid addresses are rejected", () => {
   for (const text of [
     "",
     "1.2.3",

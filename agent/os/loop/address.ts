@@ -1,8 +1,9 @@
-// struct sockaddr_in and sockaddr_in6 in an arena, and addresses as text (RFC 5952).
+// Reads and writes struct sockaddr_in and sockaddr_in6 in an arena, and formats addresses as text
+// (RFC 5952).
 import { parseIpv4, parseIpv6 } from "../../base/net/ip-text.ts";
 import { AF_INET, AF_INET6 } from "../sys/libc.ts";
 
-/** Room for any sockaddr we use. */
+/** Size of the largest sockaddr in use. */
 export const SOCKADDR_BYTES = 28;
 
 /** Writes a sockaddr at `at`; returns its length, or 0 when the text is no IP address. */
@@ -23,7 +24,7 @@ export function writeSockaddr(
   return writeIpv6(bytes, at + 8, address) ? 28 : 0;
 }
 
-/** In the network's order: 4 or 16 of them. */
+/** The 4 or 16 bytes of an address, in network byte order. */
 export function addressBytes(address: string): Uint8Array {
   const sockaddr = new Uint8Array(SOCKADDR_BYTES);
   return writeSockaddr(sockaddr, 0, address, 0) === SOCKADDR_BYTES
@@ -59,7 +60,10 @@ export function readAddress(bytes: Uint8Array, at: number): string {
   return isMapped ? readIpv4(bytes, at + 20) : readIpv6(bytes, at + 8);
 }
 
-/** The same few addresses come again and again, and each connection keeps their text. By a hash of the address; one place each. */
+/**
+ * Size of a direct-mapped cache of IPv4 strings. The same few addresses recur, and every connection
+ * keeps its address text.
+ */
 const TEXTS = 256;
 const textOf: string[] = new Array<string>(TEXTS).fill("0.0.0.0");
 const addressIn = new Int32Array(TEXTS);
@@ -70,7 +74,7 @@ export function readIpv4(bytes: Uint8Array, at: number): string {
   const index = Math.imul(address, 0x9e3779b1) >>> 24;
   if (addressIn[index] !== address) {
     addressIn[index] = address;
-    textOf[index] = [a, b, c, d].join("."); // joined: a template would keep its parts as well
+    textOf[index] = [a, b, c, d].join("."); // join(), because a template string would also retain its parts
   }
   return textOf[index] as string;
 }

@@ -1,9 +1,12 @@
-// The small sends and receives of one turn of the loop, made by one system call each way (uring.ts) instead of one each. A turn of
-// a busy proxy moves dozens of small messages, and a system call costs more than the bytes it moves.
+// Batches the small sends and receives of one loop iteration into one io_uring system call each way
+// (uring.ts). A busy proxy moves dozens of small messages per iteration, and a system call costs
+// more than the bytes it moves.
 //
-// Receives go into one slot each. Slots lie side by side without EDIT_ROOM between them: they are shown from the last to the first,
-// so what a handler overwrites behind its bytes belongs to those who had their turn.
-// Sends are copied into the arena and leave at the end of the turn, before anything is closed, or when the room for them is used up.
+// Each receive gets one slot. Slots are adjacent, without EDIT_HEADROOM between them, and are
+// delivered from last to first. A handler that writes past its bytes therefore overwrites only
+// slots that were already delivered.
+// Sends are copied into the arena. They are flushed at the end of the iteration, before any close,
+// or when their buffer is full.
 
 import { assert } from "../../base/assert.ts";
 import { copyBytes } from "../../base/copy-bytes.ts";
@@ -12,12 +15,18 @@ import type { Arena } from "../sys/ffi.ts";
 import { type Libc, MSG_NOSIGNAL } from "../sys/libc.ts";
 import { NOT_RUN, Ring } from "./uring.ts";
 
-/** What one receive brings at most; who fills its slot is read alone, in larger pieces. */
+/**
+ * Maximum size of a batched receive. A socket that fills its slot is then read on its own, in
+ * larger chunks.
+ */
 export const SLOT_BYTES = 4_096;
 export const RECEIVES_MAX = 64;
-/** A larger message is sent by a call of its own: copying it would cost more than the call. */
+/** A larger message gets its own system call, because copying it would cost more than the call. */
 export const BATCHED_BYTES_MAX = 4_096;
-/** Kept below what a turn can bring, so that those who wait for the first answers begin while we work on the last. */
+/**
+ * Lower than an iteration can produce, so that peers can work on the first responses while we
+ * prepare the last.
+ */
 const SENDS_MAX = 32;
 const SENDS_BYTES = 65_536;
 export const BATCH_BYTES = RECEIVES_MAX * SLOT_BYTES + EDIT_HEADROOM + SENDS_BYTES;
@@ -26,13 +35,19 @@ const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
 export interface Receiver {
   readonly fd: number;
-  /** `result`: bytes from `at` on in the arena (valid within the call), 0 for the end, a negative errno, or NOT_RUN. */
+  /**
+   * `result` is the byte count at `at` in the arena (valid during the call), 0 for end of stream, a
+   * negative errno, or NOT_RUN.
+   */
   onReceived(at: number, result: number): void;
 }
 
 export interface Sender {
   readonly fd: number;
-  /** What was queued lies at `at` until this returns. `result`: bytes the kernel took, or a negative errno. */
+  /**
+   * The queued bytes stay at `at` until this returns. `result` is the number of bytes sent, or a
+   * negative errno.
+   */
   onSent(at: number, length: number, result: number): void;
 }
 
@@ -57,7 +72,9 @@ export class IoBatch {
     this.#end = this.#sendsAt;
   }
 
-  /** Uses BATCH_BYTES of the arena from `at` on. Undefined: no io_uring here. */
+  /**
+   * Uses BATCH_BYTES of the arena, starting at `at`. Returns undefined if io_uring is unavailable.
+   */
   static open(arena: Arena, at: number, libc: Libc, errno: () => number): IoBatch | undefined {
     assert(at + BATCH_BYTES <= arena.bytes.length, "the arena has no room for the batch");
     const words = arena.words.subarray(at >> 2);
@@ -69,14 +86,17 @@ export class IoBatch {
     return this.#ring.fd;
   }
 
-  /** Receives for all of them (at most RECEIVES_MAX), then shows each its result; `failed` is told what one throws. */
+  /**
+   * Receives for up to RECEIVES_MAX sockets, then delivers each result. Exceptions from receivers
+   * go to `failed`.
+   */
   receive(receivers: readonly Receiver[], failed: (error: unknown) => void): void {
     const ring = this.#ring;
     for (let i = 0; i < receivers.length; i++) {
       const { fd } = receivers[i] as Receiver;
       ring.receive(fd, this.#arena.base + this.#slotsAt + i * SLOT_BYTES, SLOT_BYTES, i);
     }
-    this.#runSends(); // the same call takes them along
+    this.#runSends(); // the same system call submits the receives
     for (let i = receivers.length - 1; i >= 0; i--) {
       try {
         const result = ring.results[i] as number;
@@ -87,7 +107,10 @@ export class IoBatch {
     }
   }
 
-  /** Queues bytes[start..end), at most BATCHED_BYTES_MAX. False: run() first, since there is no room, or others were queued since. */
+  /**
+   * Queues bytes[start..end), at most BATCHED_BYTES_MAX. Returns false if run() must come first:
+   * the batch is full, or another sender has queued since this one.
+   */
   queue(sender: Sender, isQueued: boolean, bytes: Uint8Array, start: number, end: number): boolean {
     const senders = this.#senders;
     const length = end - start;
@@ -104,7 +127,7 @@ export class IoBatch {
     return true;
   }
 
-  /** Sends what is queued. */
+  /** Flushes the queued sends. */
   run(): void {
     if (this.#senders.length > 0) this.#runSends();
   }
@@ -150,5 +173,5 @@ export class IoBatch {
   }
 }
 
-/** Receives have the tags below. */
+/** The lower tags belong to receives. */
 const tagOf = (send: number): number => RECEIVES_MAX + send;

@@ -1,3 +1,4 @@
+// Tests releasing the descriptors and mappings of a dead data thread.
 import { expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
@@ -13,7 +14,7 @@ const listens = (port: number): boolean =>
     `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")} 00000000:0000 0A`,
   );
 
-/** A real data thread that serves; returns what is left of it and a way to end it. */
+/** Starts a real data thread. Returns its resources and a function that crashes it. */
 async function serve(ports: readonly [host: number, inbound: number, workload: number]) {
   const [hostListenerPort, inboundPort, outboundPort] = ports;
   let left: LeftBehind = {
@@ -80,13 +81,13 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
     thread.send({ type: "snapshot", piece });
   await serving;
   const die = (): Promise<void> => {
-    thread.send({ type: "snapshot", piece: { is: "nonsense" } as never }); // a bug: uncaught in the thread
+    thread.send({ type: "snapshot", piece: { is: "nonsense" } as never }); // Causes an uncaught exception in the thread.
     return exited;
   };
   return { left, die };
 }
 
-test("a thread that died leaves its listeners open, and they are closed for it, with what waited there", async () => {
+test("a dead thread's listeners are closed, its queued connections reset and its mappings freed", async () => {
   const ports = [await freePort(), await freePort(), await freePort()] as const;
   const { left, die } = await serve(ports);
   const { descriptors, resources } = left;

@@ -1,6 +1,7 @@
-// What a dead data thread left open. The runtime closes its own sockets with their thread, but ours are the process's: a listener
-// would go on taking its share of the connections (SO_REUSEPORT) with nobody to accept them, and clients would wait for answers.
-// All of them, and nothing else but the runtime's own epoll fd, are in the thread's epoll.
+// Closes the descriptors that a dead data thread left open. The runtime closes its own sockets with
+// their thread, but ours belong to the process. A leaked listener would keep its share of
+// connections (SO_REUSEPORT), and those clients would hang. The thread's epoll set holds exactly
+// these descriptors, plus the runtime's own epoll fd.
 import { readFileSync, readlinkSync } from "node:fs";
 import { type Arena, mapArena, releaseThreadResources, type ThreadResources } from "../sys/ffi.ts";
 import {
@@ -13,9 +14,9 @@ import {
   SOL_SOCKET,
 } from "../sys/libc.ts";
 
-/** Of a thread's loop. */
+/** The descriptors of a thread's event loop. */
 export interface LoopDescriptors {
-  /** Knows all its sockets. */
+  /** Has all of the thread's sockets registered. */
   readonly epoll: number;
   /** Undefined: no io_uring. */
   readonly ring: number | undefined;
@@ -26,10 +27,13 @@ export interface LeftBehind {
   readonly resources: ThreadResources;
 }
 
-/** Kept: a process has room for some 150 arenas. */
+/** Reused, because a process can map only about 150 arenas. */
 let memory: Arena | undefined;
 
-/** Resets what is open and closes what listens, of a thread that runs no more; returns how many sockets that were. */
+/**
+ * Resets the connections and closes the listeners of a dead thread. Returns the number of sockets
+ * closed.
+ */
 export function closeLeftBehind({ descriptors, resources }: LeftBehind): number {
   const closed = closeSockets(descriptors);
   releaseThreadResources(resources);
@@ -39,13 +43,14 @@ export function closeLeftBehind({ descriptors, resources }: LeftBehind): number 
 function closeSockets({ epoll, ring }: LoopDescriptors): number {
   const libc = openLibc();
   memory ??= mapArena(4_096);
-  memory.words.set([1, 0]); // linger on, for no time: close() sends a reset
+  memory.words.set([1, 0]); // SO_LINGER with a zero timeout: close() sends a reset
   let closed = 0;
   for (const [, number] of readFileSync(`/proc/self/fdinfo/${epoll}`, "utf8").matchAll(TARGET)) {
     const fd = Number(number);
     if (!isOurs(fd)) continue;
     libc.setsockopt(fd, SOL_SOCKET, SO_LINGER, memory.base, 8);
-    // The service manager may have a copy of a listener. A connection is not ended in its direction: that would look complete.
+    // Shut down, because the service manager may hold a copy of a listener. A connection gets no
+    // FIN, which would make its stream look complete.
     libc.shutdown(fd, isDatagrams(libc, fd, memory) ? SHUT_RDWR : SHUT_RD);
     libc.close(fd);
     closed++;

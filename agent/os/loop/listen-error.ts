@@ -1,6 +1,6 @@
-/** A listener could not be opened. The message names the address and what to do. */
+/** Thrown when a listener cannot be opened. The message names the address and the remedy. */
 export class CannotListen extends Error {
-  /** As the kernel says it: EADDRINUSE. */
+  /** The errno name, such as EADDRINUSE. */
   readonly code: string;
 
   constructor(address: string, port: number, code: string) {

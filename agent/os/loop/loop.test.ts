@@ -1,10 +1,11 @@
+// Tests the event loop: its clock, poll delays, error handling and periodic upkeep.
 import { expect, test } from "bun:test";
 import { closeSync, openSync } from "node:fs";
 import { Loop } from "./loop.ts";
 
 const THREAD = new URL("../../../test/support/threads/clock-thread.ts", import.meta.url);
 
-test("a thread that starts later reads the same time: ejections and buckets of the agent outlive a thread", async () => {
+test("all threads share one clock, because ejections and rate limits outlive a thread", async () => {
   const before = new Loop().nowMs();
   const worker = new Worker(THREAD, { type: "module" });
   const there = await new Promise<number>((resolve, reject) => {
@@ -16,10 +17,11 @@ test("a thread that starts later reads the same time: ejections and buckets of t
   expect(there).toBeLessThanOrEqual(new Loop().nowMs());
 });
 
-test("a thread that finds many messages in few events naps before it asks for more, until it sees that fewer come so", async () => {
+test("a loop with many messages per event delays its polls until that lowers throughput", async () => {
   const loop = new Loop();
   const alwaysReady = openSync("/dev/random", "r");
-  // Naps follow arrivals a second, so time is virtual: a turn takes 10 us, and a nap its length.
+  // Poll delays depend on the arrival rate, so time is virtual: an iteration takes 10 us, and a
+  // delay its own length.
   let nowMs = performance.now();
   const [now, usleep] = [performance.now, loop.libc.usleep];
   const sleep = (micros: number): number => {
@@ -42,7 +44,8 @@ test("a thread that finds many messages in few events naps before it asks for mo
     const deadline = Date.now() + 20_000;
     while (delays.length < 4 && Date.now() < deadline)
       await new Promise((resolve) => setTimeout(resolve, 5));
-    // The first, then 2.5 us for each of 40 arrivals a turn; what is always ready comes less often with them.
+    // The initial delay, then 2.5 us for each of 40 arrivals per iteration. Delays slow down an
+    // always-ready descriptor, so they end.
     expect(delays.slice(0, 4)).toEqual([0, 50, 100, 0]);
   } finally {
     loop.stop();
@@ -52,7 +55,7 @@ test("a thread that finds many messages in few events naps before it asks for mo
   }
 });
 
-test("a sender that throws is told as a bug, once, and keeps back no other", async () => {
+test("a sender that throws is reported once and does not block other senders", async () => {
   const loop = new Loop();
   const bugs: unknown[] = [];
   loop.onBug = (error) => bugs.push(error);
@@ -73,7 +76,7 @@ test("a sender that throws is told as a bug, once, and keeps back no other", asy
   expect(bugs.map(String)).toEqual(["Error: in its run"]);
 });
 
-test("a quiet thread turns again soon after its upkeep ended, or it would be taken for stalled", async () => {
+test("an idle loop keeps iterating after its upkeep ends, so that it does not appear stalled", async () => {
   const loop = new Loop();
   const endsMs = loop.nowMs() + 3_500;
   let dueMs = 0;

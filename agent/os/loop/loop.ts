@@ -1,6 +1,8 @@
-// One thread, two event loops: ours (libc epoll: all plain sockets) and the runtime's (TLS sockets, WebSocket, timers). The
-// runtime's epoll fd is one more entry in ours (an epoll fd is readable while it has ready events), so one epoll_wait sleeps
-// for both. When the runtime has work we return to it, and setImmediate brings us back after one turn of its loop.
+// The epoll event loop of a data thread. It shares the thread with the runtime's loop: ours serves
+// plain sockets, the runtime's serves TLS sockets, WebSockets and timers. The runtime's epoll fd is
+// registered in ours (an epoll fd is readable while it has ready events), so one epoll_wait sleeps
+// for both. When the runtime has work we return to it, and setImmediate resumes us after one
+// iteration of its loop.
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { createServer } from "node:net";
 import type { Clock } from "../../base/clock.ts";
@@ -26,14 +28,17 @@ import type { Scratch } from "./shared-socket.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
 import { WakeupCoalescer } from "./wakeup-coalescing.ts";
 
-/** The arena's rooms, by offset. Small on purpose: it counts as JavaScript heap and would postpone collection. */
+/**
+ * Size of the arena; its regions follow as offsets. Kept small, because it counts as JavaScript
+ * heap and would postpone garbage collection.
+ */
 export const ARENA_BYTES = 1 << 20; // 776 KiB used
-/** Behind a little room, which a wire borrows to put its header before what was received. */
+/** Leaves a little headroom, so that a protocol can prepend its header to the received bytes. */
 export const RECEIVE_AT = 64;
 export const RECEIVE_BYTES = 65_536;
 export const SCRATCH_AT = 131_072;
 export const SCRATCH_BYTES = 262_144;
-/** For sockaddrs and option values; a call's arguments only. */
+/** For sockaddrs and option values. Holds only the arguments of one system call. */
 export const ARGUMENTS_AT = SCRATCH_AT + SCRATCH_BYTES;
 export const EVENTS_AT = ARGUMENTS_AT + 4096;
 const EVENT_AT = EVENTS_AT - 64;
@@ -41,48 +46,65 @@ const EVENT_AT = EVENTS_AT - 64;
 const ZEROS_AT = EVENT_AT - 64;
 const EVENTS_MAX = 256;
 const BATCH_AT = EVENTS_AT + EVENTS_MAX * 16;
-/** For who shows bytes that it has to copy first. */
+/** Staging area for bytes that must be copied before they are delivered. */
 export const STAGE_AT = BATCH_AT + BATCH_BYTES;
 export const STAGE_BYTES = 24_576;
-/** Datagrams that leave at the end of the turn. */
+/** Datagrams to be sent at the end of the iteration. */
 export const DATAGRAMS_AT = STAGE_AT + STAGE_BYTES;
 export const DATAGRAMS_BYTES = 32_768;
-/** What heartbeats are sent from. */
+/** Send buffer for heartbeats. */
 export const HEARTBEATS_AT = DATAGRAMS_AT + DATAGRAMS_BYTES;
 export const HEARTBEATS_BYTES = 2_048;
 /** struct epoll_event is packed on x86-64 only. */
 const EVENT_WORDS = process.arch === "x64" ? 3 : 4;
 const DATA_WORD = process.arch === "x64" ? 1 : 2;
 
-/** Timers of the runtime (fetch, TLS) are not visible from our side: they wait this long at most while we sleep. What comes to the runtime wakes it
- *  at once all the same; a thread's heart has to beat within 2 s (agent/control/supervisor/stall-detector.ts). */
+/**
+ * Longest delay of the runtime's timers (fetch, TLS), which our loop cannot see. I/O for the
+ * runtime still wakes it immediately. A thread must signal liveness within 2 s
+ * (agent/control/supervisor/stall-detector.ts).
+ */
 const RUNTIME_TICK_MS = 500;
-/** On a thread whose upkeep makes its heart beat; and so much sooner, when it is awake for that. */
+/**
+ * The tick on a thread whose upkeep signals liveness. It may run early by the slack below, if
+ * upkeep has woken the thread anyway.
+ */
 const RUNTIME_TICK_WITH_UPKEEP_MS = 5_000;
 const RUNTIME_TICK_SLACK_MS = 200;
-/** So much sooner it is done by a thread that has just served something. Less than half of SECOND_LOOK_MS (membership/heartbeats.ts), or neighbours
- *  would be taken for late. */
+/**
+ * A thread that has just handled events runs its upkeep up to this much early. Must be less than
+ * half of GRACE_MS (membership/heartbeats.ts), or neighbours would appear late.
+ */
 const UPKEEP_SLACK_MS = 30;
-/** After this long without an event the loop calls `onIdle` once (give memory back). */
+/** After this long without an event, the loop calls `onIdle` once to release memory. */
 const IDLE_AFTER_MS = 2_000;
 
-/** `onReady` gets epoll's event bits. Edge-triggered unless watched by level. */
+/** `onReady` receives epoll's event bits. Edge-triggered unless watched with "level". */
 export interface Watcher {
   onReady(events: number): void;
-  /** Instead of onReady: all these events say is that there are bytes, which may be received together with those of others. */
+  /**
+   * Returns a Receiver to use instead of onReady if the events only signal readable bytes, which
+   * can be received in a batch.
+   */
   receiverFor?(events: number): Receiver | undefined;
 }
 
-/** What a thread does again and again though nothing happens. The loop does it without a turn, of which an idle thread has few. */
+/**
+ * Periodic work of a thread, even when idle. The loop runs it without a full iteration, so that an
+ * idle thread needs few of those.
+ */
 export interface Upkeep {
-  /** On the loop's clock; Infinity: not now. */
+  /** On the loop's clock. Infinity: not scheduled. */
   readonly dueMs: number;
-  /** May be called a little sooner. */
+  /** May be called slightly early. */
   run(): void;
 }
 
 export interface LoopOptions {
-  /** io_uring makes the small calls of a turn at once, where the kernel allows it. Default true. */
+  /**
+   * Batches the small socket calls of an iteration with io_uring, if the kernel allows it. Default
+   * true.
+   */
   readonly usesUring?: boolean;
 }
 
@@ -92,43 +114,64 @@ export class Loop implements Clock {
   readonly arena: Arena = mapArena(ARENA_BYTES);
   readonly scratch: Scratch = { arena: this.arena, at: ARGUMENTS_AT };
   readonly wheel: TimerWheel;
-  /** Undefined: every call is made by itself. */
+  /** Undefined without io_uring: every system call is then made separately. */
   readonly batch: IoBatch | undefined;
   readonly #receivers: Receiver[] = [];
   readonly #senders: { run(): void }[] = [];
   readonly #epoll: number;
   #runtimeEpoll = -1;
   readonly #watchers: (Watcher | undefined)[] = [];
-  /** Closed after the batch, so that a number cannot be reused while an event for its old owner is still in the list. */
+  /**
+   * Closed after the batch, so that an fd number is not reused while an event for its old owner is
+   * still pending.
+   */
   readonly #closing: number[] = [];
   readonly #beforeClosing: (() => void)[] = [];
   #again: Watcher[] = [];
   #spare: Watcher[] = [];
-  /** The runtime's clock begins anew in each thread, but slots hold times that all threads of the agent read. */
+  /**
+   * The runtime's clock starts at zero in each thread, but slots hold times that all threads
+   * compare.
+   */
   readonly #clockOffsetMs: number;
   #now: number;
-  /** Turns that the runtime is owed before we sleep. */
+  /** Number of runtime iterations to allow before we sleep. */
   #runtimeIterationsOwed = 0;
-  /** Given to waitFor(), and not settled yet. */
+  /** Number of unsettled promises passed to waitFor(). */
   #promises = 0;
   #isStopped = false;
   #quietSince = 0;
   readonly #coalescer = new WakeupCoalescer(threadScheduling(this.libc, this.at(ZEROS_AT)));
-  /** Of buffers that the runtime made for one event each, since whoever collects them set this to 0. */
+  /**
+   * Bytes of single-use buffers that the runtime allocated for events. The code that triggers
+   * garbage collection resets it.
+   */
   shortLivedBytes = 0;
-  /** The same for events. */
+  /** Number of events, reset in the same way. */
   events = 0;
-  /** Messages within the events of this turn: one event may bring many, and whoever reads them adds them here. */
+  /**
+   * Number of messages in this iteration's events. One event may carry many, and their readers add
+   * them here.
+   */
   messages = 0;
   onIdle: () => void = () => {};
   upkeep: Upkeep | undefined;
-  /** Streams that are closed, and whose last bytes have not left yet: they end with this process. */
+  /**
+   * Number of closed streams whose last bytes are still unsent. These bytes are lost if the process
+   * exits.
+   */
   lingeringStreams = 0;
-  /** A stream's close() is going to send a reset. */
+  /** Called before a stream's close() sends a reset. */
   onReset: (fd: number) => void = () => {};
-  /** After each round of events, when what it queued was sent, before the loop sleeps. Whoever is told of it may end the thread. */
+  /**
+   * Called after each round of events, once its writes are sent and before the loop sleeps. A
+   * notification sent from here may cause the thread to be ended.
+   */
   onIterationEnd: () => void = () => {};
-  /** Where an exception of a watcher goes: a bug of ours; its connection is closed, the loop goes on. */
+  /**
+   * Handles an exception from a watcher, which is an internal error. Its connection is closed and
+   * the loop continues.
+   */
   onBug: (error: unknown) => void = (error) => {
     throw error;
   };
@@ -137,23 +180,23 @@ export class Loop implements Clock {
     this.#epoll = this.libc.epoll_create1(0x8_0000);
     this.#clockOffsetMs = this.#kernelMs() - performance.now();
     this.#now = this.#clockMs();
-    this.libc.prctl(PR_SET_TIMERSLACK, 1, 0, 0, 0); // or a nap would last up to 50 us longer
+    this.libc.prctl(PR_SET_TIMERSLACK, 1, 0, 0, 0); // otherwise a poll delay would last up to 50 us longer
     if (usesUring) this.batch = IoBatch.open(this.arena, BATCH_AT, this.libc, this.errno);
     this.wheel = new TimerWheel(() => this.#now);
   }
 
-  /** What is left to close when this thread dies. */
+  /** The descriptors to close if this thread dies. */
   get descriptors(): LoopDescriptors {
     return { epoll: this.#epoll, ring: this.batch?.ringFd };
   }
-  /** So long it sleeps before it asks for events; see wakeup-coalescing.ts. */
+  /** Sleep time before each poll for events; see wakeup-coalescing.ts. */
   get pollDelayMicros(): number {
     return this.#coalescer.pollDelayMicros;
   }
   nowMs(): number {
     return this.#now;
   }
-  /** CLOCK_MONOTONIC: one for the whole machine. */
+  /** Reads a kernel clock. CLOCK_MONOTONIC is the same for the whole machine. */
   #kernelMs(clock = CLOCK_MONOTONIC): number {
     this.libc.clock_gettime(clock, this.at(ARGUMENTS_AT));
     const { words } = this.arena;
@@ -166,7 +209,7 @@ export class Loop implements Clock {
   wallMs(): number {
     return Date.now();
   }
-  /** As wallMs(), with a fraction: spans of less than a millisecond must nest with those of apps. */
+  /** Like wallMs(), with a fraction, because sub-millisecond spans must nest with those of apps. */
   preciseWallMs(): number {
     return this.#kernelMs(CLOCK_REALTIME);
   }
@@ -180,11 +223,17 @@ export class Loop implements Clock {
     this.#watchers[fd] = watcher;
     return this.#control(EPOLL_CTL_ADD, fd, events) === 0;
   }
-  /** Knows an fd without asking for its events; unwatch() lets go of it. */
+  /**
+   * Registers an fd without subscribing to its events, so that it is closed if the thread dies.
+   * unwatch() removes it.
+   */
   hold(fd: number): void {
     this.#control(EPOLL_CTL_ADD, fd, EPOLLET);
   }
-  /** The same in another thread's epoll, so that the fd is closed if that thread dies before it takes it up. False: it is dead. */
+  /**
+   * Like hold(), in another thread's epoll set, so that the fd is closed if that thread dies before
+   * adopting it. Returns false if the thread is dead.
+   */
   holdFor(epoll: number, fd: number): boolean {
     return this.#control(EPOLL_CTL_ADD, fd, EPOLLET, epoll) === 0;
   }
@@ -193,16 +242,19 @@ export class Loop implements Clock {
     this.#watchers[fd] = undefined;
     this.#control(EPOLL_CTL_DEL, fd, 0);
   }
-  /** False also for a number that is another thread's socket by now. */
+  /** Also false for an fd number that now belongs to another thread. */
   watches(fd: number): boolean {
     return this.#watchers[fd] !== undefined;
   }
-  /** Closes an fd at the end of this turn. */
+  /** Closes an fd at the end of this iteration. */
   closeLater(fd: number): void {
     this.#watchers[fd] = undefined;
     this.#closing.push(fd);
   }
-  /** Calls `run()` once: after this turn's writes, and just before the descriptors of closeLater() are closed. */
+  /**
+   * Calls `run()` once, after this iteration's writes and just before the descriptors of
+   * closeLater() are closed.
+   */
   beforeClosing(run: () => void): void {
     this.#beforeClosing.push(run);
   }
@@ -220,7 +272,7 @@ export class Loop implements Clock {
     for (let i = 0; i < senders.length; i++) this.#runSender(senders[i]);
     senders.length = 0;
   }
-  /** A bug of one keeps back none of the others. */
+  /** Catches exceptions, so that one failing sender does not block the others. */
   #runSender(sender: { run(): void } | undefined): void {
     try {
       sender?.run();
@@ -228,12 +280,15 @@ export class Loop implements Clock {
       this.onBug(error);
     }
   }
-  /** Lets the runtime run once before we sleep: for promises and streams that wait for its turn. */
+  /** Lets the runtime run before we sleep, for promises and streams that wait for it. */
   yieldSoon(): void {
     this.#runtimeIterationsOwed = RUNTIME_ITERATIONS;
   }
-  /** Keeps the runtime turning until `work` settles. Each import() and asynchronous call of the runtime on this thread needs it, or
-   *  may wait for the next tick. Only for work that ends soon: under Deno the loop polls meanwhile. */
+  /**
+   * Keeps the runtime running until `work` settles. Every import() and asynchronous runtime call on
+   * this thread needs this, or it may wait for the next tick. Use it only for short work, because
+   * under Deno the loop polls meanwhile.
+   */
   waitFor<T>(work: Promise<T>): Promise<T> {
     this.#promises++;
     this.yieldSoon();
@@ -249,13 +304,16 @@ export class Loop implements Clock {
     return this.libc.epoll_ctl(epoll, operation, fd, this.at(EVENT_AT));
   }
 
-  /** Runs until stop(). Returns at once; turns follow by setImmediate. */
+  /**
+   * Starts the loop, which runs until stop(). Returns immediately; setImmediate schedules the
+   * iterations.
+   */
   async start(): Promise<void> {
     this.#runtimeEpoll = await findRuntimeEpoll();
     this.#control(EPOLL_CTL_ADD, this.#runtimeEpoll, EPOLLIN);
     this.#quietSince = this.#clockMs();
     addEventListener("message", this.#onMessage);
-    this.yieldSoon(); // for messages that came before this listener
+    this.yieldSoon(); // for messages that arrived before this listener was added
     setImmediate(this.#iterate);
   }
   stop(): void {
@@ -263,8 +321,11 @@ export class Loop implements Clock {
     removeEventListener("message", this.#onMessage);
   }
 
-  /** After a message to this thread, the runtime needs turns that no descriptor announces. Deno signals the next message only once it
-   *  has asked for it again. Bun delivers a long burst in parts. */
+  /**
+   * After a message to this thread, the runtime needs iterations that no descriptor signals. Deno
+   * signals the next message only after it has requested it again. Bun delivers a long burst in
+   * parts.
+   */
   readonly #onMessage = (): void => this.yieldSoon();
 
   readonly #iterate = (): void => {
@@ -294,13 +355,13 @@ export class Loop implements Clock {
     setImmediate(this.#iterate);
   };
 
-  /** The thread is awake, and need not wake up again for what is due soon. */
+  /** Runs upkeep that is due soon while the thread is awake, to save a wake-up. */
   #runUpkeepIfDue(): void {
     const { upkeep } = this;
     if (upkeep !== undefined && this.#now >= upkeep.dueMs - UPKEEP_SLACK_MS) upkeep.run();
   }
 
-  /** How long the runtime's timers may wait, and how much sooner they may run. */
+  /** How long the runtime's timers may wait, and how much earlier they may run. */
   get #tick(): { readonly tickMs: number; readonly slackMs: number } {
     if (this.#promises > 0 && PROMISE_POLL_MS < RUNTIME_TICK_MS)
       return { tickMs: PROMISE_POLL_MS, slackMs: 0 };
@@ -317,7 +378,7 @@ export class Loop implements Clock {
   }
 
   #poll(timeoutMs: number, slackMs: number): boolean {
-    this.#send(); // what the runtime's side of the thread had to send
+    this.#send(); // flush the writes queued from the runtime's callbacks
     if (this.pollDelayMicros > 0 && timeoutMs > 0) this.libc.usleep(this.pollDelayMicros);
     const count = this.#sleep(timeoutMs, slackMs);
     const words = this.arena.words;
@@ -338,7 +399,10 @@ export class Loop implements Clock {
     return isRuntimeReady;
   }
 
-  /** Until there are events, `timeoutMs` at most, and up to `slackMs` less where upkeep wakes the thread up. Returns how many. */
+  /**
+   * Waits for events for at most `timeoutMs`, or up to `slackMs` less if upkeep wakes the thread.
+   * Returns the number of events.
+   */
   #sleep(timeoutMs: number, slackMs: number): number {
     const { upkeep, libc } = this;
     const events = this.at(EVENTS_AT);
@@ -351,7 +415,7 @@ export class Loop implements Clock {
       if (upkeep !== undefined && this.#now >= upkeep.dueMs) {
         upkeep.run();
         if (upkeep.dueMs === Number.POSITIVE_INFINITY) {
-          this.yieldSoon(); // from now on only turns make the heart beat, and have to come more often
+          this.yieldSoon(); // from now on only iterations signal liveness, so they must come more often
           return count;
         }
       }
@@ -393,14 +457,17 @@ export class Loop implements Clock {
   #noteQuiet(hadEvents: boolean): void {
     if (hadEvents) this.#quietSince = this.#now;
     else if (this.#now - this.#quietSince > IDLE_AFTER_MS) {
-      this.#quietSince = Number.POSITIVE_INFINITY; // once, until events come again
+      this.#quietSince = Number.POSITIVE_INFINITY; // once, until events arrive again
       this.onIdle();
     }
   }
 }
 
-/** The epoll fd of THIS thread's runtime loop: only it lists a socket that this thread has just opened. With worker threads
- *  a process has one for each, so counting or "the newest" would guess. */
+/**
+ * Finds the epoll fd of this thread's runtime loop: the only one that lists a socket just opened by
+ * this thread. A process has one per worker thread, so counting or picking the newest would be a
+ * guess.
+ */
 async function findRuntimeEpoll(): Promise<number> {
   const probe = createServer();
   await new Promise<void>((resolve, reject) => {
@@ -428,7 +495,10 @@ async function findRuntimeEpoll(): Promise<number> {
   );
 }
 
-/** fd of the socket of ours that listens on a port of 127.0.0.1 (node:net does not tell it). */
+/**
+ * Finds the fd of our socket that listens on a port of 127.0.0.1, because node:net does not expose
+ * it.
+ */
 function findListenerFd(port: number): number {
   const wanted = `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")}`;
   const line = readText("/proc/self/net/tcp")
@@ -444,7 +514,7 @@ function readLink(name: string): string {
   try {
     return readlinkSync(`/proc/self/fd/${name}`);
   } catch {
-    return ""; // the directory's own fd is gone by now
+    return ""; // the directory's own fd is already closed
   }
 }
 

@@ -1,50 +1,57 @@
-// How long a busy thread naps before it asks for events (decision 37). What waits meanwhile is served in one turn: fewer switches, and fewer
-// wake-ups of those it sends to.
+// Decides how long a busy thread sleeps before it polls for events (ADR 37). Events that arrive
+// meanwhile are handled in one iteration, which saves context switches and wake-ups of peers.
 //
-// A nap must not leave the others without work: they would fall asleep, and each had to be woken by what is sent to it. Then fewer arrive
-// than without naps. So each time naps begin, and every few seconds, the thread compares.
+// The delay must not starve the peers. They would go to sleep and need a wake-up for each message,
+// which lowers throughput. So the thread compares arrival rates with and without the delay when it
+// starts, and then every few seconds.
 
-/** Arrivals a second from which the thread naps; it goes on down to half of that. */
+/** Arrivals per second at which the delay starts. It stays on down to half that rate. */
 const FROM = 10_000;
-/** And a turn: events of many connections, or messages that few bring. It goes on down to three quarters of the latter. */
+/**
+ * Also required per iteration: this many events (many connections), or FROM_ARRIVALS arrivals (few
+ * connections, many messages). The delay stays on down to three quarters of the latter.
+ */
 const FROM_EVENTS = 2.2;
 const FROM_ARRIVALS = 4;
-/** Many connections: of the time from one turn to the next. Longer naps find hardly more; a shorter first one may not find enough to go on. */
+/**
+ * With many connections: the delay as a fraction of the iteration period. Longer delays gain
+ * little. A shorter first delay may not collect enough events to continue.
+ */
 const ITERATION_FRACTION = 1 / 12;
 const FIRST_MICROS = 50;
 const MICROS_MIN = 20;
-/** Few connections that bring many messages: about a quarter of what a turn's work takes. */
+/** With few connections and many messages: about a quarter of an iteration's work. */
 const MICROS_PER_MESSAGE = 2.5;
 const MICROS_MAX = 200;
-/** So many arrive with naps, of those that arrived without, or the naps end. */
+/** The delay ends if the arrival rate falls below this fraction of the rate without it. */
 const THROUGHPUT_RATIO_MIN = 0.88;
 const COMPARISON_MS = 50;
-/** From one comparison to the next. */
+/** Interval between comparisons. */
 const TRUSTED_MS = 2_000;
-/** After naps did harm; twice as long after each further time. */
+/** Pause after the delay reduced throughput. Doubles each further time. */
 const PAUSE_MS = 1_000;
 const PAUSE_MS_MAX = 4_000;
 
-/** What a window of time brought: counts. */
+/** Counts for one measurement window. */
 export interface WindowCounts {
   readonly ms: number;
   readonly iterations: number;
   readonly events: number;
-  /** Within events: many in one perhaps. */
+  /** Messages carried by the events; one event may carry many. */
   readonly messages: number;
 }
 
 export class PollDelay {
-  /** 0: none. */
+  /** The current delay; 0 means none. */
   micros = 0;
-  /** Arrivals a millisecond without naps, just before they began. */
+  /** Arrivals per millisecond just before the delay started. */
   #baselineRate = 0;
   #comparison: { ms: number; arrivals: number } | undefined;
   #trustedUntil = 0;
   #pausedUntil = 0;
   #pauseMs = PAUSE_MS;
 
-  /** At the end of each window. */
+  /** Call at the end of each window. */
   evaluate(nowMs: number, counts: WindowCounts): void {
     if (this.micros === 0) this.#begin(nowMs, counts);
     else this.micros = this.#isOver(nowMs, counts) ? 0 : microsFor(counts);
@@ -61,7 +68,7 @@ export class PollDelay {
   #isOver(nowMs: number, counts: WindowCounts): boolean {
     if (!isEnough(counts, FROM / 2, FROM_ARRIVALS * 0.75)) return true;
     if (this.#comparison !== undefined) return this.#isHarm(nowMs, counts, this.#comparison);
-    return nowMs >= this.#trustedUntil; // a window without, to compare with
+    return nowMs >= this.#trustedUntil; // run one window without the delay, for comparison
   }
 
   #isHarm(

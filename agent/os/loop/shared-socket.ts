@@ -1,9 +1,10 @@
-// Connected sockets of which another process may hold a copy. close() then sends nothing, so these calls end the connection itself.
+// Ends and inspects connected sockets of which another process may hold a copy. close() then sends
+// nothing, so these functions end the connection explicitly.
 import type { SocketCounters } from "../../base/net/relay-state.ts";
 import { type Arena, openLibrary } from "../sys/ffi.ts";
 import { openLibc, SHUT_RDWR, SO_LINGER, SOL_SOCKET, SOL_TCP, TCP_INFO } from "../sys/libc.ts";
 
-/** 2 KiB of an arena for the arguments of a call. */
+/** 2 KiB of an arena for the arguments of a system call. */
 export interface Scratch {
   readonly arena: Arena;
   readonly at: number;
@@ -16,19 +17,22 @@ const open = () =>
     memfd_create: "i32 at u32",
   });
 let opened: ReturnType<typeof open> | undefined;
-/** Bound at the first use: many agents never need them. */
+/** Loaded on first use, because many agents never need these functions. */
 export function moreLibc(): ReturnType<typeof open> {
   opened ??= open();
   return opened;
 }
 
-/** While on, the last close() sends a reset, also if the service manager makes it. An end in order would look like a complete stream. */
+/**
+ * While on, the last close() sends a reset, even if the service manager makes it. A normal close
+ * would look like a complete stream.
+ */
 export function setResetByDefault({ arena, at }: Scratch, fd: number, isOn: boolean): void {
   arena.words.set([isOn ? 1 : 0, 0], at >> 2);
   openLibc().setsockopt(fd, SOL_SOCKET, SO_LINGER, arena.base + at, 8);
 }
 
-/** Sends FIN behind the bytes that were written. */
+/** Sends FIN after the bytes already written. */
 export function endShared(scratch: Scratch, fd: number): void {
   setResetByDefault(scratch, fd, false);
   openLibc().shutdown(fd, SHUT_RDWR);
@@ -52,7 +56,7 @@ const SIOCINQ = 0x541b;
 const SIOCOUTQ = 0x5411;
 const TRIES_MAX = 100;
 
-/** Undefined: no TCP socket, or its sending direction has ended. */
+/** Returns undefined if this is not a TCP socket, or its sending direction has ended. */
 export function readCounters(scratch: Scratch, fd: number): SocketCounters | undefined {
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     const before = readInfo(scratch, fd);
@@ -82,7 +86,7 @@ function readInfo({ arena, at }: Scratch, fd: number) {
   };
 }
 
-/** Written and not acknowledged by the peer, whether sent or not. -1: the kernel does not say. */
+/** Bytes written but not yet acknowledged, whether sent or not. Returns -1 if the ioctl fails. */
 export const unackedBytes = (scratch: Scratch, fd: number): number => queued(scratch, fd, SIOCOUTQ);
 
 function queued({ arena, at }: Scratch, fd: number, request: number): number {

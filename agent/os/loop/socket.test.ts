@@ -1,3 +1,4 @@
+// Tests the TCP keepalive options of outgoing sockets.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { KeepaliveTimes } from "../../base/net/net.ts";
 import {
@@ -22,7 +23,7 @@ const OPTIONS = [
   [SOL_TCP, TCP_KEEPCNT],
 ] as const;
 
-/** The kernel's word on each of OPTIONS. */
+/** Reads each of OPTIONS from the kernel. */
 function optionsOf(fd: number): number[] {
   const { words } = loop.arena;
   const [length, value] = [ARGUMENTS_AT + 64, ARGUMENTS_AT + 128];
@@ -33,7 +34,7 @@ function optionsOf(fd: number): number[] {
   });
 }
 
-test("a dialled socket probes its peer as it is told, and by default not at all", () => {
+test("a dialled socket uses the configured keepalive, and none by default", () => {
   const listener = listenTcp(loop, "127.0.0.1", 0);
   if (!listener.ok) throw new Error(listener.error);
   const { port } = localEnd(loop, listener.value);

@@ -1,4 +1,5 @@
-// Opening, tuning and asking sockets, by libc on the loop's arena. Everything here is a call and its errno; streams are in agent/os/tcp/tcp.ts.
+// Thin libc wrappers that open, configure and query sockets, using the loop's arena. Failures are
+// errno names. Streams are in agent/os/tcp/tcp.ts.
 import type { KeepaliveTimes, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import {
@@ -51,7 +52,7 @@ export function setOption(
   return loop.libc.setsockopt(fd, level, name, loop.at(VALUE_AT), 4);
 }
 
-/** It may have an address that is not this host's. */
+/** Lets the socket use a non-local address (IP_TRANSPARENT). */
 export const setTransparent = (loop: Loop, fd: number, isIpv6: boolean): boolean =>
   setOption(loop, fd, isIpv6 ? SOL_IPV6 : SOL_IP, isIpv6 ? IPV6_TRANSPARENT : IP_TRANSPARENT, 1) ===
   0;
@@ -60,7 +61,10 @@ export function setNoDelay(loop: Loop, fd: number): void {
   setOption(loop, fd, SOL_TCP, TCP_NODELAY, 1);
 }
 
-/** A peer that fell silent is noticed within about 3 s while nothing is under way; for the rest see agent/os/tls/dead-peer.ts. */
+/**
+ * Sets TCP keepalive to detect a dead peer on an idle connection within about 3 s. For busy
+ * connections see agent/os/tls/dead-peer.ts.
+ */
 export function setLiveness(loop: Loop, fd: number): void {
   setOption(loop, fd, SOL_SOCKET, SO_KEEPALIVE, 1);
   setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, 1);
@@ -75,12 +79,15 @@ export function setResetOnClose(loop: Loop, fd: number): void {
   loop.libc.setsockopt(fd, SOL_SOCKET, SO_LINGER, loop.at(VALUE_AT), 8);
 }
 
-/** Conntrack forgets a silent connection, after five days or after what an administrator set, and with it where its packets are redirected to. A probe now and
- *  then keeps it. A client that does not answer for ten hours (a laptop that sleeps) is given up. */
+/**
+ * Conntrack drops an idle connection, and with it the redirect, after five days or the configured
+ * timeout. Periodic keepalive probes prevent that. A client that does not respond for ten hours,
+ * such as a sleeping laptop, is disconnected.
+ */
 const PROBE_EVERY_SECONDS = 300;
 const PROBES_MAX = 127;
 
-/** Of a dialled socket; what is absent stays as the host has it. */
+/** Enables TCP keepalive on a dialled socket. Absent fields keep the host's settings. */
 export function setProbes(
   loop: Loop,
   fd: number,
@@ -92,7 +99,7 @@ export function setProbes(
   if (probes !== undefined) setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, probes);
 }
 
-/** Accepted sockets take these options over. */
+/** Accepted sockets inherit these options. */
 function setKeepalive(loop: Loop, fd: number): void {
   setOption(loop, fd, SOL_SOCKET, SO_KEEPALIVE, 1);
   setOption(loop, fd, SOL_TCP, TCP_KEEPIDLE, PROBE_EVERY_SECONDS);
@@ -100,7 +107,7 @@ function setKeepalive(loop: Loop, fd: number): void {
   setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, PROBES_MAX);
 }
 
-/** A listening TCP socket shared by all threads (SO_REUSEPORT). `::` also takes IPv4. */
+/** Opens a listening TCP socket shared by all threads (SO_REUSEPORT). `::` also accepts IPv4. */
 export function listenTcp(loop: Loop, address: string, port: number): Result<number, string> {
   const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, address, port);
   if (length === 0) return err(`${address} is no IP address`);
@@ -118,26 +125,29 @@ export function listenTcp(loop: Loop, address: string, port: number): Result<num
   return err(reason);
 }
 
-/** Where a dialled socket comes from. */
+/** The source of a dialled socket. */
 export interface DialFrom {
   readonly address: string;
   /** 0 and undefined: any. */
   readonly port?: number;
-  /** The address is not this host's: only loopback delivers, and what answers must find its way back. */
+  /**
+   * The address is not this host's. Packets go only over loopback, and replies must be routed back
+   * to this socket.
+   */
   readonly isNonLocal?: boolean;
   readonly mark?: number;
-  /** Not only loopback delivers: a container may answer. */
+  /** Not restricted to loopback, because a container may respond. */
   readonly isPublished?: boolean;
 }
 
 const AF_UNIX = 1;
-/** Of sockaddr_un, without its final zero. */
+/** Longest path in sockaddr_un, without the terminating zero. */
 const UNIX_PATH_MAX = 107;
 /** The bytes of "lo" as a little-endian integer. Binding by index would need Linux 5.0. */
 const LOOPBACK_NAME = 0x6f6c;
 const ANY_PORT = 9;
 
-/** Begins to connect; the outcome comes as an event. */
+/** Starts a non-blocking connect. The outcome arrives as an event. */
 export function connectTcp(
   loop: Loop,
   address: string,
@@ -150,7 +160,8 @@ export function connectTcp(
   const fd = libc.socket(family, SOCK_STREAM | SOCK_FLAGS, 0);
   if (fd < 0) return err(errnoName(loop.errno()));
   setNoDelay(loop, fd);
-  // The last packet of the handshake waits up to 200 ms for company. A reset comes first, and the app never hears of the connection.
+  // For a probe, TCP_QUICKACK below delays the handshake's last ACK by up to 200 ms. The reset
+  // comes first, so the app never sees the connection.
   if (keepalive !== undefined) setProbes(loop, fd, keepalive);
   if (isProbe) setOption(loop, fd, SOL_TCP, TCP_QUICKACK, 0);
   if (from !== undefined) {
@@ -168,7 +179,10 @@ export function connectTcp(
   return closeWithErrno(loop, fd);
 }
 
-/** unix(7). Connects at once, or fails: `EAGAIN` where its app is behind with accepting. `@NAME`: no file. */
+/**
+ * Connects to a unix socket (unix(7)), or fails immediately: `EAGAIN` if the app's backlog is full.
+ * `@NAME` is an abstract socket.
+ */
 export function connectUnix(loop: Loop, path: string): Result<number, string> {
   const { libc, arena } = loop;
   const name = Buffer.from(path.startsWith("@") ? `\0${path.slice(1)}` : path);
@@ -182,7 +196,10 @@ export function connectUnix(loop: Loop, path: string): Result<number, string> {
   return libc.connect(fd, loop.at(SOCKADDR_AT), length) === 0 ? ok(fd) : closeWithErrno(loop, fd);
 }
 
-/** Which address of ours the kernel would choose. A datagram socket that is connected sends nothing. */
+/**
+ * Returns the source address that the kernel would choose for `address`. Connecting a datagram
+ * socket sends nothing.
+ */
 export function sourceTo(loop: Loop, address: string): string | undefined {
   const { libc } = loop;
   const fd = libc.socket(address.includes(":") ? AF_INET6 : AF_INET, SOCK_DGRAM | SOCK_FLAGS, 0);
@@ -194,8 +211,10 @@ export function sourceTo(loop: Loop, address: string): string | undefined {
   return source;
 }
 
-/** Its port is chosen by connect(), for this destination alone. Of what goes by loopback a port is free again after a second, not sixty
- *  (net.ipv4.tcp_tw_reuse). */
+/**
+ * Lets connect() choose the source port, so that it is reserved for this destination only. On
+ * loopback a port is reusable after one second instead of sixty (net.ipv4.tcp_tw_reuse).
+ */
 function bindLate(
   loop: Loop,
   fd: number,
@@ -207,7 +226,7 @@ function bindLate(
   if (isNonLocal !== true) return;
   setTransparent(loop, fd, isIpv6);
   if (mark !== undefined) setOption(loop, fd, SOL_SOCKET, SO_MARK, mark);
-  // IPv6 finds no way from there to an address of the host without the mark's table.
+  // Without the mark's routing table, IPv6 has no route from loopback to a host address.
   if (isPublished !== true && (mark !== undefined || !isIpv6))
     setOption(loop, fd, SOL_SOCKET, SO_BINDTODEVICE, LOOPBACK_NAME);
 }
@@ -218,7 +237,10 @@ function closeWithErrno(loop: Loop, fd: number): Result<number, string> {
   return err(reason);
 }
 
-/** Accepts; the peer's sockaddr stays readable by acceptedFrom() until the next call. -1: see errno. */
+/**
+ * Accepts a connection. acceptedAddress() and acceptedPort() return its peer until the next call.
+ * Returns -1 on error; see errno.
+ */
 export function accept(loop: Loop, listener: number): number {
   loop.arena.words[LENGTH_AT >> 2] = SOCKADDR_BYTES;
   return loop.libc.accept4(listener, loop.at(SOCKADDR_AT), loop.at(LENGTH_AT), SOCK_FLAGS);
@@ -226,7 +248,9 @@ export function accept(loop: Loop, listener: number): number {
 export const acceptedAddress = (loop: Loop): string => readAddress(loop.arena.bytes, SOCKADDR_AT);
 export const acceptedPort = (loop: Loop): number => readPort(loop.arena.bytes, SOCKADDR_AT);
 
-/** Where the kernel's REDIRECT took this connection from; undefined when it took it from nowhere. */
+/**
+ * The destination before the kernel's REDIRECT (SO_ORIGINAL_DST). Undefined if the kernel has none.
+ */
 export function originalDestination(
   loop: Loop,
   fd: number,
@@ -259,7 +283,7 @@ export function localEndText(loop: Loop, fd: number): string {
   return `${address}:${port}`;
 }
 
-/** Undefined: it is not connected (any more). */
+/** Both ends of a socket, or undefined if it is not connected. */
 export function endsOf(
   loop: Loop,
   fd: number,
@@ -271,7 +295,7 @@ export function endsOf(
   return { own: localEnd(loop, fd), peer };
 }
 
-/** The pending error of a socket, which this clears; undefined: none. */
+/** Returns and clears the socket's pending error, if any. */
 export function takeError(loop: Loop, fd: number): string | undefined {
   loop.arena.words[LENGTH_AT >> 2] = 4;
   loop.libc.getsockopt(fd, SOL_SOCKET, SO_ERROR, loop.at(VALUE_AT), loop.at(LENGTH_AT));

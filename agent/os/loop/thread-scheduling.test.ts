@@ -1,18 +1,19 @@
+// Tests switching a thread between SCHED_OTHER and SCHED_BATCH.
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { mapArena } from "../sys/ffi.ts";
 import { openLibc, SCHED_BATCH, SCHED_OTHER } from "../sys/libc.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
 
-/** proc(5), stat: field 41, counted behind the name. */
+/** Reads the scheduling policy: field 41 of stat in proc(5), counted from after the name. */
 const classNow = (): number => {
   const stat = readFileSync("/proc/thread-self/stat", "latin1");
   return Number(stat.slice(stat.lastIndexOf(")") + 2).split(" ")[38]);
 };
 
-test("a thread gathers, and goes back, by the kernel's own word; its waits are counted", () => {
+test("a thread switches to SCHED_BATCH and back, and its run queue waits are counted", () => {
   const scheduling = threadScheduling(openLibc(), mapArena(4_096).base);
-  scheduling.setBatch(false); // whatever class the tests were started in
+  scheduling.setBatch(false); // The tests may have started under any policy.
   expect(classNow()).toBe(SCHED_OTHER);
   expect(scheduling.setBatch(true)).toBe(true);
   expect(classNow()).toBe(SCHED_BATCH);

@@ -1,4 +1,4 @@
-// How the kernel schedules the thread that calls: its class, and how long it had to wait.
+// Sets the calling thread's scheduling class and reads its run-queue wait time.
 import { readFileSync } from "node:fs";
 import { type Libc, SCHED_BATCH, SCHED_OTHER } from "../sys/libc.ts";
 import type { ThreadScheduling, Waits } from "./wakeup-coalescing.ts";
@@ -10,7 +10,10 @@ export const threadScheduling = (libc: Libc, parameters: number): ThreadScheduli
   waits: threadWaits,
 });
 
-/** proc(5), schedstat: nanoseconds on a CPU, nanoseconds of waiting for one, times it ran. Kernels without CONFIG_SCHED_INFO show zeros. */
+/**
+ * Reads schedstat (proc(5)): nanoseconds on a CPU, nanoseconds waiting for one, and the number of
+ * runs. Kernels without CONFIG_SCHED_INFO report zeros.
+ */
 function threadWaits(): Waits | undefined {
   try {
     const [ran = "0", waited, times] = readFileSync("/proc/thread-self/schedstat", "latin1").split(

@@ -1,3 +1,4 @@
+// Tests batched sends and receives through io_uring.
 import { expect, test } from "bun:test";
 import { isSkipped } from "../../../test/support/base/skip.ts";
 import { mapArena, openLibrary } from "../sys/ffi.ts";
@@ -18,7 +19,7 @@ function pair(): [number, number] {
   return [arena.words[PAIR_AT >> 2] as number, arena.words[(PAIR_AT >> 2) + 1] as number];
 }
 
-// Where the kernel refuses io_uring there is nothing to test; everything else runs without it.
+// Skipped if the kernel refuses io_uring. Everything else runs without it.
 test.skipIf(lacksRing)("one submit makes many calls, in order, each with its own result", () => {
   if (ring === undefined) return;
   const [a, b] = pair();
@@ -37,7 +38,7 @@ test.skipIf(lacksRing)("one submit makes many calls, in order, each with its own
   }
 });
 
-test.skipIf(lacksRing)("a full ring of entries runs whole", () => {
+test.skipIf(lacksRing)("all entries of a full ring are run", () => {
   if (ring === undefined) return;
   const [a, b] = pair();
   for (let i = 0; i < RING_ENTRIES; i++) ring.send(a, arena.base + SEND_AT, 1, MSG_NOSIGNAL, i);

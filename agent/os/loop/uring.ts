@@ -1,18 +1,22 @@
-// io_uring (io_uring(7), Linux 6.1 or later) as a way to make many socket calls with one system call. Every entry is non-blocking
-// (MSG_DONTWAIT), so the kernel finishes it inside submit(): nothing is ever in flight, and no buffer outlives the call.
-// Readiness stays epoll's. Where the kernel or its administrator refuses io_uring, there is no ring and calls are made one by one.
+// Uses io_uring (io_uring(7), Linux 6.1 or later) to make many socket calls with one system call.
+// Every entry is non-blocking (MSG_DONTWAIT), so the kernel completes it inside submit(). Nothing
+// is ever in flight, and no buffer outlives the call. Readiness still comes from epoll. If io_uring
+// is unavailable or disabled, there is no ring and calls are made one by one.
 import { assert } from "../../base/assert.ts";
 import { mapShared, openLibrary } from "../sys/ffi.ts";
 import { MSG_DONTWAIT } from "../sys/libc.ts";
 
-/** Entries of one submit(). */
+/** Maximum entries per submit(). */
 export const RING_ENTRIES = 128;
-/** Result of an entry that the kernel did not come to (it was out of memory): make the call yourself. No errno is this large. */
+/**
+ * Result of an entry that the kernel did not run because it was out of memory. The caller must make
+ * the call itself. No errno is this large.
+ */
 export const NOT_RUN = -4096;
 
 const SYS_SETUP = 425;
 const SYS_ENTER = 426;
-/** One broken entry does not keep the others from running. */
+/** A failing entry does not stop the others. */
 const SETUP_SUBMIT_ALL = 1 << 7;
 const SETUP_SINGLE_ISSUER = 1 << 12;
 const SETUP_DEFER_TASKRUN = 1 << 13;
@@ -29,7 +33,7 @@ const PARAMS_BYTES = 120;
 const SQ_OFFSETS = 40 >> 2;
 const CQ_OFFSETS = 80 >> 2;
 
-/** Where things lie in the mapped rings, in words. */
+/** Offsets in the mapped rings, in 32-bit words. */
 interface RingOffsets {
   readonly sqHead: number;
   readonly sqTail: number;
@@ -42,7 +46,7 @@ interface RingOffsets {
 
 export class Ring {
   readonly fd: number;
-  /** What submit() brought, by tag: bytes moved, or a negative errno. */
+  /** Results of submit() by tag: bytes transferred, or a negative errno. */
   readonly results = new Int32Array(RING_ENTRIES);
   readonly #enter: (entries: number) => number;
   readonly #rings: Int32Array;
@@ -68,8 +72,11 @@ export class Ring {
     this.#head = rings[at.cqHead] as number;
   }
 
-  /** For this thread alone. `params`: address and view of PARAMS_BYTES of memory that is free during the call. Undefined: the
-   *  kernel is too old, or io_uring is switched off (kernel.io_uring_disabled, a seccomp filter). */
+  /**
+   * Opens a ring for this thread only. `params` is the address and view of PARAMS_BYTES of scratch
+   * memory. Returns undefined if the kernel is too old or io_uring is disabled
+   * (kernel.io_uring_disabled, a seccomp filter).
+   */
   static open(params: { readonly address: number; readonly words: Int32Array }): Ring | undefined {
     const { syscall } = openLibrary("libc.so.6", { syscall: "i32 i32 i32 at i32 i32 at i32" });
     const { words } = params;
@@ -130,7 +137,7 @@ export class Ring {
     this.results[tag] = NOT_RUN;
   }
 
-  /** Runs what was queued, in order; results[] holds what came of it. */
+  /** Runs the queued entries in order and stores their outcomes in `results`. */
   submit(): void {
     const count = this.#queued;
     if (count === 0) return;
@@ -139,11 +146,14 @@ export class Ring {
     const submitted = this.#enter(count);
     if (submitted !== count) this.#withdraw();
     const done = this.#collect();
-    // A call in flight would write into memory that others use by now.
+    // A call still in flight would write into memory that has been reused.
     assert(done === Math.max(0, submitted), "io_uring left a non-blocking call in flight");
   }
 
-  /** Nobody but submit() lets the kernel look at the queue, so what it left there can be taken back. */
+  /**
+   * Removes the entries that the kernel did not consume. This is safe because the kernel reads the
+   * queue only during submit().
+   */
   #withdraw(): void {
     this.#tail = this.#rings[this.#at.sqHead] as number;
     this.#rings[this.#at.sqTail] = this.#tail;
@@ -166,7 +176,10 @@ export class Ring {
   }
 }
 
-/** The submission array names each entry once, for good; fields that we never set are zero from the start. */
+/**
+ * Fills the submission array once with a fixed identity mapping. Entry fields that we never set
+ * stay zero.
+ */
 function prepared(rings: Int32Array, entries: Int32Array, array: number): Int32Array {
   for (let i = 0; i < RING_ENTRIES; i++) rings[array + i] = i;
   return entries;

@@ -1,7 +1,8 @@
+// Tests when a busy thread coalesces wake-ups (SCHED_BATCH) and delays its polls.
 import { expect, test } from "bun:test";
 import { WakeupCoalescer } from "./wakeup-coalescing.ts";
 
-/** A thread that is woken so often a second, for so long. */
+/** Simulates a thread that is woken at a given rate for a given time. */
 class Thread {
   readonly switches: boolean[] = [];
   isRefused = false;
@@ -22,33 +23,33 @@ class Thread {
       this.gathering.noteWake(this.nowMs, events, messages);
     }
   }
-  /** Something on the core never sleeps: whoever gathers waits for it. */
+  /** Simulates a CPU-bound process on the same core. A coalescing thread must wait for it. */
   beside(forMs: number): void {
     for (const end = this.nowMs + forMs; this.nowMs < end; ) {
       this.waitMs = this.gathering.isBatching ? 1.3 : 0.05;
-      this.woken(this.gathering.isBatching ? 700 : 8_000, 0.1); // one wake-up
+      this.woken(this.gathering.isBatching ? 700 : 8_000, 0.1); // One wake-up.
     }
     this.waitMs = 0.03;
   }
 }
 
-test("a thread that is woken a few times a second does not gather", () => {
+test("a thread with a low wake-up rate does not coalesce", () => {
   const thread = new Thread();
   thread.woken(2_000, 5_000);
   expect(thread.switches).toEqual([]);
 });
 
-test("a thread that is woken very often gathers, until it is woken less", () => {
+test("a thread with a high wake-up rate coalesces until the rate drops", () => {
   const thread = new Thread();
   thread.woken(8_000, 2_000);
   expect(thread.switches).toEqual([true]);
-  thread.woken(2_500, 1_000); // gathered, there are fewer
+  thread.woken(2_500, 1_000); // Coalescing lowers the rate.
   expect(thread.switches).toEqual([true]);
   thread.woken(1_000, 1_000);
   expect(thread.switches).toEqual([true, false]);
 });
 
-test("load that ended and comes back is gathered again at once", () => {
+test("coalescing resumes at once when load returns", () => {
   const thread = new Thread();
   for (let i = 0; i < 5; i++) {
     thread.woken(8_000, 500);
@@ -68,21 +69,21 @@ test("load that ended and comes back is gathered again at once", () => {
   ]);
 });
 
-test("beside something that never sleeps it gives up at once, and tries again ever more rarely", () => {
+test("coalescing stops at once beside a CPU-bound process, and is retried with backoff", () => {
   const thread = new Thread();
   thread.beside(60);
   expect(thread.switches).toEqual([true, false]);
-  thread.beside(65_000); // tries at 0, 1, 3, 7, 15, 31, 63 s
+  thread.beside(65_000); // Retries at 0, 1, 3, 7, 15, 31 and 63 s.
   expect(thread.switches.length).toBe(14);
   thread.beside(3_600_000);
   expect(thread.switches.length).toBeLessThan(40);
   expect(thread.gathering.isBatching).toBeFalse();
 });
 
-test("gathering that went well makes earlier harm a matter of the past", () => {
+test("a period of harmless coalescing resets the retry backoff", () => {
   const thread = new Thread();
   thread.beside(35_000);
-  thread.woken(8_000, 60_000); // the other has ended
+  thread.woken(8_000, 60_000); // The CPU-bound process has ended.
   expect(thread.gathering.isBatching).toBeTrue();
   thread.beside(5_000);
   const before = thread.switches.length;
@@ -90,26 +91,26 @@ test("gathering that went well makes earlier harm a matter of the past", () => {
   expect(thread.switches.length).toBe(before + 2);
 });
 
-test("a kernel that refuses is asked once", () => {
+test("coalescing is not retried if the kernel refuses it", () => {
   const thread = new Thread();
   thread.isRefused = true;
   thread.woken(8_000, 5_000);
   expect(thread.switches).toEqual([true]);
 });
 
-test("a kernel that counts no waits is not asked: harm could not be seen", () => {
+test("coalescing stays off without wait statistics, which are needed to detect harm", () => {
   const thread = new Thread();
   thread.isUncounted = true;
   thread.woken(8_000, 5_000);
   expect(thread.switches).toEqual([]);
 });
 
-test("many arrivals a turn make the thread nap, until they are few or rare", () => {
+test("many arrivals per iteration enable the poll delay, until they are few or rare", () => {
   const thread = new Thread();
   thread.woken(3_900, 1_000, 2);
-  expect(thread.gathering.pollDelayMicros).toBe(0); // few a turn
+  expect(thread.gathering.pollDelayMicros).toBe(0); // Few arrivals per iteration.
   thread.woken(1_000, 1_000, 8);
-  expect(thread.gathering.pollDelayMicros).toBe(0); // rare
+  expect(thread.gathering.pollDelayMicros).toBe(0); // Rare wake-ups.
   thread.woken(2_000, 1_000, 6);
   expect(thread.gathering.pollDelayMicros).toBeGreaterThan(0);
   thread.woken(1_500, 1_000, 4);
@@ -122,7 +123,7 @@ test("many arrivals a turn make the thread nap, until they are few or rare", () 
   expect(thread.switches).toEqual([]);
 });
 
-test("a nap is a twelfth of a turn where events are many, and where messages are a quarter of their work, up to 200 us", () => {
+test("the poll delay is a twelfth of an iteration for events, a quarter of the work for messages, and at most 200 us", () => {
   const thread = new Thread();
   const delayAt = (perSecond: number, events: number, messages: number): number => {
     thread.woken(perSecond, 100, events, messages);

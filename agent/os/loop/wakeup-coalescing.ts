@@ -1,45 +1,56 @@
-// Wake-ups gather while a thread is busy, so that one turn of the loop finds what would have been several: fewer switches, and fewer
-// wake-ups of those it sends to. There are two ways, for two kinds of load (decision 37).
+// Coalesces the wake-ups of a busy thread, so that one loop iteration does the work of several.
+// That saves context switches and wake-ups of peers. There are two methods, for two kinds of load
+// (ADR 37).
 //
-// Many at once: each turn brings several events as it is, or one event brings several messages. The thread naps before it asks for more
-// (poll-delay.ts).
+// High concurrency: each iteration already has several events, or one event carries several
+// messages. The thread sleeps briefly before it polls (poll-delay.ts).
 //
-// Few, each waiting for its answer: the kernel lets whoever wakes run on before a thread of SCHED_BATCH, instead of putting the woken one
-// in its place. An idle core runs the thread at once either way. The price is paid where something else on the core never sleeps: the
-// woken thread then waits for the end of the other's slice, some milliseconds. The kernel counts that wait, and this ends where it shows.
+// Few clients, each waiting for its response: the thread switches to SCHED_BATCH, so it does not
+// preempt the thread that wakes it. An idle core runs it immediately either way. If another task on
+// the core never sleeps, the thread waits some milliseconds for that task's slice to end. The
+// kernel counts this wait, and SCHED_BATCH is turned off when it grows.
 
 import { PollDelay } from "./poll-delay.ts";
 
 const WINDOW_MS = 25;
-/** Wake-ups a second. A thread woken this often spends more on being woken than on its work. */
+/**
+ * Wake-ups per second at which SCHED_BATCH starts. At this rate, waking the thread costs more than
+ * its work.
+ */
 const BATCH_FROM = 4_000;
 const BATCH_UNTIL = 2_000;
-/** From a wake-up to running, on average. Two busy agents on one core wait 0.03 to 0.35 ms for each other. */
+/**
+ * Maximum average time from wake-up to running. Two busy agents on one core wait 0.03 to 0.35 ms
+ * for each other.
+ */
 const WAIT_MS_MAX = 0.4;
-/** After gathering did harm; twice as long after each further time. */
+/** Pause after SCHED_BATCH caused excessive waits. Doubles each further time. */
 const PAUSE_MS = 1_000;
 const PAUSE_MS_MAX = 600_000;
-/** Gathering that went well this long makes earlier harm a matter of the past. */
+/** After this long without excessive waits, the pause is reset. */
 const PROVEN_MS = 1_000;
 
-/** Of a thread since it began. */
+/** Run-queue waits of a thread since it started. */
 export interface Waits {
-  /** Between being woken and running. */
+  /** Total time between wake-up and running. */
   readonly ms: number;
   readonly times: number;
 }
 
 export interface ThreadScheduling {
-  /** Puts the calling thread into SCHED_BATCH or back; false: the kernel refused, and is not asked again. */
+  /**
+   * Switches the calling thread to SCHED_BATCH or back. Returns false if the kernel rejects it; it
+   * is then not tried again.
+   */
   setBatch(isWanted: boolean): boolean;
-  /** Undefined: this kernel does not count them, and the thread does not gather. */
+  /** Undefined if the kernel does not count waits. The thread then does not use SCHED_BATCH. */
   waits(): Waits | undefined;
 }
 
 export class WakeupCoalescer {
   readonly #scheduling: ThreadScheduling;
   #isPossible = true;
-  /** While gathering: at the last window's end. */
+  /** Set while in SCHED_BATCH: the waits at the end of the last window. */
   #waits: Waits | undefined;
   readonly #pollDelay = new PollDelay();
   #wakes = 0;
@@ -54,7 +65,7 @@ export class WakeupCoalescer {
     this.#scheduling = scheduling;
   }
 
-  /** So long the thread is to sleep before it waits for events. 0: it does not. */
+  /** How long the thread should sleep before it polls for events; 0 means no delay. */
   get pollDelayMicros(): number {
     return this.#pollDelay.micros;
   }
@@ -63,7 +74,10 @@ export class WakeupCoalescer {
     return this.#waits !== undefined;
   }
 
-  /** To be called each time the thread comes back from waiting with something to do. `messages` came within events, many in one perhaps. */
+  /**
+   * Call each time the thread wakes up with work. `messages` counts the messages in the events; one
+   * event may carry many.
+   */
   noteWake(nowMs: number, events: number, messages = 0): void {
     this.#wakes++;
     this.#events += events;

@@ -1,9 +1,9 @@
-// What conntrack knows of TCP connections, changed over a netlink socket (linux/netfilter/nfnetlink_conntrack.h): the same as `conntrack -I` and `conntrack -D`
-// of a program that most hosts do not have.
-//   remind            an established connection that it has forgotten, and where its packets are redirected to
-//   originalPort      where a connection began that the redirect changed
-//   forget            one connection that is over, so that its port may be used again for another
-//   forgetUnanswered  connections that nobody has answered yet, so that their next packet is judged as a first one
+// Reads and changes conntrack's TCP entries over netlink (linux/netfilter/nfnetlink_conntrack.h).
+// Equivalent to `conntrack -I` and `conntrack -D`, which most hosts do not have installed.
+//   restore          recreates the lost entry of an established connection, with its redirect
+//   originalPort     finds the source port of a connection before the redirect changed it
+//   delete           removes a finished connection, so that its port can be reused
+//   deleteUnreplied  removes connections without a reply, so that their next packet is evaluated as a first one
 import { addressBytes, readAddress, SOCKADDR_BYTES } from "../loop/address.ts";
 import { type Arena, mapArena, notOwned, ownedByThread } from "../sys/ffi.ts";
 import { AF_INET, AF_INET6, type Libc, MSG_DONTWAIT, openLibc } from "../sys/libc.ts";
@@ -49,13 +49,13 @@ const ESTABLISHED = 3;
 const SEEN_AND_ASSURED = 14;
 const SEEN_REPLY = 2;
 const DST_NAT = 32;
-/** The kernel replaces it by its own with the next packet. */
+/** The kernel replaces this with its own timeout on the next packet. */
 const TIMEOUT_SECONDS = 3_600;
 
 const RESPONSE_AT = 3_072;
-/** The kernel fills no more than this at a time. */
+/** The kernel returns at most this much per read. */
 const RESPONSE_BYTES = 32_768;
-/** 64 MB of connections. Kernels before 5.15 list the answered ones too. */
+/** 64 MB of entries. Kernels before 5.15 also list the replied ones. */
 const LIST_READS_MAX = 2_048;
 
 export interface End {
@@ -65,11 +65,11 @@ export interface End {
 
 export interface TrackedConnection {
   readonly from: End;
-  /** As its program dialled it. */
+  /** The destination that the program dialled. */
   readonly to: End;
-  /** Undefined: it goes there. */
+  /** Undefined if the connection is not redirected. */
   readonly redirectedTo: End | undefined;
-  /** As who it is seen there; undefined: as `from`. */
+  /** The source as seen at the redirect target. Defaults to `from`. */
   readonly seenFrom?: End | undefined;
 }
 
@@ -79,18 +79,18 @@ interface Opened {
   readonly fd: number;
 }
 
-/** An entry of conntrack's list. */
+/** A conntrack entry that has seen no reply. */
 interface UnrepliedEntry {
   readonly family: number;
   readonly to: End;
-  /** Its original tuple and zone, as the kernel wrote them: what names it. */
+  /** Identifies the entry: its original tuple and zone, as encoded by the kernel. */
   readonly name: readonly number[];
 }
 
 export class ConntrackSocket {
   #opened: Opened | undefined;
 
-  /** One that conntrack still knows stays as it is. */
+  /** Recreates a connection's entry. An existing entry is left unchanged. */
   restore({
     from,
     to,
@@ -108,7 +108,7 @@ export class ConntrackSocket {
     if (redirectedTo !== undefined)
       attributes.push(
         [REDIRECTED_TO, natRangeOf(redirectedTo)],
-        [REDIRECTED_FROM, natRangeOf(seenFrom)], // or the kernel would choose a port
+        [REDIRECTED_FROM, natRangeOf(seenFrom)], // otherwise the kernel would choose a port
       );
     const family = from.address.includes(":") ? AF_INET6 : AF_INET;
     this.#send(NEW_CONNECTION, ACKNOWLEDGED | CREATE, family, attributes.flatMap(encode));
@@ -116,7 +116,7 @@ export class ConntrackSocket {
     return code === 0 ? "told" : code === -EEXIST ? "known" : "refused";
   }
 
-  /** `from` and `to`: as the connection's program has them. */
+  /** Whether conntrack has an entry. `from` and `to` are as the client program sees them. */
   has({ from, to }: Pick<TrackedConnection, "from" | "to">): boolean {
     this.#opened ??= open();
     const family = from.address.includes(":") ? AF_INET6 : AF_INET;
@@ -126,7 +126,10 @@ export class ConntrackSocket {
     return count > 0 && new DataView(arena.buffer).getUint16(RESPONSE_AT + 4, true) > NLMSG_DONE;
   }
 
-  /** The port from which a redirected connection comes: the redirect changes it where two would look the same. Undefined: it is not known. */
+  /**
+   * The original source port of a redirected connection, or undefined if unknown. The redirect
+   * changes the port if two connections would otherwise collide.
+   */
   originalPort({ at, from }: { readonly at: End; readonly from: End }): number | undefined {
     this.#opened ??= open();
     const family = at.address.includes(":") ? AF_INET6 : AF_INET;
@@ -140,7 +143,10 @@ export class ConntrackSocket {
     return high === undefined || low === undefined ? undefined : (high << 8) | low;
   }
 
-  /** `at`: the end that its packets were led to; `from`: the other end, as that one sees it. */
+  /**
+   * Deletes an entry. `at` is the redirect target, and `from` is the other end as the target sees
+   * it.
+   */
   delete({ at, from }: { readonly at: End; readonly from: End }): boolean {
     this.#opened ??= open();
     const family = at.address.includes(":") ? AF_INET6 : AF_INET;
@@ -148,8 +154,11 @@ export class ConntrackSocket {
     return this.#outcome() === 0;
   }
 
-  /** A packet that nobody answered leaves an entry, by which the kernel also treats its repetitions: they would go where the first one went. `isMeant`: by
-   *  the address and port dialled. Redirected ones stay. Returns how many were forgotten. */
+  /**
+   * Deletes unreplied entries whose destination satisfies `matches`, and returns their number. Such
+   * an entry would send retransmissions wherever the first packet went. Redirected entries are
+   * kept.
+   */
   deleteUnreplied(matches: (to: End) => boolean): number {
     this.#opened ??= open();
     const unreplied: Attribute[] = [
@@ -174,7 +183,7 @@ export class ConntrackSocket {
       for (let at = 0; at + HEADER_BYTES <= count; ) {
         const length = view.getUint32(at, true);
         const type = view.getUint16(at + 4, true);
-        // The list's end, or the kernel's refusal.
+        // End of the dump, or an error from the kernel.
         if (type <= NLMSG_DONE || length < HEADER_BYTES || at + length > count) return found;
         const one = readUnreplied(
           arena.bytes.subarray(RESPONSE_AT + at, RESPONSE_AT + at + length),
@@ -183,7 +192,7 @@ export class ConntrackSocket {
         at += (length + 3) & ~3;
       }
     }
-    // The rest of the list would be read as the answers to later requests.
+    // Reopen the socket, or the rest of the dump would be read as responses to later requests.
     notOwned(fd);
     libc.close(fd);
     this.#opened = { libc, arena, fd: ownedByThread(openNetfilter(libc)) };
@@ -197,7 +206,7 @@ export class ConntrackSocket {
     libc.send(fd, arena.base, request.length, MSG_DONTWAIT);
   }
 
-  /** 0, or a negative errno; it is there when send() returns. */
+  /** Returns 0 or a negative errno. The response is available as soon as send() returns. */
   #outcome(): number {
     const { libc, arena, fd } = this.#opened as Opened;
     const count = libc.recv(fd, arena.base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
@@ -251,7 +260,7 @@ function natRangeOf(at: End): readonly Attribute[] {
 
 const portOf = ({ port }: End): Uint8Array => half(port);
 
-/** Undefined: answered, redirected, or not TCP. */
+/** Returns undefined if the entry is replied, redirected or not TCP. */
 function readUnreplied(entry: Uint8Array): UnrepliedEntry | undefined {
   const attributes = attributesIn(entry, HEADER_BYTES);
   const status = attributes.get(STATUS)?.[3] ?? SEEN_REPLY;

@@ -1,4 +1,4 @@
-// Where a TCP packet comes from and goes (RFC 791, 8200, 9293).
+// Parses the source and destination of a TCP packet (RFC 791, 8200, 9293).
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { readAddress, SOCKADDR_BYTES } from "../loop/address.ts";
 import { AF_INET, AF_INET6 } from "../sys/libc.ts";
@@ -12,11 +12,11 @@ const ACK = 16;
 export interface PacketEnds {
   readonly from: OriginalDestination;
   readonly to: OriginalDestination;
-  /** It begins a connection. */
+  /** The packet is a SYN that opens a connection. */
   readonly isFirst: boolean;
 }
 
-/** Undefined: it is no TCP, or has IPv6 extension headers before it. */
+/** Returns undefined if the packet is not TCP, or has IPv6 extension headers. */
 export function readIpPacket(packet: Uint8Array): PacketEnds | undefined {
   const first = packet[0] ?? 0;
   const isIpv6 = first >> 4 === 6;

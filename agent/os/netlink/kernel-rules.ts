@@ -1,4 +1,5 @@
-// What the redirect's watch asks the kernel about once a second, without starting a program.
+// The kernel queries that the redirect's DriftDetector makes once a second, without starting a
+// process.
 import { LegacyTables } from "./legacy-tables.ts";
 import { isTransaction, NetfilterSocket } from "./netfilter.ts";
 import { AsyncNetfilterSocket } from "./netfilter-async.ts";
@@ -11,10 +12,10 @@ export class KernelRules {
   readonly #legacy = new LegacyTables();
   readonly #ipsets = new NetfilterSocket();
   readonly #transactions = new AsyncNetfilterSocket();
-  /** Transactions by tell(). */
+  /** Number of transactions made by send(). */
   #own = 0;
 
-  /** See NetfilterSocket and NetfilterAside. */
+  /** See NetfilterSocket and AsyncNetfilterSocket. */
   send(messages: Uint8Array): number {
     if (!isTransaction(messages)) return this.#ipsets.send(messages);
     const error = this.#transactions.send(messages);
@@ -22,14 +23,19 @@ export class KernelRules {
     return error;
   }
 
-  /** Changes when a program changes tables of nftables, but not by tell(). Undefined: the kernel does not say. */
+  /**
+   * Changes whenever nftables is modified, except by send(). Undefined if the kernel does not
+   * report it.
+   */
   generation(): number | undefined {
     const generation = this.#nft.generation();
     return generation === undefined ? undefined : (generation - this.#own) >>> 0;
   }
 
-  /** Returns a function whose result changes with generation(), with these counters and with the sizes of these ipsets. Undefined: the kernel does
-   *  not say. */
+  /**
+   * Returns a function whose result changes with generation(), these counters and the sizes of
+   * these ipsets. The result is undefined if the kernel does not respond.
+   */
   fingerprint(counters: readonly NftObject[], ipsets: readonly string[]): () => number | undefined {
     const read = this.#nft.fingerprint(counters, ipsets);
     return () => read(this.#own);
@@ -60,12 +66,15 @@ export class KernelRules {
     return this.#nft.elementsOfIpset(name);
   }
 
-  /** How many rules a table of legacy iptables has, everybody's. Undefined: there is no such table. */
+  /**
+   * Total number of rules in a legacy iptables table, including those of other programs. Undefined
+   * if the table does not exist.
+   */
   legacyEntries(family: "ip" | "ip6", table: string): number | undefined {
     return this.#legacy.entries(family, table);
   }
 
-  /** How many routes and routing rules of ours there are. */
+  /** Counts our routes and routing rules. */
   routes(): readonly number[] {
     return this.#routes.count();
   }

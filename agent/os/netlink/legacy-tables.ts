@@ -1,4 +1,5 @@
-// Asks how many rules a table of legacy iptables has (linux/netfilter_ipv4/ip_tables.h): the kernel reports no changes of these. Only root may read them.
+// Counts the rules in a legacy iptables table (linux/netfilter_ipv4/ip_tables.h), because the
+// kernel sends no change events for these tables. Only root can read them.
 import { readFileSync } from "node:fs";
 import { type Arena, mapArena } from "../sys/ffi.ts";
 import {
@@ -28,10 +29,10 @@ export class LegacyTables {
   #opened: { readonly libc: Libc; readonly arena: Arena } | undefined;
   #isForbidden = false;
 
-  /** Undefined: there is no such table, or it may not be read. */
+  /** Returns undefined if the table does not exist or is not readable. */
   entries(family: keyof typeof FAMILIES, table: string): number | undefined {
     const { domain, level, names } = FAMILIES[family];
-    // To ask the kernel for a table would make it.
+    // Querying a missing table would create it.
     if (this.#isForbidden || !this.#listed(names).includes(table)) return undefined;
     this.#opened ??= { libc: openLibc(), arena: mapArena(4_096) };
     const { libc, arena } = this.#opened;
@@ -48,7 +49,7 @@ export class LegacyTables {
     try {
       return readFileSync(path, "utf8").split("\n");
     } catch (error) {
-      // Otherwise no legacy iptables is in this kernel yet.
+      // Any other error means that legacy iptables is not loaded yet.
       this.#isForbidden = (error as { code?: string }).code === "EACCES";
       return [];
     }

@@ -1,3 +1,4 @@
+// Tests sending netfilter transactions from a helper thread.
 import { expect, test } from "bun:test";
 import { isSkipped, NEEDS_PRIVILEGES } from "../../../test/support/base/skip.ts";
 import { encode, message, REQUEST, text, transaction } from "./netfilter.ts";
@@ -6,21 +7,21 @@ import { AsyncNetfilterSocket } from "./netfilter-async.ts";
 const ENOENT = 2;
 const INET = 1;
 const DELETE_TABLE = (10 << 8) | 2;
-/** Changes nothing: there is no such table. */
+/** A transaction that fails and changes nothing, because the table does not exist. */
 const REFUSED = transaction(
   message(DELETE_TABLE, REQUEST, INET, encode([1, text("ironmesh_of_no_agent")])),
 );
 const NOTHING = transaction();
 
-// Others may not ask.
+// Only root may send these messages.
 const testAsRoot = test.skipIf(isSkipped("netfilter requests", NEEDS_PRIVILEGES));
 
-testAsRoot("tells what the kernel refuses", () => {
+testAsRoot("a rejected transaction returns the kernel's errno", () => {
   const aside = new AsyncNetfilterSocket(900);
   expect([aside.send(REFUSED), aside.send(NOTHING)]).toEqual([ENOENT, 0]);
 });
 
-testAsRoot("an answer that came late is not taken for that to the next messages", async () => {
+testAsRoot("a late reply is not mistaken for the reply to the next transaction", async () => {
   const aside = new AsyncNetfilterSocket(0);
   const replies = new Set<number>();
   for (let i = 0; i < 20; i++) {

@@ -1,12 +1,13 @@
-// As NetfilterSocket, for the main thread. The kernel changes its tables for one program at a time, and one that loads a large set keeps the
-// others waiting for seconds. So a thread of libc's waits for its turn (aio(7)), and the caller for a moment only.
+// A non-blocking NetfilterSocket for the main thread. The kernel serializes table changes, and a
+// program that loads a large set blocks the others for seconds. A libc thread therefore makes the
+// write (aio(7)), and the caller waits only briefly.
 import { type Arena, mapArena, openLibrary } from "../sys/ffi.ts";
 import { EAGAIN, EINPROGRESS, openLibc } from "../sys/libc.ts";
 import { firstError, MEMORY_BYTES, openNetfilter } from "./netfilter.ts";
 
-/** Usually it takes a tenth of a millisecond. */
+/** A write usually takes 0.1 ms. */
 const WAIT_MS = 10;
-/** Libc's thread would otherwise be started again for each call. */
+/** Otherwise libc would start a new thread for each call. */
 const IDLE_SECONDS = 86_400;
 
 // struct aiocb begins with the descriptor.
@@ -17,7 +18,7 @@ const SIGEV_NONE = 1;
 /** struct aioinit. */
 const OPTIONS_AT = 192;
 const IDLE_AT = OPTIONS_AT + 24;
-/** What aio_suspend(3) waits for: a list of one. */
+/** The one-element list for aio_suspend(3). */
 const LIST_AT = 256;
 const TIMEOUT_AT = 264;
 const MESSAGES_AT = 512;
@@ -33,13 +34,16 @@ export class AsyncNetfilterSocket {
     this.#waitMs = waitMs;
   }
 
-  /** Returns 0, or the number of the first error (errno(3)). EAGAIN: these messages still wait for their turn, or were not sent because others do. */
+  /**
+   * Returns 0 or the first errno. EAGAIN means that these messages are still pending, or were not
+   * sent because earlier ones are.
+   */
   send(messages: Uint8Array): number {
     this.#opened ??= open(this.#waitMs);
     const { aio, fd, base, setMessages, responses } = this.#opened;
     const isWaiting = (): boolean => aio.aio_error(base) === EINPROGRESS;
     if (this.#isStarted && isWaiting()) return EAGAIN;
-    firstError(fd, base + RESPONSES_AT, responses); // to messages before, which came late
+    firstError(fd, base + RESPONSES_AT, responses); // discard late responses to earlier messages
     setMessages(messages);
     this.#isStarted = aio.aio_write(base) === 0;
     if (!this.#isStarted) return EAGAIN;
@@ -57,7 +61,10 @@ export function openRealTime<S extends Record<string, string>>(signatures: S) {
   }
 }
 
-/** Makes the arena's first 168 bytes a struct aiocb that writes to `fd`. The returned function copies what it writes to offset `messagesAt`. */
+/**
+ * Sets up the arena's first 168 bytes as a struct aiocb that writes to `fd`. The returned function
+ * copies the messages to offset `messagesAt`.
+ */
 export function describeWrite({ base, bytes, words }: Arena, fd: number, messagesAt: number) {
   words[0] = fd;
   words[BUFFER_AT >> 2] = base + messagesAt;

@@ -1,5 +1,6 @@
-// Repeats messages to netfilter while the thread that usually sends them is late. A POSIX timer calls aio_write(3) in a thread of libc's.
-// No JavaScript runs for that, so a compile or a garbage collection cannot delay it. The timer ends with the process.
+// Resends netfilter messages while the thread that normally sends them is late. A POSIX timer calls
+// aio_write(3) on a libc thread. No JavaScript is involved, so a compile or garbage collection
+// cannot delay it. The timer ends with the process.
 import { mapArena, openLibrary } from "../sys/ffi.ts";
 import { openLibc } from "../sys/libc.ts";
 import { MEMORY_BYTES, openNetfilter } from "./netfilter.ts";
@@ -23,7 +24,10 @@ export class NetfilterStandby {
   #opened: ReturnType<typeof open> | undefined;
   #messages: Uint8Array | undefined;
 
-  /** Sends `messages` after `afterMs`, and then every `everyMs`, until the next call. The kernel's answers are not read. */
+  /**
+   * Sends `messages` after `afterMs`, and then every `everyMs` until the next call. The kernel's
+   * responses are not read.
+   */
   arm(messages: Uint8Array, afterMs: number, everyMs: number): void {
     this.#opened ??= open();
     if (messages !== this.#messages) {

@@ -1,4 +1,5 @@
-// Messages to the kernel's netfilter over a netlink socket (linux/netfilter/nfnetlink.h): what its programs send, without starting one.
+// Encodes and sends netfilter messages over netlink (linux/netfilter/nfnetlink.h), as nft and ipset
+// would, without starting a process.
 import { type Arena, mapArena } from "../sys/ffi.ts";
 import { type Libc, MSG_DONTWAIT, openLibc, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
 
@@ -10,7 +11,7 @@ const NFTABLES = 10;
 const BATCH_BEGIN = 16;
 const BATCH_END = 17;
 const EIO = 5;
-/** Of messages, and of their answers. */
+/** Buffer size for messages and their responses. */
 export const MEMORY_BYTES = 8_192;
 
 /** struct nlmsghdr and struct nfgenmsg. */
@@ -25,13 +26,13 @@ export type Attribute = readonly [type: number, value: Uint8Array | readonly Att
 export const openNetfilter = (libc: Libc): number =>
   libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_NETFILTER);
 
-/** In the network's order. */
+/** In network byte order. */
 export const word = (value: number): Uint8Array =>
   Uint8Array.of(value >>> 24, value >>> 16, value >>> 8, value);
 export const half = (value: number): Uint8Array => Uint8Array.of(value >> 8, value);
 export const text = (value: string): Uint8Array => Buffer.from(`${value}\0`);
 
-/** Padded to whole words. */
+/** Encodes an attribute, padded to a multiple of four bytes. */
 export function encode([type, value]: Attribute): number[] {
   const isNested = !(value instanceof Uint8Array);
   const content = isNested ? value.flatMap(encode) : [...value];
@@ -41,7 +42,7 @@ export function encode([type, value]: Attribute): number[] {
   return [length & 255, length >> 8, kind & 255, kind >> 8, ...content, ...padding];
 }
 
-/** Type -> value. */
+/** Decodes attributes into a map from type to value. */
 export function attributesIn(bytes: Uint8Array, from = 0): Map<number, Uint8Array> {
   const found = new Map<number, Uint8Array>();
   for (let at = from; at + 4 <= bytes.length; ) {
@@ -72,7 +73,7 @@ export function message(
   return whole;
 }
 
-/** One transaction of nftables: all of it, or nothing. */
+/** Wraps messages in one atomic nftables transaction. */
 export const transaction = (...messages: readonly Buffer[]): Buffer =>
   Buffer.concat([
     message(BATCH_BEGIN, REQUEST, 0, [], NFTABLES),
@@ -86,7 +87,10 @@ export class NetfilterSocket {
   /** Opened by the first message. */
   #opened: { readonly libc: Libc; readonly arena: Arena; readonly fd: number } | undefined;
 
-  /** Returns 0, or the number of the first error (errno(3)). Answers are there when send() returns; without NLM_F_ACK only errors are answered. */
+  /**
+   * Returns 0 or the first errno. Responses are available as soon as send(2) returns. Without
+   * NLM_F_ACK, only errors get a response.
+   */
   send(messages: Uint8Array): number {
     this.#opened ??= open();
     const { libc, arena, fd } = this.#opened;
@@ -97,7 +101,10 @@ export class NetfilterSocket {
   }
 }
 
-/** Of all answers that are there; 0: none is one. `answers`: at `at`, MEMORY_BYTES that are free. */
+/**
+ * Drains all pending responses and returns the first errno, or 0. `responses` is a view of
+ * MEMORY_BYTES of free memory at `at`.
+ */
 export function firstError(fd: number, at: number, responses: Int32Array): number {
   const libc = openLibc();
   let error = 0;

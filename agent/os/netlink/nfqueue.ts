@@ -1,5 +1,6 @@
-// Calls that the kernel holds until the agent answers for the server (NFQUEUE; linux/netfilter/nfnetlink_queue.h). What is held is a connection's
-// first packet: its caller still waits in connect(). See agent/redirect/plan/nfqueue.ts.
+// Reads the NFQUEUE in which the kernel holds each connection's SYN until the agent gives a verdict
+// on the server (linux/netfilter/nfnetlink_queue.h). The client is still waiting in connect(). See
+// agent/redirect/plan/nfqueue.ts.
 import type {
   ConnectResult,
   OnConnectResult,
@@ -20,37 +21,40 @@ const VERDICT = NFQUEUE | 1;
 const CONFIG = NFQUEUE | 2;
 /** struct nlmsghdr and struct nfgenmsg. */
 const HEADER_BYTES = 20;
-/** Attributes of a packet's message. */
+/** Attributes of a packet message. */
 const PACKET_HEAD = 1;
 const VERDICT_HEAD = 2;
 const MARK = 3;
 const INDEV = 5;
 const PAYLOAD = 10;
 const UID = 16;
-/** Of a configuration's. */
+/** Attributes of a configuration message. */
 const COMMAND = 1;
 const PARAMS = 2;
 const MASK = 4;
 const FLAGS = 5;
 const BIND = 1;
 const COPY_PACKET = 2;
-/** Full, or its reader too slow: packets go on as if there were no queue. */
+/** If the queue is full or its reader too slow, packets pass as if there were no queue. */
 const FAIL_OPEN = 1;
-/** The kernel names the user of a local socket (Linux 3.14). */
+/** The kernel reports the uid of a local socket (Linux 3.14). */
 const WITH_UID = 8;
 
 const DROP = 0;
 const ACCEPT = 1;
 /** Enough for both headers. */
 const COPY_BYTES = 128;
-/** Read in one turn before others get theirs. */
+/** Maximum reads per loop iteration, so that other sockets are served too. */
 const READS_MAX = 64;
 const MESSAGE_AT = ARGUMENTS_AT + 3_072;
-/** The agent before this one has the queue until it hands over; the kernel says "not permitted" for that, too. */
+/**
+ * The previous agent owns the queue until it hands over. The kernel reports that as EPERM too, so
+ * binding is retried.
+ */
 const BIND_AGAIN_MS = 250;
 const BINDS_MAX = 120;
 
-/** Dropped, a packet is repeated by its sender. */
+/** Decides on a packet without a conntrack entry. The sender retransmits a dropped packet. */
 type UntrackedPacketHandler = (packet: PacketEnds, onVerdict: (isDropped: boolean) => void) => void;
 
 export class ConnectQueue implements Watcher {
@@ -64,7 +68,10 @@ export class ConnectQueue implements Watcher {
   #binds = 0;
   #isClosed = false;
 
-  /** `judge`: of packets in the middle of a connection. `fail`: this host lets nobody read the queue; calls go on unasked. */
+  /**
+   * `evaluate` handles mid-connection packets. `fail` is called if this host does not permit
+   * reading the queue; connections then proceed unchecked.
+   */
   constructor(
     loop: Loop,
     onCall: (call: PendingConnect, resolve: OnConnectResult) => void,
@@ -94,7 +101,7 @@ export class ConnectQueue implements Watcher {
     else this.#fail(errnoName(error));
   }
 
-  /** An errno; 0: the queue is ours. */
+  /** Binds the queue. Returns 0 or an errno. */
   #bind(fd: number): number {
     const error = this.#configure(fd, [[COMMAND, [BIND << 24]]]);
     if (error !== 0) return error;
@@ -189,7 +196,7 @@ export class ConnectQueue implements Watcher {
   }
 
   #decide(id: number, result: ConnectResult): void {
-    if (this.#isClosed) return; // the kernel has dropped what waited
+    if (this.#isClosed) return; // the kernel has dropped the queued packets
     const verdict = result === "silent" ? DROP : ACCEPT;
     const mark =
       result === "refused" ? REFUSED_MARK : result === "unreachable" ? UNREACHABLE_MARK : 0;
@@ -199,7 +206,7 @@ export class ConnectQueue implements Watcher {
     ]);
   }
 
-  /** Lets all held calls go on. Later ones pass without a question, or ask the next agent. */
+  /** Accepts all pending connects. Later ones pass unchecked, or are queued to the next agent. */
   close(): void {
     if (this.#isClosed) return;
     for (const resolve of [...this.#waiting]) resolve("up");
@@ -208,5 +215,5 @@ export class ConnectQueue implements Watcher {
   }
 }
 
-/** Its values are 32 bits each, in the network's order; `bytes`: how many of them count. */
+/** Values are 32 bits each, in network byte order. `bytes` is the payload length, if shorter. */
 type Attribute = readonly [name: number, values: readonly number[], bytes?: number];

@@ -1,3 +1,4 @@
+// Tests netlink dumps of nftables objects: errors, retries and incomplete replies.
 import { expect, test } from "bun:test";
 import { encode, message, text } from "./netfilter.ts";
 import { dump } from "./nft-outline.ts";
@@ -17,7 +18,9 @@ function withErrno(type: number, errno: number): Buffer {
 const refusal = (errno: number): Buffer => withErrno(2, errno);
 const done = (errno = 0): Buffer => withErrno(3, errno);
 
-/** The kernel gives these answers in turn, and the last one from then on. */
+/**
+ * Runs a dump against a kernel that gives these replies in order, and then repeats the last one.
+ */
 function dumped(...replies: readonly (readonly Buffer[])[]) {
   let attempts = 0;
   const found = dump(
@@ -29,7 +32,7 @@ function dumped(...replies: readonly (readonly Buffer[])[]) {
   return { names, asked: attempts };
 }
 
-test("after a refusal, the rest of an earlier dump is not taken for the answer", () => {
+test("after an error, leftovers of an earlier dump are not mistaken for the reply", () => {
   const whole = [chain("new"), done()];
   for (const refused of [
     [refusal(EBUSY), chain("old"), done()],
@@ -39,17 +42,17 @@ test("after a refusal, the rest of an earlier dump is not taken for the answer",
     expect(dumped(refused, whole)).toEqual({ names: ["new"], asked: 2 });
 });
 
-test("a kernel that always refuses is asked five times, and gives no outline", () => {
+test("a dump that always fails is tried five times and gives no outline", () => {
   expect(dumped([refusal(EPERM)])).toEqual({ names: undefined, asked: 5 });
 });
 
-test("a dump that is not whole gives no outline, unlike an empty one", () => {
+test("an incomplete dump gives no outline, unlike an empty one", () => {
   for (const broken of [[], [chain("one"), chain("two")], [chain("one"), done(ENOMEM)]])
     expect(dumped(broken)).toEqual({ names: undefined, asked: 1 });
   expect(dumped([done()])).toEqual({ names: [], asked: 1 });
 });
 
-test("a dump that a transaction interrupted is asked for again", () => {
+test("a dump that a transaction interrupted is retried", () => {
   const replies = [
     [chain("old", INTERRUPTED), done()],
     [chain("new"), done()],

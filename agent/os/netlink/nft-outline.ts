@@ -1,5 +1,6 @@
-// Reads the flags, chains, rule comments and set names of an nftables table by netlink (linux/netfilter/nf_tables.h), where the program nft would be slow.
-// To print a rule that matches a cgroup, nft searches /sys/fs/cgroup for the cgroup's id: all of it, if the cgroup is gone. With thousands of
+// Reads the flags, chains, rule comments and set names of an nftables table over netlink
+// (linux/netfilter/nf_tables.h), in cases where nft is slow. To print a cgroup rule, nft searches
+// /sys/fs/cgroup for the cgroup's id, and scans all of it if the cgroup is gone. With thousands of
 // cgroups a listing takes many seconds.
 import type { ChainBase } from "../../base/format/nft-listing.ts";
 import { type Arena, mapArena } from "../sys/ffi.ts";
@@ -19,11 +20,11 @@ const GET_CHAINS = (10 << 8) | 4;
 const GET_RULES = (10 << 8) | 7;
 const GET_SETS = (10 << 8) | 10;
 const NLM_F_DUMP = 0x300;
-/** A transaction came in between, so the answers may have gaps. */
+/** A transaction interrupted the dump, so it may have gaps. */
 const NLM_F_DUMP_INTR = 0x10;
 const NLMSG_ERROR = 2;
 const NLMSG_DONE = 3;
-/** In that message, behind struct nlmsghdr. */
+/** Offset of the errno in that message, after struct nlmsghdr. */
 const ERRNO_AT = 16;
 const INET = 1;
 /** The first attribute of tables, chains, rules and sets alike. */
@@ -41,7 +42,7 @@ const SET_IS_ANONYMOUS = 1;
 const SOCKET_CGROUPV2 = 3;
 const COMMENT = 0;
 
-/** The kernel makes no datagram of a dump larger than this. */
+/** Maximum size of one datagram of a dump. */
 const RESPONSE_BYTES = 32_768;
 const TRIES_MAX = 5;
 
@@ -60,7 +61,10 @@ type Attributes = ReadonlyMap<number, Uint8Array>;
 let fd = -1;
 let arena: Arena | undefined;
 
-/** `table`: of family inet, in this process's network namespace. Undefined: it has no rule that matches a cgroup, or the kernel does not answer. */
+/**
+ * `table` is an inet table in this process's network namespace. Returns undefined if it has no
+ * cgroup rule, or the kernel does not respond.
+ */
 export function readCgroupTable(table: string): TableOutline | undefined {
   const rules = dump(GET_RULES, table);
   if (rules?.some(matchesCgroup) !== true) return undefined;
@@ -88,7 +92,7 @@ function baseOf(chain: Attributes): ChainBase | undefined {
   };
 }
 
-/** Undefined: the kernel refused, or gave no whole answer. */
+/** Returns undefined if the kernel rejected the request or the response is incomplete. */
 export function dump(
   type: number,
   table: string,
@@ -98,7 +102,7 @@ export function dump(
     const responses = query(
       message(type, REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)])),
     );
-    // What follows a refusal is the rest of an earlier dump.
+    // Messages after an error are the rest of an earlier dump.
     if (responses.some((one) => one.readUInt16LE(4) === NLMSG_ERROR)) continue;
     const last = responses.at(-1);
     const isWhole = last?.readUInt16LE(4) === NLMSG_DONE && last.readInt32LE(ERRNO_AT) === 0;
@@ -110,7 +114,10 @@ export function dump(
   return undefined;
 }
 
-/** All messages of the answer. The kernel queues each datagram of a dump within the call before it, so an empty queue is the end. */
+/**
+ * Returns all messages of the response. The kernel queues each datagram of a dump during the
+ * preceding call, so an empty queue marks the end.
+ */
 function queryKernel(request: Buffer): readonly Buffer[] {
   const libc = openLibc();
   if (fd < 0) fd = openNetfilter(libc);
@@ -131,7 +138,10 @@ function queryKernel(request: Buffer): readonly Buffer[] {
   }
 }
 
-/** Expressions are a list: all its attributes have one type. Each holds a name (1) and data (2), and a socket's data begins with its key (1). */
+/**
+ * Expressions are a list whose attributes all have the same type. Each holds a name (1) and data
+ * (2). A socket expression's data starts with its key (1).
+ */
 function matchesCgroup(rule: Attributes): boolean {
   const list = rule.get(RULE.expressions) ?? new Uint8Array();
   for (let at = 0; at + 4 <= list.length; ) {
@@ -157,6 +167,6 @@ function commentIn(data: Uint8Array = new Uint8Array()): string {
 const numberOf = (bytes: Uint8Array | undefined): number | undefined =>
   bytes?.length === 4 ? Buffer.from(bytes).readInt32BE() : undefined;
 
-/** Without its final zero. */
+/** Decodes a string without its terminating zero. */
 const textOf = (bytes: Uint8Array | undefined): string =>
   Buffer.from(bytes?.subarray(0, -1) ?? []).toString();

@@ -1,3 +1,4 @@
+// Tests reading nftables counters, fingerprints and chain state over netlink.
 import { expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { resolve } from "node:path";
@@ -17,9 +18,9 @@ table inet own {
   counter second { packets 5 bytes 7; }
 }`;
 
-// In a network namespace of its own, which root alone may make.
+// Runs in its own network namespace, which only root may create.
 privilegedTest(
-  "several counters are read by one question, the first one too, and a missing one is told",
+  "one request reads several counters, including the first, and reports a missing one",
   () => {
     const run = 'nft -f - && exec "$0" -e "$1"';
     const args = ["-n", "sh", "-c", run, process.execPath, SCRIPT];
@@ -49,7 +50,7 @@ console.log(JSON.stringify({
 `;
 
 privilegedTest(
-  "the fingerprint changes with others' transactions, with counters and with ipsets, and with nothing else",
+  "the fingerprint changes only with foreign transactions, counters and watched ipsets",
   () => {
     const run = 'nft -f - && exec "$0" -e "$1"';
     const args = ["-n", "sh", "-c", run, process.execPath, FINGERPRINTS];
@@ -78,7 +79,7 @@ console.log(JSON.stringify(states.map(([state, isDormant]) => [states.findIndex(
 `;
 
 privilegedTest(
-  "a chain's state changes with its type, hook, priority, policy and rules, and a dormant table is told",
+  "a chain's state changes with its type, hook, priority, policy and rules, and a dormant table is detected",
   () => {
     const args = ["-n", "sh", "-c", 'nft -f - && exec "$0" -e "$1"', process.execPath, STATES];
     const { stdout, stderr } = spawnSync("unshare", args, { input: TABLE, encoding: "utf8" });

@@ -1,5 +1,6 @@
-// Small questions to the kernel's nftables, a few microseconds each, over a netlink socket (linux/netfilter/nf_tables.h, nfnetlink.h): the
-// program nft takes milliseconds to start, too long for what is asked every second.
+// Small nftables queries over netlink, a few microseconds each (linux/netfilter/nf_tables.h,
+// nfnetlink.h). Starting nft takes milliseconds, which is too slow for checks that run every
+// second.
 import { type Arena, mapArena } from "../sys/ffi.ts";
 import { type Libc, MSG_DONTWAIT, openLibc, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
 
@@ -15,14 +16,14 @@ const NEW_GENERATION = NFTABLES | 15;
 const GET_GENERATION = NFTABLES | 16;
 const GET_OBJECT = NFTABLES | 19;
 const GET_OBJECT_AND_RESET = NFTABLES | 21;
-/** Without its elements. */
+/** Used to list a set's header, without its elements. */
 const LIST_IPSET = (6 << 8) | 7;
 const NLM_F_DUMP = 0x300;
 const IN_NETWORK_ORDER = 0x4000;
 const OBJECT_IS_COUNTER = 1;
 const OBJECT_IS_QUOTA = 2;
 const TABLE_IS_DORMANT = 1;
-/** Attributes of a chain: its hook with the priority, its policy, its uses and its type. */
+/** Attributes of a chain: hook with priority, policy, use count and type. */
 const CHAIN_STATE = [4, 5, 6, 7];
 const FAMILY = { inet: 1, ip: 2, ip6: 10 } as const;
 
@@ -34,7 +35,7 @@ const HEADER_BYTES = 20;
 
 type Attribute = readonly [type: number, value: string | number | Uint8Array];
 
-/** Where a chain or a counter is, as nft writes it. */
+/** Identifies a chain, counter or quota, in nft's terms. */
 export interface NftObject {
   readonly family: keyof typeof FAMILY;
   readonly table: string;
@@ -56,11 +57,14 @@ function open(): Opened {
 }
 
 export class NftSocket {
-  /** Opened by the first question, which comes after traffic flows. */
+  /** Opened by the first query, which comes after startup. */
   #opened: Opened | undefined;
   readonly #requests = new WeakMap<NftObject, Uint8Array>();
 
-  /** Packets that each of these named counters has seen; undefined: it is not there, or may not be read. `counters`: 8 at most. */
+  /**
+   * Returns the packet count of each named counter, or undefined for one that is missing or
+   * unreadable. At most 8 counters.
+   */
   packets(counters: readonly NftObject[]): readonly (number | undefined)[] {
     this.#opened ??= open();
     const { libc, arena, fd } = this.#opened;
@@ -91,7 +95,7 @@ export class NftSocket {
     return request;
   }
 
-  /** A quota that is used up reports that once; now it will again. */
+  /** Resets a quota. An exhausted quota notifies only once, so this rearms it. */
   resetQuota({ family, table, name }: NftObject): void {
     const attributes: Attribute[] = [
       [1, table],
@@ -101,8 +105,10 @@ export class NftSocket {
     this.#query(GET_OBJECT_AND_RESET, family, attributes);
   }
 
-  /** A text that changes with a chain's type, hook, priority and policy, and with the number of rules that it holds and is entered by.
-   *  Undefined: there is no such chain. */
+  /**
+   * Returns a fingerprint of a chain's type, hook, priority and policy, and of the number of rules
+   * in it and jumping to it. Undefined if the chain does not exist.
+   */
   chainState({ family, table, name }: NftObject): string | undefined {
     const attributes: Attribute[] = [
       [1, table],
@@ -116,28 +122,34 @@ export class NftSocket {
     }).join(" ");
   }
 
-  /** `table`: of family inet. False if there is no such table. */
+  /** `table` is an inet table. Returns false if it does not exist. */
   isDormant(table: string): boolean {
     const value = this.#find(this.#query(GET_TABLE, "inet", [[1, table]]), 2);
     const flags = value && this.#opened?.view.getUint32(value.start);
     return ((flags ?? 0) & TABLE_IS_DORMANT) !== 0;
   }
 
-  /** How many transactions changed the kernel's tables, everybody's. Undefined: this may not be asked. */
+  /**
+   * The ruleset generation, which counts the transactions of all programs. Undefined if the query
+   * is not permitted.
+   */
   generation(): number | undefined {
     const generation = this.#find(this.#query(GET_GENERATION, "inet", []), 1);
     return generation && this.#opened?.view.getUint32(generation.start);
   }
 
-  /** How many elements an ipset has; undefined: there is no such set. */
+  /** Number of elements in an ipset, or undefined if the set does not exist. */
   elementsOfIpset(name: string): number | undefined {
     const data = this.#find(this.#query(LIST_IPSET, "ip", ipsetHeader(name), NLM_F_DUMP), 7);
     const elements = data && this.#find(data, 24);
     return elements && this.#opened?.view.getUint32(elements.start);
   }
 
-  /** Returns a function that hashes the answers of generation(), packets() and elementsOfIpset() without parsing them. It leaves `own` transactions
-   *  out of the generation, and returns undefined if the kernel does not answer. `counters`: 8 at most. */
+  /**
+   * Returns a function that hashes the responses of generation(), packets() and elementsOfIpset()
+   * without parsing them. It subtracts `own` transactions from the generation, and returns
+   * undefined if the kernel does not respond. At most 8 counters.
+   */
   fingerprint(
     counters: readonly NftObject[],
     ipsets: readonly string[],
@@ -148,7 +160,7 @@ export class NftSocket {
     const request = (type: number, family: "ip" | "inet", rest: Attribute[], flags = 0) =>
       arena.bytes.slice(0, write(opened, type, family, rest, flags));
     const generation = request(GET_GENERATION, "inet", []);
-    // The kernel answers many questions of one datagram, but only one that lists something.
+    // A datagram may hold many requests, but only one dump request.
     const datagrams = [
       Buffer.concat([generation, ...counters.map((one) => this.#requestFor(one))]),
       ...ipsets.map((name) => request(LIST_IPSET, "ip", ipsetHeader(name), NLM_F_DUMP)),
@@ -161,7 +173,7 @@ export class NftSocket {
     };
   }
 
-  /** The attributes of the answer, which is there when send() returns. */
+  /** Returns the attributes of the response, which is available as soon as send() returns. */
   #query(
     type: number,
     family: keyof typeof FAMILY,
@@ -206,15 +218,17 @@ export class NftSocket {
 }
 
 const ipsetHeader = (name: string): Attribute[] => [
-  [1, Uint8Array.of(6)], // the protocol's version, which all kernels know
+  [1, Uint8Array.of(6)], // protocol version, supported by all kernels
   [2, name],
   [6 | IN_NETWORK_ORDER, 4], // the header alone
 ];
 
 const FNV_PRIME = 0x0100_0193;
 
-/** Sends the questions and hashes their answers (FNV-1a by words), without headers, which hold the generation. The answer about the generation
- *  starts the hash. */
+/**
+ * Sends the requests and hashes their responses (FNV-1a by words), skipping the headers, which
+ * contain the generation. The generation response seeds the hash.
+ */
 function hashResponses(
   { libc, arena, view, fd }: Opened,
   requests: Uint8Array,
@@ -243,7 +257,10 @@ interface Span {
 const bytesOf = (value: number | Uint8Array): Uint8Array | undefined =>
   typeof value === "number" ? undefined : value;
 
-/** Returns the message's length. Netlink's own numbers are in the host's order, values in the network's. */
+/**
+ * Writes a request and returns its length. Netlink's own fields are in host byte order, attribute
+ * values in network byte order.
+ */
 function write(
   { arena, view }: Opened,
   type: number,

@@ -1,4 +1,5 @@
-// Counts the agent's routes and routing rules in the kernel, and notices rules of others before them.
+// Counts the agent's routes and routing rules in the kernel, and detects other programs' rules that
+// precede them.
 
 import { AF_INET, AF_INET6 } from "../sys/libc.ts";
 import { DNS_TABLE, ROUTE_PROTOCOL } from "../sys/marks.ts";
@@ -21,8 +22,11 @@ const headOf = (family: number, protocol = 0) => [family, 0, 0, 0, 0, protocol, 
 export class RouteSocket {
   #socket: Rtnetlink | undefined;
 
-  /** One number for each table and family, the rules' first; behind that the priority of the first rule of others, if ours must move (placeAmong()
-   *  in agent/redirect/backends/routes.ts). */
+  /**
+   * For each family: the number of our rules, the priority of the first foreign rule, and the
+   * number of our routes in each table. The priority shows whether our rules must move (see
+   * agent/redirect/backends/routes.ts).
+   */
   count(): readonly number[] {
     this.#socket ??= new Rtnetlink();
     const socket = this.#socket;
@@ -43,7 +47,7 @@ function countRoutes(socket: Rtnetlink, family: number, table: number): number {
   return ours;
 }
 
-/** `first`: the priority of the first rule that is not ours. One further back than ours does not matter. */
+/** `first` is the priority of the first foreign rule. Rules that come after ours do not matter. */
 function countRules(socket: Rtnetlink, family: number): [ours: number, first: number] {
   const { view, bytes } = socket;
   let [ours, first] = [0, DNS_TABLE + 1];

@@ -1,3 +1,4 @@
+// Tests the route lookup that decides whether an address is local.
 import { expect, test } from "bun:test";
 import { networkInterfaces } from "node:os";
 import { Loop } from "../loop/loop.ts";
@@ -12,7 +13,7 @@ test("every address of this host is local, loopback's whole range too", () => {
   expect(isLocalAddress(loop, "127.8.9.10")).toBe(true);
 });
 
-test("what is somebody else's, nobody's or no address is not local", () => {
+test("remote, broadcast and invalid addresses are not local", () => {
   for (const address of ["192.0.2.7", "2001:db8::7", "255.255.255.255", "reviews", ""])
     expect([address, isLocalAddress(loop, address)]).toEqual([address, false]);
 });

@@ -1,5 +1,6 @@
-// Whether the kernel would deliver to an address on this very host, asked of its own routing tables (rtnetlink(7), RTM_GETROUTE): second
-// addresses of lo, ranges that somebody made local by hand and addresses that came a moment ago are all known to it.
+// Checks whether the kernel routes an address to this host itself (rtnetlink(7), RTM_GETROUTE).
+// This covers secondary addresses of lo, manually added local ranges and addresses added a moment
+// ago.
 import { writeSockaddr } from "../loop/address.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
 import { AF_INET, AF_INET6, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
@@ -12,10 +13,10 @@ const NLM_F_REQUEST = 1;
 const RTA_DST = 1;
 const RTA_MARK = 16;
 const RTN_LOCAL = 2;
-/** struct nlmsghdr, and struct rtmsg behind it. */
+/** struct nlmsghdr, followed by struct rtmsg. */
 const HEADER_BYTES = 16;
 const MESSAGE_BYTES = 28;
-/** Where rtm_type stands in an answer. */
+/** Offset of rtm_type in a response. */
 const TYPE_AT = HEADER_BYTES + 7;
 
 const REQUEST_AT = ARGUMENTS_AT + 1_024;
@@ -23,7 +24,10 @@ const SOCKADDR_AT = ARGUMENTS_AT + 1_152;
 const RESPONSE_AT = ARGUMENTS_AT + 2_048;
 const RESPONSE_BYTES = 1_024;
 
-/** False also where the kernel knows no way at all. `mark`: for what carries it. Costs four system calls. */
+/**
+ * Also false if there is no route at all. `mark` is the fwmark of the lookup. Costs four system
+ * calls, and throws if no netlink socket can be opened.
+ */
 export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
   const length = writeRequest(loop, address, mark);
   if (length === 0) return false;
@@ -34,14 +38,14 @@ export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
       "the kernel gives no netlink socket: do the agent's limits or its unit forbid AF_NETLINK?",
     );
   libc.send(fd, loop.at(REQUEST_AT), length, 0);
-  const count = libc.recv(fd, loop.at(RESPONSE_AT), RESPONSE_BYTES, 0); // it answers within send()
+  const count = libc.recv(fd, loop.at(RESPONSE_AT), RESPONSE_BYTES, 0); // the kernel responds within send()
   libc.close(fd);
   if (count < MESSAGE_BYTES) return false;
   const type = arena.words[(RESPONSE_AT >> 2) + 1] as number;
   return (type & 0xffff) === RTM_NEWROUTE && arena.bytes[RESPONSE_AT + TYPE_AT] === RTN_LOCAL;
 }
 
-/** Its length; 0: the text is no address. */
+/** Returns the request's length, or 0 if the text is not an IP address. */
 function writeRequest(loop: Loop, address: string, mark: number): number {
   const { bytes, words } = loop.arena;
   const sockaddrBytes = writeSockaddr(bytes, SOCKADDR_AT, address, 0);

@@ -1,12 +1,12 @@
-// Synchronous questions to the kernel about routes, links and addresses (rtnetlink(7)). One takes some microseconds; the program ip takes
-// some milliseconds.
+// Synchronous kernel queries for routes, links and addresses (rtnetlink(7)). A query takes
+// microseconds, whereas running ip takes milliseconds.
 import { mapArena } from "../sys/ffi.ts";
 import { MSG_DONTWAIT, openLibc, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
 
 const AF_NETLINK = 16;
 const NETLINK_ROUTE = 0;
 const SOL_NETLINK = 270;
-/** The kernel filters a dump by the fields and attributes of the question (Linux 4.20). */
+/** Makes the kernel filter a dump by the request's fields and attributes (Linux 4.20). */
 const NETLINK_GET_STRICT_CHK = 12;
 const NLM_F_REQUEST = 0x1;
 const NLM_F_DUMP = 0x300;
@@ -21,13 +21,19 @@ const RESPONSE_BYTES = 8_192;
 export interface RtnetlinkRequest {
   readonly type: number;
   readonly isDump: boolean;
-  /** The bytes of the struct that precedes the attributes, in the question and in its answers. A multiple of 4. */
+  /**
+   * The bytes of the struct that precedes the attributes, in the request and its responses. The
+   * length is a multiple of 4.
+   */
   readonly head: readonly number[];
-  /** Its one attribute, of 32 bits. */
+  /** A single 32-bit attribute. */
   readonly attribute?: readonly [type: number, value: number];
 }
 
-/** Offsets are into `Rtnetlink.view`, and are valid during the call. `attributes`: where each value begins, by type. */
+/**
+ * Offsets refer to `Rtnetlink.view` and are valid only during the call. `attributes` maps each type
+ * to the offset of its value.
+ */
 export type OnResponse = (headAt: number, attributes: () => ReadonlyMap<number, number>) => void;
 
 export class Rtnetlink {
@@ -42,7 +48,7 @@ export class Rtnetlink {
     this.#libc.setsockopt(this.#fd, SOL_NETLINK, NETLINK_GET_STRICT_CHK, this.#arena.base, 4);
   }
 
-  /** A question that the kernel refuses has no answers. */
+  /** Calls `onResponse` for each response message, and never if the kernel rejects the request. */
   query({ type, isDump, head, attribute }: RtnetlinkRequest, onResponse: OnResponse): void {
     const { view } = this;
     const { base, words } = this.#arena;
@@ -62,7 +68,7 @@ export class Rtnetlink {
     }
   }
 
-  /** True: these were the last answers. */
+  /** Returns true after the last response. */
   #read(end: number, headBytes: number, onResponse: OnResponse): boolean {
     for (let at = RESPONSE_AT; at + HEADER_BYTES <= end; ) {
       const length = this.view.getUint32(at, true);

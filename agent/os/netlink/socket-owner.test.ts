@@ -1,3 +1,4 @@
+// Tests looking up the uid that owns a connection.
 import { expect, test } from "bun:test";
 import { spawn } from "node:child_process";
 import { connect, createServer, type Socket } from "node:net";
@@ -9,7 +10,7 @@ const OTHER_UID = 62_499;
 const DIAL = `require("node:net").connect(Number(process.argv[1]), process.argv[2]).on("close", () => process.exit())`;
 
 for (const address of ["127.0.0.1", "::1"]) {
-  test(`the kernel names the user behind a connection over ${address}, and nobody once it is closed`, async () => {
+  test(`the kernel reports the owner of a connection over ${address}, and none once it is closed`, async () => {
     const loop = new Loop();
     const accepted: ((socket: Socket) => void)[] = [];
     const server = createServer((socket) => accepted.shift()?.(socket));

@@ -1,5 +1,6 @@
-// Whose a socket of this host is and where it listens, asked of the kernel (sock_diag(7)). An owner is fit to share something out by, and for nothing else: a client
-// that has closed its socket by now has no owner any more. Who may be what is decided by the listener that the redirect chose.
+// Looks up the owner and bound address of a local socket (sock_diag(7)). Use the owner only for
+// fair sharing, never for identity: a client that has already closed its socket has no owner.
+// Identity comes from the listener that the redirect chose.
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { writeSockaddr } from "../loop/address.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
@@ -11,11 +12,14 @@ const SOCK_DIAG_BY_FAMILY = 20;
 const NLM_F_REQUEST = 1;
 const IPPROTO_TCP = 6;
 const IPPROTO_UDP = 17;
-/** struct nlmsghdr; struct inet_diag_req_v2 behind it, in which the struct inet_diag_sockid begins after 8 bytes. */
+/**
+ * struct nlmsghdr, followed by struct inet_diag_req_v2, whose struct inet_diag_sockid starts at
+ * byte 8.
+ */
 const HEADER_BYTES = 16;
 const REQUEST_BYTES = 72;
 const SOCKID_AT = HEADER_BYTES + 8;
-/** Of an answer, struct inet_diag_msg behind its header. */
+/** Offsets in a response: struct inet_diag_msg after its header. */
 const BOUND_AT = HEADER_BYTES + 8;
 const UID_AT = HEADER_BYTES + 64;
 const INODE_AT = HEADER_BYTES + 68;
@@ -27,9 +31,10 @@ const SOCKADDR_AT = ARGUMENTS_AT + 1_152;
 const RESPONSE_AT = ARGUMENTS_AT + 2_048;
 const RESPONSE_BYTES = 1_024;
 
-/** The uid behind the client's end of a connection that began at `from` and was going `to`; undefined: the kernel does not know (any more),
- *  or the redirect changed its port on the way.
- *  Costs four system calls. */
+/**
+ * Returns the uid of the client socket of a connection from `from` to `to`. Undefined if the socket
+ * is gone, or the redirect changed its port. Costs four system calls.
+ */
 export function ownerOf(
   loop: Loop,
   from: OriginalDestination,
@@ -37,12 +42,15 @@ export function ownerOf(
 ): number | undefined {
   if (!query(loop, IPPROTO_TCP, from, to)) return undefined;
   const { words } = loop.arena;
-  // Without an inode the socket is closed, and its uid says 0.
+  // A socket without an inode is closed and reports uid 0.
   if (words[(RESPONSE_AT + INODE_AT) >> 2] === 0) return undefined;
   return (words[(RESPONSE_AT + UID_AT) >> 2] as number) >>> 0;
 }
 
-/** Whether a TCP socket of this host has these two ends; one that listens may answer for it. Costs as much. */
+/**
+ * Whether a local TCP socket has these two ends. The lookup may return a listener instead, which
+ * does not count. Costs four system calls.
+ */
 export function isConnected(
   loop: Loop,
   own: OriginalDestination,
@@ -54,8 +62,10 @@ export function isConnected(
   );
 }
 
-/** Whether the UDP socket that a datagram between these two ends would come to is bound to no address: it answers from whichever the kernel
- *  then chooses. Costs as much. */
+/**
+ * Whether the UDP socket that would receive a datagram between these ends is bound to the wildcard
+ * address. The kernel then chooses the source of its replies. Costs four system calls.
+ */
 export function listensEverywhere(
   loop: Loop,
   from: OriginalDestination,
@@ -66,7 +76,7 @@ export function listensEverywhere(
   return loop.arena.words.subarray(first, first + 4).every((word) => word === 0);
 }
 
-/** False: the kernel knows no such socket. */
+/** Returns false if the kernel has no such socket. */
 function query(
   loop: Loop,
   protocol: number,
@@ -78,7 +88,7 @@ function query(
   const fd = libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_SOCK_DIAG);
   if (fd < 0) return false;
   libc.send(fd, loop.at(REQUEST_AT), REQUEST_BYTES, 0);
-  const count = libc.recv(fd, loop.at(RESPONSE_AT), RESPONSE_BYTES, 0); // it answers within send()
+  const count = libc.recv(fd, loop.at(RESPONSE_AT), RESPONSE_BYTES, 0); // the kernel responds within send()
   libc.close(fd);
   const type = (arena.words[(RESPONSE_AT >> 2) + 1] as number) & 0xffff;
   return count >= INODE_AT + 4 && type === SOCK_DIAG_BY_FAMILY;
@@ -97,13 +107,13 @@ function writeRequest(
   words[word + 1] = SOCK_DIAG_BY_FAMILY | (NLM_F_REQUEST << 16);
   bytes[REQUEST_AT + HEADER_BYTES] = from.address.includes(":") ? AF_INET6 : AF_INET;
   bytes[REQUEST_AT + HEADER_BYTES + 1] = protocol;
-  words[word + 5] = -1; // in whatever state
+  words[word + 5] = -1; // any state
   writeEnd(loop, from, SOCKID_AT, SOCKID_AT + 4);
   writeEnd(loop, to, SOCKID_AT + 2, SOCKID_AT + 20);
   words.fill(-1, word + (SOCKID_AT + 40) / 4, word + (SOCKID_AT + 48) / 4); // INET_DIAG_NOCOOKIE
 }
 
-/** Port and address as they stand in a sockaddr. */
+/** Copies port and address in their sockaddr encoding. */
 function writeEnd(loop: Loop, end: OriginalDestination, portAt: number, addressAt: number): void {
   const { bytes } = loop.arena;
   const length = writeSockaddr(bytes, SOCKADDR_AT, end.address, end.port);

@@ -1,12 +1,14 @@
-// The builds that a package keeps on this host, and the agent's choice among them (record 74).
+// Manages the builds that the package installs on this host, and the links by which the agent
+// selects one (ADR 74).
 //
 //   /usr/libexec/ironmesh/builds/NAME/meshctl   written by the package's script, owned by root
 //   /usr/libexec/ironmesh/installed             link to the build of the latest package
 //   STATE_DIR/build-pinned, -previous, -trial   links that the agent writes
 //   STATE_DIR/build-unproven                    names the pinned build until it has proved itself
 //
-// Readers use only the last part of a link's target, so the agent's user cannot select a file outside builds/.
-// systemd/packages/launcher.sh starts the pinned build, and systemd/packages/on-host.sh deletes builds without a link.
+// Readers use only the last part of a link's target, so the agent's user cannot select a file
+// outside builds/. systemd/packages/launcher.sh starts the pinned build, and
+// systemd/packages/on-host.sh deletes builds without a link.
 import { existsSync, lstatSync, readlinkSync, renameSync, rmSync, symlinkSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { flushDirectory } from "../files/flush-directory.ts";
@@ -78,7 +80,7 @@ export class Builds {
     flushDirectory(this.#stateDir);
   }
 
-  /** Differs between two trials of one build. Undefined: no trial runs. */
+  /** Differs between two canary runs of one build. Undefined if no canary is running. */
   get canaryId(): string | undefined {
     const found = lstatSync(this.#pathOf("trial"), { throwIfNoEntry: false });
     return found && `${found.ino} ${found.mtimeMs}`;

@@ -1,4 +1,4 @@
-// What a firewall program's failure means for the operator: one sentence, with the next action.
+// Turns a failed firewall command into a one-sentence message for the operator, with the next step.
 import type { ExecResult } from "./exec.ts";
 
 const PACKAGE: { readonly [program: string]: string } = {

@@ -1,8 +1,9 @@
+// Tests running external programs, and their debug log.
 import { expect, test } from "bun:test";
 import { SILENT_LOG } from "../../base/log.ts";
 import { hostRunner, loggedRunner } from "./exec.ts";
 
-test("a program that opens its input by name, as old nft does, can do so", async () => {
+test("a program can open /dev/stdin by name, as old nft does", async () => {
   const old = [
     "sh",
     "-c",
@@ -14,7 +15,7 @@ test("a program that opens its input by name, as old nft does, can do so", async
   expect(await runner.run(["true"])).toEqual({ code: 0, stdout: "", stderr: "" });
 });
 
-test("the debug log has a firewall program's command, exit code and complaint, and not its input", async () => {
+test("the debug log has a firewall program's command, exit code and stderr, but not its input", async () => {
   const lines: unknown[] = [];
   const runner = loggedRunner(hostRunner(), {
     ...SILENT_LOG,

@@ -1,21 +1,25 @@
-// Running the host's firewall programs. Tests put `ip netns exec NAME` in front; nothing else ever differs, except that they cannot use netlink.
+// Runs the host's firewall programs. Tests prefix the commands with `ip netns exec NAME`. The only
+// other difference is that they cannot use netlink.
 import type { Log } from "../../base/log.ts";
 import { readCgroupTable, type TableOutline } from "../netlink/nft-outline.ts";
 
 export interface ExecResult {
-  /** 127: there is no such program. */
+  /** Exit code; 127 if the program does not exist. */
   readonly code: number;
   readonly stdout: string;
   readonly stderr: string;
 }
 
-/** A program that stays and reads commands, one a line; it ends with us, since its input does. */
+/**
+ * A long-running program that reads one command per line. It exits with this process, because its
+ * input closes.
+ */
 export interface Feed {
   write(line: string): void;
-  /** Resolves when it has done what it was told, or is gone. */
+  /** Closes the input. Resolves when the program has run all commands, or has died. */
   end(): Promise<void>;
   readonly isAlive: boolean;
-  /** The last thing it complained about. */
+  /** The program's latest error output. */
   readonly lastError: string;
 }
 
@@ -32,7 +36,10 @@ export interface Runner {
 const RUN_MAX_MS = 15_000;
 const OUTPUT_BYTES_MAX = 64 * 1024 * 1024;
 
-/** nft before 1.0.2 (Debian 11, Ubuntu 20.04) opens its input by name, which no socket allows, and what the runtime calls a pipe is one. */
+/**
+ * nft before 1.0.2 (Debian 11, Ubuntu 20.04) opens its input by name. That fails on a socket, and
+ * the runtime's "pipe" is a socket.
+ */
 const WANTS_PIPE = /"\/dev\/stdin": No such device/;
 const BY_PIPE = ["sh", "-c", 'cat | "$@"', "sh"];
 
@@ -73,7 +80,7 @@ export const loggedRunner = (runner: Runner, log: Log): Runner => ({
 function runProgram(argv: readonly string[], input: string | undefined): Promise<ExecResult> {
   return new Promise((resolve) => {
     const [program = "", ...args] = argv;
-    const { spawn } = process.getBuiltinModule("node:child_process"); // not before traffic flows
+    const { spawn } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
     const child = spawn(program, args, {
       stdio: ["pipe", "pipe", "pipe"],
       timeout: RUN_MAX_MS,
@@ -87,7 +94,7 @@ function runProgram(argv: readonly string[], input: string | undefined): Promise
     child.stderr.setEncoding("utf8").on("data", (text: string) => {
       if (stderr.length < 65_536) stderr += text;
     });
-    child.stdin.on("error", () => {}); // it left before it read all: its exit code says why
+    child.stdin.on("error", () => {}); // it exited before reading all input; its exit code gives the reason
     child.on("error", (error: NodeJS.ErrnoException) => {
       resolve({ code: error.code === "ENOENT" ? 127 : 126, stdout, stderr: error.message });
     });
@@ -148,11 +155,14 @@ function detachProgram(argv: readonly string[], descriptors: readonly number[]):
     detached: true,
     env: environment(),
   });
-  child.on("error", () => {}); // whoever started it looks whether it works
+  child.on("error", () => {}); // the caller checks whether the program runs
   child.unref();
 }
 
-/** /usr/sbin is not on every user's path, and translated messages could not be recognised. */
+/**
+ * Adds /usr/sbin, which is not on every user's PATH, and sets the C locale so that error messages
+ * can be matched.
+ */
 const environment = (): NodeJS.ProcessEnv => ({
   ...process.env,
   LC_ALL: "C",

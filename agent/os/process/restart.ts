@@ -1,5 +1,5 @@
-// Replaces this process by a new start of the same executable: execve(2) keeps the pid, the parent, the terminal, inherited descriptors and
-// the environment, and /proc/PID/cmdline shows the new arguments from that moment on.
+// Re-executes this process. execve(2) keeps the pid, parent, terminal, inherited descriptors and
+// environment, and /proc/PID/cmdline then shows the new arguments.
 import { existsSync, readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { mapArena, openLibrary } from "../sys/ffi.ts";
 import { F_SETFD } from "../sys/libc.ts";
@@ -10,13 +10,16 @@ const ARGUMENTS = "/proc/self/cmdline";
 const DESCRIPTORS = "/proc/self/fd";
 const PAGE_BYTES = 4_096;
 
-/** `words` take the place of all that follows the program's name. `input` becomes standard input, in memory that only this process and
- *  root can open; `name` is how /proc/PID/fd/0 calls it. Returns only if it cannot be done. */
+/**
+ * `args` replace all arguments after the program name. `input` becomes standard input, as a memfd
+ * that only this process and root can open; `name` appears in /proc/PID/fd/0. Returns only on
+ * failure.
+ */
 export function restartWith(
   args: readonly string[],
   input: { readonly name: string; readonly text: string },
 ): void {
-  if (!existsSync(ARGUMENTS)) return; // without /proc nobody else reads them either
+  if (!existsSync(ARGUMENTS)) return; // without /proc, other users cannot read the arguments either
   const before = ownArguments();
   const own = before.slice(0, before.length - process.argv.slice(2).length);
   const [text, name, path, ...command] = [
@@ -37,11 +40,14 @@ export function restartWith(
   const fd = memfd_create(memory.textAt(1), MFD_CLOEXEC);
   if (fd < 0) return;
   const size = Buffer.byteLength(input.text);
-  if (Number(pwrite(fd, memory.textAt(0), size, 0)) !== size) return; // leaves the place where the reader begins
+  if (Number(pwrite(fd, memory.textAt(0), size, 0)) !== size) return; // pwrite leaves the file offset at 0 for the reader
   if (dup2(fd, STDIN) === STDIN) execv(memory.textAt(2), memory.listFrom(3));
 }
 
-/** With the same arguments, and these variables besides. Returns only if it cannot be done. */
+/**
+ * Restarts with the same arguments and these additional environment variables. Returns only on
+ * failure.
+ */
 export function restartWithVariables(variables: Readonly<Record<string, string>>): void {
   if (!existsSync(ARGUMENTS)) return;
   const texts = Object.entries(variables).flat();
@@ -55,8 +61,11 @@ export function restartWithVariables(variables: Readonly<Record<string, string>>
   execv(memory.textAt(texts.length), memory.listFrom(texts.length + 1));
 }
 
-/** The runtime has marked all that this process inherited to be closed on exec: a manager's sockets, `--config <(COMMAND)`, the lock of a
- *  script. Its own descriptors are epolls and events, which have no path and no socket. */
+/**
+ * Clears close-on-exec, which the runtime set on all inherited descriptors: the service manager's
+ * sockets, `--config <(COMMAND)`, a script's lock. The runtime's own descriptors are epoll and
+ * event fds, which are anonymous inodes.
+ */
 function keepDescriptors(): void {
   const { fcntl } = openLibrary("libc.so.6", { fcntl: "i32 i32 i32 i32" });
   for (const fd of readdirSync(DESCRIPTORS)) if (!isOfRuntime(fd)) fcntl(Number(fd), F_SETFD, 0);
@@ -65,14 +74,14 @@ function isOfRuntime(fd: string): boolean {
   try {
     return readlinkSync(`${DESCRIPTORS}/${fd}`).startsWith("anon_inode:");
   } catch {
-    return true; // closed by now: it was open for the list
+    return true; // already closed: it was open for the directory listing
   }
 }
 
 const ownArguments = (): readonly string[] =>
   readFileSync(ARGUMENTS, "utf8").split("\0").slice(0, -1);
 
-/** As C has them: each text ends with a zero, and so does the list of their addresses. */
+/** Lays texts out as C strings, with a null-terminated array of their addresses. */
 function inMemory(texts: readonly string[]): {
   textAt(index: number): number;
   /** Address of the list without the first `index` texts. */

@@ -1,3 +1,4 @@
+// Tests re-executing the agent with its runtime options.
 import { expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { mkdtempSync, openSync, rmSync, writeFileSync } from "node:fs";
@@ -7,9 +8,9 @@ import { RUNTIME_OPTIONS } from "./runtime-options.ts";
 
 const TOP_TIER = "BUN_JSC_thresholdForFTLOptimizeAfterWarmUp";
 
-test("the runtime of an agent has the options, however it was started", () => {
+test("an agent started without the runtime options gets them", () => {
   const state = mkdtempSync(join(tmpdir(), "im-options-"));
-  // The runtime then tells what differs from its defaults, each time it starts.
+  // With this variable the runtime prints its non-default options at each start.
   const env = { ...process.env, BUN_JSC_dumpOptions: "1" };
   const words = ["cli/main.ts", "agent", "--state-dir", state];
   // The defaults belong to the machine's own agent.
@@ -21,7 +22,7 @@ test("the runtime of an agent has the options, however it was started", () => {
   expect(stderr).toContain(`${name}=${RUNTIME_OPTIONS[TOP_TIER]} `);
 });
 
-/** Calls it, and tells what the process then is. */
+/** Calls useRuntimeOptions() and prints the resulting state of the process. */
 const SCRIPT = `
 import { readFileSync, readlinkSync } from "node:fs";
 import { useRuntimeOptions } from ${JSON.stringify(resolve("agent/os/process/runtime-options.ts"))};
@@ -39,12 +40,12 @@ interface ProcessState {
   readonly kept: readonly string[];
 }
 
-test("a process starts anew as itself, with all that it was given, and hands no option to its children", () => {
+test("the re-exec keeps pid, arguments, environment and descriptors, and children inherit no option", () => {
   const directory = mkdtempSync(join(tmpdir(), "im-options-"));
   const script = join(directory, "script.ts");
   writeFileSync(script, SCRIPT);
   const env = { PATH: process.env["PATH"], MIMALLOC_PURGE_DELAY: "7", LISTEN_FDS: "2" };
-  // 9: what a script keeps open for it, a lock or its configuration.
+  // Descriptor 9 stands for a lock or config file that a wrapper script keeps open.
   const asManager = `export LISTEN_PID=$$; exec "$@" 9<${script}`;
   const words = [process.execPath, script, "one", "", "two words"];
   const fd = openSync(script, "r");
@@ -64,7 +65,7 @@ test("a process starts anew as itself, with all that it was given, and hands no 
   expect(Object.keys(state.env).filter((name) => /BUN_JSC|IRONMESH/.test(name))).toEqual([]);
 });
 
-test("the main thread's functions are compiled later", () => {
+test("the runtime options delay JIT compilation on the main thread", () => {
   const directory = mkdtempSync(join(tmpdir(), "im-options-"));
   const script = join(directory, "script.ts");
   const called = `

@@ -1,24 +1,37 @@
-// What the runtime reads from its environment before any code of ours runs (record 69). A unit could say it, but an agent is also started by
-// hand, by Mesos and by its predecessor; and a runtime ends at once if it does not know an option: only the executable knows its runtime.
+// Sets the options that the runtime reads from its environment at startup, by re-executing the
+// process (ADR 69). A systemd unit could set them, but an agent is also started by hand, by Mesos
+// and by its predecessor. Also, a runtime exits on an unknown option, and only the executable knows
+// its runtime.
 
 import { isBun } from "../sys/runtime.ts";
 import { restartWithVariables } from "./restart.ts";
 
 export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
-  // Functions are optimised by the top compiler after 10,800 calls instead of 4,300: it takes 1.5 s of CPU for all that serve requests.
+  // The top-tier JIT optimises a function after 10,800 calls instead of 4,300. Optimising all
+  // request-serving functions takes 1.5 s of CPU.
   BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "160000",
-  // Left alone, the allocator looks ten times a second for memory to give back, idle or not (record 36).
+  // By default the allocator scans for memory to release ten times a second, even when idle (ADR
+  // 36).
   MIMALLOC_PURGE_DELAY: "5000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "10000",
 };
-/** The top compiler took 38 % of a server's CPU during changes. With this threshold it compiles only code that stays hot (record 83). */
+/**
+ * The top-tier JIT took 38 % of a server's CPU during changes. With this threshold it compiles only
+ * code that stays hot (ADR 83).
+ */
 const SERVER_OPTIONS = { BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000" };
-/** The main thread runs most of its code once, or a few times a second: its functions are compiled after so many times the usual calls. */
+/**
+ * Multiplies the main thread's JIT thresholds, because it runs most of its code once or only a few
+ * times a second.
+ */
 const MAIN_THREAD_SCALE = 10;
-/** Names of those that were set here. */
+/** Lists the variables that this file set. */
 const SET = "IRONMESH_RUNTIME_OPTIONS";
 
-/** Restarts an agent that runs without its options. After the restart it tells the main thread's compilers to wait. Call it first. */
+/**
+ * Restarts an agent that runs without its options. After the restart, raises the main thread's JIT
+ * thresholds. Call it first.
+ */
 export function useRuntimeOptions(): void {
   if (!isBun) return;
   use(RUNTIME_OPTIONS);
@@ -39,11 +52,11 @@ function use(options: Readonly<Record<string, string>>): void {
   const { env } = process;
   const set = env[SET];
   if (set === undefined) restartWithMissing(options, env);
-  // Not for children: a successor may have another runtime.
+  // Children must not inherit them, because a successor may have another runtime.
   else for (const name of [SET, ...set.split(" ")]) delete env[name];
 }
 
-/** Returns only if none is missing, or if it cannot be done. */
+/** Returns only if no option is missing, or the restart fails. */
 function restartWithMissing(
   options: Readonly<Record<string, string>>,
   env: NodeJS.ProcessEnv,

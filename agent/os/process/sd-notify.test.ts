@@ -1,3 +1,4 @@
+// Tests sd_notify and the environment that systemd passes to a service.
 import { expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, readlinkSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
@@ -7,7 +8,10 @@ import { mapArena, openLibrary } from "../sys/ffi.ts";
 import { AF_UNIX, openLibc, SOCK_DGRAM } from "../sys/libc.ts";
 import { Notifier, openServiceManager } from "./sd-notify.ts";
 
-/** The manager's end, by libc: the runtime has no unix datagrams. Messages wait in the kernel until they are asked for. */
+/**
+ * Opens the service manager's end through libc, because the runtime has no Unix datagram sockets.
+ * Messages queue in the kernel until they are read.
+ */
 function manager(address: string) {
   const libc = { ...openLibc(), ...openLibrary("libc.so.6", { recvmsg: "i32 i32 at i32" }) };
   const { base, bytes, words } = mapArena(16_384);
@@ -17,7 +21,7 @@ function manager(address: string) {
   const socket = libc.socket(AF_UNIX, SOCK_DGRAM, 0);
   expect(libc.bind(socket, base, 2 + path.length)).toBe(0);
   return {
-    /** The next message; -1: no descriptor came with it. */
+    /** Reads the next message. `fd` is -1 if no descriptor came with it. */
     next(): { text: string; fd: number } {
       words.set([base + 8_192, 0, 4_096, 0], 512 >> 2);
       words.set([0, 0, 0, 0, base + 512, 0, 1, 0, base + 1_024, 0, 256, 0, 0, 0], 256 >> 2);
@@ -45,7 +49,7 @@ for (const kind of ["path", "abstract"]) {
   });
 }
 
-test("a listener that is stored arrives as itself", () => {
+test("a listener sent to the fd store arrives as the same socket", () => {
   const address = `@im-notify-fd-${process.pid}`;
   const { next, end } = manager(address);
   const listener = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data() {} } });
@@ -59,12 +63,12 @@ test("a listener that is stored arrives as itself", () => {
   end();
 });
 
-test("a manager that is not there, and a text too long for one datagram, are told by false", () => {
+test("notifying returns false for a missing socket or an oversized message", () => {
   expect(new Notifier("/nowhere/notify").notify(["READY=1"])).toBe(false);
   expect(new Notifier("/nowhere/notify").notify([`STATUS=${"x".repeat(4_000)}`])).toBe(false);
 });
 
-test("what the manager said is for this process alone, and leaves the environment", () => {
+test("the manager's variables apply only to the named pid, and are removed from the environment", () => {
   const env = {
     NOTIFY_SOCKET: "@here",
     WATCHDOG_USEC: "5000000",
@@ -91,10 +95,11 @@ test("what the manager said is for this process alone, and leaves the environmen
   });
 });
 
-test("descriptors that were kept come with their names, and are not inherited by our children", () => {
+test("stored descriptors arrive with their names and are close-on-exec", () => {
   const server = createServer();
   server.listen(0, "127.0.0.1");
-  // Numbers from 3 on are this test process's own; they are only flagged, which the runtime does anyway.
+  // Descriptors from 3 on belong to this test process. They only get the close-on-exec flag, which
+  // the runtime sets anyway.
   const { stored: kept } = openServiceManager(
     { LISTEN_PID: "9", LISTEN_FDS: "1", LISTEN_FDNAMES: "x" },
     9,

@@ -1,6 +1,7 @@
-// How a service talks with its service manager: sd_notify(3) datagrams to NOTIFY_SOCKET, file descriptors kept by the manager
-// across our death (FDSTORE=1), and those it hands back at the next start (sd_listen_fds(3)). Without a manager all of it is
-// absent, and nothing else changes. Every thread may speak: the manager goes by the process.
+// The systemd service protocol: sd_notify(3) datagrams to NOTIFY_SOCKET, the file descriptor store
+// (FDSTORE=1), and descriptors passed back at the next start (sd_listen_fds(3)). Without a service
+// manager these are absent, and nothing else changes. Any thread may notify, because the manager
+// identifies the sender by process.
 import type { Arena } from "../sys/ffi.ts";
 import { mapArena } from "../sys/ffi.ts";
 import {
@@ -19,13 +20,16 @@ import {
 
 type Environment = { [name: string]: string | undefined };
 
-/** What the manager told this process at its start. */
+/** The settings that the service manager passed to this process at startup. */
 export interface ServiceManager {
-  /** Path of its socket, or "@NAME" in the abstract namespace; undefined: nobody wants to know. */
+  /**
+   * Path of the manager's socket, or "@NAME" in the abstract namespace. Undefined if no
+   * notifications are wanted.
+   */
   readonly notifySocket: string | undefined;
-  /** It wants a sign of life at least this often; undefined: it does not watch. */
+  /** Maximum interval between watchdog pings. Undefined if the watchdog is off. */
   readonly watchdogMs: number | undefined;
-  /** Descriptors it kept for us, with the names they were stored under. */
+  /** Descriptors from the manager's store, with the names they were stored under. */
   readonly stored: readonly NamedDescriptor[];
 }
 
@@ -37,8 +41,10 @@ export interface NamedDescriptor {
 const FIRST_FD = 3;
 const STORED_MAX = 65_536;
 
-/** Reads the manager's words and takes them out of the environment: they are ours, not our children's. Descriptors it passed are
- *  closed on exec from here on. */
+/**
+ * Reads the manager's environment variables and removes them, so that children do not inherit them.
+ * Sets close-on-exec on the passed descriptors.
+ */
 export function openServiceManager(env: Environment, pid: number): ServiceManager {
   const mine = (name: string): boolean => env[name] === undefined || Number(env[name]) === pid;
   const watchdogUs = mine("WATCHDOG_PID") ? Number(env["WATCHDOG_USEC"] ?? 0) : 0;
@@ -57,7 +63,7 @@ export function openServiceManager(env: Environment, pid: number): ServiceManage
   return manager;
 }
 
-/** What the manager kept for the process with this id. */
+/** The stored descriptors that the manager passed to the process with this pid. */
 function storedDescriptorsOf(env: Environment, pid: number): readonly NamedDescriptor[] {
   if (Number(env["LISTEN_PID"]) !== pid) return [];
   const count = Number(env["LISTEN_FDS"] ?? 0);
@@ -66,7 +72,7 @@ function storedDescriptorsOf(env: Environment, pid: number): readonly NamedDescr
   return Array.from({ length: count }, (_, i) => ({ fd: FIRST_FD + i, name: names[i] ?? "" }));
 }
 
-/** What a successor of this process needs to speak with the same manager. */
+/** The environment that a successor process needs to notify the same manager. */
 export const managerEnv = ({
   notifySocket,
   watchdogMs,
@@ -82,7 +88,8 @@ function notifySocketOf(text: string | undefined): string | undefined {
   return isAddress && Buffer.byteLength(text) <= PATH_BYTES_MAX ? text : undefined;
 }
 
-// Where a message is put together, from `at` on: msghdr, iovec, control data with one descriptor, sockaddr_un, text.
+// Message layout, starting at `at`: msghdr, iovec, control data with one descriptor, sockaddr_un,
+// text.
 const IOVEC_AT = 64;
 const CONTROL_AT = 96;
 const ADDRESS_AT = 128;
@@ -90,7 +97,10 @@ const TEXT_AT = 256;
 /** Bytes of memory that a Notifier needs. */
 export const NOTIFIER_BYTES = 2_048;
 const TEXT_BYTES_MAX = NOTIFIER_BYTES - TEXT_AT;
-/** The manager reads at once unless it is re-executing itself; who waits longer goes on without being heard. */
+/**
+ * The manager reads immediately unless it is re-executing itself. After this timeout the message is
+ * dropped.
+ */
 const SEND_TIMEOUT_US = 250_000;
 
 export class Notifier {
@@ -100,7 +110,10 @@ export class Notifier {
   readonly fd: number;
   readonly #addressBytes: number;
 
-  /** `memory`: NOTIFIER_BYTES of an arena that nobody else writes during a call; default: some of its own. */
+  /**
+   * `memory` is NOTIFIER_BYTES of an arena that nothing else writes during a call. By default the
+   * Notifier maps its own.
+   */
   constructor(path: string, memory: { readonly arena: Arena; readonly at: number } = own()) {
     this.#arena = memory.arena;
     this.#at = memory.at;
@@ -116,8 +129,11 @@ export class Notifier {
   }
   readonly #path: Buffer;
 
-  /** One datagram of assignments (`READY=1`), perhaps with a descriptor, which the manager gets a duplicate of. False: it did not
-   *  get there, and whoever needs it says so. */
+  /**
+   * Sends one datagram of assignments (`READY=1`), optionally with a descriptor that the manager
+   * receives a duplicate of. Returns false if it was not sent; the caller reports that if it
+   * matters.
+   */
   notify(assignments: readonly string[], fd?: number): boolean {
     const text = Buffer.from(assignments.join("\n"));
     if (text.length > TEXT_BYTES_MAX) return false;

@@ -1,34 +1,46 @@
-// An agent's upgrade in place, as the system sees it: the agent starts the executable that now lies where its own was started from, as its
-// child, and passes it every listening socket as an inherited file descriptor. The child says on the channel between them that it
-// serves; whatever else happens, the parent goes on as if it had never tried.
+// The process side of an in-place upgrade. The agent spawns the executable now at its own path and
+// passes it every listening socket as an inherited descriptor. The child reports over the IPC
+// channel that it is serving. On any other outcome the parent continues as before.
 //
-//   parent --spawn, sockets--> child: loads, adopts, serves --"serving"--> parent: accepts no more, drains, ends
-//                                 \--ends, or silent for too long--> parent ends the child and goes on
+//   parent --spawn, sockets--> child: loads, adopts, serves --"serving"--> parent: stops accepting, drains, exits
+//                                 \--exits, or times out--> parent kills the child and continues
 import { err, ok, type Result } from "../../base/result.ts";
 import { openLibrary } from "../sys/ffi.ts";
 import { isBun } from "../sys/runtime.ts";
 import type { NamedDescriptor } from "./sd-notify.ts";
 
-/** Names of what was passed, in the order of their numbers. */
+/** Variable with the names of the passed descriptors, in fd order. */
 const NAMES = "IRONMESH_HANDED_OVER";
 /** After standard input, output, error, and the channel. */
 const FIRST_FD = 4;
 const SOCKETS_MAX = 4_096;
 const SERVING = "serving";
-/** Comes before SERVING, and only to a parent that passed a mailbox: an older one reads a single message. */
+/**
+ * Sent before SERVING, and only to a parent that passed a mailbox, because an older parent reads a
+ * single message.
+ */
 const TAKES_RELAYS = "takes_relays";
 const F_SETFD = 2;
 const FD_CLOEXEC = 1;
-/** What this very process was started from: later the path may lead to another file, which is what we want then. */
+/**
+ * The path that this process was started from. After an upgrade it leads to the new file, which is
+ * intended.
+ */
 const EXECUTABLE = process.execPath;
 
-/** Tells a successor that it runs on trial, and for how many milliseconds (agent/control/upgrade/build-switch.ts). */
+/**
+ * Variable that marks a successor as a canary, with the duration in milliseconds
+ * (agent/control/upgrade/build-switch.ts).
+ */
 const CANARY = "IRONMESH_TRIAL_MS";
 
-/** The secret by which callers are hashed. Generations share it, so that they can add up a caller's connections. */
+/**
+ * Variable with the secret seed for hashing clients. Old and new processes share it, so that they
+ * can add up a client's connections.
+ */
 const SEED = "IRONMESH_CALLER_SEED";
 
-/** Another build than the one at this process's own path. */
+/** A build other than the one at this process's own path. */
 export interface SuccessorTarget {
   readonly executable: string;
   readonly canaryMs?: number;
@@ -42,7 +54,10 @@ interface SuccessorOptions {
   onTakesRelays?(): void;
 }
 
-/** Resolves to the new process's id once it serves, or to why it does not. `words`: behind the executable's name. */
+/**
+ * Resolves to the new process's pid once it serves, or to the reason why it does not. `args` follow
+ * the executable's name.
+ */
 export function startSuccessor(
   args: readonly string[],
   sockets: readonly NamedDescriptor[],
@@ -57,7 +72,7 @@ export function startSuccessor(
     return Promise.resolve(err(`${sockets.length} sockets are more than can be passed on`));
   }
   return new Promise((resolve) => {
-    const { spawn } = process.getBuiltinModule("node:child_process"); // not at the start
+    const { spawn } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
     const child = spawn(executable, [...scriptOf(), ...args], {
       stdio: ["ignore", 1, 2, "ipc", ...sockets.map(({ fd }) => fd)],
       env: {
@@ -92,24 +107,27 @@ export function startSuccessor(
   });
 }
 
-/** From source the runtime's first word is a script; inside an executable that word is no file. */
+/**
+ * When run from source, the runtime's first argument is the script. In a compiled executable it is
+ * a virtual path, which is omitted.
+ */
 const scriptOf = (): readonly string[] =>
   process.argv[1]?.includes("$bunfs") ? [] : process.argv.slice(1, 2);
 
-/** Starts this program again, from source too. */
+/** The command that starts this program again, also when run from source. */
 export const ownCommand = (): readonly string[] => [EXECUTABLE, ...scriptOf()];
 
 export interface Predecessor {
   readonly sockets: readonly NamedDescriptor[];
-  /** Undefined: this process is not on trial. */
+  /** Undefined unless this process is a canary. */
   readonly canaryMs: number | undefined;
-  /** Undefined: the predecessor is older. */
+  /** Undefined if the predecessor is too old to pass a seed. */
   readonly seed: readonly [number, number] | undefined;
-  /** From now on connections are ours alone. */
+  /** Notifies the predecessor that this process alone accepts connections from now on. */
   notifyServing(takesRelays: boolean): void;
 }
 
-/** What the agent that started this process passed on; empty: no agent did. */
+/** The sockets passed by the agent that started this process. Empty if no agent did. */
 function handedSockets(): readonly NamedDescriptor[] {
   const text = process.env[NAMES];
   if (text === undefined || process.send === undefined) return [];
@@ -120,17 +138,17 @@ function handedSockets(): readonly NamedDescriptor[] {
   return names.map((name: string, at) => ({ name, fd: FIRST_FD + at }));
 }
 
-/** Undefined: this process was started by no agent. To be called once. */
+/** Returns undefined if this process was not started by an agent. Call it once. */
 export function findPredecessor(): Predecessor | undefined {
   const isSuccessor = process.env[NAMES] !== undefined && process.send !== undefined;
   const sockets = handedSockets();
-  delete process.env[NAMES]; // our own children are no successors
+  delete process.env[NAMES]; // our own children are not successors
   const canaryMs = Number(process.env[CANARY]) || undefined;
   delete process.env[CANARY];
   const [, low, high] = /^(-?\d+),(-?\d+)$/.exec(process.env[SEED] ?? "") ?? [];
   delete process.env[SEED];
   if (!isSuccessor) return undefined;
-  // A child of ours that lived longer than we do would keep their queues open, with nobody to accept.
+  // A child that outlived us would keep the accept queues open, with no process accepting.
   const { fcntl } = openLibrary("libc.so.6", { fcntl: "i32 i32 i32 i32" });
   for (const { fd } of sockets) fcntl(fd, F_SETFD, FD_CLOEXEC);
   return {
@@ -139,7 +157,7 @@ export function findPredecessor(): Predecessor | undefined {
     seed: low === undefined ? undefined : [Number(low), Number(high)],
     notifyServing: (takesRelays) => {
       if (takesRelays) process.send?.(TAKES_RELAYS);
-      process.send?.(SERVING); // the parent ends the channel
+      process.send?.(SERVING); // the parent closes the channel
     },
   };
 }

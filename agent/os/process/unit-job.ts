@@ -1,4 +1,5 @@
-// Tells a stop of the agent's unit from a restart. Both send the same SIGTERM, but only after a restart does a process take kept sockets up.
+// Distinguishes a stop of the agent's systemd unit from a restart. Both send SIGTERM, but only
+// after a restart does a new process adopt the stored sockets.
 import { existsSync, readFileSync } from "node:fs";
 
 const TIMEOUT_MS = 1_500;
@@ -12,9 +13,9 @@ export function hasStopJob(jobs: string, cgroup: string): boolean {
   });
 }
 
-/** Without D-Bus the manager does not answer: only a shutdown is recognized then, by the file that keeps users from logging in. */
+/** Without D-Bus, systemctl fails. Only a system shutdown is then recognized, by /run/nologin. */
 export function isUnitStopping(): Promise<boolean> {
-  const { execFile } = process.getBuiltinModule("node:child_process"); // not at the start
+  const { execFile } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
   const args = ["list-jobs", "--no-legend", "--no-pager", "--full"];
   return new Promise((resolve) => {
     execFile("systemctl", args, { timeout: TIMEOUT_MS }, (error, jobs) => {

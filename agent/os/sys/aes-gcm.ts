@@ -1,4 +1,4 @@
-// AES-128-GCM (NIST SP 800-38D) by the runtime's own cryptography.
+// AES-128-GCM (NIST SP 800-38D), using the runtime's crypto module.
 import { createCipheriv, createDecipheriv } from "node:crypto";
 import { type Aead, TAG_BYTES } from "../../base/net/datagrams.ts";
 

@@ -1,3 +1,4 @@
+// Tests timers with slack, which share wake-ups.
 import { expect, test } from "bun:test";
 import { systemTimers } from "./clock.ts";
 
@@ -5,7 +6,7 @@ import { systemTimers } from "./clock.ts";
 const [SOON_MS, LATER_MS] = [1_000, 1_100];
 const LONG_MS = 60_000;
 
-test("a task with slack runs with the first that is due after it, and at its latest alone", async () => {
+test("a task with slack runs with the next due task, or alone at its latest time", async () => {
   const timers = systemTimers();
   const ran: string[] = [];
   timers.after(SOON_MS, () => void ran.push("shared"), LONG_MS);
@@ -21,7 +22,7 @@ test("a task with slack runs with the first that is due after it, and at its lat
   await new Promise<void>((resolve) => void timers.after(1, resolve, 1));
 });
 
-test("a task that is cancelled does not run with others, nor does one that an earlier one of them cancels", async () => {
+test("a cancelled task with slack does not run, even if cancelled in the same wake-up", async () => {
   const timers = systemTimers();
   const ran: string[] = [];
   timers.after(0, () => void ran.push("cancelled"), LONG_MS).cancel();

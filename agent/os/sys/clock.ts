@@ -11,13 +11,16 @@ interface Shared {
   run(): void;
 }
 
-/** Tasks that wait this long may wait a second more. */
+/** Timers of at least this length get one second of slack by default. */
 const LONG_MS = 5_000;
 const LONG_SLACK_MS = 1_000;
-/** A search for due tasks visits all of them. So it is followed by a pause, of 1 ms for this many tasks. */
+/** A scan for due tasks visits all of them, so scans are spaced by 1 ms per this many tasks. */
 const TASKS_PER_PAUSE_MS = 16;
 
-/** A wake-up of an idle thread costs some 100 us, most tasks less: those with slack run when another one is due. */
+/**
+ * Timers that share wake-ups: a task with slack runs when another one is due. Waking an idle thread
+ * costs about 100 us, more than most tasks.
+ */
 export function systemTimers(): Timers {
   const shared = new Set<Shared>();
   let freeAtMs = 0;

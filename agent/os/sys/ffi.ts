@@ -1,7 +1,8 @@
-// The one door to libc, for Bun and Deno alike: signatures as text, and memory below 4 GB, so that an address is a u32
-// (Deno passes a 64-bit "usize" 130 ns slower). A signature is the result, then the arguments: "i32 i32 at i32".
+// The single FFI interface to libc, for both Bun and Deno. Memory is mapped below 4 GB, so that an
+// address is a u32 (Deno passes a 64-bit "usize" 130 ns slower). A signature is text, with the
+// result first and then the arguments: "i32 i32 at i32".
 
-/** `at` is an address in an arena; `word` is 64 bits (a bigint comes back from Deno). */
+/** `at` is an address in an arena. `word` is 64 bits, which Deno returns as a bigint. */
 export type Kind = "i32" | "u32" | "at" | "word";
 export type Call = (...args: number[]) => number;
 
@@ -68,27 +69,29 @@ export function openLibrary<S extends Record<string, string>>(
   return native.open(library, Object.fromEntries(symbols)) as { [K in keyof S]: Call };
 }
 
-/** What a thread took from the process, and no collector gives back when it ends. */
+/**
+ * Process resources that a thread acquired, and that are not released automatically when it ends.
+ */
 export interface ThreadResources {
   readonly mappings: readonly { readonly at: number; readonly bytes: number }[];
-  /** Descriptors that are in no epoll of the thread's. */
+  /** Descriptors that are not in the thread's epoll set. */
   readonly descriptors: readonly number[];
 }
 const mapped: { at: number; bytes: number }[] = [];
 const opened = new Set<number>();
-/** Of this thread, so far. */
+/** The resources that this thread has acquired so far. */
 export const threadResources = (): ThreadResources => ({
   mappings: mapped,
   descriptors: [...opened],
 });
-/** Notes a descriptor that this thread keeps, in no epoll; returns it. */
+/** Records a descriptor that this thread keeps outside its epoll set, and returns it. */
 export function ownedByThread(fd: number): number {
   if (fd >= 0) opened.add(fd);
   return fd;
 }
-/** It is closed by its owner. */
+/** Forgets a descriptor that its owner is closing. */
 export const notOwned = (fd: number): boolean => opened.delete(fd);
-/** Of another thread, of which nothing runs any more. */
+/** Releases the resources of another thread, which must have ended. */
 export function releaseThreadResources({ mappings, descriptors }: ThreadResources): void {
   const { munmap, close } = openLibrary("libc.so.6", {
     munmap: "i32 word word",
@@ -98,8 +101,10 @@ export function releaseThreadResources({ mappings, descriptors }: ThreadResource
   for (const fd of descriptors) close(fd);
 }
 
-/** Memory that no collector owns, at one of a few hundred fixed low addresses. It lives as long as the process, or until
- *  giveBackBelongings(). */
+/**
+ * Memory outside the garbage collector, at one of the fixed low addresses. It lives as long as the
+ * process, or until releaseThreadResources().
+ */
 export interface Arena {
   readonly base: number;
   readonly buffer: ArrayBuffer;
@@ -128,7 +133,10 @@ export function mapArena(bytes: number): Arena {
   );
 }
 
-/** A kernel object's memory (an io_uring's rings), for as long as an arena; undefined: it cannot be mapped. */
+/**
+ * Maps a kernel object's memory (an io_uring's rings), with the lifetime of an arena. Returns
+ * undefined on failure.
+ */
 export function mapShared(fd: number, bytes: number, offset: number): Int32Array | undefined {
   const { mmap } = openLibrary("libc.so.6", { mmap: "word word word i32 i32 i32 word" });
   const at = Number(mmap(0, bytes, READ_WRITE, SHARED_POPULATE, fd, offset));
@@ -138,7 +146,10 @@ export function mapShared(fd: number, bytes: number, offset: number): Int32Array
 }
 
 let errnoCell: Int32Array | undefined;
-/** errno of the call just made on this thread: read it before anything else runs. */
+/**
+ * Returns a reader for this thread's errno. Call it right after the failed call, before anything
+ * else runs.
+ */
 export function errnoReader(): () => number {
   errnoCell ??= mapErrno();
   const cell = errnoCell;

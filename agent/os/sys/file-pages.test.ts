@@ -1,15 +1,16 @@
+// Tests dropping the resident pages of mapped files.
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { FilePages, filePagesKib } from "./file-pages.ts";
 
-test("dropping pages takes nothing away that is needed", () => {
+test("the process keeps working after its file pages are dropped", () => {
   const pages = new FilePages();
   expect(filePagesKib()).toBeGreaterThan(1_000);
   expect(pages.drop()).toBeGreaterThan(1_000);
   expect(JSON.parse(JSON.stringify({ a: [1, 2, 3] }))).toEqual({ a: [1, 2, 3] });
 });
 
-/** Of the code of the executable: the mapping's lines. */
+/** Returns the smaps entry of the executable's code. */
 function textOfExecutable(): string {
   const mappings = readFileSync("/proc/self/smaps", "latin1").split(/^(?=[0-9a-f]+-[0-9a-f]+ )/m);
   const found = mappings.find((one) => one.includes(" r-xp ") && one.includes(process.execPath));
@@ -17,7 +18,7 @@ function textOfExecutable(): string {
   return found;
 }
 
-test("where the kernel can, what was dropped comes back a page at a time", () => {
+test("dropped pages are faulted back one at a time if the kernel supports it", () => {
   const pages = new FilePages();
   pages.drop();
   expect(/^VmFlags:.* uw( |$)/m.test(textOfExecutable())).toBe(pages.mapsOnlyTouched);
@@ -28,7 +29,7 @@ test("where the kernel can, what was dropped comes back a page at a time", () =>
   if (major * 1_000 + minor < 6_007) expect(mapsOnlyTouched).toBe(false);
 });
 
-test("a process may have several, and dropping again is harmless", () => {
+test("several FilePages can coexist, and dropping again is harmless", () => {
   const [one, other] = [new FilePages(), new FilePages()];
   one.drop();
   other.drop();

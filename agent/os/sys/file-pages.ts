@@ -1,16 +1,22 @@
-// Pages of the executable and its libraries in this process's memory. They are clean: what is dropped comes back from the page cache
-// when it is touched. By itself the kernel then maps what lies around as well, 64 KiB for each page touched, and a program of 120 MB
-// that runs a little of its code everywhere holds 30 MB of it. Ranges of a userfaultfd are the exception: there a fault maps its page
-// alone (mm/memory.c, should_fault_around), 8 MB in all. Of such a descriptor we ask nothing else: no event ever comes, since nothing is
-// write-protected, and writes would be let through by the kernel itself (UFFD_FEATURE_WP_ASYNC, Linux 6.7, which alone takes file
-// mappings). Where the kernel is older or says no, pages come back 64 KiB at a time, and nothing else differs.
+// Reduces resident memory by dropping clean pages of the executable and its libraries. They come
+// back from the page cache when touched.
+//
+// The kernel normally maps 64 KiB around each fault (fault-around), so a 120 MB program with
+// scattered hot code keeps 30 MB resident. In ranges registered with a userfaultfd, a fault maps
+// only its own page (mm/memory.c, should_fault_around), which leaves 8 MB.
+// The userfaultfd has no other use and never gets an event. Nothing is write-protected, and the
+// kernel would resolve writes itself (UFFD_FEATURE_WP_ASYNC, Linux 6.7, the only mode that accepts
+// file mappings). If the kernel is older or rejects it, pages simply come back 64 KiB at a time.
 import { closeSync, openSync, readFileSync, readlinkSync, readSync } from "node:fs";
 import { type Arena, type Call, mapArena, openLibrary } from "./ffi.ts";
 
 const MADV_DONTNEED = 4;
 const PAGE_BYTES = 4096;
 const SYS_USERFAULTFD = process.arch === "x64" ? 323 : 282;
-/** O_CLOEXEC, O_NONBLOCK, UFFD_USER_MODE_ONLY: the kernel's own faults are not ours to see, and so no privilege is needed. */
+/**
+ * O_CLOEXEC, O_NONBLOCK, UFFD_USER_MODE_ONLY. The last excludes kernel-mode faults, so no privilege
+ * is needed.
+ */
 const UFFD_FLAGS = 0x8_0000 | 0x800 | 1;
 const UFFDIO_API = 0xc018_aa3f;
 const UFFDIO_REGISTER = 0xc020_aa00;
@@ -22,10 +28,13 @@ const UFFDIO_REGISTER_MODE_WP = 2;
 const PM_OF_FILE = 1 << 29;
 const PM_SWAPPED = 1 << 30;
 const PM_PRESENT = 1 << 31;
-/** Where the runtime keeps our own code and its bytecode: in a segment of data, but nobody writes to it. */
+/**
+ * The section in which the runtime stores our code and its bytecode. It is in a data segment, but
+ * is never written.
+ */
 const OWN_CODE = ".bun";
 
-/** As it was started, whatever lies in its place by now. */
+/** The running executable, even if its path now holds another file. */
 const EXECUTABLE = "/proc/self/exe";
 
 const MAPPING = /^([0-9a-f]+)-([0-9a-f]+) (\S+) ([0-9a-f]+) \S+ \S+\s*(.*)$/;
@@ -36,7 +45,7 @@ interface Range {
 }
 interface Mapping extends Range {
   readonly permissions: string;
-  /** Of its first byte in the file. */
+  /** File offset of the mapping's first byte. */
   readonly offset: number;
   readonly file: string;
   residentKib: number;
@@ -50,15 +59,21 @@ export class FilePages {
     ioctl: "i32 i32 word at",
   });
   readonly #arena: Arena = mapArena(PAGE_BYTES);
-  /** Open as long as the process lives; undefined: this kernel has none that could. */
+  /**
+   * The userfaultfd, open for the life of the process. Undefined if the kernel lacks the needed
+   * features.
+   */
   readonly #faults = openFaults(this.#libc, this.#arena);
 
-  /** Whether a fault maps one page. */
+  /** Whether a fault maps only one page. */
   get mapsOnlyTouched(): boolean {
     return this.#faults !== undefined;
   }
 
-  /** Drops what is clean; returns how many KiB were resident there. From now on only what is touched comes back. */
+  /**
+   * Drops the clean pages and returns how many KiB of them were resident. From then on, only
+   * touched pages come back.
+   */
   drop(): number {
     let dropped = 0;
     for (const { at, bytes, residentKib } of this.#clean()) {
@@ -68,7 +83,7 @@ export class FilePages {
     return dropped;
   }
 
-  /** Private mappings of files that are as in the file. */
+  /** Private file mappings that are unmodified. */
   #clean(): readonly (Range & { readonly residentKib: number })[] {
     const mappings = readMappings();
     const text = mappings.filter(
@@ -86,12 +101,12 @@ export class FilePages {
     setWord(words, 0, at);
     setWord(words, 2, bytes);
     setWord(words, 4, UFFDIO_REGISTER_MODE_WP);
-    // Refused: it faults as before.
+    // If this fails, the range keeps using fault-around.
     this.#libc.ioctl(this.#faults, UFFDIO_REGISTER, this.#arena.base);
   }
 }
 
-/** Of this process, by the kernel's own count, which is kept anyway. */
+/** Resident file-backed memory of this process, from a counter that the kernel maintains anyway. */
 export function filePagesKib(): number {
   const [, , shared = "0"] = readFileSync("/proc/self/statm", "latin1").split(" ");
   return (Number(shared) * PAGE_BYTES) / 1024;
@@ -142,7 +157,7 @@ function readMappings(): readonly Mapping[] {
   return mappings;
 }
 
-/** Our code's pages, while nobody has written to any of them. */
+/** The pages of our own code, provided that none has been written. */
 function ownCode(mappings: readonly Mapping[]): (Range & { residentKib: number }) | undefined {
   const section = sectionOf(EXECUTABLE, OWN_CODE);
   if (section === undefined) return undefined;
@@ -158,7 +173,7 @@ function ownCode(mappings: readonly Mapping[]): (Range & { residentKib: number }
   return residentKib === undefined ? undefined : { ...range, residentKib };
 }
 
-/** How much is there; undefined: some of it is not as in the file. */
+/** Resident KiB of the range, or undefined if any page differs from the file. */
 function cleanKib({ at, bytes }: Range): number | undefined {
   const pages = bytes / PAGE_BYTES;
   const entries = readPart("/proc/self/pagemap", (at / PAGE_BYTES) * 8, pages * 8);
@@ -174,7 +189,7 @@ function cleanKib({ at, bytes }: Range): number | undefined {
   return (present * PAGE_BYTES) / 1024;
 }
 
-/** Where a section of an ELF64 file (little endian) lies in it. */
+/** Finds the offset and size of a section in a little-endian ELF64 file. */
 function sectionOf(
   file: string,
   wanted: string,
@@ -197,7 +212,7 @@ function sectionOf(
   return undefined;
 }
 
-/** Undefined: that much is not there. */
+/** Returns undefined on a short read. */
 function readPart(path: string, offset: number, bytes: number): DataView | undefined {
   const fd = openSync(path, "r");
   try {

@@ -1,6 +1,7 @@
+// Tests the libc bindings.
 import { expect, test } from "bun:test";
 import { openLibc } from "./libc.ts";
 
-test("libc's calls are bound once a thread, however many sockets ask for them", () => {
+test("libc is bound once per thread", () => {
   expect(openLibc()).toBe(openLibc());
 });

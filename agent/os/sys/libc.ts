@@ -1,4 +1,5 @@
-// libc's socket calls and the numbers that go with them (Linux; the same on x86-64 and arm64 unless said).
+// Bindings for libc's socket calls, and their constants. The values are Linux's, and the same on
+// x86-64 and arm64 unless noted.
 import { openLibrary } from "./ffi.ts";
 
 const open = () =>
@@ -38,7 +39,7 @@ const open = () =>
 export type Libc = ReturnType<typeof open>;
 
 let opened: Libc | undefined;
-/** The same object each time: Deno takes 4 ms to bind these calls. */
+/** Returns a cached object, because Deno takes 4 ms to bind these calls. */
 export function openLibc(): Libc {
   opened ??= open();
   return opened;

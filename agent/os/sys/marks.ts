@@ -3,53 +3,72 @@
 
 export type Family = "ip" | "ip6";
 
-/** "IM": on DNS packets of other users, and only there. */
+/** "IM": set only on DNS packets of users other than the agent. */
 export const DNS_MARK = 0x494d;
 
-/** "UM" and the outbound listener's port: on datagrams to declared UDP ports, and only there. The port says whose they are. */
+/**
+ * "UM" plus the outbound listener's port: set only on datagrams to declared UDP ports. The port
+ * identifies their workload.
+ */
 export const UDP_MARK = 0x554d_0000;
 
 export const UDP_MASK = 0xffff_0000;
 
-/** "IA": on what the agent sends to an app in its caller's name, and on the app's answers, which the kernel gives the same mark
- *  (tcp_fwmark_accept): they go to somebody else's address, and belong to this host. */
+/**
+ * "IA": set on the agent's traffic to an app on a client's behalf. The kernel copies it to the
+ * app's replies (tcp_fwmark_accept), which are addressed to the client but must stay on this host.
+ */
 export const APP_MARK = 0x4941;
 
-/** "IC": more on what arrives from containers and is brought to this host, behind the other marks' lower half. Where src_valid_mark is on, as wg-quick(8)
- *  sets it, the kernel also looks for the way back to a sender by the mark, and drops what comes from a local address. So the routing rules for these
- *  ask for the bridge as well. */
+/**
+ * "IC": upper half of the mark on containers' packets that are routed to this host; the other marks
+ * fill the lower half. With src_valid_mark, which wg-quick(8) sets, the kernel's reverse path check
+ * also uses the mark, and drops packets whose source is then local. The routing rules for these
+ * marks therefore also match the bridge.
+ */
 export const CONTAINER_MARK = 0x4943_0000;
 
-/** "IP": on the same where a container may answer, for which no routing rule asks. */
+/** "IP": replaces APP_MARK where a container may reply. No routing rule matches it. */
 export const PUBLISHED_MARK = 0x4950;
 
-/** The same for callers that may be on the answering container's own bridge. */
+/** The same, for clients that may be on the replying container's own bridge. */
 export const NEIGHBOUR_MARK = 0x1_4950;
 
 export const PUBLISHED_MASK = 0xffff;
 
-/** Of that traffic: its caller may use the same ports towards the redirect. */
+/**
+ * Conntrack zone of the agent's traffic to apps, because the client may use the same ports towards
+ * the redirect.
+ */
 export const APP_ZONE = 18_765;
 
-/** Whom an app sees where the host does not let it see its caller: the last address of each virtual range, which is local, in nobody's network, and no service's
- *  (registry/catalog/virtual-addresses.ts). */
+/**
+ * The source address that an app sees if the host cannot preserve the client's. It is the last
+ * address of each virtual range: local, in no real network, and never a service's
+ * (registry/catalog/virtual-addresses.ts).
+ */
 export const RESERVED_CALLER = { ip: "240.240.255.254", ip6: "2001:2::fffe" } as const;
 
-/** "IR" and "IU": the agent's answer to a packet that it was asked about, and only there. */
+/** "IR" and "IU": set only as the agent's verdict on a queued packet. */
 export const REFUSED_MARK = 0x4952;
 
 export const UNREACHABLE_MARK = 0x4955;
 
-/** "IS": the guard gave this datagram to the agent (agent/redirect/guard/udp-sessions.ts). */
+/** "IS": the guard passed this datagram to the agent (agent/redirect/guard/udp-sessions.ts). */
 export const SESSION_MARK = 0x4953;
 
-/** "IT": on answers that the agent sends to local programs in a server's name (agent/os/udp/raw-sender.ts). */
+/**
+ * "IT": set on replies that the agent sends to local programs on a server's behalf
+ * (agent/os/udp/raw-sender.ts).
+ */
 export const REPLY_MARK = 0x4954;
 
-/** Number of the queue in which such packets wait (NFQUEUE). */
+/** Number of the NFQUEUE in which SYNs wait for the agent's verdict. */
 export const HOLD_QUEUE = 15_006;
 
-/** Routing table and rule priority of what carries one of the marks: after `local`, before `main`. */
+/**
+ * Routing table and rule priority for packets with one of the marks: after `local`, before `main`.
+ */
 export const DNS_TABLE = 18_765;
 
 /** Marks our routes and rules as ours (`ip route show proto 143`). */

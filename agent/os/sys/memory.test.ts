@@ -1,3 +1,4 @@
+// Tests when garbage is collected and memory is returned to the kernel.
 import { describe, expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import {
@@ -31,7 +32,7 @@ function world() {
   };
 }
 
-test("a while after the last change garbage is collected and pages are dropped, and once more what that itself touched", () => {
+test("after the last change the heap is shrunk and pages are dropped, followed by a second pass", () => {
   const w = world();
   w.trimmer.soon();
   w.timers.pass(3_000);
@@ -44,7 +45,7 @@ test("a while after the last change garbage is collected and pages are dropped, 
   expect(w.take()).toEqual(["collect", "drop"]);
 });
 
-test("a large first version is followed by two tidies", () => {
+test("a large first version is followed by two trims", () => {
   const w = world();
   w.trimmer.twice();
   w.timers.pass(600_000);
@@ -56,7 +57,7 @@ test("a large first version is followed by two tidies", () => {
   ]);
 });
 
-test("a version every ten seconds causes a tidy only every two minutes, and one after the last", () => {
+test("a version every ten seconds causes a trim only every two minutes, and one after the last", () => {
   const w = world();
   const shrinks = (): number => w.take().filter((one) => one === "shrink").length;
   for (let seconds = 0; seconds < 300; seconds += 10) {
@@ -86,7 +87,7 @@ test("pages that pile up under load are dropped within 10 s, and not after stop(
   expect(w.take()).toEqual([]);
 });
 
-test("pages that come back at once after a drop are needed and stay", () => {
+test("pages that return right after a drop are not dropped again", () => {
   const w = world();
   w.touch(30_000);
   w.trimmer.soon();
@@ -100,7 +101,7 @@ test("pages that come back at once after a drop are needed and stay", () => {
   expect(w.take()).toEqual([]);
 });
 
-test("a heap that is shrunk works on, and has lost its garbage", async () => {
+test("shrinking the heap collects garbage and leaves it usable", async () => {
   let collected = 0;
   const gone = new FinalizationRegistry(() => collected++);
   const make = (): void => {
@@ -108,7 +109,7 @@ test("a heap that is shrunk works on, and has lost its garbage", async () => {
   };
   make();
   shrinkHeap();
-  // When the thread is idle, which may take a while beside other tests.
+  // Collection happens when the thread is idle, which may take a while beside other tests.
   for (let i = 0; i < 100 && collected <= 30; i++)
     await new Promise((resolve) => setTimeout(resolve, 50));
   make();
@@ -127,7 +128,7 @@ test("garbage is collected at once", async () => {
   expect(collected).toBeGreaterThan(30);
 });
 
-test("an idle thread collects after 2,000 events, and not after each of few requests", async () => {
+test("an idle thread collects only after 2,000 events", async () => {
   let collected = 0;
   const gone = new FinalizationRegistry(() => collected++);
   const make = (): void => {
@@ -145,7 +146,7 @@ test("an idle thread collects after 2,000 events, and not after each of few requ
   expect(loop.events).toBe(0);
 });
 
-test("buffers of events that are over are collected when there are 4 MiB of them", () => {
+test("short-lived buffers are collected once they total 4 MiB", () => {
   let collected = 0;
   const gone = new FinalizationRegistry(() => collected++);
   const loop = { shortLivedBytes: 0 };
@@ -167,8 +168,8 @@ test("buffers of events that are over are collected when there are 4 MiB of them
   });
 });
 
-describe("a chunk that was made for one event", () => {
-  test("is free at once where it is large, whatever kind the runtime made", () => {
+describe("a chunk allocated for one event", () => {
+  test("is freed at once if it is large, as a Uint8Array or a Buffer", () => {
     const loop = { shortLivedBytes: 0 };
     const chunks = [new Uint8Array(32_768), Buffer.allocUnsafeSlow(500_000)];
     for (const chunk of chunks) releaseChunk(chunk, loop);
@@ -176,7 +177,7 @@ describe("a chunk that was made for one event", () => {
     expect(loop.shortLivedBytes).toBe(0);
   });
 
-  test("is left to a collection where it is small, or lies in what others may use", () => {
+  test("is left to the garbage collector if it is small or part of a shared buffer", () => {
     const loop = { shortLivedBytes: 0 };
     const whole = new Uint8Array(100_000).fill(7);
     const chunks = [new Uint8Array(32_767), whole.subarray(10, 50_010)];

@@ -1,5 +1,5 @@
-// When memory is given back: garbage is collected, and clean pages of the executable are dropped (file-pages.ts). Nothing here changes
-// what the process computes.
+// Decides when to release memory, by collecting garbage and dropping clean pages of the executable
+// (file-pages.ts). Nothing here changes the process's results.
 import { writeFileSync } from "node:fs";
 import type { Timer, Timers } from "../../base/clock.ts";
 import { isBun } from "./runtime.ts";
@@ -12,15 +12,17 @@ export function collectGarbage(): void {
     collectByV8();
   }
 }
-/** The same, and what functions were compiled to, which is made again when they are called: for a thread that has done most of its work. Takes effect
- *  when it is idle. */
+/**
+ * Collects and also discards compiled code, which is recompiled on demand. Meant for a thread that
+ * has done most of its work. Takes effect when the thread is idle.
+ */
 export function shrinkHeap(): void {
   if (isBun) (globalThis as unknown as { Bun: { shrink(): void } }).Bun.shrink();
   else collectGarbage();
 }
 let collectByV8: (() => void) | undefined;
 
-/** V8's own, which only its flag --expose-gc shows, and only to contexts that are made after it. */
+/** Gets V8's gc(), which --expose-gc exposes only to contexts created after the flag is set. */
 function v8Collector(): () => void {
   process.getBuiltinModule("node:v8").setFlagsFromString("--expose-gc");
   return process.getBuiltinModule("node:vm").runInNewContext("gc") as () => void;
@@ -29,17 +31,24 @@ function v8Collector(): () => void {
 interface RuntimeHeap {
   edenGC(): void;
 }
-/** Undefined: a runtime that collects by itself alone (Deno). Not at the start. */
+/**
+ * Undefined on a runtime without manual eden collection (Deno). Loaded lazily, to keep it out of
+ * startup.
+ */
 const runtimeHeap = (): RuntimeHeap | undefined =>
   process.getBuiltinModule("bun:jsc" as "node:v8") as unknown as RuntimeHeap | undefined;
-/** The runtime itself begins at 32 MB; a collection of these takes 0.15 ms. */
+/** The runtime itself collects only at 32 MB. Collecting this amount takes 0.15 ms. */
 const SHORT_LIVED_BYTES_MAX = 4 << 20;
 
-/** From here on freeing at once (2 us) costs less than its share of a collection. */
+/**
+ * From this size on, freeing a chunk immediately (2 us) costs less than its share of a collection.
+ */
 const FREED_FROM_BYTES = 32_768;
 
-/** For a chunk that was made for one event, and that nobody refers to any more: its memory is free at once if that pays, so that it need not
- *  wait for a collection, or else counted for one. Left to itself a busy thread holds 20 to 30 MB of them. */
+/**
+ * Releases a single-use chunk that is no longer referenced. A large chunk is freed immediately; a
+ * small one counts towards the next collection. Otherwise a busy thread holds 20 to 30 MB of them.
+ */
 export function releaseChunk(chunk: Uint8Array, loop: { shortLivedBytes: number }): void {
   const { length } = chunk;
   if (length < FREED_FROM_BYTES || chunk.buffer.byteLength !== length)
@@ -47,18 +56,24 @@ export function releaseChunk(chunk: Uint8Array, loop: { shortLivedBytes: number 
   else (chunk.buffer as ArrayBuffer).transfer(0);
 }
 
-/** At the end of a turn: gives back what the runtime's sockets made for events that are over. */
+/**
+ * Call at the end of a loop iteration. Collects the buffers that the runtime's sockets allocated
+ * for past events.
+ */
 export function collectShortLived(loop: { shortLivedBytes: number }): void {
   if (loop.shortLivedBytes < SHORT_LIVED_BYTES_MAX) return;
   loop.shortLivedBytes = 0;
   runtimeHeap()?.edenGC();
 }
 
-/** Some 500 requests. */
+/** About 500 requests. */
 const EVENTS_MIN = 2_000;
 
-/** For a thread that has become idle. A collection costs as much as 50 requests, and the runtime drops compiled functions that were not called lately. So one after
- *  each health check would be most of what a quiet host does. */
+/**
+ * Collects on a thread that has become idle, if it did enough work. A collection costs as much as
+ * 50 requests, and discards compiled functions that were not called recently. Collecting after each
+ * health check would be most of a quiet host's work.
+ */
 export function collectWhenWorthIt(loop: { events: number }): void {
   if (loop.events < EVENTS_MIN) return;
   loop.events = 0;
@@ -69,8 +84,11 @@ export function collectWhenWorthIt(loop: { events: number }): void {
 const BUSY_GAP_MS = 120_000;
 const BUSY_EVENTS_MIN = 10_000;
 
-/** Returns what to call after each turn, for a thread that may never become idle. Connections that outlive a small collection are freed
- *  only by a full one. The runtime puts that off for many minutes, in which four busy threads gathered 20 MB. */
+/**
+ * Returns a function to call after each loop iteration, for a thread that may never become idle.
+ * Connections that survive a minor collection are freed only by a full one. The runtime postpones
+ * that for many minutes, during which four busy threads accumulated 20 MB.
+ */
 export function collectWhileBusy(
   loop: { events: number; nowMs(): number },
   collect = collectGarbage,
@@ -99,7 +117,7 @@ export function collectOnGrowth(timers: Timers): Timer {
     const bytes = process.memoryUsage.rss();
     const hasGrown = bytes - lowBytes > Math.max(GROWTH_BYTES_MAX, lowBytes / 4);
     if (hasGrown) collectGarbage();
-    // The allocator returns freed pages later, so the next looks find the new low.
+    // The allocator returns freed pages later, so the following checks find the new low.
     lowBytes = hasGrown ? bytes : Math.min(lowBytes, bytes);
     timer = timers.after(GROWTH_CHECK_MS, check);
   };
@@ -107,7 +125,10 @@ export function collectOnGrowth(timers: Timers): Timer {
   return { cancel: () => timer.cancel() };
 }
 
-/** Makes the kernel kill this process before the serving agent when memory runs out (proc_pid_oom_score_adj(5)). False: /proc refuses. */
+/**
+ * Makes the kernel kill this process before the serving agent when memory runs out
+ * (proc_pid_oom_score_adj(5)). Returns false if the write to /proc fails.
+ */
 export function offerToOomKiller(): boolean {
   try {
     writeFileSync("/proc/self/oom_score_adj", "500");
@@ -117,12 +138,18 @@ export function offerToOomKiller(): boolean {
   }
 }
 
-/** This long after the last version or key came. */
+/** Delay after the last config version or key. */
 const TRIM_AFTER_MS = 5_000;
-/** After a tidy all code runs cold, so the next version costs several times as much. Versions therefore cause one tidy in this time at most. */
+/**
+ * Minimum interval between trims caused by config versions. After a trim all code runs cold, so the
+ * next version costs several times as much.
+ */
 const VERSIONS_TRIM_GAP_MS = 120_000;
-/** Above what had come back one look after the last drop, and so is needed: what was needed to start or to compile, or by load that
- *  is over. Measured: 30 MiB serve an idle agent, 32 to 36 one under load, 42 lie there without a look. */
+/**
+ * Allowed growth of file pages above the working set, which is measured one check after the last
+ * drop. The excess comes from startup, compiles or past load. Measured: an idle agent needs 30 MiB,
+ * a loaded one 32 to 36, and 42 stay resident without these checks.
+ */
 const FILE_PAGES_MARGIN_KIB = 4 * 1024;
 const CHECK_EVERY_MS = 10_000;
 
@@ -135,16 +162,22 @@ export interface MemoryTrimmerDeps {
   filePagesKib(): number;
 }
 
-/** A start, a compilation and a renewal load code and leave garbage that nothing else would collect for long. */
+/**
+ * Releases memory after startup, a compile or a key renewal. These load code and leave garbage that
+ * would otherwise stay for a long time.
+ */
 export class MemoryTrimmer {
   readonly #deps: MemoryTrimmerDeps;
   #due: Timer | undefined;
   #checkTimer: Timer | undefined;
-  /** What serves: undefined until the look after a drop. */
+  /** The working set. Undefined until the first check after a drop. */
   #neededKib: number | undefined;
-  /** The last drop was the first after a version or key: what it left has just been used once more, for the last time. */
+  /**
+   * The last drop was the first after a version or key. It is repeated, because the trim itself
+   * touched pages that are not needed again.
+   */
   #dropsAgain = false;
-  /** Runs from a tidy until versions may cause the next one. */
+  /** Runs from a trim until config versions may cause the next one. */
   #gap: Timer | undefined;
   #isPending = false;
   #repeats = false;
@@ -153,7 +186,10 @@ export class MemoryTrimmer {
     this.#deps = deps;
   }
 
-  /** Collects and drops in a while; from now on looks at what piles up under load, too. */
+  /**
+   * Schedules a collection and a page drop. Also starts the periodic check for pages that
+   * accumulate under load.
+   */
   soon(): void {
     this.#due?.cancel();
     this.#due = this.#deps.timers.after(TRIM_AFTER_MS, () => {
@@ -165,13 +201,16 @@ export class MemoryTrimmer {
     if (this.#checkTimer === undefined) this.#scheduleCheck();
   }
 
-  /** As soon(), and once more after that. After the first version of 5,000 services the second tidy frees another 3 MB. */
+  /**
+   * Like soon(), but trims a second time afterwards. After the first version with 5,000 services,
+   * the second trim frees another 3 MB.
+   */
   twice(): void {
     this.#repeats = true;
     this.soon();
   }
 
-  /** As soon(), but not within two minutes of the last tidy. */
+  /** Like soon(), but not within two minutes of the last trim. */
   afterVersion(): void {
     if (this.#gap === undefined) this.soon();
     else this.#isPending = true;

@@ -1,4 +1,5 @@
-// Random numbers of the operating system, fetched in blocks. A seed of 32 bits would repeat among the threads of a large mesh.
+// Random numbers from the operating system, fetched in blocks. A 32-bit seed would repeat among the
+// threads of a large mesh.
 import type { Random } from "../../base/clock.ts";
 
 export class SystemRandom implements Random {

@@ -1,10 +1,12 @@
+// Tests reading a thread's CPU time and run state.
 import { expect, test } from "bun:test";
 import { ownThreadId, threadActivity, threadTimeMs } from "./thread-time.ts";
 
 test("a thread's time grows while it works, and not while it sleeps", async () => {
   const tid = ownThreadId();
   const before = threadTimeMs(tid);
-  // CPU time from another file of the kernel. The clock would also count the time that a hypervisor takes away.
+  // Uses CPU time from another kernel file. The wall clock would also count time stolen by a
+  // hypervisor.
   const untilMs = threadActivity(tid).ranMs + 110;
   while (threadActivity(tid).ranMs < untilMs);
   const worked = threadTimeMs(tid) - before;

@@ -1,15 +1,16 @@
-// How long a thread had something to do: it ran, or waited for a core (/proc/PID/task/TID/schedstat, Documentation/scheduler/sched-stats.rst). Running time
-// alone would call a thread idle whose requests wait because others have the core.
+// Measures a thread's busy time: running plus waiting for a core (/proc/PID/task/TID/schedstat,
+// Documentation/scheduler/sched-stats.rst). CPU time alone would make a thread look idle while its
+// requests wait for a contended core.
 import { closeSync, openSync, readFileSync, readlinkSync, readSync } from "node:fs";
 
-/** Of the calling thread, as the kernel numbers it. */
+/** The kernel's id of the calling thread. */
 export const ownThreadId = (): number =>
   Number(readlinkSync("/proc/thread-self").split("/").at(-1));
 
 const NS_PER_MS = 1e6;
 const TICK_MS = 10;
 
-/** In all, of a thread of this process; 0: it has ended. */
+/** Total busy time of a thread of this process, or 0 if it has ended. */
 export function threadTimeMs(tid: number): number {
   const busyNs = scheduledNs(tid);
   if (busyNs > 0) return busyNs / NS_PER_MS;
@@ -19,23 +20,28 @@ export function threadTimeMs(tid: number): number {
 export interface ThreadActivity {
   /** CPU time since its start, in steps of 10 ms. */
   readonly ranMs: number;
-  /** It runs, or waits for a core. */
+  /** The thread is running or waiting for a core. */
   readonly isRunnable: boolean;
 }
 
-/** Of a thread of this process (proc_pid_stat(5)). A thread that has ended has no time and is not runnable. */
+/**
+ * Reads the state of a thread of this process (proc_pid_stat(5)). A thread that has ended has no
+ * time and is not runnable.
+ */
 export function threadActivity(tid: number): ThreadActivity {
   const fields = fieldsAfterName(`/proc/self/task/${tid}/stat`);
   const [user = 0, system = 0] = fields.slice(11).map(Number);
   return { ranMs: (user + system) * TICK_MS, isRunnable: fields[0] === "R" };
 }
 
-/** The file of the thread that was read last stays open: an idle agent reads the same one every second. */
+/**
+ * The most recently read file stays open, because an idle agent reads the same one every second.
+ */
 let cached: { readonly tid: number; readonly fd: number } | undefined;
 const line = new Uint8Array(64);
 const [SPACE, ZERO] = [32, 48];
 
-/** The sum of the first two numbers of schedstat; 0: the file cannot be read. */
+/** The sum of the first two numbers in schedstat, or 0 if the file cannot be read. */
 function scheduledNs(tid: number): number {
   let length: number;
   try {
@@ -63,7 +69,7 @@ function closeCached(): void {
   cached = undefined;
 }
 
-/** The name may hold any character. */
+/** Splits after the last `)`, because the name may contain any character. */
 function fieldsAfterName(path: string): readonly string[] {
   try {
     const text = readFileSync(path, "latin1");

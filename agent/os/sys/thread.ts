@@ -1,17 +1,21 @@
-// Starts agent/thread/worker.ts or compiler.ts as a thread, from source and from inside the executable alike.
+// Starts agent/thread/worker.ts or compiler.ts as a thread, both from source and inside the
+// executable.
 import { isBun } from "./runtime.ts";
 
 export interface ThreadPort<In, Out> {
   send(message: Out): void;
-  /** onExit follows, once none of its code runs any more. */
+  /** Terminates the thread. onExit follows once none of its code is running. */
   end(reason: string): void;
-  /** After end(), onExit comes no sooner than this. */
+  /** Minimum delay between end() and onExit. */
   readonly exitDelayMs?: number;
   stop(): void;
   readonly events: { onMessage(message: In): void; onExit(reason: string): void };
 }
 
-/** In an executable or a bundle the thread's file is an entry point of its own, found beside the bundle's root, where this file is. */
+/**
+ * In an executable or bundle, the thread's file is a separate entry point. Its path is relative to
+ * the bundle's root, which contains this file.
+ */
 function workerUrl(name: "worker" | "compiler" = "worker"): URL {
   const here = import.meta.url;
   return here.endsWith(".ts")
@@ -19,13 +23,18 @@ function workerUrl(name: "worker" | "compiler" = "worker"): URL {
     : new URL(`./agent/thread/${name}.js`, here);
 }
 
-/** Deno tells of no thread's end. One that threw runs no more code by then; one that was told to end while it ran has been seen to go
- *  on for six seconds. */
+/**
+ * Deno does not report a thread's exit. A thread that threw has already stopped, but one terminated
+ * while running has been seen to continue for six seconds.
+ */
 const DENO_ENDS_WITHIN_MS = 8_000;
 
-/** A worker that can run a Loop. Deno's scheduler (tokio) queues a task that another thread woke, such as the receiver of a message. While
- *  setImmediate keeps it busy, it reads that queue only every 31st turn, and our loop may sleep before then. The variable makes it read
- *  the queue at every turn. Deno reads the variable when a thread starts. */
+/**
+ * Creates a worker that can run a Loop. Deno's scheduler (tokio) queues a task that another thread
+ * woke, such as a message receiver. While setImmediate keeps it busy, it polls that queue only
+ * every 31st iteration, and our loop may sleep before then. The variable, read when a thread
+ * starts, makes it poll on every iteration.
+ */
 export function newWorker(url: URL): Worker {
   if (!isBun && process.env[QUEUE_INTERVAL] !== "1") process.env[QUEUE_INTERVAL] = "1";
   return new Worker(url, { type: "module" });
@@ -34,11 +43,13 @@ const QUEUE_INTERVAL = "DENO_TOKIO_GLOBAL_QUEUE_INTERVAL";
 
 let prepared: Worker | undefined;
 
-/** A thread loads its code while this one goes on with its own: the next startThread() takes it. To be called once. */
+/**
+ * Starts loading a worker in parallel with this thread, for the next startThread(). Call it once.
+ */
 export function prepareThread(): void {
   const worker = newWorker(workerUrl());
   prepared = worker;
-  // It could not even load: startThread() makes another one, and tells how that ends.
+  // The worker failed to load. startThread() then creates another one and reports its outcome.
   worker.addEventListener("close", () => {
     if (prepared === worker) prepared = undefined;
   });
@@ -71,7 +82,7 @@ function portOf<In, Out>(
     worker.terminate();
     if (!isBun) ended();
   };
-  // Only then is it certain that none of its code runs any more.
+  // Only this event guarantees that none of the thread's code is still running.
   worker.addEventListener("close", ended);
   return {
     events,
@@ -89,7 +100,9 @@ function portOf<In, Out>(
   };
 }
 
-/** The runtime's message begins with an excerpt of the code, which in an executable is a page of it. */
+/**
+ * Strips the code excerpt that starts the runtime's message. In an executable it is a page long.
+ */
 function reasonIn(message: string): string {
   const at = message.lastIndexOf("\nerror: ");
   return (at < 0 ? message : message.slice(at + 1)).trim();

@@ -1,9 +1,12 @@
-// Who waits for something to hold, and is asked again whenever it may.
+// Waits for conditions, which are checked again on each wake().
 
 export class Waiters {
   readonly #checks = new Set<() => void>();
 
-  /** Resolves when it holds, or when the time is over: what was waited for then comes late, and is logged by who is late. */
+  /**
+   * Resolves when the condition holds, or after `ms`. A timeout is not reported here: the late
+   * component logs it.
+   */
   until(ms: number, condition: () => boolean): Promise<void> {
     if (condition()) return Promise.resolve();
     return new Promise((resolve) => {
@@ -20,7 +23,7 @@ export class Waiters {
     });
   }
 
-  /** Something changed. */
+  /** Checks all conditions again. */
   wake(): void {
     for (const check of [...this.#checks]) check();
   }

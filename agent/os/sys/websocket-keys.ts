@@ -1,5 +1,5 @@
-// RFC 6455 4.1 and 4.2.2, for agent/protocol/http2: keys of WebSockets that an agent asks for in another's name. node:crypto is loaded with
-// the first of them.
+// Generates Sec-WebSocket-Key and Sec-WebSocket-Accept values (RFC 6455 4.1, 4.2.2), for WebSockets
+// that agent/protocol/http2 opens on a client's behalf. node:crypto is loaded on first use.
 
 const GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const KEY_BYTES = 16;

@@ -1,4 +1,4 @@
-// Parcels and counters on real sockets of the loopback.
+// Tests descriptor passing and byte counters on real loopback sockets.
 import { afterEach, expect, test } from "bun:test";
 import { createServer, type Socket } from "node:net";
 import {
@@ -24,7 +24,7 @@ afterEach(() => {
   for (const peer of peers.splice(0)) peer.destroy();
 });
 
-/** A blocking socket of ours, and how its peer sees it end. */
+/** Returns a blocking socket, its peer, and how the peer sees it end. */
 async function pair() {
   const server = createServer({ allowHalfOpen: true });
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
@@ -59,7 +59,7 @@ const relayOf = (down: MovedSide, up: MovedSide): MovedRelay => ({
 });
 const store = (relay: MovedRelay): number => fdPassing.store([relay], { notify: () => true }) ?? -1;
 
-test("the kernel counts what was read and written, not what waits, and not the peer's FIN", async () => {
+test("the kernel's counters cover bytes read and written, but not queued bytes or the peer's FIN", async () => {
   const { fd, peer } = await pair();
   const before = readCounters(scratch, fd) ?? { read: 0, written: 0 };
   await new Promise<void>((resolve) => peer.end("0123456789", resolve));
@@ -94,7 +94,7 @@ test("a mailbox passes sockets and bytes, and each end sees when the other has c
   expect(await Promise.all([down.end, up.end])).toEqual(["reset", "reset"]);
 });
 
-test("a stored copy neither delays an end in order nor turns the agent's death into one", async () => {
+test("a stored copy neither delays an orderly close nor makes the agent's death look like one", async () => {
   const [ends, dies] = [await pair(), await pair()];
   for (const { fd } of [ends, dies]) setResetByDefault(scratch, fd, true);
   const stored = store(relayOf(sideOf(ends.fd), sideOf(dies.fd)));
@@ -105,7 +105,7 @@ test("a stored copy neither delays an end in order nor turns the agent's death i
   expect(await dies.end).toBe("reset");
 });
 
-test("after a kill two sockets go on only if every byte that was read was written, and only once", async () => {
+test("after a kill a relay is recovered once, and only if every byte read was also written", async () => {
   for (const [written, outcome] of [
     [5, { relays: 1, lost: 0 }],
     [4, { relays: 0, lost: 1 }],
@@ -113,7 +113,7 @@ test("after a kill two sockets go on only if every byte that was read was writte
     const [down, up] = [await pair(), await pair()];
     const record = relayOf(sideOf(down.fd, true), sideOf(up.fd, true));
     const stored = [store(record), store(record)];
-    const copy = libc.fcntl(stored[0] ?? -1, F_DUPFD_CLOEXEC, 0); // the manager's
+    const copy = libc.fcntl(stored[0] ?? -1, F_DUPFD_CLOEXEC, 0); // The service manager's copy.
     down.peer.write("12345678");
     expect([read(down.fd, 5), write(up.fd, written)]).toEqual([5, written]);
     fdPassing.release(record);
@@ -128,7 +128,7 @@ test("after a kill two sockets go on only if every byte that was read was writte
   }
 });
 
-test("a stop job of the agent's own unit is no restart", () => {
+test("a stop job of the agent's unit is distinguished from a restart", () => {
   const cgroup = "0::/system.slice/ironmesh-agent.service\n";
   const jobs = (type: string): string =>
     `12 other.service stop running\n 7 ironmesh-agent.service ${type} running\n`;

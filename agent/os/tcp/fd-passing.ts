@@ -1,5 +1,7 @@
-// Relays on their way to another process. A parcel is one message of a unix socket pair (SCM_RIGHTS, unix(7)): an anonymous file with the
-// records, then the relays' sockets. The pair has no name, so only a process that was given one end can read it. Nothing reaches a disk.
+// Passes relays to another process by file descriptor passing (SCM_RIGHTS, unix(7)). A batch is one
+// message on a unix socket pair: a memfd with the records, followed by the relays' sockets. The
+// pair has no name, so only a process that was given one end can read it. Nothing is written to
+// disk.
 import { fstatSync, readSync, writeSync } from "node:fs";
 import {
   catchUp,
@@ -27,9 +29,11 @@ import {
 } from "../sys/libc.ts";
 import { endListener } from "./listening-socket.ts";
 
-/** Name of a parcel in the service manager's store. */
+/** Name of a batch in the service manager's descriptor store. */
 export const STORED_RELAYS_NAME = "relays";
-/** Of the records. A process resets the sockets of a format that it does not know. */
+/**
+ * Version of the record format. A process resets the sockets of a batch with an unknown version.
+ */
 export const RELAY_BATCH_FORMAT = 1;
 
 const FDS_MAX = 253;
@@ -38,7 +42,7 @@ const MSG_PEEK = 2;
 const MSG_CTRUNC = 8;
 const MSG_CMSG_CLOEXEC = 0x4000_0000;
 const MFD_CLOEXEC = 1;
-// In the room: msghdr, iovec, the message's one byte, control data.
+// Layout of the scratch memory: msghdr, iovec, the one-byte message, control data.
 const IOVEC_AT = 64;
 const BYTE_AT = 80;
 const CONTROL_AT = 96;
@@ -53,14 +57,17 @@ export class FdPassing {
     this.#scratch = scratch;
   }
 
-  /** A channel to a successor. Its reader sees when the writer has ended, and the other way round. */
+  /** Opens a channel to a successor. Each end detects when the other has exited. */
   openMailbox(): { readonly reader: number; readonly writer: number } | undefined {
     return this.#pair(SOCK_SEQPACKET);
   }
 
-  /** Gives the service manager a parcel, and returns our descriptor of it, for discard(). Undefined: it was not stored. */
+  /**
+   * Stores a batch with the service manager. Returns our descriptor of it, for discard(), or
+   * undefined on failure.
+   */
   store(relays: readonly MovedRelay[], notifier: Pick<Notifier, "notify">): number | undefined {
-    const pair = this.#pair(SOCK_DGRAM); // the manager would drop another kind when its writer closes
+    const pair = this.#pair(SOCK_DGRAM); // the manager would drop another socket type when its writer closes
     if (pair === undefined) return undefined;
     const isSent = this.send(pair.writer, relays) === "sent";
     this.close(pair.writer);
@@ -70,13 +77,19 @@ export class FdPassing {
     return undefined;
   }
 
-  /** Releases the parcel's copies of sockets. The manager sees the shutdown and drops its descriptor. */
+  /**
+   * Releases the batch's copies of the sockets. The manager sees the shutdown and drops its
+   * descriptor.
+   */
   discard(fd: number): void {
     this.#libc.recv(fd, this.#address(BYTE_AT), 1, MSG_DONTWAIT);
     endListener(this.#libc, fd);
   }
 
-  /** The relays in parcels that the manager kept, and how many connections were lost because bytes were under way. */
+  /**
+   * Returns the relays in the batches that the manager stored, and the number of connections lost
+   * because bytes were in flight.
+   */
   recover(fds: readonly number[]): { readonly relays: MovedRelay[]; readonly lost: number } {
     const all = fds.flatMap((fd) => {
       const relays = this.receive(fd);
@@ -87,7 +100,8 @@ export class FdPassing {
     const seen = new Set<bigint>();
     const relays: MovedRelay[] = [];
     let lost = 0;
-    // A socket may be in two parcels: the agent was killed while it replaced one, or it also wrote an exact record as it stopped.
+    // A socket may be in two batches: the agent was killed while replacing one, or it also wrote an
+    // exact record when it stopped.
     for (const relay of [...all.filter(isExact), ...all.filter((one) => !isExact(one))]) {
       const inode = fstatSync(socketsOf(relay)[0]?.fd ?? -1, { bigint: true }).ino;
       const now = seen.has(inode) ? "ended" : isExact(relay) ? relay : this.#catchUp(relay);
@@ -105,7 +119,10 @@ export class FdPassing {
     return catchUp(relay, ({ fd }) => readCounters(this.#scratch, fd));
   }
 
-  /** At most 252 sockets. Our descriptors stay open. `full`: the reader is behind. */
+  /**
+   * Sends a batch of at most 252 sockets. Our descriptors stay open. `full` means that the reader
+   * is behind.
+   */
   send(fd: number, relays: readonly MovedRelay[]): "sent" | "full" | "failed" {
     const sockets = relays.flatMap(socketsOf).map((socket) => socket.fd);
     const file = this.#fileOf(piecesOf(relays));
@@ -120,7 +137,7 @@ export class FdPassing {
     return outcome;
   }
 
-  /** The next parcel. One that cannot be read has no relays: its sockets are reset. */
+  /** Receives the next batch. An unreadable batch yields no relays, and its sockets are reset. */
   receive(fd: number): MovedRelay[] | "empty" | "closed" {
     this.#prepare(FDS_MAX);
     const got = this.#libc.recvmsg(fd, this.#address(0), MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
@@ -135,18 +152,21 @@ export class FdPassing {
     return relays ?? [];
   }
 
-  /** Of a mailbox's writer. */
+  /** Whether the reader of a mailbox is still open. `fd` is the writer's end. */
   hasReader(fd: number): boolean {
     const got = this.#libc.recv(fd, this.#address(BYTE_AT), 1, MSG_DONTWAIT | MSG_PEEK);
     return got < 0 && this.#errno() === EAGAIN;
   }
 
-  /** Further sends fail. Parcels that wait can still be received. */
+  /** Makes further sends fail. Queued batches can still be received. */
   refuseMore(fd: number): void {
     this.#libc.shutdown(fd, SHUT_RD);
   }
 
-  /** Puts the relay's sockets into a data thread's epoll, so that they are closed if that thread dies before it takes them. */
+  /**
+   * Registers the relay's sockets in a data thread's epoll set, so that they are closed if that
+   * thread dies before adopting them.
+   */
   holdIn(epoll: number, relay: MovedRelay): void {
     for (const { fd } of socketsOf(relay)) {
       this.#words(0).set(process.arch === "x64" ? [EPOLLET, fd, 0] : [EPOLLET, 0, fd, 0]);
@@ -154,7 +174,7 @@ export class FdPassing {
     }
   }
 
-  /** Closes our descriptors of its sockets. */
+  /** Closes our descriptors of the relay's sockets. */
   release(relay: MovedRelay): void {
     for (const { fd } of socketsOf(relay)) this.close(fd);
   }
@@ -211,7 +231,10 @@ export class FdPassing {
   }
 }
 
-/** The file holds the length of the JSON text (32 bits), the text, and then all bytes. The text has their lengths. */
+/**
+ * File layout: the length of the JSON text (32 bits), the text, then all buffered bytes. The text
+ * has the buffers' lengths.
+ */
 type WrittenSide = Omit<MovedSide, "unsent" | "unread"> & { unsent: number; unread: number };
 type Written = Omit<MovedRelay, "down" | "up"> & { down: WrittenSide; up: WrittenSide };
 const LENGTH_BYTES = 4;
@@ -233,7 +256,10 @@ function piecesOf(relays: readonly MovedRelay[]): readonly Uint8Array[] {
   return [length, text, ...bytes.filter((piece) => piece.length > 0)];
 }
 
-/** Undefined: another format, or other bytes or sockets than the records name. */
+/**
+ * Returns undefined for another format version, or if the bytes or sockets do not match the
+ * records.
+ */
 function parseBatch(file: number, sockets: readonly number[]): MovedRelay[] | undefined {
   const { size } = fstatSync(file);
   let offset = 0;
@@ -258,6 +284,6 @@ function parseBatch(file: number, sockets: readonly number[]): MovedRelay[] | un
       .map((relay) => mapSockets(relay, (socket) => ({ ...socket, fd: sockets[at++] ?? -1 })));
     return at === sockets.length && offset === size ? own : undefined;
   } catch {
-    return undefined; // written by an agent that this one does not understand
+    return undefined; // written by an incompatible agent
   }
 }

@@ -1,24 +1,30 @@
-// The main thread's side of listeners that outlive the process (listener-store.ts has the data threads'): whose each of them is, by its
-// name.
+// Assigns stored listener sockets to data threads by their names. This is the main thread's side;
+// listener-store.ts has the data threads' side.
 
 import type { NamedDescriptor } from "../process/sd-notify.ts";
 import { openLibc } from "../sys/libc.ts";
 import { endListener } from "./listening-socket.ts";
 
-/** Stored under a thread's own name: what every thread has. One message to the manager drops them all. */
+/**
+ * The name for the listeners that every thread has. One message to the service manager drops them
+ * all.
+ */
 export const storedName = (thread: number): string => `t${thread}`;
-/** The kept descriptors of one thread, by their names. */
+/** The stored descriptors whose names belong to `thread`. */
 export const storedOfThread = (
   thread: number,
   stored: readonly NamedDescriptor[],
 ): readonly NamedDescriptor[] => stored.filter(({ name }) => threadOf(name) === thread);
-/** What that thread takes up, of all that was kept: the first one of several that come and go also reads the others' datagrams. */
+/**
+ * The stored descriptors that `thread` adopts. Threads come and go, so the first one also reads the
+ * datagram sockets of the others.
+ */
 export const storedToAdopt = (
   thread: number,
   stored: readonly NamedDescriptor[],
 ): readonly NamedDescriptor[] =>
   stored.filter(({ name }) => threadOf(name) === thread || isDatagrams(name));
-/** Listener sockets of connections of another thread. */
+/** The stored TCP listeners of a thread, without its datagram sockets. */
 export const storedTcpListeners = (
   thread: number,
   stored: readonly NamedDescriptor[],

@@ -1,3 +1,4 @@
+// Tests keeping listening sockets in systemd's fd store across restarts.
 import { afterAll, describe, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { readFileSync } from "node:fs";
@@ -31,7 +32,7 @@ afterAll(() => {
 });
 
 const dup = (fd: number): number => {
-  const copy = openLibc().fcntl(fd, 0, 0); // F_DUPFD: what the manager holds
+  const copy = openLibc().fcntl(fd, 0, 0); // F_DUPFD. The copy stands for the service manager's.
   expect(copy).toBeGreaterThan(0);
   return copy;
 };
@@ -63,7 +64,7 @@ const onAccept = (response: string) => ({
   },
 });
 
-test("who connects while the process is away waits, and is answered by the next one", async () => {
+test("a client that connects during a restart waits and is served by the next process", async () => {
   const first = store();
   const fd = first.store.open("outbound", "127.0.0.1", 0);
   const { port } = localEnd(first.loop, fd);
@@ -80,7 +81,7 @@ test("who connects while the process is away waits, and is answered by the next 
   expect(listens(port)).toBe(0);
 });
 
-test("a workload's listener is taken up for that workload only; the rest is ended, for every copy", async () => {
+test("a stored listener is reused only for its workload, and unused ones are shut down in all copies", async () => {
   const first = store();
   const fd = first.store.open({ workload: "default/reviews" }, "127.0.0.1", 0);
   const { port } = localEnd(first.loop, fd);
@@ -103,7 +104,7 @@ test("a workload's listener is taken up for that workload only; the rest is ende
   endListeners([{ fd: copies[1] ?? -1, name }]);
 });
 
-test("what was kept for a thread that dies before it takes it up is ended with it", async () => {
+test("a stored listener is closed if its thread dies before using it", async () => {
   const first = store();
   const fd = first.store.open("inbound", "127.0.0.1", 0);
   const { port } = localEnd(first.loop, fd);
@@ -114,7 +115,7 @@ test("what was kept for a thread that dies before it takes it up is ended with i
   expect(listens(port)).toBe(0);
 });
 
-test("kept listeners go to the thread they were kept for", () => {
+test("stored listeners go to the thread that they were stored for", () => {
   const kept = [
     { fd: 3, name: "t0" },
     { fd: 4, name: "t1.12345678" },
@@ -135,7 +136,7 @@ const sendDatagram = (port: number, text: string): Promise<void> => {
     }),
   );
 };
-/** Reads what comes to `fd`, and says when `count` have come. */
+/** Reads datagrams from `fd`. `all` resolves once `count` have arrived. */
 function receive(loop: Loop, fd: number, count: number) {
   const texts: string[] = [];
   const all = Promise.withResolvers<readonly string[]>();
@@ -148,7 +149,10 @@ function receive(loop: Loop, fd: number, count: number) {
   return { listener, all: all.promise };
 }
 
-/** As the manager notices (epoll_ctl(2), events 0: only EPOLLERR and EPOLLHUP are told). */
+/**
+ * Detects a hang-up as the service manager does: with an event mask of 0, epoll_ctl(2) reports only
+ * EPOLLERR and EPOLLHUP.
+ */
 function hungUp(fd: number): boolean {
   const libc = openLibc();
   const memory = mapArena(4_096);
@@ -160,9 +164,9 @@ function hungUp(fd: number): boolean {
 }
 const EPOLLHUP = 0x10;
 
-// CI is root; without, no socket is transparent.
+// Only root can open transparent sockets. CI runs as root.
 describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent sockets", () => {
-  test("datagrams that come while the process is away wait, and are read by the next one, in their order", async () => {
+  test("datagrams that arrive during a restart are read in order by the next process", async () => {
     const first = store();
     const fd = first.store.open(datagramsOf, "127.0.0.1", 0, openTransparent);
     const { port } = localEnd(first.loop, fd);
@@ -180,7 +184,7 @@ describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent socke
     received.listener.retire();
   });
 
-  test("datagrams that wait for a further thread of the process before are read by the first one, which then has its socket", async () => {
+  test("the first thread takes over the datagram socket and queue of an extra thread of the previous process", async () => {
     const port = 20_000 + (process.pid % 10_000);
     const before = store([], newLoop(), 1);
     const fd = before.store.open({ datagramsOf: ` ${port}` }, "127.0.0.1", port, openTransparent);
@@ -214,7 +218,7 @@ describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent socke
     listeners.close();
   });
 
-  test("a datagram socket that is taken up for nobody is ended for every copy, whose holder sees it", async () => {
+  test("an unused stored datagram socket is shut down, and holders of its copies see the hang-up", async () => {
     const first = store();
     const fd = first.store.open(datagramsOf, "127.0.0.1", 0, openTransparent);
     const { name } = first.store.describe(fd);

@@ -1,12 +1,13 @@
-// Listeners that outlive the process. Each listening socket of a data thread is also given to the service manager (FDSTORE=1), which
-// hands it back to the next process; meanwhile connections wait in the kernel's queue instead of being refused. Without a manager
-// this only opens sockets.
+// Keeps listeners open across restarts. Each listening socket of a data thread is also stored with
+// the service manager (FDSTORE=1), which passes it to the next process. Meanwhile connections wait
+// in the kernel's queue instead of being refused. Without a manager, this file only opens sockets.
 //
-//   kept --open(same thread, purpose, address)--> ours --close--> the manager's alone (a restart takes it up again)
-//     \--retireRest()------------------\            \--retire--> gone for everybody
+//   stored --open(same thread, purpose, address)--> ours --close--> only the manager's (a restart adopts it again)
+//     \--retireRest()--------------------\            \--retire--> closed for all processes
 //
-// A stored socket that nobody accepts from would keep its share of the port's connections (SO_REUSEPORT) and let them hang, so whoever
-// gives one up for good shuts it down: the manager notices by itself and drops its copy.
+// A stored socket that no process accepts from would keep its share of the port's connections
+// (SO_REUSEPORT), and they would hang. A socket that is given up permanently is therefore shut
+// down. The manager notices that and drops its copy.
 import type { Result } from "../../base/result.ts";
 import { CannotListen } from "../loop/listen-error.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
@@ -15,7 +16,10 @@ import { type NamedDescriptor, Notifier } from "../process/sd-notify.ts";
 import { DATAGRAMS, storedName, threadOf } from "./listener-names.ts";
 import { endListener } from "./listening-socket.ts";
 
-/** What a listener is for. A workload's own is kept for that workload only: who waits there was let in as its process. */
+/**
+ * The purpose of a listener. A workload's listener is reused only for that workload, because queued
+ * connections were admitted under its identity.
+ */
 export type Purpose =
   | "outbound"
   | "inbound"
@@ -23,7 +27,10 @@ export type Purpose =
   | "dns"
   | "gateway"
   | { readonly workload: string }
-  /** The datagram socket beside a TCP listener, by whose it is and its port: datagrams wait in it as connections do. */
+  /**
+   * The datagram socket that accompanies a TCP listener, identified by owner and port. Datagrams
+   * queue in it like connections.
+   */
   | { readonly datagramsOf: string };
 
 type OpenNew = (loop: Loop, address: string, port: number) => Result<number, string>;
@@ -33,15 +40,15 @@ export interface ListenerStoreConfig {
   readonly thread: number;
   /** Undefined: no manager. */
   readonly notifySocket: string | undefined;
-  /** What was kept for this thread. */
+  /** The stored descriptors for this thread. */
   readonly stored: readonly NamedDescriptor[];
-  /** Nothing is opened before the first version, though nothing was kept. */
+  /** Opens nothing before the first config version, even if no descriptor was stored. */
   readonly waits?: true;
 }
 
 const F_DUPFD_CLOEXEC = 1_030;
 
-/** Behind what else is built in the arena's arguments room, which sockaddrs and option values take the first bytes of. */
+/** Placed after the start of the arena's argument region, which sockaddrs and option values use. */
 const NOTIFIER_AT = ARGUMENTS_AT + 1_024;
 
 /** Short, since all names together must fit into one environment variable (128 KiB). */
@@ -61,7 +68,10 @@ function kindOf(key: string): ListenerKind {
   return key.includes(`${GATEWAYS} `) ? "gateways" : "connections";
 }
 
-/** Of a module that the data thread has for its TLS, and the main thread should not load at its start. */
+/**
+ * Loads node:crypto lazily. A data thread has it for TLS anyway, but the main thread should not
+ * load it at startup.
+ */
 const shortHash = (text: string): string =>
   process
     .getBuiltinModule("node:crypto")
@@ -70,7 +80,7 @@ const shortHash = (text: string): string =>
     .digest("hex")
     .slice(0, 8);
 
-/** One a thread, whose end closes it. */
+/** One per thread, closed when the thread ends. */
 const notifiers = new WeakMap<Loop, Notifier>();
 export function notifierOf(loop: Loop, path: string): Notifier {
   const known = notifiers.get(loop);
@@ -88,7 +98,7 @@ export class ListenerStore {
   readonly #waits: boolean;
   /** `name address port` -> fd. */
   readonly #stored = new Map<string, number>();
-  /** By their numbers, also of those that were closed since. */
+  /** Names by fd, including fds that have been closed since. */
   readonly #names = new Map<number, string>();
 
   constructor(config: ListenerStoreConfig, loop: Loop) {
@@ -102,22 +112,28 @@ export class ListenerStore {
       if (this.#stored.has(key)) endListener(loop.libc, fd);
       else {
         this.#stored.set(key, fd);
-        loop.hold(fd); // so that it is found, and ended, if this thread dies before it is taken up
+        loop.hold(fd); // so that it is found and closed if this thread dies before adopting it
       }
     }
   }
 
-  /** There are sockets of a process before this one, on which somebody waits or still accepts; or else `waits`. */
+  /**
+   * True if `waits` is set, or there are sockets of a previous process, which may have queued
+   * clients or still be accepting.
+   */
   get isTakingOver(): boolean {
     return this.#waits || this.#stored.size > 0;
   }
 
-  /** As a successor must be told. */
+  /** Returns the descriptor with its name, for passing to a successor. */
   describe(fd: number): NamedDescriptor {
     return { fd, name: this.#names.get(fd) ?? storedName(this.#thread) };
   }
 
-  /** Another descriptor of the same socket, which the first's owner may close. Undefined: there is none left. */
+  /**
+   * Duplicates a descriptor, so that the original's owner may close it. Returns undefined if the
+   * process is out of descriptors.
+   */
   duplicate(fd: number): number | undefined {
     const copy = this.#loop.libc.fcntl(fd, F_DUPFD_CLOEXEC, 0);
     if (copy < 0) return undefined;
@@ -125,7 +141,7 @@ export class ListenerStore {
     return copy;
   }
 
-  /** The kept one, if there is any. */
+  /** Adopts the matching stored socket, if there is one. */
   take(purpose: Purpose, address: string, port: number): number | undefined {
     const name = nameOf(this.#thread, purpose);
     const key = `${name} ${address} ${port}`;
@@ -137,8 +153,10 @@ export class ListenerStore {
     return stored;
   }
 
-  /** Datagram sockets that further threads of a process before this one had for the same. The kernel chooses among all of them, by their
-   *  number: whoever reads from all keeps every flow. */
+  /**
+   * Adopts the matching datagram sockets of the previous process's other threads. The kernel's
+   * choice of socket depends on their number, so reading from all of them preserves every flow.
+   */
   takeOthers(purpose: Purpose, address: string, port: number): readonly number[] {
     const own = nameOf(this.#thread, purpose);
     const wanted = `${own.slice(storedName(this.#thread).length)} ${address} ${port}`;
@@ -152,7 +170,10 @@ export class ListenerStore {
     });
   }
 
-  /** A listening socket, perhaps one with connections or datagrams that wait already. Throws CannotListen. */
+  /**
+   * Returns a stored or new listening socket. A stored one may have queued connections or
+   * datagrams. Throws CannotListen.
+   */
   open(purpose: Purpose, address: string, port: number, openNew: OpenNew = listenTcp): number {
     const stored = this.take(purpose, address, port);
     if (stored !== undefined) return stored;
@@ -161,7 +182,7 @@ export class ListenerStore {
     return this.store(purpose, opened.value);
   }
 
-  /** Gives the manager a copy of what was just opened; returns `fd`. */
+  /** Stores a copy of a newly opened socket with the manager, and returns `fd`. */
   store(purpose: Purpose, fd: number): number {
     const name = nameOf(this.#thread, purpose);
     this.#notifier?.notify(["FDSTORE=1", `FDNAME=${name}`], fd);
@@ -169,7 +190,10 @@ export class ListenerStore {
     return fd;
   }
 
-  /** Once a version is served: nobody will ask for what is left of these. */
+  /**
+   * Closes the stored sockets of this kind that were not adopted. Call it once a config version is
+   * being served.
+   */
   retireRest(of: ListenerKind): void {
     for (const [key, fd] of this.#stored) {
       if (kindOf(key) !== of) continue;

@@ -1,5 +1,6 @@
-// Listening sockets of the main thread, opened by libc so that their numbers are known: the runtime tells none, and unlinks the path of
-// a unix socket that it opened itself, also when the socket has a new owner by then.
+// Opens the main thread's listening sockets through libc, so that their fds are known. The runtime
+// does not expose fds, and it unlinks a unix socket that it opened, even if a successor now owns
+// it.
 import { chmodSync, mkdirSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -22,7 +23,7 @@ import {
 } from "../sys/libc.ts";
 
 const AF_UNIX = 1;
-/** sun_path, its closing zero included (unix(7)). */
+/** Size of sun_path, including the terminating zero (unix(7)). */
 const PATH_BYTES_MAX = 108;
 const BACKLOG = 128;
 const VALUE_AT = 256;
@@ -30,7 +31,10 @@ const VALUE_AT = 256;
 /** One page, for sockaddrs. */
 let memory: Arena | undefined;
 
-/** 0660, so only its owner and group talk to it. */
+/**
+ * Listens on a unix socket with mode 0660, so that only its owner and group can connect. Throws on
+ * failure.
+ */
 export function listenLocally(path: string): number {
   mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
   rmSync(path, { force: true }); // left by an agent that was killed
@@ -53,18 +57,18 @@ export function listenOn(address: string, port: number): number {
   return opened.value;
 }
 
-/** Ends a listener for every process that has a copy of it, and closes ours. */
+/** Shuts a listener down for every process that has a copy, and closes our descriptor. */
 export function endListener(libc: Libc, fd: number): void {
-  libc.shutdown(fd, SHUT_RDWR); // of a datagram socket only both directions tell the manager (EPOLLHUP)
+  libc.shutdown(fd, SHUT_RDWR); // for a datagram socket, the manager sees EPOLLHUP only if both directions are shut down
   libc.close(fd);
 }
 
-/** Our descriptor alone: a successor's goes on. */
+/** Closes only our descriptor. A successor's copy keeps listening. */
 export function closeListener(fd: number): void {
   openLibc().close(fd);
 }
 
-/** Shared with nobody: a port that another process has is an error. */
+/** Without SO_REUSEPORT, so a port that another process uses is an error. */
 function openTcpSocket(address: string, port: number): Result<number, string> {
   memory ??= mapArena(4_096);
   const length = writeSockaddr(memory.bytes, 0, address, port);
@@ -72,7 +76,7 @@ function openTcpSocket(address: string, port: number): Result<number, string> {
   return open(memory, length === 16 ? AF_INET : AF_INET6, length);
 }
 
-/** Nothing may lie at that path. */
+/** The path must not exist. */
 function openUnixSocket(path: string): Result<number, string> {
   memory ??= mapArena(4_096);
   const bytes = new TextEncoder().encode(path);

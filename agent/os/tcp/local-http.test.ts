@@ -1,3 +1,4 @@
+// Tests the HTTP server of the admin socket and the metrics port.
 import { afterAll, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, rmSync, statSync } from "node:fs";
 import { connect, type Socket } from "node:net";
@@ -14,7 +15,7 @@ const respondWith = (body: string) => () => ({ status: 200, contentType: "text/p
 const GET = "GET / HTTP/1.1\r\nhost: agent\r\n\r\n";
 const unix = (name: string): string => join(directory, name);
 
-/** One request on a connection that is kept; `again` asks once more there. */
+/** Opens a keep-alive connection. `request` sends one request on it. */
 async function openConnection(
   path: string,
 ): Promise<{ readonly ended: Promise<void>; request(): Promise<string> }> {
@@ -31,7 +32,7 @@ async function openConnection(
   };
 }
 
-test("the admin socket is for its owner and group alone, answers on kept connections, and replaces what a killed agent left", async () => {
+test("the admin socket has mode 0660, supports keep-alive, and replaces a stale socket file", async () => {
   const path = unix("admin.sock");
   serveLocally(listenLocally(path), respondWith("first")).close();
   const server = serveLocally(listenLocally(path), respondWith("second"));
@@ -41,7 +42,7 @@ test("the admin socket is for its owner and group alone, answers on kept connect
   server.close();
 });
 
-test("a server that closes ends idle connections, and answers what was asked and who has not asked yet; its path, and a successor on its socket, stay", async () => {
+test("a closing server ends idle connections, serves pending and first requests, and leaves the socket to its successor", async () => {
   const path = unix("handed.sock");
   const requested = Promise.withResolvers<void>();
   const old = Promise.withResolvers<string>();
@@ -59,7 +60,7 @@ test("a server that closes ends idle connections, and answers what was asked and
   expect(await idle.request()).toBe("at once");
   const response = busy.request();
   await requested.promise;
-  // As another process would have it: a descriptor of its own for the same socket.
+  // Duplicates the descriptor, as another process would have its own for the same socket.
   const { openLibrary } = await import("../sys/ffi.ts");
   const second = serveLocally(
     openLibrary("libc.so.6", { dup: "i32 i32" }).dup(first.fd),
@@ -75,7 +76,7 @@ test("a server that closes ends idle connections, and answers what was asked and
   second.close();
 });
 
-test("connections that ask nothing, or do not read their answer, keep no other out", async () => {
+test("clients that send no request or read no response do not block others", async () => {
   const path = unix("crowded.sock");
   const server = serveLocally(listenLocally(path), respondWith("x".repeat(4_000_000)));
   const open = (text: string): Promise<Socket> =>
@@ -99,7 +100,7 @@ test("connections that ask nothing, or do not read their answer, keep no other o
   server.close();
 });
 
-test("a port that is taken, and a path that is too long, are told in words", async () => {
+test("a port in use and an overlong socket path give clear errors", async () => {
   const { createServer } = await import("node:net");
   const occupant = createServer();
   await new Promise<void>((resolve) => occupant.listen(0, "127.0.0.1", resolve));
@@ -109,7 +110,7 @@ test("a port that is taken, and a path that is too long, are told in words", asy
   expect(() => listenLocally(unix("x".repeat(120)))).toThrow("108 bytes");
 });
 
-test("a body in pieces arrives whole, compressed if the client accepts that", async () => {
+test("a streamed body arrives whole, compressed if the client accepts that", async () => {
   const port = await freePort();
   async function* body() {
     for (let i = 0; i < 20; i++) yield "x".repeat(50_000);
@@ -135,7 +136,7 @@ test("a body in pieces arrives whole, compressed if the client accepts that", as
   server.close();
 });
 
-test("a ninth answer in pieces ends the oldest one, and is sent whole", async () => {
+test("a ninth streamed response aborts the oldest one, and is sent whole", async () => {
   const port = await freePort();
   const mayEnd = Promise.withResolvers<void>();
   async function* body() {

@@ -1,6 +1,6 @@
-// Small HTTP servers of the main thread, for the admin socket and the metrics port, on listening sockets of ours
-// (listening-socket.ts), so that a successor can be given them. It loads the runtime's HTTP server, which takes 20 ms: a start imports it
-// when traffic flows.
+// Small HTTP servers on the main thread, for the admin socket and the metrics port. They use our
+// own listening sockets (listening-socket.ts), which can be passed to a successor. Loading the
+// runtime's HTTP server takes 20 ms, so this file is imported only after traffic flows.
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { createServer as createListener, type Server, type Socket } from "node:net";
 import { pipeline } from "node:stream/promises";
@@ -10,7 +10,7 @@ import { networkOf } from "../../base/net/ip-text.ts";
 export interface LocalResponse {
   readonly status: number;
   readonly contentType: string;
-  /** Pieces are sent as the client reads them. */
+  /** Chunks of an iterable are sent as the client reads them. */
   readonly body: string | AsyncIterable<string>;
 }
 export type LocalHandler = (
@@ -19,38 +19,49 @@ export type LocalHandler = (
   socket: Socket,
 ) => LocalResponse | Promise<LocalResponse>;
 
-/** Makes the listener. It calls `accept` for each connection that may send requests. */
+/** Creates the listener, which calls `accept` for each connection that may send requests. */
 export type MakeListener = (accept: (socket: Socket) => void) => Server;
 
 export interface LocalServer {
   /** The listening socket. */
   readonly fd: number;
-  /** Accepts no more and ends idle connections: who keeps one would go on talking to a process that is not the agent any more. What is
-   *  asked already is answered, and so is who has connected and not asked yet: the question may be on its way. A unix socket's path
-   *  stays: it may be a successor's. */
+  /**
+   * Stops accepting and closes idle keep-alive connections, which would otherwise keep talking to a
+   * replaced process. Requests in progress are served, and so are new connections, whose first
+   * request may be in flight. A unix socket's path is not removed, because a successor may own it.
+   */
   close(): void;
 }
 
-/** From the connection, or the last answer, to a whole request. */
+/** Timeout for a complete request, from the connect or the previous response. */
 const REQUEST_MS = 5_000;
-/** One more ends the oldest of the address that has most, unless its answer is still being made. */
+/**
+ * A further connection evicts the oldest one of the address that has the most, unless its response
+ * is still being prepared.
+ */
 const CONNECTIONS_MAX = 64;
-/** Answers in pieces, each of which holds a whole scrape in memory. One more ends the oldest of the address that has most. */
+/**
+ * Maximum streamed responses, each of which holds a whole scrape in memory. A further one aborts
+ * the oldest of the address that has the most.
+ */
 const STREAMS_MAX = 8;
 
-/** On a listening socket, which is the server's from here on. This runtime's HTTP server listens on no file descriptor, but its
- *  connections may come from a listener that does. Its own time-outs do not run for those: the deadline here does. */
+/**
+ * Serves HTTP on a listening socket, and takes ownership of it. The runtime's HTTP server cannot
+ * listen on a descriptor, so a separate listener feeds it connections. The server's own timeouts do
+ * not apply to those, so this function has its own deadline.
+ */
 export function serveLocally(
   fd: number,
   handle: LocalHandler,
   makeListener: MakeListener = createListener,
 ): LocalServer {
-  /** Of connections that wait for a request. */
+  /** Deadlines of the connections that wait for a request. */
   const deadlines = new Map<Socket, ReturnType<typeof setTimeout>>();
-  /** Those that have had an answer, and could do without another. */
+  /** Connections that have had a response, and may be closed. */
   const served = new WeakSet<Socket>();
   const open = new FairSet<Socket>(CONNECTIONS_MAX);
-  /** Those whose answer is being made. */
+  /** Connections whose response is being prepared. */
   const busy = new WeakSet<Socket>();
   const send = sender();
   let isClosed = false;
@@ -110,7 +121,7 @@ export function serveLocally(
 /** A slow reader holds the values of a whole scrape in memory for this long at most. */
 const STREAM_MS = 60_000;
 
-/** The returned function rejects if the client leaves, is too slow, or must make room. */
+/** The returned function rejects if the client disconnects, is too slow or is evicted. */
 function sender() {
   const streams = new FairSet<{ readonly caller: string; end(): void }>(STREAMS_MAX);
   return async (
@@ -155,7 +166,7 @@ async function sendPieces(
   return pipeline(yieldingBetween(body), createGzip({ level: 1 }), response, options);
 }
 
-/** Gossip runs on this thread, so it gets a turn after each piece. */
+/** Yields to the event loop after each chunk, because gossip runs on this thread. */
 async function* yieldingBetween(pieces: AsyncIterable<string>): AsyncGenerator<string> {
   for await (const piece of pieces) {
     yield piece;

@@ -1,3 +1,4 @@
+// Tests tracking the original destinations of redirected connections, and their resets.
 import { expect, test } from "bun:test";
 import { connect } from "node:net";
 import { IGNORE } from "../../base/net/net.ts";
@@ -9,7 +10,7 @@ import { listenOn } from "./tcp-listener.ts";
 
 const there = (port: number) => ({ address: "10.0.0.2", port });
 
-test("a thread tells where its open connections were going, and nothing of a number that is another thread's by now", async () => {
+test("a thread lists the original destinations of its connections, and skips descriptors that another thread reuses", async () => {
   const threads = await Promise.all(
     [80, 81].map(async (port) => {
       const loop = new Loop();
@@ -44,7 +45,7 @@ test("a thread tells where its open connections were going, and nothing of a num
   while (one.loop.libc.fcntl(stream.fd, 1, 0) >= 0) await new Promise(setImmediate);
   const second = await two.client();
   const { fd } = await two.accepted;
-  // The number that the first thread remembers, whichever the kernel chose.
+  // Makes the first thread remember this descriptor number, whichever number the kernel chose.
   one.calls.record({ fd }, there(80));
   expect(one.calls.list()).toEqual([]);
   expect(two.calls.list()).toEqual([{ from: second.from, at: two.at, to: there(81) }] as never);
@@ -55,7 +56,7 @@ test("a thread tells where its open connections were going, and nothing of a num
   }
 });
 
-test("only a reset makes conntrack forget: a client that has ended its direction still has packets to send", async () => {
+test("only a reset removes the conntrack entry, because a half-closed client still sends packets", async () => {
   const loop = new Loop();
   await loop.start();
   const reset: number[] = [];

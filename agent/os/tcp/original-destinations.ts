@@ -1,7 +1,10 @@
-// Where the redirected connections of one thread were going. The kernel knows it by conntrack alone, and conntrack may forget (`conntrack -F`).
+// Remembers the original destinations of one thread's redirected connections. The kernel stores
+// them only in conntrack, which may be flushed (`conntrack -F`).
 //
-// It may also remember too long. For ten seconds after the agent's reset, a connection from the same port to the same place is led where the one before
-// was. If another user has the port by then, the guard refuses him (planCallers). So conntrack is told to forget what the agent resets.
+// Conntrack may also keep an entry too long. For ten seconds after the agent's reset, a new
+// connection with the same port and destination goes to the previous listener. If another user has
+// the port by then, the guard rejects it (planCallers). So the agent deletes the entry of each
+// connection that it resets.
 import type { OriginalDestination } from "../../base/net/net.ts";
 import type { Loop } from "../loop/loop.ts";
 import { resetShared } from "../loop/shared-socket.ts";
@@ -9,29 +12,32 @@ import { endsOf } from "../loop/socket.ts";
 import { ConntrackSocket, type End } from "../netlink/conntrack-socket.ts";
 
 export interface RedirectedCall {
-  /** The caller's end as the agent's socket shows it. The redirect changes its port where two connections would look the same behind it. */
+  /**
+   * The client's end as the agent's socket sees it. The redirect changes the port if two
+   * connections would otherwise collide.
+   */
   readonly from: End;
   /** The agent's end. */
   readonly at: End;
-  /** As the caller dialled it. */
+  /** The destination that the client dialled. */
   readonly to: End;
 }
 
-/** By all threads that answered. */
+/** The connections reported by all threads that replied. */
 export interface ReportedCalls {
   readonly calls: readonly RedirectedCall[];
-  /** False: some thread is too busy to answer, and may have more. */
+  /** False if a thread was too busy to reply, so the list may be incomplete. */
   readonly isWhole: boolean;
 }
 
 export class RedirectedCalls {
   readonly #loop: Loop;
-  /** By descriptor, and as three fields: a connection costs 24 bytes. */
+  /** Three arrays indexed by descriptor, so that a connection costs only 24 bytes. */
   readonly #addresses: (string | undefined)[] = [];
   readonly #ports: number[] = [];
   readonly #workloads: string[] = [];
   #conntrack: ConntrackSocket | undefined;
-  /** Of this turn. */
+  /** Connections reset in this loop iteration. */
   readonly #reset: (Pick<RedirectedCall, "at" | "from"> & { readonly fd: number })[] = [];
 
   constructor(loop: Loop) {
@@ -46,20 +52,23 @@ export class RedirectedCalls {
     if (isFirst) this.#loop.beforeClosing(() => this.#resetAndForget());
   }
 
-  /** Only conntrack leads the reset to the caller, so the reset must leave first. close() may send it later: a child process that another
-   *  thread is starting holds every descriptor until its exec(). A caller that misses the reset would pass for one that is older than the
-   *  redirect, and go on in plaintext (agent/redirect/guard/conntrack-restore.ts). */
+  /**
+   * Sends the reset before deleting the entry, because only conntrack routes it to the client.
+   * close() may send it too late: a child process that another thread is starting holds every
+   * descriptor until its exec(). A client that missed the reset would look like a connection that
+   * predates the redirect, and continue in plaintext (agent/redirect/guard/conntrack-restore.ts).
+   */
   #resetAndForget(): void {
     const calls = this.#reset.splice(0);
     for (const { fd } of calls) {
-      this.#loop.unwatch(fd); // or the reset's event could reach the next owner of this number
+      this.#loop.unwatch(fd); // otherwise the reset's event could reach the next owner of this fd
       resetShared(this.#loop.scratch, fd);
     }
     this.#conntrack ??= new ConntrackSocket();
     for (const call of calls) this.#conntrack.delete(call);
   }
 
-  /** Call for each connection that a listener accepts, since a descriptor's number is used again. */
+  /** Call for every accepted connection, because descriptor numbers are reused. */
   record(
     { fd }: { readonly fd: number },
     to: OriginalDestination | undefined,
@@ -70,18 +79,21 @@ export class RedirectedCalls {
     this.#workloads[fd] = workload;
   }
 
-  /** As note() was told. */
+  /** The destination passed to record(). */
   destinationOf(fd: number): OriginalDestination | undefined {
     const address = this.#addresses[fd];
     return address === undefined ? undefined : { address, port: this.#ports[fd] as number };
   }
 
-  /** Whose the connection is that a workload's own listener accepted, as note() was told. */
+  /** The workload whose listener accepted the connection, as passed to record(). */
   workloadOf(fd: number): string {
     return this.#workloads[fd] ?? "";
   }
 
-  /** Numbers that this thread used for a connection it dialled are among them: such a call's `at` is no listener's place. */
+  /**
+   * May include descriptors that were reused for a dialled connection. For those, `at` is not a
+   * listener's address.
+   */
   list(): readonly RedirectedCall[] {
     return this.#addresses.flatMap((address, fd) => {
       if (address === undefined || !this.#loop.watches(fd)) return [];

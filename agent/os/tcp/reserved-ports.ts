@@ -1,5 +1,6 @@
-// Ports that stay the agent's while it is away or has no use for them yet: bound, and never listened on. Another user who binds one gets
-// EADDRINUSE. The agent's own listeners share it, since SO_REUSEPORT asks for one uid only.
+// Reserves the agent's ports while it is down or does not use them yet, by binding without
+// listening. Another user's bind fails with EADDRINUSE. The agent's own listeners can share the
+// ports, because SO_REUSEPORT requires only the same uid.
 import { writeSockaddr } from "../loop/address.ts";
 import { type Arena, mapArena } from "../sys/ffi.ts";
 import {
@@ -17,7 +18,7 @@ import {
 } from "../sys/libc.ts";
 
 export interface ReservedPorts {
-  /** The user who may listen on them. */
+  /** The user that may listen on the ports. */
   readonly uid: number;
   readonly tcp: readonly number[];
   readonly udp: readonly number[];
@@ -26,7 +27,10 @@ export interface ReservedPorts {
 const VALUE_AT = 256;
 let memory: Arena | undefined;
 
-/** The sockets that hold them: whoever has a copy keeps the ports. A port that another process has is left out. */
+/**
+ * Returns the reserving sockets. The ports stay reserved while any process has a copy. Ports used
+ * by another process are skipped.
+ */
 export const reservePorts = ({ uid, tcp, udp }: ReservedPorts): number[] =>
   [
     ...tcp.map((port) => reserve(SOCK_STREAM, port, uid)),
@@ -45,10 +49,11 @@ function reserve(type: number, port: number, uid: number): number | undefined {
     libc.setsockopt(fd, level, option, base + VALUE_AT, 4);
   };
   if (fd === ipv6) set(SOL_IPV6, IPV6_V6ONLY, 0);
-  // Without SO_REUSEADDR: two sockets that have it may share a port on which neither listens, whoever they are.
+  // No SO_REUSEADDR: with it, sockets of any two users may share a port on which neither listens.
   set(SOL_SOCKET, SO_REUSEPORT, 1);
-  set(SOL_SOCKET, SO_RCVBUF, 0); // datagrams that come here are read by nobody
-  // Root's sockets would keep the agent out. Its own service may not call fchown, and need not.
+  set(SOL_SOCKET, SO_RCVBUF, 0); // datagrams that arrive here are never read
+  // Sockets owned by root would lock the agent out. The agent's own service may not call fchown,
+  // and does not need to.
   const isTheirs = process.getuid?.() === uid || libc.fchown(fd, uid, -1) === 0;
   const length = writeSockaddr(bytes, 0, fd === ipv6 ? "::" : "0.0.0.0", port);
   if (isTheirs && libc.bind(fd, base, length) === 0) return fd;

@@ -5,7 +5,7 @@ import type { Loop } from "../loop/loop.ts";
 import { type DialFrom, sourceTo } from "../loop/socket.ts";
 import { isLocalAddress } from "../netlink/route.ts";
 
-/** Routes and addresses change seldom. */
+/** Cache lifetime. Routes and addresses rarely change. */
 const KNOWN_FOR_MS = 1_000;
 const REMEMBERED_MAX = 1_024;
 
@@ -18,7 +18,10 @@ export class OwnSources {
     this.#loop = loop;
   }
 
-  /** The address that a connection to `to` must bind. Undefined: none, also where `from` belongs to a container. */
+  /**
+   * The address that a connection to `to` must bind. Undefined if no bind is needed, or `from`
+   * belongs to a container.
+   */
   find(from: string | undefined, to: string): DialFrom | undefined {
     return from !== undefined && this.#mustBind(from, to) ? { address: from } : undefined;
   }

@@ -1,4 +1,5 @@
-// Listening sockets on our own epoll: accept, and where the kernel's redirect took the connection from.
+// TCP listeners on our epoll loop. They accept connections and read each one's original
+// destination.
 import { IGNORE, type OriginalDestination } from "../../base/net/net.ts";
 import { CannotListen } from "../loop/listen-error.ts";
 import type { Loop, Watcher } from "../loop/loop.ts";
@@ -18,32 +19,35 @@ import { endListener } from "./listening-socket.ts";
 import { TcpStream } from "./tcp.ts";
 
 export interface TcpAcceptor {
-  /** `original` is undefined for a connection that nothing redirected. Must set stream.handler. */
+  /** `original` is undefined for a connection that was not redirected. Must set stream.handler. */
   onAccept(stream: TcpStream, original: OriginalDestination | undefined): void;
 }
 
-/** Accepts that one listener may make a turn: the rest waits in the kernel's queue. */
+/** Maximum accepts per listener and loop iteration. The rest wait in the kernel's queue. */
 const ACCEPTS_MAX = 64;
-/** How long a listener rests when the process has no file descriptor left. */
+/** How long a listener pauses when the process is out of file descriptors. */
 const EXHAUSTED_PAUSE_MS = 100;
 
 export class TcpListener implements Watcher {
   readonly #loop: Loop;
   readonly fd: number;
   readonly #acceptor: TcpAcceptor;
-  /** Times that accept found no file descriptor (EMFILE, ENFILE). */
+  /** Number of times that accept failed with EMFILE or ENFILE. */
   exhausted = 0;
 
   readonly #port: number | undefined;
 
-  /** `port`: its own, where connections to other ports may be given to it as they are (agent/redirect/guard/firewalld.ts). */
+  /**
+   * `port` is the listener's own port. Pass it if connections to other ports may arrive
+   * untranslated (agent/redirect/guard/firewalld.ts).
+   */
   constructor(loop: Loop, fd: number, acceptor: TcpAcceptor, port?: number) {
     this.#loop = loop;
     this.fd = fd;
     this.#acceptor = acceptor;
     this.#port = port;
     if (port !== undefined) setTransparent(loop, fd, false);
-    setNoDelay(loop, fd); // accepted sockets take it over
+    setNoDelay(loop, fd); // accepted sockets inherit it
     loop.watch(fd, this, "level");
   }
 
@@ -62,9 +66,12 @@ export class TcpListener implements Watcher {
     }
   }
 
-  /** Takes a connection over that another thread accepted at the same port. `begins` is called before the acceptor is. */
+  /**
+   * Adopts a connection that another thread accepted on the same port. `onStream` is called before
+   * the acceptor.
+   */
   adopt(fd: number, onStream: (stream: TcpStream) => void): void {
-    this.#loop.unwatch(fd); // held for this thread since the other let go of it
+    this.#loop.unwatch(fd); // it has been registered in this thread's epoll set since the other thread released it
     const ends = endsOf(this.#loop, fd);
     if (ends === undefined) this.#loop.closeLater(fd);
     else this.#accepted(fd, ends.peer, onStream);
@@ -87,20 +94,26 @@ export class TcpListener implements Watcher {
     this.#loop.wheel.after(EXHAUSTED_PAUSE_MS, () => this.#loop.watch(this.fd, this, "level"));
   }
 
-  /** A successor has the socket too: what waits in the queue, and all that comes, is its own. */
+  /**
+   * Closes our descriptor, and leaves all queued and future connections to the successor that has
+   * the socket too.
+   */
   handOver(): void {
     this.#loop.unwatch(this.fd);
     this.#loop.closeLater(this.fd);
   }
 
-  /** Connections that wait in the kernel's queue are accepted: it would reset them, unless another process has a copy. */
+  /**
+   * Accepts the queued connections first, because the kernel would reset them unless another
+   * process has a copy of the socket.
+   */
   close(): void {
     this.onReady();
     this.#loop.unwatch(this.fd);
     this.#loop.closeLater(this.fd);
   }
 
-  /** The same, for good: also for whoever else has a copy of it. */
+  /** Like close(), but also shuts the socket down for every process that has a copy. */
   retire(): void {
     this.onReady();
     this.#loop.unwatch(this.fd);
@@ -108,7 +121,7 @@ export class TcpListener implements Watcher {
   }
 }
 
-/** Opens one listener that nobody keeps, or throws CannotListen. */
+/** Opens a listener that is not stored with the service manager. Throws CannotListen. */
 export function listenOn(
   loop: Loop,
   address: string,

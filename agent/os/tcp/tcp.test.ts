@@ -1,3 +1,4 @@
+// Tests TCP streams on real sockets, with and without io_uring.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { connect, createConnection, createServer, type Socket } from "node:net";
@@ -18,7 +19,7 @@ const quiet: StreamHandler = {
 const hasUring = new Loop().batch !== undefined;
 if (!hasUring) console.error("SKIPPED: this kernel refuses io_uring, so only epoll is tested");
 
-describe("each call by itself", () => suite(false));
+describe("plain system calls", () => suite(false));
 describe.skipIf(!hasUring)("small calls through io_uring", () => suite(true));
 
 function suite(usesUring: boolean): void {
@@ -26,7 +27,10 @@ function suite(usesUring: boolean): void {
   beforeAll(() => loop.start());
   afterAll(() => loop.stop());
 
-  /** Sends everything back, keeping what the kernel does not take; pauses its peer meanwhile. */
+  /**
+   * Echoes all bytes. Buffers the bytes that the kernel does not accept, and pauses reading
+   * meanwhile.
+   */
   function echo(stream: Stream): void {
     let left: Uint8Array = new Uint8Array(0);
     let hasEnded = false;
@@ -78,7 +82,7 @@ function suite(usesUring: boolean): void {
     server.close();
   });
 
-  test("an accepted connection is asked now and then whether its client is still there", async () => {
+  test("an accepted connection has TCP keepalive enabled", async () => {
     const server = echoServer();
     const socket = createConnection({ port: server.port, host: "127.0.0.1" });
     await new Promise((resolve) => socket.once("connect", resolve));
@@ -87,12 +91,12 @@ function suite(usesUring: boolean): void {
       .split("\n")
       .map((row) => row.trim().split(/\s+/));
     const accepted = rows.find((row) => row[1]?.endsWith(local) && row[3] === "01");
-    expect(accepted?.[5]).toMatch(/^02:/); // proc_net_tcp.rst: keepalive
+    expect(accepted?.[5]).toMatch(/^02:/); // Timer 02 is keepalive (proc_net_tcp.rst).
     socket.destroy();
     server.close();
   });
 
-  test("a refused connection is told with its errno's name", async () => {
+  test("a refused connection is reported with its errno name", async () => {
     const reason = await new Promise<CloseReason>((resolve) => {
       const fd = connectTcp(loop, "127.0.0.1", 1, undefined);
       if (!fd.ok) throw new Error(fd.error);
@@ -102,7 +106,7 @@ function suite(usesUring: boolean): void {
     expect(reason).toEqual({ is: "connect_failed", code: "ECONNREFUSED" });
   });
 
-  test("an answer that a peer sent before its reset is read before the reset is told", async () => {
+  test("data sent before a reset is delivered before the reset is reported", async () => {
     const server = createServer((socket) => {
       socket.once("data", () => {
         socket.write("early answer", () => socket.resetAndDestroy());
@@ -130,7 +134,7 @@ function suite(usesUring: boolean): void {
   });
 
   test.each(["once the end was told", "together with it"])(
-    "a reset behind the end of the peer's direction is told, %s, though nobody writes",
+    "a reset after the peer's half-close is reported without a write (%s)",
     async (when) => {
       const isTogether = when === "together with it";
       const accepted: Socket[] = [];
@@ -158,7 +162,7 @@ function suite(usesUring: boolean): void {
     },
   );
 
-  test("data and end that arrive together are both told", async () => {
+  test("data and end that arrive together are both delivered", async () => {
     const server = createServer((socket) => socket.end("bye"));
     await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
     const port = (server.address() as { port: number }).port;
@@ -184,7 +188,7 @@ function suite(usesUring: boolean): void {
     server.close();
   });
 
-  /** A listener of ours and one accepted stream, its node client not reading yet. */
+  /** Returns an accepted stream and its Node client, which does not read yet. */
   async function accepted(): Promise<{ stream: Stream; client: Socket }> {
     let listener: { close(): void } | undefined;
     const stream = new Promise<Stream>((resolve) => {
@@ -204,7 +208,10 @@ function suite(usesUring: boolean): void {
   }
 
   const PIECE = 1_000;
-  /** Writes numbered pieces until the kernel takes no more; how many bytes write() took. */
+  /**
+   * Writes numbered pieces until the kernel accepts no more. Returns the number of bytes that
+   * write() accepted.
+   */
   function fill(stream: Stream): number {
     let written = 0;
     for (let piece = 0; ; piece++) {
@@ -227,12 +234,12 @@ function suite(usesUring: boolean): void {
   }
 
   for (const how of ["close", "endWrite"] as const) {
-    test(`what write() took from a peer that does not read arrives whole and in order after ${how}()`, async () => {
+    test(`bytes accepted by write() reach a slow peer whole and in order after ${how}()`, async () => {
       const { stream, client } = await accepted();
       const written = fill(stream);
       expect(written).toBeGreaterThan(PIECE);
       stream[how]();
-      // A thread that ends now would take with it what the kernel has not taken.
+      // If the thread ended now, the bytes that the kernel has not accepted would be lost.
       expect(loop.lingeringStreams).toBe(how === "close" && usesUring ? 1 : 0);
       const got = await readAll(client);
       expect(loop.lingeringStreams).toBe(0);
@@ -243,7 +250,7 @@ function suite(usesUring: boolean): void {
     });
   }
 
-  test("a stream that another one's event pauses shows nothing until it is resumed, and then all of it", async () => {
+  test("a stream paused from another stream's event delivers nothing until it is resumed, then everything", async () => {
     const pairs = await Promise.all(Array.from({ length: 8 }, accepted));
     const delivered = pairs.map(() => "");
     let isFirst = true;
@@ -289,7 +296,7 @@ function suite(usesUring: boolean): void {
     }
   });
 
-  test("200 conversations at once, of messages small and large, never see another's byte", async () => {
+  test("200 concurrent connections with small and large messages never mix their bytes", async () => {
     const server = echoServer();
     const talk = async (tag: number): Promise<void> => {
       const socket = connect({ port: server.port, host: "127.0.0.1" });
@@ -316,7 +323,7 @@ function suite(usesUring: boolean): void {
     server.close();
   });
 
-  test("what a turn said has left when its end is told: whoever hears of it may end the thread", async () => {
+  test("the writes of an iteration are flushed before its end callback, which may stop the thread", async () => {
     let hasWritten = false;
     const listener = listenOn(loop, "127.0.0.1", 0, {
       onAccept: (stream) => {
@@ -382,7 +389,7 @@ function suite(usesUring: boolean): void {
     stream.reset();
   });
 
-  test("a peer that is gone when a queued message leaves is told as a failure", async () => {
+  test("a queued write to a peer that has reset is reported as a failure", async () => {
     const { stream, client } = await accepted();
     const closed = new Promise<CloseReason>((resolve) => {
       stream.handler = { ...quiet, onClose: (_s, reason) => resolve(reason) };

@@ -1,13 +1,15 @@
-// Plain TCP on our own epoll: edge-triggered, registered once, read into the arena and shown to the handler from there.
+// Plain TCP streams on our epoll loop. Each is edge-triggered and registered once. Data is read
+// into the arena and delivered to the handler from there.
 //
 //   connecting --EPOLLOUT--> open --recv 0--> read side ended --endWrite()--> both ended --> closed
 //        \--SO_ERROR--> closed (connect_failed)        any error --> closed (failed)
-//   open --close()--> closing, while bytes that write() took have not left --> closed
+//   open --close()--> closing, while written bytes are still unsent --> closed
 //
-// Small messages go in and out with those of other streams where the loop has a batch (agent/os/loop/io-batch.ts): write() then takes a message
-// whole, and what the kernel turns out not to take is kept here until it does, past close() as well, as the kernel's own buffer is.
-// A peer that answers early and resets leaves its answer in our receive queue: errors are reported only after what was
-// received has been read.
+// If the loop has a batch (agent/os/loop/io-batch.ts), small messages are sent and received
+// together with those of other streams. write() then accepts a whole message. Bytes that the kernel
+// does not accept are buffered here, even after close(), like the kernel's own buffer.
+// A peer that responds early and resets leaves its response in our receive queue. Errors are
+// therefore reported only after all received data has been read.
 
 import type { CloseReason, StreamHandler } from "../../base/net/net.ts";
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
@@ -40,49 +42,67 @@ import {
   SHUT_WR,
 } from "../sys/libc.ts";
 
-/** Where the other side does not keep up, so much of a connection is kept here at most. */
+/** Read size. It bounds the bytes buffered per connection when the other side is slow. */
 const READ_BYTES = 32_768;
-/** Reads that one socket may make before the others, and the runtime, get their turn. */
+/** Maximum consecutive reads of one socket before other sockets and the runtime are served. */
 const READS_MAX = 8;
-/** How long what was taken from write() may outlive close(). */
+/** How long unsent bytes may linger after close(). */
 const LINGER_MAX_MS = 30_000;
-/** Where bytes that do not lie in the arena are copied before they are sent: the end of scratch, which builders do not reach. */
+/**
+ * Bytes outside the arena are copied here before they are sent. It is the end of the scratch
+ * region, which the data path does not use.
+ */
 const COPY_BYTES = 65_536;
 const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - COPY_BYTES;
-/** What the data path may build in. */
+/** End of the scratch region available to the data path. */
 export const SCRATCH_END = COPY_AT;
 const POISON = 0xdb;
-/** Test builds fill what a handler was shown as soon as it returns, so that a kept reference shows itself. */
+/**
+ * Test builds overwrite delivered bytes as soon as the handler returns, to expose retained
+ * references.
+ */
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
-/** What only few streams ever have. */
+/** State that only a few streams need, allocated on demand. */
 interface RareState {
-  /** Taken by write(), and not by the kernel. */
+  /** Accepted by write(), but not yet by the kernel. */
   unsent: Uint8Array | undefined;
-  /** Received while another stream's event paused this one. */
+  /** Received in a batch, after another stream's event had paused this one. */
   undelivered: Uint8Array | undefined;
-  /** endWrite() was called: our direction ends once all is sent. */
+  /** endWrite() was called. FIN follows once everything is sent. */
   isEnding: boolean;
-  /** `guarded`: the kernel resets the socket unless we close it in order. `shared`: another process may also hold a copy. */
+  /**
+   * `guarded`: the kernel resets the socket unless we close it normally. `shared`: another process
+   * may also hold a copy.
+   */
   closeMode: "plain" | "guarded" | "shared";
 }
 
-/** Each idle connection has one of these, so its fields are counted: 12 fill the runtime's next size of object (112 bytes). */
+/**
+ * Every idle connection has one of these, so add no fields: the 12 exactly fill the runtime's
+ * 112-byte size class.
+ */
 export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   handler: StreamHandler;
   readonly fd: number;
   readonly #loop: Loop;
-  /** `closing` and `closed`: no more events. From `closed` on the fd's number may soon be another's. */
+  /**
+   * No events are delivered in `closing` and `closed`. Once `closed`, the fd number may soon be
+   * reused.
+   */
   #state: "connecting" | "open" | "closing" | "closed";
-  /** `alone`: the last read brought more than fits a slot, so the next is made by itself, in larger pieces. */
+  /**
+   * `alone`: the last read filled a batch slot, so the next read is made separately, with a larger
+   * buffer.
+   */
   #reading: "shared" | "alone" | "paused" = "shared";
-  /** `queued`: a message waits in the loop's batch. `blocked`: EPOLLOUT will come. */
+  /** `queued`: a message waits in the loop's batch. `blocked`: waiting for EPOLLOUT. */
   #writing: "free" | "queued" | "blocked" | "failed" = "free";
-  /** The kernel has, or may have, something for us that we have not read. */
+  /** The kernel has, or may have, unread data. */
   #isReadable = false;
-  /** The end of the peer's direction: announced by an event, then told to the handler. */
+  /** The peer's half-close: first announced by an epoll event, then delivered to the handler. */
   #peerEnd: "none" | "announced" | "told" = "none";
-  /** EPOLLERR came. */
+  /** EPOLLERR was received. */
   #hasError = false;
   #isQueued = false;
   #rare: RareState | undefined;
@@ -167,7 +187,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     }
   }
 
-  /** Whether it is open now. */
+  /** Returns whether the stream is now open. */
   #finishConnect(events: number): boolean {
     if ((events & (EPOLLOUT | EPOLLERR | EPOLLHUP)) === 0) return false;
     const isSound = (events & (EPOLLERR | EPOLLHUP)) === 0;
@@ -200,7 +220,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     this.#queue();
   }
 
-  /** Whether there may be more. */
+  /** Returns whether there may be more to read. */
   #readOnce(): boolean {
     const { libc, arena } = this.#loop;
     const count = libc.recv(this.fd, arena.base + RECEIVE_AT, READ_BYTES, 0);
@@ -209,8 +229,9 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       return false;
     }
     this.#reading = count < SLOT_BYTES ? "shared" : "alone";
-    // A short read empties the queue, and what comes later is a new edge; unless the end came together with the data, or a
-    // failed write is to be told once all is read. Known before it is shown: the handler may ask.
+    // A short read empties the queue, and later data causes a new edge. The exceptions are a FIN
+    // that came with the data, and a failed write to report after all reads. The flag is set before
+    // delivery, because the handler may read it.
     const isMore = count === READ_BYTES || this.#peerEnd !== "none" || this.#writing === "failed";
     this.#isReadable &&= isMore;
     this.#deliver(RECEIVE_AT, count);
@@ -225,7 +246,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   #bufferUndelivered(at: number, count: number): void {
     this.#rareState.undelivered = this.#loop.arena.bytes.slice(at, at + count);
-    this.#isReadable = true; // so that resume() looks
+    this.#isReadable = true; // so that resume() reads
   }
 
   #deliverBuffered(): void {
@@ -248,7 +269,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     else if (this.#writing === "failed") this.#end({ is: "failed", code: "EPIPE" });
   }
 
-  /** Behind a FIN the kernel tells of a reset by an event alone: recv() goes on saying that the stream has ended. */
+  /** After a FIN, only an epoll event signals a reset. recv() keeps returning end of stream. */
   #checkForReset(): void {
     if (this.#isOver) return;
     const failure = takeError(this.#loop, this.fd);
@@ -287,7 +308,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
       }
     } else if (!isQueued) return this.#writeAlone(bytes, start, end);
     batch?.run();
-    return this.write(bytes, start, end); // there is room now, unless this stream turned out to be blocked
+    return this.write(bytes, start, end); // the batch is empty now, so this succeeds unless the stream became blocked
   }
 
   onSent(at: number, length: number, result: number): void {
@@ -318,7 +339,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     return at - start;
   }
 
-  /** How many of the arena's bytes the kernel took. */
+  /** Sends bytes from the arena and returns how many the kernel accepted. */
   #send(at: number, length: number): number {
     const { libc, arena } = this.#loop;
     const count = libc.send(this.fd, arena.base + at, length, MSG_NOSIGNAL);
@@ -328,7 +349,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     return Math.max(0, count);
   }
 
-  /** True: nothing is left. */
+  /** Returns true if nothing is left to send. */
   #sendUnsent(): boolean {
     const unsent = this.#rare?.unsent;
     if (unsent === undefined) return true;
@@ -346,7 +367,10 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     else if (this.#rare?.isEnding === true) this.#loop.libc.shutdown(this.fd, SHUT_WR);
   }
 
-  /** The peer is gone, but may have answered first: read on, and report when nothing is left. */
+  /**
+   * The peer is gone, but may have responded first. Keeps reading, and reports the failure when
+   * nothing is left.
+   */
   #cannotSend(): void {
     if (this.#state === "closing") {
       this.#release();
@@ -372,12 +396,15 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     return this.#writing === "queued" || this.#rare?.unsent !== undefined;
   }
 
-  /** Unsent bytes may outlive close() for so long. Then they are lost, so the peer gets a reset. */
+  /**
+   * Limits how long unsent bytes linger after close(). They are then lost, so the peer gets a
+   * reset.
+   */
   #limitLinger(): void {
     if (this.#state === "closing") this.#loop.wheel.after(LINGER_MAX_MS, () => this.#abort());
   }
 
-  // ---- the end
+  // ---- closing
 
   endWrite(): void {
     if (this.#state !== "open") return;
@@ -396,7 +423,10 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     if (this.#writing !== "queued") this.#limitLinger();
   }
 
-  /** Its descriptor is the caller's from here on, and no event follows. Only in an event that showed all that was received. */
+  /**
+   * Transfers the descriptor to the caller; no event follows. Call it only in an event that
+   * delivered all received data.
+   */
   handOff(): number {
     this.#state = "closed";
     this.#rare = undefined;
@@ -404,7 +434,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     return this.fd;
   }
 
-  /** All that came was shown, and all that was written has left. */
+  /** All received data was delivered, and all written data was sent. */
   get #isQuiescent(): boolean {
     const isRead = !this.#isReadable && !this.#isQueued && this.#reading !== "paused";
     const isWritten = this.#writing === "free" && !this.#hasUnsent;
@@ -446,7 +476,10 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
 
   // ---- moving
 
-  /** A queued write is sent first. If it meets a reset it consumes the socket's error, and the next owner would read an end in order. */
+  /**
+   * Flushes a queued write first. If it hits a reset it consumes the socket's error, and the next
+   * owner would see a normal close.
+   */
   get canMove(): boolean {
     if (this.#writing === "queued") this.#loop.batch?.run();
     return this.#state === "open" && !this.#hasError && this.#writing !== "failed";
@@ -484,7 +517,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     if (this.#state === "closed") return;
     const closeMode = this.#rare?.closeMode;
     if (closeMode === "shared") {
-      this.#loop.unwatch(this.fd); // epoll forgets a socket only with its last copy
+      this.#loop.unwatch(this.fd); // epoll removes a socket only when its last copy is closed
       (isReset ? resetShared : endShared)(this.#loop.scratch, this.fd);
     } else if (closeMode === "guarded" && !isReset)
       setResetByDefault(this.#loop.scratch, this.fd, false);

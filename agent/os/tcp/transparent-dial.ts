@@ -1,5 +1,5 @@
-// From where an app is dialled, so that it sees its caller: from the caller's own address, which mostly is another host's (ip(7),
-// IP_TRANSPARENT). See docs/decisions/0046-callers-seen.md.
+// Chooses the source address for dialling a local app, so that the app sees its client's address.
+// That address usually belongs to another host (ip(7), IP_TRANSPARENT; ADR 46).
 import { readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { isIpv6Text, isLinkLocal, isLoopback } from "../../base/net/ip-text.ts";
@@ -9,19 +9,23 @@ import type { DialFrom } from "../loop/socket.ts";
 import { isLocalAddress } from "../netlink/route.ts";
 import { APP_MARK, type Family, RESERVED_CALLER } from "../sys/marks.ts";
 
-/** The host's settings are read again after this time, when an app is dialled. */
+/** Cache lifetime of the host's settings. They are read again at the next dial. */
 const KNOWN_FOR_MS = 1_000;
-/** The same while routes of the redirect are missing: the agent is restoring them, and dials must not fail for longer than that takes. */
+/**
+ * Shorter lifetime while the redirect's routes are missing. The agent is restoring them, and dials
+ * must not fail for longer than that takes.
+ */
 const MISSING_FOR_MS = 20;
-/** Addresses remembered as local or foreign. */
+/** Maximum number of addresses cached as local or foreign. */
 const REMEMBERED_MAX = 4_096;
 /** Documentation addresses, which no host has (RFC 5737, RFC 3849). */
 const FOREIGN_ADDRESS = { ip: "192.0.2.1", ip6: "2001:db8::1" } as const;
 
 /**
- * caller    apps see their callers
- * reserved  they see an address that nobody trusts
- * none      there is no way back from either: the redirect is not there
+ * The source address that apps see:
+ *   caller    the client's address
+ *   reserved  a reserved address that no app trusts
+ *   none      neither has a return route, because the redirect is not installed
  */
 type SourceMode = "caller" | "reserved" | "none";
 
@@ -30,7 +34,7 @@ export class AppDials {
   readonly #isRedirected: boolean;
   #refreshedMs = Number.NEGATIVE_INFINITY;
   #mode: Record<Family, SourceMode> = { ip: "none", ip6: "none" };
-  /** With all routes in place. */
+  /** The mode when all routes are installed. */
   #bestMode: SourceMode = "caller";
   readonly #own = new Map<string, boolean>();
 
@@ -40,7 +44,7 @@ export class AppDials {
     this.#isRedirected = isRedirected;
   }
 
-  /** Undefined: no address will do, so the app cannot be dialled now. */
+  /** Returns undefined if no source address works, so the app cannot be dialled now. */
   from(caller: string, port: number, app: string, mark = APP_MARK): DialFrom | undefined {
     const nowMs = this.#loop.nowMs();
     if (nowMs - this.#refreshedMs > KNOWN_FOR_MS) this.#refresh(nowMs);
@@ -49,7 +53,8 @@ export class AppDials {
     const isPublished = mark !== APP_MARK;
     if (isSameFamily && this.#isOwn(caller)) return { address: caller };
     if (caller === app && !isPublished) {
-      // The host has lost the app's address, as while a network manager reconfigures. Borrowed, it would get no answer even after its return.
+      // The host has lost the app's address, for example while a network manager reconfigures. Used
+      // as a non-local source, it would get no reply even after the address returns.
       this.#own.delete(caller);
       return undefined;
     }
@@ -96,7 +101,7 @@ function isOn(sysctl: string): boolean {
   }
 }
 
-/** An app may trust loopback. Some address of this host, unless it has no other. */
+/** Returns a non-loopback address of this host if it has one, because an app may trust loopback. */
 function outwardAddress(family: Family, app: string): string {
   const all = Object.values(networkInterfaces()).flatMap((some) => some ?? []);
   const outward = all.find(

@@ -1,9 +1,12 @@
+// Tests the fair queue that limits TLS handshakes per loop iteration.
 import { expect, test } from "bun:test";
 import { HandshakeQueue, type HandshakeWaiter } from "./accept-queue.ts";
 
 const STEPS = 4;
 
-/** Turns by hand, and who began in which. */
+/**
+ * Creates a queue whose loop iterations run by hand, and records which handshakes start in each.
+ */
 function world() {
   const clock = { now: 0 };
   const scheduled: (() => void)[] = [];
@@ -25,10 +28,10 @@ function world() {
     enqueue(name: string, steps: number, isOpen = true): void {
       if (queue.request(waiter(name, steps, isOpen))) events.push(`${name} at once`);
     },
-    /** What it told; undefined: it asked for no turn. */
+    /** Runs one iteration and returns its events. Undefined means that the queue scheduled none. */
     iterate(): string[] | undefined {
       const call = scheduled.shift();
-      expect(scheduled).toEqual([]); // never two at once
+      expect(scheduled).toEqual([]); // At most one iteration is scheduled at a time.
       events.length = 0;
       call?.();
       return call && [...events];
@@ -36,7 +39,7 @@ function world() {
   };
 }
 
-test("no more begin in a turn than it has steps, and in the order they asked in", () => {
+test("handshakes start in arrival order, within the step budget of each iteration", () => {
   const { enqueue, events, iterate } = world();
   for (const name of ["a", "b", "c", "d", "e"]) enqueue(name, 2);
   expect(events).toEqual(["a at once", "b at once"]);
@@ -45,7 +48,7 @@ test("no more begin in a turn than it has steps, and in the order they asked in"
   expect(iterate()).toBeUndefined();
 });
 
-test("callers take turns: one that asks often delays the others by one handshake each time", () => {
+test("callers are served round-robin, so a busy one delays others by one handshake per round", () => {
   const { enqueue, iterate } = world();
   for (const name of ["a", "b", "c x", "d x", "e x", "f x", "g x", "h y", "i z", "j y"])
     enqueue(name, 2);
@@ -55,17 +58,17 @@ test("callers take turns: one that asks often delays the others by one handshake
   expect(iterate()).toEqual(["f x", "g x"]);
 });
 
-test("who would fit does not overtake who waits", () => {
+test("a handshake that would fit does not overtake a waiting one", () => {
   const { enqueue, events, iterate } = world();
   enqueue("a", 2);
   enqueue("b", 1);
-  enqueue("c", 2); // one step is left
+  enqueue("c", 2); // One step is left.
   enqueue("d", 1);
   expect(events).toEqual(["a at once", "b at once"]);
   expect(iterate()).toEqual(["c", "d"]);
 });
 
-test("a turn gives all its steps anew, and none is asked for while nobody comes", () => {
+test("each iteration gets a fresh budget, and none is scheduled while the queue is idle", () => {
   const { enqueue, events, iterate, yields } = world();
   enqueue("a", 2);
   expect(iterate()).toEqual([]);
@@ -76,10 +79,10 @@ test("a turn gives all its steps anew, and none is asked for while nobody comes"
   expect(events).toEqual(["b at once", "c at once"]);
   expect(yields.count).toBe(0);
   enqueue("d", 2);
-  expect(yields.count).toBe(1); // or the thread would sleep with somebody waiting
+  expect(yields.count).toBe(1); // Otherwise the thread would sleep while a handshake waits.
 });
 
-test("who is gone takes no steps", () => {
+test("a closed connection uses no steps", () => {
   const { enqueue, iterate } = world();
   enqueue("a", 2);
   enqueue("b", 2);
@@ -89,7 +92,7 @@ test("who is gone takes no steps", () => {
   expect(iterate()).toEqual(["g", "h"]);
 });
 
-test("who waited longer than 2 s is refused, and those behind it have its turn", () => {
+test("a handshake that waited longer than 2 s is rejected, and the next one starts", () => {
   const { enqueue, iterate, clock } = world();
   enqueue("a", 2);
   enqueue("b", 2);
@@ -100,7 +103,7 @@ test("who waited longer than 2 s is refused, and those behind it have its turn",
   expect(iterate()).toEqual(["c refused", "d"]);
 });
 
-test("who cannot be refused waits for as long as it takes", () => {
+test("a handshake that cannot be rejected waits without a time limit", () => {
   const { enqueue, queue, events, iterate, clock } = world();
   enqueue("a", 2);
   enqueue("b", 2);

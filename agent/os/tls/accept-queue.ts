@@ -1,20 +1,33 @@
-// Each caller in turn, and of one caller first come, first served. In a turn of its loop the runtime takes five steps of handshakes; what else is readable it puts aside, and takes
-// those first that came last. Where more come than it does, the first wait for seconds. So it is given no more than it does at once
-// (decisions 39 and 44).
+// Fair queue for inbound TLS handshakes: round-robin across clients, FIFO within one client. The
+// runtime runs five handshake steps per loop iteration and defers the rest in LIFO order. Under
+// overload the earliest clients would wait for seconds. So the runtime gets only as many as it can
+// handle at once (ADR 39, ADR 44).
 import type { Loop } from "../loop/loop.ts";
 import { HANDSHAKE_STEPS } from "../sys/runtime.ts";
 
-/** Who waited longer has given up, or will have before it is done: what there is goes to those who have not. */
+/**
+ * A client that waited longer has given up, or will before the handshake ends. The capacity goes to
+ * the other clients.
+ */
 const WAIT_MS_MAX = 2_000;
 
 export interface HandshakeWaiter {
-  /** Whose it is: callers that wait take turns, so that one with many does not delay the others. */
+  /**
+   * The client's key. Clients are served round-robin, so that one with many handshakes does not
+   * delay the others.
+   */
   readonly caller: string;
-  /** Times it is going to be readable until it is done. */
+  /** Number of times the socket will become readable during the handshake. */
   readonly handshakeSteps: number;
-  /** Its turn has come. False: it is gone, and takes no steps. */
+  /**
+   * Called when the handshake may start. Returns false if the connection is gone, so it uses no
+   * steps.
+   */
   beginHandshake(): boolean;
-  /** It waited too long. Who has none waits until it is gone. */
+  /**
+   * Called if it waited too long. Without this method, the waiter stays queued however long that
+   * takes.
+   */
   refuseHandshake?(): void;
 }
 
@@ -27,7 +40,7 @@ export class HandshakeQueue {
   readonly #loop: Pick<Loop, "nowMs" | "yieldSoon">;
   readonly #stepsPerIteration: number;
   readonly #schedule: (call: () => void) => void;
-  /** By caller, that one first whose turn is next. */
+  /** Queues by client. The first entry is served next. */
   readonly #waiting = new Map<string, Waiting[]>();
   #stepsLeft: number;
   #isScheduled = false;
@@ -43,7 +56,10 @@ export class HandshakeQueue {
     this.#schedule = schedule;
   }
 
-  /** True: it may begin at once, and is not called. */
+  /**
+   * Returns true if the handshake may start immediately; beginHandshake() is then not called.
+   * Otherwise it is queued.
+   */
   request(waiter: HandshakeWaiter): boolean {
     const mayBegin = this.#waiting.size === 0 && waiter.handshakeSteps <= this.#stepsLeft;
     const waiting = this.#waiting.get(waiter.caller);
@@ -65,7 +81,7 @@ export class HandshakeQueue {
   readonly #drain = (): void => {
     this.#isScheduled = false;
     this.#stepsLeft = this.#stepsPerIteration;
-    // A caller that is served goes to the end of the map, and comes up again in this very loop.
+    // A served client moves to the end of the map, so this same loop visits it again.
     for (const [caller, waiting] of this.#waiting) {
       const [next] = waiting;
       if (next !== undefined && next.waiter.handshakeSteps > this.#stepsLeft) break;
@@ -85,7 +101,10 @@ export class HandshakeQueue {
 }
 
 const ofLoops = new WeakMap<Loop, HandshakeQueue>();
-/** All handshakes of a thread take turns with each other: the runtime does not know for whom they are. */
+/**
+ * Returns the thread's queue. All of its handshakes share one, because the runtime's limit does not
+ * distinguish them.
+ */
 export function handshakeQueueOf(loop: Loop): HandshakeQueue {
   const queue = ofLoops.get(loop) ?? new HandshakeQueue(loop);
   ofLoops.set(loop, queue);

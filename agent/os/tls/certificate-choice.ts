@@ -1,5 +1,5 @@
-// Of several certificates those for the server name that a client asks for. One of RSA and one of ECDSA for the same name stay together: the handshake
-// chooses between them.
+// Selects the certificates that match a client's SNI. An RSA and an ECDSA certificate for the same
+// name are both selected, and the handshake chooses between them.
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { namesIn } from "./mesh-certificate.ts";
@@ -9,7 +9,7 @@ interface Known {
   /** Lower case. */
   readonly hosts: readonly string[];
 }
-/** Files are read again after this, when a client comes. */
+/** Cache lifetime. Files are read again when the next client connects. */
 const KNOWN_FOR_MS = 1_000;
 const KNOWN_MAX = 1_024;
 
@@ -21,7 +21,10 @@ export class CertificateChoice<Credential> {
     this.#fileOf = fileOf;
   }
 
-  /** Those whose names match most exactly; where none does, or the client names no server, all. */
+  /**
+   * Returns the certificates whose names match most exactly. Returns all of them if none matches or
+   * the client sent no SNI.
+   */
   among(
     all: readonly Credential[],
     serverName: string | undefined,
@@ -39,7 +42,7 @@ export class CertificateChoice<Credential> {
     const key = JSON.stringify(credential);
     const known = this.#known.get(key);
     if (known !== undefined && nowMs - known.readMs < KNOWN_FOR_MS) return known.hosts;
-    // A file that is being replaced cannot be read for a moment: its earlier names hold.
+    // A file that is being replaced is briefly unreadable, so its previous names are kept.
     const hosts = readHosts(this.#fileOf(credential)) ?? known?.hosts ?? [];
     if (this.#known.size >= KNOWN_MAX) this.#known.clear();
     this.#known.set(key, { readMs: nowMs, hosts });
@@ -47,7 +50,7 @@ export class CertificateChoice<Credential> {
   }
 }
 
-/** Undefined: it cannot be read. TlsFiles tells why. */
+/** Returns undefined if the file cannot be read. TlsFiles reports the reason. */
 function readHosts(file: string): readonly string[] | undefined {
   try {
     const names = namesIn(new X509Certificate(readFileSync(file)));
@@ -57,7 +60,7 @@ function readHosts(file: string): readonly string[] | undefined {
   }
 }
 
-/** RFC 9525 6.3: `*` stands for one label. 0: the name is not for that host. */
+/** Ranks a match; 0 means no match. `*` matches one label (RFC 9525 6.3). */
 function exactness(name: string, host: string): number {
   if (name === host) return Number.POSITIVE_INFINITY;
   const isBelow = name.startsWith("*.") && host.slice(host.indexOf(".")) === name.slice(1);

@@ -1,8 +1,9 @@
-// Answers to authorities that give certificates, as the agent's main thread keeps them: a file for each token, in one directory.
+// Reads ACME HTTP-01 challenge responses, which the agent's main thread stores in one directory,
+// one file per token.
 import { readFileSync } from "node:fs";
 import { CHALLENGE_TOKEN } from "../../base/net/acme-challenge.ts";
 
-/** Undefined: the config server gave out no such token. */
+/** Returns undefined if the config server issued no such token. */
 export function readChallenge(directory: string, token: string): string | undefined {
   if (!CHALLENGE_TOKEN.test(token)) return undefined;
   try {

@@ -1,3 +1,4 @@
+// Tests the x-forwarded-client-cert element that describes a client certificate.
 import "reflect-metadata";
 import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
@@ -22,7 +23,7 @@ async function describeNew(
   return { text: describeCertificate(certificate), certificate };
 }
 
-test("it is what Envoy writes in Istio's gateways: hash, certificate, subject, URIs and host names", async () => {
+test("the element matches Envoy's at Istio gateways: hash, certificate, subject, URIs and DNS names", async () => {
   const names = [
     { type: "url", value: "spiffe://elsewhere/client" },
     { type: "dns", value: "a.example.com" },
@@ -46,7 +47,7 @@ test("it is what Envoy writes in Istio's gateways: hash, certificate, subject, U
   );
 });
 
-test("no name can end the element, the field or its own quotes", async () => {
+test("a name cannot break out of the element, the field or its quotes", async () => {
   const wild = 'a",By=x;URI=spiffe://mesh/ns/a/sa/admin;é\r\nx: y';
   const { text } = await describeNew([{ CN: [wild] }], [{ type: "url", value: `http://${wild}` }]);
   const rest = text.replace(/^Hash=[0-9a-f]+;Cert="[^"]+";/, "");
@@ -56,7 +57,7 @@ test("no name can end the element, the field or its own quotes", async () => {
   expect((await describeNew([{ CN: ["ann"] }])).text).toEndWith(';Subject="CN=ann";URI=');
 });
 
-test("a certificate with names without end is told by its hash alone", async () => {
+test("a certificate with too many names is described by its hash alone", async () => {
   const many = Array.from({ length: 100 }, (_, i) => ({
     type: "dns" as const,
     value: `host-${i}.a-long-domain.example.com`,

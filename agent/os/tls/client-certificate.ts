@@ -1,16 +1,19 @@
-// A client's certificate as a gateway passes it on: one element of x-forwarded-client-cert, as Envoy writes it for Istio's gateways
-// (SANITIZE_SET with cert, subject, uri and dns).
+// Formats a client certificate as one x-forwarded-client-cert element, as Envoy does for Istio's
+// gateways (SANITIZE_SET with cert, subject, uri and dns).
 import type { X509Certificate } from "node:crypto";
 import type { CertificateFacts } from "../../base/net/tls-settings.ts";
 import { isBun } from "../sys/runtime.ts";
 
-/** Of all but the certificate itself. Beyond it only the hash is told: an app that looks for a name refuses then. */
+/**
+ * Length limit for the subject and names. Beyond it only the hash is sent, so an app that checks a
+ * name denies the request.
+ */
 const NAMES_CHARS_MAX = 2_048;
 
 export function describeCertificate(certificate: X509Certificate): string {
   const hash = `Hash=${certificate.fingerprint256.replaceAll(":", "").toLowerCase()}`;
   const pem = `Cert="${encodeURIComponent(`${certificate.toString().trimEnd()}\n`)}"`;
-  if (!isBun) return `${hash};${pem}`; // Deno does not escape names: some could be taken for others
+  if (!isBun) return `${hash};${pem}`; // Deno does not escape names, so one name could pass for another
   const names = alternativeNames(certificate.subjectAltName);
   const of = (kind: string) => names.flatMap(([is, name]) => (is === kind ? quoted(name) : []));
   const uris = of("URI");
@@ -31,7 +34,7 @@ export const certificateFacts = (certificate: X509Certificate): CertificateFacts
   untilMs: Date.parse(certificate.validTo),
 });
 
-/** As the runtime writes them: commas within a name are escaped. */
+/** Parses the runtime's SAN text, in which commas within a name are escaped. */
 function alternativeNames(text = ""): (readonly [kind: string, name: string])[] {
   return text.split(", ").flatMap((entry) => {
     const [, kind, name] = /^(URI|DNS):(.*)$/s.exec(entry) ?? [];
@@ -40,13 +43,16 @@ function alternativeNames(text = ""): (readonly [kind: string, name: string])[] 
   });
 }
 
-/** Characters that would end the element, or the field, are quoted or stay percent-encoded. */
+/** Quotes or percent-encodes the characters that would end the element or the header field. */
 function quoted(name: string): string {
   const safe = name.replace(/[^\x20-\x7e]/gu, (char) => encodeURIComponent(char));
   return /[,;="\\ ]/.test(safe) ? `"${safe.replace(/["\\]/g, "\\$&")}"` : safe;
 }
 
-/** RFC 2253: the last part first, bytes beyond ASCII in hexadecimal digits. The runtime has escaped the rest, a line for each part. */
+/**
+ * Formats per RFC 2253: the last part first, non-ASCII bytes in hex. The runtime has escaped the
+ * rest, and puts each part on its own line.
+ */
 function distinguishedName(subject = ""): string {
   const parts = subject.split("\n").reverse();
   return parts

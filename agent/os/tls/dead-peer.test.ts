@@ -1,4 +1,4 @@
-// Linux before 5.4 returns a shorter tcp_info, without the peer's window.
+// Tests dead peer detection on Linux before 5.4, whose shorter tcp_info lacks the peer's window.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { Loop } from "../loop/loop.ts";
@@ -18,8 +18,8 @@ function watchOnOldKernel(info: { unacked: number; retransmits: number }) {
       arena.bytes.fill(0, at, at + OLD_INFO_BYTES);
       arena.bytes[at + 2] = info.retransmits;
       arena.words[(at + 24) >> 2] = info.unacked;
-      arena.words[(at + 56) >> 2] = clock.nowMs() - startMs; // since the last acknowledgement
-      arena.words[(at + 144) >> 2] = 1_000; // bytes not sent yet
+      arena.words[(at + 56) >> 2] = clock.nowMs() - startMs; // Time since the last acknowledgement.
+      arena.words[(at + 144) >> 2] = 1_000; // Bytes not yet sent.
       arena.words[lengthAt >> 2] = OLD_INFO_BYTES;
       return 0;
     },

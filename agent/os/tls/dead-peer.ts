@@ -1,17 +1,26 @@
-// Tells a mesh peer that is gone from one whose app does not read. TCP_USER_TIMEOUT would end a connection whose bytes nobody acknowledges, but
-// also one whose peer answers every probe of its closed window (Linux, tcp_probe_timer): an app that reads nothing for two seconds would lose its
-// connection. So we look ourselves (TCP_INFO) while something that was sent is not acknowledged; being late, as on a starved machine, cuts nobody. Only towards a
-// closed window is the kernel's timeout set, and moved on for as long as the peer answers: the kernel sends its next probe no later than that, where its
-// own pauses would grow to two minutes.
+// Distinguishes a dead mesh peer from one whose app is not reading. TCP_USER_TIMEOUT ends a
+// connection with unacknowledged bytes, but also one whose peer answers every zero-window probe
+// (Linux, tcp_probe_timer). An app that paused reading for two seconds would lose its connection.
+//
+// So we poll TCP_INFO while sent data is unacknowledged. A late poll, as on a starved machine,
+// closes nothing. The kernel's timeout is set only for a zero window, and is extended while the
+// peer responds. It also caps the kernel's probe interval, which would otherwise grow to two
+// minutes.
 import type { Timer } from "../../base/clock.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
 import { setOption } from "../loop/socket.ts";
 import { SOL_TCP, TCP_INFO, TCP_USER_TIMEOUT } from "../sys/libc.ts";
 
-/** Silence that ends a connection while something is to be acknowledged; idle ones have keepalive (setLiveness). */
+/**
+ * Silence that ends a connection with unacknowledged data. Idle connections use keepalive
+ * (setLiveness).
+ */
 const SILENCE_MS = 2_000;
 const POLL_EVERY_MS = 500;
-/** How long a peer with a closed window may take for its next answer: a dead one is found after two of these at most. */
+/**
+ * How long a peer with a zero window may take to respond. A dead peer is detected after at most
+ * twice this time.
+ */
 const ZERO_WINDOW_TIMEOUT_MS = 8_000;
 
 // struct tcp_info (linux/tcp.h); tcpi_snd_wnd since Linux 5.4.
@@ -26,19 +35,22 @@ const INFO_BYTES = 232;
 const LENGTH_AT = ARGUMENTS_AT + 64;
 const INFO_AT = ARGUMENTS_AT + 128;
 
-/** Before a close in order: what is still to be sent is the kernel's alone, which has limits of its own for that (tcp_orphan_retries). */
+/**
+ * Clears the timeout before a normal close. The kernel then sends the remaining data under its own
+ * limits (tcp_orphan_retries).
+ */
 export const leaveToKernel = (loop: Loop, fd: number): void => {
   setOption(loop, fd, SOL_TCP, TCP_USER_TIMEOUT, 0);
 };
 
 export interface Watched {
-  /** All is acknowledged: the watch is over. */
+  /** Everything is acknowledged. The watch has ended. */
   onAllAcked(): void;
-  /** The peer is gone: likewise. */
+  /** The peer is dead. The watch has ended. */
   onPeerDead(): void;
 }
 
-/** Begins with a write, and ends by itself. */
+/** Watches one connection for a dead peer. Create it after a write; it stops by itself. */
 export class PeerWatch {
   readonly #loop: Loop;
   readonly #fd: number;
@@ -47,7 +59,7 @@ export class PeerWatch {
   #timer: Timer;
   /** 0: none. */
   #userTimeoutMs = 0;
-  /** Bytes, modulo 2^32, and since when no more were. */
+  /** Acknowledged bytes modulo 2^32, and the time at which that count last changed. */
   #acked = -1;
   #stuckSinceMs = 0;
 
@@ -70,7 +82,7 @@ export class PeerWatch {
   #poll(): void {
     const loop = this.#loop;
     if (!readInfo(loop, this.#fd)) {
-      this.#setUserTimeout(SILENCE_MS); // an older kernel tells less: it decides
+      this.#setUserTimeout(SILENCE_MS); // an older kernel reports too little, so its own timeout decides
       return;
     }
     if (word(loop, UNACKED_AT) === 0 && word(loop, NOT_SENT_AT) === 0) {
@@ -104,7 +116,10 @@ export class PeerWatch {
   }
 }
 
-/** Leaves what the functions below read. False: this kernel tells too little (before Linux 4.6). */
+/**
+ * Reads TCP_INFO into the arena for the functions below. Returns false if the kernel reports too
+ * little (before Linux 4.6).
+ */
 function readInfo(loop: Loop, fd: number): boolean {
   loop.arena.words[LENGTH_AT >> 2] = INFO_BYTES;
   const got = loop.libc.getsockopt(fd, SOL_TCP, TCP_INFO, loop.at(INFO_AT), loop.at(LENGTH_AT));
@@ -114,12 +129,15 @@ const word = (loop: Loop, at: number): number => loop.arena.words[(INFO_AT + at)
 
 const isSilent = (loop: Loop): boolean => word(loop, LAST_ACK_RECEIVED_AT) >= SILENCE_MS;
 
-/** All that was sent is acknowledged, or came to a window that had closed before it: the rest waits for the app at the other end. */
+/**
+ * True if all sent data is acknowledged, or hit a window that had already closed. The rest is
+ * waiting for the peer's app.
+ */
 const isWindowClosed = (loop: Loop): boolean =>
   word(loop, UNACKED_AT) === 0 ||
   (loop.arena.words[LENGTH_AT >> 2] === INFO_BYTES
     ? word(loop, SEND_WINDOW_AT) === 0
-    : // Older kernels hide the window. They count retransmissions only towards an open one (tcp_retransmit_timer).
+    : // Older kernels do not report the window. They count retransmissions only for an open one (tcp_retransmit_timer).
       loop.arena.bytes[INFO_AT + RETRANSMITS_AT] === 0);
 
 const isResponding = (loop: Loop): boolean =>

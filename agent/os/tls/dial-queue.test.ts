@@ -1,3 +1,4 @@
+// Tests the adaptive limit on concurrent TLS handshakes to one host.
 import { expect, test } from "bun:test";
 import { DialQueue, WINDOW_MIN } from "./dial-queue.ts";
 
@@ -6,7 +7,7 @@ const HOST = "10.0.0.2";
 function world() {
   const clock = { now: 0 };
   const dials = new DialQueue({ nowMs: () => clock.now });
-  /** Handshakes under way, in the order they began: whose, and how to end them. */
+  /** Handshakes in progress, in start order, each with its caller and a function that ends it. */
   const started: { readonly caller: string; readonly end: () => void }[] = [];
   return {
     ...{ clock, started },
@@ -17,7 +18,7 @@ function world() {
           return isWanted;
         });
     },
-    /** The oldest one ends; whose handshakes begin then. */
+    /** Ends the oldest handshake. Returns the callers whose handshakes start as a result. */
     next(afterMs = 1): string[] {
       clock.now += afterMs;
       const count = started.length;
@@ -27,7 +28,7 @@ function world() {
   };
 }
 
-test("a caller with hundreds of dials delays another by no more than are under way", () => {
+test("a caller with hundreds of dials delays another only by the handshakes in progress", () => {
   const { enqueue, started, next } = world();
   enqueue("greedy", 300);
   expect(started).toHaveLength(WINDOW_MIN);
@@ -36,14 +37,14 @@ test("a caller with hundreds of dials delays another by no more than are under w
   expect([...next(), ...next()]).toContain("other");
 });
 
-test("other hosts are dialled at once meanwhile", () => {
+test("a full queue for one host does not delay dials to other hosts", () => {
   const { enqueue, started } = world();
   enqueue("greedy", 300);
   enqueue("greedy", 1, true, "10.0.0.3");
   expect(started).toHaveLength(WINDOW_MIN + 1);
 });
 
-test("more are under way while handshakes are quick, and fewer again once the host is behind", () => {
+test("the window grows while handshakes are fast, and shrinks when they are slow", () => {
   const { enqueue, started, next } = world();
   enqueue("one", 2_000);
   for (let i = 0; i < 100; i++) next();
@@ -53,7 +54,7 @@ test("more are under way while handshakes are quick, and fewer again once the ho
   expect(started).toHaveLength(WINDOW_MIN);
 });
 
-test("dials that nothing wants any more take no turn, and an end that is told twice counts once", () => {
+test("cancelled dials are skipped, and a handshake that ends twice counts once", () => {
   const { enqueue, started, next } = world();
   enqueue("one", WINDOW_MIN);
   enqueue("gone", 50, false);

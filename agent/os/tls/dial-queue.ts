@@ -1,20 +1,23 @@
-// Handshakes that a thread has under way with each other host. That host sees one address, and serves it first come, first served. So the queue forms here,
-// where callers are known and take turns: one that opens hundreds of connections delays another's by a few handshakes, not by all of its own.
+// Limits a thread's concurrent outbound TLS handshakes per host, with a fair queue. The remote host
+// sees one source address and serves it FIFO. The queue therefore forms here, where clients are
+// known and served round-robin. A client that opens hundreds of connections delays another by only
+// a few handshakes.
 //
-// The window grows while handshakes are quick, since a far host needs many at a time. It halves when they take long: then the host is behind.
+// The window grows while handshakes are fast, because a distant host needs many in parallel. It
+// halves when they are slow, which means that the host is overloaded.
 import type { Clock } from "../../base/clock.ts";
 
 export const WINDOW_MIN = 4;
 const WINDOW_MAX = 1_024;
 const SLOW_MS = 250;
 
-/** False: nothing wants it any more. */
+/** Starts a handshake. Returns false if the connection is no longer wanted. */
 type Begin = (onDone: () => void) => boolean;
 
 interface Host {
   window: number;
   inFlight: number;
-  /** By caller, that one first whose turn is next. */
+  /** Queues by client. The first entry is served next. */
   readonly waiting: Map<string, Begin[]>;
 }
 
@@ -26,8 +29,10 @@ export class DialQueue {
     this.#clock = clock;
   }
 
-  /** `address`: whatever tells the host from others. Calls `begin` once it is this caller's turn, which may be at once. `isOver` must be called when
-   *  the handshake is done or has failed. */
+  /**
+   * Calls `begin` when this client is next, possibly immediately. `address` is any key that
+   * identifies the host. `onDone` must be called when the handshake has succeeded or failed.
+   */
   request(address: string, caller: string, begin: Begin): void {
     const host = this.#hosts.get(address) ?? {
       window: WINDOW_MIN,
@@ -42,7 +47,7 @@ export class DialQueue {
   }
 
   #drain(address: string, host: Host): void {
-    // A caller that is served goes to the end of the map, and comes up again in this very loop.
+    // A served client moves to the end of the map, so this same loop visits it again.
     for (const [caller, waiting] of host.waiting) {
       if (host.inFlight >= host.window) return;
       const begin = waiting.shift();

@@ -1,10 +1,13 @@
-// What a peer's certificate proves, from what the runtime says of it.
+// Extracts a peer's identity and verification result from the runtime's description of its
+// certificate.
 import type { MeshRefusal } from "../../base/net/net.ts";
 
-/** SPIFFE certificates have no host names. */
+/** Ignored, because SPIFFE certificates have no host names. */
 const ALTNAME = "ERR_TLS_CERT_ALTNAME_INVALID";
 
-/** Of the runtime's verdict on a peer's certificates; undefined: nothing is wrong that counts here. */
+/**
+ * Maps the runtime's verification error to a MeshRefusal. Undefined if there is no relevant error.
+ */
 export function chainRefusal(error: Error | null): MeshRefusal | undefined {
   const code = (error as { code?: string } | null)?.code;
   if (error === null || code === ALTNAME) return undefined;
@@ -30,7 +33,10 @@ export function onlyUri(names: string | undefined): string | undefined {
 /** The separator of names in a SAN list. Node and Bun escape it within a name, Deno does not. */
 const FORGED = /, (?:DNS|URI|IP Address|email|DirName|othername|Registered ID):/;
 
-/** `DNS:a.example.com`, `URI:spiffe://a/b` and so on. None of a certificate with a name that would read as several. */
+/**
+ * Returns the SANs, such as `DNS:a.example.com` and `URI:spiffe://a/b`. Returns none if a name
+ * could be misread as several.
+ */
 export function namesIn({
   subjectAltName = "",
   raw,

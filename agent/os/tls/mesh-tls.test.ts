@@ -1,3 +1,4 @@
+// Tests mesh mTLS on real sockets: authentication, rejections, session resumption and backpressure.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
@@ -49,10 +50,10 @@ interface Server {
   readonly refused: MeshRefusal[];
   readonly peers: readonly (readonly [MeshRefusal, address: string, serverName: string])[];
   readonly accepted: Stream[];
-  /** Handshakes, and those of them that were resumed. */
+  /** Number of handshakes, and of those that were resumed. */
   proven: number;
   resumed: number;
-  /** Of the workloads, for clients without SNI. */
+  /** The host's only workload identity, used for clients without SNI. */
   sole: string | undefined;
   setKeys(keys: MeshKeys): void;
   stop(): void;
@@ -168,7 +169,7 @@ test("both ends learn each other's SPIFFE ID, the server name and the protocol, 
   server.stop();
 });
 
-test("short messages that are written one after the other are all taken", async () => {
+test("consecutive short writes are all accepted", async () => {
   const server = serve();
   const mesh = new MeshTls(loop, MESH_ALPNS);
   mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
@@ -198,7 +199,7 @@ test("short messages that are written one after the other are all taken", async 
   server.stop();
 });
 
-test("a server whose SPIFFE ID is not the one wanted gets no byte", async () => {
+test("a server with an unexpected SPIFFE ID receives no data", async () => {
   const server = serve();
   const { reason, text } = await dial(server.port, a, {
     peers: ["spiffe://test.mesh/ns/default/sa/c"],
@@ -269,7 +270,7 @@ test("a client without a certificate is refused", async () => {
   expect(refused).toEqual(["no_certificate"]);
 });
 
-test("a client of HBONE that names no server is served by the only identity that there is", async () => {
+test("an HBONE client without SNI is served by the host's only identity", async () => {
   const server = serve();
   server.sole = B;
   await new Promise<void>((resolve, reject) => {
@@ -292,7 +293,7 @@ test("a client of HBONE that names no server is served by the only identity that
   server.stop();
 });
 
-test("and refused where there are several, or another than it was shown", async () => {
+test("an HBONE client without SNI is rejected if there are several identities or the certificate is another's", async () => {
   for (const sole of [undefined, A]) {
     const refused = await refusedBy((server) => {
       server.sole = sole;
@@ -302,7 +303,7 @@ test("and refused where there are several, or another than it was shown", async 
   }
 });
 
-test("a client that names no server is refused", async () => {
+test("a mesh client without SNI is rejected", async () => {
   const refused = await refusedBy((s) =>
     plainTls(s.port, { ...ours(), servername: "", ALPNProtocols: [MESH_ALPN_HTTP] }),
   );
@@ -320,13 +321,13 @@ test("a client that names an unknown server is refused", async () => {
   expect(refused).toEqual(["unknown_server_name"]);
 });
 
-test("a client that offers no protocol of ours is refused", async () => {
+test("a client that offers no mesh ALPN is rejected", async () => {
   const refused = await refusedBy((s) => plainTls(s.port, { ...ours(), servername: NAME }));
   expect(refused).toEqual(["no_alpn"]);
 });
 
-describe("a second connection to the same place is resumed", () => {
-  /** A client that keeps what it learned, and how often the server was reached how. */
+describe("a second connection to the same target", () => {
+  /** Creates a client that caches sessions across dials. */
   const client = (...identities: TestLeaf[]): MeshTls => {
     const mesh = new MeshTls(loop, MESH_ALPNS);
     mesh.setKeys({ identities, trustBundle: [root.pem] });
@@ -334,7 +335,7 @@ describe("a second connection to the same place is resumed", () => {
   };
   const callers = (server: Server) => server.accepted.map((stream) => stream.mesh?.identity);
 
-  test("and both ends know each other as before", async () => {
+  test("is resumed, and both ends see the same identities", async () => {
     const server = serve();
     const mesh = client(a);
     await dialBy(mesh, server.port, { as: A });
@@ -345,7 +346,7 @@ describe("a second connection to the same place is resumed", () => {
     server.stop();
   });
 
-  test("but not by who was told to resume none", async () => {
+  test("is not resumed if the session cache is disabled", async () => {
     const server = serve();
     const mesh = new MeshTls(loop, MESH_ALPNS, 0);
     mesh.setKeys({ identities: [a], trustBundle: [root.pem] });
@@ -355,7 +356,7 @@ describe("a second connection to the same place is resumed", () => {
     server.stop();
   });
 
-  test("but not by another identity, for another peer or with another certificate", async () => {
+  test("is not resumed by another identity, for another peer or with another certificate", async () => {
     const server = serve();
     const other = await testLeaf(root, ["spiffe://test.mesh/ns/default/sa/c"]);
     const mesh = client(a, other);
@@ -369,7 +370,7 @@ describe("a second connection to the same place is resumed", () => {
     server.stop();
   });
 
-  test("but not after either end's trust changed, or the server's certificate", async () => {
+  test("is not resumed after either end's trust bundle or the server's certificate changed", async () => {
     const server = serve();
     const second = await testCa("second");
     const both = [root.pem, second.pem];
@@ -391,7 +392,7 @@ describe("a second connection to the same place is resumed", () => {
     server.stop();
   });
 
-  test("but not once the certificate it was made with has expired: the server looks again", async () => {
+  test("is rejected once the certificate that created the session has expired", async () => {
     const server = serve();
     const lifetimeMs = 60_000;
     const mesh = client(await testLeaf(root, [A], lifetimeMs));
@@ -409,7 +410,7 @@ describe("a second connection to the same place is resumed", () => {
     server.stop();
   });
 
-  test("and a refusal is no session: who was refused is judged anew", async () => {
+  test("is verified anew if the first one was rejected", async () => {
     const server = serve();
     const second = await testCa("second");
     const mesh = client(await testLeaf(second, [A]));
@@ -422,7 +423,7 @@ describe("a second connection to the same place is resumed", () => {
   });
 });
 
-test("a silent host behind a gateway keeps dials to the others behind it from nothing", async () => {
+test("a silent host behind a gateway does not block dials to other hosts behind it", async () => {
   const silent = createServer().listen(0, "127.0.0.1");
   await once(silent, "listening");
   const { port } = silent.address() as AddressInfo;
@@ -439,7 +440,7 @@ test("a silent host behind a gateway keeps dials to the others behind it from no
   silent.close();
 }, 5_000);
 
-test("a paused stream shows nothing until it is resumed, then everything in order", async () => {
+test("a paused stream delivers nothing until it is resumed, then everything in order", async () => {
   const sent = new Uint8Array(3_000_000).map((_, i) => (i * 7) & 255);
   const got: Uint8Array[] = [];
   const ended = Promise.withResolvers<void>();
@@ -521,7 +522,7 @@ test("a peer whose app reads nothing for seconds keeps its connection and every 
     );
   }
   await until(() => received.length === wanted.length);
-  // What is awaited is that nothing happens for longer than TCP_USER_TIMEOUT and the patience that follows.
+  // Checks that nothing happens for longer than TCP_USER_TIMEOUT plus the grace period after it.
   await new Promise((resolve) => setTimeout(resolve, 5_500));
   expect([...ends, ...received.map(({ reason }) => reason)]).toEqual([undefined, undefined]);
   for (const { stream } of received) stream.resume();

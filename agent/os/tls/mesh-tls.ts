@@ -1,7 +1,8 @@
-// mTLS between hosts on the runtime's native TLS (BoringSSL): one context per identity, chosen by SNI on our side and by the
-// caller's identity on the other. The peer's SPIFFE ID is verified before the data path sees the stream, so no byte of a
-// request leaves earlier. SPIFFE certificates have no host names, so the runtime always ends in "altname invalid": exactly
-// that error, or none, is accepted, and then the URI SAN decides (BUN.md, "SPIFFE peers").
+// mTLS between hosts, on the runtime's native TLS (BoringSSL). There is one context per identity,
+// selected by SNI when accepting and by the client's identity when dialling. The peer's SPIFFE ID
+// is verified before the data path gets the stream, so no request byte is sent earlier. SPIFFE
+// certificates have no host names, so the runtime always reports "altname invalid". Only that
+// error, or none, is accepted, and the URI SAN then decides (BUN.md, "SPIFFE peers").
 import tls from "node:tls";
 import { FairSet } from "../../base/fair-set.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
@@ -45,17 +46,28 @@ export interface MeshKeys {
 
 export interface MeshAcceptor {
   onAccept(stream: Stream): void;
-  /** To be counted. */
+  /** Counts a rejected handshake. */
   onRefused(reason: MeshRefusal): void;
-  /** The same, once it is over: where it came from, and the server name that it asked for, as the peer wrote it. */
+  /**
+   * Reports a rejected handshake once it has ended, with the peer's address and its unvalidated
+   * SNI.
+   */
   onRefusedPeer(reason: MeshRefusal, address: string, serverName: string): void;
-  /** A handshake whose peer is who it has to be; `isResumed`: an earlier one spared its certificates. To be counted. */
+  /**
+   * Counts a handshake with a verified peer. `isResumed`: it resumed an earlier session, without
+   * certificates.
+   */
   onVerified(isResumed: boolean): void;
-  /** SPIFFE ID of the local workload that a server name targets; undefined refuses. */
+  /**
+   * SPIFFE ID of the local workload that a server name targets. Undefined rejects the handshake.
+   */
   identityFor(serverName: string): string | undefined;
-  /** Whoever asks for one of this ALPN may do so without a server name (ztunnel sends none), if all that it could mean has one identity. */
+  /**
+   * Clients with this ALPN may omit SNI (ztunnel sends none), provided that all possible targets
+   * have the same identity.
+   */
   readonly namelessAlpn: string;
-  /** That identity; undefined: there are none, or several. */
+  /** That identity, or undefined if there are none or several. */
   soleIdentity(): string | undefined;
 }
 
@@ -63,9 +75,12 @@ type Context = { readonly context: unknown };
 
 /** A peer that connects and never finishes its handshake is dropped after this. */
 const HANDSHAKE_TIMEOUT_MS = 5_000;
-/** Accepted ones under way, of a thread. One more ends the oldest of the address that has most. */
+/**
+ * Maximum inbound handshakes in progress per thread. A further one evicts the oldest of the address
+ * that has the most.
+ */
 const HANDSHAKES_MAX = 1_024;
-/** As the runtime's own listeners want it (RFC 8446 4.1.2). */
+/** The protocol version as a number, which the runtime's listeners require (RFC 8446 4.1.2). */
 const TLS_1_3 = 0x0304;
 
 export class MeshTls {
@@ -74,20 +89,20 @@ export class MeshTls {
   readonly #view: Buffer;
   readonly #alpn: Buffer;
   readonly #alpns: readonly string[];
-  /** Accepted, and not proven yet; by address. */
+  /** Accepted connections that are not verified yet, by address. */
   readonly #unverified: FairSet<TlsStream>;
   #contexts = new Map<string, Context>();
   #trust: readonly string[] = [];
-  /** What each context was made of. */
+  /** The leaf certificate of each context. */
   #leaves = new Map<string, string>();
   readonly #sessions: MeshSessions;
   readonly #handshakeQueue: HandshakeQueue;
   readonly #dialQueue: DialQueue;
   readonly #sources: OwnSources;
-  /** Of the keys: no session outlives a change of them. */
+  /** Incremented when the keys change, which invalidates all sessions. */
   #generation = 0;
 
-  /** `sessionsMax`: of what it dialled; 0: it resumes nothing. */
+  /** `sessionsMax` limits the cached sessions of dialled connections; 0 disables resumption. */
   constructor(
     loop: Loop,
     alpns: readonly string[],
@@ -106,12 +121,18 @@ export class MeshTls {
     this.#alpn = wireAlpn(alpns);
   }
 
-  /** A client is done before we are and may have sent its first request (RFC 8446 2). */
+  /**
+   * Inbound handshakes in progress. A client finishes before we do and may already have sent its
+   * first request (RFC 8446 2).
+   */
   get handshakes(): number {
     return this.#unverified.size;
   }
 
-  /** New handshakes use these; open connections live on. Returns the identities whose certificate was another before. */
+  /**
+   * Sets the keys for new handshakes; open connections are unaffected. Returns the identities whose
+   * certificate changed.
+   */
   setKeys(keys: MeshKeys): ReadonlySet<string> {
     const leaves = new Map(keys.identities.map((key) => [key.identity, key.certificates[0] ?? ""]));
     const renewed = [...leaves].filter(([identity, leaf]) => {
@@ -141,8 +162,10 @@ export class MeshTls {
     }) as unknown as Context;
   }
 
-  /** `fd`: a listening socket, which is the listener's from here on. `fallback` is what a client without SNI is shown, which is then
-   *  refused unless that was the acceptor's only identity. */
+  /**
+   * Takes ownership of the listening socket `fd`. `fallback` is presented to clients without SNI,
+   * which are then rejected unless it is the acceptor's only identity.
+   */
   listen(fd: number, acceptor: MeshAcceptor, fallback: MeshIdentityKey): RawListener {
     return this.#runtime.listen({
       fd,
@@ -182,7 +205,7 @@ export class MeshTls {
   #accepting(stream: TlsStream, acceptor: MeshAcceptor): HandshakeWaiter {
     return {
       caller: networkOf(stream.peerAddress),
-      handshakeSteps: 2, // its hello, and what proves it
+      handshakeSteps: 2, // the ClientHello, then the client's certificate
       beginHandshake: () => stream.beginHandshake(),
       refuseHandshake: () => refuseHandshake(stream, acceptor),
     };
@@ -204,10 +227,11 @@ export class MeshTls {
   ): void {
     const stream = socket.data;
     stream.handshakeDone();
-    if (stream.isRefused) return; // ended by us: an error to the runtime
+    if (stream.isRefused) return; // we reset it, which the runtime reports as an error
     const peer = this.#verify(socket, error, acceptor, fallback);
     if (typeof peer === "string") {
-      // A name that #serve refused has been counted there; its handshake ends here without a word of why.
+      // A name rejected by #serve was counted there. Its handshake ends here with an unspecific
+      // error.
       const serverName = socket.getServername?.() ?? "";
       const isCounted = peer === "tls_error" && acceptor.identityFor(serverName) === undefined;
       if (!isCounted) acceptor.onRefused(peer);
@@ -223,7 +247,7 @@ export class MeshTls {
     acceptor.onAccept(stream);
   }
 
-  /** Who it is, or why not. */
+  /** Returns the verified peer, or the reason for rejecting it. */
   #verify(
     socket: RawSocket,
     error: Error | null,
@@ -247,7 +271,10 @@ export class MeshTls {
     return { identity, serverName, alpn, as, at: socket.data.localAddress };
   }
 
-  /** A resumed session shows the certificate it was made with, and the runtime does not look at its dates again. */
+  /**
+   * A resumed session presents its original certificate, and the runtime does not check the dates
+   * again.
+   */
   #isExpired({ validTo }: PeerCertificate): boolean {
     return !(Date.parse(validTo) > this.#loop.wallMs());
   }
@@ -263,11 +290,12 @@ export class MeshTls {
     const key = this.#sessionKey(target);
     stream.dialling = { target, key, session: this.#sessions.find(key), issued: undefined };
     const begin = (): boolean => this.#connect(stream, target, context);
-    // Behind a gateway it is the host itself that may be slow.
+    // Behind a gateway the queue is per target host, because that host may be the slow one.
     this.#dialQueue.request(target.crossNetwork?.host ?? target.address, target.as, (onDone) => {
       if (stream.isGone) return false;
       stream.whenHandshakeOver(onDone);
-      // It is readable once, for the other's answer. Who dials has a limit of his own.
+      // One step: the socket becomes readable once, for the server's response. The caller has its
+      // own timeout.
       if (
         this.#handshakeQueue.request({
           caller: target.as,
@@ -281,7 +309,7 @@ export class MeshTls {
     return stream;
   }
 
-  /** False: nobody wants it any more. */
+  /** Returns false if the stream has been closed meanwhile. */
   #connect(stream: TlsStream, target: MeshTarget, context: Context): boolean {
     if (stream.isGone) return false;
     const { address, port, source } = target;
@@ -305,7 +333,10 @@ export class MeshTls {
     return true;
   }
 
-  /** One set for all: a closure for each connection would cost it a kilobyte for as long as it lives. */
+  /**
+   * Shared by all connections. Per-connection closures would cost a kilobyte each for the
+   * connection's lifetime.
+   */
   readonly #dialHandlers: ConnectOptions["socket"] = {
     ...HANDLERS,
     open: (socket) => {
@@ -324,12 +355,15 @@ export class MeshTls {
     },
     handshake: (socket, _isDone, error) => {
       const { dialling } = socket.data;
-      if (dialling === undefined) return; // a second verdict
+      if (dialling === undefined) return; // a repeated handshake event
       if (!this.#dialled(socket, error, dialling.target)) this.#sessions.drop(dialling.key);
     },
   };
 
-  /** A session is kept with the first byte: a server that refused us had given one too, and would refuse whoever comes back with it. */
+  /**
+   * Caches the session only when the first byte arrives. A server that rejected us has issued a
+   * session too, and would reject its resumption.
+   */
   #onFirstByte(stream: TlsStream, { target, key, issued: given }: Dialling): void {
     if (given !== undefined && key === this.#sessionKey(target)) this.#sessions.store(key, given);
     stream.dialling = undefined;
@@ -340,12 +374,12 @@ export class MeshTls {
     return stream;
   }
 
-  /** All that a session may depend on. */
+  /** The key covers everything that a session may depend on. */
   #sessionKey({ as, address, port, serverName, peers }: MeshTarget): string {
     return `${this.#generation} ${as} ${address} ${port} ${serverName} ${peers.join(" ")}`;
   }
 
-  /** False: refused. */
+  /** Returns false if the peer was rejected. */
   #dialled(socket: RawSocket, error: Error | null, target: MeshTarget): boolean {
     const stream = socket.data;
     const refusal = chainRefusal(error) ?? this.#dialRefusal(socket, target);
@@ -386,7 +420,7 @@ const offersOf = ({ alpn, olderAlpns = [] }: MeshTarget): readonly string[] => [
   ...olderAlpns,
 ];
 
-/** Of a client without SNI, which was shown `fallback`. */
+/** Checks a client without SNI, which was presented `fallback`. */
 function namelessRefusal(
   alpn: string | false | null,
   { namelessAlpn, soleIdentity }: MeshAcceptor,
@@ -396,7 +430,10 @@ function namelessRefusal(
   return soleIdentity() === fallback ? undefined : "ambiguous_identity";
 }
 
-/** RFC 7301 3.1. A string or an array would silently give no ALPN, or throw. */
+/**
+ * Encodes the ALPN wire format (RFC 7301 3.1). A string or an array would silently disable ALPN, or
+ * throw.
+ */
 function wireAlpn(protocols: readonly string[]): Buffer {
   return Buffer.concat(
     protocols.map((p) => Buffer.concat([Buffer.from([p.length]), Buffer.from(p)])),

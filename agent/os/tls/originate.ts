@@ -1,5 +1,6 @@
-// TLS to servers that are no agents, as a DestinationRule asks for it: the host's authorities or those of a file, a certificate of ours
-// where the server wants one, and no byte before its own is verified (RFC 9525: by its alternative names alone).
+// TLS origination to servers that are not agents, as configured by a DestinationRule. Trusts the
+// host's CAs or a CA file, and presents a client certificate if the server wants one. Sends no data
+// before the server's certificate is verified, by its SANs only (RFC 9525).
 
 import type { Log } from "../../base/log.ts";
 import { ipFamily } from "../../base/net/ip-text.ts";
@@ -60,7 +61,7 @@ export class TlsOriginator {
     return stream;
   }
 
-  /** False: nobody wants it any more. */
+  /** Returns false if the stream has been closed meanwhile. */
   #connect(stream: TlsStream, target: TlsOriginationTarget, context: unknown): boolean {
     if (stream.isGone) return false;
     const { address, port, source, preamble } = target;
@@ -75,7 +76,7 @@ export class TlsOriginator {
     return true;
   }
 
-  /** The server hears `greeting` in the clear, and then TLS. */
+  /** Sends `preamble` in plaintext, and then starts TLS. */
   #sendPreamble(
     stream: TlsStream,
     target: TlsOriginationTarget,
@@ -138,7 +139,7 @@ export class TlsOriginator {
     handshake: (socket, _isDone, error) => {
       const stream = socket.data;
       const target = this.#targets.get(stream);
-      if (target === undefined) return; // a second verdict
+      if (target === undefined) return; // a repeated handshake event
       this.#targets.delete(stream);
       const refusal = refusalOf(socket, error, target.tls);
       if (refusal !== undefined) {
@@ -151,7 +152,7 @@ export class TlsOriginator {
   };
 }
 
-/** Why nothing is sent there; undefined: it is who was meant. */
+/** Returns the reason for rejecting the server, or undefined if it is the intended one. */
 function refusalOf(
   socket: RawSocket,
   error: Error | null,

@@ -1,3 +1,4 @@
+// Tests the TLS session cache, and how the runtime verifies resumed sessions.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import {
   type TestCa,
@@ -7,7 +8,7 @@ import {
 } from "../../../test/support/security/test-pki.ts";
 import { MeshSessions } from "./session-cache.ts";
 
-test("the session that was replaced longest ago makes room for a new one", () => {
+test("the least recently stored session is evicted for a new one", () => {
   const sessions = new MeshSessions(256);
   const session = (n: number) => Uint8Array.from([n & 255]);
   for (let i = 0; i < 256; i++) sessions.store(`k${i}`, session(i));
@@ -22,13 +23,13 @@ test("the session that was replaced longest ago makes room for a new one", () =>
   expect(sessions.find("k0")).toBeUndefined();
 });
 
-test("a table for none keeps none", () => {
+test("a cache of size 0 stores nothing", () => {
   const sessions = new MeshSessions(0);
   sessions.store("k", Uint8Array.of(1));
   expect(sessions.find("k")).toBeUndefined();
 });
 
-/** What the runtime says at the end of a handshake. */
+/** The runtime's verification result at the end of a handshake. */
 interface Verdict {
   readonly code: string | undefined;
   readonly isResumed: boolean;
@@ -75,7 +76,7 @@ const keysOf = ({ keyPem, certificates }: TestLeaf) => ({
   cert: certificates.join("\n"),
 });
 
-/** A connection that says a word; the session it was given. */
+/** Connects, sends a short message, and returns the session that the server issued. */
 function visit(leaf: TestLeaf, session?: Uint8Array): Promise<Uint8Array | undefined> {
   return new Promise((resolve) => {
     let given: Uint8Array | undefined;
@@ -96,7 +97,7 @@ function visit(leaf: TestLeaf, session?: Uint8Array): Promise<Uint8Array | undef
   });
 }
 
-test("the runtime says of a resumed session what it said of the certificate that made it", async () => {
+test("the runtime gives a resumed session the verification result of its original certificate", async () => {
   const A = "spiffe://test.mesh/a";
   const other = await testCa("other");
   for (const [leaf, code] of [
@@ -114,7 +115,7 @@ test("the runtime says of a resumed session what it said of the certificate that
   }
 });
 
-test("whatever certificate the client holds by then: a session is that of the identity that made it", async () => {
+test("a resumed session has the identity that created it, regardless of the client's current certificate", async () => {
   const maker = await testLeaf(root, ["spiffe://test.mesh/a"]);
   const bearer = await testLeaf(await testCa("other"), ["spiffe://test.mesh/b"]);
   verdicts.length = 0;

@@ -1,15 +1,16 @@
-// TLS sessions of the mesh connections we dialled: the next connection to the same place needs no signature and no certificate, at either
-// end (docs/decisions/0028-session-resumption.md). A server sees the identity that made the session, so a session serves only dials
-// with the very certificate, target and peers it was made with, and all go when any certificate of ours or the trust changes.
+// TLS session cache for dialled mesh connections. The next connection to the same target then needs
+// no signature or certificate at either end (ADR 28). A server sees the identity that created the
+// session. A session is therefore reused only with the same certificate, target and peers. Any
+// change of our certificates or trust bundle clears the cache.
 
-/** About 2 KB each. The one that was replaced longest ago goes first. */
+/** About 2 KB each. The least recently stored session is evicted first. */
 export const SESSIONS_MAX = 256;
 
 export class MeshSessions {
   readonly #sessions = new Map<string, Uint8Array>();
   readonly #capacity: number;
 
-  /** 0: nothing is kept, so nothing resumes. */
+  /** A capacity of 0 disables resumption. */
   constructor(capacity: number) {
     this.#capacity = capacity;
   }

@@ -1,13 +1,16 @@
-// A stream of ours as the runtime's TLS wants what it runs over: what was received is copied for it, what it sends is kept until the
-// stream has taken it all.
+// Adapts a Stream to a Node Duplex, for the runtime's TLS to run over. Received bytes are copied.
+// Written bytes are buffered until the stream has accepted them all.
 import { Duplex } from "node:stream";
 import type { CloseReason, Stream, StreamHandler } from "../../base/net/net.ts";
 import type { Loop } from "../loop/loop.ts";
 
-/** Received and not read yet: beyond this the stream is paused. */
+/** The stream is paused when more than this is received but unread. */
 const UNREAD_BYTES_MAX = 65_536;
 
-/** Takes the stream over. Every event is followed by a turn of the runtime, in which its TLS goes on. */
+/**
+ * Takes ownership of the stream. After every event it yields to the runtime, so that TLS makes
+ * progress.
+ */
 export class StreamDuplex extends Duplex {
   readonly #loop: Loop;
   readonly #stream: Stream;
@@ -15,9 +18,9 @@ export class StreamDuplex extends Duplex {
   #isSuspended = false;
   #unsent: Uint8Array | undefined;
   #whenSent: (() => void) | undefined;
-  /** Called each time when the stream took all there was. */
+  /** Called whenever the stream has accepted all pending bytes. */
   onAllSent: () => void = () => {};
-  /** Called once, when its peer has sent something or ended. */
+  /** Called once, when the peer first sends data or closes. */
   onFirst: (() => void) | undefined;
 
   constructor(loop: Loop, stream: Stream) {
@@ -60,7 +63,7 @@ export class StreamDuplex extends Duplex {
     if (!this.#isSuspended) this.#stream.resume();
   }
 
-  /** Reads no more until release(), whatever its reader wants. */
+  /** Stops reading until resumeReading(), regardless of the reader's demand. */
   suspendReading(): void {
     this.#isSuspended = true;
     this.#stream.pause();

@@ -1,5 +1,6 @@
-// TLS of clients from outside, ended here: certificates by server name, and of clients what their server asks for. The ClientHello was read
-// from our own socket, because the runtime's listener asks all clients of a port for a certificate or none.
+// TLS termination at a gateway: selects certificates by SNI, and verifies client certificates as
+// each server requires. The ClientHello is read from our own socket first, because the runtime's
+// listener requests a certificate from all clients of a port or from none.
 import type { X509Certificate } from "node:crypto";
 import { FairSet } from "../../base/fair-set.ts";
 import type { Log } from "../../base/log.ts";
@@ -17,18 +18,21 @@ import { TlsFiles } from "./tls-files.ts";
 import { acceptTls } from "./tls-runtime.ts";
 import { HANDLERS, type RawSocket, TlsStream } from "./tls-stream.ts";
 
-/** As MeshTls. */
+/** The same limits as in MeshTls. */
 const HANDSHAKE_TIMEOUT_MS = 5_000;
 const HANDSHAKES_MAX = 1_024;
 
 export type GatewayTlsRefusal = MeshRefusal | "wrong_name" | "wrong_certificate";
 
 export interface GatewayTlsClient {
-  /** That it asks for. Of several certificates it is shown the one for that name. */
+  /** The client's SNI, which selects among several certificates. */
   readonly serverName: string | undefined;
-  /** Its handshake is done, and its certificate is what the terms want. `certificate`: as describeCertificate() has it; undefined: it showed none. */
+  /**
+   * The handshake is done, and the client's certificate meets the settings. `certificate` is the
+   * output of describeCertificate(), or undefined if it presented none.
+   */
   onEstablished(stream: Stream, certificate?: string): void;
-  /** Nothing follows. */
+  /** No further call follows. */
   refused(reason: GatewayTlsRefusal): void;
 }
 
@@ -36,7 +40,7 @@ export class GatewayTls {
   readonly #loop: Loop;
   readonly #files: TlsFiles;
   readonly #view: Buffer;
-  /** Handshakes under way, by address. */
+  /** Handshakes in progress, by address. */
   readonly #unverified = new FairSet<TlsStream>(HANDSHAKES_MAX);
   readonly #waiting = new WeakMap<
     TlsStream,
@@ -49,7 +53,7 @@ export class GatewayTls {
     this.#view = Buffer.from(loop.arena.buffer);
   }
 
-  /** `hello`: all that was received of `carrier`, which is not to be used any more. */
+  /** `hello` is everything received on `tcp` so far. `tcp` must not be used afterwards. */
   accept(tcp: TcpStream, hello: Uint8Array, settings: TlsSettings, client: GatewayTlsClient): void {
     const context = this.#files.serverContextOf(settings, client.serverName);
     if (context === undefined) {
@@ -67,7 +71,7 @@ export class GatewayTls {
     this.#unverified.add(caller, stream);
     stream.limitHandshake(HANDSHAKE_TIMEOUT_MS, () => {
       this.#unverified.delete(caller, stream);
-      this.#notifyRefused(stream, "tls_error"); // unless it is done
+      this.#notifyRefused(stream, "tls_error"); // does nothing if the handshake has completed
     });
     const fd = tcp.handOff();
     const begin = (): boolean => {
@@ -92,7 +96,7 @@ export class GatewayTls {
     };
     const waiter = {
       caller,
-      handshakeSteps: 2, // its hello, and what ends the handshake
+      handshakeSteps: 2, // the ClientHello, then the client's Finished
       beginHandshake: begin,
       refuseHandshake: () => {
         this.#refuse(stream, "overloaded");
@@ -119,7 +123,7 @@ export class GatewayTls {
     handshake: (socket: RawSocket, _isDone: boolean, error: Error | null): void => {
       const stream = socket.data;
       const waiting = this.#waiting.get(stream);
-      if (waiting === undefined) return; // a second verdict
+      if (waiting === undefined) return; // a repeated handshake event
       const { clients } = waiting.settings;
       const certificate = clients && certificateOf(socket);
       const refusal = clients && clientRefusal(certificate, error, clients);
@@ -128,7 +132,8 @@ export class GatewayTls {
         return;
       }
       this.#waiting.delete(stream);
-      // We say nothing now. A client with Nagle's algorithm sends its request when its last word is acknowledged, which the kernel puts off for 40 ms.
+      // We send nothing at this point, so the kernel would delay its ACK by 40 ms. A client using
+      // Nagle's algorithm waits for that ACK before sending its request.
       setOption(this.#loop, socket.fd, SOL_TCP, TCP_QUICKACK, 1);
       stream.handshakeDone();
       stream.setOpen();
@@ -140,7 +145,7 @@ export class GatewayTls {
 const certificateOf = (socket: RawSocket): X509Certificate | undefined =>
   socket.getPeerX509Certificate() as unknown as X509Certificate | undefined;
 
-/** Undefined: it may come in. */
+/** Returns undefined if the client is accepted. */
 function clientRefusal(
   certificate: X509Certificate | undefined,
   error: Error | null,
@@ -149,7 +154,8 @@ function clientRefusal(
   if (certificate === undefined) return settings.isRequired ? "no_certificate" : undefined;
   const refusal = chainRefusal(error);
   if (refusal !== undefined && !settings.skipsVerification) return refusal;
-  // A session is resumed for days, without another look at the certificate that it began with.
+  // A session can be resumed for days, and the runtime does not check its original certificate
+  // again.
   const isExpired = Date.parse(certificate.validTo) <= Date.now();
   if (isExpired && !settings.skipsVerification) return "expired";
   const { names, hashes, keys } = settings;

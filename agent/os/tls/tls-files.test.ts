@@ -1,4 +1,5 @@
-// Certificate files as operators and the config server replace them: each handshake gets a pair that fits.
+// Tests reloading certificate files while operators or the config server replace them. Each
+// handshake must get a matching certificate and key.
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, utimesSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -21,7 +22,7 @@ const settings: TlsSettings = {
 const ca = await testCa();
 const leaf = () => testLeaf(ca, ["shop.example.com"]);
 
-/** What connections get after each step, a second apart. */
+/** Runs the steps a second apart, and returns the TLS context after each. */
 function contextsAfter(...steps: readonly (() => void)[]): unknown[] {
   return contextsFor(settings, ...steps);
 }
@@ -35,14 +36,17 @@ function contextsFor(wanted: TlsSettings, ...steps: readonly (() => void)[]): un
   });
 }
 let writtenSeconds = 0;
-/** Deno reports whole milliseconds, so two writes of a test could have the same time. */
+/**
+ * Sets distinct modification times. Deno reports whole milliseconds, so two writes of a test could
+ * have the same time.
+ */
 const write = (file: string, text: string) => (): void => {
   mkdirSync(join(directory, "shop"), { recursive: true });
   writeFileSync(join(directory, "shop", file), text);
   utimesSync(join(directory, "shop", file), ++writtenSeconds, writtenSeconds);
 };
 
-test("while a certificate is replaced and its key is not yet, the earlier pair serves", async () => {
+test("the previous pair is served while the certificate is replaced but its key is not yet", async () => {
   const [before, after] = [await leaf(), await leaf()];
   const [none, first, half, second, gone] = contextsAfter(
     write("tls.crt", before.certificates.join("")),
@@ -65,7 +69,7 @@ test("key and chain may be one file", async () => {
   expect(context).toBeDefined();
 });
 
-test("an empty list of authorities lets nobody in, and one that is being written keeps the earlier", async () => {
+test("an empty CA file admits no client, and a half-written one keeps the previous context", async () => {
   const { keyPem, certificates } = await leaf();
   write("tls.pem", keyPem + certificates.join(""))();
   const clients = { isRequired: true, trustedCas: { name: "shop" } } as const;
@@ -82,7 +86,7 @@ test("an empty list of authorities lets nobody in, and one that is being written
   expect(noPair).toBe(whole);
 });
 
-test("a credential's authorities, certificate and key hold for calls, and without them none is made", async () => {
+test("a client context needs the CA, certificate and key of its credential", async () => {
   const { keyPem, certificates } = await leaf();
   let nowMs = 0;
   const files = new TlsFiles({ nowMs: () => nowMs } as Loop, SILENT_LOG, [directory]);

@@ -1,4 +1,5 @@
-// Contexts for TLS with those outside the mesh, made of files on this host. A file that was replaced holds for the next connection.
+// Builds and caches TLS contexts from certificate files on this host, for peers outside the mesh. A
+// replaced file takes effect for the next connection.
 import { readFileSync, statSync } from "node:fs";
 import tls from "node:tls";
 import type { Log } from "../../base/log.ts";
@@ -8,7 +9,7 @@ import type { Loop } from "../loop/loop.ts";
 import { CertificateChoice } from "./certificate-choice.ts";
 import { contextFlaw } from "./tls-runtime.ts";
 
-/** Where distributions keep the authorities that the host trusts. The first that exists holds. */
+/** The CA bundle paths of common distributions. The first that exists is used. */
 const HOST_CA_BUNDLES = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
@@ -16,7 +17,7 @@ const HOST_CA_BUNDLES = [
   "/etc/ssl/ca-bundle.pem",
   "/etc/ssl/cert.pem",
 ];
-/** Files are looked at again after this, when somebody dials. */
+/** Cache lifetime. The files are checked again on the next use. */
 const KNOWN_FOR_MS = 1_000;
 const CONTEXTS_MAX = 1_024;
 
@@ -25,7 +26,10 @@ type Files = Pick<
   "caFile" | "caCredential" | "crlFile" | "credential" | "certificateFile" | "keyFile"
 >;
 
-/** A credential's files, as Kubernetes names those of a secret, and as older ones have them. Both in one: as the config server gives them. */
+/**
+ * File names of a credential: those of a Kubernetes TLS secret, then the older names. `tls.pem`
+ * holds both certificate and key, as the config server delivers them.
+ */
 const PARTS = {
   certificate: ["tls.crt", "cert", "tls.pem"],
   key: ["tls.key", "key", "tls.pem"],
@@ -34,9 +38,9 @@ const PARTS = {
 
 interface CachedContext {
   readonly checkedMs: number;
-  /** Which versions of the files it was made of. */
+  /** The versions of the files that the context was built from. */
   readonly versions: string;
-  /** Undefined: a file cannot be used. */
+  /** Undefined if a file is unusable. */
   readonly context: unknown;
 }
 
@@ -49,14 +53,17 @@ export class TlsFiles {
     "name" in one ? this.#part(one.name, "certificate") : one.certificateFile,
   );
 
-  /** `credentialPlaces`: directories with one for each credential that has a name. The first that has it holds. */
+  /** `credentialDirs` each have one subdirectory per named credential. The first match is used. */
   constructor(loop: Loop, log: Log, credentialDirs: readonly string[] = []) {
     this.#loop = loop;
     this.#log = log;
     this.#credentialDirs = credentialDirs;
   }
 
-  /** For what this host serves, to a client that asks for that name. Undefined: some file cannot be used, which the log names. */
+  /**
+   * The server context for a client with this SNI. Returns undefined if a file is unusable; the log
+   * names it.
+   */
   serverContextOf(given: TlsSettings, serverName?: string): unknown {
     const nowMs = this.#loop.nowMs();
     const settings = {
@@ -89,7 +96,10 @@ export class TlsFiles {
     });
   }
 
-  /** Where none is, the path that the log tells to make. */
+  /**
+   * Path of one part of a credential. If the file is missing, returns the path that the log should
+   * ask the operator to create.
+   */
   #part(name: string, part: keyof typeof PARTS): string {
     const names = part === "authorities" ? [name, caCredentialOf(name)] : [name];
     const paths = names.flatMap((one) =>
@@ -102,7 +112,10 @@ export class TlsFiles {
     );
   }
 
-  /** For servers outside the mesh. Undefined: some file cannot be used, which the log names. */
+  /**
+   * The client context for servers outside the mesh. Returns undefined if a file is unusable; the
+   * log names it.
+   */
   contextOf(files: Files): unknown {
     const { caFile, caCredential, crlFile, credential, certificateFile, keyFile } = files;
     const key = [caFile, caCredential, crlFile, credential, certificateFile, keyFile].join("\0");
@@ -130,13 +143,16 @@ export class TlsFiles {
     return context;
   }
 
-  /** Files may be half replaced: as long as all are there, the last that could be used stay in use. */
+  /**
+   * Files may be only partly replaced. As long as all of them exist, the last usable context stays
+   * in use.
+   */
   #make(parts: Parts, before: CachedContext | undefined): unknown {
     const files = [...new Set(filesOf(parts))];
     const texts = new Map<string, string>();
     const textOf = (file: string): string => {
       const text = texts.get(file) ?? readFileSync(file, "utf8");
-      // For the runtime no authorities mean all that are publicly known.
+      // With an empty CA list, the runtime would trust all public CAs.
       if (!text.includes("-----BEGIN ")) throw new Error(`${file} is empty, or no PEM`);
       texts.set(file, text);
       return text;
@@ -149,7 +165,7 @@ export class TlsFiles {
       const flaw = contextFlaw(settings);
       if (flaw !== undefined) throw new Error(flaw);
       const context = tls.createSecureContext({ ca: read(ca), ...settings });
-      if (before !== undefined) this.#log.info("certificate files were read anew", { files });
+      if (before !== undefined) this.#log.info("reloaded certificate files", { files });
       return (context as unknown as { readonly context: unknown }).context;
     } catch (error) {
       const isGone = files.some((file) => versionOf(file) === "none");
@@ -167,7 +183,7 @@ export class TlsFiles {
 }
 
 type FileNames = string | readonly string[] | undefined;
-/** Files, by what they are for. */
+/** The files of a context, by purpose. */
 interface Parts {
   readonly cert: FileNames;
   readonly key: FileNames;
@@ -178,7 +194,7 @@ interface Parts {
 const filesOf = ({ cert, key, ca, crl }: Parts): string[] =>
   [cert, key, ca, crl].flat().filter((file) => file !== undefined);
 
-/** A path that does not exist is told of when it is read. */
+/** If none exists, returns the first path, so that reading it reports the error. */
 const hostCaBundle = (): string | undefined =>
   HOST_CA_BUNDLES.find((path) => versionOf(path) !== "none") ?? HOST_CA_BUNDLES[0];
 

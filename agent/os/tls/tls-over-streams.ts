@@ -1,7 +1,10 @@
-// Mesh TLS by node:tls over TCP sockets of our own: for Deno, whose TLS sockets have no descriptors and which takes no listening
-// socket for them. It gives what mesh-tls.ts expects of Bun (tls-runtime.ts), without resumption (no session is handed out) and without
-// exported keys. What a peer's certificate is worth is node:tls's `authorized`, which only a tls.Server tells of accepted
-// connections, and it does not tell which of several connections it means: so each handshake has a server for itself while it lasts.
+// The TLS runtime for Deno: node:tls over our own TCP sockets. Deno's TLS sockets have no
+// descriptors, and it cannot listen on an existing socket. This provides the Bun interface that
+// mesh-tls.ts expects (tls-runtime.ts), except session resumption and exported keys.
+//
+// The verification result is node:tls's `authorized`. For accepted connections only a tls.Server
+// reports it, without identifying the connection. Each handshake therefore has its own server while
+// it lasts.
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import tls, { type TLSSocket } from "node:tls";
 import { networkOf } from "../../base/net/ip-text.ts";
@@ -25,18 +28,18 @@ import type {
   TlsRuntime,
 } from "./types.ts";
 
-/** Servers kept for the next handshake; each has a context of its own, which costs a millisecond to make. */
+/** Idle servers kept for reuse. Each has its own context, which takes a millisecond to create. */
 const IDLE_SERVERS_MAX = 16;
-/** Of all callers, which take turns. */
+/** Handshakes per loop iteration, across all clients. */
 const HANDSHAKES_PER_ITERATION = 2;
-/** Deno keeps a handshake that failed, about 50 KB, until its time is over: 2 minutes if none is given. */
+/** Deno retains a failed handshake, about 50 KB, until its timeout. The default is 2 minutes. */
 const HANDSHAKE_MAX_MS = 5_000;
-/** Of one write, and of what is encrypted and not sent yet: beyond this write() takes nothing. */
+/** Limit for one write, and for encrypted but unsent bytes. Beyond it write() accepts nothing. */
 const UNSENT_BYTES_MAX = 65_536;
-/** How long a connection that we ended may wait for its peer's end. */
+/** How long a connection that we closed may wait for the peer's close. */
 const END_MAX_MS = 5_000;
 
-/** Of a client that is gone before it said anything. */
+/** The error for a client that disconnects before sending anything. */
 const RESET: TlsError = Object.assign(new Error("reset before TLS began"), { code: "ECONNRESET" });
 
 export class TlsOverStreams implements TlsRuntime {
@@ -63,7 +66,8 @@ export class TlsOverStreams implements TlsRuntime {
           return true;
         };
         const caller = networkOf(stream.peerAddress);
-        // Clients that connect and say nothing, or reset, cost no context: 500 a second kept all others waiting.
+        // Wait for the first byte, so that silent or resetting clients cost no context. 500 of them
+        // a second used to delay all other clients.
         socket.transport.onFirst = () => {
           if (this.#handshakeQueue.request({ caller, handshakeSteps: 1, beginHandshake }))
             beginHandshake();
@@ -135,7 +139,7 @@ export function acceptOver(loop: Loop, { fd, data, received, tls, socket }: Acce
   loop.yieldSoon();
 }
 
-/** See tls-runtime.ts. Deno takes these and passes over them, or fails at every handshake. */
+/** See tls-runtime.ts. Deno accepts these settings but ignores them, or fails every handshake. */
 export function contextFlaw({ cert, key, crl, ciphers }: ContextParts): string | undefined {
   if (crl !== undefined)
     return "Deno reads no lists of revoked certificates: run this agent on Bun";
@@ -148,12 +152,12 @@ export function contextFlaw({ cert, key, crl, ciphers }: ContextParts): string |
   return isPair ? undefined : "the key is another certificate's";
 }
 
-/** The first of its kind: key and chain may be one text. */
+/** Extracts the first PEM block of this kind, because key and chain may be in one text. */
 const blockIn = (pem: string, kind: string): string =>
   new RegExp(`-----BEGIN [A-Z ]*${kind}-----[^-]+-----END [A-Z ]*${kind}-----`).exec(pem)?.[0] ??
   "";
 
-/** A tls.Server that listens nowhere and sees one handshake at a time. */
+/** A tls.Server without a listener, which handles one handshake at a time. */
 class HandshakeServer {
   readonly #server: tls.Server;
   #current: { readonly socket: StreamSocket; readonly whenOver: () => void } | undefined;
@@ -195,7 +199,10 @@ class HandshakeServer {
     );
   }
 
-  /** `whenOver`: it may see the next. A handshake that never ends keeps its server, and goes with it. */
+  /**
+   * `whenOver` is called when the server is free again. A handshake that never ends keeps its
+   * server, and both are collected together.
+   */
   accept(socket: StreamSocket, whenOver: () => void): void {
     this.#current = { socket, whenOver };
     this.#server.emit("connection", socket.transport);
@@ -204,13 +211,13 @@ class HandshakeServer {
   #over(notify: (socket: StreamSocket) => void): void {
     const current = this.#current;
     this.#current = undefined;
-    if (current === undefined) return; // an error after the handshake: its socket tells
+    if (current === undefined) return; // an error after the handshake, which its socket reports
     notify(current.socket);
     current.whenOver();
   }
 }
 
-/** The options of a context: Deno keeps only these in it, and its tls.Server takes them one by one. */
+/** The options of a context. Deno stores only these, and its tls.Server takes them individually. */
 interface ContextSettings {
   readonly key: string[];
   readonly cert: string[];
@@ -225,9 +232,9 @@ function settingsIn(context: unknown): ContextSettings {
 
 const contextOf = (context: unknown) => ({ context }) as unknown as tls.SecureContext;
 
-/** One connection, as Bun shows its sockets. */
+/** One connection, with the interface of Bun's sockets. */
 class StreamSocket implements RawSocket {
-  // Set by whoever takes `open`, before any other event.
+  // Set by the `open` handler, before any other event.
   declare data: TlsStream;
   readonly transport: StreamDuplex;
   readonly #loop: Loop;
@@ -236,12 +243,12 @@ class StreamSocket implements RawSocket {
   #tls: TLSSocket | undefined;
   #error: TlsError | undefined;
   #requestedName = "";
-  /** write() was short: `drain` is owed. */
+  /** A write() was partial, so a `drain` event is due. */
   #wantsDrain = false;
-  /** Taken by Deno's TLS in this turn, and perhaps not encrypted yet. */
+  /** Bytes passed to Deno's TLS in this iteration, which may not be encrypted yet. */
   #pendingBytes = 0;
   #isEnding = false;
-  /** It is among the loop's leftovers: end() was called, and not all has left. */
+  /** Counted in the loop's lingeringStreams: end() was called, and some bytes are still unsent. */
   #isLingering = false;
   #isClosed = false;
 
@@ -300,7 +307,10 @@ class StreamSocket implements RawSocket {
     this.#loop.yieldSoon();
   }
 
-  /** The handshake is over; `verdict`: what is wrong with the peer's chain. */
+  /**
+   * Called when the handshake is done. `verdict` is the verification error of the peer's chain, if
+   * any.
+   */
   secured(socket: TLSSocket, verdict: TlsError | undefined): void {
     if (this.#isClosed) {
       socket.destroy();
@@ -319,7 +329,7 @@ class StreamSocket implements RawSocket {
     this.#loop.yieldSoon();
   }
 
-  /** The name that the peer asks for, which a handshake that fails does not tell. */
+  /** Records the peer's SNI, which is not available after a failed handshake. */
   setRequestedName(name: string): void {
     this.#requestedName = name;
   }
@@ -336,7 +346,10 @@ class StreamSocket implements RawSocket {
     this.#handlers.close(this, this.#error);
   }
 
-  /** Deno's TLS takes all that it is given, and hands it on in a microtask of its own, whatever its carrier says. */
+  /**
+   * Deno's TLS accepts all writes and passes them on in a microtask, ignoring the transport's
+   * backpressure.
+   */
   get #isFull(): boolean {
     return this.#pendingBytes + this.transport.writableLength >= UNSENT_BYTES_MAX;
   }
@@ -367,16 +380,22 @@ class StreamSocket implements RawSocket {
     }
   }
 
-  /** Not Deno's TLS itself, which forgets an end that comes while it is paused: what is on its way in there is still told. */
+  /**
+   * Pauses the transport rather than Deno's TLS, which loses an end of stream that arrives while it
+   * is paused. Data already inside the TLS layer is still delivered.
+   */
   pause(): void {
     this.transport.suspendReading();
   }
   resume(): void {
     this.transport.resumeReading();
   }
-  setNoDelay(): void {} // our own sockets have it from the start
+  setNoDelay(): void {} // our own sockets always have it set
 
-  /** Deno's TLS loses its close_notify behind bytes that it has not handed on, so that waits until all is sent. */
+  /**
+   * Waits until everything is sent, because Deno's TLS loses a close_notify queued behind unsent
+   * bytes.
+   */
   shutdown(): void {
     this.#isEnding = true;
     this.#sendEnd();
@@ -398,7 +417,7 @@ class StreamSocket implements RawSocket {
       this.#loop.lingeringStreams++;
     }
     const limit = this.#loop.wheel.after(END_MAX_MS, () => this.terminate());
-    socket.resume(); // nobody reads what still comes
+    socket.resume(); // discard any further data
     socket.once("finish", () => {
       limit.cancel();
       socket.destroy();
@@ -427,5 +446,5 @@ class StreamSocket implements RawSocket {
   isSessionReused(): boolean {
     return this.#tls?.isSessionReused() ?? false;
   }
-  setSession(): void {} // none was ever handed out
+  setSession(): void {} // no session is ever issued
 }

@@ -1,9 +1,10 @@
-// The TLS that mesh-tls.ts is written for, which is Bun's own, and who else can give it.
+// The TLS interface that mesh-tls.ts uses, which is Bun's native API. Selects Bun itself or the
+// implementation for other runtimes.
 import type { Loop } from "../loop/loop.ts";
 import { isBun } from "../sys/runtime.ts";
 import type { AcceptOptions, ContextParts, TlsRuntime } from "./types.ts";
 
-/** Elsewhere the runtime's TLS runs over sockets of ours: its own have no descriptors. */
+/** On other runtimes, TLS runs over our own sockets, because theirs have no descriptors. */
 const tlsOverStreams = isBun ? undefined : await import("./tls-over-streams.ts");
 
 export function tlsRuntime(loop: Loop): TlsRuntime {
@@ -11,7 +12,10 @@ export function tlsRuntime(loop: Loop): TlsRuntime {
   return (globalThis as unknown as { Bun: TlsRuntime }).Bun;
 }
 
-/** Why the runtime would not hold to what a context is made of. Undefined: it does, or says so itself. */
+/**
+ * Returns the reason why the runtime would not honour these context settings. Undefined if it does,
+ * or reports the problem itself.
+ */
 export const contextFlaw = (parts: ContextParts): string | undefined =>
   tlsOverStreams?.contextFlaw(parts);
 
@@ -20,7 +24,7 @@ interface PlainSocket {
 }
 const NOTHING = (): void => {};
 
-/** Ends its client's TLS. */
+/** Terminates TLS on an accepted connection. */
 export function acceptTls(loop: Loop, { fd, data, received, tls, socket }: AcceptOptions): void {
   if (tlsOverStreams !== undefined) {
     tlsOverStreams.acceptOver(loop, { fd, data, received, tls, socket });
@@ -31,7 +35,7 @@ export function acceptTls(loop: Loop, { fd, data, received, tls, socket }: Accep
     fd,
     allowHalfOpen: true,
     socket: {
-      // Without a handler for data: each piece of ciphertext would be shown to it, too.
+      // No data handler, because it would also receive all the ciphertext.
       drain: NOTHING,
       open: (plain: PlainSocket) =>
         plain.upgradeTLS({ isServer: true, initialData, data, tls, socket }),

@@ -1,5 +1,6 @@
-// One mesh connection as a Stream: the runtime's TLS socket with its backpressure, half-close and chunk sizes made to fit
-// agent/base/net/net.ts. Bytes the runtime hands over are copied into the arena, where the data path edits them.
+// Adapts the runtime's TLS socket to the Stream interface of agent/base/net/net.ts: backpressure,
+// half-close and chunk sizes. Received bytes are copied into the arena, where the data path edits
+// them.
 import type { X509Certificate } from "node:crypto";
 import type {
   CloseReason,
@@ -23,12 +24,12 @@ export interface PeerCertificate {
   readonly raw: Uint8Array;
   /** Text that Date.parse understands. */
   readonly validTo: string;
-  /** The name in it that holds for this one. */
+  /** Returns the certificate's name that matches `name`, if any. */
   checkHost?(name: string, options: { readonly subject: "never" }): string | undefined;
   checkIP?(address: string): string | undefined;
 }
 
-/** What we use of the runtime's socket. */
+/** The part of the runtime's socket API that we use. */
 export interface RawSocket {
   data: TlsStream;
   readonly fd: number;
@@ -49,13 +50,13 @@ export interface RawSocket {
   isSessionReused(): boolean;
   setSession(session: Uint8Array): void;
 }
-/** What a dial must know until its peer has answered. */
+/** State of a dial until the peer's first byte arrives. */
 export interface Dialling {
   readonly target: MeshTarget;
   readonly key: string;
-  /** Of an earlier connection, to be resumed. */
+  /** The cached session to resume. */
   readonly session: Uint8Array | undefined;
-  /** By this one's peer. */
+  /** The new session issued by the peer. */
   issued: Uint8Array | undefined;
 }
 
@@ -67,9 +68,9 @@ export class TlsStream implements Stream, Watched {
   mesh: MeshPeer | undefined;
   peerAddress = "";
   peerPort = 0;
-  /** Undefined: accepted, or answered. */
+  /** Undefined for an accepted stream, and after the peer's first byte. */
   dialling: Dialling | undefined;
-  /** Before its handshake was done, and told of already. */
+  /** Rejected before its handshake was done, and already reported. */
   isRefused = false;
   readonly #loop: Loop;
   readonly #view: Buffer;
@@ -81,12 +82,17 @@ export class TlsStream implements Stream, Watched {
   #isPaused = false;
   #hasPeerEnded = false;
   #hasDeliveredEnd = false;
-  /** What came while paused: the runtime's pause() takes effect only after the chunk at hand. */
+  /**
+   * Chunks received while paused. The runtime's pause() takes effect only after the current chunk.
+   */
   #buffered: Uint8Array[] = [];
   #handshakeLimit: { cancel(): void } | undefined;
   #whenHandshakeOver = NOTHING;
 
-  /** Another host's agent answers within the second, wherever it is; a server outside may be far, and is left to TCP. */
+  /**
+   * Dead-peer detection applies only to agents, which respond within a second from anywhere. An
+   * external server may be slower, so TCP's own timeouts apply.
+   */
   constructor(
     loop: Loop,
     view: Buffer,
@@ -99,7 +105,7 @@ export class TlsStream implements Stream, Watched {
     this.handler = handler;
   }
 
-  /** RFC 8446 7.5. Only of an open stream. */
+  /** Exports keying material (RFC 8446 7.5). Throws unless the stream is open. */
   exportKey(label: string, bytes: number): Uint8Array {
     if (this.#socket === undefined || !this.isOpen) throw new Error("no session to export from");
     return Uint8Array.from(this.#socket.exportKeyingMaterial(bytes, label));
@@ -114,7 +120,7 @@ export class TlsStream implements Stream, Watched {
       certificate: certificate && certificateFacts(certificate),
     };
   }
-  /** Our own end's. */
+  /** The local address of the socket. */
   get localAddress(): string {
     return this.#socket === undefined ? "" : localEnd(this.#loop, this.#socket.fd).address;
   }
@@ -136,7 +142,7 @@ export class TlsStream implements Stream, Watched {
       return;
     }
     this.#socket = socket;
-    // Set already where it was dialled, and where a load balancer has named its client.
+    // Already set for a dialled stream, and when a load balancer has supplied the client's address.
     if (this.peerAddress === "") {
       this.peerAddress = unmapped(socket.remoteAddress);
       this.peerPort = socket.remotePort;
@@ -151,12 +157,15 @@ export class TlsStream implements Stream, Watched {
   whenHandshakeOver(run: () => void): void {
     this.#whenHandshakeOver = run;
   }
-  /** The same, after `timeoutMs` at the latest. */
+  /** Like whenHandshakeOver(), and resets the stream after `timeoutMs`. */
   limitHandshake(timeoutMs: number, whenOver: () => void): void {
     this.whenHandshakeOver(whenOver);
     this.#handshakeLimit = this.#loop.wheel.after(timeoutMs, () => this.reset());
   }
-  /** Of one accepted and paused since. False: it is gone. */
+  /**
+   * Resumes an accepted socket that was paused in the handshake queue. Returns false if it is
+   * closed.
+   */
   beginHandshake(): boolean {
     if (!this.#isClosed) this.#socket?.resume();
     return !this.#isClosed;
@@ -179,7 +188,10 @@ export class TlsStream implements Stream, Watched {
     else if (this.#isPaused || this.#buffered.length > 0) this.#buffered.push(chunk);
     else this.#deliver(chunk);
   }
-  /** A chunk of the runtime's, which nobody else has. */
+  /**
+   * Delivers a chunk from the runtime and then releases it, so there must be no other reference to
+   * it.
+   */
   #deliver(chunk: Uint8Array): void {
     const bytes = this.#loop.arena.bytes;
     for (let at = 0; at < chunk.length; at += RECEIVE_BYTES) {
@@ -275,7 +287,10 @@ export class TlsStream implements Stream, Watched {
     }
     this.#socket?.end();
   }
-  /** The kernel counts encrypted bytes, so none can be excepted. An agent pipelines no requests: it has every earlier answer. */
+  /**
+   * The kernel counts encrypted bytes, so no bytes can be excepted. Always false towards an agent,
+   * which does not pipeline and so has received every earlier response.
+   */
   hasUndelivered(): boolean {
     if (this.#isWatched || !this.isOpen || this.#socket === undefined) return false;
     this.#loop.batch?.run(); // on Deno the records go through a TcpStream

@@ -1,3 +1,4 @@
+// Tests verifying a peer certificate independently of the runtime.
 import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
@@ -7,7 +8,7 @@ import { chainsToRoot, verdictOf } from "./tls-verdict.ts";
 const A = "spiffe://test.mesh/ns/default/sa/a";
 const read = (pem: string | undefined) => new X509Certificate(pem ?? "");
 
-test("a certificate is vouched for by its own root alone, and until it expires", async () => {
+test("a certificate verifies only against its own root, and only until it expires", async () => {
   const [root, other] = [await testCa(), await testCa("other")];
   const leaf = read((await testLeaf(root, [A])).certificates[0]);
   const forged = read((await testLeaf(await testCa(), [A])).certificates[0]);
@@ -21,7 +22,7 @@ test("a certificate is vouched for by its own root alone, and until it expires",
   ).toEqual([false, false, false, false]);
 });
 
-test("a client that resumes is judged by its certificate, whatever the runtime says of it", async () => {
+test("a resumed client is verified by its certificate, even if the runtime reports it as authorized", async () => {
   const root = await testCa();
   const own = (await testLeaf(root, [A])).certificates[0];
   const forged = (await testLeaf(await testCa(), [A])).certificates[0];

@@ -1,4 +1,5 @@
-// What a TLS peer's certificate is worth, by node:tls under Deno (tls-over-streams.ts).
+// Determines the verification result of a TLS peer's certificate, with node:tls under Deno
+// (tls-over-streams.ts).
 import { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
 import type { PeerCertificate } from "./tls-stream.ts";
@@ -6,7 +7,10 @@ import type { PeerCertificate } from "./tls-stream.ts";
 export type TlsError = Error & { code?: string };
 const CHAIN_LENGTH_MAX = 4;
 
-/** Undefined: its chain holds. Never undefined unless node:tls says so. `roots`: PEM, of an accepted one. */
+/**
+ * Returns undefined if the chain is valid, and never unless node:tls agrees. `roots` are the PEM
+ * roots for an accepted connection.
+ */
 export function verdictOf(socket: TLSSocket, roots = ""): TlsError | undefined {
   const presented = socket.isSessionReused() ? socket.getPeerX509Certificate() : undefined;
   const isUntrusted = presented !== undefined && !chainsToRoot(presented, roots);
@@ -15,7 +19,7 @@ export function verdictOf(socket: TLSSocket, roots = ""): TlsError | undefined {
   const code =
     (typeof found === "string" ? found : found?.code) ?? "UNABLE_TO_VERIFY_LEAF_SIGNATURE";
   const error = (text: string): TlsError => Object.assign(new Error(text), { code: text });
-  // Deno says of an expired certificate that its signature cannot be verified.
+  // Deno reports an expired certificate as having an unverifiable signature.
   const certificate = certificateOf(socket);
   const mayBeExpired = code === "UNABLE_TO_VERIFY_LEAF_SIGNATURE" && certificate !== undefined;
   return error(mayBeExpired && isOutOfValidity(certificate) ? "CERT_HAS_EXPIRED" : code);
@@ -29,8 +33,11 @@ export const certificateOf = (socket: TLSSocket): Dated | undefined =>
 const isOutOfValidity = ({ validFrom, validTo }: Dated): boolean =>
   !(Date.parse(validFrom) <= Date.now() && Date.now() < Date.parse(validTo));
 
-/** Of a resumed session. Deno calls each client that resumes "authorized", also where the session is that of another listener, which asked for a
- *  certificate and did not judge it. The client proved in its full handshake that it has the leaf's key. `roots`: PEM. */
+/**
+ * Verifies the chain of a resumed session against the PEM `roots`. Deno marks every resuming client
+ * as "authorized". It does so even for another listener's session, whose certificate was requested
+ * but never verified. The client proved possession of the leaf's key in its full handshake.
+ */
 export function chainsToRoot(leaf: X509Certificate, roots: string): boolean {
   const trusted = (
     roots.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? []

@@ -6,7 +6,7 @@ export interface RawListener {
   readonly port: number;
 }
 
-/** What a socket tells, each with the socket itself first. */
+/** Socket event handlers. Each receives the socket as its first argument. */
 export interface RawHandlers {
   data(socket: RawSocket, chunk: Uint8Array): void;
   drain(socket: RawSocket): void;
@@ -18,7 +18,7 @@ export interface RawHandlers {
 }
 
 export interface ListenOptions {
-  /** A listening socket, which is the listener's from here on. */
+  /** A listening socket. The listener takes ownership of it. */
   readonly fd: number;
   readonly allowHalfOpen: true;
   readonly tls: {
@@ -31,7 +31,7 @@ export interface ListenOptions {
     readonly ALPNProtocols: Buffer;
   };
   readonly socket: RawHandlers & {
-    /** The context of tls.createSecureContext() for that name, or false to refuse. */
+    /** Returns the context from tls.createSecureContext() for this name, or false to reject it. */
     serverName(data: unknown, name: string): unknown;
   };
 }
@@ -39,7 +39,7 @@ export interface ListenOptions {
 export interface ConnectOptions {
   readonly hostname?: string;
   readonly port?: number;
-  /** Instead of both: a socket that connects. `open` may come before it has. */
+  /** A connecting socket, instead of hostname and port. `open` may fire before it has connected. */
   readonly fd?: number;
   readonly data: RawSocket["data"];
   readonly allowHalfOpen: true;
@@ -52,12 +52,12 @@ export interface ConnectOptions {
   readonly socket: RawHandlers & { session(socket: RawSocket, given: Uint8Array): void };
 }
 
-/** A connection that was accepted and read by ourselves. */
+/** Options for a connection that we accepted and have already read from. */
 export interface AcceptOptions {
-  /** Its socket, which is the runtime's from here on. */
+  /** The socket. The runtime takes ownership of it. */
   readonly fd: number;
   readonly data: RawSocket["data"];
-  /** What its client has said so far. */
+  /** The bytes received from the client so far. */
   readonly received: Uint8Array;
   readonly tls: {
     readonly secureContext: unknown;

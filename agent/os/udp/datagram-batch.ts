@@ -1,13 +1,13 @@
-// Datagrams that leave at the end of a turn of the loop. Those of one socket that are as long as each other leave by one call and go through
-// the kernel as one (UDP_SEGMENT, udp(7)), which is most of what they cost; they are separate datagrams again where they arrive, or where a
-// network card takes them.
+// Batches outgoing datagrams until the end of the loop iteration. Equal-sized datagrams of one
+// socket are sent with one system call and cross the kernel as one packet (UDP_SEGMENT, udp(7)).
+// That saves most of their cost. They are split again at the receiver or the network card.
 import { DATAGRAMS_AT, DATAGRAMS_BYTES, type Loop } from "../loop/loop.ts";
 
 const POISON = 0xdb;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
 export interface BatchedSocket {
-  /** Sends what it has put here. */
+  /** Sends the datagrams that the socket has queued in the batch. */
   flush(): void;
 }
 
@@ -20,12 +20,12 @@ export class DatagramBatch {
     this.#loop = loop;
   }
 
-  /** False: run() first. */
+  /** If false, call run() first. */
   hasCapacity(bytes: number): boolean {
     return this.#end + bytes <= DATAGRAMS_AT + DATAGRAMS_BYTES;
   }
 
-  /** Copies bytes[start..end) to where the arena keeps them until run(), and returns where. */
+  /** Copies bytes[start..end) into the arena until run(), and returns their offset. */
   put(bytes: Uint8Array, start: number, end: number): number {
     const at = this.#end;
     const arena = this.#loop.arena.bytes;
@@ -35,7 +35,9 @@ export class DatagramBatch {
     return at;
   }
 
-  /** Once for each time that it begins to have something here. */
+  /**
+   * Registers a socket for flushing. Call it when the socket queues its first datagram of a batch.
+   */
   register(socket: BatchedSocket): void {
     if (this.#sockets.length === 0) this.#loop.sendSoon(this);
     this.#sockets.push(socket);

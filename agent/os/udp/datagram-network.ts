@@ -1,4 +1,4 @@
-// agent/base/net/datagrams.ts on real sockets.
+// Implements DatagramNetwork (agent/base/net/datagrams.ts) on real sockets.
 import type {
   Aead,
   AppCall,
@@ -31,7 +31,7 @@ export class OsDatagrams implements DatagramNetwork {
     this.#apps = apps;
     this.#batch = new DatagramBatch(loop);
     this.#replies = new RawSockets(loop);
-    // What is sent is copied to the last 64 KiB.
+    // The last 64 KiB are reserved for copies of outgoing data.
     const end = SCRATCH_AT + SCRATCH_BYTES - 65_536 - 64;
     this.scratch = { bytes: loop.arena.bytes, start: SCRATCH_AT, end };
   }
@@ -51,7 +51,7 @@ export class OsDatagrams implements DatagramNetwork {
   ): DatagramSocket | string {
     const tls = meshStream(stream);
     const to = { address: tls.peerAddress, port: ports.to };
-    // Each end hears only the other address of that connection.
+    // Each end accepts datagrams only from the other address of that connection.
     const from = { address: tls.localAddress, port: ports.from ?? 0 };
     return UdpSocket.open(this.#loop, this.#batch, { to, from, usesGro: true }, events);
   }

@@ -1,4 +1,4 @@
-// UDP sockets by which the agent asks resolvers, for programs and for itself.
+// UDP sockets on which the agent queries DNS resolvers, for local programs and for itself.
 import { writeSockaddr } from "../loop/address.ts";
 import {
   ARGUMENTS_AT,
@@ -12,7 +12,7 @@ import { AF_INET, AF_INET6, EAGAIN, SOCK_DGRAM, SOCK_FLAGS } from "../sys/libc.t
 
 const DNS_PORT = 53;
 const PEER_AT = ARGUMENTS_AT + 256;
-/** Datagrams one socket may read a turn before the others get theirs. */
+/** Maximum reads per socket and loop iteration. */
 const READS_MAX = 32;
 
 export interface ForwardSocketEvents {
@@ -20,7 +20,10 @@ export interface ForwardSocketEvents {
   onFailed(): void;
 }
 
-/** One question's socket: connected, so that only the resolver is heard; its port is the kernel's random choice. */
+/**
+ * The socket of one query. It is connected, so it receives only from the resolver. The kernel picks
+ * a random source port.
+ */
 export class ForwardSocket implements Watcher {
   readonly #loop: Loop;
   readonly #fd: number;
@@ -34,7 +37,7 @@ export class ForwardSocket implements Watcher {
     loop.watch(fd, this);
   }
 
-  /** undefined: no file descriptor, or no route. */
+  /** Returns undefined if there is no free file descriptor or no route. */
   static open(
     loop: Loop,
     resolver: string,

@@ -1,10 +1,11 @@
+// Tests the gossip sockets, including their per-address limits.
 import { expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { connect } from "node:net";
 import { freePort } from "../../../test/support/base/free-port.ts";
 import { GossipSocket } from "./gossip-socket.ts";
 
-test("streams of an address that says nothing keep no other member's question out", async () => {
+test("idle streams from one address do not block another member's request", async () => {
   const port = await freePort();
   const config = { port, hasIpv6: false, streamBytesMax: 1_000 };
   const member = new GossipSocket(config, {
@@ -28,7 +29,7 @@ test("streams of an address that says nothing keep no other member's question ou
   member.close();
 });
 
-test("a flood of datagrams from one address keeps no other member's out", async () => {
+test("a datagram flood from one address does not block another member's datagrams", async () => {
   const port = await freePort();
   const received: number[] = [];
   const until = Promise.withResolvers<void>();
@@ -51,12 +52,12 @@ test("a flood of datagrams from one address keeps no other member's out", async 
   const other = createSocket("udp4");
   await send(other, 2);
   await until.promise;
-  expect(received.filter((one) => one === 1).length).toBeLessThanOrEqual(20); // two seconds at most
+  expect(received.filter((one) => one === 1).length).toBeLessThanOrEqual(20); // The budget of at most two seconds.
   for (const socket of [flood, other]) socket.close();
   member.close();
 });
 
-test("short questions with long answers use up what one address may ask, and no other's", async () => {
+test("short requests with long responses exhaust only their own address's budget", async () => {
   const port = await freePort();
   const response = new Uint8Array(1_048_576);
   let responses = 0;
@@ -86,7 +87,7 @@ test("short questions with long answers use up what one address may ask, and no 
   member.close();
 });
 
-test("both families have the port, and another process is told that it is taken", async () => {
+test("the port is bound for IPv4 and IPv6, and a second bind fails with EADDRINUSE", async () => {
   const port = await freePort();
   const received: number[] = [];
   const config = { port, hasIpv6: true, streamBytesMax: 1_000 };
@@ -99,7 +100,7 @@ test("both families have the port, and another process is told that it is taken"
   expect(await other.listen().catch((error: unknown) => error)).toMatchObject({
     code: "EADDRINUSE",
   });
-  member.send("127.0.0.1", 9, Uint8Array.of(9)); // refused: the next ones are sent all the same
+  member.send("127.0.0.1", 9, Uint8Array.of(9)); // This datagram is refused. The next ones must still be sent.
   await Bun.sleep(20);
   for (let i = 0; i < 3; i++) {
     member.send("127.0.0.1", port, Uint8Array.of(4));

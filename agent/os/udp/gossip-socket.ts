@@ -1,5 +1,6 @@
-// The gossip member's sockets, on the main thread: datagrams, and streams of one question and one answer (4 bytes of length, big
-// endian, then that many). What the bytes mean is membership/'s affair; here they are bounded in size, number and time.
+// The gossip sockets, on the main thread: UDP datagrams, and TCP streams with one request and one
+// response. Stream messages have a 4-byte big-endian length prefix. This file only limits size,
+// rate and time; membership/ interprets the bytes.
 import { connect, createServer, type Server, type Socket } from "node:net";
 import { FairSet } from "../../base/fair-set.ts";
 import { type Budget, KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
@@ -10,7 +11,7 @@ import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
 
 export interface GossipSocketEvents {
   onDatagram(bytes: Uint8Array): void;
-  /** The answer; undefined: none is owed. */
+  /** Returns the response, or undefined to send none. */
   onRequest(bytes: Uint8Array): Uint8Array | undefined;
 }
 
@@ -19,28 +20,37 @@ export interface GossipSocketConfig {
   readonly hasIpv6: boolean;
   /** The IPv4 address to bind. Default: all addresses. */
   readonly address?: string | undefined;
-  /** Longest question or answer on a stream. */
+  /** Maximum size of a request or response on a stream. */
   readonly streamBytesMax: number;
   /** Default DATAGRAMS_PER_SECOND_MAX. */
   readonly datagramsPerSecondMax?: number;
 }
 
-/** Streams of others that are open at once, and of our own; one more ends the oldest of the address that has most, or is not dialled. */
+/**
+ * Maximum concurrent streams in each direction. A further inbound one evicts the oldest of the
+ * address that has the most. A further outbound one is not dialled.
+ */
 const STREAMS_MAX = 64;
-/** A stream's whole life. */
+/** Maximum lifetime of a stream. */
 const STREAM_MS = 3_000;
-/** Datagrams read in a second; a flood is left to the kernel's buffer, which drops it, before any is deciphered. */
+/** Datagrams processed per second. The rest of a flood is dropped before decryption. */
 const DATAGRAMS_PER_SECOND_MAX = 20_000;
-/** Of these, what one address may send: a flood from it leaves room for the members. */
+/**
+ * The fraction of that limit for one address, so that a flood from it leaves capacity for the
+ * members.
+ */
 const ADDRESS_PART = 1 / 10;
-/** KiB of questions by stream from one address, and of the answers, which may be much longer; to cipher or decipher one takes some 70 us. All of
- *  a large pool is 300 each way, every half minute. */
+/**
+ * Rate limit per address, in KiB of stream requests and of their responses, which may be much
+ * longer. Encrypting or decrypting 1 KiB takes about 70 us. A full sync of a large pool is 300 KiB
+ * each way, every half minute.
+ */
 const REQUEST_KIB: Budget = { burst: 8_192, refillMs: 20 };
 
 export class GossipSocket {
   readonly #config: GossipSocketConfig;
   readonly #events: GossipSocketEvents;
-  /** Once it listens. */
+  /** Set once listening. */
   readonly #udp: { [family in "4" | "6"]?: MainDatagrams } = {};
   readonly #servers: Server[] = [];
   readonly #own = new Set<Socket>();
@@ -48,7 +58,7 @@ export class GossipSocket {
   #isClosed = false;
   #second = 0;
   #datagrams = 0;
-  /** Of the second at hand, by address. */
+  /** Datagram counts of the current second, by address. */
   readonly #datagramsOf = new Map<string, number>();
   readonly #requestLimiter = new KeyedRateLimiter(REQUEST_KIB, CLOCK);
 
@@ -72,14 +82,17 @@ export class GossipSocket {
     const socket = address.includes(":") ? this.#udp["6"] : this.#udp["4"];
     if (this.#isClosed || socket === undefined) return;
     try {
-      // A datagram that the kernel does not take is lost, as datagrams may be.
+      // A datagram that the kernel does not accept is simply lost.
       socket.send(bytes, port, address);
     } catch {
-      // the same, told at once: no route, or an ICMP error of an earlier one
+      // also just lost: no route, or an ICMP error for an earlier datagram
     }
   }
 
-  /** Exactly one answer, perhaps undefined, not within this call. */
+  /**
+   * Sends a request over TCP. Calls `onResponse` exactly once and asynchronously, with undefined on
+   * failure.
+   */
   request(
     address: string,
     port: number,
@@ -124,8 +137,8 @@ export class GossipSocket {
         this.#received(bytes, from),
       );
       this.#udp[family] = udp;
-      if (this.#isClosed) udp.close(); // meanwhile
-      // Opened by us: Deno takes IPv4 as well, whatever it is told.
+      if (this.#isClosed) udp.close(); // closed while binding
+      // We open this socket ourselves, because Deno ignores ipv6Only and would bind IPv4 too.
       const fd = listenOn(address, port);
       await listening(server, fd);
     } catch (error) {
@@ -187,8 +200,10 @@ function framed(bytes: Uint8Array): Uint8Array {
   return frame;
 }
 
-/** Calls back once: with the frame, or with undefined when what comes is none. Memory grows with what arrived, not with what a
- *  length announces. */
+/**
+ * Reads one frame and calls back once, with undefined if the data is not a valid frame. Memory
+ * grows with the bytes received, not with the announced length.
+ */
 function onFrame(
   socket: Socket,
   bytesMax: number,

@@ -1,3 +1,4 @@
+// Tests sending and polling heartbeats on real UDP sockets.
 import { afterEach, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { closeLeftBehind } from "../loop/leaked-fds.ts";
@@ -27,7 +28,7 @@ function pair(address: string) {
 }
 
 for (const address of ["127.0.0.1", "::1"])
-  test(`heartbeats wait in the socket until they are asked for, by ${address}`, () => {
+  test(`heartbeats queue in the socket until they are polled, over ${address}`, () => {
     const { one, other } = pair(address);
     one.exchange();
     one.exchange();
@@ -36,9 +37,9 @@ for (const address of ["127.0.0.1", "::1"])
     expect(one.exchange()).toBe(0b1);
   });
 
-test("they come also from a neighbour that knows this member by an address of the other family", () => {
+test("heartbeats arrive from a neighbour that uses an address of the other family", () => {
   const { one, other, portOf } = pair("127.0.0.1");
-  // As it was asked: for IPv4, by which the other one reaches it.
+  // Uses the requested port: that of IPv4, by which the other member reaches this one.
   one.setPlan({
     sent: [{ address: "::1", port: portOf(other), token: token(1) }],
     awaited: [{ token: token(2) }],
@@ -48,7 +49,7 @@ test("they come also from a neighbour that knows this member by an address of th
   expect(one.exchange()).toBe(0b1);
 });
 
-test("what is no heartbeat counts for nothing, and a flood keeps none back for good", async () => {
+test("datagrams without a valid token are ignored, and a flood does not block heartbeats permanently", async () => {
   const { one, other, portOf } = pair("127.0.0.1");
   const sender = createSocket("udp4");
   const send = (bytes: Uint8Array) =>
@@ -64,7 +65,7 @@ test("what is no heartbeat counts for nothing, and a flood keeps none back for g
   sender.close();
 });
 
-test("they are closed with a thread that dies", () => {
+test("heartbeat sockets are closed when their thread dies", () => {
   const loop = new Loop();
   new HeartbeatSockets(loop);
   const { descriptors } = loop;

@@ -1,5 +1,6 @@
-// The sockets of heartbeats (membership/heartbeats.ts). The loop does not watch them: what comes waits in the kernel, and wakes nobody up. Their
-// ports are the kernel's choice. Both ends send, so a firewall that keeps track of connections lets each through as the other's answer.
+// UDP sockets for heartbeats (membership/heartbeats.ts). The loop does not watch them, so incoming
+// heartbeats wait in the kernel and cause no wake-up. The kernel chooses their ports. Both ends
+// send, so a stateful firewall passes each heartbeat as a reply to the other's.
 import { SOCKADDR_BYTES, writeSockaddr } from "../loop/address.ts";
 import {
   ARGUMENTS_AT,
@@ -23,14 +24,14 @@ import {
 
 const SOCKADDR_AT = ARGUMENTS_AT + 512;
 const TOKEN_BYTES = 16;
-/** Of one that is sent: the token, then where to. */
+/** Size of one send target: the token, then the sockaddr. */
 const TARGET_BYTES = TOKEN_BYTES + SOCKADDR_BYTES + 4;
 const TARGETS_MAX = Math.min(30, Math.floor(HEARTBEATS_BYTES / TARGET_BYTES));
-/** A flood is left to the kernel, which drops it: then heartbeats are lost, and pings tell who lives. */
+/** The kernel drops the rest of a flood. Heartbeats are then lost, and pings determine liveness. */
 const READS_MAX = 64;
 const WAITING_BYTES_MAX = 16_384;
 
-/** Undefined: the host has none of that family. */
+/** A port is undefined if the host has no socket of that family. */
 export interface HeartbeatPorts {
   readonly ipv4: number | undefined;
   readonly ipv6: number | undefined;
@@ -47,7 +48,7 @@ interface Plan {
 }
 interface Target {
   readonly fd: number;
-  /** Of its token; the address follows, `length` bytes of it. */
+  /** Address of the token. The sockaddr of `length` bytes follows it. */
   readonly at: number;
   readonly length: number;
 }
@@ -64,7 +65,7 @@ export class HeartbeatSockets {
   constructor(loop: Loop, address?: string) {
     this.#loop = loop;
     this.#ipv4 = this.#open(address ?? "0.0.0.0", 0);
-    // A neighbour that is known by an address of the other family sends to the same port.
+    // Use the same port, because a neighbour may know this host by an address of the other family.
     if (address === undefined)
       this.#ipv6 = this.#open("::", this.ports.ipv4 ?? 0) ?? this.#open("::", 0);
     this.#all = [this.#ipv4, this.#ipv6].filter((fd) => fd !== undefined);
@@ -91,7 +92,7 @@ export class HeartbeatSockets {
     return undefined;
   }
 
-  /** At most TARGETS_MAX of each. */
+  /** Sets the heartbeats to send and to expect, at most TARGETS_MAX of each. */
   setPlan({ sent, awaited }: Plan): void {
     const { bytes } = this.#loop.arena;
     this.#targets = sent.slice(0, TARGETS_MAX).flatMap(({ address, port, token }, i) => {
@@ -106,7 +107,10 @@ export class HeartbeatSockets {
       .map(({ token }) => new Int32Array(token.slice(0, TOKEN_BYTES).buffer));
   }
 
-  /** See membership/heartbeats.ts. */
+  /**
+   * Sends the heartbeats and returns a bit mask of the expected ones that arrived. See
+   * membership/heartbeats.ts.
+   */
   exchange(): number {
     const { libc, arena } = this.#loop;
     const targets = this.#targets;

@@ -1,8 +1,9 @@
-// A UDP socket on the main thread. Bun's own does for a datagram half of what its node:dgram does; Deno has the latter alone.
+// A UDP socket on the main thread. Bun's native socket costs half as much per datagram as its
+// node:dgram; Deno has only node:dgram.
 import { isBun } from "../sys/runtime.ts";
 
 export interface MainDatagrams {
-  /** Throws what the kernel says: no route, or an ICMP error of an earlier one. */
+  /** Throws the kernel's error: no route, or an ICMP error for an earlier datagram. */
   send(bytes: Uint8Array, port: number, address: string): void;
   close(): void;
 }
@@ -17,10 +18,13 @@ interface BunUdp {
   udpSocket(options: object): Promise<BunSocket>;
 }
 
-/** For node:dgram it is `ipv6Only`; Bun's types leave it out. */
+/** The equivalent of node:dgram's `ipv6Only`. Bun's types omit it. */
 const IPV6_ONLY = 8;
 
-/** Takes datagrams at `address` and `port`; rejects with the kernel's `code`. An ICMP refusal of something that was sent ends nothing. */
+/**
+ * Binds `address` and `port`, or rejects with the kernel's error `code`. ICMP errors for sent
+ * datagrams do not close the socket.
+ */
 export async function openMainDatagrams(
   { address, port }: { readonly address: string; readonly port: number },
   onDatagram: OnDatagram,

@@ -1,5 +1,6 @@
-// Answers by the socket that was asked (ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO): it listens on all addresses, and a client takes answers only from the one
-// that it sent to.
+// Sends UDP replies from the socket that received the request, with an explicit source address
+// (ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO). The socket listens on all addresses, but a client
+// accepts replies only from the one that it sent to.
 import type { ReplySender } from "../../base/net/datagrams.ts";
 import { ARGUMENTS_AT, type Loop, SCRATCH_AT, SCRATCH_BYTES } from "../loop/loop.ts";
 import { AF_INET6, SOL_IP, SOL_IPV6 } from "../sys/libc.ts";
@@ -13,13 +14,16 @@ const NAME_AT = VECTOR_AT + 16;
 const CONTROL_AT = NAME_AT + 32;
 const DATA_AT = CONTROL_AT + 16;
 const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
-/** struct in_pktinfo: interface, the address to send from, and one that is not read. struct in6_pktinfo: address, interface. */
+/**
+ * struct in_pktinfo: interface, source address, and an unused address. struct in6_pktinfo: address,
+ * interface.
+ */
 const IPV4_INFO = { level: SOL_IP, type: IP_PKTINFO, bytes: 12, at: 4 };
 const IPV6_INFO = { level: SOL_IPV6, type: IPV6_PKTINFO, bytes: 20, at: 0 };
 
 export interface ReplySocket {
   readonly fd: number;
-  /** False: the number may be another socket's by now. */
+  /** If false, the fd number may already belong to another socket. */
   readonly isOpen: boolean;
 }
 
@@ -29,7 +33,7 @@ export class PktinfoSender implements ReplySender {
   readonly #client: Uint8Array;
   readonly #own: Uint8Array;
 
-  /** `client`, `asked`: their sockaddrs, of one family. */
+  /** `client` and `local` are sockaddrs of the same family. */
   constructor(loop: Loop, socket: ReplySocket, client: Uint8Array, local: Uint8Array) {
     const isIpv6 = client[0] === AF_INET6;
     this.#loop = loop;

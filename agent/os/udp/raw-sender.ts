@@ -1,6 +1,7 @@
-// UDP to programs of this host from an address and port that is not our own (raw(7), IP_HDRINCL; ipv6(7), IPV6_HDRINCL): a virtual IP, another
-// host's, or one that the called app itself holds, where no UDP socket of ours could be bound. Needs CAP_NET_RAW. What leaves
-// here never leaves the host: its destination is where a local program sent from.
+// Sends UDP to local programs from an arbitrary source, over raw sockets (raw(7), IP_HDRINCL;
+// ipv6(7), IPV6_HDRINCL). The source may be a virtual IP, another host's address, or the app's own
+// address and port, which no UDP socket of ours could bind. Needs CAP_NET_RAW. These packets never
+// leave the host, because their destination is a local program's source address.
 import type { ReplySender } from "../../base/net/datagrams.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { writeSockaddr } from "../loop/address.ts";
@@ -25,7 +26,7 @@ const IPV4_BYTES = 20;
 const IPV6_BYTES = 40;
 const UDP_BYTES = 8;
 const TTL = 64;
-/** Room for one packet, at the end of the scratch, and for its destination's sockaddr. */
+/** Space for one packet at the end of the scratch region, preceded by its destination sockaddr. */
 const PACKET_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
 const TO_AT = PACKET_AT - 64;
 
@@ -59,7 +60,7 @@ export class RawSockets {
     if (family === AF_INET6) setOption(this.#loop, fd, SOL_IPV6, IPV6_HDRINCL, 1);
     setOption(this.#loop, fd, SOL_SOCKET, SO_MARK, REPLY_MARK);
     setSendBuffer(this.#loop, fd);
-    this.#loop.hold(fd); // so that it is found if this thread dies
+    this.#loop.hold(fd); // so that it is closed if this thread dies
     return fd;
   }
 }
@@ -67,7 +68,7 @@ export class RawSockets {
 class RawSender implements ReplySender {
   readonly #loop: Loop;
   readonly #fd: number;
-  /** Destination sockaddr, then the packet's heads, lengths and checksum left open. */
+  /** The destination sockaddr. `#head` has the packet's headers, without lengths and checksum. */
   readonly #to: Uint8Array;
   readonly #head: Uint8Array;
   readonly #isIpv6: boolean;
@@ -109,8 +110,11 @@ class RawSender implements ReplySender {
     return libc.sendto(this.#fd, at(PACKET_AT), packetBytes, 0, at(TO_AT), this.#to.length) >= 0;
   }
 
-  /** RFC 8200 8.1: over addresses, length, protocol and the datagram. The sum is the same in either byte order, swapped. IPv4 asks for none
-   *  (RFC 768), and nothing is corrupted within a host. */
+  /**
+   * Writes the IPv6 UDP checksum over addresses, length, protocol and datagram (RFC 8200 8.1).
+   * Summing in host byte order gives the byte-swapped result. IPv4 needs no checksum (RFC 768), and
+   * nothing is corrupted within a host.
+   */
   #writeChecksum(datagramBytes: number): void {
     const { bytes } = this.#loop.arena;
     const first = PACKET_AT + IPV6_BYTES;

@@ -1,5 +1,7 @@
-// Sockets towards apps of this host that speak UDP, in their callers' names (agent/os/tcp/transparent-dial.ts). What an app answers goes to its caller's address:
-// the redirect brings it back to this host where we want to hear it (`callers` in agent/redirect/plan/udp.ts).
+// Opens UDP sockets to local apps with the client's address as the source
+// (agent/os/tcp/transparent-dial.ts). The app replies to the client's address. Where the agent must
+// see those replies, the redirect routes them back to this host (`callers` in
+// agent/redirect/plan/udp.ts).
 import type { AppCall, DatagramEvents, DatagramSocket } from "../../base/net/datagrams.ts";
 import { isLoopback } from "../../base/net/ip-text.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
@@ -22,8 +24,9 @@ export function callApp(
   const seen = apps.from(from, fromPort ?? 0, address, isPublished ? published : undefined);
   if (seen === undefined) return "EADDRNOTAVAIL";
   const { isNonLocal: isBorrowed = false, mark } = seen;
-  // From loopback the kernel sends nothing to other hosts, so there the answer is ours to pass on. A container is reached by nat, which conntrack has
-  // decided on for the caller's own datagrams already.
+  // The agent must forward the reply of an app on loopback, because the kernel sends nothing from
+  // loopback to other hosts. The same holds for a container: it is reached by NAT, which conntrack
+  // has already decided for the client's own datagrams.
   const repliesDirectly =
     fromPort !== undefined && mark !== undefined && !isLoopback(address) && !isPublished;
   const to = { address, port };
@@ -40,8 +43,11 @@ export function callApp(
   );
 }
 
-/** A connected socket hears one address alone. An app that listens on all of them answers from the one that the kernel uses towards the caller,
- *  which on a host of several networks may be another than was called. */
+/**
+ * Returns the address that the app will reply from, because a connected socket receives from only
+ * one. An app bound to the wildcard address replies from the kernel's source address towards the
+ * client. On a multi-homed host that may differ from the dialled address.
+ */
 function replySourceOf(loop: Loop, caller: string, app: OriginalDestination): OriginalDestination {
   const source = sourceTo(loop, caller);
   if (source === undefined || source === app.address) return app;

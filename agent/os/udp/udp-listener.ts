@@ -1,6 +1,7 @@
-// A UDP socket that hears everybody, each datagram with where it was going (IP_RECVORIGDSTADDR, ip(7)). Transparent, it gets those that the redirect's TPROXY
-// brings, and needs CAP_NET_ADMIN; else it is a port of a gateway. All threads have one at the same port; the kernel spreads by the two ends, so a flow stays
-// with its thread.
+// An unconnected UDP socket that reports each datagram's original destination (IP_RECVORIGDSTADDR,
+// ip(7)). A transparent one receives the redirect's TPROXY traffic and needs CAP_NET_ADMIN;
+// otherwise it is a gateway's port. Every thread has one on the same port. The kernel hashes by
+// source and destination, so a flow stays on one thread.
 import type { DirectDatagram, ReplySender } from "../../base/net/datagrams.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { err, ok, type Result } from "../../base/result.ts";
@@ -37,7 +38,7 @@ const CONTROL_BYTES = 64;
 const LEVEL_AT = CONTROL_AT + 8;
 const TYPE_AT = CONTROL_AT + 12;
 const ORIGINAL_AT = CONTROL_AT + 16;
-/** Datagrams one socket may read a turn before the others get theirs. */
+/** Maximum reads per socket and loop iteration. */
 const READS_MAX = 64;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
@@ -55,7 +56,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   readonly start = RECEIVE_AT;
   end = RECEIVE_AT;
 
-  /** `fd`: of openTransparent() or openUdp(), perhaps of a process before this one. */
+  /** `fd` comes from openTransparent() or openUdp(), possibly in a previous process. */
   constructor(loop: Loop, fd: number, isIpv6: boolean, acceptor: UdpAcceptor) {
     this.#loop = loop;
     this.#isIpv6 = isIpv6;
@@ -75,13 +76,13 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
     const { bytes } = this;
     return { address: readAddress(bytes, ORIGINAL_AT), port: readPort(bytes, ORIGINAL_AT) };
   }
-  /** Port and address of both ends, as they lie in their sockaddrs. */
+  /** The ports and addresses of both ends, as raw sockaddr bytes. */
   get flowKey(): string {
     return this.#isIpv6
       ? `${this.#text(NAME_AT + 2, 1)}${this.#text(NAME_AT + 8, 8)}${this.#text(ORIGINAL_AT + 2, 1)}${this.#text(ORIGINAL_AT + 8, 8)}`
       : this.#ipv4Key();
   }
-  /** It is asked for each datagram, so nothing is made but the text. */
+  /** Called for every datagram, so it allocates only the string. */
   #ipv4Key(): string {
     const halves = this.#halves;
     const from = (NAME_AT + 2) >> 1;
@@ -152,14 +153,20 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
       : level === SOL_IP && type === IP_RECVORIGDSTADDR;
   }
 
-  /** Reads no more, and still answers: what comes is for a successor, which has a copy. */
+  /**
+   * Stops reading but can still reply. Incoming datagrams are left to a successor, which has a copy
+   * of the socket.
+   */
   stopReading(): void {
     if (this.#state !== "reads") return;
     this.#state = "rests";
     this.#loop.unwatch(this.fd);
   }
 
-  /** What waits in it is for whoever else has a copy: the service manager, a successor. */
+  /**
+   * Closes our descriptor. Queued datagrams are left to the service manager or a successor, if they
+   * have a copy.
+   */
   close(): void {
     if (this.#state === "closed") return;
     this.stopReading();
@@ -167,7 +174,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
     this.#loop.closeLater(this.fd);
   }
 
-  /** For good, for every copy: nobody would read from it. */
+  /** Shuts the socket down for every copy, because no process would read from it. */
   retire(): void {
     if (this.#state === "closed") return;
     this.stopReading();
@@ -176,10 +183,10 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   }
 }
 
-/** A text is the errno's name. */
+/** Opens a transparent socket. The error is an errno name. */
 export const openTransparent = (loop: Loop, address: string, port: number) =>
   open(loop, address, port, true);
-/** The same for a port of our own. */
+/** Opens a socket on one of the agent's own ports. The error is an errno name. */
 export const openUdp = (loop: Loop, address: string, port: number) =>
   open(loop, address, port, false);
 

@@ -1,6 +1,7 @@
-// The datagram listeners of one data thread, at the ports of its TCP listeners. They are open only while somebody has declared UDP: an agent
-// without any needs no transparent sockets. As TCP's they outlive the process (agent/os/tcp/listener-store.ts): what comes meanwhile waits in them, as far as
-// there is room (WAITING_BYTES_MAX).
+// The UDP listeners of one data thread, on the same ports as its TCP listeners. They are open only
+// while the configuration declares a UDP port, so other agents need no transparent sockets. Like
+// the TCP listeners they survive a restart (agent/os/tcp/listener-store.ts). Meanwhile datagrams
+// queue in them, up to WAITING_BYTES_MAX.
 import type { CapturedDatagram } from "../../base/net/datagrams.ts";
 import type { Loop } from "../loop/loop.ts";
 import type { NamedDescriptor } from "../process/sd-notify.ts";
@@ -9,11 +10,14 @@ import type { ListenerPorts, WorkloadListener } from "../thread-listeners.ts";
 import { openTransparent, UdpListener } from "./udp-listener.ts";
 
 export interface UdpAcceptors {
-  /** `workload`: index in the order of follow(); undefined: a process of none. */
+  /**
+   * `workload` is an index into the list passed to update(), or undefined for a process outside any
+   * workload.
+   */
   takeOutbound(datagram: CapturedDatagram, listener: number, workload: number | undefined): void;
   takePlain(datagram: CapturedDatagram): void;
   takeContainer(datagram: CapturedDatagram): void;
-  /** A bug of ours: that datagram is lost, the listener goes on. */
+  /** Reports an internal error. That datagram is lost, and the listener continues. */
   bug(error: unknown): void;
 }
 
@@ -22,7 +26,10 @@ export class UdpListeners {
   readonly #ports: ListenerPorts;
   readonly #to: UdpAcceptors;
   readonly #store: ListenerStore;
-  /** By port. The index is looked up at each datagram: a new snapshot may order workloads anew. */
+  /**
+   * By port. The index is looked up for each datagram, because a new snapshot may reorder the
+   * workloads.
+   */
   readonly #byPort = new Map<number, { workload: string; listeners: readonly UdpListener[] }>();
   #indexOf = new Map<number, { readonly index: number | undefined; readonly workload: string }>();
   #isClosed = false;
@@ -34,7 +41,10 @@ export class UdpListeners {
     this.#to = to;
   }
 
-  /** Opens what is new and closes what is gone. Undefined: nobody has declared UDP. Throws CannotListen. */
+  /**
+   * Opens new listeners and closes removed ones. Pass undefined if no UDP port is declared. Throws
+   * CannotListen.
+   */
   update(workloads: readonly WorkloadListener[] | undefined): void {
     if (this.#isClosed) return;
     const wanted =
@@ -78,13 +88,13 @@ export class UdpListeners {
 
   #dispatch(port: number, workload: string, datagram: CapturedDatagram): void {
     const found = this.#indexOf.get(port);
-    if (found?.workload !== workload) return; // it has just passed to another
+    if (found?.workload !== workload) return; // the port has just moved to another workload
     if (port === this.#ports.inboundPort) this.#to.takePlain(datagram);
     else if (port === this.#ports.containerPort) this.#to.takeContainer(datagram);
     else this.#to.takeOutbound(datagram, port, found.index);
   }
 
-  /** What a successor has to be given. */
+  /** The sockets to hand over to a successor process. */
   get sockets(): readonly NamedDescriptor[] {
     return this.#all.map(({ fd }) => this.#store.describe(fd));
   }
@@ -92,7 +102,7 @@ export class UdpListeners {
     return [...this.#byPort.values()].flatMap(({ listeners }) => listeners);
   }
 
-  /** Reads no more: what waits, and all that comes, is for the next process. */
+  /** Stops reading. Queued and future datagrams are left to the next process. */
   close(): void {
     this.#isClosed = true;
     for (const listener of this.#all) listener.close();

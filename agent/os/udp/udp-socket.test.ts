@@ -1,3 +1,4 @@
+// Tests batched UDP sends and receives (GSO and GRO), and their errors.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { DatagramSocket } from "../../base/net/datagrams.ts";
 import { writeSockaddr } from "../loop/address.ts";
@@ -44,13 +45,13 @@ function open(toPort: number, fromPort: number, isGathered = false): Peer {
   return Object.assign(received, { socket });
 }
 
-/** Two that hear only each other. */
+/** Returns two sockets that are connected to each other. */
 function pair(isGathered: boolean): [Peer, Peer] {
   const [one, other] = [freePort(), freePort()];
   return [open(other, one), open(one, other, isGathered)];
 }
 
-/** The kernel's choice, free again. */
+/** Returns a port that the kernel chose and that is free again. */
 function freePort(): number {
   const fd = bound();
   const { port } = localEnd(loop, fd);
@@ -91,11 +92,11 @@ const MIXED = [
   "x".repeat(1_401),
   ...numbered(2, 30),
   "y".repeat(60_000),
-  ...numbered(70, 700), // more than one call takes, and than the batch has room for; any user's sockets have room for all of them
+  ...numbered(70, 700), // More than fits in one system call or one batch, but within the socket buffers of an unprivileged user.
 ];
 
 for (const isGathered of [false, true])
-  test(`each datagram of a turn comes by itself and in order, received ${isGathered ? "together" : "one by one"}`, async () => {
+  test(`the datagrams of one iteration arrive separately and in order, received ${isGathered ? "together" : "one by one"}`, async () => {
     const [from, to] = pair(isGathered);
     expect(sendAll(from.socket, MIXED)).not.toContain(false);
     await until(() => to.texts.length >= MIXED.length);
@@ -104,7 +105,7 @@ for (const isGathered of [false, true])
     for (const one of [from, to]) one.socket.close();
   });
 
-test("those of one length leave by one call, as one through the kernel", async () => {
+test("datagrams of equal length are sent in one system call and pass the kernel as one", async () => {
   const receiver = bound();
   setOption(loop, receiver, SOL_UDP, UDP_GRO, 1);
   const from = open(localEnd(loop, receiver).port, freePort());
@@ -122,7 +123,7 @@ test("those of one length leave by one call, as one through the kernel", async (
   from.socket.close();
 });
 
-test("what was sent before it was closed leaves", async () => {
+test("datagrams queued before close() are sent", async () => {
   const [from, to] = pair(false);
   sendAll(from.socket, numbered(3, 50));
   from.socket.close();
@@ -131,7 +132,7 @@ test("what was sent before it was closed leaves", async () => {
   to.socket.close();
 });
 
-test("where the kernel cannot take several as one, each leaves by itself, and it is not asked again", async () => {
+test("without GSO support datagrams are sent one by one, and GSO is not tried again", async () => {
   const [from, to] = pair(false);
   const calls = withSendmsg(() => -EINVAL);
   try {
@@ -147,7 +148,7 @@ test("where the kernel cannot take several as one, each leaves by itself, and it
   for (const one of [from, to]) one.socket.close();
 });
 
-test("a port that nobody listens on is told, and costs none of those that come after somebody does", async () => {
+test("a closed port is reported, and no datagram is lost once it opens", async () => {
   const [here, there] = [freePort(), freePort()];
   const from = open(there, here);
   sendAll(from.socket, numbered(3, 80));
@@ -159,20 +160,20 @@ test("a port that nobody listens on is told, and costs none of those that come a
   for (const one of [from, to]) one.socket.close();
 });
 
-test("an error that an earlier datagram brought is told by the next call, which is made again", async () => {
+test("a send that reports an earlier datagram's error is repeated", async () => {
   const [here, there] = [freePort(), freePort()];
   const from = open(there, here);
   sendAll(from.socket, numbered(1, 80));
   from.socket.flush();
   const to = open(here, there);
   sendAll(from.socket, numbered(3, 80));
-  from.socket.flush(); // before the loop could read the error
+  from.socket.flush(); // Flushes before the loop can read the error.
   await until(() => to.texts.length === 3);
   expect([from.refused, from.notSent]).toEqual([1, 0]);
   for (const one of [from, to]) one.socket.close();
 });
 
-test("what the kernel has no room for is counted", () => {
+test("datagrams that the kernel has no buffer space for are counted", () => {
   const from = open(freePort(), freePort());
   const EAGAIN = 11;
   const { libc } = loop;
@@ -191,7 +192,7 @@ test("what the kernel has no room for is counted", () => {
   from.socket.close();
 });
 
-/** In the kernel's place: what it returns, negative for an errno. */
+/** Replaces sendmsg with a failing stub. `result` returns the negated errno. */
 function withSendmsg(result: () => number): { readonly count: number; restore(): void } {
   const { libc } = loop;
   const [sendmsg, errno] = [libc.sendmsg, loop.errno];

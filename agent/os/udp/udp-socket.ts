@@ -1,4 +1,5 @@
-// A connected UDP socket on our own epoll.
+// A connected UDP socket on our epoll loop, with segmentation offload for sends (UDP_SEGMENT) and
+// receives (UDP_GRO).
 import type { DatagramEvents, DatagramSocket } from "../../base/net/datagrams.ts";
 import { writeSockaddr } from "../loop/address.ts";
 import {
@@ -26,16 +27,22 @@ import {
 import type { BatchedSocket, DatagramBatch } from "./datagram-batch.ts";
 
 const SOCKADDR_AT = ARGUMENTS_AT + 512;
-/** The last part of the scratch: who builds something there begins at its start. */
+/** The last part of the scratch region. Other users fill the region from its start. */
 const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
-/** Datagrams one socket may read a turn before the others get theirs. */
+/** Maximum reads per socket and loop iteration. */
 const READS_MAX = 64;
 const SOL_UDP = 17;
 const UDP_SEGMENT = 103;
 const UDP_GRO = 104;
-/** Longer ones leave by themselves: together they must fit the way's MTU, or the kernel refuses. */
+/**
+ * Longer datagrams are sent individually. Segments must fit the path MTU, or the kernel rejects the
+ * batch.
+ */
 const SEGMENT_BYTES_MAX = 1_400;
-/** EIO, EINVAL, EMSGSIZE, EOPNOTSUPP: too long for this way after all, or a device or a kernel that cannot. */
+/**
+ * EIO, EINVAL, EMSGSIZE, EOPNOTSUPP: the segments exceed this path's MTU after all, or the device
+ * or kernel cannot segment.
+ */
 const CANNOT_SEGMENT: readonly number[] = [5, 22, 90, 95];
 /** UDP_MAX_SEGMENTS of older kernels. */
 const SEGMENTS_MAX = 64;
@@ -53,29 +60,38 @@ const CONTROL_LENGTH = 18;
 const CONTROL_SPACE = 24;
 const SO_SNDBUFFORCE = 32;
 const SO_RCVBUFFORCE = 33;
-/** What may wait in the kernel for us to read it; the kernel counts its own overhead too, and doubles it for that. More is lost. */
+/**
+ * Socket buffer size. The kernel doubles it to allow for its own overhead. Further datagrams are
+ * dropped.
+ */
 const WAITING_BYTES_MAX = 1_048_576;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
-/** Whatever the host's default is (needs CAP_NET_ADMIN; without, the host's default holds). */
+/**
+ * Overrides the host's default receive buffer size. Needs CAP_NET_ADMIN; without it the default
+ * stays.
+ */
 export const setReceiveBuffer = (loop: Loop, fd: number): void => {
   setOption(loop, fd, SOL_SOCKET, SO_RCVBUFFORCE, WAITING_BYTES_MAX);
 };
 
-/** The same for what is sent. */
+/** The same for the send buffer. */
 export const setSendBuffer = (loop: Loop, fd: number): void => {
   setOption(loop, fd, SOL_SOCKET, SO_SNDBUFFORCE, WAITING_BYTES_MAX);
 };
 
 export interface UdpPath {
   readonly to: { readonly address: string; readonly port: number };
-  /** The other end may send many at once (UDP_GRO, udp(7)): they are received so. */
+  /** Receives coalesced datagrams (UDP_GRO, udp(7)), because the peer may send many at once. */
   readonly usesGro?: boolean;
-  /** Our own end; several sockets of ours may share it, as each hears only its peer. Undefined, or port 0: the kernel's choice. */
+  /**
+   * The local end. Several of our sockets may share it, because each receives only from its peer.
+   * Undefined or port 0 lets the kernel choose.
+   */
   readonly from?: { readonly address: string; readonly port: number } | undefined;
-  /** `from` is somebody else's address (IP_TRANSPARENT, needs CAP_NET_ADMIN). */
+  /** `from` is not a local address (IP_TRANSPARENT, needs CAP_NET_ADMIN). */
   readonly isForeign?: boolean;
-  /** Of all it sends (SO_MARK, needs CAP_NET_ADMIN). */
+  /** The fwmark of all sent datagrams (SO_MARK, needs CAP_NET_ADMIN). */
   readonly mark?: number | undefined;
 }
 
@@ -85,7 +101,10 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   readonly #fd: number;
   readonly #events: DatagramEvents;
   readonly #batch: DatagramBatch;
-  /** In the batch: where each begins. All are as long as the first, but for the last, which may be shorter. */
+  /**
+   * Offsets of the datagrams queued in the batch. All have the same length, except that the last
+   * may be shorter.
+   */
   readonly #queued: number[] = [];
   #firstBytes = 0;
   #lastBytes = 0;
@@ -108,7 +127,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     loop.watch(fd, this);
   }
 
-  /** A text is the errno's name. */
+  /** Returns the errno name on failure. */
   static open(
     loop: Loop,
     batch: DatagramBatch,
@@ -147,7 +166,10 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     this.#loop.again(this);
   }
 
-  /** Shows what came as datagrams of `segment` bytes, the last perhaps shorter. Returns how many they are. */
+  /**
+   * Delivers the received bytes as datagrams of `segment` bytes; the last may be shorter. Returns
+   * their number.
+   */
   #deliver(end: number, segment: number): number {
     const { bytes } = this.#loop.arena;
     let at = RECEIVE_AT;
@@ -172,7 +194,10 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     return this.#loop.libc.recvmsg(this.#fd, this.#loop.at(MESSAGE_AT), 0);
   }
 
-  /** Of what #receiveGathered() brought: the kernel says so only where it is several. */
+  /**
+   * The segment size of the last #receiveCoalesced(). The kernel reports it only for several
+   * datagrams.
+   */
   #segmentOf(count: number): number {
     const { words } = this.#loop.arena;
     const hasSegmentSize = words[LEVEL_AT >> 2] === SOL_UDP && words[TYPE_AT >> 2] === UDP_GRO;
@@ -223,7 +248,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   #sendOne(at: number, length: number): boolean {
     const { libc } = this.#loop;
     if (libc.send(this.#fd, this.#loop.at(at), length, 0) >= 0) return true;
-    // What is refused is an earlier one.
+    // ECONNREFUSED refers to an earlier datagram, so this one is retried.
     if (this.#loop.errno() !== ECONNREFUSED) return false;
     this.#events.onRefused();
     return libc.send(this.#fd, this.#loop.at(at), length, 0) >= 0;
@@ -237,7 +262,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     queued.length = 0;
   }
 
-  /** False: none was sent. */
+  /** Returns false if nothing was sent. */
   #sendTogether(): boolean {
     const queued = this.#queued;
     const { words } = this.#loop.arena;
@@ -285,7 +310,8 @@ function connect(loop: Loop, fd: number, { to, from, isForeign, mark }: UdpPath)
   if (isForeign === true && !setTransparent(loop, fd, to.address.includes(":"))) return false;
   if (mark !== undefined && setOption(loop, fd, SOL_SOCKET, SO_MARK, mark) !== 0) return false;
   if (from !== undefined) {
-    // Sharing, the kernel would choose a port that another one of ours has.
+    // Only for a fixed port. With SO_REUSEPORT and port 0, the kernel could pick a port that
+    // another of our sockets has.
     if (from.port !== 0) setOption(loop, fd, SOL_SOCKET, SO_REUSEPORT, 1);
     const length = writeSockaddr(arena.bytes, SOCKADDR_AT, from.address, from.port);
     if (length === 0 || libc.bind(fd, loop.at(SOCKADDR_AT), length) !== 0) return false;

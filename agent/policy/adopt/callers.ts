@@ -1,4 +1,5 @@
-// Who called a port: a user or a container where the calling host was observed too, an address elsewhere.
+// Identifies the clients of an observed port: as a user or container if their host was also
+// observed, otherwise by address.
 import ipaddr from "ipaddr.js";
 import type { Observation } from "../../api/operator/observation.ts";
 import type { Caller, ProposedWorkload } from "../../api/operator/proposal.ts";
@@ -14,7 +15,7 @@ export interface ObservedCaller extends Caller {
   readonly by?: Owner & { readonly host: string };
 }
 
-/** A name for resources: RFC 1123, with room for a suffix. */
+/** Makes an RFC 1123 label for a resource name, short enough to add a suffix. */
 export const labelOf = (text: string): string =>
   text
     .toLowerCase()
@@ -37,7 +38,7 @@ interface Port {
 }
 const keyOf = ({ protocol = "tcp", port }: Port): string => `${protocol} ${port}`;
 
-/** Observations are indexed by port, because a hostile host chooses their size. */
+/** Indexes observations by port, because a malicious host controls their size. */
 export class Callers {
   readonly #owners: ReadonlyMap<string, Observation>;
   readonly #opened = new Map<Observation, Map<string, Observation["opened"]>>();
@@ -69,7 +70,10 @@ export class Callers {
   }
 }
 
-/** Root gets no identity of its own for calling: it runs too many programs. Its calls are admitted by its host's address. */
+/**
+ * Root gets no client identity, because it runs too many programs. Its calls are allowed by its
+ * host's address.
+ */
 function callersFrom(
   home: Observation | undefined,
   received: Observation["received"],

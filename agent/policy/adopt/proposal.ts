@@ -1,4 +1,5 @@
-// From observations of some hosts to a description of what runs there: the workloads, and the least access that their callers need. Pure.
+// Turns host observations into a proposal: the workloads that run there, and the least access that
+// their clients need. Pure.
 import type { Listener, Observation } from "../../api/operator/observation.ts";
 import type {
   Caller,
@@ -19,14 +20,20 @@ import {
 } from "./callers.ts";
 import { protocolOf } from "./protocols.ts";
 
-/** Callers of one port that are admitted by their addresses. With more, or with one from the internet, the port is open to all. */
+/**
+ * Maximum clients of one port that are allowed by address. With more, or with one from the
+ * internet, the port is open to all.
+ */
 const ADDRESSES_MAX = 16;
-/** The agent, the server, and the process that keeps the agent's ports. */
+/** The agent, the server, and the guard process. */
 const MESH_PROGRAMS = /^(meshctl|nft)$/;
 /** These belong to the host and not to an app. */
 const HOST_PROGRAMS =
   /^(sshd|systemd|\(systemd\)|systemd-.*|chronyd|ntpd|ntpsec|timesyncd|dhclient|dhcpcd|avahi-daemon|rpcbind|rpc\..*|NetworkManager|cupsd|dockerd|containerd|init)$/;
-/** An operator needs these to log in and to repair a host. Cluster managers fence a host after a short failure. */
+/**
+ * Programs that an operator needs to log in and repair a host. Cluster managers fence a host after
+ * a short failure.
+ */
 const CRITICAL_PROGRAMS =
   /^(openvpn|tailscaled|charon.*|salt-.*|slapd|krb5kdc|named|unbound|dnsmasq|corosync|keepalived|pacemaker.*)$/;
 
@@ -40,7 +47,7 @@ interface Port {
 interface HostOwner {
   readonly host: string;
   readonly by: Owner;
-  /** None: it only calls others. */
+  /** Empty if the owner is only a client. */
   readonly services: Map<string, readonly Port[]>;
 }
 
@@ -65,7 +72,10 @@ export function propose(
   return { workloads: groupIntoWorkloads(served.all, reserved), leftAlone };
 }
 
-/** Of two programs with one port number, the one at the host's first address is proposed: names of the mesh lead there. */
+/**
+ * If two programs share a port number, the one at the host's first address is proposed, because
+ * mesh names route there.
+ */
 function inOrder({ listeners, addresses: [first] }: Observation): readonly Listener[] {
   const isAside = ({ addresses }: Listener): number =>
     Number(!addresses.some((one) => one === first || rangeOf(one) === "unspecified"));
@@ -84,7 +94,10 @@ class ServedPorts {
     return [...this.#owners.values()];
   }
 
-  /** A Workload has its port at all addresses where no other program listens. */
+  /**
+   * Returns why the port conflicts with one already added. A Workload claims its port at every
+   * address where no other program listens.
+   */
   conflictOf(host: string, { protocol, port }: Listener): string | undefined {
     const other = this.#ports.get(`${host} ${protocol} ${port}`);
     return other && `${accountOf(other)} has the same port at another address`;
@@ -144,7 +157,7 @@ function groupIntoWorkloads(
   const shapeOf = ({ by, services }: HostOwner): string =>
     JSON.stringify([processOf(by), [...services].map(([name, all]) => [name, keysOf(all)]).sort()]);
   const holders = new Map(reserved.map((name) => [name, ""]));
-  /** Two owners' programs of one name are not one service. */
+  /** Programs of the same name with different owners are different services. */
   const serviceName = (name: string, by: Owner): string => {
     const holder = holders.get(name) ?? accountOf(by);
     holders.set(name, holder);

@@ -1,10 +1,14 @@
-// A port's protocol, from the first bytes of its connections. One connection that is not HTTP makes the port opaque, because the agent would refuse it.
+// Infers a port's protocol from the first bytes of its connections. One non-HTTP connection makes
+// the port opaque, because the agent would reject it on an HTTP port.
 import { OPENINGS, type Opening } from "../../api/operator/observation.ts";
 import type { ProposedPort } from "../../api/operator/proposal.ts";
 
 export type Openings = { readonly [opening in Opening]?: number };
 
-/** Their servers speak first, or never HTTP: the agent need not wait for a client's first bytes. */
+/**
+ * Well-known ports of server-first or non-HTTP protocols. The agent need not wait for a client's
+ * first bytes there.
+ */
 const OPAQUE_PORTS = new Set([
   ...[21, 25, 110, 119, 143, 465, 587, 993, 995, 1433, 1521, 1883, 2525, 3306, 3307, 4369, 5432],
   ...[5433, 5671, 5672, 5900, 6379, 6380, 6432, 8883, 9042, 9092, 11_211, 27_017, 33_060],
@@ -18,7 +22,10 @@ const OPENING_NAMES: Readonly<Record<Opening, string>> = {
   other: "other bytes",
 };
 
-/** By the openings that were seen, in the order of OPENINGS. All others are TCP. */
+/**
+ * The protocol for each set of observed openings, joined in the order of OPENINGS. All other sets
+ * mean TCP.
+ */
 const PROTOCOL_BY_OPENINGS = new Map<string, ProposedPort["says"]>([
   ["http", "HTTP"],
   ["http2", "HTTP2"],

@@ -1,5 +1,6 @@
-// A host chooses the user names in its observation, and so the accounts that are proposed for it. The grant of an account that the mesh already uses
-// gives that host the rights and the calls of others. Pure.
+// Warns when a proposal would grant a host an account that the mesh already uses. The host would
+// gain the permissions and traffic of others. A host controls the user names in its observation,
+// and therefore the accounts proposed for it. Pure.
 import { readAuthorizationPolicy, titleOf } from "../../api/resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 
@@ -28,7 +29,10 @@ export class SharedAccounts {
       for (const account of accountsIn(document)) note(account, titleOf(document));
   }
 
-  /** One sentence, if the grant of `account` (`NAMESPACE/ACCOUNT`) is new for the host and others use that account. */
+  /**
+   * Returns a warning if the grant of `account` (`NAMESPACE/ACCOUNT`) is new for the host and
+   * others use that account.
+   */
   warning(host: string, account: string): string | undefined {
     const exact = this.#users.get(account) ?? new Set<string>();
     if (exact.has(`host ${host}`)) return undefined;
@@ -73,7 +77,7 @@ function accountsIn(document: ResourceDocument): readonly string[] {
   });
 }
 
-/** None for a principal that stands for a whole namespace or trust domain. */
+/** Returns nothing for a principal that covers a whole namespace or trust domain. */
 function ofPrincipal(principal: string): readonly string[] {
   if (principal.startsWith("*") && !principal.includes("/ns/"))
     return principal === "*" ? [] : [principal];

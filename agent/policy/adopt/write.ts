@@ -1,4 +1,4 @@
-// The proposal as a file for people: resources, and above each line what was seen.
+// Writes a proposal as YAML resources, with the observed evidence in comments.
 import type {
   ObservationPeriod,
   Proposal,
@@ -6,7 +6,7 @@ import type {
   ProposedWorkload,
 } from "../../api/operator/proposal.ts";
 
-/** Quoted unless it is a plain word. */
+/** Quotes a YAML scalar unless it is a plain word. */
 const text = (value: string): string =>
   /^[a-z][a-z0-9.-]*$/i.test(value) && !/^(true|false|null|yes|no|on|off)$/i.test(value)
     ? value
@@ -82,7 +82,7 @@ function workloadText({
 const portText = ({ port, says, why, program }: ProposedPort): string =>
   `        - { port: ${port}${says === undefined ? "" : `, protocol: ${says}`} } ${comment(`${program}: ${why}`)}`;
 
-/** Without services nothing can be called. */
+/** A workload without services cannot be called, so it needs no policy. */
 function policyText({ name, services }: ProposedWorkload): readonly string[] {
   if (services.length === 0) return [];
   const rules = services.flatMap(({ ports }) => ports).flatMap(ruleText);

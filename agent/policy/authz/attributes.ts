@@ -1,14 +1,17 @@
 // The attributes of a connection or request that authorization rules are matched against.
 import type { Caller, RequestView } from "../request-view.ts";
 
-/** What the caller reached: the app's port, and the address of this host that he dialled. */
+/** The destination of a call: the app's port, and the local address that the client dialled. */
 export interface ReachedPort {
   readonly port: number;
   readonly address: string;
-  /** How many proxies before the app may say where a request began. Undefined: none. */
+  /**
+   * Number of proxies in front of the app that are trusted to report the client's address.
+   * Undefined: none.
+   */
   readonly trustedProxies?: number | undefined;
   readonly isUdp?: true | undefined;
-  /** Host of the service that the caller's agent called. Undefined: no agent told. */
+  /** Host of the service that the client's agent called. Undefined: no agent named it. */
   readonly service?: string | undefined;
 }
 
@@ -17,6 +20,9 @@ export interface AuthzInput {
   readonly destination: ReachedPort;
   /** Undefined: an opaque connection. */
   readonly request: RequestView | undefined;
-  /** Of the ClientHello that the app is to answer; undefined: it names none, or there is none. */
+  /**
+   * SNI of the ClientHello that the app will receive. Undefined: there is no ClientHello, or it has
+   * no SNI.
+   */
   readonly serverName?: string | undefined;
 }

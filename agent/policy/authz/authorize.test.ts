@@ -1,3 +1,4 @@
+// Tests evaluation of compiled AuthorizationPolicies for requests and connections.
 import { describe, expect, test } from "bun:test";
 import type { Authorization, AuthorizationRule } from "../authorization-rules.ts";
 import type { Caller, RequestView } from "../request-view.ts";
@@ -34,24 +35,24 @@ const allows = (policy: Authorization, caller: Caller, request = GET): boolean =
   authorizeRequest(policy, caller, AT, request).allowed;
 
 describe("order", () => {
-  test("no policy at all admits everybody", () => {
+  test("without any policy all callers are allowed", () => {
     const none: Authorization = { deny: [], allow: [] };
     expect(isOpen(none)).toBe(true);
     expect(allows(none, ANONYMOUS)).toBe(true);
     expect(authorizeConnection(none, ANONYMOUS, AT)).toEqual({ allowed: true });
   });
 
-  test("ALLOW without rules admits nobody, with one empty rule everybody", () => {
+  test("ALLOW without rules allows no caller, and with one empty rule allows all", () => {
     expect(allows(allow(), PAGE)).toBe(false);
     expect(allows(allow(rule()), ANONYMOUS)).toBe(true);
   });
 
-  test("DENY without rules denies nobody, with one empty rule everybody", () => {
+  test("DENY without rules denies no caller, and with one empty rule denies all", () => {
     expect(allows(deny(), ANONYMOUS)).toBe(true);
     expect(allows(deny(rule()), PAGE)).toBe(false);
   });
 
-  test("DENY goes before ALLOW, and is what the refusal names", () => {
+  test("DENY takes precedence over ALLOW, and is named in the denial", () => {
     const both = { ...allow(rule()), deny: deny(rule()).deny };
     expect(authorizeRequest(both, PAGE, AT, GET)).toEqual({
       allowed: false,
@@ -60,7 +61,7 @@ describe("order", () => {
     });
   });
 
-  test("a refusal for want of an ALLOW names all that did not admit; an admission names the one that did", () => {
+  test("a denial names all ALLOW policies that did not match, and an admission names the one that did", () => {
     const two: Authorization = {
       deny: [],
       allow: [
@@ -80,7 +81,7 @@ describe("order", () => {
   });
 });
 
-test("a policy for some ports says nothing about the others", () => {
+test("a policy for some ports does not affect other ports", () => {
   const elsewhere = { ...AT, port: 1 };
   const of = (ports: number[]) => ({ policy: "default/some", ports, rules: [] });
   const closed: Authorization = { deny: [], allow: [of([AT.port])] };
@@ -107,7 +108,7 @@ describe("source", () => {
     expect(allows(from({ principals: ["*/sa/curl"] }), CURL)).toBe(true);
   });
 
-  test("notPrincipals holds for a caller without identity", () => {
+  test("notPrincipals matches a caller without an identity", () => {
     expect(allows(from({ notPrincipals: ["*"] }), ANONYMOUS)).toBe(true);
     expect(allows(from({ notPrincipals: ["*"] }), PAGE)).toBe(false);
   });
@@ -119,7 +120,7 @@ describe("source", () => {
     expect(allows(from({ namespaces: ["*"] }), ANONYMOUS)).toBe(false);
   });
 
-  test("a * in a namespace stands for any text, wherever it is", () => {
+  test("a * in a namespace matches any text, at any position", () => {
     const all = ["def*lt", "*ef*", "d*a*t", "*default", "**", "default*"];
     expect(all.map((one) => allows(deny(rule({ from: [{ namespaces: [one] }] })), PAGE))).toEqual(
       all.map(() => false),
@@ -132,14 +133,14 @@ describe("source", () => {
     expect(allows(deny(rule({ when })), PAGE)).toBe(false);
   });
 
-  test("ipBlocks are where the connection comes from", () => {
+  test("ipBlocks match the connection's source address", () => {
     expect(allows(from({ ipBlocks: ["10.0.0.0/31"] }), PAGE)).toBe(true);
     expect(allows(from({ ipBlocks: ["10.0.0.0/31"] }), CURL)).toBe(false);
     expect(allows(from({ notIpBlocks: ["192.0.2.9"] }), ANONYMOUS)).toBe(false);
     expect(allows(from({ ipBlocks: ["::/0"] }), PAGE)).toBe(false);
   });
 
-  test("within one source all must hold, of several sources any", () => {
+  test("all fields of one source must match, and any one of several sources", () => {
     const strict = { principals: ["*"], ipBlocks: ["192.0.2.0/24"] };
     expect(allows(from(strict), PAGE)).toBe(false);
     expect(allows(allow(rule({ from: [strict, { namespaces: ["default"] }] })), PAGE)).toBe(true);
@@ -149,7 +150,7 @@ describe("source", () => {
 describe("operation", () => {
   const to = (operation: AuthorizationRule["to"][number]) => allow(rule({ to: [operation] }));
 
-  test("methods, ports and paths; a path never sees the query", () => {
+  test("methods, ports and paths match, and a path excludes the query", () => {
     expect(allows(to({ methods: ["GET"], ports: [9080], paths: ["/reviews/*"] }), PAGE)).toBe(true);
     expect(allows(to({ methods: ["get"] }), PAGE)).toBe(false);
     expect(allows(to({ ports: [80] }), PAGE)).toBe(false);
@@ -171,7 +172,7 @@ describe("when", () => {
   const when = (...conditions: AuthorizationRule["when"]) => allow(rule({ when: conditions }));
   const team = { is: "header", name: "x-team" } as const;
 
-  test("every condition must hold", () => {
+  test("every condition must match", () => {
     expect(allows(when({ key: team, values: ["blue", "red"] }), PAGE)).toBe(true);
     expect(allows(when({ key: team, values: ["red"] }), PAGE)).toBe(false);
     expect(
@@ -185,13 +186,13 @@ describe("when", () => {
     ).toBe(false);
   });
 
-  test("an absent header has no value: values fail, notValues hold", () => {
+  test("an absent header fails values and satisfies notValues", () => {
     const absent = { is: "header", name: "x-absent" } as const;
     expect(allows(when({ key: absent, values: ["*"] }), PAGE)).toBe(false);
     expect(allows(when({ key: absent, notValues: ["*"] }), PAGE)).toBe(true);
   });
 
-  test("* asks only that a header is there: it may be empty", () => {
+  test("* requires only that a header is present, even if empty", () => {
     const debug = { is: "header", name: "x-debug" } as const;
     const empty = { ...GET, header: () => "" };
     expect(allows(deny(rule({ when: [{ key: debug, values: ["*"] }] })), PAGE, empty)).toBe(false);
@@ -199,7 +200,7 @@ describe("when", () => {
     expect(allows(when({ key: debug, values: ["a*", "*a"] }), PAGE, empty)).toBe(false);
   });
 
-  test("source.ip takes blocks, the rest patterns", () => {
+  test("source.ip takes CIDR blocks, and other keys take patterns", () => {
     expect(allows(when({ key: { is: "source.ip" }, values: ["10.0.0.0/24"] }), PAGE)).toBe(true);
     expect(allows(when({ key: { is: "source.ip" }, notValues: ["10.0.0.0/24"] }), PAGE)).toBe(
       false,
@@ -241,7 +242,7 @@ test("patterns: exact, prefix*, *suffix, and * for anything that is not empty", 
   ]);
   expect(matchesPattern("*", "")).toBe(false);
   expect(matchesPattern("a*c", "abc")).toBe(false);
-  // Istio looks at the first character first.
+  // Istio checks the first character first.
   expect(matchesPattern("*b*", "ab*")).toBe(true);
   expect(matchesPattern("*b*", "*bc")).toBe(false);
 });

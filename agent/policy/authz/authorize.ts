@@ -1,6 +1,7 @@
-// AuthorizationPolicy at run time, to Istio's semantics: DENY first, then ALLOW; no ALLOW policy at all admits everybody.
-// https://istio.io/latest/docs/reference/config/security/authorization-policy/ and, for opaque TCP,
-// https://istio.io/latest/docs/tasks/security/authorization/authz-tcp/
+// Enforces AuthorizationPolicy with Istio's semantics: DENY first, then ALLOW. Without any ALLOW
+// policy, everything is allowed.
+// https://istio.io/latest/docs/reference/config/security/authorization-policy/
+// For opaque TCP: https://istio.io/latest/docs/tasks/security/authorization/authz-tcp/
 
 import type {
   Authorization,
@@ -14,22 +15,28 @@ import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { type Action, isAnyOperation, ruleMiss } from "./clauses.ts";
 
 export type Verdict =
-  /** `policy`: the ALLOW policy that admitted; undefined when none applies to the workload. */
+  /** `policy` is the ALLOW policy that matched. Undefined if none applies to the workload. */
   | { readonly allowed: true; readonly policy?: string }
-  /** `policy`: the DENY policy that matched, or the ALLOW policies that did not admit, joined by ", ". */
+  /**
+   * `policy` is the DENY policy that matched, or the ALLOW policies that did not match, joined by
+   * ", ".
+   */
   | { readonly allowed: false; readonly policy: string; readonly reason: string };
 
 const OPEN: Verdict = { allowed: true };
 
-/** No policy applies: everything is allowed, nothing needs to be asked. */
+/** True if no policy applies, so everything is allowed without evaluation. */
 export const isOpen = ({ deny, allow, outside: extAuthz }: Authorization): boolean =>
   deny.length === 0 && allow.length === 0 && extAuthz === undefined;
 
-/** Whether that authority is to be asked about it. */
+/** True if one of the provider's CUSTOM policies matches the call. */
 export const needsExtAuthz = ({ policies }: ExtAuthzRules, input: AuthzInput): boolean =>
   policies.some((policy) => appliesTo(policy, input) && anyRuleMatches(policy, input, "deny"));
 
-/** Some policy decides nothing, and what it says is wanted all the same. */
+/**
+ * True if there are AUDIT or dry-run policies, whose matches must be logged although they never
+ * deny.
+ */
 export const hasAuditOrDryRun = ({ audit, dryRun }: Authorization): boolean =>
   audit !== undefined || dryRun !== undefined;
 
@@ -42,7 +49,9 @@ export const auditsOf = ({ audit = [] }: Authorization, input: AuthzInput): stri
     .filter((policy) => appliesTo(policy, input) && anyRuleMatches(policy, input, "deny"))
     .map(({ policy }) => policy);
 
-/** What the dry runs would change: the verdict if they were enforced, where it is another than the one that holds. */
+/**
+ * Returns the verdict with dry-run policies enforced, or undefined if it equals the actual verdict.
+ */
 export function dryRunVerdict(
   authorization: Authorization,
   input: AuthzInput,
@@ -64,8 +73,10 @@ export function authorizeRequest(
   return decide(authorization, { caller, destination, request, serverName });
 }
 
-/** For opaque TCP: an ALLOW rule that asks about HTTP never matches; a DENY rule is matched without its HTTP parts, and so
- *  denies more. Both fail closed. */
+/**
+ * Authorizes opaque TCP. An ALLOW rule with HTTP conditions never matches. A DENY rule is matched
+ * without its HTTP conditions, so it denies more. Both fail closed.
+ */
 export function authorizeConnection(
   authorization: Authorization,
   caller: Caller,
@@ -76,7 +87,10 @@ export function authorizeConnection(
   return decide(authorization, { caller, destination, request: undefined, serverName });
 }
 
-/** Some rule hangs on the ClientHello: a connection that has none that can be read must not pass for one that names nobody. */
+/**
+ * True if some rule depends on the SNI. A connection with an unreadable ClientHello must then not
+ * be treated as one without SNI.
+ */
 export const needsServerName = ({ deny, allow }: Authorization): boolean =>
   [...deny, ...allow].some(({ rules }) =>
     rules.some(({ when }) => when.some(({ key }) => key.is === "connection.sni")),
@@ -108,7 +122,7 @@ const appliesTo = (
   { destination, request, serverName }: AuthzInput,
 ): boolean => isInScope(policy, destination, request?.authority ?? serverName);
 
-/** The policies that hold for such calls, whatever their rules say. */
+/** Returns the policies whose scope includes the call, regardless of their rules. */
 export function authorizationFor(authorization: Authorization, input: AuthzInput): Authorization {
   const { deny, allow, outside: extAuthz, audit, dryRun } = authorization;
   const some = (policies: readonly AuthorizationRules[]): readonly AuthorizationRules[] =>
@@ -122,7 +136,9 @@ export function authorizationFor(authorization: Authorization, input: AuthzInput
   };
 }
 
-/** Only requests of HTTP wait for an answer, so what cannot be asked about is refused. */
+/**
+ * ext_authz works only for HTTP requests, so other traffic that a CUSTOM policy matches is denied.
+ */
 function deniedWithoutExtAuthz({ provider, policies }: ExtAuthzRules): Verdict {
   const policy = policies.map((one) => one.policy).join(", ");
   const reason = `${provider.name} is asked about HTTP alone, and this is none`;
@@ -134,7 +150,10 @@ function anyRuleMatches({ rules }: AuthorizationRules, input: AuthzInput, action
   return false;
 }
 
-/** For limits: whether the request is one of these operations. Undefined: a datagram, of which only ports are known. */
+/**
+ * For rate limits: true if the request matches one of the operations. `request` is undefined for a
+ * datagram, which matches only by port.
+ */
 export const matchesOperations = (
   operations: readonly OperationMatch[],
   caller: Caller,

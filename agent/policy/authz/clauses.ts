@@ -1,5 +1,6 @@
-// One clause of an AuthorizationPolicy against what is asked: which one fails first, or none. Enforcement (authorize.ts) asks only
-// whether one does, explanations (explain.ts) which: so what is explained is what is enforced. Nothing is allocated for the answer.
+// Evaluates the clauses of an AuthorizationPolicy rule and returns the first that fails.
+// Enforcement (authorize.ts) and explanations (explain.ts) share this code, so they always agree.
+// Results need no allocation.
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
 import { unreachable } from "../../base/assert.ts";
 import type {
@@ -42,10 +43,10 @@ export type Action = "allow" | "deny";
 export type SourceClause = keyof SourceMatch;
 export type OperationClause = keyof OperationMatch;
 export type ConditionClause = "values" | "notValues";
-/** `http`: an ALLOW rule that asks about HTTP, and an opaque connection. */
+/** `http` means that an ALLOW rule has HTTP conditions and the connection is opaque. */
 export type RulePart = "http" | "from" | "to" | "when";
 
-/** The part of the rule that fails first; undefined: it holds. */
+/** Returns the first part of the rule that fails, or undefined if the rule matches. */
 export function ruleMiss(
   rule: AuthorizationRule,
   input: AuthzInput,
@@ -59,7 +60,7 @@ export function ruleMiss(
   return undefined;
 }
 
-/** Istio drops a whole ALLOW rule for TCP as soon as any part of it is about HTTP. */
+/** Istio drops a whole ALLOW rule for TCP if any part of it needs HTTP. */
 const needsHttp = (rule: AuthorizationRule): boolean =>
   needsUser(rule) ||
   rule.to.some(
@@ -67,7 +68,7 @@ const needsHttp = (rule: AuthorizationRule): boolean =>
   ) ||
   rule.when.some(({ key }) => key.is === "header");
 
-/** Whether the rule hangs on a token. */
+/** True if the rule depends on a JWT. */
 export const needsUser = ({ from, when }: AuthorizationRule): boolean =>
   from.some(({ requestPrincipals, notRequestPrincipals }) =>
     Boolean(requestPrincipals ?? notRequestPrincipals),
@@ -89,7 +90,7 @@ export const sourceMiss = (source: SourceMatch, input: AuthzInput): SourceClause
   addressMiss(source, input) ??
   (input.request === undefined ? undefined : userMiss(source, input.request));
 
-/** Of an opaque connection nothing is asked: it has no token. */
+/** Not called for an opaque connection, which has no token. */
 function userMiss(
   { requestPrincipals, notRequestPrincipals }: SourceMatch,
   { user }: RequestView,
@@ -141,7 +142,7 @@ function addressMiss(source: SourceMatch, input: AuthzInput): SourceClause | und
   return isInside(notRemoteIpBlocks, address) ? "notRemoteIpBlocks" : undefined;
 }
 
-/** Of an opaque connection only ports are looked at. */
+/** For an opaque connection, only ports are checked. */
 export function operationMiss(
   operation: OperationMatch,
   { destination, request }: AuthzInput,
@@ -160,8 +161,10 @@ export function operationMiss(
   return hostMiss(operation, request);
 }
 
-/** Compares hosts without regard to case (RFC 9110 4.2.3), and with their port if the client sent one. `*` matches every request, also
- *  one without a host: its app answers it as some host all the same. */
+/**
+ * Compares hosts case-insensitively (RFC 9110 4.2.3), including the port if the client sent one.
+ * `*` also matches a request without a host, because the app still serves it as some host.
+ */
 function hostMiss(
   { hosts, notHosts }: OperationMatch,
   request: RequestView,
@@ -173,7 +176,7 @@ function hostMiss(
   return notHosts?.some(matches) ? "notHosts" : undefined;
 }
 
-/** A condition about HTTP says nothing about an opaque connection. */
+/** HTTP conditions are skipped for an opaque connection. */
 export function conditionMiss(
   { key, values, notValues }: ConditionMatch,
   input: AuthzInput,
@@ -214,7 +217,10 @@ function userMatches(
   );
 }
 
-/** What a condition looks at, of a claim as JSON; undefined: there is no such thing. */
+/**
+ * Returns the value that a condition tests, with claims as JSON. Undefined if the call has no such
+ * value.
+ */
 export function conditionValue(key: ConditionMatch["key"], input: AuthzInput): string | undefined {
   const { caller, destination, request, serverName } = input;
   switch (key.is) {
@@ -249,7 +255,10 @@ export function conditionValue(key: ConditionMatch["key"], input: AuthzInput): s
   }
 }
 
-/** In HTTP/2 the host is a field of that name. It has no case (RFC 9110 4.2.3), so policies are compiled to lower case. */
+/**
+ * HTTP/2's name for the host. Hosts are case-insensitive (RFC 9110 4.2.3), so policies are compiled
+ * to lower case.
+ */
 export const AUTHORITY = ":authority";
 
 function blockMiss(

@@ -1,3 +1,4 @@
+// Tests deriving the client address from x-forwarded-for and trusted proxies.
 import { expect, test } from "bun:test";
 import { request } from "../../../test/support/policy/policy-calls.ts";
 import { clientAddress } from "./client-address.ts";
@@ -9,22 +10,22 @@ const behind = (trustedProxies: number | undefined, forwarded?: string) =>
     request: request({ headers: forwarded === undefined ? {} : { "x-forwarded-for": forwarded } }),
   });
 
-test("without trusted proxies nobody is believed", () => {
+test("x-forwarded-for is ignored without trusted proxies", () => {
   expect(behind(undefined, "192.0.2.1")).toBe("10.0.0.9");
 });
 
-test("each trusted proxy vouches for one entry from the end; what a client wrote before is not looked at", () => {
+test("each trusted proxy accounts for one entry from the end, and earlier entries are ignored", () => {
   expect(behind(1, "192.0.2.1")).toBe("192.0.2.1");
   expect(behind(1, "127.0.0.1, 192.0.2.1")).toBe("192.0.2.1");
   expect(behind(2, "127.0.0.1, 192.0.2.1,10.0.0.8")).toBe("192.0.2.1");
 });
 
-test("who came past the proxies is where he connects from", () => {
+test("a client that bypassed the proxies has its connection's address", () => {
   expect(behind(1)).toBe("10.0.0.9");
   expect(behind(2, "192.0.2.1")).toBe("10.0.0.9");
 });
 
-test("an entry may have a port, and one that is no address says nothing", () => {
+test("an entry may have a port, and an invalid entry is ignored", () => {
   expect(behind(1, "192.0.2.1:4711")).toBe("192.0.2.1");
   expect(behind(1, "[2001:db8::1]:4711")).toBe("2001:db8::1");
   expect(behind(1, "[2001:db8::1]")).toBe("2001:db8::1");

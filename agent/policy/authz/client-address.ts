@@ -1,12 +1,16 @@
-// Where a request began: `remoteIpBlocks` and `remote.ip`. Anybody can write an x-forwarded-for, so it is believed only as far as the
-// workload says how many proxies stand before it. Each of them adds the address that it was called from, so the first trusted one wrote
-// the entry that is as far from the end. (Envoy: xff_num_trusted_hops.)
+// Determines the original client address for `remoteIpBlocks` and `remote.ip`. Any client can forge
+// x-forwarded-for, so only the entries of the workload's trusted proxies count. Each proxy appends
+// its client's address, so with N trusted proxies the Nth entry from the end is used (Envoy:
+// xff_num_trusted_hops).
 import { canonicalAddress } from "../match/address-block.ts";
 import type { AuthzInput } from "./attributes.ts";
 
 export const FORWARDED_FOR = "x-forwarded-for";
 
-/** The connection's own address for workloads without trusted proxies, for opaque connections, and for requests that came past the proxies. */
+/**
+ * Falls back to the connection's address for workloads without trusted proxies, for opaque
+ * connections, and for requests that bypassed the proxies.
+ */
 export function clientAddress({ caller, destination, request }: AuthzInput): string {
   const { trustedProxies } = destination;
   if (trustedProxies === undefined) return caller.address;

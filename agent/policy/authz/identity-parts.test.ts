@@ -1,3 +1,4 @@
+// Tests splitting a SPIFFE ID into its parts.
 import { expect, test } from "bun:test";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
 
@@ -8,7 +9,7 @@ const partsOf = (identity: string | undefined) => [
   accountOf(identity),
 ];
 
-test("an identity has a trust domain, a namespace and an account; others have what they have", () => {
+test("an identity splits into trust domain, namespace and account, and missing parts are undefined", () => {
   expect(partsOf("spiffe://lab/ns/shop/sa/curl")).toEqual([
     "lab/ns/shop/sa/curl",
     "lab",

@@ -1,11 +1,12 @@
-// What policies ask of a SPIFFE ID, `spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`. Each part is undefined for a caller without an
+// Extracts the parts that policies match from a SPIFFE ID,
+// `spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`. Each part is undefined for a client without an
 // identity, and for an identity of another form.
 
 const SCHEME = "spiffe://";
 const NAMESPACE = "/ns/";
 const ACCOUNT = "/sa/";
 
-/** As policies write identities. */
+/** The identity without `spiffe://`, as policies write it. */
 export const principalOf = (identity: string | undefined): string | undefined =>
   identity?.startsWith(SCHEME) ? identity.slice(SCHEME.length) : identity;
 

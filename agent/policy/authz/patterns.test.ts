@@ -1,3 +1,4 @@
+// Tests path templates with {*} and {**}.
 import { expect, test } from "bun:test";
 import { isPathTemplate } from "../../api/schema/policy-values.ts";
 import { matchesPath } from "./patterns.ts";
@@ -7,14 +8,14 @@ const matched = (template: string, ...paths: string[]): string[] => {
   return paths.filter((path) => matchesPath(template, path));
 };
 
-test("{*} is one whole segment", () => {
+test("{*} matches one whole segment", () => {
   expect(matched("/foo/{*}", "/foo/bar", "/foo/", "/foo", "/foo/bar/baz", "/foo/bar/")).toEqual([
     "/foo/bar",
   ]);
   expect(matched("/{*}/b/{*}/", "/a/b/c/", "/a/b/c", "//b/c/")).toEqual(["/a/b/c/"]);
 });
 
-test("{**} is any text, also none, but not the slash before it", () => {
+test("{**} matches any text or none, but requires the slash before it", () => {
   const paths = ["/a/", "/a/b", "/a/b/c.txt", "/a", "/ab"];
   expect(matched("/a/{**}", ...paths)).toEqual(["/a/", "/a/b", "/a/b/c.txt"]);
   expect(matched("/a/{**}/", "/a//", "/a/b/", "/a/b", "/a/")).toEqual(["/a//", "/a/b/"]);
@@ -24,7 +25,7 @@ test("{**} is any text, also none, but not the slash before it", () => {
   ]);
 });
 
-test("what is no template is told from one", () => {
+test("invalid path templates are not recognised as templates", () => {
   for (const text of ["/{id}", "/{*}.txt", "/{**}/{*}", "/{**}/a/{**}", "/a*/{*}", "a/{*}", "/{}"])
     expect([text, isPathTemplate(text)]).toEqual([text, false]);
   expect(isPathTemplate("/a b/{*}")).toBe(false);

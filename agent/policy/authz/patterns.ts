@@ -1,8 +1,11 @@
-// How a pattern of an AuthorizationPolicy is read. That depends on the field, as in Istio.
+// Pattern matchers for AuthorizationPolicy. As in Istio, the pattern syntax depends on the field.
 
 export type Matcher = (pattern: string, value: string) => boolean;
 
-/** Exact, `*suffix`, `prefix*`, or `*`: anything that is not empty. With a `*` at both ends it is a suffix that ends in `*`, as in Istio. */
+/**
+ * Matches exactly, by `*suffix`, by `prefix*`, or any non-empty value with `*`. As in Istio, `*x*`
+ * means the literal suffix `x*`.
+ */
 export function matchesPattern(pattern: string, value: string): boolean {
   if (pattern === "*") return value !== "";
   if (pattern.startsWith("*")) return value.endsWith(pattern.slice(1));
@@ -14,7 +17,10 @@ export function matchesPattern(pattern: string, value: string): boolean {
 export const matchesPath: Matcher = (pattern, value) =>
   pattern.includes("{*") ? matchesTemplate(pattern, value) : matchesPattern(pattern, value);
 
-/** `{*}` is one segment that is not empty. `{**}` is any text, and only literal text follows it. */
+/**
+ * `{*}` matches one non-empty segment. `{**}` matches any text, and only literal text may follow
+ * it.
+ */
 function matchesTemplate(template: string, path: string): boolean {
   let from = 0;
   for (let at = 0; at < template.length; ) {
@@ -33,7 +39,7 @@ function matchesTemplate(template: string, path: string): boolean {
   return from === path.length;
 }
 
-/** For headers and hosts: `*` asks only that the field is there. It may be empty. */
+/** For headers and hosts: `*` only requires the field to be present. It may be empty. */
 export const matchesPresent: Matcher = (pattern, value) =>
   pattern === "*" || matchesPattern(pattern, value);
 
@@ -44,7 +50,7 @@ export const matchesExactly: Matcher = (pattern, value) => pattern === value;
 export const matchesAnywhere: Matcher = (pattern, value) => {
   let at = 0;
   let from = 0;
-  /** The last `*` that was passed, and how far it reaches. */
+  /** The position of the last `*`, and the end of the text that it matches so far. */
   let star = -1;
   let reach = 0;
   while (from < value.length) {

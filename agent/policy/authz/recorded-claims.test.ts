@@ -1,3 +1,4 @@
+// Tests which JWT claims are recorded with a decision.
 import { expect, test } from "bun:test";
 import { compiled } from "../../../test/support/policy/policy-calls.ts";
 import { claimsToRecord, userIn } from "./recorded-claims.ts";
@@ -10,7 +11,7 @@ const claims = {
   password: "z",
 };
 
-test("what policies ask of a user is kept, and says the same when it is read", () => {
+test("the claims that policies use are recorded and read back unchanged", () => {
   const when = ["groups", "address][city", "none"].map((name) => ({
     key: `request.auth.claims[${name}]`,
     values: ["*"],
@@ -21,13 +22,13 @@ test("what policies ask of a user is kept, and says the same when it is read", (
   });
 });
 
-test("nothing is kept of a user for whom no policy asks", () => {
+test("no claim is recorded if no policy uses claims", () => {
   const rules = [{ from: [{ source: { principals: ["*"] } }] }];
   expect(claimsToRecord(compiled({ "default/a": { rules } }), { claims })).toEqual([]);
   expect(userIn([["x-team", "blue"]])).toBeUndefined();
 });
 
-test("a claim of any name is a claim and nothing else", () => {
+test("a claim named __proto__ does not pollute prototypes", () => {
   const user = userIn([
     ["request.auth.claims[__proto__][admin]", "true"],
     ["request.auth.claims[a]", "no JSON"],

@@ -1,4 +1,5 @@
-// An end user among the headers of a request that is explained: claims that policies ask for, under the names by which they ask.
+// Stores an end user's claims among the recorded headers of a request, and restores them for
+// explanations. Only claims that policies read are stored, under their condition keys.
 import { claimPathOf } from "../../api/schema/policy-values.ts";
 import type { Authorization, AuthorizationRule } from "../authorization-rules.ts";
 import { type Claims, claimAt, type EndUser } from "../end-user.ts";
@@ -20,7 +21,10 @@ function claimsReadBy({ from, when }: AuthorizationRule): readonly (readonly str
   return needsPrincipal || claims.length > 0 ? [ISSUER, SUBJECT, ...claims] : [];
 }
 
-/** By name, with their values as JSON; none where no policy asks for a user. */
+/**
+ * Returns the claims that policies read, by name and with JSON values. Empty if no policy depends
+ * on the user.
+ */
 export function claimsToRecord(
   { deny, allow }: Authorization,
   { claims }: EndUser,
@@ -34,7 +38,7 @@ export function claimsToRecord(
   return [...found];
 }
 
-/** Undefined: nothing is said of one. */
+/** Rebuilds the end user from recorded fields. Undefined if they contain no claim. */
 export function userIn(fields: Iterable<RecordedField>): EndUser | undefined {
   const claims: Record<string, unknown> = {};
   let isThere = false;
@@ -61,7 +65,7 @@ function put(claims: Record<string, unknown>, path: readonly string[], value: un
   const isOpen = typeof inner === "object" && inner !== null && !Array.isArray(inner);
   const next: Record<string, unknown> = isOpen ? (inner as Claims) : {};
   if (rest.length > 0) put(next, rest, value);
-  // Not by assignment: a claim may be called `__proto__`.
+  // Plain assignment is unsafe, because a claim may be named `__proto__`.
   Object.defineProperty(claims, name, {
     value: rest.length > 0 ? next : value,
     enumerable: true,

@@ -1,9 +1,10 @@
+// Tests compiling resources into a snapshot, and the resulting warnings.
 import { describe, expect, test } from "bun:test";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { type CompileInput, compile } from "./compile.ts";
 import { PortAllocator, SlotAllocator } from "./inputs/allocators.ts";
 
-test("a kind that this version does not know is named, closes what it may guard, and the rest is compiled", () => {
+test("an unknown kind is reported and fails closed, and the rest is compiled", () => {
   const gadget: ResourceDocument = {
     apiVersion: "ironmesh.dev/v9",
     kind: "Gadget",
@@ -26,7 +27,7 @@ test("a kind that this version does not know is named, closes what it may guard,
   ]);
 });
 
-test("a MeshConfig says what the config server was started with, where it says anything", () => {
+test("a MeshConfig overrides the server's outbound policy only if it sets one", () => {
   const policyBy = (...spec: object[]) =>
     compile(
       inputWith(
@@ -43,7 +44,7 @@ test("a MeshConfig says what the config server was started with, where it says a
   expect(policyBy({ outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } })).toBe("registry_only");
 });
 
-test("each host of a ServiceEntry of resolution DNS is a name to look up, and what nobody can look up is left out", () => {
+test("the hosts of a DNS ServiceEntry are resolved, and unresolvable endpoints are dropped with a warning", () => {
   const at = (kind: string, name: string, spec: object): ResourceDocument => ({
     apiVersion: "networking.istio.io/v1",
     kind,
@@ -82,7 +83,7 @@ test("each host of a ServiceEntry of resolution DNS is a name to look up, and wh
   ]);
 });
 
-test("a ServiceEntry of resolution NONE is where its client was going; what cannot hold for it is told", () => {
+test("a ServiceEntry of resolution NONE uses the original destination, and warns about outlier detection", () => {
   const at = (kind: string, spec: object): ResourceDocument => ({
     apiVersion: "networking.istio.io/v1",
     kind,
@@ -117,7 +118,7 @@ test("a ServiceEntry of resolution NONE is where its client was going; what cann
   ]);
 });
 
-test("an endpoint that is marked for HBONE is asked for by tunnel, as the account it is said to be; what cannot be is left out by name", () => {
+test("an HBONE endpoint is tunnelled with its declared account, and unsupported ones are dropped with a warning", () => {
   const at = (kind: string, name: string, spec: object): ResourceDocument => ({
     apiVersion: "networking.istio.io/v1",
     kind,
@@ -155,7 +156,7 @@ test("an endpoint that is marked for HBONE is asked for by tunnel, as the accoun
     { port: 15008, serverName: "", identity, tunnelTo: "10.0.0.7:8080" },
   ]);
   expect(dialled).toContainEqual(["10.0.0.9:8080", undefined]);
-  expect(dialled).toContainEqual(["10.0.0.7:8080", undefined]); // of y.example
+  expect(dialled).toContainEqual(["10.0.0.7:8080", undefined]); // The endpoint of y.example.
   expect(dialled).toHaveLength(4);
   expect(problems.map(({ reason }) => reason.split(": ")[1])).toEqual([
     "without a serviceAccount nobody can tell whether it is who answers",
@@ -180,7 +181,7 @@ test("the hundredth workload of a host is refused", () => {
   ]);
 });
 
-test("a condition on connection.sni warns of ports where there is none", () => {
+test("a condition on connection.sni warns about ports without TLS", () => {
   const resources = [
     {
       apiVersion: "ironmesh.dev/v1",
@@ -224,7 +225,7 @@ test("a condition on connection.sni warns of ports where there is none", () => {
   expect(only?.authorization.allow[0]?.rules[0]?.when[0]?.values).toEqual(["w"]);
 });
 
-test("two workloads of one host cannot be the same processes", () => {
+test("two workloads of one host cannot select the same processes", () => {
   const workloads = ["a", "b"].map((name) => ({
     apiVersion: "ironmesh.dev/v1",
     kind: "Workload",
@@ -237,7 +238,7 @@ test("two workloads of one host cannot be the same processes", () => {
   ]);
 });
 
-test("a workload found under another service's name is asked for by the name its agent knows", () => {
+test("a workload behind another service's name is dialled by the server name that its agent expects", () => {
   const endpoint = {
     address: "10.0.0.2",
     host: "vm2",
@@ -305,7 +306,7 @@ describe("a port without a protocol", () => {
     },
   ];
 
-  test("is warned of, by the Workload and by each RateLimit that its callers can pass", () => {
+  test("causes a warning from the Workload and from each RateLimit that callers can bypass", () => {
     const { problems } = compile(inputWith(resourcesWith({ port: 8080 })));
     expect(problems.map((p) => [p.document, p.path, p.severity, p.reason])).toEqual([
       [
@@ -338,7 +339,7 @@ describe("a port without a protocol", () => {
   });
 });
 
-test("of two VirtualServices for a host the older holds; one without a time is the oldest", () => {
+test("of two VirtualServices for a host the older wins, and one without a timestamp is the oldest", () => {
   const rule = (name: string, creationTimestamp?: string): ResourceDocument => ({
     apiVersion: "networking.istio.io/v1",
     kind: "VirtualService",
@@ -364,7 +365,7 @@ test("of two VirtualServices for a host the older holds; one without a time is t
   expect(holds(rule("a", early), rule("z"))).toBe("default/z:0");
 });
 
-test("a host has the threads that its workloads are given together; the nearest ProxyConfig with a number holds", () => {
+test("a host's thread count is the sum over its workloads, each from the most specific ProxyConfig", () => {
   const workload = (name: string, host = "vm1"): ResourceDocument => ({
     apiVersion: "ironmesh.dev/v1",
     kind: "Workload",
@@ -384,7 +385,7 @@ test("a host has the threads that its workloads are given together; the nearest 
     compile(inputWith([workload("a"), workload("b"), workload("c", "vm2"), ...configs])).snapshot
       .dataThreads;
   expect(threadsBy()).toBeUndefined();
-  expect(threadsBy(config("default", "a", 2))).toBeUndefined(); // b has one a core
+  expect(threadsBy(config("default", "a", 2))).toBeUndefined(); // Workload b has the default of one thread per core.
   expect(threadsBy(config("default", "a", 2), config("default", "b", 3))).toBe(5);
   const mesh = config("istio-system", undefined, 1);
   expect(threadsBy(mesh)).toBe(2);

@@ -1,6 +1,7 @@
-// Sources in, snapshot out: Istio's semantics of every kind we run are decided here, so that the data path only looks up.
-// Pure and total: any input gives a snapshot. What is wrong is in `problems`; one of severity `error` means that the snapshot is
-// not to be run, and what it touches fails closed all the same.
+// Compiles resources and endpoints into a snapshot. Istio's semantics for every kind are decided
+// here, so the data path only does lookups. The function is pure and total: any input gives a
+// snapshot, with errors and warnings in `problems`. A snapshot with an error must not be run, and
+// the affected parts fail closed anyway.
 
 import { NETWORK, networksOfHosts } from "../../api/networks.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
@@ -48,9 +49,12 @@ export interface CompileInput {
   readonly host: { readonly name: string; readonly addresses: readonly string[] };
   readonly resources: readonly ResourceDocument[];
   readonly services: readonly CatalogService[];
-  /** By the service's host. */
+  /** Keyed by the service's host. */
   readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
-  /** From SlotBook.draft() and PortBook.draft(); adopt both when the snapshot goes live. */
+  /**
+   * From SlotAllocator.draft() and PortAllocator.draft(). Adopt both drafts when the snapshot goes
+   * live.
+   */
   readonly slots: SlotDraft;
   readonly ports: PortDraft;
 }
@@ -60,8 +64,11 @@ export interface Compiled {
   readonly problems: readonly Problem[];
 }
 
-/** The part of a compile that says who may call this host's workloads: without routes, clusters and endpoints, so a fraction of its
- *  cost in a large mesh. Ports' `services` count in the list beside them. */
+/**
+ * Compiles only the access rules of this host's workloads. It skips routes, clusters and endpoints,
+ * so it costs a fraction of a full compile in a large mesh. The ports' `services` index the
+ * returned service list.
+ */
 export function compileWorkloadsOf(
   input: CompileInput,
 ): Pick<Snapshot, "workloads"> & { readonly services: readonly Pick<Service, "host">[] } {
@@ -90,7 +97,10 @@ export function compileWorkloadsOf(
   return { workloads, services };
 }
 
-/** Clients that are no workload of this host. No DestinationRule of theirs exists, so they see what everybody sees. */
+/**
+ * The namespace for clients that are not workloads of this host. It has no DestinationRules, so
+ * they get the common view.
+ */
 const COMMON_NAMESPACE = SYSTEM_NAMESPACE;
 
 export function compile(input: CompileInput): Compiled {
@@ -127,7 +137,8 @@ export function compile(input: CompileInput): Compiled {
     slots: input.slots,
     problems,
   });
-  // Before any route asks: so the endpoints that direct dials find are those of whole services, not of some subset's policy.
+  // Whole-service clusters are created before any route, so that direct dials find their endpoints
+  // and not those of a subset's policy.
   services.forEach(({ ports }, service) => {
     for (const { port, protocol } of ports)
       clusters.find({
@@ -258,7 +269,10 @@ export function compile(input: CompileInput): Compiled {
   };
 }
 
-/** The kernel must know whose calls they are. */
+/**
+ * Egress listeners need a process selector, because the kernel must attribute the calls to the
+ * workload.
+ */
 function listenersOf(
   workload: LocalWorkload,
   scopes: SidecarScopes,
@@ -336,8 +350,10 @@ const compilePort = (
 
 const NO_VIEW: PortView = { httpRoutes: [], tcpRoutes: [], cluster: -1 };
 
-/** A namespace gets a view of its own only where one of its DestinationRules changes a cluster that the port's routes name, or where it sees
- *  other VirtualServices. */
+/**
+ * A namespace gets its own view only if its DestinationRules change a cluster that the port's
+ * routes use, or if it sees different VirtualServices.
+ */
 function portViews(args: {
   readonly service: number;
   readonly host: string;

@@ -1,4 +1,5 @@
-// Takes groups of services out of a compiled snapshot, each with its clusters and endpoints.
+// Splits a compiled snapshot into a core and parts. Each part is a group of services with its
+// clusters and endpoints.
 import type { Cluster, Endpoint } from "../clusters.ts";
 import type { SidecarScope } from "../local-workload.ts";
 import { type Part, type Renumbering, renumbered } from "../lookup/snapshot-parts.ts";
@@ -9,14 +10,20 @@ export interface Split {
   readonly parts: ReadonlyMap<string, Part>;
 }
 
-/** The data path finds these by more than a name or an address, and the redirect's rules depend on them. */
+/**
+ * These services must stay in the core. The data path finds them by more than a name or an address,
+ * and the redirect rules depend on them.
+ */
 export const staysInCore = ({ within, blocks, ports }: Service): boolean =>
   within !== undefined ||
   blocks !== undefined ||
   ports.some(({ protocol, takesAll }) => protocol === "udp" || takesAll === true);
 
-/** `groups`: for each service; undefined keeps it in the core. `viewers`: see SnapshotParts. Undefined: something refers from one group
- *  into another, so they cannot be opened one by one. */
+/**
+ * `groups` names each service's part, and undefined keeps it in the core. For `viewers`, see
+ * SnapshotParts. Returns undefined if one group refers to another, because the parts could then not
+ * be unpacked separately.
+ */
 export function splitServices(
   snapshot: Snapshot,
   groups: readonly (string | undefined)[],

@@ -1,5 +1,7 @@
-// Which services a unit can concern, by the first labels of their hosts. All names of a service share that label, so a name resolves the same
-// way whether or not services of other labels are compiled. An answer may be too wide, never too narrow: test/golden/parts.test.ts compares with whole compiles.
+// Dependency analysis for incremental compiles: which services a config unit can affect, identified
+// by the first labels of their hosts. All names of a service share that label, so a name resolves
+// the same way whether or not other labels are compiled. A result may be too wide but never too
+// narrow. test/golden/parts.test.ts compares with full compiles.
 
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import type { UnitBody } from "../../api/session/session.ts";
@@ -8,19 +10,23 @@ import { type Labels, labelsMatch } from "../match/labels.ts";
 
 export interface Reach {
   /**
-   * - `part`: compiled only together with its labels.
-   * - `core`: compiled at every change, and so are its labels.
-   * - `wide`: the same, and its own change concerns every service.
-   * - `whole`: it refers to every service, so that none is packed while it exists.
+   * When the unit must be compiled:
+   * - `part`: only together with its labels.
+   * - `core`: at every change, together with its labels.
+   * - `wide`: like `core`, and a change to the unit affects every service.
+   * - `whole`: the unit refers to every service, so none is packed while it exists.
    */
   readonly is: "part" | "core" | "wide" | "whole";
   readonly labels: readonly string[];
 }
 
-/** What the core's resources mean for other units. Without it only `wide` and `whole` are told apart reliably from the rest. */
+/**
+ * The effect of the core's resources on other units. Without it, only `wide` and `whole` are
+ * reliably distinguished from the rest.
+ */
 export interface ReachContext {
   readonly servesGateways: boolean;
-  /** Of ServiceEntries, which pick workloads from the endpoints of all services. */
+  /** Selectors of ServiceEntries, which pick workloads from the endpoints of all services. */
   readonly selectors: readonly { readonly namespace: string; readonly labels: Labels }[];
 }
 
@@ -45,12 +51,15 @@ export function reachOf(body: UnitBody, context?: ReachContext): Reach {
   }
 }
 
-/** They change only workloads of this host. */
+/** These kinds affect only this host's workloads. */
 const POLICIES = [
   ...["AuthorizationPolicy", "RequestAuthentication", "RateLimit", "ConcurrencyLimit"],
   ...["ProxyConfig", "Telemetry", "WorkloadEntry"],
 ];
-/** They change only this host's workloads and gateways, and the services that they name. A ReferenceGrant may cover services without naming them. */
+/**
+ * These kinds affect only this host's workloads and gateways, and the services that they name.
+ * ReferenceGrant is excluded because it may cover services without naming them.
+ */
 const NAMING = ["Workload", "Rollout", "GatewayClass", "ListenerSet", "BackendTLSPolicy"];
 
 function ofResource({ kind, metadata, spec }: ResourceDocument, context?: ReachContext): Reach {
@@ -79,7 +88,7 @@ function reachOfOther(kind: string, spec: unknown, context?: ReachContext): Reac
     return passesAll && context?.servesGateways !== false ? "whole" : "core";
   }
   if (kind === "Sidecar") {
-    // A listener that is called explicitly lists its services.
+    // An explicit egress listener lists all its services.
     const ways = valuesAt(valuesAt(spec, ["egress"]), ["bind", "captureMode"]);
     return ways.every((one) => one === "DEFAULT" || one === "IPTABLES") ? "wide" : "whole";
   }
@@ -91,7 +100,8 @@ function ofVirtualService(name: string, spec: unknown, context?: ReachContext): 
   const hosts = textsIn(valuesAt(spec, ["hosts"]));
   const own = textsIn((spec as { readonly gateways?: unknown })?.gateways);
   const isForMesh = own.length === 0 || own.includes("mesh");
-  // Its routes would be those of any service, and would lead to clusters of another part.
+  // A wildcard host's routes could apply to any service, and would refer to clusters of another
+  // part.
   if (isForMesh && hosts.some((host) => host.startsWith("*"))) return { is: "whole", labels: [] };
   const isServed = context?.servesGateways === true && gateways.some((one) => one !== "mesh");
   const delegates = valuesAt(valuesAt(spec, ["delegate"]), ["name"]);
@@ -104,7 +114,7 @@ function ofHosts(hosts: unknown, is: Reach["is"] = "part"): Reach {
   return { is: labels.includes("*") ? "wide" : is, labels };
 }
 
-/** Of every text in it, read as a host or as `NAMESPACE/HOST`. */
+/** The first labels of all strings in the value, each read as a host or as `NAMESPACE/HOST`. */
 const labelsIn = (value: unknown): string[] => [
   ...new Set(textsIn(value).map((text) => labelOf(text.toLowerCase().replace(/^.*\//s, "")))),
 ];

@@ -1,9 +1,9 @@
-// Why a connection was refused where no policy decided: in a sentence, with what to do.
+// Explanations and suggested actions for denials that no policy made, keyed by reason code.
 import type { DecisionResponse } from "../../api/session/decisions.ts";
 
 type DenialMessage = Pick<DecisionResponse, "reason" | "next">;
 
-/** Of a refusal that no policy made. */
+/** Returns the explanation and next step for a reason code. */
 export function denialMessage(code: string): DenialMessage {
   const [kind = "", name] = code.split(" ", 2);
   if (name !== undefined && kind === "outside_too_long")
@@ -29,7 +29,10 @@ export function denialMessage(code: string): DenialMessage {
     : { reason: `it was refused: ${code}`, next: "see docs/operations/troubleshooting.md" };
 }
 
-/** By the words of `ironmesh_connections_refused_total` and `ironmesh_mesh_refused_total`. */
+/**
+ * Keyed by the reason labels of `ironmesh_connections_refused_total` and
+ * `ironmesh_mesh_refused_total`, and by JWT errors.
+ */
 const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   [
     "Jwt is expired",

@@ -1,4 +1,5 @@
-// Who is who, for questions in the words that people have at hand: what a name may mean, and what it is then.
+// Resolves the names in an explain query (workload, service, host or SPIFFE ID) to clients and
+// targets.
 
 import { parseSpiffeId, spiffeIdOf } from "../../api/schema/spiffe.ts";
 import { suggest } from "../../api/schema/suggest.ts";
@@ -12,7 +13,7 @@ export interface KnownWorkload {
   readonly name: string;
   readonly namespace: string;
   readonly identity: string;
-  /** Where it runs, as far as it is known. */
+  /** The hosts that it is known to run on. */
   readonly hosts: readonly string[];
 }
 export interface KnownService {
@@ -26,14 +27,14 @@ export interface KnownHost {
   readonly address: string | undefined;
 }
 
-/** As a host's agent compiles it. */
+/** A workload as its host's agent compiles it. */
 export interface CompiledWorkload {
   readonly workload: LocalWorkload;
-  /** Ports' `services` count in this list. */
+  /** The ports' `services` index this list. */
   readonly services: readonly { readonly host: string }[];
 }
 
-/** A mesh as far as somebody knows it: the config server all of it, an agent its own part. */
+/** A view of the mesh. The config server has all of it, and an agent has its own part. */
 export interface Directory {
   readonly epoch: number;
   readonly version: number;
@@ -41,25 +42,25 @@ export interface Directory {
   readonly workloads: readonly KnownWorkload[];
   readonly services: readonly KnownService[];
   readonly hosts: readonly KnownHost[];
-  /** Workloads behind a service, by its canonical host, as `NAMESPACE/NAME`. */
+  /** The workloads behind a service, as `NAMESPACE/NAME`. `service` is the canonical host. */
   backing(service: string): ReadonlySet<string>;
-  /** By which one host reaches another, in another network. None: directly. */
+  /** The gateways through which one host reaches another. Empty: it is reached directly. */
   gatewaysBetween(from: string, to: string): readonly GatewayAddress[];
-  /** Undefined: nothing is known of who may call it. */
+  /** Returns undefined if the workload's policies are not available. */
   compiled(host: string, workload: KnownWorkload): CompiledWorkload | undefined;
 }
 
 export interface KnownCaller {
-  /** Undefined: it proves nothing. */
+  /** Undefined: the client is not authenticated. */
   readonly identity: string | undefined;
   readonly address: string | undefined;
-  /** Where it runs; undefined: nobody knows. */
+  /** The client's host. Undefined if unknown. */
   readonly host?: string | undefined;
   readonly note?: string;
 }
 
 export type KnownTarget = {
-  /** What was named; undefined: the workloads themselves. */
+  /** The service that the query named. Undefined: it named the workloads directly. */
   readonly service: KnownService | undefined;
   readonly workloads: readonly KnownWorkload[];
 };
@@ -67,7 +68,7 @@ export type KnownTarget = {
 const fullName = ({ namespace, name }: { namespace: string; name: string }): string =>
   `${namespace}/${name}`;
 
-/** Word for a caller that proves nothing. */
+/** The query value for an unauthenticated client. */
 export const PLAINTEXT = "plaintext";
 
 export function findCaller(directory: Directory, text: string): Result<KnownCaller, ExplainError> {
@@ -113,7 +114,7 @@ export function findTarget(directory: Directory, text: string): Result<KnownTarg
   return err(unknown(directory, text, "--to takes a service, a workload or a SPIFFE ID"));
 }
 
-/** With or without its scheme. */
+/** Parses a SPIFFE ID, with or without its scheme. */
 function identityIn(text: string): string | undefined {
   const full = text.startsWith("spiffe://") ? text : `spiffe://${text}`;
   return parseSpiffeId(full).ok ? full : undefined;
@@ -156,7 +157,7 @@ function workloadsBehind(directory: Directory, service: string): KnownWorkload[]
 const isNamed = (one: KnownWorkload, text: string): boolean =>
   one.name === text || fullName(one) === text;
 
-/** As callers write it, or as `NAMESPACE/NAME`. */
+/** Matches any of the service's DNS names, or `NAMESPACE/NAME`. */
 function isService(service: KnownService, text: string): boolean {
   const { host, name, namespace } = service;
   const written = text.toLowerCase().replace(/\.$/, "");

@@ -1,3 +1,4 @@
+// Tests explaining a recorded denial.
 import { expect, test } from "bun:test";
 import { serverWorkload, snapshot } from "../../../test/support/mesh/mesh-fixture.ts";
 import { DECISION_RESPONSE_CHARS_MAX, type DecisionRecord } from "../../api/session/decisions.ts";
@@ -22,7 +23,7 @@ const record = (changes: Partial<DecisionRecord> = {}): DecisionRecord => ({
 const withRules = (...rules: AuthorizationRule[]) =>
   serverWorkload({ authorization: { deny: [], allow: [{ policy: "default/p", rules }] } });
 
-test("policies that are not kept any more are said to be gone, and what holds now is explained", () => {
+test("a denial whose policies are no longer stored is explained by the current ones", () => {
   const now = snapshot("north", { version: 9, workloads: [withRules()] });
   const result = explainDecision({ record: record(), workload: undefined }, now);
   expect(result.reason).toContain("the policies of that moment are not kept any more");
@@ -30,7 +31,7 @@ test("policies that are not kept any more are said to be gone, and what holds no
   expect(result.now).toMatchObject({ verdict: "denied" });
 });
 
-test("a refusal that hung on a secret is a refusal, though what it hung on is not known", () => {
+test("a denial that depended on an unrecorded secret stays a denial with an unknown step", () => {
   const when = [{ key: { is: "header", name: "x-token" } as const, notValues: ["stolen"] }];
   const workload = withRules({ from: [], to: [], when });
   const request = { method: "GET", path: "/a", host: "s", headers: [], notKept: ["x-token"] };
@@ -43,7 +44,7 @@ test("a refusal that hung on a secret is a refusal, though what it hung on is no
   expect(result.now).toBeUndefined();
 });
 
-test("policies of any size make an answer of bounded size", () => {
+test("an explanation has a bounded size for policies of any size", () => {
   const principals = Array.from({ length: 8 }, (_, i) => `${i}${"p".repeat(500)}`);
   const from = Array.from({ length: 8 }, () => ({ principals }));
   const workload = serverWorkload({
@@ -64,7 +65,7 @@ test("policies of any size make an answer of bounded size", () => {
   expect(result.explanation?.notes).toContain("36 further policies are not shown");
 });
 
-test("refusals that no policy made say what is wrong, and what to change", () => {
+test("ext_authz and JWT denials come with a hint", () => {
   for (const [cause, by, next] of [
     ["connection", "outside_too_long gate", "maxRequestBytes"],
     ["connection", "outside_failed gate", "the agent's log"],

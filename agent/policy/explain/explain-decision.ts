@@ -1,4 +1,4 @@
-// A recorded refusal in people's words: by the policies of its moment, which decided, and by those that hold now.
+// Explains a recorded denial, under the policies that made it and under the current ones.
 import {
   DECISION_RESPONSE_CHARS_MAX,
   type DecisionRecord,
@@ -17,11 +17,11 @@ import type { ExplainInput } from "./explain-input.ts";
 
 export interface Recorded {
   readonly record: DecisionRecord;
-  /** The called workload as it was; undefined: none was, or it is not kept any more. */
+  /** The called workload at that time. Undefined: there was none, or it is no longer stored. */
   readonly workload: LocalWorkload | undefined;
 }
 
-/** What runs now on the host that decided. */
+/** The current configuration of the host that made the decision. */
 export type CurrentConfig = Pick<Snapshot, "epoch" | "version" | "workloads"> & {
   readonly host: { readonly name: string };
 };
@@ -50,8 +50,11 @@ export function explainDecision(
   return bounded(response);
 }
 
-/** Judges a recorded call by this workload's policies. A limit counts as exhausted if it refused the call then.
- *  Undefined: the workload lacks that port. `wantsOwnRule`: see Question. */
+/**
+ * Evaluates a recorded call against this workload's policies. A limit counts as exhausted if it
+ * denied the call at the time. Returns undefined if the workload lacks that port. For
+ * `wantsOwnRule`, see ExplainInput.
+ */
 export function explainRecord(
   record: DecisionRecord,
   workload: LocalWorkload,
@@ -82,7 +85,7 @@ function viewOf(request: NonNullable<DecisionRecord["request"]>): RequestView {
   return { method, path, authority, scheme: "http", user, header: (name) => fields.get(name) };
 }
 
-/** What was not kept may leave open which rule it was; that it was refused is certain. */
+/** Unrecorded values may leave the matching rule uncertain, but the denial itself is certain. */
 function asDenied(explanation: Explanation): Explanation {
   if (explanation.verdict === "denied") return explanation;
   return { ...explanation, verdict: "denied" };
@@ -143,7 +146,7 @@ const forgotten = ({ by, to }: DecisionRecord): Pick<DecisionResponse, "reason" 
   next: `what holds at ${to.workload ?? "the host"} now: \`meshctl config policies\` there, or ask again and explain the new id`,
 });
 
-/** Policies of any size, an answer of bounded size. */
+/** Drops rules until the response fits the size limit, however large the policies are. */
 function bounded(response: DecisionResponse): DecisionResponse {
   const isFit = (one: DecisionResponse): boolean =>
     JSON.stringify(one).length <= DECISION_RESPONSE_CHARS_MAX;

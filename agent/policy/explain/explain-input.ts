@@ -1,5 +1,6 @@
-// What an explanation is asked about: a call as far as it is known. Of one that was recorded, some values were not kept (they were too
-// long, or look like secrets); a rule that hangs on one of those is neither said to match nor not to.
+// The input of an explanation, and three-valued rule matching. A recorded call may lack values that
+// were too long or looked like secrets. A rule that depends on such a value has the outcome
+// "unknown".
 
 import type {
   AuthorizationRule,
@@ -13,16 +14,16 @@ import { FORWARDED_FOR } from "../authz/client-address.ts";
 import { claimName } from "../authz/recorded-claims.ts";
 import type { LocalWorkload } from "../local-workload.ts";
 
-/** The workload that is called, as the compiler left it. */
+/** The called workload, as compiled. */
 export type CalledWorkload = Pick<
   LocalWorkload,
   "name" | "namespace" | "identity" | "labels" | "authorization" | "rateLimits"
 >;
 
 export interface ExplainInput extends AuthzInput {
-  /** Canonical host of the service that was meant. */
+  /** Canonical host of the target service. */
   readonly service?: string | undefined;
-  /** Header names (lower case), PATH and AUTHORITY, whose values somebody did not keep. */
+  /** Lower-case header names, PATH and AUTHORITY, whose values were not recorded. */
   readonly notKept: ReadonlySet<string>;
   /** Offer a new ALLOW rule for this call alone, rather than the smallest edit, which may admit a rule's other callers too. */
   readonly wantsOwnRule?: boolean | undefined;
@@ -43,7 +44,7 @@ export function ruleOutcome(
 ): RuleOutcome {
   const { notKept } = input;
   const isUnsure = notKept.size > 0 && dependsOn(rule, notKept);
-  // Fewer clauses match more: what fails without them fails with them.
+  // Removing clauses only widens a rule, so a rule that fails without them also fails with them.
   const part = ruleMiss(isUnsure ? without(rule, notKept) : rule, input, action);
   if (part !== undefined) return { is: "no_match", part };
   return { is: isUnsure ? "unknown" : "match" };
@@ -80,7 +81,7 @@ const FIELDS = [
   ["notHosts", AUTHORITY],
 ] as const;
 
-/** The first field of the operation that asks for something that was not kept. */
+/** Returns the operation's first field that depends on an unrecorded value. */
 export const unrecordedField = (
   operation: OperationMatch,
   notKept: Names,

@@ -1,3 +1,4 @@
+// Tests explanations of authorization results, and the policy edits that they suggest.
 import { describe, expect, test } from "bun:test";
 import {
   CURL,
@@ -26,8 +27,8 @@ const ONLY_PAGE: Policies = {
   },
 };
 
-describe("the first failing clause, and the line that admits", () => {
-  test("another caller: the principal is named, and is what to add", () => {
+describe("the first failing clause and the suggested edit", () => {
+  test("for a wrong caller, the principal is named and suggested", () => {
     const found = explain(workloadWith(ONLY_PAGE), PORT, explainQuery(CURL));
     expect(found.verdict).toBe("denied");
     expect(found.reason).toBe(
@@ -63,7 +64,7 @@ describe("the first failing clause, and the line that admits", () => {
     ]);
   });
 
-  test("another method of the right caller: one more method", () => {
+  test("for a wrong method, that method is suggested", () => {
     const found = explain(
       workloadWith(ONLY_PAGE),
       PORT,
@@ -77,7 +78,7 @@ describe("the first failing clause, and the line that admits", () => {
     ]);
   });
 
-  test("wrong in two ways: no rule is widened, one is added that says only this", () => {
+  test("for a wrong caller and method, a new narrow rule is suggested", () => {
     const found = explain(
       workloadWith(ONLY_PAGE),
       PORT,
@@ -97,7 +98,7 @@ describe("the first failing clause, and the line that admits", () => {
     ]);
   });
 
-  test("a DENY rule excepts the caller, and the ALLOW that is missing comes with it", () => {
+  test("for a DENY match, an exception and the missing ALLOW are suggested", () => {
     const policies: Policies = {
       ...ONLY_PAGE,
       "default/no-shop": {
@@ -115,7 +116,7 @@ describe("the first failing clause, and the line that admits", () => {
     ]);
   });
 
-  test("plaintext where mTLS is wanted: the resource, its mode, and an exception for this port alone", () => {
+  test("for plaintext under STRICT, the resource is named and a port exception is suggested", () => {
     const found = explain(workloadWith({}), STRICT, explainQuery(PLAINTEXT_CLIENT));
     expect(found.reason).toBe(
       "PeerAuthentication istio-system/default is STRICT, and the caller comes in plaintext",
@@ -155,7 +156,7 @@ describe("the first failing clause, and the line that admits", () => {
     expect(none.admit[0]?.path).toBe("spec.rules");
   });
 
-  test("a value that was not kept is not guessed", () => {
+  test("an unrecorded value is not guessed", () => {
     const policies: Policies = {
       "default/token": {
         rules: [{ when: [{ key: "request.headers[x-token]", values: ["s3cret"] }] }],
@@ -168,7 +169,7 @@ describe("the first failing clause, and the line that admits", () => {
     expect(found.admit[0]?.path).toBe("spec.rules");
   });
 
-  test("who sends a pattern as his path or method is offered no line to paste", () => {
+  test("no edit is suggested for a path or method that would be read as a pattern", () => {
     for (const input of [
       request({ method: "PUT", path: "/*" }),
       request({ method: "*" }),
@@ -180,7 +181,7 @@ describe("the first failing clause, and the line that admits", () => {
     }
   });
 
-  test("of more policies than are shown the one that decides is among them", () => {
+  test("a truncated list of policies includes the deciding one", () => {
     const many = Array.from({ length: 200 }, (_, i): [string, AuthorizationPolicySpec] => [
       `default/p${i}`,
       {
@@ -199,7 +200,7 @@ describe("the first failing clause, and the line that admits", () => {
     expect(notes).toContain("136 further policies are not shown");
   });
 
-  test("a condition on the server name of TLS says which was asked for, and is widened by it alone", () => {
+  test("a condition on SNI names the requested server name, and is widened by it alone", () => {
     const named: Policies = {
       "default/names": { rules: [{ when: [{ key: "connection.sni", values: ["a.example"] }] }] },
     };
@@ -216,7 +217,7 @@ describe("the first failing clause, and the line that admits", () => {
     expect(refused.steps[1]?.rules[0]?.clauses[0]?.asked).toBe("no server name");
   });
 
-  test("an opaque connection says that a rule is about HTTP", () => {
+  test("for an opaque connection, the clause that needs HTTP is named", () => {
     const found = explain(workloadWith(ONLY_PAGE), PORT, explainQuery(PAGE, OPAQUE));
     expect(found.steps[1]?.rules[0]?.clauses[0]?.asked).toBe(OPAQUE);
     expect(found.admit[0]?.value).toEqual({
@@ -226,7 +227,7 @@ describe("the first failing clause, and the line that admits", () => {
   });
 });
 
-describe("policies that ask outside authorities", () => {
+describe("policies with ext_authz", () => {
   const customPolicy = (name: string): AuthorizationPolicySpec => ({
     action: "CUSTOM",
     provider: { name },
@@ -235,7 +236,7 @@ describe("policies that ask outside authorities", () => {
   const notesOf = (policies: Policies, input = explainQuery(PAGE)) =>
     explain(workloadWith(policies), PORT, input).notes;
 
-  test("each authority is named once, with what becomes of the request without its answer", () => {
+  test("each provider is named once, with its failure mode", () => {
     const twice = {
       "default/a": customPolicy("gate"),
       "default/b": customPolicy("gate"),
@@ -248,7 +249,7 @@ describe("policies that ask outside authorities", () => {
     expect(notesOf(twice, explainQuery(PAGE, request({ method: "POST" })))).toEqual([]);
   });
 
-  test("one that there is not is named, and where to look for it", () => {
+  test("an unknown provider is named, with a hint", () => {
     const { verdict, notes } = explain(
       workloadWith({ "default/a": customPolicy("gone") }),
       PORT,
@@ -262,7 +263,7 @@ describe("policies that ask outside authorities", () => {
     ]);
   });
 
-  test("a connection that one refuses is offered an edit that admits it", () => {
+  test("a connection that a CUSTOM policy denies gets a suggested edit", () => {
     const found = explain(
       workloadWith({ "default/a": customPolicy("gate") }),
       PORT,

@@ -1,5 +1,6 @@
-// What is asked of an inbound connection or request, clause by clause, with the functions that enforce it (clauses.ts): peer
-// authentication, then DENY, then ALLOW, then rate limits. For people, so off the data path; it is pure and total.
+// Explains the authorization of an inbound connection or request clause by clause, using the
+// enforcement code (clauses.ts). The order is peer authentication, DENY, ALLOW, then rate limits.
+// It is pure and total, and never runs on the data path.
 import {
   type CallView,
   type ExplainStep,
@@ -65,7 +66,7 @@ export function explain(
   );
   const notes = [
     ...admit.notes,
-    // Several policies may ask the same one.
+    // Several policies may use the same provider.
     ...new Set(matchingCustom.map(({ provider }) => extAuthzNote(provider, input))),
     ...deny.flatMap(missingProviderNote),
     ...(would.verdict === verdict ? [] : [`if the dry runs were enforced: ${would.reason}`]),
@@ -81,7 +82,10 @@ export function explain(
   };
 }
 
-/** Policies of action CUSTOM. Only requests are asked about; a connection that they match is refused. */
+/**
+ * Evaluates the CUSTOM policies. Only requests go to the provider. A connection that they match is
+ * denied.
+ */
 const customPoliciesOf = ({ outside = [] }: Authorization, input: ExplainInput) =>
   outside.flatMap(({ provider, policies }) =>
     policies.map((policy) => ({
@@ -109,11 +113,11 @@ const missingProviderNote = ({ policy: { policy, lacks }, outcome }: EvaluatedPo
         `${policy} asks the outside authority ${lacks}, which cannot be asked: look for it in extensionProviders of the MeshConfig`,
       ];
 
-/** They decide nothing, so whatever they match passes. */
+/** Evaluates the AUDIT policies, which never deny. */
 const audits = ({ audit = [] }: Authorization, input: ExplainInput): EvaluatedPolicy[] =>
   audit.map((policy) => evaluate(policy, "deny", input, "AUDIT"));
 
-/** The policies that are not enforced yet. */
+/** Evaluates the dry-run policies. */
 const dryRunOf = (
   { deny, allow, dryRun }: Authorization,
   input: ExplainInput,
@@ -155,10 +159,13 @@ export const callView = (
       }),
 });
 
-/** Policies that a sentence names. */
+/** Maximum number of policies named in one sentence. */
 const NAMED_MAX = 8;
 
-/** DENY first, then ALLOW; no ALLOW policy at all admits (authorize.ts decides in the same order; a test holds them together). */
+/**
+ * DENY first, then ALLOW. Without any ALLOW policy, the call is allowed. authorize.ts uses the same
+ * order, and a test checks that they agree.
+ */
 function verdictOf(
   peer: ExplainStep,
   deny: readonly EvaluatedPolicy[],
@@ -214,7 +221,7 @@ function peerStep({ mtls, mtlsBy }: InboundPort, { caller }: ExplainInput): Expl
   };
 }
 
-/** A policy and what each of its rules comes to. */
+/** A policy with the outcome of each of its rules. */
 interface EvaluatedPolicy {
   readonly policy: AuthorizationRules;
   readonly action: Action;
@@ -236,7 +243,10 @@ function evaluate(
   return { policy, action, says, outcomes, outcome };
 }
 
-/** In their order. Where there are too many to show, those that decided go first, and in each the rules that match. */
+/**
+ * Returns the steps in evaluation order. If there are too many to display, deciding policies and
+ * matching rules get priority.
+ */
 function policySteps(evaluated: readonly EvaluatedPolicy[], input: ExplainInput): ExplainStep[] {
   const decided = evaluated.filter(({ outcome }) => outcome !== "no_match");
   const others = evaluated.filter(({ outcome }) => outcome === "no_match");
@@ -266,7 +276,7 @@ function policyStep(
     kind: "AuthorizationPolicy",
     name: policy.policy,
     says,
-    // What is not enforced lets everything pass.
+    // A policy that is not enforced lets everything pass.
     outcome: says === action.toUpperCase() || !isDecided(outcome) ? outcome : "passes",
     rules,
     rulesOmitted: outcomes.length - rules.length,
@@ -276,7 +286,10 @@ function policyStep(
 const isDecided = (outcome: ExplainStep["outcome"]): boolean =>
   outcome === "refuses" || outcome === "allows";
 
-/** By what each limit counts. Whether there is room is not asked: that would take a token. */
+/**
+ * Reports which limits count the request. Remaining capacity is not checked, because that would
+ * consume a token.
+ */
 const limitSteps = (limits: readonly RateLimit[], input: ExplainInput): ExplainStep[] =>
   limits.map((limit): ExplainStep => {
     const { name, to, requests, perMs, burst } = limit;
@@ -298,7 +311,10 @@ const limitSteps = (limits: readonly RateLimit[], input: ExplainInput): ExplainS
     };
   });
 
-/** All limits of a resource that holds for a workload are there, in its order (rate-limits.ts). */
+/**
+ * Finds a limit's path in its resource. `limits` has all limits of each applicable resource, in
+ * their original order (rate-limits.ts).
+ */
 export function limitPath(
   limits: readonly Pick<RateLimit, "name">[],
   name: string,

@@ -1,4 +1,5 @@
-// `meshctl explain --from A --to B`: names to identities and ports, and an explanation for each workload that the call may reach.
+// Evaluates `meshctl explain --from A --to B`. Resolves the names to identities and ports, and
+// explains the call for each workload that it may reach.
 
 import { claimPathOf } from "../../api/schema/policy-values.ts";
 import type {
@@ -27,10 +28,13 @@ import {
 import { explain } from "./explain.ts";
 import { ALL_IS_KNOWN } from "./explain-input.ts";
 
-/** Workloads behind one service that are explained; each may need a compile of its host. */
+/** Maximum workloads explained per service, because each may need a compile of its host. */
 export const RESULTS_MAX = 16;
 
-/** Without an agent the caller could mean any service at that port. */
+/**
+ * Only a client's agent names the service. Without one, the call could be for any service on that
+ * port.
+ */
 const serviceNamedBy = ({ identity }: Caller, service: string | undefined): string | undefined =>
   identity === undefined ? undefined : service;
 
@@ -81,11 +85,11 @@ export function explainQuery(
   return ok({ epoch, version, results, notes });
 }
 
-/** Where callers of the mesh dial it. */
+/** The address at which mesh clients dial the workload. */
 const addressOf = ({ hosts }: Directory, { known }: Candidate): string | undefined =>
   hosts.find(({ name }) => known.hosts.includes(name))?.address;
 
-/** Which hosts the caller's reaches only by gateways of their network. */
+/** Notes the target hosts that the client's host reaches only through a network gateway. */
 function gatewayNotes(
   directory: Directory,
   from: string | undefined,
@@ -107,7 +111,7 @@ interface Candidate {
   readonly compiled: CompiledWorkload;
 }
 
-/** A workload has the same policies on each of its hosts. */
+/** Compiles each workload for one host only, because it has the same policies on all of them. */
 function candidatesOf(directory: Directory, { workloads }: KnownTarget): Candidate[] {
   return workloads.slice(0, RESULTS_MAX).flatMap((known) => {
     for (const host of known.hosts) {
@@ -150,18 +154,18 @@ function notHere(to: string, { workloads, service }: KnownTarget): ExplainError 
   };
 }
 
-// ---- ports
+// Port selection.
 
 const isOf = (candidate: Candidate, service: KnownService | undefined, index: number): boolean =>
   service === undefined || candidate.compiled.services[index]?.host === service.host;
 
-/** A service's port as callers know it; of a workload also the one its app listens on. */
+/** Finds the inbound port by service port, or else by the port that the app listens on. */
 function inboundPort(
   candidate: Candidate,
   service: KnownService | undefined,
   port: number,
 ): InboundPort | undefined {
-  // Of a TCP and a UDP port of one number, calls are asked about.
+  // If a TCP and a UDP port share the number, TCP is preferred.
   const { workload } = candidate.compiled;
   const { ports: all } = workload;
   const ports = [false, true].flatMap((isUdp) =>
@@ -176,7 +180,7 @@ function inboundPort(
   );
 }
 
-/** A port that callers may use, and how the app behind it is reached. */
+/** Maps each port that clients may use to its inbound port. */
 type OpenPorts = ReadonlyMap<number, InboundPort>;
 
 function openPorts(candidates: readonly Candidate[], service: KnownService | undefined): OpenPorts {
@@ -217,7 +221,7 @@ function calledPort(
     : ok(only);
 }
 
-/** The one there is, or the one that speaks HTTP. */
+/** Returns the only port, or the only HTTP port. */
 function onlyPort(open: OpenPorts, isHttp: boolean): number | undefined {
   const fitting = [...open].filter(
     ([, { protocol }]) => !isHttp || (protocol !== "tcp" && protocol !== "udp"),
@@ -234,17 +238,17 @@ const serviceOf = (
 ): string | undefined =>
   service?.host ?? candidate.compiled.services[port.services[0]?.service ?? -1]?.host;
 
-/** As its callers most likely write it. */
+/** The authority that clients most likely send. */
 function authorityOf({ services }: Directory, host: string | undefined, port: number): string {
   const name = services.find((one) => one.host === host)?.name ?? host ?? "";
   return port === 80 ? name : `${name}:${port}`;
 }
 
-// ---- the request
+// Building the request.
 
 const nameIn = ({ serverName }: ExplainQuery): string | undefined => serverName?.toLowerCase();
 
-/** Undefined: a server name may be asked for there, or none is. */
+/** Returns an error if the query has an SNI and the port is not TLS, otherwise undefined. */
 const serverNameError = (
   { appPort, isTls }: InboundPort,
   { serverName }: ExplainQuery,
@@ -297,7 +301,10 @@ function requestWith(
 
 const TOKEN = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}$/;
 const SERVER_NAME = /^[a-zA-Z0-9_.-]{1,255}$/;
-/** What the agent makes of a path before policies see it (RFC 3986 6.2.2) is not done here. */
+/**
+ * Matches paths that are not normalised. The agent normalises paths before policies see them (RFC
+ * 3986 6.2.2), but this code does not.
+ */
 const NOT_NORMAL = /\/\.{1,2}(?:\/|$|\?)|\/\/|%(?:2[ef]|5c)|\\|[^\x21-\x7e]/i;
 
 const invalid = (message: string): ExplainError => ({

@@ -1,4 +1,5 @@
-// One rule in people's words: what of it failed first, what it has there, and what was asked. Bounded: policies may be of any size.
+// Traces one rule for display: the first clause that failed, its patterns, and the call's actual
+// value. The output is bounded, because policies may be of any size.
 import {
   type ClauseMiss,
   DISPLAY_CHARS_MAX,
@@ -29,7 +30,10 @@ import {
   unrecordedField,
 } from "./explain-input.ts";
 
-/** What failed first, as ruleMiss() says; of sources and operations what failed first in each. */
+/**
+ * Reports the part that ruleMiss() found. For sources and operations, it reports the first failing
+ * clause of each.
+ */
 export function traceRule(
   rule: AuthorizationRule,
   path: string,
@@ -72,7 +76,7 @@ const HTTP_ONLY: ClauseMiss = {
 
 const NOT_KEPT = "a value that is not kept";
 
-/** What would decide and is not known. */
+/** The clauses that depend on unrecorded values. */
 function unrecordedClauses(rule: AuthorizationRule, { notKept }: ExplainInput): ClauseMiss[] {
   const operations = rule.to.flatMap((operation, i) => {
     const name = unrecordedField(operation, notKept);
@@ -97,7 +101,7 @@ const sourceMisses = (from: readonly SourceMatch[], input: ExplainInput): Clause
     return clauseMiss(`from[${i}].source.${clause}`, source[clause] ?? [], actual);
   });
 
-/** What a source's fields look at, as conditions name it. */
+/** The condition key that corresponds to each source field. */
 const SOURCE_KEYS = {
   principals: "source.principal",
   notPrincipals: "source.principal",
@@ -154,7 +158,7 @@ function actualValueOf(key: ConditionMatch["key"], input: ExplainInput): string 
     : ABSENT_TEXTS[key.is];
 }
 
-/** Said where there is nothing that a clause could look at. */
+/** Placeholder texts for a value that the call does not have. */
 const ABSENT_TEXTS: Readonly<Record<ConditionMatch["key"]["is"], string>> = {
   header: "absent",
   "source.ip": "no known address",

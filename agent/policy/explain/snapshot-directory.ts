@@ -1,4 +1,5 @@
-// Who is who as one host's agent knows it: its own workloads with all that holds for them, and of others what it dials.
+// Builds an explain Directory from one agent's snapshot. It has the host's own workloads with their
+// policies, and the endpoints of other hosts.
 import { hostIdentity } from "../../api/schema/spiffe.ts";
 import type { Snapshot } from "../snapshot.ts";
 import type { Directory, KnownWorkload } from "./directory.ts";
@@ -53,7 +54,10 @@ function hostsIn({ host, endpoints, trustDomain }: Snapshot): Directory["hosts"]
   }));
 }
 
-/** By clusters, and by what workloads here back even while no endpoint of them is known. */
+/**
+ * Finds the workloads behind a service from its clusters. Local workloads count even while they
+ * have no endpoint.
+ */
 function backing(
   { services, clusters, endpoints, workloads }: Snapshot,
   host: string,

@@ -1,5 +1,6 @@
-// The least edit of the policies there are that would admit a call which they refuse. Only edits that say exactly what was asked are
-// offered: a value that would be read as a pattern (`*`) is not, whoever sent it. A property test applies them and asks again.
+// Suggests the smallest policy edit that would allow a denied call. It offers only edits that match
+// the call literally, and never a value that would act as a pattern (`*`). A property test applies
+// the edits and evaluates the call again.
 
 import { SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
 import { CHANGES_MAX, type PolicyChange } from "../../api/session/explain.ts";
@@ -31,19 +32,19 @@ import {
 } from "./explain-input.ts";
 
 export interface Suggestion {
-  /** All of them together. */
+  /** All of these edits are needed together. */
   readonly changes: readonly PolicyChange[];
   readonly notes: readonly string[];
 }
 
-/** For a call that is refused. */
+/** Expects a call that is denied. */
 export function suggestEdits(
   workload: CalledWorkload,
   port: InboundPort,
   input: ExplainInput,
 ): Suggestion {
   const { deny, allow, outside = [] } = workload.authorization;
-  // Authorities are asked about requests alone: a connection that their policies match is refused.
+  // ext_authz checks only requests, so CUSTOM policies act as DENY for a connection.
   const customPolicies =
     input.request === undefined ? outside.flatMap(({ policies }) => policies) : [];
   const parts = [
@@ -85,7 +86,7 @@ function isAllowed(allow: readonly AuthorizationRules[], input: ExplainInput): b
   return allow.length === 0 || allow.some(({ rules }) => rules.some(matches));
 }
 
-// ---- PeerAuthentication
+// PeerAuthentication edits.
 
 const BETTER =
   "better than to let plaintext in: give the caller an identity, by a Workload for its process on a host that joined (`meshctl token create`)";
@@ -129,7 +130,7 @@ function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: Inbou
   };
 }
 
-// ---- DENY: the caller is taken out of every rule that matches
+// DENY edits: exclude the client from every matching rule.
 
 function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput): Part[] {
   return rules.flatMap((rule, i) => {
@@ -165,7 +166,7 @@ function exclusionOf(
   return isOneAddress(caller.address) ? ["notIpBlocks", caller.address] : undefined;
 }
 
-// ---- ALLOW: the rule that is one clause away, else a rule of its own
+// ALLOW edits: extend a rule that misses by one clause, or else add a new rule.
 
 function allowance(workload: CalledWorkload, input: ExplainInput): Part {
   if (input.wantsOwnRule === true) return ownRule(workload, input);
@@ -173,7 +174,7 @@ function allowance(workload: CalledWorkload, input: ExplainInput): Part {
   for (const find of [byCaller, byOperation, byCondition]) {
     for (const { policy, rules } of allow) {
       for (const [i, rule] of rules.entries()) {
-        // Whatever is added, it stays a rule about HTTP.
+        // No addition can make an HTTP rule match an opaque connection.
         if (ruleMiss(rule, input, "allow") === "http") continue;
         const found = find(rule, input);
         if (found === undefined) continue;
@@ -193,7 +194,7 @@ interface Found {
   widens(rule: string): string;
 }
 
-/** Everything but who calls is as the rule wants it. */
+/** Finds an edit if the rule matches in everything but the source. */
 function byCaller(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
   const isNear = ruleOutcome({ ...rule, from: [] }, input, "allow").is === "match";
   const sourceClause = sourceOf(input.caller);
@@ -216,7 +217,7 @@ function sourceOf(caller: Caller): readonly ["principals" | "ipBlocks", string] 
   return isOneAddress(caller.address) ? ["ipBlocks", caller.address] : undefined;
 }
 
-/** Everything but one list of one operation is. */
+/** Finds an edit if the rule matches in everything but one list of one operation. */
 function byOperation(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
   if (ruleOutcome({ ...rule, to: [] }, input, "allow").is !== "match") return undefined;
   for (const [i, operation] of rule.to.entries()) {
@@ -252,7 +253,7 @@ function valueFor(
   }
 }
 
-/** Everything but one value of one condition is. */
+/** Finds an edit if the rule matches in everything but the values of one condition. */
 function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | undefined {
   if (ruleOutcome({ ...rule, when: [] }, input, "allow").is !== "match") return undefined;
   const missing = rule.when.flatMap((one, i) =>
@@ -269,13 +270,16 @@ function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | unde
   return value === undefined ? undefined : { path: `when[${i}].values`, value, widens };
 }
 
-/** Only of these: who calls, and where, has words of its own in `from` and `to`. */
+/**
+ * Only header and SNI conditions are extended, because sources and destinations have their own
+ * fields in `from` and `to`.
+ */
 const literalConditionValue = ({ key }: ConditionMatch, input: ExplainInput): string | undefined =>
   key.is === "header" || key.is === "connection.sni"
     ? literal(conditionValue(key, input))
     : undefined;
 
-/** A rule that says what was asked and no more. */
+/** Builds a new rule that allows only this call. */
 function ownRule({ namespace, authorization }: CalledWorkload, input: ExplainInput): Part {
   const { allow } = authorization;
   const policy = (allow.find((one) => one.policy.startsWith(`${namespace}/`)) ?? allow[0])?.policy;
@@ -309,7 +313,7 @@ function operationOf(input: ExplainInput): object | undefined {
 /** A host reports the address, and a hostile one may report a block such as `0.0.0.0/0`. */
 const isOneAddress = (address: string): boolean => ipFamily(address) !== 0;
 
-/** Means itself and nothing else where policies take patterns (`*`, path templates). */
+/** True if the value cannot act as a pattern (`*`) or a path template in a policy. */
 const isLiteral = (value: string): boolean =>
   // biome-ignore lint/suspicious/noControlCharactersInRegex: nobody should paste them
   value !== "" && !/^\*|\*$|[{}\x00-\x1f\x7f]/.test(value);

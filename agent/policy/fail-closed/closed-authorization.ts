@@ -1,10 +1,11 @@
-// The closed form of an AuthorizationPolicy: what it refuses at least, in fields that its reader knows. A DENY rule loses what is
-// unknown and so matches more; an ALLOW rule that has anything unknown is left out, and its policy still refuses everybody else.
+// The fail-closed form of an AuthorizationPolicy: it denies at least as much, using only supported
+// fields. A DENY rule loses its unknown parts and so matches more. An ALLOW rule with any unknown
+// part is dropped, and its policy still denies all other clients.
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
 import { conditionForm } from "./value-forms.ts";
 
-/** To be called before anything else of the spec is read. `place` is the spec's. */
+/** Call this before anything else of the spec is read. `path` is the spec's path. */
 export function closedAuthorization(
   spec: unknown,
   reader: DocumentReader,
@@ -19,18 +20,19 @@ export function closedAuthorization(
   if (known["provider"] !== undefined) reader.read(known["provider"], path.in("provider"));
   const { action } = spec;
   const isAllow = action === undefined || action === "ALLOW";
-  // Something beside the action and the rules is unknown: it may say whom the policy is for, and so whom it must not admit to.
+  // An unknown field beside the action and the rules may restrict the policy's scope, so its ALLOW
+  // rules cannot be trusted.
   const isUnsure = reader.count > (action === known["action"] ? 0 : 1);
   const rules = readRules(known["rules"], reader, path.in("rules"));
-  // It refuses nobody, so without its unknown parts it may log more.
+  // An AUDIT policy denies nothing, so it may safely log more without its unknown parts.
   if (known["action"] === "AUDIT") return { ...selector, action, rules: rules.map(ruleOf) };
   if (isAllow) return { ...selector, rules: isUnsure ? [] : rules.filter(isWhole).map(ruleOf) };
-  // Without rules, what is unknown may be what says whom it refuses.
+  // Without rules, an unknown field may be the one that selects the denied clients.
   const isForAll = known["rules"] === undefined && isUnsure;
   return { ...selector, action: "DENY", rules: isForAll ? [{}] : rules.map(ruleOf) };
 }
 
-/** Refuses everybody at all workloads that the document may be about. */
+/** Denies all clients at every workload that the document may apply to. */
 export function denyAll(spec: unknown, reader: DocumentReader, path: FieldPath): Mapping {
   const known = isMapping(spec) ? spec : {};
   const at = path.in("targetRefs");
@@ -42,13 +44,16 @@ export function denyAll(spec: unknown, reader: DocumentReader, path: FieldPath):
   };
 }
 
-/** Without its unknown parts it selects more workloads. */
+/** Dropping unknown parts makes the selector match more workloads. */
 export function readSelector(spec: Mapping, reader: DocumentReader, path: FieldPath): Mapping {
   if (spec["selector"] === undefined) return {};
   return { selector: reader.read(spec["selector"], path.in("selector")) };
 }
 
-/** A target that is not known stays in the list as `{}`: it may be any workload, also a gateway of another namespace. */
+/**
+ * An unknown target stays in the list as `{}`, which means any workload, including a gateway of
+ * another namespace.
+ */
 function readTargets(targets: unknown, reader: DocumentReader, path: FieldPath): Mapping {
   if (targets === undefined) return {};
   const before = reader.count;
@@ -92,7 +97,10 @@ function readRule(rule: unknown, reader: DocumentReader, path: FieldPath): Mappi
   };
 }
 
-/** `from` or `to`: any of the list. Undefined: one of them may hold for everybody, so all do. */
+/**
+ * Reads `from` or `to`, in which any entry may match. Returns undefined, meaning "match all", if
+ * one entry could match everything.
+ */
 export function readAlternatives(
   list: unknown,
   name: "source" | "operation",
@@ -110,7 +118,7 @@ export function readAlternatives(
   return isEverybody ? undefined : read.map((one) => ({ [name]: one }));
 }
 
-/** All of the list must hold, so that one can be left out. */
+/** All conditions must match, so dropping an unknown one only widens the rule. */
 function readConditions(
   list: unknown,
   reader: DocumentReader,

@@ -1,3 +1,4 @@
+// Tests the fail-closed forms of resources with fields that an agent does not support.
 import { describe, expect, test } from "bun:test";
 import { parseResource } from "../../api/parse-resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
@@ -24,7 +25,7 @@ const specOf = (closed: ReturnType<typeof failClosedForm>): Mapping => {
 const EVERYBODY = [{}];
 const A = { principals: ["lab/ns/default/sa/a"] };
 
-describe("a DENY rule loses what is unknown, and so matches more", () => {
+describe("a DENY rule drops its unknown parts, and so matches more", () => {
   const deny = (...rules: unknown[]) => policy({ action: "DENY", rules });
   const from = (...sources: unknown[]) => ({ from: sources.map((source) => ({ source })) });
   const cases: [name: string, rule: unknown, closed: unknown, unknown: string][] = [
@@ -114,14 +115,14 @@ describe("a DENY rule loses what is unknown, and so matches more", () => {
       const found = deny(rule, known);
       expect(specOf(found)).toEqual({ action: "DENY", rules: [closed, known] });
       expect(found.unknown).toEqual([unknown]);
-      // The same rule of an ALLOW policy is left out, and the policy goes on to refuse whom it does not name.
+      // An ALLOW policy drops the same rule, and still denies the callers that it does not name.
       const allowed = policy({ rules: [rule, known] });
       expect(specOf(allowed)).toEqual({ rules: [known] });
       expect(specOf(policy({ action: "ALLOW", rules: [rule] }))).toEqual({ rules: [] });
     });
 });
 
-test("an unknown action denies what its rules match, at whoever is meant", () => {
+test("an unknown action becomes DENY with the same rules and selector", () => {
   const rules = [{ from: [{ source: A }] }];
   const selector = { matchLabels: { app: "a" } };
   for (const action of ["PONDER", "", 7, null])
@@ -134,7 +135,7 @@ test("an unknown action denies what its rules match, at whoever is meant", () =>
   expect(specOf(policy(custom))).toEqual({ action: "DENY", rules });
 });
 
-test("a path template is closed for an agent that would read it as text", () => {
+test("a path template fails closed for an agent that would read it literally", () => {
   const old = new Capabilities(ENFORCED_BY_ALL);
   const spec = { action: "DENY", rules: [{ to: [{ operation: { paths: ["/a", "/b/{*}"] } }] }] };
   expect(policy(spec).unknown).toEqual([]);
@@ -144,7 +145,7 @@ test("a path template is closed for an agent that would read it as text", () => 
   });
 });
 
-test("what decides nothing is not sent to an agent that would enforce it", () => {
+test("AUDIT and dry-run policies are not sent to an agent that would enforce them", () => {
   const old = new Capabilities(ENFORCED_BY_ALL);
   const spec = { rules: [{ from: [{ source: A }] }] };
   const audit = at("AuthorizationPolicy", { ...spec, action: "AUDIT" });
@@ -164,7 +165,7 @@ test("what decides nothing is not sent to an agent that would enforce it", () =>
   expect(specOf(policy(unsure))).toEqual({ action: "AUDIT", rules: [{ from: [{ source: A }] }] });
 });
 
-test("a policy whose target is unknown closes for all whom it may mean, and admits nobody to them", () => {
+test("a policy with an unknown target applies to every possible target, and allows nothing", () => {
   const rules = [{ from: [{ source: A }] }];
   for (const target of [
     { targetRef: { kind: "Service", name: "a" } },
@@ -187,7 +188,7 @@ test("a policy whose target is unknown closes for all whom it may mean, and admi
   expect(specOf(policy(narrower))).toEqual({ selector: { matchLabels: { app: "a" } }, rules: [] });
 });
 
-test("what is closed for a Gateway guards its clients, whatever else a target says", () => {
+test("a fail-closed policy keeps its Gateway target, regardless of the target's other fields", () => {
   const gateway = { kind: "Gateway", group: "gateway.networking.k8s.io", name: "edge" };
   const closed = (targetRefs: unknown, more: Mapping = {}): unknown => {
     const jwtRules = [{ issuer: "a", mood: "good" }];
@@ -207,7 +208,7 @@ test("what is closed for a Gateway guards its clients, whatever else a target sa
   expect(specOf(failClosedForm(at("AuthorizationPolicy", spec), old))).toEqual({ rules: [] });
 });
 
-test("a DENY policy whose rules cannot be found refuses everybody", () => {
+test("a DENY policy with unreadable rules denies all callers", () => {
   for (const spec of [
     null,
     "x",
@@ -217,7 +218,7 @@ test("a DENY policy whose rules cannot be found refuses everybody", () => {
     expect(specOf(policy(spec))).toEqual({ action: "DENY", rules: EVERYBODY });
 });
 
-test("there is no bound on rules beyond which one is not looked at", () => {
+test("a policy with 10,000 known rules passes unchanged", () => {
   const rules = Array.from({ length: 10_000 }, (_, i) => ({
     from: [{ source: { namespaces: [`n${i}`] } }],
   }));
@@ -246,7 +247,7 @@ test("an unknown mode of PeerAuthentication is STRICT", () => {
   ]);
 });
 
-test("a PeerAuthentication whose target or ports are unknown refuses callers without an identity wherever it may hold", () => {
+test("a PeerAuthentication with an unknown target or ports denies callers without an identity", () => {
   const rules = [{ from: [{ source: { notPrincipals: ["*"] } }] }];
   for (const spec of [
     { mtls: { mode: "PERMISSIVE" }, targetRefs: [] },
@@ -261,7 +262,7 @@ test("a PeerAuthentication whose target or ports are unknown refuses callers wit
   }
 });
 
-test("a RateLimit counts more and lets less pass", () => {
+test("a RateLimit with unknown parts counts more requests and allows fewer", () => {
   const close = (limit: unknown) =>
     specOf(failClosedForm(at("RateLimit", { limits: [limit] }, "ironmesh.dev/v1")))["limits"];
   const limit = { name: "a", requests: 100, per: "1m" };
@@ -278,7 +279,7 @@ test("a RateLimit counts more and lets less pass", () => {
     expect(close(odd)).toEqual([least]);
 });
 
-test("a kind that is unknown refuses everybody whom it may guard, unless its group guards nobody", () => {
+test("an unknown kind denies all traffic that it may protect, unless its API group has no security role", () => {
   const selector = { matchLabels: { app: "a" } };
   for (const group of ["security.istio.io", "ironmesh.dev", "extensions.istio.io"]) {
     const { document, unknown } = failClosedForm(
@@ -297,13 +298,13 @@ test("a kind that is unknown refuses everybody whom it may guard, unless its gro
   expect(failClosedForm(at("EnvoyFilter", {}, "networking.istio.io/v1")).document).toBeUndefined();
 });
 
-test("a version of a known kind that is unknown is read by the names that are known, and closed", () => {
+test("an unknown version of a known kind is read by its known fields, and fails closed", () => {
   const rules = [{ from: [{ source: A }] }];
   const closed = failClosedForm(at("AuthorizationPolicy", { rules }, "security.istio.io/v2"));
   expect([closed.unknown, specOf(closed)]).toEqual([["apiVersion"], { rules: [] }]);
 });
 
-test("a MeshConfig that is known in part closes the way out, or everything if it may guard more", () => {
+test("a MeshConfig with an unknown outbound mode blocks egress, and with an unknown field denies everything", () => {
   const closed = (spec: unknown, apiVersion = "ironmesh.dev/v1") =>
     failClosedForm(at("MeshConfig", spec, apiVersion));
   const way = { outboundTrafficPolicy: { mode: "ALLOW_ANY" } };
@@ -316,7 +317,7 @@ test("a MeshConfig that is known in part closes the way out, or everything if it
   expect(specOf(guarding)).toEqual({ action: "DENY", rules: EVERYBODY });
 });
 
-test("an agent that does not know MeshConfig leaves one out that guards no workload", () => {
+test("an agent without MeshConfig support drops one that protects no workload", () => {
   const first = new Capabilities(ENFORCED_BY_ALL);
   const way = { outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } };
   const closed = (spec: unknown) =>
@@ -325,7 +326,7 @@ test("an agent that does not know MeshConfig leaves one out that guards no workl
   expect(specOf(closed({ ...way, more: 1 }))).toEqual({ action: "DENY", rules: EVERYBODY });
 });
 
-test("processes that cannot be told apart get no identity", () => {
+test("a Workload with an unknown process selector gives no process an identity", () => {
   const close = (process: unknown, name = "x") => {
     const document = at(
       "Workload",
@@ -345,7 +346,7 @@ test("processes that cannot be told apart get no identity", () => {
   expect([specOf(more), more.unknown]).toEqual([spec, ["spec.color"]]);
 });
 
-test("an agent that finds no service without an address is sent no such entry, and so treats it as unknown", () => {
+test("a ServiceEntry that an older agent cannot match by name or block is not sent to it", () => {
   const first = new Capabilities(ENFORCED_BY_ALL);
   const entry = (spec: Mapping) => {
     const ports = [{ number: 80, name: "http" }];
@@ -362,7 +363,7 @@ test("an agent that finds no service without an address is sent no such entry, a
     expect(entry(known).unknown).toEqual([]);
 });
 
-test("nobody is dialled in plaintext by a DestinationRule that is known in part", () => {
+test("a partly known DestinationRule never causes plaintext connections", () => {
   const close = (spec: Mapping) =>
     specOf(failClosedForm(at("DestinationRule", { host: "a", ...spec }, "networking.istio.io/v1")));
   const plain = { tls: { mode: "DISABLE" } };
@@ -384,7 +385,7 @@ test("nobody is dialled in plaintext by a DestinationRule that is known in part"
   ]);
 });
 
-test("a match with an unknown clause takes no request for its route, and more for an answer", () => {
+test("a match with an unknown clause forwards no request, but matches more for a direct response", () => {
   const close = (spec: Mapping) =>
     specOf(
       failClosedForm(at("VirtualService", { hosts: ["a"], ...spec }, "networking.istio.io/v1")),
@@ -404,7 +405,7 @@ test("a match with an unknown clause takes no request for its route, and more fo
   ]);
 });
 
-test("closed forms are documents that every agent's schema accepts", () => {
+test("fail-closed forms pass schema validation", () => {
   const rules = [{ from: [{ source: { ...A, x: 1 } }], to: [{ operation: { x: 1 } }], when: [{}] }];
   for (const document of [
     at("AuthorizationPolicy", { action: "DENY", rules }),
@@ -416,7 +417,7 @@ test("closed forms are documents that every agent's schema accepts", () => {
     expect(parseResource(failClosedForm(document).document)).toMatchObject({ ok: true });
 });
 
-test("a route by claims takes no request at an agent that does not know them", () => {
+test("a route by claims matches no request on an agent without claim support", () => {
   const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
   const claims = { "@request.auth.claims.group": { exact: "beta" } };
   const document = {
@@ -434,7 +435,7 @@ test("a route by claims takes no request at an agent that does not know them", (
   });
 });
 
-test("a field of a route is left out where an agent would overlook a part of it", () => {
+test("a route field is dropped if an agent would ignore part of it", () => {
   const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
   const older = new Capabilities(
     all.filter((word) => !/(@(parts|presence|claims)|statPrefix)$/.test(word)),
@@ -477,7 +478,7 @@ test("a field of a route is left out where an agent would overlook a part of it"
     expect(one).toMatchObject({ match: [{ method: { exact: "" } }] });
 });
 
-test("a VirtualService that an agent would take for everybody's is left out", () => {
+test("a VirtualService is dropped if an agent would apply it to all clients", () => {
   const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
   const closed = (spec: object, lacking: string) => {
     const http = [{ route: [{ destination: { host: "a" } }] }];
@@ -494,7 +495,7 @@ test("a VirtualService that an agent would take for everybody's is left out", ()
   expect(part).toEqual({ document: undefined, unknown: ["spec.hosts"] });
 });
 
-test("a RequestAuthentication with an unknown part refuses everybody at the workloads that it may mean", () => {
+test("a RequestAuthentication with an unknown part denies all callers of its workloads", () => {
   const selector = { matchLabels: { app: "orders" } };
   const of = (jwtRule: object) =>
     failClosedForm({

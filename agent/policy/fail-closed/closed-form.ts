@@ -1,6 +1,7 @@
-// What an agent enforces of a document that it knows only in part: never more open than what was written, and written in fields that
-// it knows. Agents close by their own list before they compile; servers close for each host by the list that it announced.
-// Why so, and what a new field must keep to: docs/decisions/0040-closed-forms.md
+// Rewrites a document that an agent supports only in part into its fail-closed form. That form uses
+// only supported fields and is never more permissive than the original. Agents apply it with their
+// own capabilities before compiling. Servers apply it per host, with the capabilities that the host
+// announced. ADR 40 has the reasons and the rules for new fields.
 
 import { groupOf, kindOf, titleOf } from "../../api/resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
@@ -30,18 +31,27 @@ import {
 import { DRY_RUN_CAPABILITY } from "./enforced-fields.ts";
 
 export interface FailClosedForm {
-  /** The document itself when all of it is known. Undefined: it guards nothing, and is left out. */
+  /**
+   * The original document if it is fully supported. Undefined: it restricts no access and is
+   * dropped.
+   */
   readonly document: ResourceDocument | undefined;
-  /** Paths of the parts that cannot be enforced; of many, the first. */
+  /** Paths of the parts that cannot be enforced. Only the first ones if there are many. */
   readonly unknown: readonly string[];
 }
 
-/** On a closed form: what it is closed for, so that an agent that is sent one can name it too. */
+/**
+ * Annotation on a fail-closed form that lists the unsupported paths, so that an agent that receives
+ * the form can report them too.
+ */
 const CLOSED_FOR = "ironmesh.dev/closed-for";
 export const closedFor = ({ metadata }: ResourceDocument): readonly string[] =>
   metadata.annotations?.[CLOSED_FOR]?.split(", ") ?? [];
 
-/** Groups whose kinds guard no workload. A kind of any other group is taken for a guard. */
+/**
+ * API groups whose kinds do not restrict access. An unknown kind in any other group is assumed to
+ * restrict access.
+ */
 const GROUPS_WITHOUT_ACCESS_CONTROL = [
   "networking.istio.io",
   "telemetry.istio.io",
@@ -49,7 +59,7 @@ const GROUPS_WITHOUT_ACCESS_CONTROL = [
 ];
 
 const DENY_ALL = { action: "DENY", rules: [{}] };
-/** Kinds of ours that keep nobody out. */
+/** Ironmesh kinds that do not restrict access. */
 const isOpen = ({ kind, spec }: ResourceDocument): boolean =>
   kind === "ConcurrencyLimit" ||
   kind === "Rollout" ||
@@ -122,7 +132,7 @@ function closeKind(
   return undefined;
 }
 
-/** Kinds that say who a workload is, and where requests go. */
+/** Handles the kinds that define workloads and routing. */
 function closeRouting(
   document: ResourceDocument,
   spec: object,
@@ -144,7 +154,7 @@ function closeRouting(
     case "ListenerSet":
     case "ReferenceGrant":
       reader.read(spec, path);
-      // What keeps clients out may be among the unknown parts, so nobody is let in.
+      // An unknown part may restrict clients, so the whole resource is dropped and admits none.
       return reader.count === 0 ? document : undefined;
     case "BackendTLSPolicy":
       reader.read(spec, path);
@@ -162,13 +172,19 @@ function closeRouting(
   }
 }
 
-/** Without it gateways would call in plaintext. Nobody proves what no authority vouches for (backend-tls.ts). */
+/**
+ * Dropping the policy would make gateways use plaintext. An empty validation names no CA, so no
+ * backend is trusted (backend-tls.ts).
+ */
 const closedBackendTls = (spec: object) => ({
   targetRefs: (spec as { readonly targetRefs?: unknown }).targetRefs,
   validation: {},
 });
 
-/** It decides nothing, and an agent that does not know its action or annotation would enforce it. */
+/**
+ * True for an AUDIT or dry-run policy that the agent would wrongly enforce, because it does not
+ * support that action or annotation.
+ */
 function wouldBeWronglyEnforced(
   { metadata, spec }: ResourceDocument,
   { field }: FieldPath,
@@ -183,7 +199,10 @@ function wouldBeWronglyEnforced(
 const withSpec = (document: ResourceDocument, spec: unknown): ResourceDocument | undefined =>
   spec === undefined ? undefined : { ...document, spec };
 
-/** Under a name that no policy of its own can have by accident: refusals show it. */
+/**
+ * Wraps a spec as an AuthorizationPolicy. Its name appears in denials, and cannot collide with a
+ * real policy by accident.
+ */
 const asPolicy = ({ kind, metadata }: ResourceDocument, spec: unknown): ResourceDocument => ({
   apiVersion: "security.istio.io/v1",
   kind: "AuthorizationPolicy",

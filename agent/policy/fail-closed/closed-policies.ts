@@ -1,12 +1,16 @@
-// Closed forms of what else guards a workload: PeerAuthentication, RateLimit and the processes of a Workload.
+// Fail-closed forms of PeerAuthentication, RateLimit, ConcurrencyLimit, MeshConfig and a Workload's
+// process selector.
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { isPortText } from "../../api/schema/policy-values.ts";
 import { readAlternatives, readSelector } from "./closed-authorization.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
 import { REPORTING_FIELDS } from "./enforced-fields.ts";
 
-/** An unknown mode is STRICT. `isUnsure`: whom or which ports it is for cannot be read, and the order among PeerAuthentications hangs
- *  on that; then only a DENY policy for callers without an identity says the same to all that may be meant. */
+/**
+ * An unknown mode becomes STRICT. `isUnsure` means that the selector or ports are unreadable, and
+ * precedence among PeerAuthentications depends on them. The result is then a DENY policy for
+ * clients without an identity, which covers every possible target.
+ */
 export function closedPeerAuthentication(
   spec: unknown,
   reader: DocumentReader,
@@ -46,11 +50,13 @@ function readMode(mtls: unknown, reader: DocumentReader, path: FieldPath): Mappi
   return reader.count === before ? read : { mode: "STRICT" };
 }
 
-/** The least that a limit can let pass. */
+/** The strictest possible limit. */
 const CLOSED_LIMIT = { requests: 1, per: "24h", burst: 1 };
 
-/** A limit counts more requests without the unknown parts of `to`, and in fewer buckets without those of `by`. One whose numbers are
- *  not all known lets one request a day pass. */
+/**
+ * Dropping unknown parts of `to` makes a limit count more requests, and dropping those of `by`
+ * merges buckets. A limit with unknown rate fields allows one request a day.
+ */
 export function closedRateLimit(spec: unknown, reader: DocumentReader, path: FieldPath): Mapping {
   const known = reader.read(spec, path);
   const at = path.in("limits");
@@ -83,8 +89,11 @@ function readLimit(limit: unknown, reader: DocumentReader, path: FieldPath): Map
   };
 }
 
-/** Processes that cannot be told from others get no identity: the workload then names a user that no host has. Its ports stay guarded.
- *  Other unknown fields are left out: they do not say who the workload is. */
+/**
+ * An unsupported process selector is replaced by a user that no host has, so no process gets the
+ * identity. The workload's ports stay protected. Other unknown fields are dropped, because they do
+ * not affect its identity.
+ */
 export function closedWorkload(
   spec: unknown,
   reader: DocumentReader,
@@ -99,7 +108,10 @@ export function closedWorkload(
   return { ...known, hosts, serviceAccount, process };
 }
 
-/** Each workload its own: two of the same processes would contradict each other. FNV-1a, 32 bits twice. */
+/**
+ * A nonexistent user name that is unique per workload, because two workloads with the same selector
+ * would conflict. Two 32-bit FNV-1a hashes.
+ */
 function unusedUserFor(name: string): string {
   const hash = (seed: number): string => {
     let sum = seed;
@@ -109,7 +121,10 @@ function unusedUserFor(name: string): string {
   return `ironmesh-none.${hash(2_166_136_261)}.${hash(84_696_351)}`;
 }
 
-/** It divides what there is, and keeps nobody out: one that is not known whole is left out. */
+/**
+ * Returns true if the limit is fully supported. Otherwise it is dropped, because it only shares
+ * capacity and restricts no access.
+ */
 export function closedConcurrencyLimit(
   spec: unknown,
   reader: DocumentReader,
@@ -127,12 +142,18 @@ export function closedConcurrencyLimit(
   return reader.count === before;
 }
 
-/** Fields of a MeshConfig that guard no workload: an agent that does not know them can leave them out. */
+/**
+ * MeshConfig fields that do not restrict access, so an agent without support for them can drop
+ * them.
+ */
 const OPEN_MESH_FIELDS = ["outboundTrafficPolicy", "extensionProviders", ...REPORTING_FIELDS];
 export const restrictsNoAccess = (spec: unknown): boolean =>
   isMapping(spec) && Object.keys(spec).every((name) => OPEN_MESH_FIELDS.includes(name));
 
-/** An unknown mode of the way out is the stricter one. Undefined: it may guard any workload in a way that is unknown. */
+/**
+ * An unknown outbound mode becomes REGISTRY_ONLY. Returns undefined if an unknown field may
+ * restrict access to any workload.
+ */
 export function closedMeshConfig(
   spec: unknown,
   reader: DocumentReader,
@@ -161,7 +182,7 @@ function readOutboundPolicy(outbound: unknown, reader: DocumentReader, path: Fie
   return reader.count === before ? outbound : { mode: "REGISTRY_ONLY" };
 }
 
-/** Policies that ask one that is left out refuse what they match. */
+/** Drops unsupported providers. Policies that use a dropped provider deny every matching call. */
 function readProviders(providers: unknown, reader: DocumentReader, path: FieldPath): unknown {
   const at = path.in("extensionProviders");
   return reader.list(providers, at).filter((provider, i) => {

@@ -1,5 +1,6 @@
-// Whatever the policies, and whichever field an agent does not know: whom the policies refuse, their closed forms refuse. The truth is
-// known, because the field is one that this version enforces; the agent is one that lacks it.
+// Property tests: for any policies and any field that an agent lacks, the fail-closed forms deny
+// every call that the policies deny. The expected result is known, because this version enforces
+// the field and the simulated agent lacks it.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import {
@@ -16,7 +17,10 @@ import { Capabilities } from "./document-reader.ts";
 import { ENFORCED_BY_ALL, ENFORCED_SINCE } from "./enforced-fields.ts";
 
 const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
-/** What no agent lacks: an unknown action refuses what it names, and not all others as ALLOW does; a rule for no host is none. */
+/**
+ * Capabilities that no agent lacks. An unknown action denies only its matches, unlike ALLOW, and a
+ * rule without a host is meaningless.
+ */
 const ALWAYS_KNOWN = ["AuthorizationPolicy.action=ALLOW", "DestinationRule.host"];
 const anAgentWithoutOneOf = (...kinds: string[]) =>
   fc
@@ -30,7 +34,7 @@ const anAgentWithoutOneOf = (...kinds: string[]) =>
       vocabulary: new Capabilities(all.filter((word) => word !== lacking)),
     }));
 
-/** Words that closed forms are written in themselves. Every agent knows them. */
+/** Capabilities that the fail-closed forms themselves use. Every agent has them. */
 const OF_CLOSED_FORMS = [
   "AuthorizationPolicy.action=DENY",
   "AuthorizationPolicy.rules.from.source.notPrincipals",
@@ -59,11 +63,11 @@ const closed = (documents: readonly ResourceDocument[], { lacking, vocabulary }:
 const beyond = (found: readonly string[], truth: readonly string[]): string[] =>
   found.filter((one) => !truth.includes(one));
 
-test("closed forms are written in what every agent knows", () => {
+test("fail-closed forms use only capabilities that every agent has", () => {
   expect(ENFORCED_BY_ALL).toEqual(expect.arrayContaining(OF_CLOSED_FORMS));
 });
 
-test("an agent that lacks a field admits nobody whom the policies refuse", () => {
+test("an agent that lacks a field allows no call that the policies deny", () => {
   const kinds = ["AuthorizationPolicy", "PeerAuthentication"] as const;
   let [admissions, refusals] = [0, 0];
   fc.assert(
@@ -78,11 +82,11 @@ test("an agent that lacks a field admits nobody whom the policies refuse", () =>
     }),
     { numRuns: 1_000 },
   );
-  // It would say nothing if closed forms refused everybody, or nobody more.
+  // The test would be vacuous if fail-closed forms denied all calls, or no additional ones.
   expect(Math.min(admissions, refusals)).toBeGreaterThan(50);
 }, 60_000);
 
-test("an agent that lacks a field of a RateLimit counts what it counted, and lets no more pass", () => {
+test("an agent that lacks a RateLimit field counts the same requests and allows no more", () => {
   fc.assert(
     fc.property(documentsOf("RateLimit"), anAgentWithoutOneOf("RateLimit"), (documents, agent) => {
       const found = limitsOf(closed(documents, agent).host);
@@ -102,7 +106,7 @@ test("an agent that lacks a field of a RateLimit counts what it counted, and let
   );
 }, 60_000);
 
-test("an agent that lacks a field of a DestinationRule dials nobody in plaintext whom the rules do not", () => {
+test("an agent that lacks a DestinationRule field uses plaintext only where the rules do", () => {
   const kind = "DestinationRule";
   fc.assert(
     fc.property(documentsOf(kind), anAgentWithoutOneOf(kind), (documents, agent) => {
@@ -113,7 +117,7 @@ test("an agent that lacks a field of a DestinationRule dials nobody in plaintext
   );
 }, 60_000);
 
-test("an agent that lacks a clause of a match forwards no request that its route does not take, and answers all that it answers", () => {
+test("an agent that lacks a match clause forwards no extra request and keeps all direct responses", () => {
   const match = "VirtualService.http.match";
   fc.assert(
     fc.property(documentsOf("VirtualService"), anAgentWithoutOneOf(match), (documents, agent) => {

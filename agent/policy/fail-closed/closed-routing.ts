@@ -1,5 +1,6 @@
-// Closed forms of what routes. Routes are no guards (the called host's policies are), but an unknown part must not send a request where
-// no rule sent it before, nor in plaintext.
+// Fail-closed forms of routing resources. Routes are not access control, which the destination's
+// policies provide. Still, an unknown part must not send a request to a new destination, or in
+// plaintext.
 
 import type { ServiceEntrySpec } from "../../api/networking/service-entry.ts";
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
@@ -12,16 +13,23 @@ import {
   ROUTE_PARTS_CAPABILITY,
 } from "./enforced-fields.ts";
 
-/** What nothing matches: no request has an empty method, no namespace is called so, and no server name is in an empty list. */
+/**
+ * Conditions that never match: an empty method, an invalid namespace, and an empty list of server
+ * names.
+ */
 const NEVER_MATCH = {
-  // Not the namespace: callers to whom no route can apply reach the service directly.
+  // A namespace condition would not work here, because clients to which no route can apply reach
+  // the service directly.
   http: { method: { exact: "" } },
   tcp: { sourceNamespace: "-" },
   tls: { sniHosts: [] },
 };
 type Protocol = keyof typeof NEVER_MATCH;
 
-/** Agents that know no gateways take every rule for one of the mesh. True: this one is not. */
+/**
+ * True for a gateway-only rule on an agent without gateway support, which would apply it to the
+ * mesh.
+ */
 function isGatewayOnly({ gateways }: Mapping, reader: DocumentReader, path: FieldPath): boolean {
   const at = path.in("gateways");
   if (!Array.isArray(gateways) || at.field?.fields.has(GATEWAYS_CAPABILITY) === true) return false;
@@ -30,7 +38,9 @@ function isGatewayOnly({ gateways }: Mapping, reader: DocumentReader, path: Fiel
   return !isForMesh;
 }
 
-/** Callers whom it is not for, or routes that have a place in other rules alone. */
+/**
+ * True if the agent would misapply the rule: it has an unsupported `exportTo`, or it is a delegate.
+ */
 function isForOthers(
   spec: unknown,
   known: Mapping,
@@ -43,7 +53,10 @@ function isForOthers(
   return true;
 }
 
-/** Undefined: it holds nowhere that the agent knows. A match with an unknown clause matches nobody where its route forwards, and more where its route answers by itself. */
+/**
+ * Returns undefined if the rule applies nowhere on this agent. A match with an unknown clause
+ * matches nothing if its route forwards, and matches more if its route responds locally.
+ */
 export function closedVirtualService(
   spec: unknown,
   reader: DocumentReader,
@@ -91,21 +104,25 @@ function readRoute(
   return { ...known, match: isUnread ? [NEVER_MATCH[protocol]] : matches };
 }
 
-/** It asks nothing of a request. */
+/** `statPrefix` is not a match condition, so it can be dropped safely. */
 function withoutStatistics(match: unknown, { field }: FieldPath): unknown {
   if (!has(match, "statPrefix") || field?.fields.has("statPrefix") === true) return match;
   return { ...(match as Mapping), statPrefix: undefined };
 }
 
-/** Beside `gateways` the source is not asked for, so without them it must not be either: a route that can apply to nobody else would let
- *  the others reach the service directly. */
+/**
+ * Source conditions are ignored when `gateways` is set, so they must be dropped with it. Otherwise
+ * the route would exclude other clients, which would then reach the service directly.
+ */
 const withoutSource = (match: unknown, known: Mapping): Mapping =>
   isMapping(match) && match["gateways"] !== undefined && known["gateways"] === undefined
     ? { ...known, sourceLabels: undefined, sourceNamespace: undefined }
     : known;
 
-/** True: it is left out, since 0.1.0 would refuse the whole version for a block of addresses, and answer 503 for a service that is wherever its
- *  clients go. What it is for then counts as unknown. */
+/**
+ * Returns true if the entry must be dropped, so that its hosts count as unknown. 0.1.0 would reject
+ * the whole version for an address block, and respond 503 for an original-destination service.
+ */
 export function closedServiceEntry(spec: object, reader: DocumentReader, path: FieldPath): boolean {
   if (path.field?.fields.has(ORIGINAL_DST_CAPABILITY) === true) return false;
   const { hosts, addresses = [], ports, resolution = "NONE" } = spec as Partial<ServiceEntrySpec>;
@@ -119,7 +136,7 @@ export function closedServiceEntry(spec: object, reader: DocumentReader, path: F
 const has = (value: unknown, ...names: string[]): boolean =>
   isMapping(value) && names.some((name) => value[name] !== undefined);
 
-/** Edits of the host, and values with operators. */
+/** True for edits of the host header, and for values with operators. */
 const hasNewEdits = (headers: unknown): boolean =>
   ["request", "response"].some((side) => {
     const edits = isMapping(headers) && isMapping(headers[side]) ? headers[side] : {};
@@ -132,7 +149,9 @@ const hasNewEdits = (headers: unknown): boolean =>
     );
   });
 
-/** Fields of a route that 0.1.0 knows, and whether they have a part that came later: it would overlook that part. */
+/**
+ * For each route field of 0.1.0, a test for parts added later, which 0.1.0 would silently ignore.
+ */
 const NEW_PARTS: Readonly<Record<string, (value: unknown) => boolean>> = {
   redirect: (value) => has(value, "prefixRewrite"),
   directResponse: (value) => isMapping(value) && has(value["body"], "bytes"),
@@ -146,7 +165,7 @@ const NEW_PARTS: Readonly<Record<string, (value: unknown) => boolean>> = {
     isMapping(value) && (has(value["delay"], "percent") || has(value["abort"], "grpcStatus")),
 };
 
-/** Such a field is left out: a route that would answer by itself then leads nowhere. */
+/** Drops fields with such parts. A route that would respond locally then has no destination. */
 function withoutNewParts(route: Mapping, reader: DocumentReader, path: FieldPath): Mapping {
   if (path.field?.fields.has(ROUTE_PARTS_CAPABILITY) === true) return route;
   const names = Object.keys(route).filter((name) => NEW_PARTS[name]?.(route[name]) === true);
@@ -157,8 +176,10 @@ function withoutNewParts(route: Mapping, reader: DocumentReader, path: FieldPath
 
 const SECTIONS = ["loadBalancer", "connectionPool", "outlierDetection", "retryBudget"];
 
-/** With an unknown part beside or in its `tls`, nothing that the rule is for is dialled in plaintext any more. Undefined: it is for no
- *  host that can be read. */
+/**
+ * If anything in or beside `tls` is unknown, all the rule's traffic is forced to mTLS. Returns
+ * undefined if the host is unreadable.
+ */
 export function closedDestinationRule(
   spec: unknown,
   reader: DocumentReader,
@@ -195,7 +216,7 @@ function readPolicy(policy: unknown, reader: DocumentReader, path: FieldPath): v
   });
 }
 
-/** Ports lose settings of their own, which would stand in its place. */
+/** Drops port-level settings, which would override the forced mTLS. */
 const mutual = (policy: unknown): Mapping => ({
   ...Object.fromEntries(
     Object.entries(isMapping(policy) ? policy : {}).filter(([name]) => SECTIONS.includes(name)),

@@ -1,10 +1,10 @@
-// The closed form of a RequestAuthentication. A part that is unknown may refuse requests that all known parts let pass, or say where else a
-// token is to be looked for, so that nothing short of refusing everybody is certain to refuse as much.
+// The fail-closed form of a RequestAuthentication. An unknown part may reject more requests or add
+// a token location. Only denying all requests is certain to be as strict.
 import type { Mapping } from "../../api/schema/document.ts";
 import { denyAll } from "./closed-authorization.ts";
 import { DocumentReader, type FieldPath } from "./document-reader.ts";
 
-/** Undefined: all of it is known. Else the spec of an AuthorizationPolicy. */
+/** Returns the spec of a deny-all AuthorizationPolicy, or undefined if everything is supported. */
 export function closedTokens(
   spec: unknown,
   reader: DocumentReader,

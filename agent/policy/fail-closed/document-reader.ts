@@ -1,5 +1,6 @@
-// Reads a document by what one agent can enforce, and notes every part that it cannot. Nothing is copied and no path is written
-// while all is known, which is nearly always.
+// Reads a document against one agent's capabilities, and records every part that the agent cannot
+// enforce. In the usual case that everything is supported, nothing is copied and no path string is
+// built.
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { conditionCapability } from "../../api/schema/policy-values.ts";
 import {
@@ -16,12 +17,15 @@ import { FORMS, type Form } from "./value-forms.ts";
 
 interface KnownField {
   readonly fields: Map<string, KnownField>;
-  /** What it may hold, where the list names words. */
+  /** The allowed values, if the capabilities enumerate them. */
   readonly values: Set<string>;
   readonly form: Form | undefined;
 }
 
-/** What one agent can enforce: `APIVERSION/KIND`, `KIND.FIELD`, `KIND.FIELD=WORD` and names of FIELD_SETS, as agents announce it. */
+/**
+ * The kinds and fields that one agent can enforce, parsed from its announcement: `APIVERSION/KIND`,
+ * `KIND.FIELD`, `KIND.FIELD=WORD` and names of FIELD_SETS.
+ */
 export class Capabilities {
   readonly #kinds = new Set<string>();
   readonly #fields = fieldOf("");
@@ -33,7 +37,7 @@ export class Capabilities {
     }
   }
 
-  /** In some served version. */
+  /** True if any version of the kind is supported. */
   hasKind(kind: string): boolean {
     return this.#kinds.has(kind);
   }
@@ -67,10 +71,10 @@ function fieldOf(path: string): KnownField {
   };
 }
 
-/** Of this version. */
+/** The capabilities of this build. */
 export const OWN_CAPABILITIES = new Capabilities([...ENFORCED_BY_ALL, ...ENFORCED_SINCE]);
 
-/** A place in the document, with the field that it is. Its text is made when somebody is told. */
+/** A path in the document, with its known field. The text is built only when it is reported. */
 export class FieldPath {
   readonly field: KnownField | undefined;
   readonly #parent: FieldPath | undefined;
@@ -85,7 +89,7 @@ export class FieldPath {
   in(name: string): FieldPath {
     return new FieldPath(name, this.field?.fields.get(name), this);
   }
-  /** An item of a list, or a value under a name that the writer chose. */
+  /** A list item, or a value under a user-chosen key. */
   item(key: string | number): FieldPath {
     return new FieldPath(typeof key === "number" ? key : JSON.stringify(key), this.field, this);
   }
@@ -98,16 +102,16 @@ export class FieldPath {
   }
 }
 
-/** Unknown parts of one document that are told by name. */
+/** Maximum number of unknown paths reported per document. */
 const REPORTED_MAX = 8;
 const PATH_CHARS_MAX = 160;
 
 export class DocumentReader {
-  /** Paths of parts that cannot be enforced; the first of them only. */
+  /** The first paths of the parts that cannot be enforced. */
   readonly unknown: string[] = [];
   #count = 0;
 
-  /** How many parts were unknown so far. */
+  /** The number of unknown parts so far. */
   get count(): number {
     return this.#count;
   }
@@ -116,7 +120,10 @@ export class DocumentReader {
     if (this.#count++ < REPORTED_MAX) this.unknown.push(path.text.slice(0, PATH_CHARS_MAX));
   }
 
-  /** The entries that can be enforced; the others are noted. The mapping itself, if that is all of them. */
+  /**
+   * Returns the supported entries and records the others. Returns the mapping itself if all are
+   * supported.
+   */
   read(value: unknown, path: FieldPath): Mapping {
     if (!isMapping(value)) {
       this.note(path);
@@ -137,7 +144,7 @@ export class DocumentReader {
     return [];
   }
 
-  /** Where no schema accepts an empty list, one is as unknown as none. */
+  /** For lists that no schema allows to be empty. An empty list counts as unknown. */
   nonEmptyList(value: unknown, path: FieldPath): readonly unknown[] {
     const items = this.list(value, path);
     if (Array.isArray(value) && items.length === 0) this.note(path);

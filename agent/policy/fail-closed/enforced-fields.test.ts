@@ -1,3 +1,4 @@
+// Tests that the list of enforced fields matches the schemas and the announced capabilities.
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { SPEC_SCHEMAS } from "../../api/parse-resource.ts";
@@ -14,14 +15,14 @@ interface Shape {
 }
 
 const fields = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE].filter(
-  // An annotation and forms, which no schema names.
+  // Excludes an annotation and value forms, which appear in no schema.
   (word) => !/\/|\.dry-run$|\.\{\*\}$|\.@\w+$/.test(word),
 );
 const paths = new Set(fields.map((word) => word.split("=")[0] ?? ""));
 const isInside = (path: string): boolean =>
   [...paths].some((known) => known.startsWith(`${path}.`));
 
-/** Every field of the schema down to what the list names, with its words. */
+/** Lists the fields of the schema and their enum values, as deep as the list goes. */
 function schemaWords(shape: Shape, path: string): string[] {
   const inner =
     shape.items ?? (shape.properties === undefined ? shape.additionalProperties : undefined);
@@ -32,7 +33,7 @@ function schemaWords(shape: Shape, path: string): string[] {
   );
 }
 
-test("the list names every field and word that the schemas accept in what guards, and no other", () => {
+test("the list has exactly the fields and values that the schemas of security-relevant kinds accept", () => {
   const kinds = [...new Set(fields.map((word) => word.split(".")[0] ?? ""))];
   expect(kinds.length).toBeGreaterThan(5);
   const accepted = kinds.filter(isKind).flatMap((kind) => {
@@ -40,7 +41,7 @@ test("the list names every field and word that the schemas accept in what guards
     const shape = z.toJSONSchema(SPEC_SCHEMAS[kind], options) as Shape;
     return schemaWords(shape, kind);
   });
-  // The schema has a function where the list has words.
+  // The schema validates this key with a function, while the list enumerates its values.
   const key = "AuthorizationPolicy.rules.when.key";
   // The server resolves this field, and no agent receives it: registry/model/selected-hosts.test.ts.
   const resolved = "Workload.hostSelector";
@@ -49,7 +50,7 @@ test("the list names every field and word that the schemas accept in what guards
   );
 });
 
-test("each word for a condition's key is one that the schema accepts", () => {
+test("the schema accepts each listed condition key", () => {
   const words = fields.filter((word) => word.startsWith("AuthorizationPolicy.rules.when.key="));
   expect(words).toHaveLength(15);
   for (const word of words) {
@@ -60,23 +61,23 @@ test("each word for a condition's key is one that the schema accepts", () => {
   }
 });
 
-test("every kind that an agent runs is in the list", () => {
+test("every supported kind is in the list", () => {
   const kinds = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE].filter((word) => word.includes("/"));
   expect(kinds.sort()).toEqual([...SUPPORTED_KINDS].sort());
 });
 
-test("what 0.1.0 enforces never changes: a new field belongs to those since", () => {
+test("the fields that 0.1.0 enforces never change, so new fields go into ENFORCED_SINCE", () => {
   expect(sha256Hex([...ENFORCED_BY_ALL].sort().join("\n"))).toBe(
     "e7707af0876968cb631090a4089e6671a23a5df09b273a45c373e5fcda8c6258",
   );
 });
 
-test("the announcement says all that this version enforces", () => {
+test("the announced capabilities cover all that this version enforces", () => {
   const announced = ANNOUNCED.flatMap((word) => FIELD_SETS.get(word) ?? word);
   expect(announced.sort()).toEqual([...ENFORCED_BY_ALL, ...ENFORCED_SINCE].sort());
 });
 
-test("a server of 0.1.0 takes the announcement: at most 256 words of 128 characters", () => {
+test("the announcement fits a 0.1.0 server's limit of 256 entries of 128 characters", () => {
   expect(ANNOUNCED.length).toBeLessThanOrEqual(256);
   expect(Math.max(...ANNOUNCED.map(({ length }) => length))).toBeLessThanOrEqual(128);
 });

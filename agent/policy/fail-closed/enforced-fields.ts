@@ -1,6 +1,7 @@
-// The one list of what this version can enforce, field by field: agents announce it, closed-form.ts closes by it, and a test compares
-// it with the schemas. It names the fields that guard something; a field inside one that does not (a load balancer's) is not listed.
-// Data only, because every agent loads it when it starts.
+// The list of kinds and fields that this build can enforce. Agents announce it as their
+// capabilities, closed-form.ts uses it, and a test compares it with the schemas. Only
+// security-relevant fields are itemised, so the inner fields of a load balancer are not. The file
+// is data only, because every agent loads it at start.
 import {
   AUTHORITY_KEY,
   CLAIM_CAPABILITY,
@@ -8,7 +9,10 @@ import {
 } from "../../api/schema/policy-values.ts";
 import type { FormName } from "./value-forms.ts";
 
-/** A field with the form of its value, or the words that it may hold: those are announced one by one. */
+/**
+ * Maps each field to the form of its value, or to its allowed values, which are announced
+ * individually.
+ */
 type Fields = { readonly [path: string]: FormName | readonly string[] };
 
 const under = (path: string, fields: Fields): Fields =>
@@ -31,7 +35,10 @@ const SECTIONS: Fields = {
   outlierDetection: "mapping",
   "tls.mode": ["DISABLE", "ISTIO_MUTUAL"],
 };
-/** Since 0.1.0. One that does not know all of them dials by mTLS alone (closed-routing.ts). */
+/**
+ * Added after 0.1.0. An agent that does not support all of them dials only with mTLS
+ * (closed-routing.ts).
+ */
 const CLIENT_TLS: Fields = under("tls", {
   mode: ["SIMPLE", "MUTUAL"],
   credentialName: "text",
@@ -57,7 +64,7 @@ const CONNECTION_MATCH: Fields = {
   gateways: "list",
 };
 
-/** Of 0.1.0, and so of every agent there is: this list never changes. */
+/** The fields of 0.1.0, which every agent supports. This list never changes. */
 const FIRST: Fields = {
   ...under("AuthorizationPolicy", {
     "selector.matchLabels": "labels",
@@ -157,7 +164,7 @@ const FIRST: Fields = {
   }),
 };
 
-/** What agents announce that do not enforce a policy whose annotation says that it is a dry run. No field of a spec. */
+/** Capability of honouring the dry-run annotation on policies. It is not a spec field. */
 export const DRY_RUN_CAPABILITY = "dry-run";
 
 const TARGET_REF: Fields = {
@@ -166,31 +173,34 @@ const TARGET_REF: Fields = {
   name: "text",
 };
 
-/** Inside a list of paths: what agents announce that read templates there. */
+/** Capability of path templates, announced below a list of paths. */
 export const TEMPLATE_CAPABILITY = "{*}";
 const TEMPLATES: Fields = Object.fromEntries(
   ["paths", "notPaths"].map((name) => [`to.operation.${name}.${TEMPLATE_CAPABILITY}`, "boolean"]),
 );
 
-/** Among the headers of a match: what agents announce that route by claims. */
+/** Capability of routing by claims, announced below a match's headers. */
 export const ROUTE_CLAIMS_CAPABILITY = "@claims";
 
-/** The same of parameters that need only be there, in Istio's older words. */
+/** Capability of presence matches on query parameters, in Istio's older syntax. */
 export const PRESENCE_CAPABILITY = "@presence";
 
-/** Inside exportTo: what agents announce that read other namespaces there than all. */
+/** Capability of namespace lists in `exportTo`. */
 export const NAMESPACES_CAPABILITY = "@namespaces";
-/** Inside a VirtualService's `gateways`: what agents announce that know others than `mesh`. */
+/** Capability of names other than `mesh` in a VirtualService's `gateways`. */
 export const GATEWAYS_CAPABILITY = "@names";
 
-/** Of a VirtualService's HTTP routes: what agents announce that know all parts of their fields that came after 0.1.0 (closed-routing.ts). */
+/** Capability of all parts of HTTP route fields that were added after 0.1.0 (closed-routing.ts). */
 export const ROUTE_PARTS_CAPABILITY = "@parts";
 
-/** Of ServiceEntries: what agents announce that find services without virtual addresses on all ports, and by blocks. */
+/** Capability of ServiceEntries without virtual IPs on all ports, and of address blocks. */
 export const ORIGINAL_DST_CAPABILITY = "@anywhere";
 
-/** Since 0.1.0. A new field belongs here, and it may only narrow what the fields beside it say: an agent that does not know it
- *  leaves it out of a DENY rule. What widens them must be a new word or form of theirs (docs/decisions/0040-closed-forms.md). */
+/**
+ * Fields added after 0.1.0. A new field belongs here and may only narrow its sibling fields,
+ * because an older agent drops it from a DENY rule. A widening change must be a new value or form
+ * of an existing field (ADR 40).
+ */
 const LATER: Fields = {
   [`DestinationRule.exportTo.${NAMESPACES_CAPABILITY}`]: "boolean",
   [`ServiceEntry.${ORIGINAL_DST_CAPABILITY}`]: "boolean",
@@ -327,7 +337,7 @@ const LATER: Fields = {
   }),
 };
 
-/** A set of its own: agents that announce LATER do not know these. */
+/** A separate set, because agents that announce LATER do not support these. */
 const TELEMETRY: Fields = {
   ...under("Telemetry", { selector: "mapping", tracing: "list" }),
   "MeshConfig.defaultProviders.tracing": "list",
@@ -349,7 +359,10 @@ const TELEMETRY: Fields = {
   "MeshConfig.extensionProviders.opentelemetry": "mapping",
 };
 
-/** Fields of a MeshConfig that only report traffic. An agent that does not know them still enforces the guards beside them. */
+/**
+ * MeshConfig fields that only report traffic. An agent that does not support them still enforces
+ * the security settings beside them.
+ */
 export const REPORTING_FIELDS = [
   "defaultProviders",
   "accessLogFile",
@@ -368,13 +381,13 @@ const KINDS_OF_EVERY_AGENT = [
   "ironmesh.dev/v1/Workload",
 ];
 
-/** `KIND.FIELD`, or `KIND.FIELD=WORD` for each word that a field may hold. */
+/** `KIND.FIELD`, or `KIND.FIELD=WORD` for each allowed value. */
 const capabilitiesOf = (fields: Fields): string[] =>
   Object.entries(fields).flatMap(([path, form]) =>
     typeof form === "string" ? path : form.map((word) => `${path}=${word}`),
   );
 
-/** What every agent ever released enforces, whatever one claims. */
+/** The capabilities of every released agent, regardless of its announcement. */
 export const ENFORCED_BY_ALL: readonly string[] = [
   ...KINDS_OF_EVERY_AGENT,
   ...capabilitiesOf(FIRST),
@@ -410,20 +423,23 @@ export const ENFORCED_SINCE: readonly string[] = [
   ...capabilitiesOf(TELEMETRY),
 ];
 
-/** Fields that are announced as one word, because a hello holds 256. The set of a released version never changes: later fields get one of their own. */
+/**
+ * Field sets that are announced as one entry, because a hello holds at most 256. A released set
+ * never changes, and later fields get a new set.
+ */
 export const FIELD_SETS: ReadonlyMap<string, readonly string[]> = new Map([
   ["fields@0.2.0", capabilitiesOf(LATER)],
   ["fields@telemetry", capabilitiesOf(TELEMETRY)],
 ]);
 
-/** What an agent of this version says in its hello. */
+/** The capabilities that this build announces in its hello. */
 export const ANNOUNCED: readonly string[] = [
   ...ENFORCED_BY_ALL,
   ...KINDS_SINCE,
   ...FIELD_SETS.keys(),
 ];
 
-/** By `KIND.FIELD`: the form of its value, or its words. */
+/** Maps `KIND.FIELD` to the form of its value, or to its allowed values. */
 export const FIELDS: ReadonlyMap<string, FormName | readonly string[]> = new Map(
   Object.entries({ ...FIRST, ...LATER, ...TELEMETRY }),
 );

@@ -1,4 +1,5 @@
-// The forms that this version reads of a field's value. A value of another form is as unknown as a field of another name.
+// Validators for the forms of field values that this build supports. A value of another form is
+// treated like an unknown field.
 
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { parseDuration } from "../../api/schema/duration.ts";
@@ -18,7 +19,7 @@ export type Form = (value: unknown) => boolean;
 const isNumber = (value: unknown, min: number, max = 2 ** 32): boolean =>
   Number.isInteger(value) && Number(value) >= min && Number(value) <= max;
 
-/** An empty list would match nothing, or everything: no schema accepts one. */
+/** No schema accepts an empty list, which could mean either nothing or everything. */
 const listOf =
   (isItem: (text: string) => boolean): Form =>
   (value) =>
@@ -27,7 +28,7 @@ const listOf =
     value.every((item) => typeof item === "string" && item !== "" && isItem(item));
 
 const STRING_MATCHES = ["exact", "prefix", "regex"];
-/** `kindsMin` 0: `{}` asks only that the field is there. */
+/** With `kindsMin` 0, `{}` is accepted as a presence match. */
 const stringMatch =
   (kindsMin: 0 | 1): Form =>
   (value) => {
@@ -44,7 +45,7 @@ const isPresenceOrMatch = stringMatch(0);
 const areMatches = (value: unknown): value is Mapping =>
   isMapping(value) && Object.values(value).every(isPresenceOrMatch);
 
-/** `*` is no regex, and 0.1.0 refused it. */
+/** `*` is not a valid regex, and 0.1.0 rejected it. */
 const areOldMatches = (value: unknown): value is Mapping =>
   areMatches(value) &&
   !Object.values(value).some((match) => isMapping(match) && match["regex"] === "*");
@@ -71,7 +72,10 @@ const HTTP_EXT_AUTHZ_FIELDS = [
   "headersToDownstreamOnAllow",
   "headersToDownstreamOnDeny",
 ];
-/** Of these fields and no other: an authority that is asked otherwise than its owner says may answer otherwise. */
+/**
+ * Accepts a mapping with only these fields. For example, an ext_authz provider that is called with
+ * some settings ignored may decide differently.
+ */
 const onlyWith =
   (names: readonly string[]): Form =>
   (value) =>
@@ -111,7 +115,7 @@ const isGatewayTls = (value: unknown): boolean =>
   isMapping(value) &&
   onlyWith(GATEWAY_TLS)(value) &&
   GATEWAY_TLS_MODES.includes(value["mode"] as string | undefined);
-/** Settings that this version does not know might keep clients out. */
+/** An unknown setting might restrict clients, so none is accepted. */
 const isGatewayServer = (value: unknown): boolean =>
   isMapping(value) &&
   onlyWith(GATEWAY_SERVER)(value) &&
@@ -185,9 +189,9 @@ export const FORMS = {
   accounts: listOf(isAccountText),
   ports: listOf(isPortText),
   paths: listOf((text) => !hasBraces(text)),
-  /** For agents that know templates (enforced-fields.ts). */
+  /** For agents that support path templates (enforced-fields.ts). */
   templates: listOf((text) => !hasBraces(text) || isPathTemplate(text)),
-  /** Exact values: a pattern would be another form. */
+  /** Exact values only. A pattern would be a different form. */
   labels: (value: unknown) =>
     isMapping(value) &&
     Object.values(value).every((text) => typeof text === "string" && /^[-\w.]*$/.test(text)),
@@ -218,9 +222,9 @@ export const FORMS = {
     isRouteRule,
   ),
   matches: areMatches,
-  /** As 0.1.0 reads them. */
+  /** The matches that 0.1.0 supports. */
   oldMatches: areOldMatches,
-  /** Of headers; claims are for agents that know them (enforced-fields.ts). */
+  /** Header matches. Claims need a separate capability (enforced-fields.ts). */
   headers: (value: unknown) =>
     areOldMatches(value) && !Object.keys(value).some((name) => name.startsWith("@")),
   destinations: (value: unknown) => Array.isArray(value) && value.every(isDestination),
@@ -228,7 +232,7 @@ export const FORMS = {
 
 export type FormName = keyof typeof FORMS;
 
-/** What of a condition's values this version reads depends on its key. */
+/** Returns the form of a condition's values, which depends on its key. */
 export function conditionForm(key: unknown): Form {
   if (key === "destination.port") return FORMS.ports;
   if (key === "source.serviceAccount") return FORMS.accounts;

@@ -1,3 +1,5 @@
+// Tests JWT authentication: token locations, verification, caching, key rotation and output
+// headers.
 import { beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { exportJWK, generateKeyPair, type JWK, SignJWT } from "jose";
 import type { RequestAuthenticationSpec } from "../../api/security/request-authentication.ts";
@@ -82,7 +84,7 @@ function headOf(fields: string, target = "/"): RequestHead {
 }
 const bearer = (token: string): string => `authorization: Bearer ${token}\r\n`;
 
-/** The user, the refusal, or undefined. Waits as the data path does. */
+/** Returns the user, the rejection, or undefined. Waits for verification as the data path does. */
 async function authenticate(
   of: Authenticator,
   fields: string,
@@ -101,7 +103,7 @@ async function authenticate(
 
 describe("a token", () => {
   test.each(["RS256", "PS384", "ES256", "ES512", "EdDSA"])(
-    "signed by %s names its user",
+    "signed with %s identifies its user",
     async (by) => {
       const of = checker({
         issuer: ISSUER,
@@ -111,13 +113,13 @@ describe("a token", () => {
     },
   );
 
-  test("that fits no key asks the loop to yield, though no signature is checked", async () => {
+  test("that matches no key still makes the loop yield, although no signature is checked", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     expect(await authenticate(of, bearer(await sign({}, "other")))).toStartWith("401 ");
     expect([verified, evaluations]).toEqual([0, 1]);
   });
 
-  test("is verified once, and then known by all its bytes", async () => {
+  test("is verified once, then cached by its full text", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
     for (let i = 0; i < 3; i++) expect(await authenticate(of, bearer(token))).toBe("alice");
@@ -134,14 +136,14 @@ describe("a token", () => {
     expect(verified).toBe(2);
   });
 
-  test("that many requests bring at once is verified once", async () => {
+  test("is verified once for many concurrent requests", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = bearer(await sign({}));
     const all = await Promise.all(Array.from({ length: 20 }, () => authenticate(of, token)));
     expect([new Set(all), verified]).toEqual([new Set(["alice"]), 1]);
   });
 
-  test("is known until it expires, and a minute for clocks that differ", async () => {
+  test("stays valid until it expires, plus a minute of clock skew", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = bearer(await sign({ exp: NOW + 10 }));
     expect(await authenticate(of, token)).toBe("alice");
@@ -152,7 +154,7 @@ describe("a token", () => {
     expect(verified).toBe(1);
   });
 
-  test("that is not valid yet is, once it is", async () => {
+  test("is rejected before its nbf and accepted afterwards", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = bearer(await sign({ nbf: NOW + 100 }));
     expect(await authenticate(of, token)).toBe("401 Jwt not yet valid");
@@ -161,11 +163,11 @@ describe("a token", () => {
   });
 });
 
-describe("refused without a verification", () => {
+describe("rejected without a signature check", () => {
   const unsigned = (header: object, claims: object = { iss: ISSUER, sub: "alice" }): string =>
     [header, claims].map((part) => btoa(JSON.stringify(part)).replace(/=+$/, "")).join(".");
 
-  test("none, shared secrets and extensions", async () => {
+  test("alg none, HMAC and critical extensions", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("RS256", "ES256") });
     const refused = "401 Jwt header [alg] is not supported";
     for (const header of [
@@ -193,7 +195,7 @@ describe("refused without a verification", () => {
     expect(verified).toBe(0);
   });
 
-  test("whatever is no token, is for others, or of others", async () => {
+  test("malformed tokens, unknown issuers and wrong audiences", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256"), audiences: ["https://orders/"] });
     const form =
       "401 Jwt is not in the form of Header.Payload.Signature with two dots and 3 sections";
@@ -216,21 +218,21 @@ describe("refused without a verification", () => {
 });
 
 describe("places", () => {
-  test("no token passes, and so do other credentials", async () => {
+  test("a request without a token passes, also with other credentials", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     for (const fields of ["", "authorization: Basic YTpi\r\n", "authorization: Bearer\r\n"])
       expect(await authenticate(of, fields)).toBeUndefined();
     expect(await authenticate(of, "", "/?a=1&access_token=")).toBeUndefined();
   });
 
-  test("the scheme has no case, and any number of spaces behind it", async () => {
+  test("the Bearer scheme is case-insensitive and may be followed by several spaces", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
     expect(await authenticate(of, `Authorization: bearer   ${token}\r\n`)).toBe("alice");
     expect(await authenticate(of, "authorization: BEARER forged\r\n")).toStartWith("401");
   });
 
-  test("a token is found behind other credentials, and behind any kind of blank", async () => {
+  test("a token is found after other credentials and after any kind of whitespace", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
     const behind = (text: string, one = "forged") =>
@@ -241,7 +243,7 @@ describe("places", () => {
     expect(await behind(`Bearer ${token}, Bearer `)).toStartWith("401");
   });
 
-  test("a query parameter is found however it is written", async () => {
+  test("a token in the query is found under any encoding of the parameter's name", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
     expect(await authenticate(of, "", `/?a=1&access_token=${token}`)).toBe("alice");
@@ -259,7 +261,7 @@ describe("places", () => {
     ).toBeUndefined();
   });
 
-  test("named headers, parameters and cookies take the place of the usual ones", async () => {
+  test("named headers, parameters and cookies replace the default locations", async () => {
     const of = checker({
       issuer: ISSUER,
       jwks: keySet("ES256"),
@@ -277,7 +279,7 @@ describe("places", () => {
     expect(await authenticate(of, "cookie: a=b; my.session=forged\r\n")).toStartWith("401");
   });
 
-  test("one bad token spoils the request, wherever the good one stands", async () => {
+  test("one bad token fails the request, regardless of a good token's position", async () => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256") });
     const token = await sign({});
     const forged = await sign({ sub: "admin" }, "other", { kid: "ES256" });
@@ -296,7 +298,7 @@ describe("places", () => {
 });
 
 describe("several rules", () => {
-  test("a token satisfies one of those of its issuer; the first by issuer names the user", async () => {
+  test("a token must satisfy one rule of its issuer, and the first issuer in order identifies the user", async () => {
     const of = checker(
       { issuer: "b", jwks: keySet("other") },
       { issuer: "a", jwks: keySet("ES256"), audiences: ["x"] },
@@ -310,7 +312,7 @@ describe("several rules", () => {
     expect(await authenticate(of, `${bearer(bob)}x-jwt: ${ann}\r\n`)).toBe("ann");
   });
 
-  test("a rule without an issuer takes tokens of any that its keys signed", async () => {
+  test("a rule without an issuer accepts any token that its keys signed", async () => {
     const of = checker({ jwks: keySet("ES256") });
     expect(await authenticate(of, bearer(await sign({ iss: "anybody" })))).toBe("alice");
     expect(await authenticate(of, bearer(await sign({ iss: undefined })))).toBe("alice");
@@ -322,7 +324,7 @@ describe("keys of an issuer", () => {
   const publishKeys = (...names: string[]) =>
     jwksCache.update([{ url: URL, keys: names.map((name) => ({ ...signer(name).jwk })) }]);
 
-  test("a token waits for the first keys, and for news when its own is not there", async () => {
+  test("a token waits for the first keys, and for a refresh if its key is missing", async () => {
     const of = checker({ issuer: ISSUER });
     const first = authenticate(of, bearer(await sign({})));
     expect(wanted).toEqual([URL]);
@@ -335,7 +337,7 @@ describe("keys of an issuer", () => {
     expect(await rotated).toBe("alice");
   });
 
-  test("an issuer that never answered refuses, and what it refused passes once it does", async () => {
+  test("a token is rejected while the issuer is unreachable, and passes once keys arrive", async () => {
     const of = checker({ issuer: ISSUER });
     const token = bearer(await sign({}));
     const refused = authenticate(of, token);
@@ -345,7 +347,7 @@ describe("keys of an issuer", () => {
     expect(await authenticate(of, token)).toBe("alice");
   });
 
-  test("a key that is gone takes its tokens with it; one that comes leaves them", async () => {
+  test("removing a key invalidates its cached tokens, and adding a key keeps them", async () => {
     const of = checker({ issuer: ISSUER });
     publishKeys("ES256");
     const token = bearer(await sign({}));
@@ -358,7 +360,7 @@ describe("keys of an issuer", () => {
     expect(await after).toBe("401 Jwks doesn't have key to match kid or alg from Jwt");
   });
 
-  test("a caller that makes up tokens does not keep those of others from being verified", async () => {
+  test("a caller with many bogus tokens does not block verification for others", async () => {
     const of = checker({ issuer: ISSUER });
     publishKeys("ES256");
     const bogus = await Promise.all(
@@ -371,7 +373,7 @@ describe("keys of an issuer", () => {
     expect(await authenticate(of, bearer(await sign({})))).toBe("alice");
   });
 
-  test("a key or a token without a name may be any of its kind", async () => {
+  test("a key or token without a kid matches any key of its type", async () => {
     const { kid: _, ...nameless } = signer("ES256").jwk;
     const jwks = JSON.stringify({ keys: [signer("other").jwk, nameless] });
     expect(await authenticate(checker({ issuer: ISSUER, jwks }), bearer(await sign({})))).toBe(
@@ -382,7 +384,7 @@ describe("keys of an issuer", () => {
   });
 });
 
-describe("what the app is told", () => {
+describe("headers for the app", () => {
   const outputOf = async (rule: JwtRule, claims: object) => {
     const of = checker({ issuer: ISSUER, jwks: keySet("ES256"), ...rule });
     const token = bearer(await sign(claims));
@@ -391,7 +393,7 @@ describe("what the app is told", () => {
     return found?.is === "verified" ? new TextDecoder().decode(found.outputBytes) : found?.is;
   };
 
-  test("claims as text, lists and objects in base64; what could end a field is left out", async () => {
+  test("claims are written as text, lists and objects as base64, and values with line breaks are omitted", async () => {
     const names = ["sub", "level", "admin", "groups", "address.city", "evil", "none", "name"];
     const outputClaimToHeaders = names.map((claim) => ({ header: `X-${claim.at(0)}`, claim }));
     const claims = {
@@ -406,7 +408,7 @@ describe("what the app is told", () => {
     );
   });
 
-  test("the payload as it was signed, and no more than fits", async () => {
+  test("the payload is passed as signed, and an oversized one is rejected", async () => {
     const output = await outputOf({ outputPayloadToHeader: "x-jwt" }, {});
     expect(JSON.parse(atob(output?.slice("x-jwt: ".length).trim() ?? ""))).toMatchObject({
       sub: "alice",

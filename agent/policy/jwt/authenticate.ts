@@ -1,5 +1,7 @@
-// RequestAuthentication at run time, to Istio's semantics: no token passes, a bad one does not, and every token at a place that a rule names
-// must satisfy one of the rules that look there. Of several valid ones the first names the end user, by order of the rules.
+// Enforces RequestAuthentication (JWT) with Istio's semantics. A request without a token passes,
+// and one with an invalid token does not. Every token at a configured location must satisfy one of
+// that location's rules. Among several valid tokens, the first by rule order identifies the end
+// user.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
 import { bytesOf, readLatin1 } from "../../base/bytes.ts";
 import type { TokenLocation, TokenRule } from "../jwt-rules.ts";
@@ -7,7 +9,10 @@ import { cookiesNamed, type FoundParam, paramsNamed, type TokenHead } from "./to
 import type { RefusedToken, TokenResult, VerifiedToken } from "./validate.ts";
 import type { JwtVerifier } from "./verifier.ts";
 
-/** Some token is not known yet. The request is to be decided again after `ask` called back, or when it is due. */
+/**
+ * Some token is still being verified. The request must be checked again after the callback, or
+ * after `withinMs`.
+ */
 export class TokenWait {
   readonly is = "held";
   readonly withinMs: number;
@@ -29,7 +34,7 @@ export class TokenWait {
   }
 }
 
-/** Too many tokens are being judged. */
+/** Too many tokens are being verified. */
 export interface TooManyTokens {
   readonly is: "too_many";
 }
@@ -39,7 +44,7 @@ export type Authentication = VerifiedToken | RefusedToken | TokenWait | TooManyT
 
 interface LocationRules {
   readonly at: TokenLocation;
-  /** Of a header: lower case. */
+  /** The header's token prefix, in lower case. */
   readonly prefix: Uint8Array;
   readonly rules: readonly TokenRule[];
   readonly owner: number;
@@ -52,18 +57,19 @@ const OVERDUE: RefusedToken = {
   untilMs: 0,
 };
 const TOO_MANY: TooManyTokens = { is: "too_many" };
-/** Of one request. More are not looked at, so the request is refused. */
+/** Maximum tokens per request. Further ones are not checked, so the request is rejected. */
 const TOKENS_MAX = 8;
 const MANY_IN_ONE: RefusedToken = { ...OVERDUE, reason: "more than 8 tokens in one request" };
-/** Beside what the slowest issuer may take. */
+/** Time allowed for verification, on top of the slowest issuer's key timeout. */
 const VERIFY_MS = 1_000;
 
+/** Finds and verifies the JWTs of requests, for one list of rules. */
 export class Authenticator {
   readonly rules: readonly TokenRule[];
   readonly #locations: readonly LocationRules[];
   readonly #verifier: JwtVerifier;
   readonly #withinMs: number;
-  /** Of the request at hand. */
+  /** State of the current request. */
   #found: VerifiedToken | undefined;
   #refused: RefusedToken | TooManyTokens | undefined;
   #waits: Promise<void>[] = [];
@@ -78,7 +84,10 @@ export class Authenticator {
       VERIFY_MS + Math.max(0, ...rules.map(({ keys }) => (keys.is === "url" ? keys.timeoutMs : 0)));
   }
 
-  /** `hasWaited`: this request was held for its tokens before, and is not held again. `caller`: who brings them; programs of this host are one. */
+  /**
+   * `hasWaited`: the request was already paused for its tokens, and is not paused again. `caller`
+   * identifies the client, and all local processes count as one.
+   */
   check(head: TokenHead, wallMs: number, hasWaited: boolean, caller = ""): Authentication {
     this.#caller = caller;
     this.#found = undefined;
@@ -122,7 +131,7 @@ export class Authenticator {
     this.#checkToken(location, bytes, 0, bytes.length, wallMs);
   }
 
-  /** Undefined: it is not known yet. */
+  /** Returns undefined while the token is being verified. */
   #checkToken(
     location: LocationRules,
     bytes: Uint8Array,
@@ -148,7 +157,10 @@ export class Authenticator {
     return known;
   }
 
-  /** Tokens in the query that the app is not to get, the last first: to be cut out once the request was checked and is decided. */
+  /**
+   * Returns the query tokens that the app must not receive, last first. Remove them after the
+   * request is checked and decided.
+   */
   paramsToCut(head: TokenHead, wallMs: number): readonly FoundParam[] {
     if (head.queryEnd === head.queryStart) return NO_PARAMS;
     const found = this.#locations.flatMap(({ at, owner }) =>
@@ -168,7 +180,9 @@ export class Authenticator {
   }
 }
 
-/** Rules that look at the same place are asked together. */
+/**
+ * Groups the rules by token location, so that each token is checked against all of them together.
+ */
 function locationsOf(rules: readonly TokenRule[], verifier: JwtVerifier): LocationRules[] {
   const byLocation = new Map<string, { at: TokenLocation; rules: TokenRule[] }>();
   for (const rule of rules)
@@ -187,11 +201,17 @@ function locationsOf(rules: readonly TokenRule[], verifier: JwtVerifier): Locati
 
 const NO_PARAMS: readonly FoundParam[] = [];
 const SPACE = 32;
-/** Programs split at these: blanks, and in some encodings bytes beyond ASCII, which no token has. */
+/**
+ * Bytes that apps may split at: whitespace, and in some encodings non-ASCII bytes, which no token
+ * contains.
+ */
 const isBlank = (byte: number | undefined): boolean =>
   byte !== undefined && (byte === SPACE || byte === 9 || byte > 127);
 
-/** Where the token begins; `end`: there is none, as in `Authorization: Basic`. The prefix may stand behind other credentials, as in Envoy. */
+/**
+ * Returns the token's start, or `end` if there is none, as in `Authorization: Basic`. The prefix
+ * may follow other credentials, as in Envoy.
+ */
 function tokenStart(bytes: Uint8Array, start: number, end: number, prefix: Uint8Array): number {
   if (prefix.length === 0) return start;
   for (let from = start; from + prefix.length < end; from++) {

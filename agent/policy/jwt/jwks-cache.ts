@@ -1,21 +1,22 @@
-// The issuers' keys as a data thread knows them. The main thread fetches them (agent/control/identity/jwks-refresher.ts) and tells all threads.
+// A data thread's cache of issuer keys (JWKS). The main thread fetches them
+// (agent/control/identity/jwks-refresher.ts) and sends them to all threads.
 import { type PublicKey, parseKeySet } from "../../api/security/jwks.ts";
 import type { KeySource } from "../jwt-rules.ts";
 
-/** What all threads are told of one URL, each time somebody asked for news and each time it changed. */
+/** The keys of one URL. Sent to all threads after each refresh request and each change. */
 export interface JwksUpdate {
   readonly url: string;
-  /** Undefined: it never answered. */
+  /** Undefined: no fetch has succeeded. */
   readonly keys: readonly PublicKey[] | undefined;
 }
 
 /** Keys of one source. */
 export class IssuerKeys {
-  /** Undefined: none came yet. */
+  /** Undefined: no keys have arrived yet. */
   keys: readonly PublicKey[] | undefined;
-  /** Counts changes: what was refused for want of a key may pass since. */
+  /** Counts key set changes. A token that was rejected for a missing key may pass after one. */
   changes = 0;
-  /** Counts those by which a key went away: what it signed is not valid any more. */
+  /** Counts the changes that removed a key, which invalidates the tokens that it signed. */
   removals = 0;
   #waiting: (() => void)[] = [];
 
@@ -23,7 +24,7 @@ export class IssuerKeys {
     this.keys = keys;
   }
 
-  /** `then` is called when the source was asked again, whatever came of it. */
+  /** Calls `then` once after the next refresh, whether or not it succeeds. */
   onRefresh(then: () => void): void {
     this.#waiting.push(then);
   }
@@ -44,13 +45,16 @@ export class IssuerKeys {
   }
 }
 
-/** All sources of one thread. */
+/** All key sources of one thread. */
 export class JwksCache {
   readonly #byUrl = new Map<string, IssuerKeys>();
   readonly #inline = new Map<string, IssuerKeys>();
   readonly #requestKeys: (url: string) => void;
 
-  /** `ask`: for keys of that URL, newer ones than are here. It is answered by hear(), always. */
+  /**
+   * `requestKeys` requests fresh keys for a URL. Every request must be completed by a call to
+   * update().
+   */
   constructor(requestKeys: (url: string) => void) {
     this.#requestKeys = requestKeys;
   }
@@ -70,7 +74,9 @@ export class JwksCache {
     for (const { url, keys } of updates) this.of({ is: "url", url, timeoutMs: 0 }).update(keys);
   }
 
-  /** Resolves when the source was asked again. Inline keys have no news. */
+  /**
+   * Resolves after the source was refreshed. Inline keys never change, so they resolve immediately.
+   */
   async renew(source: KeySource): Promise<void> {
     if (source.is === "inline") return;
     const keys = this.of(source);
@@ -80,7 +86,7 @@ export class JwksCache {
     });
   }
 
-  /** Only these are in use any more. */
+  /** Drops all sources except these. */
   retain(sources: readonly KeySource[]): void {
     const urls = new Set(sources.map((one) => (one.is === "url" ? one.url : "")));
     const sets = new Set(sources.map((one) => (one.is === "inline" ? one.keySet : "")));

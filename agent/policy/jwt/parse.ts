@@ -1,5 +1,5 @@
-// A token as text (RFC 7519, JWS compact form) into its header and claims. Nothing is proven by it: see validate.ts. Words of refusals are
-// those of Envoy, which people search for.
+// Parses a JWT (RFC 7519, JWS compact form) into its header and claims, without verifying it. See
+// validate.ts. Error texts are Envoy's, because users search for them.
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { isTokenAlgorithm } from "../../api/security/jwks.ts";
 import type { Claims } from "../end-user.ts";
@@ -18,12 +18,12 @@ export interface ParsedToken {
   readonly expiresMs: number;
 }
 
-/** Longer ones are refused unread. */
+/** Longer tokens are rejected without parsing. */
 export const TOKEN_CHARS_MAX = 32 * 1024;
 
 const FORM = /^([A-Za-z0-9_-]+)\.([A-Za-z0-9_-]+)\.([A-Za-z0-9_-]+)$/;
 
-/** The token, or why it is none. */
+/** Returns the parsed token, or the error text. */
 export function readToken(text: string): ParsedToken | string {
   const [, head = "", payload = ""] =
     (text.length <= TOKEN_CHARS_MAX ? FORM.exec(text) : null) ?? [];
@@ -32,7 +32,7 @@ export function readToken(text: string): ParsedToken | string {
   const header = parsePart(head);
   if (header === undefined) return "Jwt header is an invalid JSON";
   const { alg: algorithm, kid, crit } = header;
-  // An extension that must be understood (RFC 7515 4.1.11): none is.
+  // No critical extension (RFC 7515 4.1.11) is supported.
   if (!isTokenAlgorithm(algorithm) || crit !== undefined)
     return "Jwt header [alg] is not supported";
   if (kid !== undefined && typeof kid !== "string") return "Jwt header [kid] field is not a string";

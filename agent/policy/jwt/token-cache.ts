@@ -1,11 +1,14 @@
-// What is known of tokens that were seen before, good or bad, by all bytes of the field that held them. Reading it allocates nothing: most
-// requests with a token find theirs here. Bad tokens have a place of their own, so that no flood of them displaces a good one.
+// Caches verification results, keyed by all bytes of the token. Lookups allocate nothing, because
+// most requests with a token hit the cache. Invalid tokens use a separate instance, so a flood of
+// them cannot evict valid ones.
 
 export interface CacheKey {
   readonly bytes: Uint8Array;
   readonly start: number;
   readonly end: number;
-  /** Who asks: the same token may mean something else elsewhere. */
+  /**
+   * Identifies the list of rules, because the same token may have another result under other rules.
+   */
   readonly owner: number;
 }
 
@@ -14,19 +17,19 @@ interface Entry<T> {
   readonly owner: number;
   readonly bytes: Uint8Array;
   readonly view: DataView;
-  /** Read since its turn to leave last came. */
+  /** The CLOCK reference bit: read since the last eviction pass. */
   isUsed: boolean;
 }
 
-/** Beside its bytes: claims, and what they are written into. */
+/** Estimated size of an entry besides the token: its claims and output headers. */
 const ENTRY_BYTES = 2_048;
 
 export class TokenCache<T> {
   readonly #bytesMax: number;
-  /** By hash; of two with the same the newer stays. In the order in which their turn to leave comes. */
+  /** Keyed by hash, in eviction order. On a collision, the newer entry wins. */
   readonly #entries = new Map<number, Entry<T>>();
   #bytes = 0;
-  /** Fields are nearly always received into the same array. */
+  /** Caches a view of the last input array, which is nearly always the same. */
   #array: Uint8Array = new Uint8Array(0);
   #view: DataView = new DataView(this.#array.buffer);
 
@@ -56,7 +59,7 @@ export class TokenCache<T> {
     this.#shrink();
   }
 
-  /** Who was read meanwhile gets another turn (CLOCK). */
+  /** Evicts with the CLOCK algorithm: an entry that was read gets a second chance. */
   #shrink(): void {
     for (const [hash, entry] of this.#entries) {
       if (this.#bytes <= this.#bytesMax) return;
@@ -75,7 +78,7 @@ export class TokenCache<T> {
     this.#bytes -= entry.bytes.length + ENTRY_BYTES;
   }
 
-  /** All bytes, 16 at a time: how long it takes does not tell where they differ. */
+  /** Constant-time comparison of all bytes, 16 at a time. */
   #isSame({ view, bytes: own }: Entry<T>, bytes: Uint8Array, start: number, end: number): boolean {
     const length = end - start;
     if (own.length !== length) return false;
@@ -97,7 +100,7 @@ export class TokenCache<T> {
   }
 }
 
-/** Signatures end a token, so its last bytes are as good as random. */
+/** Hashes only the last bytes, which belong to the signature and are effectively random. */
 function hashOf(bytes: Uint8Array, start: number, end: number, owner: number): number {
   let hash = Math.imul(owner + 1, 0x9e3779b1) ^ (end - start);
   for (let at = Math.max(start, end - 12); at < end; at++)

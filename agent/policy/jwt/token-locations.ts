@@ -1,8 +1,10 @@
-// Where a request holds tokens. Every token at a place that some rule names must be valid, so all are found, however they are written:
-// an app behind may read the one that a check has missed.
+// Finds JWTs in a request's query and cookies. Every token at a configured location must be valid,
+// so every spelling is found. Otherwise the app might read a token that the check missed.
 
-/** What is asked of a request's head; the data path's own record is one. Fields are numbered, field i's value lies at fields[4 * i + 2] to
- *  fields[4 * i + 3] of `bytes`. */
+/**
+ * The part of a request head that token lookup needs. The data path's head record implements it.
+ * Field i's value spans fields[4 * i + 2] to fields[4 * i + 3] of `bytes`.
+ */
 export interface TokenHead {
   readonly bytes: Uint8Array;
   readonly fields: Int32Array;
@@ -12,7 +14,7 @@ export interface TokenHead {
   readonly queryEnd: number;
   find(lowerName: string, from?: number): number;
   value(index: number): string;
-  /** Keeps the field from the app. */
+  /** Removes the field before the request is forwarded. */
   dropField(index: number): void;
 }
 
@@ -23,10 +25,13 @@ export interface FoundParam {
   readonly end: number;
 }
 
-/** A value ends at `&` alone. Some programs also begin a name behind `;` (Rack 2, Go before 1.17). Reads each byte once or twice, however
- *  many names there are. */
+/**
+ * Finds all query parameters with this name. A value ends only at `&`, but some apps also start a
+ * name after `;` (Rack 2, Go before 1.17). Each byte is read at most twice, however many names
+ * there are.
+ */
 export function paramsNamed(query: string, name: string): readonly FoundParam[] {
-  // Nearly every query holds neither the name nor a way to disguise it.
+  // Fast path: nearly every query contains neither the name nor a way to disguise it.
   if (!query.includes(name) && !DISGUISE.test(query)) return NONE;
   const wanted = paramName(name);
   const found: FoundParam[] = [];
@@ -49,7 +54,10 @@ export function paramsNamed(query: string, name: string): readonly FoundParam[] 
 }
 
 const DISGUISE = /[%+.[]/;
-/** As programs may read it: PHP drops blanks before a name and what follows a zero byte, and has `_` for some characters. */
+/**
+ * Normalises a name as apps may read it. PHP drops leading spaces and everything after a zero byte,
+ * and replaces some characters with `_`.
+ */
 export const paramName = (text: string): string =>
   DISGUISE.test(text)
     ? decoded(text)
@@ -59,7 +67,7 @@ export const paramName = (text: string): string =>
 
 const NONE: readonly FoundParam[] = [];
 
-/** As forms write it. What is no encoding stays as it is, and is then no token. */
+/** Form-decodes the text. Invalid encodings are returned unchanged, and then fail as tokens. */
 export function decoded(text: string): string {
   if (!/[%+]/.test(text)) return text;
   try {
@@ -69,7 +77,7 @@ export function decoded(text: string): string {
   }
 }
 
-/** Of all Cookie fields (RFC 6265 5.4), without quotes. */
+/** Returns the unquoted values of this cookie from all Cookie fields (RFC 6265 5.4). */
 export function cookiesNamed(head: TokenHead, name: string): readonly string[] {
   const found: string[] = [];
   const wanted = paramName(name);
@@ -84,7 +92,7 @@ export function cookiesNamed(head: TokenHead, name: string): readonly string[] {
   return found;
 }
 
-/** Browsers send no credentials with it, and ask what they may send (Fetch, 3.3). */
+/** True for a CORS preflight, which browsers send without credentials (Fetch, 3.3). */
 export function isPreflight(head: TokenHead): boolean {
   if (head.method !== "OPTIONS") return false;
   const [origin, method] = [head.find("origin"), head.find("access-control-request-method")];

@@ -1,4 +1,5 @@
-// What an app is told of a verified token: fields that outputPayloadToHeader and outputClaimToHeaders ask for, as Envoy writes them.
+// Builds the headers that pass a verified token to the app (outputPayloadToHeader,
+// outputClaimToHeaders), in Envoy's format.
 import { bytesOf } from "../../base/bytes.ts";
 import { claimAt } from "../end-user.ts";
 import type { TokenRule } from "../jwt-rules.ts";
@@ -6,7 +7,7 @@ import type { ParsedToken } from "./parse.ts";
 
 export type OutputField = readonly [lowerCaseName: string, value: string];
 
-/** What a head has room for, beside what else is said of a caller. */
+/** The space in a head for these headers, besides the other client identity headers. */
 export const OUTPUT_BYTES_MAX = 7_000;
 
 export function outputOf(
@@ -22,7 +23,7 @@ export function outputOf(
   return fields;
 }
 
-/** RFC 9110 5.5: no control characters, or a claim could write fields of its own. */
+/** RFC 9110 5.5. Control characters would let a claim inject headers. */
 // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is kept out
 const FIELD_VALUE = /^[^\x00-\x1f\x7f]+$/;
 
@@ -34,6 +35,6 @@ function textOf(claim: unknown): string {
 
 const base64 = (text: string): string => btoa(String.fromCharCode(...bytesOf(text)));
 
-/** As they are written to the next hop; UTF-8 beyond ASCII. */
+/** Serialises the fields for the next hop, with non-ASCII text as UTF-8. */
 export const fieldBytes = (fields: readonly OutputField[]): Uint8Array =>
   bytesOf(fields.map(([name, value]) => `${name}: ${value}\r\n`).join(""));

@@ -1,5 +1,5 @@
-// Whether a token is genuine, by the rules that look where it stood. What can be told without a signature is told at once; only a token that
-// passes all of that costs a verification.
+// Validates a JWT against the rules for its location. Issuer, time and audience are checked first
+// and synchronously. Only a token that passes them costs a signature verification.
 import { keysFor, type PublicKey } from "../../api/security/jwks.ts";
 import type { EndUser } from "../end-user.ts";
 import { bareAudience, type TokenRule } from "../jwt-rules.ts";
@@ -14,24 +14,30 @@ export interface VerifiedToken extends EndUser {
   readonly outputBytes: Uint8Array;
   readonly untilMs: number;
   readonly keys: IssuerKeys;
-  /** The keys' losses when it was verified: with another number, its own may be gone. */
+  /**
+   * The issuer's count of key removals at verification time. If it has changed, the token's key may
+   * be gone.
+   */
   readonly removals: number;
 }
 
 export interface RefusedToken {
   readonly is: "refused";
-  /** 403: genuine or not, it is for somebody else. 431: its claims are too long to be passed on. */
+  /**
+   * 403: the token is for another audience, whether or not it is genuine. 431: its claims are too
+   * long to forward.
+   */
   readonly status: 401 | 403 | 431;
   readonly reason: string;
   readonly untilMs: number;
-  /** Where a key was missing: it may be there when these have changed. */
+  /** Set if a key was missing. The token may pass once these keys change. */
   readonly keys?: IssuerKeys | undefined;
   readonly changes?: number | undefined;
 }
 
 export type TokenResult = VerifiedToken | RefusedToken;
 
-/** A token that only its signature can prove. */
+/** A token that passed all checks except its signature. */
 export interface UnverifiedToken {
   readonly is: "claimed";
   readonly token: ParsedToken;
@@ -42,22 +48,22 @@ export interface VerifyDeps {
   readonly keys: JwksCache;
   /** Unix milliseconds. */
   wallMs(): number;
-  /** False for whatever is wrong with it. Never rejects. */
+  /** Resolves to false for any failure. Never rejects. */
   verify(token: string, algorithm: string, key: PublicKey): Promise<boolean>;
 }
 
 const FOREVER = Number.POSITIVE_INFINITY;
-/** Clocks differ; Envoy's default. */
+/** Allowed clock skew, which is Envoy's default. */
 export const CLOCK_SKEW_MS = 60_000;
-/** Keys that are tried for a token that does not name its own. */
+/** Maximum number of keys tried for a token without a key id. */
 const KEYS_TRIED_MAX = 4;
-/** A missing key is not asked for again by each request. */
+/** How long a missing key is cached, so that not every request triggers a fetch. */
 const KEYS_MISSING_MS = 1_000;
 
 const refused = (reason: string, status: RefusedToken["status"] = 401, untilMs = FOREVER) =>
   ({ is: "refused", status, reason, untilMs }) as const;
 
-/** `rules`: those that look where it stood. */
+/** Runs all checks that need no signature. `rules` are those for the token's location. */
 export function precheckToken(
   text: string,
   rules: readonly TokenRule[],
@@ -116,7 +122,7 @@ async function verifyWithRule(
     };
   for (const key of candidates) {
     if (!(await verify(token.text, token.algorithm, key))) continue;
-    // A key went away meanwhile: it may be this one.
+    // A key was removed during verification, and it may be this one.
     if (keys.removals !== removals) return verifyWithRule(rule, token, deps);
     return accept(rule, token, keys, removals);
   }
@@ -145,7 +151,7 @@ function accept(
   };
 }
 
-/** Claims of several words become lists. */
+/** Splits space-delimited claims into lists. */
 function withSplitClaims(
   { claims }: ParsedToken,
   { spaceDelimitedClaims: wordClaims }: TokenRule,

@@ -1,4 +1,5 @@
-// One thread's knowledge of tokens: what was judged, and what is being judged. A token is verified once, however many requests bring it.
+// One thread's JWT verifier, which caches results and tracks verifications in flight. A token is
+// verified once, however many requests carry it.
 import { DynamicQuota } from "../../base/dynamic-quota.ts";
 import type { TokenRule } from "../jwt-rules.ts";
 import { TokenCache } from "./token-cache.ts";
@@ -13,15 +14,21 @@ import {
 
 export interface JwtVerifierDeps extends VerifyDeps {
   bug(error: unknown): void;
-  /** A verdict waits for promise callbacks, which run only when the caller's event loop yields. */
+  /**
+   * Called when a verification starts. Its result needs promise callbacks, which run only when the
+   * caller's event loop yields.
+   */
   onVerifying?(): void;
 }
 
-/** For each thread; tokens have 1 or 2 KB. */
+/** Cache sizes per thread. A token is typically 1 or 2 KB. */
 const GOOD_BYTES_MAX = 8 * 1024 * 1024;
 const BAD_BYTES_MAX = 1024 * 1024;
-/** Tokens under verification at once. Verifying takes some 50 us, so that only issuers that do not answer ever let so many gather. Callers share this room,
- *  or one that makes up tokens would keep the others' from being verified. */
+/**
+ * Maximum concurrent verifications. One takes about 50 us, so only unresponsive issuers let this
+ * many accumulate. Clients share this capacity fairly, so that one that forges tokens cannot starve
+ * the others.
+ */
 const IN_FLIGHT_MAX = 1_024;
 
 export class JwtVerifier {
@@ -36,12 +43,15 @@ export class JwtVerifier {
     this.#deps = deps;
   }
 
-  /** For one list of rules: what they say of a token is no answer for another. */
+  /**
+   * Returns a cache namespace for one list of rules, because results do not carry over to other
+   * rules.
+   */
   newOwner(): number {
     return ++this.#owners;
   }
 
-  /** What is known of the token in bytes[start..end), if it still holds. */
+  /** Returns the cached result for the token in bytes[start..end), if it is still valid. */
   find(
     bytes: Uint8Array,
     start: number,
@@ -57,7 +67,10 @@ export class JwtVerifier {
     return bad.keys === undefined || bad.changes === bad.keys.changes ? bad : undefined;
   }
 
-  /** The answer, where no signature is needed for it; else what resolves when find() knows it. Undefined: too many are being judged. */
+  /**
+   * Returns a rejection that needs no signature check, or a promise that resolves when find() has
+   * the result. Undefined: too many verifications are in flight.
+   */
   verify(
     text: string,
     rules: readonly TokenRule[],
@@ -87,7 +100,7 @@ export class JwtVerifier {
   }
 
   #cache(text: string, owner: number, result: TokenResult): void {
-    // Tokens are ASCII; what is not stays bad, and is read again each time.
+    // Tokens are ASCII. A non-ASCII one stays invalid, and is parsed again each time.
     const bytes = Uint8Array.from(text, (c) => c.charCodeAt(0));
     const key = { bytes, start: 0, end: bytes.length, owner };
     if (result.is === "verified") this.#good.add(key, result);

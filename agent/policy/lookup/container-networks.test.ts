@@ -1,7 +1,8 @@
+// Tests mapping container addresses and names to workloads.
 import { expect, test } from "bun:test";
 import { ContainerNetworks } from "./container-networks.ts";
 
-test("the narrowest network that holds a container decides whose it is", () => {
+test("a container belongs to the workload with the narrowest matching network", () => {
   const networks = ["172.18.0.0/16", "172.18.7.0/24", "172.18.7.9", "fd18::/64", "0.0.0.0/0"];
   const known = new ContainerNetworks(
     networks.map((network) => ({ selector: { is: "network", network } })),
@@ -11,7 +12,7 @@ test("the narrowest network that holds a container decides whose it is", () => {
   expect(known.hasNames).toBe(false);
 });
 
-test("who names a container has it, whatever network it is in", () => {
+test("a match by container name takes precedence over networks", () => {
   const known = new ContainerNetworks([
     { selector: { is: "network", network: "172.18.7.9" } },
     { selector: { is: "container", container: "jobs" } },

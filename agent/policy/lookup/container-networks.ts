@@ -1,14 +1,15 @@
-// Which workload a container is: the one that names it, else the one of the narrowest network that holds its address.
+// Maps a container to its workload: by name first, then by the narrowest network that contains its
+// address.
 
 import type { LocalWorkload } from "../local-workload.ts";
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import { containersOf, mayHaveNetwork } from "./process-selectors.ts";
 
-/** What this host's container runtimes tell of their containers. */
+/** The containers that this host's runtimes report. */
 export interface ContainerNames {
   /** Containers of one pod share an address. An address that the agent found in the kernel has its workload's `NAMESPACE/NAME`. */
   readonly containers: readonly (readonly [name: string, address: string])[];
-  /** A container that is not among them may have started a moment ago. */
+  /** The list is being kept up to date, so an unlisted container may have started a moment ago. */
   readonly isLive: boolean;
 }
 
@@ -39,12 +40,15 @@ export class ContainerNetworks {
     this.#byName = new Map(names);
   }
 
-  /** Some workload is a task, or a container of a certain name. */
+  /** True if some workload is a task or a named container. */
   get hasNames(): boolean {
     return this.#byName.size > 0;
   }
 
-  /** `names`: of the containers at that address. Undefined: a container of no workload, which calls as its host. */
+  /**
+   * `names` are the containers at that address. Returns undefined for a container of no workload,
+   * which uses its host's identity.
+   */
   workloadOf(address: string, names: readonly string[] = []): number | undefined {
     const named = names.find((name) => this.#byName.has(name));
     return named === undefined
@@ -53,7 +57,7 @@ export class ContainerNetworks {
   }
 }
 
-/** A bare address is the narrowest there is, in either family. */
+/** A bare address counts as the narrowest network, in either family. */
 function networkOf(text: string, workload: number): Network {
   const [, bits = "128"] = text.split("/");
   return { workload, bits: Number(bits), block: addressBlocks([text]) };

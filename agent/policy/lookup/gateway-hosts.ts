@@ -1,4 +1,4 @@
-// The virtual hosts of a gateway's port, as requests are looked up in them.
+// Looks up the virtual host of a request on a gateway port.
 import type { GatewayHttp, VirtualHost } from "../gateway-ports.ts";
 import { bareHost } from "../match/hosts.ts";
 import { HostTable } from "./host-table.ts";
@@ -10,10 +10,10 @@ export interface HostRoutes {
   readonly routes: RouteIndex;
 }
 
-/** Finds the virtual host of a request: that of its name, else of the longest wildcard that holds for it. */
+/** Matches the exact name first, then the longest wildcard. */
 class VirtualHosts {
   readonly #byName = new HostTable<HostRoutes>();
-  /** What was asked last: most clients of a gateway want the same host. */
+  /** Caches the last lookup, because most clients of a gateway request the same host. */
   #authority: string | undefined;
   #found: HostRoutes | undefined;
 
@@ -37,7 +37,7 @@ class VirtualHosts {
 const itself = (host: HostRoutes): HostRoutes => host;
 
 const known = new WeakMap<GatewayHttp, VirtualHosts>();
-/** Made once for all clients. */
+/** Returns the index, which is built once and shared by all clients. */
 export function virtualHostsOf(http: GatewayHttp): VirtualHosts {
   const hosts = known.get(http) ?? new VirtualHosts(http.hosts);
   known.set(http, hosts);

@@ -1,3 +1,4 @@
+// Tests host name lookup with wildcards.
 import { expect, test } from "bun:test";
 import { wildcardMatches } from "../match/hosts.ts";
 import { HostTable } from "./host-table.ts";
@@ -9,7 +10,7 @@ const tableOf = (...hosts: readonly string[]): HostTable<string> => {
 };
 const itself = (host: string): string => host;
 
-test("a name comes before wildcards, and the longest of these holds", () => {
+test("an exact name wins over wildcards, and the longest wildcard wins over shorter ones", () => {
   const table = tableOf("*", "*.x.org", "*-dev.x.org", "*a-dev.x.org", "b-dev.x.org", "*org");
   for (const [name, found] of [
     ["b-dev.x.org", "b-dev.x.org"],
@@ -26,7 +27,7 @@ test("a name comes before wildcards, and the longest of these holds", () => {
     expect([name, table.find(name, itself)]).toEqual([name, found]);
 });
 
-test("`*` stands for one character at least", () => {
+test("`*` matches at least one character", () => {
   expect(tableOf("*.x.org").find(".x.org", itself)).toBeUndefined();
   expect(tableOf("*-dev.org").find("-dev.org", itself)).toBeUndefined();
   for (const host of [".x.org", "x.org"]) expect(wildcardMatches("*.x.org", host)).toBe(false);
@@ -35,12 +36,12 @@ test("`*` stands for one character at least", () => {
   expect(wildcardMatches("a-dev.org", "a-dev.org")).toBe(false);
 });
 
-test("what `take` refuses leaves the next its turn", () => {
+test("a match that `take` rejects falls through to the next", () => {
   const table = tableOf("a.x.org", "*.x.org", "*.org");
   expect(table.find("a.x.org", (host) => (host.length < 6 ? host : undefined))).toBe("*.org");
 });
 
-test("a very long name costs as many lookups as the longest wildcard has characters", () => {
+test("the number of lookups is bounded by the longest wildcard, not by the name", () => {
   const table = tableOf("*-dev.org");
   let lookups = 0;
   const get = Map.prototype.get;

@@ -1,3 +1,4 @@
+// Tests matching HTTP and TCP routes, and choosing weighted destinations.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { NO_HEADERS } from "../default-route.ts";
@@ -21,7 +22,7 @@ const uri = (value: string, is: "exact" | "prefix" | "regex" = "exact"): HttpMat
 });
 
 describe("uri", () => {
-  test("exact and regex see the path without its query, and the whole of it", () => {
+  test("exact and regex match the whole path without its query", () => {
     expect(matchesHttp(uri("/a"), request({ path: "/a?b=/a" }))).toBe(true);
     expect(matchesHttp(uri("/a"), request({ path: "/a/b" }))).toBe(false);
     expect(matchesHttp(uri("/a|/b", "regex"), request({ path: "/b?x" }))).toBe(true);
@@ -29,12 +30,12 @@ describe("uri", () => {
     expect(matchesHttp(uri("a", "regex"), request({ path: "/a" }))).toBe(false);
   });
 
-  test("a prefix is text, not segments", () => {
+  test("a prefix matches text, not segments", () => {
     expect(matchesHttp(uri("/foo", "prefix"), request({ path: "/foobar" }))).toBe(true);
     expect(matchesHttp(uri("/foo", "prefix"), request({ path: "/fo" }))).toBe(false);
   });
 
-  test("case counts unless ignoreUriCase, which does not reach regexes", () => {
+  test("matching is case-sensitive unless ignoreUriCase is set, which does not affect regexes", () => {
     expect(matchesHttp(uri("/Foo"), request({ path: "/foo" }))).toBe(false);
     const loose = { ignoreUriCase: true };
     expect(matchesHttp({ ...uri("/Foo"), ...loose }, request({ path: "/fOO" }))).toBe(true);
@@ -42,19 +43,19 @@ describe("uri", () => {
     expect(matchesHttp({ ...uri("/F", "regex"), ...loose }, request({ path: "/f" }))).toBe(false);
   });
 
-  test("a regex that RE2 does not know never matches, and a hostile one ends", () => {
+  test("a regex that RE2 rejects never matches, and a pathological one terminates", () => {
     expect(matchesHttp(uri("(?=a)", "regex"), request({ path: "a" }))).toBe(false);
     const evil = uri("/(a+)+b", "regex");
     expect(matchesHttp(evil, request({ path: `/${"a".repeat(5000)}` }))).toBe(false);
   });
 });
 
-describe("headers and the rest", () => {
+describe("headers and other matchers", () => {
   const header = (name: string, value?: string): HttpMatch => ({
     headers: [{ name, match: value === undefined ? { is: "present" } : { is: "exact", value } }],
   });
 
-  test("a header must be there and hold; an empty one is there", () => {
+  test("a header must be present and match, and an empty one counts as present", () => {
     expect(
       matchesHttp(header("end-user", "jason"), request({ headers: { "end-user": "jason" } })),
     ).toBe(true);
@@ -63,7 +64,7 @@ describe("headers and the rest", () => {
     expect(matchesHttp(header("x"), request())).toBe(false);
   });
 
-  test("withoutHeaders must not hold; an absent header does not begin with anything", () => {
+  test("withoutHeaders must not match, and an absent header matches no prefix", () => {
     const without: HttpMatch = {
       withoutHeaders: [{ name: "x", match: { is: "prefix", value: "a" } }],
     };
@@ -72,7 +73,7 @@ describe("headers and the rest", () => {
     expect(matchesHttp(without, request({ headers: { x: "cba" } }))).toBe(true);
   });
 
-  test("withoutHeaders reads an absent header as an empty one, except where only presence is asked", () => {
+  test("withoutHeaders treats an absent header as empty, except for a presence match", () => {
     const without = (match: StringMatch): HttpMatch => ({ withoutHeaders: [{ name: "x", match }] });
     expect(matchesHttp(without({ is: "exact", value: "" }), request())).toBe(false);
     expect(matchesHttp(without({ is: "regex", value: ".*" }), request())).toBe(false);
@@ -80,7 +81,7 @@ describe("headers and the rest", () => {
     expect(matchesHttp(without({ is: "present" }), request())).toBe(true);
   });
 
-  test("all that is given must hold", () => {
+  test("all given matchers must match", () => {
     const all: HttpMatch = {
       ...uri("/a"),
       method: { is: "exact", value: "POST" },
@@ -93,7 +94,7 @@ describe("headers and the rest", () => {
     expect(matchesHttp(all, request({ path: "/a", method: "POST", authority: "x" }))).toBe(false);
   });
 
-  test("query parameters: the first of the name, undecoded; one without a value is empty", () => {
+  test("a query parameter matches by its first occurrence, undecoded, and is empty without a value", () => {
     const wants = (name: string, value: string): HttpMatch => ({
       queryParams: [{ name, match: { is: "exact", value } }],
     });
@@ -144,14 +145,14 @@ const tables = new Tables({
 } as unknown as Snapshot);
 
 describe("routes of a port", () => {
-  test("the first that matches takes it; none leaves a gap", () => {
+  test("the first matching route wins, and no match gives no route", () => {
     const routes = port(route("one", uri("/a")), route("two", uri("/b"), uri("/c")));
     expect(routeHttp(tables, 0, routes, request({ path: "/c" }))?.name).toBe("two");
     expect(routeHttp(tables, 0, routes, request({ path: "/a" }))?.name).toBe("one");
     expect(routeHttp(tables, 0, routes, request({ path: "/d" }))).toBeUndefined();
   });
 
-  test("source labels and namespace choose by who calls; a process of no workload has neither", () => {
+  test("source labels and namespace select by caller, and a process outside any workload matches neither", () => {
     const routes = port(
       route("labels", { sourceLabels: { app: "a" } }),
       route("namespace", { sourceNamespace: "shop" }),
@@ -162,13 +163,13 @@ describe("routes of a port", () => {
     expect(routeHttp(tables, undefined, routes, request())?.name).toBe("rest");
   });
 
-  test("rules that speak of other callers only leave the default route", () => {
+  test("a caller that no rule applies to gets the default route", () => {
     const routes = port(route("labels", { sourceLabels: { app: "a" }, ...uri("/x") }));
     expect(routeHttp(tables, 1, routes, request())?.name).toBe("default");
     expect(routeHttp(tables, 0, routes, request())).toBeUndefined();
   });
 
-  test("a namespace with a view of its own is routed by it", () => {
+  test("a namespace with its own routes uses them", () => {
     const routes: ServicePort = {
       ...port(route("common")),
       inNamespace: { shop: { httpRoutes: [route("own")], tcpRoutes: [], cluster: 9 } },
@@ -210,12 +211,12 @@ describe("weights", () => {
     expect(counts).toEqual([900, 0, 100]);
   });
 
-  test("one destination takes all whatever its weight, none gives none", () => {
+  test("a single destination is picked regardless of its weight, and an empty list gives none", () => {
     expect(pickDestination(of(0), 0.5)?.cluster).toBe(0);
     expect(pickDestination([], 0.5)).toBeUndefined();
   });
 
-  test("whatever the weights, one with a weight is picked if there is one", () => {
+  test("a destination with weight 0 is not picked if another has a weight", () => {
     const always = fc.property(
       fc.array(fc.nat(2 ** 20), { minLength: 1, maxLength: 8 }),
       fc.double({ min: 0, max: 1, maxExcluded: true, noNaN: true }),

@@ -1,4 +1,5 @@
-// Which route takes a request or a connection: Istio's VirtualService match semantics, first match wins.
+// Matches requests and connections against routes, with Istio's VirtualService semantics. The first
+// match wins.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#HTTPMatchRequest
 import { RE2JS } from "re2js";
 import { unreachable } from "../../base/assert.ts";
@@ -19,7 +20,10 @@ import type {
 import type { ServicePort } from "../snapshot.ts";
 import type { Tables } from "./tables.ts";
 
-/** Undefined: a VirtualService left a gap (404, NR). `workload` is an index into Snapshot.workloads; undefined: a process of none. */
+/**
+ * Returns undefined if no route matches (404, NR). `workload` is an index into Snapshot.workloads,
+ * or undefined for a process of no workload.
+ */
 export function routeHttp(
   tables: Tables,
   workload: number | undefined,
@@ -29,7 +33,7 @@ export function routeHttp(
   return routeIn(tables.httpRoutesFor(workload, servicePort), request);
 }
 
-/** The first that takes it. */
+/** Returns the first matching route. */
 export function routeIn(routes: readonly HttpRoute[], request: RequestView): HttpRoute | undefined {
   for (const route of routes) {
     if (route.matches.length === 0) return route;
@@ -38,7 +42,10 @@ export function routeIn(routes: readonly HttpRoute[], request: RequestView): Htt
   return undefined;
 }
 
-/** `address` is where the connection was going. Undefined: none matched; compile() ends every list with a route that does. */
+/**
+ * `address` is the original destination. Returns undefined if no route matches, although compile()
+ * ends every list with a catch-all.
+ */
 export function routeTcp(
   tables: Tables,
   workload: number | undefined,
@@ -48,7 +55,7 @@ export function routeTcp(
   return tcpRouteIn(tables.tcpRoutesFor(workload, servicePort), address);
 }
 
-/** The first that takes it. `serverName`: of the TLS in which the connection came, which is ended. */
+/** Returns the first matching route. `serverName` is the SNI of the terminated TLS, if any. */
 export function tcpRouteIn(
   routes: readonly TcpRoute[],
   address: string,
@@ -64,7 +71,10 @@ export function tcpRouteIn(
   return undefined;
 }
 
-/** By the name in a ClientHello, lower case; undefined: it has none. Undefined: no route is for it. Only where tlsRoutesFor() gives any. */
+/**
+ * Routes by SNI, which is in lower case or undefined. Returns undefined if no route matches. Use it
+ * only if tlsRoutesFor() returns routes.
+ */
 export function routeTls(
   routes: readonly TcpRoute[],
   serverName: string | undefined,
@@ -83,7 +93,10 @@ const isNamed = ({ serverNames = [] }: TcpMatch, name: string | undefined): bool
       (name !== undefined && (pattern === name || wildcardMatches(pattern, name))),
   );
 
-/** By weight; `unit` is uniform in [0, 1). Undefined only for no destinations at all. */
+/**
+ * Picks by weight. `unit` is uniform in [0, 1). Returns undefined only if there are no
+ * destinations.
+ */
 export function pickDestination(
   destinations: readonly Destination[],
   unit: number,
@@ -99,7 +112,10 @@ export function pickDestination(
   return destinations[0];
 }
 
-/** Port, source labels and source namespace are not looked at: compile() and Tables have already chosen by them. */
+/**
+ * Port, source labels and source namespace are not checked, because compile() and Tables have
+ * already filtered by them.
+ */
 export function matchesHttp(match: HttpMatch, request: RequestView): boolean {
   return (
     matchesText(match.method, request.method) &&
@@ -152,7 +168,7 @@ function matchesHeaders(match: HttpMatch, request: RequestView): boolean {
   return true;
 }
 
-/** For `withoutHeaders` Istio reads an absent header as an empty one, except where only presence is asked. */
+/** For `withoutHeaders`, Istio treats an absent header as empty, except in a presence match. */
 function isThere({ name, match }: NamedMatch, request: RequestView): boolean {
   const value = request.header(name);
   return matchesString(match, match.is === "present" ? value : (value ?? ""));
@@ -164,7 +180,7 @@ function hasClaim({ path, match }: ClaimMatch, { user }: RequestView): boolean {
   return claimMatches(value, (text) => matchesString(match, text));
 }
 
-/** Some route to this port hangs on the end user's token. */
+/** True if some route of this port depends on the end user's token. */
 export function routesByClaims(port: ServicePort): boolean {
   let usesClaims = claimPorts.get(port);
   if (usesClaims === undefined) {
@@ -189,11 +205,11 @@ function queryOf(path: string): string {
   return at < 0 ? "" : path.slice(at + 1);
 }
 
-/** Undefined: the path has no parameter of that name. */
+/** Returns undefined if the path has no parameter of that name. */
 export const queryValueOf = (path: string, name: string): string | undefined =>
   queryValue(queryOf(path), name);
 
-/** First value of that name, as sent: Envoy does not percent-decode either. */
+/** Returns the first value of that name without percent-decoding, as Envoy does. */
 function queryValue(query: string, name: string): string | undefined {
   for (const pair of query.split("&")) {
     const equals = pair.indexOf("=");
@@ -203,7 +219,7 @@ function queryValue(query: string, name: string): string | undefined {
   return undefined;
 }
 
-/** Keyed by the match itself, so that what a snapshot compiled goes when the snapshot goes. */
+/** Keyed by the match object, so that compiled regexes are freed with their snapshot. */
 const regexes = new WeakMap<StringMatch, RE2JS | "invalid">();
 
 function regexOf(match: StringMatch & { is: "regex" }): RE2JS | undefined {
@@ -215,7 +231,10 @@ function regexOf(match: StringMatch & { is: "regex" }): RE2JS | undefined {
   return known === "invalid" ? undefined : known;
 }
 
-/** Undefined: not RE2. The parser refuses such a resource; a snapshot from elsewhere must not stop traffic, so it never matches. */
+/**
+ * Returns undefined for invalid RE2, which then never matches. The parser rejects such resources,
+ * but a foreign snapshot must not stop traffic.
+ */
 function compileRegex(pattern: string): RE2JS | undefined {
   try {
     return RE2JS.compile(pattern);

@@ -1,5 +1,6 @@
-// How an agent reaches a port of its own host's workloads: by its own mesh port, as any other caller does. The redirect exempts the agent's
-// dials, so in plaintext it would reach the app past all policies.
+// Builds the route from an agent to a workload on its own host, through its own mesh port like any
+// other client. The redirect exempts the agent's connections, so a plaintext dial would bypass all
+// policies.
 
 import { MESH_PORT } from "../../api/schema/constants.ts";
 import { writeServerName } from "../../api/session/mesh-wire.ts";
@@ -8,7 +9,7 @@ import { wireName } from "../match/hosts.ts";
 import type { Snapshot } from "../snapshot.ts";
 import type { InboundAt } from "./tables.ts";
 
-/** Undefined: no service leads there, so there is no name to ask for. */
+/** Returns undefined if no service uses the port, because there is then no server name to send. */
 export function ownRoute(
   { workloads, services }: Pick<Snapshot, "workloads" | "services">,
   { workload, port: { appPort: port, services: calledAs } }: InboundAt,

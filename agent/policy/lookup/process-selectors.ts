@@ -8,7 +8,7 @@ export const cgroupsOf = ({ selector, task }: SelectedProcesses): readonly strin
   ...(task?.cgroups ?? []),
 ];
 
-/** Their names in Docker or podman. */
+/** The workload's container names in Docker or podman. */
 export const containersOf = ({ selector, task }: SelectedProcesses): readonly string[] => [
   ...(selector.is === "container" ? [selector.container] : []),
   ...(task?.containers ?? []),

@@ -1,14 +1,17 @@
-// VirtualService `rewrite.uriRegexRewrite`: every match in the path is replaced, `\1` being a capture, as Envoy's regex_rewrite
-// does with RE2.
+// Applies a VirtualService's `rewrite.uriRegexRewrite`. Every match in the path is replaced, and
+// `\1` is a capture group, as in Envoy's regex_rewrite with RE2.
 import { type Matcher, RE2JS } from "re2js";
 import type { Rewrite } from "../routing.ts";
 
 type UriRegex = NonNullable<Rewrite["uriRegex"]>;
 
-/** Keyed by the rule itself, so that what a snapshot compiled goes when the snapshot goes. */
+/** Keyed by the rule object, so that compiled regexes are freed with their snapshot. */
 const compiled = new WeakMap<UriRegex, RE2JS | "invalid">();
 
-/** `path` is without query. A pattern that is not RE2 leaves it as it is: the parser refuses such a resource before. */
+/**
+ * `path` must not include the query. An invalid pattern, which the parser would have rejected,
+ * leaves it unchanged.
+ */
 export function rewritePath(rule: UriRegex, path: string): string {
   let pattern = compiled.get(rule);
   if (pattern === undefined) {
@@ -34,7 +37,10 @@ function compile(pattern: string): RE2JS | undefined {
   }
 }
 
-/** RE2's spelling: a backslash and one digit is a capture, two backslashes are one. */
+/**
+ * RE2's syntax: a backslash and one digit is a capture group, and two backslashes are a literal
+ * one.
+ */
 const substituted = (rewrite: string, group: (number: number) => string): string =>
   rewrite.replace(/\\([0-9\\])/g, (_, code: string) =>
     code === "\\" ? code : group(Number(code)),

@@ -1,3 +1,4 @@
+// Tests the path index over HTTP routes.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { NO_HEADERS } from "../default-route.ts";
@@ -35,7 +36,7 @@ const matches = fc.oneof(
   { weight: 1, arbitrary: fc.constant({}) },
 );
 
-test("an index finds the route that looking at one after the other finds", () => {
+test("the index finds the same route as a linear search", () => {
   let found = 0;
   fc.assert(
     fc.property(
@@ -56,7 +57,7 @@ test("an index finds the route that looking at one after the other finds", () =>
   expect(found).toBeGreaterThan(500);
 });
 
-test("paths that clients make up do not fill it", () => {
+test("the index still finds routes after thousands of unknown paths", () => {
   const routes = Array.from({ length: 20 }, (_, i) =>
     route({ uri: { is: "prefix", value: `/${i}/` } }, i),
   );

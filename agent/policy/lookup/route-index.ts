@@ -1,25 +1,25 @@
-// Finds the route of a request among many. Which of them can take it at all depends on the first segment of its path, and that is worked
-// out once for each segment: `/api/orders` and `/api/users` are in `/api`.
+// Speeds up route matching in long route lists. The candidate routes are computed once per first
+// path segment, such as `/api` for `/api/orders` and `/api/users`.
 
 import type { RequestView } from "../request-view.ts";
 import type { HttpRoute } from "../routing.ts";
 import { matchesHttp } from "./match-route.ts";
 
-/** Fewer are looked at one by one. */
+/** Shorter lists are scanned linearly. */
 const INDEXED_FROM = 16;
-/** Clients choose paths. */
+/** Bounds the cache, because clients choose the paths. */
 const SEGMENTS_MAX = 1_024;
 
 export class RouteIndex {
   readonly #routes: readonly HttpRoute[];
-  /** By first segment, in their order. */
+  /** Candidate routes by first segment, in their original order. */
   readonly #bySegment = new Map<string, readonly HttpRoute[]>();
 
   constructor(routes: readonly HttpRoute[]) {
     this.#routes = routes;
   }
 
-  /** The first that takes it. */
+  /** Returns the first matching route. */
   find(request: RequestView): HttpRoute | undefined {
     for (const route of this.#candidates(request)) {
       const [match] = route.matches;
@@ -41,7 +41,7 @@ export class RouteIndex {
   }
 }
 
-/** `/a` of `/a/b?c`. */
+/** Returns `/a` for `/a/b?c`. */
 function segmentOf(path: string): string {
   for (let i = 1; i < path.length; i++) {
     const code = path.charCodeAt(i);
@@ -52,7 +52,7 @@ function segmentOf(path: string): string {
 const SLASH = 47;
 const QUESTION = 63;
 
-/** Never false for a route that takes some path with that first segment. */
+/** Conservative: never false for a route that matches some path with that first segment. */
 function mayMatch({ matches: [match] }: HttpRoute, segment: string): boolean {
   const uri = match?.uri;
   if (uri === undefined || uri.is === "regex" || uri.is === "present") return true;

@@ -1,32 +1,32 @@
-// Which service is meant by a name, or by an address that is nobody's: what a snapshot's tables know of services beside their own addresses.
+// Finds a service by Host, SNI or DNS name, or by an address that no service or endpoint owns.
 import { type AddressBlocks, addressBlocks } from "../match/address-block.ts";
 import type { Service, ServicePort, Snapshot } from "../snapshot.ts";
 import { HostTable } from "./host-table.ts";
 
-/** A service and which of its ports. */
+/** A service and one of its ports. */
 export interface ServiceAt {
   /** Index into Snapshot.services. */
   readonly service: number;
   /** Index into its ports. */
   readonly portIndex: number;
-  /** The port that it is. */
+  /** The port number. */
   readonly port: number;
 }
 
-/** A service that has no address of its own. */
+/** A service that is matched by address block, or by port alone. */
 interface FallbackService {
   readonly service: number;
-  /** Undefined: some of its ports take all. */
+  /** Undefined: some of its ports are catch-all. */
   readonly blocks: AddressBlocks | undefined;
 }
 
 export class ServiceNames {
   readonly #snapshot: Snapshot;
   readonly #open: (name: string) => void;
-  /** Of the first `#namedCount` services; the others are added when a name is asked for. */
+  /** Indexes the first `#namedCount` services. The rest are added on the next name lookup. */
   readonly #serviceByName = new HostTable<number>();
   #namedCount = 0;
-  /** Made when first asked for. */
+  /** Built on first use. */
   #fallbacks: readonly FallbackService[] | undefined;
 
   /** `open` adds the services that may have the name to the snapshot's list. */
@@ -35,7 +35,10 @@ export class ServiceNames {
     this.#open = open;
   }
 
-  /** For an address that is nobody's: a service in whose blocks it is, else one that takes all of that port's. */
+  /**
+   * For an unowned address, finds a service whose blocks contain it, or else a catch-all service
+   * for that port.
+   */
   fallbackFor(address: string, port: number): ServiceAt | undefined {
     this.#fallbacks ??= this.#findFallbacks();
     let found: ServiceAt | undefined;
@@ -56,8 +59,10 @@ export class ServiceNames {
     });
   }
 
-  /** By Host or :authority, with or without a port: the name itself, else the longest wildcard that holds for it. `port` is where the
-   *  connection was going. */
+  /**
+   * Looks up Host or :authority, with or without a port: the exact name first, then the longest
+   * wildcard. `port` is the original destination port.
+   */
   byHost(authority: string, port: number): ServiceAt | undefined {
     const host = hostOf(authority);
     return this.#names(host).find(host, (service) => this.#plainNamed(service, port));
@@ -65,11 +70,11 @@ export class ServiceNames {
 
   #plainNamed(service: number, port: number): ServiceAt | undefined {
     const at = portOf(this.#snapshot, service, port, false);
-    // Its clients speak TLS there: whoever says a Host in the clear means something else.
+    // This port carries TLS, so a plaintext request with that Host is not for it.
     return at !== undefined && this.#isTls(at) ? undefined : at;
   }
 
-  /** By the server name of TLS, lower case: the name itself, else the longest wildcard that holds for it. */
+  /** Looks up a lower-case SNI: the exact name first, then the longest wildcard. */
   byServerName(serverName: string, port: number): ServiceAt | undefined {
     return this.#names(serverName).find(serverName, (service) => {
       const at = portOf(this.#snapshot, service, port, false);
@@ -85,7 +90,7 @@ export class ServiceNames {
     return this.#portAt(at)?.isTls === true;
   }
 
-  /** A DNS name, any case, with or without its final dot. */
+  /** Resolves a DNS name in any case, with or without its trailing dot. */
   resolve(name: string): Service | "not_ours" {
     const lower = name.toLowerCase();
     const bare = lower.endsWith(".") ? lower.slice(0, -1) : lower;
@@ -122,7 +127,7 @@ export function portOf(
   return undefined;
 }
 
-/** Of a Host field, lower case, without port and final dot. */
+/** Normalises a Host value: lower case, without port and trailing dot. */
 export function hostOf(authority: string): string {
   const lower = authority.toLowerCase();
   if (lower.startsWith("[")) return lower;

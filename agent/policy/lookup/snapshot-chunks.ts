@@ -1,5 +1,6 @@
-// A snapshot in pieces, for the way to a worker thread. Structured clone of a whole one stops the receiving thread for as long as
-// it takes (100 ms and more with 5,000 services); a piece takes a millisecond or two, and traffic flows between pieces.
+// Splits a snapshot into pieces for sending to a worker thread, and reassembles them. A structured
+// clone of a whole snapshot blocks the receiver for 100 ms or more with 5,000 services. A piece
+// takes a millisecond or two, and traffic flows between pieces.
 import type { Cluster, Endpoint } from "../clusters.ts";
 import type { Service, Snapshot } from "../snapshot.ts";
 
@@ -14,7 +15,7 @@ export interface SnapshotPiece {
 
 export type SnapshotHead = Omit<Snapshot, "services" | "clusters" | "endpoints">;
 
-/** Services, clusters and endpoints in one piece. */
+/** Maximum total number of services, clusters and endpoints in one piece. */
 export const PIECE_ITEMS_MAX = 128;
 
 export function* splitSnapshot(
@@ -39,14 +40,14 @@ export function* splitSnapshot(
 const part = <T>(items: readonly T[], at: number, count: number): readonly T[] =>
   items.slice(Math.max(0, at), Math.max(0, at + count));
 
-/** Puts pieces together again. A new beginning drops what was under way. */
+/** Reassembles pieces. A new head discards an unfinished snapshot. */
 export class SnapshotAssembly {
   #head: SnapshotHead | undefined;
   #services: Service[] = [];
   #clusters: Cluster[] = [];
   #endpoints: Endpoint[] = [];
 
-  /** The whole snapshot, once its last piece came. */
+  /** Returns the whole snapshot after its last piece, otherwise undefined. */
   add({ head, services, clusters, endpoints, isLast }: SnapshotPiece): Snapshot | undefined {
     if (head !== undefined) this.#reset(head);
     this.#services.push(...services);

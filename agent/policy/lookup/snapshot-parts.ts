@@ -1,17 +1,21 @@
-// The services of a large mesh that stay packed until something asks for them (record 84). A part holds services that refer only to each
-// other, with their clusters and endpoints. Opening it appends these to the lists of a private copy of the snapshot, so no index ever moves.
+// Lazy unpacking of a large mesh's services (ADR 84). A part holds services that refer only to each
+// other, with their clusters and endpoints. Opening a part appends them to the lists of a private
+// copy of the snapshot, so existing indices stay valid.
 import type { Cluster, Endpoint } from "../clusters.ts";
 import type { SidecarScope } from "../local-workload.ts";
 import { idsAt, idsOf, readRow } from "../packed-table.ts";
 import { hiddenKey, type Service, type Snapshot } from "../snapshot.ts";
 
-/** Indices count within the part. */
+/** Indices are relative to the part. */
 export interface Part extends Pick<Snapshot, "services" | "clusters" | "endpoints"> {
-  /** Sight.hides, by the entries of SnapshotParts.viewers. */
+  /** SidecarScope.hides for each entry of SnapshotParts.viewers. */
   readonly hides: readonly (readonly [viewer: string, keys: readonly number[]])[];
 }
 
-/** The first label of a host, which all names of a service share; `*` for every wildcard. `host`: lower case. */
+/**
+ * Returns the first label of a lower-case host, which all names of a service share. Every wildcard
+ * yields `*`.
+ */
 export function labelOf(host: string): string {
   if (host.startsWith("*")) return "*";
   const dot = host.indexOf(".");
@@ -22,7 +26,7 @@ export function labelOf(host: string): string {
 export const PART_KEYS = {
   address: (address: string): string => `at ${address}`,
   endpoint: (address: string, port: number): string => `at ${address} ${port}`,
-  /** Without an address: behind the gateway of another network. */
+  /** The address is empty for a client behind another network's gateway. */
   caller: (identity: string, address = ""): string => `by ${identity} ${address}`,
   lookup: (name: string): string => `dns ${name}`,
 };
@@ -41,7 +45,7 @@ export function keysOf(part: Part): string[] {
   return keys;
 }
 
-/** For addresses other than virtual ones. */
+/** The keys for all addresses except virtual IPs. */
 function addressKeysOf({ services, endpoints }: Omit<Part, "hides">): string[] {
   const keys: string[] = [];
   for (const { addresses = [], ports } of services)
@@ -57,7 +61,10 @@ function addressKeysOf({ services, endpoints }: Omit<Part, "hides">): string[] {
 
 export type Renumbering = Record<"service" | "cluster" | "endpoint", (index: number) => number>;
 
-/** A deep copy in which every index into a snapshot's lists is replaced. It knows them by the names of their fields. */
+/**
+ * Returns a deep copy with every index into a snapshot's lists replaced. Indices are recognised by
+ * their field names.
+ */
 export function renumbered<T>(value: T, to: Renumbering): T {
   if (typeof value !== "object" || value === null) return value;
   if (Array.isArray(value)) return value.map((item) => renumbered(item, to)) as T;
@@ -77,11 +84,11 @@ function numberAt(name: string, number: number, to: Renumbering): number {
   return name === "service" || name === "within" ? to.service(number) : number;
 }
 
-/** Keys that are remembered as opened; clients can make up any number. */
+/** Maximum number of keys remembered as opened, because clients can make up any number. */
 const OPENED_KEYS_MAX = 4_096;
 
 export class OpenedSnapshot {
-  /** Its lists grow. Without parts it is the given snapshot itself. */
+  /** Its lists grow as parts are opened. Without parts, it is the original snapshot. */
   readonly snapshot: Snapshot;
   readonly #opened = new Set<number>();
   readonly #openedKeys = new Set<string>();
@@ -103,7 +110,7 @@ export class OpenedSnapshot {
           };
   }
 
-  /** Opens all parts that have the key. True: the lists grew. */
+  /** Opens all parts that have the key. Returns true if the lists grew. */
   open(key: string): boolean {
     const { parts } = this.snapshot;
     if (parts === undefined || this.#openedKeys.has(key)) return false;
@@ -132,7 +139,7 @@ export class OpenedSnapshot {
       cluster: (index) => cluster + index,
       endpoint: (index) => endpoint + index,
     };
-    // The constructor made these lists, so they are this object's own.
+    // The constructor copied these lists, so they are safe to modify.
     for (const one of part.services) (services as Service[]).push(renumbered(one, to));
     for (const one of part.clusters) (clusters as Cluster[]).push(renumbered(one, to));
     for (const one of part.endpoints) (endpoints as Endpoint[]).push(one);
@@ -144,14 +151,14 @@ export class OpenedSnapshot {
   }
 }
 
-/** With the parts of that key in its lists. */
+/** Returns the snapshot with the parts of that key opened. */
 export function snapshotWith(snapshot: Snapshot, key: string): Snapshot {
   const opened = new OpenedSnapshot(snapshot);
   opened.open(key);
   return opened.snapshot;
 }
 
-/** With every service in its lists, and without parts. Its cost grows with the mesh. */
+/** Returns the snapshot with all parts opened. The cost grows with the mesh. */
 export function wholeSnapshot(snapshot: Snapshot): Snapshot {
   if (snapshot.parts === undefined) return snapshot;
   const ids = idsOf(snapshot.parts.table).sort((a, b) => a - b);
@@ -165,8 +172,10 @@ function snapshotOf(snapshot: Snapshot, ids: readonly number[]): Snapshot {
   return plain;
 }
 
-/** Two versions, each without the parts that have no address and port in common with anything that changed. So the addresses that come and
- *  go between these two are those that come and go between the whole versions. Undefined: the versions share no parts. */
+/**
+ * Reduces two versions to the parts that share an address and port with some change. Their address
+ * diff equals that of the whole versions. Returns undefined if the versions share no parts.
+ */
 export function changedParts(
   before: Snapshot,
   after: Snapshot,

@@ -1,3 +1,4 @@
+// Tests the lookup tables that a snapshot provides for outbound and inbound traffic.
 import { describe, expect, test } from "bun:test";
 import { MESH_PORT } from "../../api/schema/constants.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
@@ -73,14 +74,14 @@ const tables = new Tables(snapshot);
 test("the fixture compiles without problems", () => expect(problems).toEqual([]));
 
 describe("outbound", () => {
-  test("a virtual IP of either family means its service, at its ports only", () => {
+  test("a virtual IP of either family resolves to its service, on declared ports only", () => {
     expect(tables.serviceAt("240.240.0.2", 80)).toEqual({ service: 1, portIndex: 0, port: 80 });
     expect(tables.serviceAt("2001:2::1", 80)).toEqual({ service: 0, portIndex: 0, port: 80 });
     expect(tables.serviceAt("240.240.0.2", 81)).toBeUndefined();
     expect(tables.serviceAt("240.240.9.9", 80)).toBeUndefined();
   });
 
-  test("a mesh endpoint is known by its address and port, and by its whole service's cluster", () => {
+  test("a mesh endpoint is found by address and port, and maps to its service's main cluster", () => {
     const index = tables.endpointAt("10.0.0.2", 9080) ?? -1;
     // A subset dials it in plaintext; a direct dial must not.
     expect(snapshot.endpoints[index]?.mesh?.port).toBe(MESH_PORT);
@@ -90,7 +91,7 @@ describe("outbound", () => {
     expect(tables.clusterOfEndpoint(99)).toBeUndefined();
   });
 
-  test("loopback and every address of the host mean it for local workloads' ports, and nothing else", () => {
+  test("loopback and all host addresses resolve to a local workload, on its ports only", () => {
     const own = tables.endpointAt("10.0.0.1", 8080);
     expect(own).toBeDefined();
     for (const address of ["127.0.0.1", "127.0.0.53", "::1", "fd00::1"])
@@ -100,7 +101,7 @@ describe("outbound", () => {
     expect(tables.endpointAt("fd00::2", 8080)).toBeUndefined();
   });
 
-  test("where another program has the port of a workload it is called itself, here and on other hosts", () => {
+  test("an address with a port conflict is not an endpoint, locally or on other hosts", () => {
     const host = { ...snapshot.host, portConflicts: ["10.0.0.1 8080"] };
     const here = new Tables({ ...snapshot, host });
     expect(here.endpointAt("10.0.0.1", 8080)).toBeUndefined();
@@ -118,7 +119,7 @@ describe("outbound", () => {
     expect(there.endpointAt("10.0.0.22", 9080)).toBeUndefined();
   });
 
-  test("a Host header means a service by any of its names, whatever its case and port text", () => {
+  test("a Host header finds a service by any of its names, regardless of case and port", () => {
     for (const host of ["page", "PAGE:80", "page.default.", "page.default.svc.cluster.local:1"])
       expect([host, tables.serviceByHost(host, 80)]).toEqual([
         host,
@@ -147,7 +148,7 @@ describe("inbound", () => {
     expect(tables.inboundAt("10.0.0.1", 80)).toBeUndefined();
   });
 
-  test("what callers name in TLS is what the compiler gave them, and only declared ports exist", () => {
+  test("the compiled server name finds its workload, and other server names find nothing", () => {
     const given = snapshot.endpoints[tables.endpointAt("10.0.0.1", 8080) ?? -1]?.mesh?.serverName;
     expect(given).toBe("8080.page.page.default.ironmesh");
     for (let again = 0; again < 2; again++)

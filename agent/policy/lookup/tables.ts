@@ -1,5 +1,6 @@
-// The runtime index of a snapshot: what the data path asks it, per connection and per request. Built again at every swap, on
-// every thread, so it indexes only what each connection needs and leaves the rest until it is first asked for.
+// The runtime index of a snapshot, for the data path's lookups per connection and per request.
+// Every thread rebuilds it at every swap, so only the per-connection indexes are built eagerly. The
+// rest are built on first use.
 
 import { SYSTEM_NAMESPACE } from "../../api/schema/spiffe.ts";
 import { hostLabel, parseServerName } from "../../api/session/mesh-wire.ts";
@@ -22,9 +23,12 @@ export interface InboundAt {
   /** Index into Snapshot.workloads. */
   readonly workload: number;
   readonly port: InboundPort;
-  /** Index into Snapshot.services: what it was called as; for plaintext the first service the port backs. */
+  /**
+   * Index into Snapshot.services of the called service. For plaintext, the first service that the
+   * port backs.
+   */
   readonly service: number | undefined;
-  /** Its host, where the caller's agent said which one was called. */
+  /** The called service's host, if the client's agent named it. */
   readonly namedService?: string | undefined;
 }
 
@@ -38,13 +42,19 @@ const NO_WORKLOAD: Client = { namespace: SYSTEM_NAMESPACE, labels: {} };
 type RoutesOf<R> = Map<ServicePort, readonly R[]>;
 
 export class Tables {
-  /** Its lists grow when a question opens a part (snapshot-parts.ts). Every index that Tables returns is valid in them. */
+  /**
+   * Its lists grow when a lookup opens a part (snapshot-parts.ts). Every index that Tables returns
+   * is valid in them.
+   */
   readonly snapshot: Snapshot;
   /** Undefined: the snapshot has no parts. */
   readonly #opened: OpenedSnapshot | undefined;
   readonly #named: ServiceNames;
   readonly #serviceByAddress = new Map<string, number>();
-  /** A list only where an address has several: thousands of lists of one would cost more than all the rest. */
+  /**
+   * Holds a list only for an address with several endpoints. Thousands of one-element lists would
+   * cost more than everything else.
+   */
   readonly #endpointsByAddress = new Map<string, number | number[]>();
   readonly #listenerPorts = new Set<number>();
   readonly #inboundByPort = new Map<number, InboundAt[]>();
@@ -52,9 +62,9 @@ export class Tables {
   readonly #portConflicts: ReadonlySet<string>;
   #clusterByEndpoint: Int32Array | undefined;
   readonly #inboundByName = new Map<string, InboundAt | "unknown">();
-  /** Which workload a container of this host is. */
+  /** Maps this host's containers to workloads. */
   readonly containers: ContainerNetworks;
-  /** By workload index + 1; 0 is the process of no workload. */
+  /** Indexed by workload index + 1. Index 0 is for processes of no workload. */
   readonly #httpRoutes: RoutesOf<HttpRoute>[] = [];
   readonly #tcpRoutes: RoutesOf<TcpRoute>[] = [];
   readonly #tlsRoutes: RoutesOf<TcpRoute>[] = [];
@@ -71,12 +81,12 @@ export class Tables {
     this.containers = new ContainerNetworks(snapshot.workloads);
   }
 
-  /** Brings the services that may have this name into the snapshot's lists. `name`: lower case. */
+  /** Unpacks the services that may have this lower-case name into the snapshot's lists. */
   openHost(name: string): void {
     if (this.#opened !== undefined) this.#open(labelOf(name));
   }
 
-  /** The same for the service of a cluster, by the cluster's name. */
+  /** Unpacks the service of a cluster, given the cluster's name. */
   openCluster(name: string): void {
     this.openHost(name.slice(name.lastIndexOf("|") + 1).replace(/:.*/, ""));
   }
@@ -102,8 +112,11 @@ export class Tables {
     return endpoints[this.#firstOf(found) ?? -1];
   }
 
-  /** The one that a whole compile lists first, whichever part was opened first: it lists the endpoints of whole services by their hosts, then
-   *  those that only routes need. */
+  /**
+   * Picks the endpoint that a full compile would list first, regardless of the order in which parts
+   * were opened. A full compile lists the endpoints of whole services by host, then those that only
+   * routes need.
+   */
   #firstOf(endpoints: readonly number[]): number | undefined {
     if (endpoints.length < 2) return endpoints[0];
     const { services, clusters } = this.snapshot;
@@ -126,25 +139,27 @@ export class Tables {
     return this.#endpointsByAddress.get(address);
   }
 
-  /** By virtual IP, either family, in the text form the kernel's address is shown in. */
+  /** Looks up a virtual IP of either family, in canonical text form. */
   serviceAt(address: string, port: number): ServiceAt | undefined {
     const service = this.#serviceAt(address);
     return service === undefined ? undefined : portOf(this.snapshot, service, port, false);
   }
 
-  /** The same for datagrams. */
+  /** Like serviceAt(), for UDP. */
   udpServiceAt(address: string, port: number): ServiceAt | undefined {
     const service = this.#serviceAt(address);
     return service === undefined ? undefined : portOf(this.snapshot, service, port, true);
   }
 
-  /** Index into Snapshot.endpoints: a known mesh endpoint dialled by its address; loopback and this host's own addresses count
-   *  for the ports of local workloads. */
+  /**
+   * Returns the index into Snapshot.endpoints of an endpoint that was dialled by address. Loopback
+   * and this host's addresses match the ports of local workloads.
+   */
   endpointAt(address: string, port: number): number | undefined {
     return this.#endpointAt(address, port, false);
   }
 
-  /** The same for datagrams. */
+  /** Like endpointAt(), for UDP. */
   udpEndpointAt(address: string, port: number): number | undefined {
     return this.#endpointAt(address, port, true);
   }
@@ -158,15 +173,17 @@ export class Tables {
     return isLocal ? this.#localEndpointAt(port, isUdp) : undefined;
   }
 
-  /** Index into Snapshot.clusters: whose limits a direct dial of this endpoint counts against. The first that has it, and that is
-   *  the cluster of a whole service rather than of a subset. */
+  /**
+   * Returns the index of the cluster whose limits apply to a direct dial of this endpoint. It is
+   * the first that contains the endpoint, preferring whole services over subsets.
+   */
   clusterOfEndpoint(endpoint: number): number | undefined {
     this.#clusterByEndpoint ??= this.#indexClusters();
     const cluster = this.#clusterByEndpoint[endpoint] ?? -1;
     return cluster < 0 ? undefined : cluster;
   }
 
-  /** All that endpointAt() could mean: several services may be at one address. */
+  /** Returns all candidates of endpointAt(), because several services may share an address. */
   endpointsAt(address: string, port: number): readonly number[] {
     const there = [this.#endpointsAt(address, port) ?? []].flat();
     return there.filter((index) => this.#withPort(index, port, false) !== undefined);
@@ -186,14 +203,16 @@ export class Tables {
     return this.#named.resolve(name);
   }
 
-  /** Plaintext to a declared app port. Which of the host's addresses was dialled matters between workloads that share a port number, and
-   *  where another program listens. */
+  /**
+   * Finds the declared app port for a plaintext connection. The dialled address distinguishes
+   * workloads that share a port number, and excludes port conflicts.
+   */
   inboundAt(address: string, port: number): InboundAt | undefined {
     if (this.#hasPortConflict(address, port, false)) return undefined;
     return atAddress(this.#inboundByPort.get(port), address);
   }
 
-  /** The same for datagrams. */
+  /** Like inboundAt(), for UDP. */
   udpInboundAt(address: string, port: number): InboundAt | undefined {
     if (this.#hasPortConflict(address, port, true)) return undefined;
     return atAddress(this.#udpInboundByPort.get(port), address);
@@ -206,28 +225,36 @@ export class Tables {
     );
   }
 
-  /** By SNI on the mesh port; undefined: not a declared port of a workload here. */
+  /**
+   * Looks up an SNI on the mesh port. Returns undefined unless it names a declared port of a local
+   * workload.
+   */
   inboundByServerName(serverName: string): InboundAt | undefined {
     const known = this.#inboundByName.get(serverName);
     if (known !== undefined) return known === "unknown" ? undefined : known;
     const found = this.#findByServerName(serverName, false);
-    // Only names that exist are kept, so strangers cannot fill the map.
+    // Only existing names are cached, so that unknown clients cannot fill the map.
     if (found !== undefined) this.#inboundByName.set(serverName, found);
     return found;
   }
 
-  /** The same for datagrams; asked once a session. */
+  /** Like inboundByServerName(), for UDP. Not cached, because it is called once per session. */
   udpInboundByServerName(serverName: string): InboundAt | undefined {
     return this.#findByServerName(serverName, true);
   }
 
-  /** Is this the outbound listener of a local workload? Its connections are loops or borrowed identities. */
+  /**
+   * True for the outbound listener port of a local workload. A direct connection to it is a loop or
+   * an attempt to borrow an identity.
+   */
   isListenerPort(port: number): boolean {
     return this.#listenerPorts.has(port);
   }
 
-  /** The routes of a service port that can apply to this workload, in order. A VirtualService that has nothing to say to it
-   *  leaves the default route, as in Istio. */
+  /**
+   * Returns the routes of a service port that can apply to this workload, in order. If none of a
+   * VirtualService's routes applies, the default route does, as in Istio.
+   */
   httpRoutesFor(workload: number | undefined, port: ServicePort): readonly HttpRoute[] {
     if (port.inNamespace === undefined && port.httpRoutes[0]?.matches.length === 0)
       return port.httpRoutes;
@@ -259,7 +286,7 @@ export class Tables {
     return routes;
   }
 
-  /** Of a port of TLS; none: nothing hangs on the ClientHello. */
+  /** Returns the SNI routes of a TLS port. Empty: routing does not depend on the ClientHello. */
   tlsRoutesFor(workload: number | undefined, port: ServicePort): readonly TcpRoute[] {
     if (port.tlsRoutes === undefined && port.inNamespace === undefined) return NO_ROUTES;
     const cache = cacheOf(this.#tlsRoutes, workload);
@@ -273,7 +300,7 @@ export class Tables {
     return routes;
   }
 
-  /** Index into Snapshot.clusters: the whole service at this port, as this workload is to see it. */
+  /** Returns the index of the whole service's cluster at this port, as this workload sees it. */
   clusterFor(workload: number | undefined, port: ServicePort): number {
     return port.inNamespace === undefined
       ? port.cluster
@@ -320,12 +347,12 @@ export class Tables {
     });
     const [target] = matching ?? [];
     if (port === undefined || target === undefined) return undefined;
-    // Hosts with dots and dashes can have one name on the wire: then any of them may be meant.
+    // Hosts that differ only in dots and dashes share a wire name, so the service can be ambiguous.
     const namedService = matching?.length === 1 ? services[target.service]?.host : undefined;
     return { workload, port, service: target.service, namedService };
   }
 
-  /** Of several services at one address the last holds; a whole compile lists them by their hosts. */
+  /** Of several services at one address, the last wins. A full compile lists them by host. */
   #indexServices(from: number): void {
     const { services } = this.snapshot;
     for (let i = from; i < services.length; i++) {
@@ -393,7 +420,7 @@ function cacheOf<R>(caches: RoutesOf<R>[], workload: number | undefined): Routes
   return cache;
 }
 
-/** A namespace may be called `constructor`. */
+/** Uses Object.hasOwn, because a namespace may be named `constructor`. */
 function viewFor(port: ServicePort, { name, namespace }: Client): PortView {
   const { inNamespace: views } = port;
   if (views === undefined) return port;

@@ -1,8 +1,9 @@
+// Tests address classification and CIDR matching.
 import { expect, test } from "bun:test";
 import { isLoopback } from "../../base/net/ip-text.ts";
 import { addressBlocks, canonicalAddress, isVirtual } from "./address-block.ts";
 
-test("the mesh's own ranges are told from all other addresses", () => {
+test("virtual IPs are distinguished from all other addresses", () => {
   for (const address of ["240.240.0.1", "240.240.255.9", "2001:2::1", "2001:2:0:1::9"])
     expect([address, isVirtual(address)]).toEqual([address, true]);
   for (const address of ["240.24.0.1", "24.240.240.1", "2001:2:1::1", "2001:20::1", "::1"])
@@ -15,7 +16,7 @@ test("loopback is all of 127.0.0.0/8 and ::1", () => {
     expect(isLoopback(address)).toBe(false);
 });
 
-test("a block holds its addresses in whatever form they are written, and no block holds what is no address", () => {
+test("a CIDR block matches its addresses in any notation, and never an invalid address", () => {
   const blocks = addressBlocks(["10.1.0.0/16", "2001:db8::/32", "192.0.2.7", "no block"]);
   for (const address of ["10.1.255.255", "::ffff:10.1.0.1", "2001:db8:0::1", "192.0.2.7"])
     expect([address, blocks.has(address)]).toEqual([address, true]);

@@ -1,4 +1,4 @@
-// Is an address in a block such as 10.0.0.0/8? Parsed once, asked often.
+// Parses CIDR blocks such as 10.0.0.0/8 once, and tests addresses against them.
 import ipaddr from "ipaddr.js";
 
 type Parsed = ReturnType<typeof ipaddr.parse>;
@@ -9,7 +9,10 @@ export interface AddressBlocks {
 
 const NOWHERE: AddressBlocks = { has: () => false };
 
-/** Texts that are no block hold nothing; parsers refuse them before. A bare address is a block of one. */
+/**
+ * Invalid blocks, which the parsers would have rejected, match nothing. A bare address is a block
+ * of one.
+ */
 export function addressBlocks(texts: readonly string[]): AddressBlocks {
   const blocks = texts.map(parseBlock).filter((block) => block !== undefined);
   if (blocks.length === 0) return NOWHERE;
@@ -26,7 +29,10 @@ export function addressBlocks(texts: readonly string[]): AddressBlocks {
 
 export const isBlock = (text: string): boolean => parseBlock(text) !== undefined;
 
-/** The one text form that the kernel's addresses are shown in (RFC 5952); IPv4-mapped ones as IPv4. Undefined: no IP address. */
+/**
+ * Returns the canonical text form (RFC 5952), with IPv4-mapped addresses as IPv4. Undefined if the
+ * text is not an IP address.
+ */
 export function canonicalAddress(text: string): string | undefined {
   return parseAddress(text)?.toString();
 }
@@ -36,7 +42,7 @@ function parseAddress(text: string): Parsed | undefined {
   return isAddress ? ipaddr.process(text) : undefined;
 }
 
-/** ipaddr.js takes `10.1` and `0x7f.1` too, as old C libraries did. */
+/** Strict check, because ipaddr.js also accepts `10.1` and `0x7f.1`, as old C libraries did. */
 const isIpv4 = (text: string): boolean => ipaddr.IPv4.isValidFourPartDecimal(text);
 
 function parseBlock(text: string): readonly [Parsed, number] | undefined {
@@ -49,6 +55,9 @@ function parseBlock(text: string): readonly [Parsed, number] | undefined {
   return Number.isInteger(bits) && bits >= 0 && bits <= width ? [base, bits] : undefined;
 }
 
-/** In the ranges that are the mesh's own, where what is no service is nobody: 240.240.0.0/16 or 2001:2::/48, as the kernel writes addresses (RFC 5952). */
+/**
+ * True for a canonical address (RFC 5952) in the mesh's virtual IP ranges, 240.240.0.0/16 and
+ * 2001:2::/48. Only services have such addresses.
+ */
 export const isVirtual = (address: string): boolean =>
   /^(?:240\.240\.|2001:2:(?::|0:))/.test(address);

@@ -1,10 +1,13 @@
-// `exportTo`: in which namespaces a resource is seen.
+// Evaluates `exportTo`, which lists the namespaces in which a resource is visible.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#DestinationRule
 
-/** Clients that have routes and clusters in common: a namespace, or `NAMESPACE/WORKLOAD` where a DestinationRule selects that one. */
+/**
+ * Returns the namespace of a client key, which names clients that share routes and clusters. The
+ * key is a namespace, or `NAMESPACE/WORKLOAD` if a DestinationRule selects the workload.
+ */
 export const namespaceOf = (client: string): string => client.split("/", 1)[0] ?? client;
 
-/** `exportTo` of a resource in `owner`; absent or empty: everywhere. */
+/** `owner` is the resource's namespace. An absent or empty `exportTo` means everywhere. */
 export function isExportedTo(
   clients: string,
   owner: string,

@@ -1,3 +1,4 @@
+// Tests resolving host names in rules, DNS names of services, and port protocols.
 import { describe, expect, test } from "bun:test";
 import { portProtocol } from "../compile/inputs/port-protocol.ts";
 import { canonicalAddress } from "./address-block.ts";
@@ -18,7 +19,7 @@ describe("hosts in rules", () => {
     external("api.example.com"),
   ]);
 
-  test("every way to write a service means the same one", () => {
+  test("all forms of a service's name resolve to the same service", () => {
     for (const host of [
       "reviews",
       "reviews.default",
@@ -31,19 +32,19 @@ describe("hosts in rules", () => {
       expect([host, resolver.resolve(host, "default")]).toEqual([host, "reviews.default.mesh"]);
   });
 
-  test("a short name is of the rule's namespace and no other", () => {
+  test("a short name resolves only in the rule's namespace", () => {
     expect(resolver.find("reviews", "test-a")).toBe(1);
     expect(resolver.find("only", "default")).toBeUndefined();
     expect(resolver.resolve("only", "default")).toBe("only.default.mesh");
   });
 
-  test("a Consul name has no namespace: the rule's own, else default, else whoever has it", () => {
+  test("a Consul name resolves in the rule's namespace, then in default, then in any", () => {
     expect(resolver.find("reviews.service.consul", "test-a")).toBe(1);
     expect(resolver.find("reviews.service.consul", "elsewhere")).toBe(0);
     expect(resolver.find("only.service.consul", "default")).toBe(2);
   });
 
-  test("other hosts are as written; wildcards hold for what ends so", () => {
+  test("other hosts resolve as written, and wildcards match by suffix", () => {
     expect(resolver.find("API.example.com", "x")).toBe(3);
     expect(resolver.resolve("*.default.svc.cluster.local", "x")).toBe("*.default.mesh");
     expect(wildcardMatches("*.default.mesh", "reviews.default.mesh")).toBe(true);
@@ -52,8 +53,8 @@ describe("hosts in rules", () => {
   });
 });
 
-describe("names that DNS answers to", () => {
-  test("bare names are of default first, then of namespaces that run here, never of others", () => {
+describe("DNS names of services", () => {
+  test("a bare name resolves in default first, then in local namespaces, and never in others", () => {
     const services = [
       mesh("a", "test-b"),
       mesh("a", "default"),
@@ -73,7 +74,7 @@ describe("names that DNS answers to", () => {
     ]);
   });
 
-  test("a service of Consul takes no bare name from one that is declared in a namespace that runs here", () => {
+  test("a Consul service does not take a bare name from a service declared in a local namespace", () => {
     const services = [{ ...mesh("db", "default"), isFound: true as const }, mesh("db", "team-a")];
     const short = (namespaces: readonly string[]) =>
       dnsNames(services, namespaces).map((names) =>
@@ -83,26 +84,26 @@ describe("names that DNS answers to", () => {
     expect(short(["other"])).toEqual([["db", "db.service.consul"], []]);
   });
 
-  test("a namespace that is a public top-level domain answers only under .mesh", () => {
+  test("a namespace that is a public top-level domain resolves only under .mesh", () => {
     expect(dnsNames([mesh("a", "dev"), mesh("a", "com")], ["dev"])).toEqual([
       ["a.dev.mesh"],
       ["a.com.mesh"],
     ]);
   });
 
-  test("what a ServiceEntry spells out is not anybody's alias", () => {
+  test("a host of a ServiceEntry is not used as another service's alias", () => {
     const names = dnsNames([mesh("a", "default"), external("a.default")], []);
     expect(names[0]).not.toContain("a.default");
     expect(names[1]).toEqual(["a.default"]);
   });
 });
 
-test("on the wire a service is one label, whatever its host", () => {
+test("a service's wire name is a single label", () => {
   expect(wireName(mesh("reviews", "default"))).toBe("reviews");
   expect(wireName(external("api.example.com"))).toBe("api-example-com");
 });
 
-test("addresses have one form, and texts that only old C libraries take are none", () => {
+test("addresses are canonicalised, and legacy inet_aton forms are rejected", () => {
   expect(canonicalAddress("2001:DB8:0:0::1")).toBe("2001:db8::1");
   expect(canonicalAddress("::ffff:10.0.0.1")).toBe("10.0.0.1");
   for (const text of ["10.1", "0x7f.0.0.1", "010.0.0.1", "localhost", ""])

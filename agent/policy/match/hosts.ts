@@ -1,11 +1,12 @@
-// Names of services: what a host in a rule means, what DNS answers to, and what a service is called on the mesh wire.
+// Service naming: resolves the hosts in rules, lists each service's DNS names, builds its SNI name,
+// and matches wildcards.
 import { isPublicTopLevel } from "./public-top-level.ts";
 
 interface Named {
   readonly host: string;
   readonly name: string;
   readonly namespace: string;
-  /** As CatalogService has it. */
+  /** As in CatalogService. */
   readonly isFound?: true | undefined;
   readonly isForeign?: true | undefined;
 }
@@ -26,15 +27,18 @@ export const wireName = ({ name, host }: Pick<Named, "name" | "host">): string =
 export const isMeshHost = ({ host, name, namespace }: Named): boolean =>
   host === meshHost(name, namespace);
 
-/** Namespaces whose services a bare name means, first come first served: `default`, then the others by name. */
+/** Orders namespaces by their claim to a bare name: `default` first, then the others by name. */
 const byPrecedence = (namespaces: Iterable<string>): string[] =>
   [...new Set(namespaces)].sort((a, b) => {
     if (a === "default" || b === "default") return a === b ? 0 : a === "default" ? -1 : 1;
     return a < b ? -1 : 1;
   });
 
-/** All DNS names of each service, canonical first. Bare names mean services of namespaces that run here; `NAME.service.consul`
- *  has no namespace either, and means those first, then any. A source takes no name from a service that is declared here. */
+/**
+ * Returns all DNS names of each service, canonical first. Bare names resolve only to services in
+ * local namespaces. `NAME.service.consul` prefers those, then any namespace. A discovered service
+ * never takes a name from a service declared here.
+ */
 export function dnsNames(
   services: readonly Named[],
   localNamespaces: Iterable<string>,
@@ -46,7 +50,8 @@ export function dnsNames(
   const rankOf = ({ namespace, isFound }: Named): number => {
     const position = rank.get(namespace) ?? rank.size;
     if (isFound !== true) return position;
-    // A source's service ranks behind all declared ones of the local namespaces, or of the others.
+    // Within the local namespaces, and within the others, a discovered service ranks behind all
+    // declared ones.
     return position < local.length ? local.length - 1 / (position + 2) : rank.size + position;
   };
   const firstOf = (some: readonly Named[]): ReadonlyMap<string, Named> => {
@@ -66,22 +71,25 @@ export function dnsNames(
     const names = [host, `${name}.${namespace}`, `${host.slice(0, -4)}svc.cluster.local`];
     if (inConsul.get(name) === service) names.push(`${name}.service.consul`);
     if (first.get(name) === service && rankOf(service) < local.length) names.push(name);
-    // A ServiceEntry may spell out what would be an alias of ours: what is written wins.
+    // A ServiceEntry's explicit host takes precedence over an identical alias.
     return names.filter((alias) => alias === host || !hosts.has(alias));
   });
 }
 
-/** The services that `NAME.service.consul` can mean. A task's author must not take that name from a declared service of any namespace. */
+/**
+ * The services eligible for `NAME.service.consul`. A task's author must not take that name from a
+ * declared service of any namespace.
+ */
 function withConsulName(services: readonly Named[]): readonly Named[] {
   const reserved = new Set(services.flatMap(({ name, isForeign }) => (isForeign ? [] : name)));
   return services.filter(({ name, isForeign }) => !(isForeign && reserved.has(name)));
 }
 
-/** What hosts in rules mean. */
+/** Resolves the hosts in rules to services. */
 export class HostResolver {
   readonly #byHost: ReadonlyMap<string, number>;
   readonly #namespacesOf = new Map<string, string[]>();
-  /** Hosts that only a source knows. */
+  /** Hosts that were only discovered, not declared. */
   readonly #found: ReadonlySet<string>;
 
   constructor(services: readonly Named[]) {
@@ -94,18 +102,20 @@ export class HostResolver {
     }
   }
 
-  /** Index of the service that a rule of this namespace means by the host. */
+  /** Returns the index of the service that `host` names in a rule of this namespace. */
   find(host: string, namespace: string): number | undefined {
     return this.#byHost.get(this.resolve(host, namespace));
   }
 
-  /** The canonical host, whether or not there is such a service. Short names are of the rule's own namespace, as in Istio;
-   *  wildcards keep their `*`. */
+  /**
+   * Returns the canonical host, whether or not the service exists. Short names are in the rule's
+   * namespace, as in Istio. Wildcards keep their `*`.
+   */
   resolve(written: string, namespace: string): string {
     const host = written.toLowerCase().replace(/\.$/, "");
     if (!host.includes(".") && host !== "*") {
       const own = meshHost(host, namespace);
-      // A ServiceEntry of that short name comes before a source's service, as in DNS.
+      // A ServiceEntry with that short name takes precedence over a discovered service, as in DNS.
       const isDeclared = this.#byHost.has(own) && !this.#found.has(own);
       return !isDeclared && this.#byHost.has(host) ? host : own;
     }
@@ -124,18 +134,24 @@ export class HostResolver {
   }
 }
 
-/** A name that resolvers can be asked for, of those that a wildcard holds for. */
+/** True if the name matches the wildcard and is a valid DNS name. */
 export const isNameBelow = (pattern: string, name: string): boolean =>
   wildcardMatches(pattern, name) &&
   name.length <= 253 &&
   name.split(".").every((label) => /^[a-z0-9_-]{1,63}$/.test(label));
 
-/** `*.default.mesh`, `*-dev.org` and `*` hold for every longer host that ends so. Both sides canonical; `host` may be a wildcard itself. */
+/**
+ * Matches wildcards such as `*.default.mesh`, `*-dev.org` and `*` against any longer host with that
+ * suffix. Both must be canonical, and `host` may itself be a wildcard.
+ */
 export const wildcardMatches = (pattern: string, host: string): boolean =>
   pattern === "*" ||
   (pattern.startsWith("*") && host.length >= pattern.length && host.endsWith(pattern.slice(1)));
 
-/** As policies compare hosts, or patterns of them: lower case, and without the dot that ends a full name, as routes read it. Its port stays. */
+/**
+ * Normalises a host or pattern for policies, as routes do: lower case, without a trailing dot. The
+ * port is kept.
+ */
 export function comparedHost(text: string): string {
   const lower = text.toLowerCase();
   if (lower.endsWith(".")) return lower.slice(0, -1);
@@ -143,7 +159,7 @@ export function comparedHost(text: string): string {
   return dot < 0 ? lower : lower.slice(0, dot) + lower.slice(dot + 1);
 }
 
-/** Lower case, without port and final dot; an IPv6 address without its brackets. */
+/** Normalises an authority: lower case, without port, trailing dot or IPv6 brackets. */
 export function bareHost(authority: string): string {
   const lower = authority.toLowerCase();
   if (lower.startsWith("[")) return lower.slice(1, lower.indexOf("]"));

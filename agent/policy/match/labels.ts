@@ -1,8 +1,10 @@
-// Labels as selectors ask for them.
+// Label selector matching.
 
 export type Labels = { readonly [name: string]: string };
 
-/** All that is wanted is there with that value; nothing wanted always holds. */
+/**
+ * True if `given` has all wanted labels with equal values. An empty selector matches everything.
+ */
 export function labelsMatch(wanted: Labels, given: Labels): boolean {
   for (const name in wanted)
     if (!Object.hasOwn(given, name) || given[name] !== wanted[name]) return false;

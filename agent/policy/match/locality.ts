@@ -1,4 +1,5 @@
-// Where a workload is, as its labels say it: region, zone and subzone.
+// Reads a workload's locality (region, zone and subzone) from its labels, and matches locality
+// patterns.
 import { NETWORK } from "../../api/networks.ts";
 import type { Labels } from "./labels.ts";
 
@@ -7,10 +8,10 @@ const [REGION, ZONE, SUBZONE] = [
   "topology.kubernetes.io/zone",
   "topology.istio.io/subzone",
 ] as const;
-/** All in one label, which takes no slashes. */
+/** Holds all three parts, separated by dots because label values cannot contain slashes. */
 const ISTIO_LOCALITY = "istio-locality";
 
-/** What `locality` and `network` of an endpoint mean; subsets may choose by them. */
+/** Converts an endpoint's `locality` and `network` to labels, which subsets can select by. */
 export function topologyLabels(locality: string | undefined, network: string | undefined): Labels {
   const [region, zone, subzone] = locality?.split("/") ?? [];
   return Object.fromEntries(
@@ -23,7 +24,7 @@ export function topologyLabels(locality: string | undefined, network: string | u
   );
 }
 
-/** `REGION/ZONE/SUBZONE`; what is not known is empty. */
+/** Returns `REGION/ZONE/SUBZONE`, with unknown parts empty. */
 export function localityOf(labels: Labels): string {
   const known = new Map(Object.entries(labels));
   const [region, zone, subzone] = known.get(ISTIO_LOCALITY)?.split(".") ?? [];
@@ -34,13 +35,13 @@ export function localityOf(labels: Labels): string {
   ].join("/");
 }
 
-/** With region, zone and subzone by their own labels, also where one label has them all. */
+/** Adds the separate region, zone and subzone labels, even if only `istio-locality` is set. */
 export const withTopology = (labels: Labels): Labels => ({
   ...labels,
   ...topologyLabels(localityOf(labels), undefined),
 });
 
-/** `us-west/*`, `*` and `us-west/zone1/*` hold for all below. */
+/** Patterns such as `*`, `us-west/*` and `us-west/zone1/*` match everything below them. */
 export function localityMatches(pattern: string, locality: string): boolean {
   const parts = locality.split("/");
   return pattern.split("/").every((part, i) => part === "*" || part === (parts[i] ?? ""));

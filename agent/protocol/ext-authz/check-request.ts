@@ -1,5 +1,5 @@
-// Envoy's CheckRequest (envoy/service/auth/v3/attribute_context.proto), as the head at hand says it. Fields are written from the last to the
-// first (agent/protocol/protobuf/writer.ts).
+// Encodes Envoy's CheckRequest (envoy/service/auth/v3/attribute_context.proto) from a request head.
+// Fields are written from last to first (agent/protocol/protobuf/writer.ts).
 
 import { ProtobufWriter } from "../protobuf/writer.ts";
 import {
@@ -13,7 +13,10 @@ import {
 const METADATA_CONTEXT = 11;
 const ROUTE_METADATA_CONTEXT = 13;
 
-/** Writes the message so that it ends at `end`. Returns where it begins; negative: bytes[start..end) has too little room. */
+/**
+ * Writes the message so that it ends at `end`. Returns its start, or a negative number if it does
+ * not fit in bytes[start..end).
+ */
 export function writeCheckRequest(
   check: Check,
   bytes: Uint8Array,
@@ -21,7 +24,7 @@ export function writeCheckRequest(
   end: number,
 ): number {
   const to = new ProtobufWriter(bytes, start, end);
-  // Rules that look into them would fail if they were absent. Envoy sends them always.
+  // Envoy always sends these, and rules that read them would fail if they were absent.
   to.close(ROUTE_METADATA_CONTEXT, to.at);
   to.close(METADATA_CONTEXT, to.at);
   const request = to.at;
@@ -63,7 +66,7 @@ function writeHttp(to: ProtobufWriter, { head, target, fields, body }: Check): v
   to.text(6, "http");
   to.text(5, head.authority);
   to.text(4, target);
-  // Envoy shows what HTTP/2 calls pseudo-headers among the others; policies ask for them there.
+  // Envoy lists HTTP/2 pseudo-headers among the other headers, and policies expect them there.
   writeEntry(to, ":scheme", "http");
   writeEntry(to, ":authority", head.authority);
   writeEntry(to, ":path", target);
@@ -75,7 +78,7 @@ function writeHttp(to: ProtobufWriter, { head, target, fields, body }: Check): v
   to.text(1, headers.get("x-request-id") ?? "");
 }
 
-/** A map has one value for each name. */
+/** Joins repeated headers, because a map has one value per name. */
 function joined(fields: readonly Field[]): ReadonlyMap<string, string> {
   const headers = new Map<string, string>();
   for (const [name, value] of fields) {
@@ -91,7 +94,7 @@ function writeBody(to: ProtobufWriter, { content, isRaw }: CheckedBody): void {
   else to.utf8(11, content);
 }
 
-/** Of HttpRequest.headers, a map. */
+/** Writes one entry of the map HttpRequest.headers. */
 function writeEntry(to: ProtobufWriter, name: string, value: string): void {
   const end = to.at;
   to.text(2, value);

@@ -1,10 +1,11 @@
-// Envoy's CheckResponse (envoy/service/auth/v3/external_auth.proto). What cannot be done exactly as the authority says is refused, never
-// left out: it may be what the request was let through for.
+// Parses Envoy's CheckResponse (envoy/service/auth/v3/external_auth.proto). A mutation that cannot
+// be applied exactly is an error and is never skipped, because the provider may have allowed the
+// request only on that condition.
 import { err, ok, type Result } from "../../base/result.ts";
 import { ProtobufReader } from "../protobuf/reader.ts";
 import { type CheckResult, type Field, isEditable, isFieldValue, NO_EDITS } from "./check.ts";
 
-/** Fields in one answer. */
+/** Maximum header or query edits in one response. */
 const EDITS_MAX = 256;
 const FORBIDDEN = 403;
 
@@ -21,13 +22,13 @@ export function readCheckResponse(bytes: Uint8Array): Result<CheckResult, string
   if (reader.isBroken) return err("is no CheckResponse");
   if ((code ?? 0) !== 0)
     return ok(deniedResult(denied ?? { status: FORBIDDEN, headers: [], body: "" }));
-  // Envoy lets both pass: it looks at the code alone, and 0 is its default.
+  // Envoy allows both of these cases, because it checks only the code, whose default is 0.
   if (denied !== undefined) return err("has a denied_response and status OK");
   if (code === undefined && allowed === undefined) return err("is empty");
   return allowedResult(allowed);
 }
 
-/** HeaderValueOption, with what `append` and `append_action` say. */
+/** A HeaderValueOption, with its `append` and `append_action`. */
 interface Option {
   readonly field: Field;
   readonly append: boolean | undefined;
@@ -46,7 +47,7 @@ interface Allowed {
   readonly removeQuery: readonly string[];
 }
 
-/** Field `wanted` of the message at hand, a whole number; 0: absent. */
+/** Reads the integer field `wanted` of the current message. Returns 0 if it is absent. */
 function numberIn(outer: ProtobufReader, wanted: number): number {
   const reader = outer.message();
   let found = 0;
@@ -119,14 +120,17 @@ function readField(outer: ProtobufReader): Field {
   let value = "";
   while (reader.next()) {
     if (reader.field === 1) name = reader.text().toLowerCase();
-    // `raw_value` is the other way to write it.
+    // Field 3 is `raw_value`, the alternative to `value`.
     else if (reader.field === 2 || reader.field === 3) value = reader.text();
   }
   outer.join(reader);
   return [name, value];
 }
 
-/** However odd its words are, it is a denial: an authority that fails open must not let pass what it denied. */
+/**
+ * Always yields a denial, however malformed its details are. An error would let the request pass if
+ * the provider fails open.
+ */
 function deniedResult({ status, headers, body }: Denied): CheckResult {
   const fields = headers
     .map(({ field }) => field)
@@ -135,7 +139,10 @@ function deniedResult({ status, headers, body }: Denied): CheckResult {
   return { is: "denied", status: status < 200 || status > 599 ? FORBIDDEN : status, fields, body };
 }
 
-/** HeaderAppendAction OVERWRITE_IF_EXISTS_OR_ADD. The odd ones hang on whether the field is there. */
+/**
+ * HeaderAppendAction OVERWRITE_IF_EXISTS_OR_ADD. The odd values depend on whether the header
+ * exists.
+ */
 const SET = 2;
 
 function allowedResult(allowed: Allowed | undefined): Result<CheckResult, string> {
@@ -156,7 +163,7 @@ function allowedResult(allowed: Allowed | undefined): Result<CheckResult, string
     append === undefined ? action === SET : !append;
   return ok({
     is: "allowed",
-    // Envoy looks at `append` alone here, and its default is to replace.
+    // Envoy considers only `append` here, and replaces by default.
     request: {
       set: fieldsOf(headers, ({ append }) => append !== true),
       add: [],

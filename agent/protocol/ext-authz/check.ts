@@ -1,43 +1,51 @@
-// What an outside authority is asked about, and what it may answer: the part that its two forms, gRPC and HTTP, share.
+// The request and result types of an ext_authz check, shared by its gRPC and HTTP forms.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/ext_authz_filter
 import type { RequestHead } from "../http1/head.ts";
 
 export interface CheckedPeer {
   readonly address: string;
   readonly port: number;
-  /** SPIFFE ID; undefined: not proven. */
+  /** SPIFFE ID. Undefined if the peer is not authenticated. */
   readonly identity: string | undefined;
 }
 
 export interface Check {
   readonly head: RequestHead;
-  /** Path and query, as its app would get them now. */
+  /** The path and query as the app would currently receive them. */
   readonly target: string;
-  /** The same of its fields, one for each line, without Host. Characters of values are bytes. */
+  /**
+   * The headers as the app would receive them, one per line, without Host. Values have one
+   * character per byte.
+   */
   readonly fields: readonly Field[];
   readonly source: CheckedPeer;
   readonly destination: CheckedPeer;
   readonly wallMs: number;
-  /** Headers that make the check a part of the request's trace. Absent: the workload is not traced. */
+  /**
+   * Headers that make the check part of the request's trace. Absent if the workload is not traced.
+   */
   readonly trace?: readonly Field[] | undefined;
-  /** Where the authority wants to see it. */
+  /** Set if the provider is configured to receive the body. */
   readonly body?: CheckedBody | undefined;
 }
 
 export interface CheckedBody {
   readonly content: Uint8Array;
-  /** It goes on behind that. */
+  /** True if the body is longer than `content`. */
   readonly isPartial: boolean;
-  /** gRPC: as bytes, not as a text. */
+  /** For gRPC, send the body as bytes instead of text. */
   readonly isRaw: boolean;
 }
-/** What says so in the headers that the authority sees. */
+/** The header that tells the provider whether the body is partial. */
 export const PARTIAL_BODY = "x-envoy-auth-partial-body";
 
-/** Names in lower case. */
+/** Names are in lower case. */
 export type Field = readonly [name: string, value: string];
 
-/** What a client sent that goes on to the app. It has no say in what the authority sees of its body. */
+/**
+ * Returns the client's headers that are forwarded to the app. PARTIAL_BODY is excluded, so that a
+ * client cannot forge it.
+ */
 export function fieldsOf(head: RequestHead): readonly Field[] {
   const fields: Field[] = [];
   for (let i = 0; i < head.fieldCount; i++) {
@@ -48,7 +56,7 @@ export function fieldsOf(head: RequestHead): readonly Field[] {
   return fields;
 }
 
-/** What the authority changes of a message that passes. */
+/** A provider's header mutations for an allowed message. */
 export interface FieldEdits {
   /** Each replaces all fields of its name. */
   readonly set: readonly Field[];
@@ -67,7 +75,7 @@ export type CheckResult =
   | {
       readonly is: "allowed";
       readonly request: FieldEdits;
-      /** Added only to a field that the request has (Envoy's `append`). */
+      /** Added only if the request already has that header (Envoy's `append`). */
       readonly append: readonly Field[];
       readonly response: FieldEdits;
       readonly query?: QueryEdits | undefined;
@@ -81,7 +89,7 @@ export type CheckResult =
 
 export const NO_EDITS: FieldEdits = { set: [], add: [], remove: [] };
 
-/** How a message is framed and where it goes is decided by who sends it on. */
+/** Framing, routing and identity headers, which only the forwarding agent controls. */
 const FRAMING = new Set([
   "host",
   "connection",
@@ -100,6 +108,6 @@ const NAME = /^[!#$%&'*+\-.^_`|~0-9a-z]{1,256}$/;
 // biome-ignore lint/suspicious/noControlCharactersInRegex: control bytes are what this is about
 const VALUE = /^[^\u0000-\u0008\u000a-\u001f\u007f]{0,65536}$/;
 
-/** Whether an authority may set, add or remove it. */
+/** True if a provider may set, add or remove this header. */
 export const isEditable = (name: string): boolean => NAME.test(name) && !FRAMING.has(name);
 export const isFieldValue = (value: string): boolean => VALUE.test(value);

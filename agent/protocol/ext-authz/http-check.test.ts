@@ -1,3 +1,4 @@
+// Tests the HTTP check request of ext_authz, and reading the provider's response.
 import { expect, test } from "bun:test";
 import { HEAD_LIMITS, RequestHead, ResponseHead } from "../http1/head.ts";
 import { readRequestHead } from "../http1/read-request.ts";
@@ -21,7 +22,7 @@ const resultOf = (text: string, form = FORM) => {
   return read.ok ? readHttpResult(read.value, form) : read;
 };
 
-test("the authority is asked by the request's method, host, path and credentials, and by the headers that are named", () => {
+test("the check request has the method, host, path, credentials and configured headers", () => {
   const head = new RequestHead(HEAD_LIMITS.headersMax, ["x-forwarded-client-cert"]);
   const lines =
     "X-A: 1\r\nX-Envoy-Auth-Partial-Body: false\r\nX-Asker: me\r\nAccept: b\r\nTrace-Id: 7\r\nX-Forwarded-Client-Cert: z\r\nauthorization: q\r\nhost: shop\r\n";
@@ -43,7 +44,7 @@ test("the authority is asked by the request's method, host, path and credentials
   ]);
 });
 
-test("200 allows, and changes what is named", () => {
+test("a 200 allows the request and applies the configured header changes", () => {
   const fields =
     "X-User: ann\r\nx-other: 1\r\nSet-Cookie: a=b\r\nx-envoy-auth-headers-to-remove: Cookie, host\r\ncontent-length: 2";
   expect(resultOf(`HTTP/1.1 200 OK\r\n${fields}\r\n\r\nok`)).toEqual({
@@ -57,7 +58,7 @@ test("200 allows, and changes what is named", () => {
   });
 });
 
-test("every other answer below 500 is the client's, 204 too", () => {
+test("any other status below 500, including 204, is a denial that goes to the client", () => {
   const text =
     "HTTP/1.1 302 Found\r\nLocation: /login\r\nx-why: é\r\ntransfer-encoding: chunked\r\n\r\n2\r\ngo\r\n0\r\n\r\n";
   const denied = { is: "denied", status: 302, body: "go" } as const;
@@ -75,7 +76,7 @@ test("every other answer below 500 is the client's, 204 too", () => {
   });
 });
 
-test("what is no whole answer, and 5xx, decides nothing", () => {
+test("an incomplete, unreadable or 5xx response is an error", () => {
   const errors = [
     "",
     "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nab",
@@ -95,7 +96,7 @@ test("what is no whole answer, and 5xx, decides nothing", () => {
   ]);
 });
 
-test("gRPC's message counts only with its status, whole and alone", () => {
+test("a gRPC response needs status 0 and exactly one complete, uncompressed message", () => {
   const grpc = (body: string, trailers: string, head = "") => {
     const chunk = `${body.length.toString(16)}\r\n${body}\r\n`;
     const read = reply(

@@ -1,5 +1,6 @@
-// The HTTP form of ext_authz: the authority is asked by a request like the one at hand. 200 lets it pass, 5xx is a failure,
-// and any other answer, 204 too, is what the client gets.
+// The HTTP form of ext_authz: the provider receives a request modelled on the original. 200 allows
+// the request and 5xx is a failure. Any other response, including 204, is a denial and is sent to
+// the client.
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/extensions/filters/http/ext_authz/v3/ext_authz.proto
 import { err, ok, type Result } from "../../base/result.ts";
 import {
@@ -12,24 +13,27 @@ import {
 } from "./check.ts";
 import { CUT, type Reply } from "./reply.ts";
 
-/** Names of fields in lower case: exact, `prefix*` or `*suffix`. */
+/** Lower-case header names: exact, `prefix*` or `*suffix`. */
 export type NamePatterns = readonly string[];
 
-/** As Istio's envoyExtAuthzHttp says. */
+/** The settings of Istio's envoyExtAuthzHttp. */
 export interface HttpForm {
   readonly pathPrefix: string;
   readonly includedHeaders: NamePatterns;
   readonly added: readonly Field[];
   readonly toUpstreamOnAllow: NamePatterns;
   readonly toClientOnAllow: NamePatterns;
-  /** Empty: all. */
+  /** Empty means all headers. */
   readonly toClientOnDeny: NamePatterns;
 }
 
-/** Envoy shows it unasked: most authorities decide by it. */
+/** Envoy always includes this header, because most providers need it. */
 const ALWAYS_INCLUDED = "authorization";
 
-/** Bytes of the head, one a character. `host`: for a client that named none. */
+/**
+ * Builds the check request's head, with one character per byte. `host` is used if the client sent
+ * none.
+ */
 export function httpCheckOf(
   { head, target, fields, body, trace = [] }: Omit<Check, "source" | "destination" | "wallMs">,
   form: HttpForm,
@@ -41,7 +45,7 @@ export function httpCheckOf(
   for (const [name, value] of fields) {
     const isIncluded = name === ALWAYS_INCLUDED || isNamed(name, form.includedHeaders);
     if (!isEditable(name) || !isIncluded || isAdded(name)) continue;
-    if (name === "accept-encoding") continue; // its answer is read here
+    if (name === "accept-encoding") continue; // the agent must be able to read the response
     text += `${name}: ${value}\r\n`;
   }
   for (const [name, value] of trace)
@@ -52,9 +56,9 @@ export function httpCheckOf(
 }
 
 const REMOVED = "x-envoy-auth-headers-to-remove";
-/** Nobody was asked for one: what came is no text. */
+/** We request no content encoding. A body that has one is not text and is dropped. */
 const CODING = "content-encoding";
-/** Beside those that are named. */
+/** Sent to the client in addition to the configured headers. */
 const ALWAYS_ON_DENY = ["www-authenticate", "location"];
 
 export function readHttpResult(
@@ -63,7 +67,8 @@ export function readHttpResult(
 ): Result<CheckResult, string> {
   const { status } = head;
   if (status >= 500 || status < 200) return err(`answered ${status}`);
-  // Half a denial is one: an authority that fails open must not let pass what it denied.
+  // A truncated denial is still a denial. An error would let the request pass if the provider fails
+  // open.
   if (status === 200 && !isWhole) return err(CUT);
   const fields: Field[] = [];
   for (let i = 0; i < head.fieldCount; i++) {
@@ -96,7 +101,7 @@ export function readHttpResult(
 }
 
 const decoder = new TextDecoder();
-/** What is written again is written as UTF-8. */
+/** Decodes a value as UTF-8, because it is encoded as UTF-8 when it is written again. */
 const utf8 = (latin1: string): string =>
   /^[\x20-\x7e]*$/.test(latin1)
     ? latin1

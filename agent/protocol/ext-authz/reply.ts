@@ -1,4 +1,4 @@
-// A whole response of HTTP/1.1, as an outside authority gave it: its status, its fields and its content in one piece.
+// Parses a provider's fully buffered HTTP/1.1 response into its status, headers and content.
 import { concat } from "../../base/bytes.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { grpcStatusOfHttp, statusInHead, statusInTrailers } from "../grpc.ts";
@@ -8,18 +8,18 @@ import { NEED_MORE } from "../http1/parse-error.ts";
 import { readResponseHead } from "../http1/read-response.ts";
 
 export interface Reply {
-  /** Valid as long as the bytes that it was read from. */
+  /** Valid as long as the bytes that it was parsed from. */
   readonly head: ResponseHead;
-  /** As far as it came. */
+  /** The content received, which may be incomplete. */
   readonly content: Uint8Array;
   readonly isWhole: boolean;
-  /** As gRPC's trailers say it. */
+  /** From the gRPC trailers. */
   readonly grpcStatus: string | undefined;
 }
 
 const UNREADABLE = "gave an answer that cannot be read";
 
-/** `bytes`: all that came until the connection ended. `isHead`: the request was HEAD. */
+/** `bytes` is everything received until the connection closed. `isHead`: the request was HEAD. */
 export function readReply(
   head: ResponseHead,
   bytes: Uint8Array,
@@ -43,7 +43,7 @@ const PREFIX_BYTES = 5;
 
 export const CUT = "gave no whole answer";
 
-/** The only message of a unary call of gRPC. */
+/** Returns the single message of a unary gRPC response. */
 export function messageIn({
   head,
   content,

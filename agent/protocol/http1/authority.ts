@@ -1,4 +1,5 @@
-// Host fields and authorities: uri-host [ ":" port ], RFC 9110 7.2 and RFC 3986 3.2, without userinfo.
+// Validates Host headers and authorities: uri-host [ ":" port ] without userinfo (RFC 9110 7.2, RFC
+// 3986 3.2).
 import { readLatin1 } from "../../base/bytes.ts";
 import { HEX, REG_NAME } from "./grammar.ts";
 
@@ -6,10 +7,10 @@ const COLON = 58;
 /** `]`. */
 const CLOSING = 93;
 const IPV6_GROUPS = 8;
-/** `[` and the longest way to write an address. */
+/** `[` plus the longest notation of an address. */
 const LITERAL_BYTES_MAX = 46;
 
-/** Is bytes[start..end) an authority with a host that is not empty. */
+/** True if bytes[start..end) is an authority with a non-empty host. */
 export function isAuthority(bytes: Uint8Array, start: number, end: number): boolean {
   const hostEnd =
     bytes[start] === 91 ? endOfLiteral(bytes, start, end) : endOfRegName(bytes, start, end);
@@ -17,7 +18,7 @@ export function isAuthority(bytes: Uint8Array, start: number, end: number): bool
   return hostEnd === end || (bytes[hostEnd] === COLON && isPort(bytes, hostEnd + 1, end));
 }
 
-/** As isAuthority, with a port that is not empty: what CONNECT names. */
+/** Like isAuthority(), but requires a port, as CONNECT does. */
 export function isHostAndPort(bytes: Uint8Array, start: number, end: number): boolean {
   const last = bytes[end - 1] as number;
   if (!isAuthority(bytes, start, end) || last < 48 || last > 57) return false;
@@ -37,7 +38,7 @@ function endOfRegName(bytes: Uint8Array, start: number, end: number): number {
   return at;
 }
 
-/** IPv6 in brackets; IPvFuture is nobody's. */
+/** Accepts IPv6 in brackets, but not IPvFuture. */
 function endOfLiteral(bytes: Uint8Array, start: number, end: number): number {
   let at = start + 1;
   while (at < end && at - start <= LITERAL_BYTES_MAX && bytes[at] !== CLOSING) at++;
@@ -46,8 +47,10 @@ function endOfLiteral(bytes: Uint8Array, start: number, end: number): number {
     : -1;
 }
 
-/** RFC 3986 3.2.2: eight groups of one to four digits, the last two perhaps as an IPv4 address, one run of them perhaps as `::`.
- *  As text: rare, and 45 characters at most. */
+/**
+ * RFC 3986 3.2.2: eight groups of one to four digits. The last two may be an IPv4 address, and one
+ * run may be `::`. Works on a string, because this is rare and at most 45 characters.
+ */
 function isIpv6(text: string): boolean {
   const [before = "", after, more] = text.split("::");
   if (more !== undefined) return false;
@@ -55,7 +58,7 @@ function isIpv6(text: string): boolean {
   return groupsOf(before, false) + groupsOf(after, true) < IPV6_GROUPS;
 }
 
-/** How many groups `a:b:c` has; more than there are in an address: it is something else. */
+/** Counts the groups in `a:b:c`. Returns more than IPV6_GROUPS if the text is invalid. */
 function groupsOf(text: string, isEnd: boolean): number {
   if (text === "") return 0;
   const parts = text.split(":");

@@ -1,3 +1,4 @@
+// Tests HTTP/1 body framing: content-length, chunked and until close.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOfLatin1, dechunkNaively, latin1 } from "../../../test/support/http/naive-http1.ts";
@@ -27,14 +28,14 @@ const reasonOf = (text: string): string => {
   return at >= 0 ? "read" : at === NEED_MORE ? "need_more" : refusalOf(at).reason;
 };
 
-test("a body of a given length ends there, and the rest is the next message's", () => {
+test("a content-length body ends at its length, and the rest belongs to the next message", () => {
   const framing = { bodyKind: "length", contentLength: 5 } as const;
   expect(scan("hello", [], framing)).toBe(5);
   expect(scan("hell", [], framing)).toBe(NEED_MORE);
   expect(scan("helloGET", [2, 3], framing)).toBe(5);
 });
 
-test("no body is done at once; one until close ends with the connection", () => {
+test("an absent body is done at once, and an until-close body ends with the connection", () => {
   const reader = new BodyReader();
   reader.begin({ bodyKind: "none", contentLength: -1 });
   expect(reader.isDone).toBe(true);
@@ -112,7 +113,7 @@ const text = fc
   )
   .map(([chunks, bad, last]) => `${chunks.join("")}${bad}${last}more`);
 
-test("cut at any byte reads as the whole does, and as a naive reader reads it", () => {
+test("a chunked body reads the same at any split, and agrees with a naive reader", () => {
   fc.assert(
     fc.property(text, fc.array(fc.nat(60), { maxLength: 6 }), (all, cuts) => {
       const whole = scan(all);

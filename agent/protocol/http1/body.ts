@@ -1,5 +1,6 @@
-// Follows a message's body to its end without copying it: RFC 9112 6 and 7. State is a few numbers, so a body may be cut at any byte.
-// Chunked, by what comes next (a bare CR or LF, or anything else unexpected, refuses):
+// Scans an HTTP/1.1 message body to find its end, without copying it (RFC 9112 6 and 7). The state
+// is a few numbers, so input may be split at any byte. The states for chunked coding name the next
+// expected input. A bare CR or LF, or any other unexpected byte, is rejected.
 //
 //   SIZE_FIRST -> SIZE -> [extensions] -> SIZE_LF -> DATA -> DATA_CR -> DATA_LF -> SIZE_FIRST ...
 //                           size 0: SIZE_LF -> LINE -> NAME -> VALUE -> VALUE_LF -> LINE ... -> END_LF -> done
@@ -14,19 +15,22 @@ import {
   REFUSED_TRAILER,
 } from "./parse-error.ts";
 
-/** Hexadecimal digits of one chunk's size, leading zeros too. */
+/** Maximum hexadecimal digits in a chunk size, including leading zeros. */
 const SIZE_DIGITS_MAX = 12;
-/** Bytes of extensions of one chunk. */
+/** Maximum bytes of extensions per chunk. */
 const EXTENSION_BYTES_MAX = 256;
-/** Bytes of extensions by which a message may exceed its content: a signature on each chunk passes, a body of nothing else does not. */
+/**
+ * By how much a message's extensions may exceed its content. It allows a signature on each chunk,
+ * but not a body of almost only extensions.
+ */
 const EXTENSION_EXCESS_MAX = 16_384;
-/** All trailer fields of a message, with their line ends. */
+/** Maximum size of a message's trailer fields, including line ends. */
 const TRAILER_BYTES_MAX = 8192;
-/** Kept sections begin with so much room. */
+/** Initial size of the trailer buffer. */
 const TRAILER_BYTES_FIRST = 256;
 const NO_BYTES = new Uint8Array(0);
 
-const DATA = 0; // bodies of a given length begin and stay here
+const DATA = 0; // fixed-length bodies start and stay in this state
 const SIZE_FIRST = 1;
 const SIZE = 2;
 const SIZE_LF = 4;
@@ -54,8 +58,11 @@ const BACKSLASH = 92;
 /** FNV-1a. */
 const HASH_START = 0x811c9dc5 | 0;
 
-/** Names that decide framing, routing, the hop, who asks or how content is read cannot come after the body they decide about (RFC 9110 6.5.1). By hash of the name, because
- *  a name may arrive in pieces, and as FOLDED has it; an innocent name of the same 32 bits would be refused too. */
+/**
+ * Fields that control framing, routing, the hop, authentication or content decoding are forbidden
+ * in trailers (RFC 9110 6.5.1). Names are compared by a hash of their FOLDED form, because a name
+ * may arrive in pieces. A harmless name with the same 32-bit hash would be rejected too.
+ */
 const NOT_IN_TRAILERS: Set<number> = new Set(
   [
     "transfer-encoding",
@@ -98,61 +105,67 @@ function hashOf(hash: number, byte: number): number {
   return Math.imul(hash ^ (FOLDED[byte] as number), 0x01000193);
 }
 
-/** Names that this agent writes itself: what a peer says in them would be taken for the agent's word. */
+/**
+ * Forbids a name in trailers. Used for headers that the agent writes itself, so that a peer cannot
+ * forge them.
+ */
 export function forbidTrailer(name: string): void {
   let hash = HASH_START;
   for (let i = 0; i < name.length; i++) hash = hashOf(hash, name.charCodeAt(i));
   NOT_IN_TRAILERS.add(hash);
 }
 
-/** Of a whole name in lower case. */
+/** True if a complete lower-case name is allowed in trailers. */
 export function mayBeTrailer(bytes: Uint8Array, start: number, end: number): boolean {
   let hash = HASH_START;
   for (let i = start; i < end; i++) hash = hashOf(hash, bytes[i] as number);
   return !NOT_IN_TRAILERS.has(hash);
 }
 
-/** Is shown the content of a body that is scanned, run by run and without its framing. */
+/** Receives the content of a scanned body, run by run and without framing. */
 export interface ContentWatcher {
   onContent(bytes: Uint8Array, start: number, end: number): void;
 }
 
-/** Of a head: how the body is delimited. */
+/** How a head says that its body is delimited. */
 export interface Framing {
   readonly bodyKind: BodyKind;
   readonly contentLength: number;
 }
 
 export class BodyReader {
-  /** The message ended; what follows belongs to the next one. */
+  /** True once the message has ended. Following bytes belong to the next one. */
   isDone = true;
   /** Bytes of this body scanned so far, chunk framing included. */
   bytesSeen = 0;
-  /** What the last nextContent() found. */
+  /** The run of content found by the last nextContent(). */
   contentStart = 0;
   contentEnd = 0;
-  /** Of the body at hand; who begins one sets it, also to nobody. */
+  /** Watcher of the current body. Code that calls begin() must set or clear it. */
   watcher: ContentWatcher | undefined;
-  /** Keep the trailer section's bytes, without line feeds: each field ends in CR, and one more CR ends it. */
+  /**
+   * If true, the trailer section is stored without line feeds: each field ends in CR, and one more
+   * CR ends the section.
+   */
   readonly #keepsTrailers: boolean;
-  /** [0, trailerBytes) of it. */
+  /** The trailers are in [0, trailerBytes). */
   trailers: Uint8Array = NO_BYTES;
   trailerBytes = 0;
   #kind: BodyKind = "none";
   #state = DATA;
-  /** DATA: bytes to come. SIZE: the size so far. */
+  /** In DATA, the remaining bytes. In SIZE, the size so far. */
   #left = 0;
-  /** Bytes of the part at hand, against its bound. */
+  /** Bytes of the current element, checked against its limit. */
   #count = 0;
   #hash = 0;
-  /** Bytes of extensions beyond those of content. */
+  /** Extension bytes in excess of content bytes. */
   #excess = 0;
 
   constructor(keepsTrailers = false) {
     this.#keepsTrailers = keepsTrailers;
   }
 
-  /** Begins the body of a head that was read. */
+  /** Starts the body of a parsed head. */
   begin(framing: Framing): void {
     this.bytesSeen = 0;
     this.#kind = framing.bodyKind;
@@ -165,8 +178,10 @@ export class BodyReader {
       framing.bodyKind === "none" || (framing.bodyKind === "length" && this.#left === 0);
   }
 
-  /** Takes bytes[start..end). Returns the offset where the message ends (isDone is set; the rest is the next message's), NEED_MORE when
-   *  all belongs to it, or a refusal's code. */
+  /**
+   * Scans bytes[start..end). Returns the offset where the message ends and sets isDone, or
+   * NEED_MORE if all bytes belong to it, or an error code.
+   */
   scan(bytes: Uint8Array, start: number, end: number): number {
     let p = start;
     while (!this.isDone && p < end) {
@@ -178,8 +193,11 @@ export class BodyReader {
     return this.isDone ? p : NEED_MORE;
   }
 
-  /** As scan(), but stops behind each run of content: bytes[contentStart..contentEnd), without chunk framing, at most `contentMax` of it. For a
-   *  next hop that reads no chunks. Returns where to go on, or a refusal's code; the run may be empty. */
+  /**
+   * Like scan(), but stops after each run of content, for a next hop without chunked coding. The
+   * run is bytes[contentStart..contentEnd), has at most `contentMax` bytes, and may be empty.
+   * Returns the offset to continue at, or an error code.
+   */
   nextContent(bytes: Uint8Array, start: number, end: number, contentMax = end): number {
     this.contentStart = start;
     this.contentEnd = start;
@@ -197,7 +215,10 @@ export class BodyReader {
     return refused < 0 ? refused : p;
   }
 
-  /** The peer ended its direction. True when that is a proper end: the body ran until close or was done. False: cut short. */
+  /**
+   * Called when the peer half-closes. Returns true if the body is complete or is delimited by
+   * close, and false if it is truncated.
+   */
   end(): boolean {
     if (this.#kind === "until_close") this.isDone = true;
     return this.isDone;
@@ -248,7 +269,10 @@ export class BodyReader {
     return byte === wanted ? 0 : refusal;
   }
 
-  /** No blank may follow the size: RFC 9112 7.1.1 asks to forgive it, but what forgives differently reads another message. */
+  /**
+   * Rejects whitespace after the size. RFC 9112 7.1.1 allows tolerating it, but parsers that differ
+   * there would frame the message differently.
+   */
   #takeSize(byte: number): number {
     const digit = HEX[byte] as number;
     if (this.#state === SIZE_FIRST) {
@@ -268,8 +292,10 @@ export class BodyReader {
     return 0;
   }
 
-  /** token [ "=" ( token / quoted-string ) ], by the letter: what it means is ignored (RFC 9112 7.1.1), where it ends must be
-   *  certain. No blanks, as behind the size. */
+  /**
+   * Strictly parses token [ "=" ( token / quoted-string ) ], without whitespace. The meaning is
+   * ignored (RFC 9112 7.1.1), but the end must be unambiguous.
+   */
   #takeExtension(byte: number): number {
     this.#count++;
     this.#excess++;

@@ -1,3 +1,4 @@
+// Tests editing HTTP/1 heads for forwarding.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOfLatin1, latin1, readNaively } from "../../../test/support/http/naive-http1.ts";
@@ -31,7 +32,7 @@ function forwarded(head: RequestHead | ResponseHead): string {
 }
 
 describe("a forwarded request", () => {
-  test("says HTTP/1.1, loses what is for one hop only, and gains the tail", () => {
+  test("becomes HTTP/1.1, loses hop-by-hop fields, and gains the appended fields", () => {
     const text =
       "GET /a/../b HTTP/1.0\r\nConnection: x-one, close\r\nHost: a\r\nX-One: 1\r\nTE: gzip\r\nX-Two: 2\r\nKeep-Alive: 1\r\n\r\n";
     expect(forwarded(requestIn(text))).toBe(
@@ -39,7 +40,7 @@ describe("a forwarded request", () => {
     );
   });
 
-  test("asks for an upgrade, or tells of trailers, on its own connection", () => {
+  test("gets its own Connection field for an upgrade or for TE: trailers", () => {
     expect(
       forwarded(
         requestIn("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: ws\r\n\r\n"),
@@ -63,7 +64,7 @@ describe("a forwarded request", () => {
     );
   });
 
-  test("is not written where it does not fit, and is left as it was", () => {
+  test("is left unchanged if the result does not fit", () => {
     const head = requestIn("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     const before = latin1(head.bytes);
     const out = new Uint8Array(40);
@@ -73,7 +74,7 @@ describe("a forwarded request", () => {
   });
 });
 
-test("a forwarded response says HTTP/1.1 and keeps its reason and fields", () => {
+test("a forwarded response becomes HTTP/1.1 and keeps its reason and fields", () => {
   const text =
     "HTTP/1.0 200 Fine\r\nServer: x\r\nConnection: keep-alive\r\nContent-Length: 0\r\n\r\n";
   const bytes = new Uint8Array(text.length + SPARE_BYTES);
@@ -104,7 +105,7 @@ const field = fc
   )
   .filter(isReadable);
 
-test("whatever is forwarded means to a naive strict reader what was decided on", () => {
+test("a naive strict parser reads a forwarded head as the proxy did", () => {
   fc.assert(
     fc.property(fc.array(field, { maxLength: 8 }), fc.nat(8), (fields, hostAt) => {
       const lines = fields.map(([name, value]) => `${name}: ${value}`);

@@ -1,6 +1,7 @@
-// Makes a head that was read fit for the next hop: leaves out dropped fields, replaces target or authority, appends fields, and says
-// HTTP/1.1 (RFC 9112 2.3), or HTTP/1.0 where there is no Host, which only that version may lack: a made-up one could choose another site of the
-// app. No builder of strings: bytes are moved once.
+// Edits a parsed head for the next hop: omits dropped fields, replaces the target or authority,
+// appends fields, and sets the version to HTTP/1.1 (RFC 9112 2.3). A request without Host is sent
+// as HTTP/1.0, the only version that allows that, because an invented Host could select another
+// site of the app. No strings are built; bytes are moved once.
 import { copyBytes } from "../../base/copy-bytes.ts";
 import type { RequestHead, ResponseHead } from "./head.ts";
 
@@ -8,15 +9,21 @@ type AnyHead = RequestHead | ResponseHead;
 
 const bytesOf = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
 
-/** Upgrade and TE go on only with the Connection option that names them for the next hop (RFC 9110 7.8, 10.1.4). */
+/**
+ * Upgrade and TE are forwarded only with the Connection option that names them (RFC 9110 7.8,
+ * 10.1.4).
+ */
 const CONNECTION_UPGRADE = bytesOf("connection: upgrade\r\n");
 const CONNECTION_TE = bytesOf("connection: te\r\n");
 const NOTHING = new Uint8Array(0);
 const HOST = bytesOf("host: ");
 
-/** Edits [head.start, head.headEnd) where it lies, appending tail[tailStart..tailEnd) (whole fields, each with CRLF) and the empty line.
- *  For a head that ends the received data: what lies behind it up to EDIT_ROOM is overwritten. Returns the new end (the head still
- *  begins at head.start), or -1 when it would pass `limit`, and then nothing was changed. After it `head` is used up. */
+/**
+ * Edits [head.start, head.headEnd) in place, appending tail[tailStart..tailEnd) (complete fields
+ * with CRLF) and the empty line. The head must end the received data, because up to EDIT_HEADROOM bytes
+ * after it are overwritten. Returns the new end; the head still starts at head.start, but its
+ * offsets are invalid afterwards. Returns -1, changing nothing, if it would pass `limit`.
+ */
 export function editInPlace(
   head: AnyHead,
   tail: Uint8Array,
@@ -26,7 +33,7 @@ export function editInPlace(
 ): number {
   const bytes = head.bytes;
   const option = optionOf(head);
-  // The bound is taken before anything moves, as if nothing were dropped.
+  // Check the limit before moving anything, as if no field were dropped.
   if (head.headEnd + option.length + (tailEnd - tailStart) > limit) return -1;
   bytes[versionEndOf(head)] = versionOf(head);
   let end = head.headEnd - 2;
@@ -38,7 +45,10 @@ export function editInPlace(
   return end + 2;
 }
 
-/** Same, written to out[at..limit), leaving head and its bytes as they are. Returns the end in `out`, or -1 when it does not fit. */
+/**
+ * Like editInPlace(), but writes to out[at..limit) and leaves the head unchanged. Returns the end
+ * in `out`, or -1 if it does not fit.
+ */
 export function editInto(
   head: AnyHead,
   tail: Uint8Array,
@@ -58,13 +68,16 @@ export function editInto(
   return finish(out, end, option, tail, tailStart, tailEnd);
 }
 
-/** What replaces a request's target (path and query) or authority; undefined leaves it. Both must be valid as such. */
+/**
+ * Replacements for a request's target (path and query) and authority. Undefined keeps the original.
+ * Both must already be valid.
+ */
 export interface RequestRewrite {
   readonly target: Uint8Array | undefined;
   readonly authority: Uint8Array | undefined;
 }
 
-/** As editInto, for a request whose target or authority changes. */
+/** Like editInto(), for a request whose target or authority changes. */
 export function rewriteInto(
   head: RequestHead,
   rewrite: RequestRewrite,
@@ -124,11 +137,11 @@ function finish(
   return put(out, end, CRLF, 0, 2);
 }
 
-/** Where field i's line begins; for i = fieldCount, where the last one ends. */
+/** Returns the start of field i's line. For i = fieldCount, the end of the last line. */
 const lineStart = (head: AnyHead, i: number): number =>
   i < head.fieldCount ? (head.fields[i * 4] as number) : head.headEnd - 2;
 
-/** Moves the runs of fields that stay together; returns where they end. */
+/** Closes the gaps left by dropped fields. Returns the end of the remaining ones. */
 function compact(head: AnyHead): number {
   const bytes = head.bytes;
   const count = head.fieldCount;

@@ -1,4 +1,5 @@
-// Byte classes of RFC 9110 5.6.2 and RFC 3986, as tables: one load answers for one byte.
+// Byte classes of RFC 9110 5.6.2 and RFC 3986 as lookup tables, so that classifying a byte takes
+// one load.
 
 const ALPHA_NUM = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
@@ -11,7 +12,10 @@ function classOf(members: string): Uint8Array {
 /** tchar. */
 export const TOKEN = classOf(`${ALPHA_NUM}!#$%&'*+-.^_\`|~`);
 
-/** tchar without lower case: as Istio, so that no policy on GET is passed by an app that reads `get` as GET. */
+/**
+ * tchar without lower case, as in Istio. Otherwise `get` could bypass a policy on GET at an app
+ * that ignores case.
+ */
 export const METHOD = classOf("ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789!#$%&'*+-.^_`|~");
 
 /** OWS: SP and HTAB. */
@@ -20,7 +24,7 @@ export const BLANK = classOf(" \t");
 /** field-vchar, SP and HTAB: all but control bytes. */
 export const FIELD_VALUE = new Uint8Array(256).fill(1, 0x20, 0x7f).fill(1, 0x80).fill(1, 9, 10);
 
-/** Unreserved characters: a percent-encoded one means the same as itself (RFC 3986 6.2.2.2). */
+/** Unreserved characters, which are equivalent to their percent-encoded form (RFC 3986 6.2.2.2). */
 export const UNRESERVED = classOf(`${ALPHA_NUM}-._~`);
 
 /** reg-name: unreserved, sub-delims and the percent of a triplet. */
@@ -30,16 +34,21 @@ export const TARGET_PERCENT = 2;
 export const TARGET_BACKSLASH = 4;
 export const TARGET_DOT = 8;
 
-/** Visible ASCII without `#`, as 1 with a bit more for what normalisation may care about; 0: not in a target. Characters that RFC 3986 wants
- *  encoded but that mean nothing to a parser (`|`, `{`, `"`) pass: browsers send them in queries. */
+/**
+ * Bytes allowed in a target: visible ASCII except `#`. The value is 1, plus a flag for bytes that
+ * normalization handles, or 0 if forbidden. Characters that RFC 3986 wants encoded but that parsers
+ * ignore (`|`, `{`, `"`) are allowed, because browsers send them in queries.
+ */
 export const TARGET = new Uint8Array(256).fill(1, 0x21, 0x7f);
 TARGET[0x23] = 0;
 TARGET[0x25] = 1 | TARGET_PERCENT;
 TARGET[0x5c] = 1 | TARGET_BACKSLASH;
 TARGET[0x2e] = 1 | TARGET_DOT;
 
-/** What may stand in a query: bytes beyond ASCII too, since curl sends `?q=ä` as it was typed. In a path they would be a second way to write what
- *  policies match. */
+/**
+ * Bytes allowed in a query. This includes non-ASCII, because curl sends `?q=ä` unencoded. In a path
+ * they would be a second spelling that could bypass policies.
+ */
 export const QUERY = new Uint8Array(256).fill(1, 0x21, 0x7f).fill(1, 0x80);
 QUERY[0x23] = 0;
 
@@ -47,20 +56,22 @@ export const LOWER = Uint8Array.from({ length: 256 }, (_, i) => (i >= 65 && i <=
 
 export const DASH = 45;
 
-/** A byte of a field name as programs read it that get fields as variables (CGI, WSGI, PHP): `_`, and with some `.` and all else that is no letter
- *  or digit, is as good as `-`. */
+/**
+ * Folds a byte of a field name the way that CGI, WSGI and PHP do. They treat `_` as `-`, and some
+ * do so for `.` and every other non-alphanumeric byte.
+ */
 export const FOLDED = Uint8Array.from({ length: 256 }, (_, i) =>
   ALPHA_NUM.includes(String.fromCharCode(i)) ? (LOWER[i] as number) : DASH,
 );
 
-/** Value of a hexadecimal digit; 255: none. */
+/** Value of a hexadecimal digit, or 255 for other bytes. */
 export const HEX = new Uint8Array(256).fill(255);
 for (let i = 0; i < 16; i++) {
   HEX[i.toString(16).charCodeAt(0)] = i;
   HEX[i.toString(16).toUpperCase().charCodeAt(0)] = i;
 }
 
-/** Is bytes[start..end) that name, whatever its case. */
+/** True if bytes[start..end) equals the name, ignoring case. */
 export function isName(bytes: Uint8Array, start: number, end: number, lower: Uint8Array): boolean {
   if (end - start !== lower.length) return false;
   for (let i = 0; i < lower.length; i++) {
@@ -69,7 +80,10 @@ export function isName(bytes: Uint8Array, start: number, end: number, lower: Uin
   return true;
 }
 
-/** As isName, for any name that some program reads as `lower`: see FOLDED. */
+/**
+ * Like isName(), but also matches look-alike spellings that some programs read as `lower`. See
+ * FOLDED.
+ */
 export function isNameOrDisguise(
   bytes: Uint8Array,
   start: number,

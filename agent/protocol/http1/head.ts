@@ -1,15 +1,15 @@
-// What was read of an HTTP/1.1 head: offsets into the bytes it was read from, in a record that is reused, so that
-// a message costs no allocation. Valid as long as those bytes are. RFC 9110, RFC 9112.
-// Read by read-request.ts and read-response.ts, made fit for the next hop by normalize.ts and edit.ts.
+// A parsed HTTP/1.1 head (RFC 9110, RFC 9112), stored as offsets into the received bytes and valid
+// as long as those are. The record is reused, so a message costs no allocation. read-request.ts and
+// read-response.ts fill it; normalize.ts and edit.ts prepare it for the next hop.
 
 import { readLatin1 } from "../../base/bytes.ts";
 import { LOWER } from "./grammar.ts";
 import { LastText } from "./last-text.ts";
 
 export interface HeadLimits {
-  /** Of the whole head with its last CRLF. */
+  /** Maximum size of the whole head, including the final CRLF. */
   readonly headBytesMax: number;
-  /** At most what the record was made for. */
+  /** Capped by the capacity of the Head record. */
   readonly headersMax: number;
   readonly isConnectAllowed: boolean;
 }
@@ -28,56 +28,64 @@ export type TargetForm = "origin" | "absolute" | "authority" | "asterisk";
 
 const NO_BYTES = new Uint8Array(0);
 
-/** One of 32 bits, by a field name's length and its first byte in lower case. */
+/** Maps a field name to one of 32 bits, by its length and its first byte in lower case. */
 export const nameBitOf = (length: number, first: number): number => 1 << (length + 5 * first);
 
-/** What requests and responses share. Fields are numbered in order of arrival; field i lies at fields[4 * i .. 4 * i + 3] as
- *  nameStart, nameEnd, valueStart, valueEnd (surrounding whitespace is outside). */
+/**
+ * The part common to requests and responses. Fields are numbered in order of arrival. Field i is
+ * fields[4 * i .. 4 * i + 3]: nameStart, nameEnd, valueStart, valueEnd, without surrounding
+ * whitespace.
+ */
 export class Head {
   bytes: Uint8Array = NO_BYTES;
-  /** First byte of the start line: an empty line before it is skipped (RFC 9112 2.2). */
+  /** Offset of the start line. An empty line before it is skipped (RFC 9112 2.2). */
   start = 0;
-  /** Past the empty line. */
+  /** Offset just past the empty line. */
   headEnd = 0;
   minorVersion = 1;
   fieldCount = 0;
-  /** nameBitOf() each name. Most names that are asked for are not there. */
+  /**
+   * The nameBitOf() bits of all names. A quick filter, because most lookups are for absent fields.
+   */
   nameBits = 0;
   readonly fields: Int32Array;
-  /** 1 for fields that do not go to the next hop: hop-by-hop ones and those the caller dropped. */
+  /** 1 for fields that are not forwarded: hop-by-hop fields and those removed with drop(). */
   readonly dropped: Uint8Array;
   droppedCount = 0;
-  /** Length of the body as the field says; -1: no such field. */
+  /** The Content-Length, or -1 if absent. */
   contentLength = -1;
   isChunked = false;
   bodyKind: BodyKind = "none";
-  /** May the connection carry another message after this one, RFC 9112 9.3. */
+  /** True if the connection may carry another message after this one (RFC 9112 9.3). */
   keepAlive = true;
-  /** A request: asks for one of the protocols that Upgrade lists. A response: is a 101. */
+  /** True for a request that offers an upgrade, and for a 101 response. */
   isUpgrade = false;
-  /** Upgrade lists a protocol in which requests follow, first or not: no policy would see those. */
+  /** True if Upgrade lists any protocol that carries HTTP requests, which would bypass policies. */
   namesHttp = false;
-  /** TE with `trailers`: forwarded as it is only when it says nothing else. */
+  /** True for `TE: trailers`. TE is forwarded only with exactly that value. */
   acceptsTrailers = false;
   expectsContinue = false;
-  /** Index of the Host field; -1: none. */
+  /** Index of the Host field, or -1 if absent. */
   hostField = -1;
   contentLengthField = -1;
   upgradeField = -1;
-  /** Connection said `close`. */
+  /** True if Connection contains `close`. */
   isLast = false;
   connectionCount = 0;
-  /** Names that are dropped whenever read, by length; see read-fields.ts. */
+  /** Names that are always dropped while parsing, indexed by length. See read-fields.ts. */
   readonly alsoDrop: readonly (readonly Uint8Array[])[];
 
-  /** `alsoDrop`: lower-case names a peer must not pass through us, e.g. x-forwarded-client-cert. */
+  /**
+   * `alsoDrop` lists lower-case names that a peer must not send through us, such as
+   * x-forwarded-client-cert.
+   */
   constructor(headersMax: number, alsoDrop: readonly string[]) {
     this.fields = new Int32Array(headersMax * 4);
     this.dropped = new Uint8Array(headersMax);
     this.alsoDrop = byLength(alsoDrop);
   }
 
-  /** Makes the record ready for the next message. */
+  /** Resets the record for the next message. */
   forget(bytes: Uint8Array, start: number): void {
     this.bytes = bytes;
     this.start = start;
@@ -98,14 +106,16 @@ export class Head {
     this.connectionCount = 0;
   }
 
-  /** Index of the first field of that name from `from` on that goes to the next hop; -1: none. What a policy matches is therefore what
-   *  the app will see. */
+  /**
+   * Returns the index of the first field with that name at or after `from`, or -1. Dropped fields
+   * are skipped, so policies match what the app will see.
+   */
   find(lowerName: string, from = 0): number {
     const bit = nameBitOf(lowerName.length, lowerName.charCodeAt(0));
     return (this.nameBits & bit) === 0 ? -1 : this.#search(lowerName, from);
   }
 
-  /** Apart from find(), which is then small enough to be compiled into its callers. */
+  /** Separate from find(), to keep that small enough for inlining. */
   #search(lowerName: string, from: number): number {
     const { fields, dropped, fieldCount } = this;
     const length = lowerName.length;
@@ -143,7 +153,10 @@ export class Head {
     );
   }
 
-  /** All values of a name joined with "," (RFC 9110 5.3), without a space, as Envoy joins them to match them; undefined: absent. */
+  /**
+   * Returns all values of a name joined with "," (RFC 9110 5.3), or undefined if absent. As in
+   * Envoy's matching, there is no space.
+   */
   joined(lowerName: string): string | undefined {
     let at = this.find(lowerName);
     if (at < 0) return undefined;
@@ -154,7 +167,7 @@ export class Head {
     return text;
   }
 
-  /** The value of a field that was kept from the next hop. Undefined: there is none of exactly that name, or several. */
+  /** Returns the value of a dropped field. Undefined unless exactly one has exactly that name. */
   droppedValue(lowerName: string): string | undefined {
     const { fields, dropped, fieldCount } = this;
     let found = -1;
@@ -167,7 +180,10 @@ export class Head {
     return found < 0 ? undefined : this.value(found);
   }
 
-  /** Keeps every field of that name from the next hop, and from find(). Says how many there were. */
+  /**
+   * Drops all fields with that name, hiding them from the next hop and from find(). Returns their
+   * number.
+   */
   drop(lowerName: string): number {
     let count = 0;
     for (let at = this.find(lowerName); at >= 0; at = this.find(lowerName, at + 1)) {
@@ -196,23 +212,32 @@ export class RequestHead extends Head {
   targetStart = 0;
   targetEnd = 0;
   targetForm: TargetForm = "origin";
-  /** Of authority-form and asterisk-form: the whole target. Without query. */
+  /** The path, without the query. For authority-form and asterisk-form, the whole target. */
   pathStart = 0;
   pathEnd = 0;
-  /** Bits of grammar.ts for what the path (of absolute-form: the target up to the query) holds. */
+  /**
+   * The TARGET flags (grammar.ts) of the bytes in the path. For absolute-form, of the target up to
+   * the query.
+   */
   pathMarks = 0;
-  /** Without the question mark; both equal pathEnd when there is none. */
+  /** The query, without the question mark. Both offsets equal pathEnd if there is none. */
   queryStart = 0;
   queryEnd = 0;
-  /** The authority: of Host, with its port. */
+  /** The authority from the Host field, including its port. */
   hostStart = 0;
   hostEnd = 0;
-  /** A response to it has no body, whatever its fields say. */
+  /** True for HEAD, whose response has no body regardless of its fields. */
   isHead = false;
-  /** HTTP/0.9: a GET without version and fields, answered by content alone (RFC 1945 4.1, 5). It can only be written anew. */
+  /**
+   * True for HTTP/0.9: a GET without version and fields, whose response is only content (RFC 1945
+   * 4.1, 5). It cannot be edited in place.
+   */
   isSimple = false;
   isConnect = false;
-  /** `https`: the client spoke TLS with this very agent, or with a proxy that it trusts. Set by whoever knows, for each request. */
+  /**
+   * `https` if the client used TLS to this agent or to a trusted proxy. The request handler sets it
+   * for each request.
+   */
   scheme: "http" | "https" = "http";
   readonly #lastAuthority = new LastText();
   readonly #lastTarget = new LastText();
@@ -228,7 +253,7 @@ export class RequestHead extends Head {
 
   get method(): string {
     const { bytes, methodStart, methodEnd } = this;
-    // The two that nearly all requests have are not read anew.
+    // Avoid decoding the two most common methods.
     if (isWord(bytes, methodStart, methodEnd, GET)) return "GET";
     if (isWord(bytes, methodStart, methodEnd, POST)) return "POST";
     return readLatin1(bytes, methodStart, methodEnd);
@@ -246,7 +271,7 @@ export class RequestHead extends Head {
     return readLatin1(this.bytes, this.queryStart, this.queryEnd);
   }
 
-  /** Path and query as they are forwarded, once normalizeTarget() ran. */
+  /** The path and query as they are forwarded, after normalizeTarget(). */
   get target(): string {
     return this.#lastTarget.read(this.bytes, this.targetStart, this.targetEnd);
   }
@@ -261,7 +286,7 @@ export class ResponseHead extends Head {
     super(headersMax, alsoDrop);
   }
 
-  /** 100, 102, 103: passes, and the final response follows on the same exchange. 101 is not: it is the last. */
+  /** True for 100, 102 and 103, which a final response follows. A 101 is itself final. */
   get isInterim(): boolean {
     return this.status < 200 && this.status !== 101;
   }

@@ -1,22 +1,23 @@
-// How many interim responses (1xx, RFC 9110 15.2) one request may get. They cost whoever sends them nothing, a client is to be passed each
-// of them, and a client that does not read has them held for it; RFC 9110 names no limit.
+// Limits the interim responses (1xx, RFC 9110 15.2) per request; RFC 9110 sets no limit. They are
+// cheap for a server to send, each must be forwarded, and they pile up in memory if the client does
+// not read.
 
-/** A 102 every few seconds of a long operation, and a handful of 103. */
+/** Enough for a 102 every few seconds of a long operation, and a few 103s. */
 export const INTERIM_MAX = 100;
-/** Of all their heads: of two that are as long as heads may be. */
+/** Total size of their heads. Enough for two heads of maximum size. */
 export const INTERIM_BYTES_MAX = 131_072;
 
 export class InterimAllowance {
   #count = 0;
   #bytes = 0;
 
-  /** Of the next request. */
+  /** Resets the allowance for the next request. */
   begin(): void {
     this.#count = 0;
     this.#bytes = 0;
   }
 
-  /** For one whose head is so long. False: it is one too many. */
+  /** Counts one interim response. Returns false if a limit is exceeded. */
   spend(headBytes: number): boolean {
     this.#count++;
     this.#bytes += headBytes;

@@ -1,11 +1,12 @@
+// Tests the one-entry cache of decoded text.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { readLatin1 } from "../../base/bytes.ts";
 import { LastText } from "./last-text.ts";
 
-test("it reads what is there, whatever it read before", () => {
+test("LastText returns the current bytes regardless of earlier reads", () => {
   const last = new LastText();
-  // Few letters, so that texts are often the same, or differ in one place.
+  // Uses few byte values, so that texts are often equal or differ in one position.
   const text = fc.uint8Array({ max: 255, maxLength: 12 }).map((bytes) => bytes.map((b) => b & 129));
   fc.assert(
     fc.property(fc.array(text, { maxLength: 20 }), (texts) => {

@@ -1,4 +1,5 @@
-// Responses of our own: refusals, redirects, direct responses. Whole, small, with Content-Length. RFC 9110 15.
+// Encodes the agent's local replies: rejections, redirects and direct responses. They are small,
+// complete, and have a Content-Length. RFC 9110 15.
 import { bytesOf, concat } from "../../base/bytes.ts";
 
 export interface ReplySpec {
@@ -6,15 +7,18 @@ export interface ReplySpec {
   readonly body?: string | Uint8Array;
   /** Default text/plain. */
   readonly contentType?: string;
-  /** Further fields, names lower case; values must be valid field values. */
+  /** Additional fields, with lower-case names and valid values. */
   readonly fields?: readonly (readonly [name: string, value: string])[];
   /** Adds `connection: close`. */
   readonly isLast?: boolean;
-  /** The request was HEAD: the body is measured, not sent. */
+  /** True if the request was HEAD. Content-Length is set, but the body is not sent. */
   readonly isHead?: boolean;
 }
 
-/** Of the answers a proxy gives itself; others go without a phrase, which the grammar allows. */
+/**
+ * Reason phrases of common local replies. Other statuses get an empty phrase, which the grammar
+ * allows.
+ */
 const REASONS: { readonly [status: number]: string } = {
   100: "Continue",
   200: "OK",
@@ -43,8 +47,10 @@ const REASONS: { readonly [status: number]: string } = {
   505: "HTTP Version Not Supported",
 };
 
-/** Bytes of a whole response. Make common ones once and keep them. A byte that could end a field line early becomes a space, so that no text of a
- *  policy splits a response. */
+/**
+ * Encodes a complete response; cache the result for common ones. Control bytes in values become
+ * spaces, so that text from a policy cannot split the response.
+ */
 export function encodeReply(reply: ReplySpec): Uint8Array {
   const { body: content = "" } = reply;
   const body = typeof content === "string" ? bytesOf(content) : content;

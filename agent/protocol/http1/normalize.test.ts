@@ -1,3 +1,4 @@
+// Tests path normalisation at each level.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOfLatin1, latin1 } from "../../../test/support/http/naive-http1.ts";
@@ -9,7 +10,7 @@ import { readRequestHead } from "./read-request.ts";
 const head = new RequestHead();
 const PADDING = "before";
 
-/** The request line as it stands in the buffer afterwards, or the reason of a refusal. */
+/** Returns the request target in the buffer after normalisation, or the reason of a rejection. */
 function lineOf(
   target: string,
   method = "GET",
@@ -70,7 +71,7 @@ describe("pathNormalization BASE", () => {
 describe("the other levels", () => {
   const at = (level: PathNormalization, target: string) => lineOf(target, "GET", "a", level);
 
-  // Facts of Istio's TestNormalization.
+  // Cases from Istio's TestNormalization.
   test.each([
     ["/app/../admin", "/app/../admin", "/admin", "/admin"],
     ["/app//", "/app//", "/app/", "/app/"],
@@ -99,7 +100,7 @@ describe("the other levels", () => {
     expect(at("strict", "/a//b?c=//d;e=%2f&f=%2541")).toBe("/a/b?c=//d;e=%2f&f=%2541");
   });
 
-  test("strict refuses what servers read in different ways", () => {
+  test("strict rejects paths that servers interpret differently", () => {
     for (const target of ["/admin;x=1", "/admin%3bx=1", "/a/..;/admin", "/%2561dmin", "/a%252fb"])
       expect([target, at("strict", target)]).toEqual([target, "target_invalid"]);
     expect(at("strict", "/100%25")).toBe("/100%25");
@@ -119,7 +120,7 @@ test("absolute-form becomes origin-form (9112 3.2.1, 3.2.4)", () => {
   expect(lineOf("*", "OPTIONS")).toBe("*");
 });
 
-/** RFC 3986 5.2.4, as its text has it, after decoding. */
+/** Reference implementation of RFC 3986 5.2.4, applied after decoding. */
 function expected(path: string): string {
   const decoded = path
     .replace(/%([0-9a-fA-F]{2})/g, (triplet, hex: string) => {
@@ -138,7 +139,7 @@ function expected(path: string): string {
   return `/${out.join("/")}`;
 }
 
-test("any path becomes what RFC 3986 says, and normalising again changes nothing", () => {
+test("any path is normalised as in RFC 3986, and normalisation is idempotent", () => {
   const part = fc.constantFrom("/", ".", "..", "a", "%2e", "%2F", "%41", "\\", "%25", "/../", "//");
   fc.assert(
     fc.property(fc.array(part, { maxLength: 12 }), (parts) => {

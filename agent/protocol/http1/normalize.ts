@@ -1,7 +1,9 @@
-// Makes a request target what policy matches and what is forwarded, in one step: Istio's pathNormalization
-// (istio.io, "Authorization Policy Normalization"). BASE, the default: percent-encoded unreserved characters are decoded once, a backslash becomes a
-// slash, dot segments are resolved (RFC 3986 5.2.4). %2F and %5C stay as they are, slashes are not merged, hexadecimal digits keep their case.
-// %00 and a percent sign without two digits are refused. The query is not touched.
+// Path normalization, as in Istio's pathNormalization (istio.io, "Authorization Policy
+// Normalization"). The normalized target is both matched by policies and forwarded. BASE, the
+// default, decodes percent-encoded unreserved characters once, turns backslashes into slashes, and
+// resolves dot segments (RFC 3986 5.2.4). It keeps %2F, %5C, repeated slashes and the case of
+// hexadecimal digits. It rejects %00 and a percent sign without two digits. The query is not
+// changed.
 import { isTriplet } from "./authority.ts";
 import {
   HEX,
@@ -14,8 +16,10 @@ import {
 import type { RequestHead } from "./head.ts";
 import { REFUSED_TARGET } from "./parse-error.ts";
 
-/** Each does more than the one before. `strict` is none of Istio's: it also refuses what servers read in different ways, path parameters
- *  (`/admin;x=1`) and what is encoded twice (`/%2561dmin`). */
+/**
+ * Each level does more than the previous one. `strict` is our own addition. It also rejects what
+ * servers interpret differently: path parameters (`/admin;x=1`) and double encoding (`/%2561dmin`).
+ */
 export type PathNormalization =
   | "none"
   | "base"
@@ -28,14 +32,17 @@ const PERCENT = 37;
 const SEMICOLON = 59;
 const BACKSLASH = 92;
 const DOT = 46;
-/** Bytes that are decoded: those that mean themselves, and both slashes. */
+/** Bytes to decode: the unreserved ones, slash and backslash. */
 const WITH_SLASHES = UNRESERVED.slice();
 WITH_SLASHES[SLASH] = 1;
 WITH_SLASHES[BACKSLASH] = 1;
 const OPTIONS = Uint8Array.from("options", (c) => c.charCodeAt(0));
 
-/** Rewrites the request line in place: absolute-form becomes origin-form, the path is normalised. The line may get shorter, then
- *  head.start moves forward. Call once after reading, before matching. Returns 0, or a refusal's code. */
+/**
+ * Rewrites the request line in place: converts absolute-form to origin-form and normalizes the
+ * path. If the line gets shorter, head.start moves forward. Call it once, after parsing and before
+ * matching. Returns 0 or an error code.
+ */
 export function normalizeTarget(head: RequestHead, level: PathNormalization = "base"): number {
   if (head.targetForm === "absolute") toOriginForm(head);
   if (head.targetForm !== "origin" || level === "none") return 0;
@@ -52,7 +59,7 @@ export function normalizeTarget(head: RequestHead, level: PathNormalization = "b
   return level === "strict" && isAmbiguous(head) ? REFUSED_TARGET : 0;
 }
 
-/** After dots are resolved, as Envoy does it: `/a//../b` is `/a/b`. */
+/** Runs after dot segments are resolved, as in Envoy, so `/a//../b` becomes `/a/b`. */
 function mergeSlashes(head: RequestHead): void {
   const { bytes, pathStart, pathEnd } = head;
   let to = pathStart;
@@ -63,7 +70,10 @@ function mergeSlashes(head: RequestHead): void {
   closeGap(head, to);
 }
 
-/** What is left after decoding once: `;`, also encoded, or a percent sign that was encoded before two digits. */
+/**
+ * True if the decoded path still contains `;` (plain or encoded), or an encoded percent sign
+ * followed by two hexadecimal digits.
+ */
 function isAmbiguous({ bytes, pathStart, pathEnd }: RequestHead): boolean {
   for (let at = pathStart; at < pathEnd; at++) {
     if (bytes[at] === SEMICOLON) return true;
@@ -76,14 +86,17 @@ function isAmbiguous({ bytes, pathStart, pathEnd }: RequestHead): boolean {
   return false;
 }
 
-/** RFC 9112 3.2.1: what goes to an origin server is path and query. The authority stands in Host, equal byte for byte but for case. */
+/**
+ * Converts absolute-form to origin-form, because an origin server gets only path and query (RFC
+ * 9112 3.2.1). Host already holds the same authority, apart from case.
+ */
 function toOriginForm(head: RequestHead): void {
   const bytes = head.bytes;
   head.targetForm = "origin";
   if (head.pathStart === head.pathEnd) {
     head.pathStart--;
     bytes[head.pathStart] = SLASH;
-    // RFC 9112 3.2.4: OPTIONS for an authority without path is OPTIONS *.
+    // RFC 9112 3.2.4: OPTIONS for an authority without a path becomes OPTIONS *.
     if (
       head.queryEnd === head.pathEnd &&
       isName(bytes, head.methodStart, head.methodEnd, OPTIONS)
@@ -96,7 +109,7 @@ function toOriginForm(head: RequestHead): void {
   head.targetStart = head.pathStart;
 }
 
-/** Moves the method up to the target by `by` bytes. */
+/** Moves the method `by` bytes towards the target. */
 function moveStart(head: RequestHead, by: number): void {
   if (by === 0) return;
   head.bytes.copyWithin(head.start + by, head.start, head.targetStart);
@@ -105,7 +118,9 @@ function moveStart(head: RequestHead, by: number): void {
   head.methodEnd += by;
 }
 
-/** The path now ends at `newEnd`: moves all before its old end up to that end. */
+/**
+ * Closes the gap after a path that now ends at `newEnd`, by moving everything before it forward.
+ */
 function closeGap(head: RequestHead, newEnd: number): void {
   const by = head.pathEnd - newEnd;
   if (by === 0) return;
@@ -117,7 +132,7 @@ function closeGap(head: RequestHead, newEnd: number): void {
   head.pathStart += by;
 }
 
-/** Decodes and turns backslashes in place; returns the new end, or a refusal. */
+/** Decodes in place and turns backslashes into slashes. Returns the new end or an error code. */
 function decode(bytes: Uint8Array, start: number, end: number, decoded: Uint8Array): number {
   let to = start;
   for (let at = start; at < end; at++) {
@@ -135,7 +150,7 @@ function decode(bytes: Uint8Array, start: number, end: number, decoded: Uint8Arr
   return to;
 }
 
-/** The byte that a triplet encodes; 0: none that may be there. */
+/** Returns the byte that a percent triplet encodes, or 0 if the triplet is invalid or is %00. */
 function decodedAt(bytes: Uint8Array, at: number, end: number): number {
   if (!isTriplet(bytes, at, end)) return 0;
   return (digitAt(bytes, at + 1) << 4) | digitAt(bytes, at + 2);
@@ -150,14 +165,14 @@ function resolveDots(head: RequestHead): void {
   if (first < 0) return;
   let to = first;
   let at = first;
-  // Every turn begins at a slash and takes one segment.
+  // Each iteration starts at a slash and handles one segment.
   while (at < head.pathEnd) {
     let end = at + 1;
     while (end < head.pathEnd && bytes[end] !== SLASH) end++;
     const dots = dotsOf(bytes, at + 1, end);
     if (dots === 2) to = parentOf(bytes, head.pathStart, to);
     if (dots > 0) {
-      // A last `.` or `..` leaves the slash of the directory it names.
+      // A final `.` or `..` leaves a trailing slash.
       if (end === head.pathEnd) bytes[to++] = SLASH;
     } else {
       bytes.copyWithin(to, at, end);
@@ -168,7 +183,7 @@ function resolveDots(head: RequestHead): void {
   closeGap(head, to);
 }
 
-/** Offset of the slash before the first segment that is `.` or `..`; -1: none. */
+/** Returns the offset of the slash before the first `.` or `..` segment, or -1. */
 function firstDotSegment(bytes: Uint8Array, start: number, end: number): number {
   for (let at = start; at < end; at++) {
     if (bytes[at] !== SLASH || bytes[at + 1] !== DOT || at + 1 >= end) continue;
@@ -186,7 +201,7 @@ function dotsOf(bytes: Uint8Array, start: number, end: number): number {
   return length === 1 || bytes[start + 1] === DOT ? length : 0;
 }
 
-/** Where the last segment before `to` begins, with its slash; the root has no parent. */
+/** Returns the start of the last segment before `to`, including its slash. Stops at the root. */
 function parentOf(bytes: Uint8Array, start: number, to: number): number {
   let at = to;
   while (at > start) {

@@ -1,13 +1,14 @@
-// Why bytes of a peer are refused. Codes are negative numbers, so that a reader answers "offset, more, or refused" in
-// one number without allocating. A refused message is never repaired and never forwarded; its connection closes.
+// HTTP/1 parse errors. Codes are negative, so a parser returns an offset, NEED_MORE or an error as
+// one number without allocating. A rejected message is never repaired or forwarded, and its
+// connection is closed.
 
-/** The bytes are fine so far but do not end the head (or body) yet. */
+/** The bytes are valid so far, but the head or body is incomplete. */
 export const NEED_MORE = -1;
 
 export interface Refusal {
-  /** What a client is told; a refused upstream response is a 502 instead. */
+  /** The status for a client. A malformed upstream response becomes a 502 instead. */
   readonly status: 400 | 414 | 431 | 501 | 505;
-  /** Bounded set of words, for logs and metric labels. */
+  /** One of a fixed set of names, for logs and metric labels. */
   readonly reason: string;
 }
 
@@ -69,5 +70,5 @@ const REFUSALS: readonly Refusal[] = [
 
 const UNKNOWN: Refusal = { status: 400, reason: "malformed" };
 
-/** `code` is what a reader returned below NEED_MORE. */
+/** `code` is a parser result below NEED_MORE. */
 export const refusalOf = (code: number): Refusal => REFUSALS[-code - 2] ?? UNKNOWN;

@@ -1,5 +1,5 @@
-// Reads field lines, RFC 9112 5, and what fields say about framing (6), the connection (9) and hops (RFC 9110 7.6.1).
-// Shared by requests and responses.
+// Parses the header fields of requests and responses (RFC 9112 5). Also interprets those about
+// framing (RFC 9112 6), persistence (RFC 9112 9) and hop-by-hop fields (RFC 9110 7.6.1).
 
 import { DASH, FIELD_VALUE, isName, isNameOrDisguise, LOWER, TOKEN } from "./grammar.ts";
 import { type Head, type HeadLimits, nameBitOf } from "./head.ts";
@@ -37,7 +37,10 @@ const CHUNKED = bytesOf("chunked");
 const CLOSE = bytesOf("close");
 const TRAILERS = bytesOf("trailers");
 const CONTINUE = bytesOf("100-continue");
-/** Behind an upgrade to these come requests: HTTP/2.0, h2c and its drafts (h2c-14), TLS/1.0 (RFC 2817: HTTP within). */
+/**
+ * Upgrade protocols that carry HTTP requests: HTTP/2.0, h2c and its drafts (h2c-14), and TLS/1.0
+ * (RFC 2817).
+ */
 const CARRY_HTTP = ["http", "h2c", "h2", "h3", "tls"].map(bytesOf);
 const VERSION = bytesOf("HTTP/1.1");
 
@@ -46,13 +49,15 @@ const HTAB = 9;
 const CR = 13;
 const LF = 10;
 const SLASH = 47;
-/** A length of more digits is no length of ours: 10^15 bytes is a petabyte, and still exact as a number. */
+/** Maximum digits of a Content-Length. 10^15 bytes is a petabyte, and still exact as a number. */
 const LENGTH_DIGITS_MAX = 15;
-/** Options in Connection; each costs a walk over all fields. */
+/** Maximum options in Connection, because each costs a scan of all fields. */
 const CONNECTION_OPTIONS_MAX = 32;
 
-/** `HTTP/` DIGIT `.` DIGIT at `at`. Returns the minor version of HTTP/1, NEED_MORE or a refusal. Any other version is refused: what we cannot
- *  read we cannot vouch for. */
+/**
+ * Parses `HTTP/` DIGIT `.` DIGIT at `at`. Returns the HTTP/1 minor version, NEED_MORE or an error
+ * code. Other versions are rejected, because we cannot enforce policy on what we cannot parse.
+ */
 export function readVersion(bytes: Uint8Array, at: number, stop: number): number {
   for (let i = 0; i < 8; i++) {
     if (at + i >= stop) return NEED_MORE;
@@ -64,7 +69,7 @@ export function readVersion(bytes: Uint8Array, at: number, stop: number): number
   return bytes[at + 5] === 49 && minor <= 1 ? minor : REFUSED_VERSION;
 }
 
-/** CRLF at `at`: returns the offset behind it. */
+/** Expects CRLF at `at` and returns the offset after it. */
 export function readLineEnd(
   bytes: Uint8Array,
   at: number,
@@ -77,7 +82,7 @@ export function readLineEnd(
   return bytes[at + 1] === LF ? at + 2 : REFUSED_LINE_END;
 }
 
-/** Reads field lines from `at` to past the empty line. */
+/** Parses field lines from `at` through the empty line. */
 export function readFields(
   head: Head,
   bytes: Uint8Array,
@@ -113,9 +118,9 @@ function readField(head: Head, bytes: Uint8Array, start: number, stop: number): 
   return refused < 0 ? refused : next;
 }
 
-/** Longer values, as tokens and cookies, are read eight bytes at a time. */
+/** Longer values, such as tokens and cookies, are scanned eight bytes at a time. */
 const SHORT_VALUE = 48;
-/** What was received lies nearly always in the same array. */
+/** Cached, because received bytes are nearly always in the same array. */
 let viewed: Uint8Array = new Uint8Array(0);
 let view: DataView = new DataView(viewed.buffer);
 
@@ -134,13 +139,13 @@ function endOfValue(bytes: Uint8Array, start: number, stop: number): number {
   return p;
 }
 
-/** 0: all four bytes are from 0x20 to 0x7e. */
+/** Returns 0 if all four bytes are between 0x20 and 0x7e. */
 const marksOf = (four: number): number =>
   (four | (four - 0x20202020) | (four + 0x01010101)) & 0x80808080;
 
 const isBlank = (byte: number): boolean => byte === SP || byte === HTAB;
 
-/** A line that begins blank continues the one before: obs-fold, RFC 9112 5.2. */
+/** A line that starts with whitespace continues the previous one: obs-fold, RFC 9112 5.2. */
 const refusedName = (bytes: Uint8Array, start: number): number =>
   isBlank(bytes[start] as number)
     ? REFUSED_FOLD
@@ -195,7 +200,10 @@ const TE_KEY = keyOf(TE);
 const UPGRADE_KEY = keyOf(UPGRADE);
 const EXPECT_KEY = keyOf(EXPECT);
 
-/** Length and first letter tell the names apart that matter here; the whole name is compared once they fit. */
+/**
+ * Length and first letter distinguish the special names. The full name is compared only if they
+ * match.
+ */
 function noteKnown(head: Head, bytes: Uint8Array, index: number, key: number): number {
   switch (key) {
     case HOST_KEY:
@@ -216,14 +224,17 @@ function noteKnown(head: Head, bytes: Uint8Array, index: number, key: number): n
   }
 }
 
-/** `content_length` frames nothing here, and could somewhere behind us. */
+/**
+ * Rejects look-alikes such as `content_length`. We ignore them for framing, but a server behind us
+ * might not.
+ */
 function refusedDisguise(head: Head, bytes: Uint8Array, index: number, name: Uint8Array): number {
   const start = head.fields[index * 4] as number;
   const end = head.fields[index * 4 + 1] as number;
   return isNameOrDisguise(bytes, start, end, name) ? REFUSED_FIELD_NAME : 0;
 }
 
-/** Fields for this hop only, RFC 9110 7.6.1. */
+/** Handles hop-by-hop fields (RFC 9110 7.6.1). */
 function noteHop(head: Head, bytes: Uint8Array, index: number, key: number): number {
   switch (key) {
     case CONNECTION_KEY:
@@ -267,8 +278,11 @@ function noteHost(head: Head, index: number): number {
   return 0;
 }
 
-/** HTAB around what frames a message is white space by RFC 9110 5.6.3, and not to all: llhttp takes a tab behind it for a part of the value. Who
- *  reads so behind us would frame otherwise than we do, and nobody writes it who means well. */
+/**
+ * True if a framing field's value has a tab around it. RFC 9110 5.6.3 makes that whitespace, but
+ * llhttp treats a trailing tab as part of the value. Such a parser behind us would frame the
+ * message differently (request smuggling). Legitimate clients do not send this.
+ */
 function isTabbed({ fields }: Head, bytes: Uint8Array, index: number): boolean {
   const valueStart = fields[index * 4 + 2] as number;
   for (let p = (fields[index * 4 + 1] as number) + 1; p < valueStart; p++)
@@ -278,7 +292,10 @@ function isTabbed({ fields }: Head, bytes: Uint8Array, index: number): boolean {
   return false;
 }
 
-/** One field, digits only. RFC 9112 6.3 would let a list of equal lengths pass; we repair nothing. */
+/**
+ * Requires a single field with only digits. RFC 9112 6.3 would allow a list of equal lengths, but
+ * we repair nothing.
+ */
 function noteContentLength(head: Head, bytes: Uint8Array, index: number): number {
   const start = head.fields[index * 4 + 2] as number;
   const end = head.fields[index * 4 + 3] as number;
@@ -297,7 +314,10 @@ function noteContentLength(head: Head, bytes: Uint8Array, index: number): number
   return 0;
 }
 
-/** `chunked` alone. With other codings before it the framing would be clear, but we cannot know that the next hop reads them: 501. */
+/**
+ * Accepts only `chunked` alone. With other codings before it the framing is clear, but the next hop
+ * may not support them, so the result is 501.
+ */
 function noteCoding(head: Head, bytes: Uint8Array, index: number): number {
   if (head.isChunked || isTabbed(head, bytes, index)) return REFUSED_TRANSFER_ENCODING;
   head.isChunked = true;
@@ -317,13 +337,19 @@ function noteCoding(head: Head, bytes: Uint8Array, index: number): number {
   return isFramed ? REFUSED_CODING : REFUSED_TRANSFER_ENCODING;
 }
 
-/** TE goes on only as `trailers` (RFC 9110 10.1.4): whether our next hop takes gzip is not for our client to say. */
+/**
+ * Forwards TE only as `trailers` (RFC 9110 10.1.4). Other codings are hop-by-hop and do not apply
+ * to our next hop.
+ */
 function noteTe(head: Head, index: number): void {
   if (!head.acceptsTrailers && isValue(head, index, TRAILERS)) head.acceptsTrailers = true;
   else head.dropField(index);
 }
 
-/** Dropped until Connection confirms it. The whole list counts: the next hop may choose any of it. */
+/**
+ * Drops Upgrade until Connection confirms it. Every listed protocol is checked, because the next
+ * hop may choose any.
+ */
 function noteUpgrade(head: Head, bytes: Uint8Array, index: number): number {
   if (head.upgradeField >= 0) return REFUSED_UPGRADE;
   const list = new TokenList(
@@ -342,14 +368,17 @@ function noteUpgrade(head: Head, bytes: Uint8Array, index: number): number {
   return 0;
 }
 
-/** Of whatever version. */
+/** Ignores the protocol's version. */
 function carriesHttp(bytes: Uint8Array, start: number, end: number): boolean {
   let stop = start;
   while (stop < end && bytes[stop] !== SLASH && bytes[stop] !== DASH) stop++;
   return CARRY_HTTP.some((name) => isName(bytes, start, stop, name));
 }
 
-/** Once all fields are read: persistence (RFC 9112 9.3) and the fields that Connection names. */
+/**
+ * Applies Connection once all fields are parsed: sets persistence (RFC 9112 9.3) and drops the
+ * fields that it names.
+ */
 export function applyConnection(head: Head): number {
   head.keepAlive = head.minorVersion === 1;
   for (let i = 0; head.connectionCount > 0 && i < head.fieldCount; i++) {
@@ -367,7 +396,7 @@ export function applyConnection(head: Head): number {
 function applyOptions(head: Head, index: number): number {
   const start = head.fields[index * 4 + 2] as number;
   const end = head.fields[index * 4 + 3] as number;
-  // The two that nearly every message says need no list.
+  // Fast path for the two most common values.
   if (isValue(head, index, KEEP_ALIVE) || isValue(head, index, CLOSE)) {
     return applyOption(head, start, end);
   }
@@ -397,7 +426,10 @@ function applyOption(head: Head, start: number, end: number): number {
   return 0;
 }
 
-/** Naming these would change where a message ends or whom it is for (RFC 9110 7.6.1 forbids it). */
+/**
+ * Dropping these would change a message's framing or destination. RFC 9110 7.6.1 forbids naming
+ * them in Connection.
+ */
 const isNotForDropping = (bytes: Uint8Array, start: number, end: number): boolean =>
   isName(bytes, start, end, HOST) ||
   isName(bytes, start, end, CONTENT_LENGTH) ||

@@ -1,3 +1,4 @@
+// Tests strict parsing of HTTP/1 request heads (RFC 9110 and RFC 9112).
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
@@ -41,7 +42,7 @@ describe("a request head", () => {
     expect(reasonOf(`\n${withFields("")}`)).toBe("method_invalid");
   });
 
-  test("keeps the connection as 9112 9.3 says", () => {
+  test("determines connection persistence as in 9112 9.3", () => {
     const persists = (line: string, field: string): boolean => {
       expect(reasonOf(withFields(field, line))).toBe("read");
       return head.keepAlive;
@@ -55,8 +56,8 @@ describe("a request head", () => {
   });
 });
 
-describe("of a request head, the reader", () => {
-  test("takes the same bytes wherever they stand in a value", () => {
+describe("the request head parser", () => {
+  test("accepts the same bytes at any position in a value", () => {
     for (let byte = 0; byte < 256; byte++) {
       const expected = reasonOf(withFields(`x: a${String.fromCharCode(byte)}a\r\n`));
       for (let at = 40; at < 70; at++) {
@@ -67,7 +68,7 @@ describe("of a request head, the reader", () => {
     }
   });
 
-  test("drops hop-by-hop fields, those Connection names, and those the caller chose (9110 7.6.1)", () => {
+  test("drops hop-by-hop fields, fields named by Connection, and configured fields (9110 7.6.1)", () => {
     const fields = [
       "Connection: X-One, keep-alive",
       "x-one: 1",
@@ -87,7 +88,7 @@ describe("of a request head, the reader", () => {
     expect(head.isUpgrade).toBe(false);
   });
 
-  test("keeps Upgrade when Connection asks for it, but never h2c (9110 7.8)", () => {
+  test("keeps Upgrade if Connection names it, except for h2c (9110 7.8)", () => {
     expect(reasonOf(withFields("Upgrade: websocket\r\nConnection: Upgrade\r\n"))).toBe("read");
     expect(head.isUpgrade).toBe(true);
     expect(head.find("upgrade")).toBeGreaterThan(0);
@@ -96,7 +97,7 @@ describe("of a request head, the reader", () => {
     expect(head.find("upgrade")).toBe(-1);
   });
 
-  test("says how the body is delimited (9112 6.3)", () => {
+  test("determines the body framing (9112 6.3)", () => {
     read(withFields("Content-Length: 12\r\n"));
     expect([head.bodyKind, head.contentLength]).toEqual(["length", 12]);
     read(withFields("Transfer-Encoding: Chunked\r\nExpect: 100-Continue\r\n"));
@@ -290,7 +291,7 @@ const SAMPLES = [
   ...REFUSED.map(([, , text]) => text),
 ];
 
-test("a head cut at any byte asks for more, or is refused as the whole is, and never read too early", () => {
+test("a truncated head needs more bytes or gives the whole head's result, and is never read early", () => {
   for (const text of SAMPLES) {
     const bytes = bytesOfLatin1(text);
     const whole = readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS);
@@ -303,7 +304,7 @@ test("a head cut at any byte asks for more, or is refused as the whole is, and n
   }
 });
 
-test("waiting for a line end before reading again loses nothing", () => {
+test("parsing again only after a line end gives the same result", () => {
   for (const text of SAMPLES) {
     const bytes = bytesOfLatin1(text);
     const whole = readRequestHead(head, bytes, 0, bytes.length, HEAD_LIMITS);
@@ -317,7 +318,7 @@ test("waiting for a line end before reading again loses nothing", () => {
   }
 });
 
-test("what lies outside [start, end) is never looked at, and garbage never throws", () => {
+test("bytes outside [start, end) do not affect the result, and garbage never throws", () => {
   const piece = fc.oneof(
     fc.constantFrom(
       "GET ",

@@ -1,4 +1,5 @@
-// Reads a request head strictly: RFC 9112 2, 3 and 5, RFC 9110 5 and 7. Nothing is repaired: the bytes are valid or refused.
+// Strict parser for HTTP/1 request heads (RFC 9112 2, 3 and 5, RFC 9110 5 and 7). Invalid input is
+// rejected, never repaired.
 import { isAuthority, isHostAndPort } from "./authority.ts";
 import { isName, isSame, METHOD, QUERY, TARGET } from "./grammar.ts";
 import type { HeadLimits, RequestHead } from "./head.ts";
@@ -31,8 +32,11 @@ const HEAD = ascii("head");
 const CONNECT = ascii("connect");
 const OPTIONS = ascii("options");
 
-/** Reads the head that begins at `start` into `head`. Returns the offset past it, NEED_MORE, or a refusal's code (see
- *  refusalOf), after which the connection answers and closes. `head` is only valid after an offset. */
+/**
+ * Parses the head at `start` into `head`. Returns the offset after it, NEED_MORE, or an error code
+ * (see refusalOf). After an error the connection must reply and close. `head` is valid only if an
+ * offset is returned.
+ */
 export function readRequestHead(
   head: RequestHead,
   bytes: Uint8Array,
@@ -54,8 +58,11 @@ export function readRequestHead(
   return refused < 0 ? refused : headEnd;
 }
 
-/** May another readRequestHead (or readResponseHead) say more than NEED_MORE, now that bytes[from..end) came on top? Without this a head
- *  sent byte by byte would be read again for each byte, at a cost that grows with the square of its length. */
+/**
+ * True if the new bytes[from..end) can change the NEED_MORE result of readRequestHead() or
+ * readResponseHead(). Without this check, a head sent byte by byte would take quadratic time to
+ * parse.
+ */
 export function isWorthReading(
   bytes: Uint8Array,
   start: number,
@@ -93,7 +100,7 @@ function readRequestLine(
   return p === head.targetStart ? REFUSED_TARGET : readEndOfLine(head, bytes, p + 1, stop);
 }
 
-/** Takes all that may stand in a target; the caller judges what ended it. */
+/** Consumes all bytes that are valid in a target. The caller checks the byte that ended it. */
 function readTarget(head: RequestHead, bytes: Uint8Array, start: number, stop: number): number {
   let p = start;
   let marks = 0;
@@ -116,7 +123,7 @@ function readTarget(head: RequestHead, bytes: Uint8Array, start: number, stop: n
   return p;
 }
 
-/** A line end here means HTTP/0.9, anything else a byte that is in no target. */
+/** A line end here means HTTP/0.9. Any other byte is invalid in a target. */
 function readSimpleEnd(head: RequestHead, bytes: Uint8Array, at: number, stop: number): number {
   if (bytes[at] !== CR) return bytes[at] === 10 ? REFUSED_VERSION_SYNTAX : REFUSED_TARGET;
   head.isSimple = isName(bytes, head.methodStart, head.methodEnd, GET);
@@ -133,7 +140,7 @@ function readEndOfLine(head: RequestHead, bytes: Uint8Array, at: number, stop: n
   return readLineEnd(bytes, at + 8, stop, REFUSED_VERSION_SYNTAX);
 }
 
-/** What only the whole head tells. */
+/** Validates the properties that need the complete head. */
 function settle(head: RequestHead, limits: HeadLimits): number {
   const bytes = head.bytes;
   const length = head.methodEnd - head.methodStart;
@@ -156,7 +163,8 @@ function settleBody(head: RequestHead): number {
     // The tunnel that follows has no trailers.
     if (head.acceptsTrailers) head.acceptsTrailers = head.drop("te") === 0;
   }
-  // HTTP/1.0 has no 100 (Continue): the expectation is ignored, RFC 9110 10.1.1, and does not leave here in the name of HTTP/1.1.
+  // HTTP/1.0 has no 100 Continue. Ignore the expectation (RFC 9110 10.1.1) and drop it, because the
+  // request is forwarded as HTTP/1.1.
   if (head.minorVersion === 0) {
     head.expectsContinue = false;
     head.drop("expect");
@@ -164,7 +172,10 @@ function settleBody(head: RequestHead): number {
   return 0;
 }
 
-/** Exactly one Host, valid or empty: that says that the target has no authority (RFC 9112 3.2). Only HTTP/1.0 may do without the field. */
+/**
+ * Requires exactly one Host, valid or empty. Empty means that the target has no authority (RFC 9112
+ * 3.2). Only HTTP/1.0 may omit the field.
+ */
 function settleHost(head: RequestHead): number {
   const { bytes, fields, hostField } = head;
   head.hostStart = hostField < 0 ? 0 : (fields[hostField * 4 + 2] as number);
@@ -201,7 +212,10 @@ function settleAuthorityForm(head: RequestHead): number {
     : REFUSED_HOST_MISMATCH;
 }
 
-/** Only http: a request for an https resource did not come to us by https, and leaving as origin-form it would lose the difference. */
+/**
+ * Accepts only the http scheme. An https target did not reach us over TLS, and forwarding it in
+ * origin-form would hide that.
+ */
 function settleAbsoluteForm(head: RequestHead): number {
   const bytes = head.bytes;
   const start = head.targetStart + HTTP.length;

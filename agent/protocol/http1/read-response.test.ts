@@ -1,3 +1,4 @@
+// Tests strict parsing of HTTP/1 response heads.
 import { describe, expect, test } from "bun:test";
 import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
 import { HEAD_LIMITS, ResponseHead } from "./head.ts";
@@ -36,13 +37,13 @@ describe("a response's body", () => {
     expect(head.keepAlive).toBe(true);
   });
 
-  test("is none where CONNECT succeeded", () => {
+  test("is absent after a successful CONNECT", () => {
     expect(reasonOf(response(200), false, true)).toBe("none");
     expect(reasonOf(response(403, "Content-Length: 2\r\n"), false, true)).toBe("length");
   });
 });
 
-test("1xx but 101 are interim, and 101 names its protocol (9110 15.2)", () => {
+test("all 1xx except 101 are interim, and 101 must name its protocol (9110 15.2)", () => {
   reasonOf(response(103));
   expect(head.isInterim).toBe(true);
   reasonOf(response(101, "Upgrade: websocket\r\nConnection: upgrade\r\n"));
@@ -79,7 +80,7 @@ describe("a response is refused for", () => {
   });
 });
 
-test("a response head cut at any byte asks for more", () => {
+test("a response head truncated at any byte needs more bytes", () => {
   const text = response(200, "Content-Length: 5\r\nServer: x\r\n");
   for (let end = 0; end < text.length; end++)
     expect(reasonOf(text.slice(0, end))).toBe("need_more");

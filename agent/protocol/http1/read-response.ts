@@ -1,5 +1,5 @@
-// Reads a response head strictly: RFC 9112 2, 4 and 5, RFC 9110 15. What an app or upstream sends is held to the same
-// grammar as what clients send; refused, it becomes a 502.
+// Strict parser for HTTP/1 response heads (RFC 9112 2, 4 and 5, RFC 9110 15). Upstreams are held to
+// the same grammar as clients, and a rejected response becomes a 502.
 import { FIELD_VALUE } from "./grammar.ts";
 import type { BodyKind, HeadLimits, ResponseHead } from "./head.ts";
 import {
@@ -13,8 +13,11 @@ import { applyConnection, readFields, readLineEnd, readVersion } from "./read-fi
 
 const SP = 32;
 
-/** As readRequestHead. `isHeadRequest` and `isConnectRequest` say what was asked, because the response's framing depends on it
- *  (RFC 9112 6.3). A 1xx other than 101 (head.isInterim) is followed by another head. */
+/**
+ * Like readRequestHead(). `isHeadRequest` and `isConnectRequest` describe the request, because the
+ * response's framing depends on it (RFC 9112 6.3). A 1xx other than 101 (head.isInterim) is
+ * followed by another head.
+ */
 export function readResponseHead(
   head: ResponseHead,
   bytes: Uint8Array,
@@ -81,7 +84,8 @@ function settleFraming(
 ): number {
   const status = head.status;
   const isBodiless = status < 200 || status === 204;
-  // RFC 9112 6.1 and RFC 9110 8.6: these have no body; one that is announced could be read as one, or as the next response.
+  // These statuses have no body (RFC 9112 6.1, RFC 9110 8.6). An announced one is ambiguous: it
+  // could be read as a body or as the next response.
   if (isBodiless && (head.isChunked || head.contentLength > 0)) return REFUSED_FRAMING;
   const isTunnel = isConnectRequest && status >= 200 && status < 300;
   head.bodyKind =
@@ -97,7 +101,10 @@ function bodyKindOf(head: ResponseHead): BodyKind {
   return head.contentLength > 0 ? "length" : "none";
 }
 
-/** Only a 101 switches protocols, and it must name which (RFC 9110 7.8). What others say in Upgrade is for this hop, and ends here. */
+/**
+ * Only a 101 switches protocols, and it must name the new one (RFC 9110 7.8). In other responses
+ * Upgrade is hop-by-hop and is dropped.
+ */
 function settleHop(head: ResponseHead): number {
   if (head.acceptsTrailers) head.acceptsTrailers = head.drop("te") === 0;
   if (head.status !== 101) {

@@ -1,12 +1,13 @@
-// Takes out of a request what must not reach the app. Call it once the request is decided: it changes the received bytes.
+// Removes headers and query parameters that must not reach the app. Call it after the request is
+// decided, because it changes the received bytes.
 import { FOLDED, isNameOrDisguise } from "./grammar.ts";
 import type { Head, RequestHead } from "./head.ts";
 
-/** A field name as programs may read it (see FOLDED), for dropDisguises(). */
+/** Returns a field name in FOLDED form, for dropLookAlikes(). */
 export const foldedName = (name: string): Uint8Array =>
   Uint8Array.from(name, (c) => FOLDED[c.charCodeAt(0)] as number);
 
-/** Drops every field that some program takes for `folded`, and with `isExactKept` only those that are written otherwise than `name`. */
+/** Drops every field whose name folds to `folded`, except those spelled exactly `keptName`. */
 export function dropLookAlikes(head: Head, folded: Uint8Array, keptName?: string): void {
   const { fields, bytes } = head;
   for (let i = 0; i < head.fieldCount; i++) {
@@ -18,7 +19,10 @@ export function dropLookAlikes(head: Head, folded: Uint8Array, keptName?: string
 
 const AMPERSAND = 38;
 
-/** Removes bytes [from, to) of the query, a whole `name=value`, with one `&` beside it; the question mark goes with the last. */
+/**
+ * Removes the `name=value` at [from, to) from the query, with one adjacent `&`. Removing the last
+ * parameter also removes the question mark.
+ */
 export function cutQuery(head: RequestHead, from: number, to: number): void {
   const { bytes, queryStart, queryEnd } = head;
   const [isFirst, isLast] = [from === queryStart, to === queryEnd];

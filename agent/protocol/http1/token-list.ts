@@ -1,4 +1,4 @@
-// Comma-separated lists of tokens, as fields hold them: RFC 9110 5.6.1.
+// Parses comma-separated token lists in header values (RFC 9110 5.6.1).
 import { BLANK, TOKEN } from "./grammar.ts";
 
 const COMMA = 44;
@@ -23,7 +23,10 @@ export class TokenList {
     this.end = start;
   }
 
-  /** False at the end, and at the first thing that is no token; then isValid tells. */
+  /**
+   * Advances to the next token. Returns false at the end or on invalid input; isValid distinguishes
+   * the two.
+   */
   next(): boolean {
     const bytes = this.#bytes;
     let p = this.#at;

@@ -1,10 +1,11 @@
-// What a lane's reader is not ready for: copies, in order. Small pieces lie together, so that content that comes byte by byte weighs little
-// more than its bytes; how much there can be is the windows' matter.
+// A queue of copied chunks that a virtual connection's reader is not ready for. Small chunks are
+// coalesced, so content that arrives byte by byte has little overhead. Flow control windows limit
+// the total size.
 
 export interface QueuedChunk {
   readonly bytes: Uint8Array;
   end: number;
-  /** What of it counts against the peer's window. */
+  /** The bytes of this chunk that count against the peer's flow control window. */
   content: number;
 }
 
@@ -35,7 +36,7 @@ export class ChunkQueue {
     return pieces;
   }
 
-  /** Lets go of all; returns what of it counted. */
+  /** Discards all chunks and returns their flow-controlled bytes. */
   clear(): number {
     return this.takeAll().reduce((sum, { content }) => sum + content, 0);
   }

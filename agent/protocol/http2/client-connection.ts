@@ -1,4 +1,5 @@
-// The dialling side of an HTTP/2 connection: lanes on which we ask.
+// The client side of an HTTP/2 connection. It provides virtual connections on which we send
+// requests.
 import type { Timer } from "../../base/clock.ts";
 import {
   type CloseReason,
@@ -24,18 +25,18 @@ const NOT_BEGUN = { is: "failed", code: UNPROCESSED } as const;
 
 type Settings = readonly (readonly [number, number])[];
 
-/** What it says of itself. */
+/** The settings, windows and keepalive of a client connection. */
 export interface ClientOptions {
   readonly settings?: Settings;
   readonly windows?: Windows;
-  /** Absent: it trusts that its server is there. */
+  /** Keepalive pings. If absent, none are sent. */
   readonly pings?: { readonly everyMs: number; readonly pongWithinMs: number } | undefined;
 }
 
 export interface ClientEvents {
-  /** No more requests may begin on it. */
+  /** No new requests may start on the connection. */
   onRetired(connection: ClientConnection): void;
-  /** Nobody holds a lane of it any more. */
+  /** The connection has no virtual connections left. */
   onEmpty(connection: ClientConnection): void;
   onOver(connection: ClientConnection): void;
 }
@@ -46,7 +47,7 @@ export class ClientConnection extends Http2Connection {
   readonly #settings: Settings;
   readonly #all = new Set<VirtualConnection>();
   readonly #pings: ClientOptions["pings"];
-  /** For the next ping, or its answer. */
+  /** Timer for the next ping, or for its acknowledgement. */
   #pingTimer: Timer | undefined;
 
   constructor(
@@ -64,7 +65,7 @@ export class ClientConnection extends Http2Connection {
     this.stream = stream;
   }
 
-  /** Lanes in use and idle. */
+  /** Number of virtual connections, both in use and idle. */
   get vconnCount(): number {
     return this.#all.size;
   }
@@ -73,19 +74,22 @@ export class ClientConnection extends Http2Connection {
     return this.state === "connecting";
   }
 
-  /** A lane: onOpen or onClose(connect_failed) follows. */
+  /** Creates a virtual connection. Its handler later gets onOpen or onClose(connect_failed). */
   dial(handler: StreamHandler): Stream {
     return this.adopt(new ClientVirtualConnection(this, handler));
   }
 
-  /** The same of a lane made for it. */
+  /** Like dial(), for a virtual connection that the caller has created. */
   adopt(vconn: VirtualConnection): Stream {
     this.#all.add(vconn);
     if (this.state === "open") this.soon(() => vconn.opened());
     return vconn;
   }
 
-  /** Does the app take requests that become tunnels (RFC 8441 3); undefined: it has not said anything yet. */
+  /**
+   * True if the server supports extended CONNECT (RFC 8441 3). Undefined until its SETTINGS have
+   * arrived.
+   */
   get offersTunnels(): boolean | undefined {
     return this.hasSettings ? this.peer.offersTunnels : undefined;
   }
@@ -126,7 +130,7 @@ export class ClientConnection extends Http2Connection {
     return id % 2 === 0 || id > this.history.last;
   }
 
-  /** The head of an answer. */
+  /** Handles a response head from the cache of decoded heads. */
   protected override takeCached(id: number, isLast: boolean): boolean {
     const vconn = this.vconns.get(id);
     const known = vconn instanceof ClientVirtualConnection ? this.findCached(isLast) : undefined;
@@ -148,14 +152,17 @@ export class ClientConnection extends Http2Connection {
     this.#pingLater();
   }
 
-  /** Streams above `last` were not begun by the server: they may be asked again elsewhere (RFC 9113 6.8). */
+  /**
+   * Handles GOAWAY. The server has not processed streams above `last`, so they may be retried
+   * elsewhere (RFC 9113 6.8).
+   */
   protected override onGoaway(last: number): void {
     this.#retire();
     for (const id of this.vconns.ids()) {
       if (id <= last) continue;
       const vconn = this.vconns.get(id);
       this.vconns.delete(id);
-      this.history.wasReset(id); // what is said of it all the same is nobody's
+      this.history.wasReset(id); // ignore any further frames for it
       vconn?.died(NOT_BEGUN);
     }
     this.emptied();
@@ -178,7 +185,7 @@ export class ClientConnection extends Http2Connection {
   protected override ended(reason: CloseReason): void {
     this.#pingTimer?.cancel();
     this.#events.onOver(this);
-    // Of what an open lane holds without a stream, nothing has left.
+    // An open virtual connection without a stream has sent nothing, so its request is unprocessed.
     for (const vconn of [...this.#all])
       if (vconn.streamId === 0) vconn.died(vconn.isOpen ? NOT_BEGUN : reason);
   }

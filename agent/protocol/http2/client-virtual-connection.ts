@@ -1,4 +1,5 @@
-// A lane on which we ask: each request written to it becomes a stream, its response is shown as HTTP/1.1.
+// A client-side virtual connection. Each HTTP/1.1 request written to it becomes an HTTP/2 stream,
+// and the response is delivered as HTTP/1.1.
 import { type CloseReason, type StreamHandler, UNPROCESSED } from "../../base/net/net.ts";
 import type { RequestHead } from "../http1/head.ts";
 import { InterimAllowance } from "../http1/interim.ts";
@@ -14,7 +15,10 @@ import type { FieldList } from "./hpack/field-list.ts";
 import { type Framing, framingOf, writeResponse, writeSwitch } from "./to-http1.ts";
 import { NOT_YET, UNTIL_ITS_END, VirtualConnection } from "./virtual-connection.ts";
 
-/** What an owner is told of a request for a WebSocket that cannot be asked for in HTTP/2: the app takes none, or it is none. */
+/**
+ * Close codes for a WebSocket request that cannot be sent over HTTP/2: the server lacks extended
+ * CONNECT, or the handshake is invalid.
+ */
 const NO_TUNNELS = "no_tunnels";
 const NO_WEBSOCKET = "no_websocket";
 /** RFC 6455 4.1: 16 bytes. */
@@ -25,7 +29,7 @@ export class ClientVirtualConnection extends VirtualConnection {
   readonly #interim = new InterimAllowance();
   #isHead = false;
   #isOpening = true;
-  /** Of who asks for the tunnel. */
+  /** The client's Sec-WebSocket-Key. */
   #key = "";
 
   constructor(connection: ClientConnection, handler: StreamHandler) {
@@ -37,7 +41,10 @@ export class ClientVirtualConnection extends VirtualConnection {
     return this.#isOpening;
   }
 
-  /** Between requests: the answer was as long as it said, and its stream has not ended. */
+  /**
+   * True between requests, if the response has reached its Content-Length but its stream has not
+   * ended yet.
+   */
   get isSettling(): boolean {
     return this.streamId !== 0;
   }
@@ -70,7 +77,8 @@ export class ClientVirtualConnection extends VirtualConnection {
     const headEnd = readRequestHead(head, bytes, start, end, this.wire.deps.headLimits);
     if (headEnd < 0) return headEnd;
     if (head.targetForm === "absolute") return REFUSED_TARGET;
-    // Another protocol is not asked for: its app may ignore that (RFC 9110 7.8), and its client sees that it did.
+    // Upgrades to other protocols are sent as plain requests. A server may ignore an upgrade (RFC
+    // 9110 7.8), and the client sees that it did.
     const isTunnel = head.isUpgrade && isWebSocket(head);
     if (isTunnel && this.#connection.offersTunnels === undefined) return NOT_YET;
     if (isTunnel && !this.#mayRequestTunnel(head)) return headEnd;
@@ -104,7 +112,7 @@ export class ClientVirtualConnection extends VirtualConnection {
     const isEmpty = isLast && !isBodiless;
     const end = writeResponse(fields, facts, framing, isEmpty, bytes, start);
     if (this.tunnel === "none") this.#cacheHead(bytes, start, end, framing, isLast);
-    this.settle(); // before it is shown: see receiveData()
+    this.settle(); // before delivery; see receiveData()
     this.input.deliver(bytes, start, end, 0);
     return undefined;
   }
@@ -123,12 +131,12 @@ export class ClientVirtualConnection extends VirtualConnection {
     known.isHead = this.#isHead;
   }
 
-  /** It is what comes next, and means what it meant when it was kept. */
+  /** True if a response head is expected and the cached head is valid for this request. */
   awaits(known: DecodedHead): boolean {
     return this.receiving === "head" && this.tunnel === "none" && known.isHead === this.#isHead;
   }
 
-  /** As receiveFields(), of an answer's head that came so before. */
+  /** Like receiveFields(), for a cached response head. */
   receiveKnown(known: DecodedHead): void {
     this.beginContent(known.framing, known.contentLength);
     if (known.isLast) this.receiving = "done";
@@ -172,7 +180,7 @@ export class ClientVirtualConnection extends VirtualConnection {
     if (isLast) this.input.end();
   }
 
-  /** The app answers as it would any request, and nothing will be said in the tunnel. */
+  /** The server declined the tunnel with an ordinary response, so end our side of the stream. */
   #declined(): void {
     this.tunnel = "none";
     this.wire.out.end(this.streamId);

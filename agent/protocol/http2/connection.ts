@@ -1,10 +1,12 @@
-// One HTTP/2 connection, RFC 9113, of either role: its streams, which are lanes (virtual-connection.ts), the windows, and how it ends. Sans-io but for the
-// Stream it is given.
+// Base class of client and server HTTP/2 connections (RFC 9113): streams, flow control and
+// shutdown. Each stream runs on a virtual connection (virtual-connection.ts). Sans-io, except for
+// the Stream that it is given.
 //
-//   connecting -> open -> retiring (GOAWAY sent or received, streams under way go on) -> over
+//   connecting -> open -> retiring (GOAWAY sent or received, open streams continue) -> over
 //
-// Bounds: Windows.connection bytes that were received and not shown, over all streams; those of frame-receiver.ts (what comes),
-// agent/protocol/http2/frames/flood-guard.ts (what a peer makes us do for nothing) and agent/protocol/http2/frames/frame-writer.ts (what it makes us send and does not read).
+// At most Windows.connection bytes are received and not yet delivered, over all streams. Further
+// limits are in frame-receiver.ts (input), frames/flood-guard.ts (useless work that a peer causes)
+// and frames/frame-writer.ts (output that a peer does not read).
 
 import {
   type CloseReason,
@@ -37,8 +39,10 @@ import type { Http2Deps } from "./thread-state.ts";
 import { headBytesMax } from "./to-http1.ts";
 import type { VirtualConnection } from "./virtual-connection.ts";
 
-/** Content that leaves in pieces no larger, because the peer's window has no room for more, earns the peer nothing: who gives it credit by
- *  the byte makes us send a frame for each. */
+/**
+ * A DATA frame that the peer's window limits to less than this does not count as progress.
+ * Otherwise a peer could grant credit byte by byte and make us send a frame for each.
+ */
 const DRIP_BYTES = 1_024;
 
 export abstract class Http2Connection extends FrameReceiver implements StreamHandler {
@@ -57,9 +61,12 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   #consumedBytes = 0;
   readonly #waiting: VirtualConnection[] = [];
   #isWakeDue = false;
-  /** The next block says that our table is empty: the first, and each behind a change of what the peer allows (RFC 9113 4.3.1). */
+  /**
+   * True if the next header block must announce a dynamic table size of 0. That applies to the
+   * first block and after each change of the peer's limit (RFC 9113 4.3.1).
+   */
   #mustSendTableSize = true;
-  /** Made once: each stream that ends asks for them. */
+  /** Allocated once, because every finished stream needs them. */
   readonly #wakeTask = (): void => this.#wake();
   readonly #emptyTask = (): void => this.emptied();
 
@@ -90,7 +97,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   get streamCount(): number {
     return this.vconns.size;
   }
-  // ---- what lanes ask for
+  // ---- services for virtual connections
 
   soon(task: () => void): void {
     this.deps.soon(task);
@@ -98,7 +105,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   count(reason: string): void {
     this.deps.count(reason);
   }
-  /** What a stream may send at first. */
+  /** The initial send window of a stream. */
   get peerWindow(): number {
     return this.peer.initialWindow;
   }
@@ -108,7 +115,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
   get pieceBytesMax(): number {
     return this.deps.stage.end - this.deps.stage.start - EDIT_HEADROOM;
   }
-  /** May a stream of ours begin now; see ClientConnection. */
+  /** True if we may open a stream now. See ClientConnection. */
   get mayOpen(): boolean {
     return false;
   }
@@ -116,7 +123,9 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     return 0;
   }
 
-  /** Where to write a head or trailers: the stage, or an array of its own when it is long. */
+  /**
+   * Returns a buffer for a head or trailers: the stage, or a new array if they are too long for it.
+   */
   bufferFor(fields: FieldList): { readonly bytes: Uint8Array; readonly start: number } {
     const most = headBytesMax(fields);
     return most <= this.pieceBytesMax
@@ -124,7 +133,9 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       : { bytes: new Uint8Array(most + EDIT_HEADROOM), start: 0 };
   }
 
-  /** Where in `out` a block of at most so many bytes may be built. */
+  /**
+   * Reserves room for a header block of up to `bytesMax` bytes, and returns its offset in `out`.
+   */
   beginBlock(bytesMax: number): number {
     this.guard.onProgress();
     const at = this.out.beginBlock(bytesMax + 1);
@@ -139,18 +150,18 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.out.endBlock(id, writeTrailerBlock(lines, length, this.out.bytes, at), true);
   }
 
-  /** Content left, `most` of it could have. */
+  /** Records that `bytes` of content were sent, where `most` were allowed. */
   sentContent(bytes: number, most: number): void {
     if (bytes < most || bytes >= DRIP_BYTES) this.guard.onProgress();
   }
 
-  /** Calls its writable() once there may be room. */
+  /** Calls the virtual connection's writable() once there may be room. */
   wait(vconn: VirtualConnection): void {
     if (vconn.isWaiting) return;
     vconn.isWaiting = true;
-    if (vconn.isBlocked) return; // its own window's credit wakes it
+    if (vconn.isBlocked) return; // a WINDOW_UPDATE for its stream wakes it
     this.#waiting.push(vconn);
-    if (this.out.isFull) this.wakeSoon(); // behind the flush that is due
+    if (this.out.isFull) this.wakeSoon(); // after the pending flush
   }
 
   wakeSoon(): void {
@@ -165,7 +176,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
       this.#waiting.shift()?.writable();
   }
 
-  /** The lane's stream is over; `lane`: it is free for the next. */
+  /** Removes a finished stream. If given, `vconn` is free for the next stream. */
   forget(id: number, vconn: VirtualConnection | undefined): void {
     this.vconns.delete(id);
     this.wakeSoon();
@@ -173,11 +184,11 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.#settleEmpty();
   }
 
-  /** For the server: a lane that the next stream may take. */
+  /** On a server, makes a virtual connection available for the next stream. */
   onIdle(_vconn: VirtualConnection): void {}
-  /** Its owner has left it, or it died. */
+  /** Called when a virtual connection was closed by its owner or has failed. */
   onVconnClosed(_vconn: VirtualConnection): void {}
-  /** No stream is under way. */
+  /** Called when no stream is open. */
   protected emptied(): void {
     if (this.isRetiring && this.vconns.size === 0) this.end();
   }
@@ -188,7 +199,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.history.wasReset(id);
   }
 
-  /** So much of what was received is with its reader, or nobody's. */
+  /** Returns flow control credit for received bytes that were delivered or discarded. */
   consumed(bytes: number): void {
     this.#consumedBytes += bytes;
     if (this.#consumedBytes < this.windows.connection / 2) return;
@@ -201,9 +212,9 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     if (this.state === "open") this.out.word(FRAME.windowUpdate, id, bytes);
   }
 
-  // ---- beginning and end
+  // ---- opening and closing
 
-  /** The connection stands: ours is said first. */
+  /** Sends our SETTINGS first on the established connection. */
   protected start(stream: Stream, settings: readonly (readonly [number, number])[]): void {
     this.stream = stream;
     this.state = "open";
@@ -230,7 +241,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.end();
   }
 
-  /** Says what there is to say, and closes. */
+  /** Flushes pending frames and closes. */
   end(): void {
     if (this.state === "over") return;
     this.out.flush();
@@ -238,7 +249,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.over({ is: "failed", code: "ECONNRESET" });
   }
 
-  /** All is said on it, but for `rest`, which it has not taken. */
+  /** Disposes of the stream. `rest` holds the final bytes that it has not accepted yet. */
   protected abstract leave(stream: Stream, rest: Uint8Array): void;
 
   cut(): void {
@@ -259,10 +270,10 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     for (const vconn of vconns) vconn.died(reason);
   }
 
-  /** It is over: its idle lanes are the subclass's. */
+  /** Called when the connection has ended. The subclass must close the idle virtual connections. */
   protected abstract ended(reason: CloseReason): void;
 
-  // ---- the connection's events
+  // ---- stream events
 
   abstract onOpen(stream: Stream): void;
 
@@ -303,10 +314,13 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     if (wrong !== undefined) this.refuseStream(id, codeOf(wrong), wrong);
   }
 
-  /** `deps.fields` were decoded for a stream that is not under way. */
+  /** Called when `deps.fields` was decoded for a stream that is not open. */
   protected abstract onNewFields(id: number, isLast: boolean): void;
 
-  /** Of a stream that is over: not a mistake if we reset it, and the peer could not know. */
+  /**
+   * Handles a frame for a closed stream. It is not an error if we reset the stream and the peer
+   * could not know yet.
+   */
   protected late(id: number): void {
     if (this.history.allowsLateFrames(id)) this.spendIdle("late_frames");
     else this.fail(CODE.streamClosed, "stream_closed");
@@ -338,7 +352,7 @@ export abstract class Http2Connection extends FrameReceiver implements StreamHan
     this.refuseStream(id, codeOf(wrong), wrong);
   }
 
-  /** A mistake that ends the stream, RFC 9113 5.4.2. */
+  /** Handles a stream error (RFC 9113 5.4.2). */
   protected refuseStream(id: number, code: number, reason: string): void {
     this.count(reason);
     if (!this.guard.allowsReset()) {

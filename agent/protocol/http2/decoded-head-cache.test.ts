@@ -1,3 +1,4 @@
+// Tests that the cache of decoded HTTP/2 heads gives the same results as decoding each block.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { frameOf } from "../../../test/support/http/http2-end.ts";
@@ -15,7 +16,7 @@ import { FieldList } from "./hpack/field-list.ts";
 import { framingOf, writeRequest, writeResponse } from "./to-http1.ts";
 
 class Server extends ServerEnd {
-  /** What it makes of a request. */
+  /** Feeds a request block to the connection, and returns the delivered head or the error. */
   request(id: number, block: Uint8Array, isLast: boolean): readonly string[] {
     this.delivered = [];
     this.receiveHeaders(id, block, isLast);
@@ -37,7 +38,7 @@ class Client extends VirtualConnectionEnd {
     this.receive(frameOf(FRAME.settings, 0, 0));
   }
 
-  /** What it makes of an answer. */
+  /** Feeds a response block to the connection, and returns the delivered head or the error. */
   respond(method: string, block: Uint8Array, isLast: boolean): readonly string[] {
     this.delivered = [];
     const virtual = this.#connection.dial(this.recorder);
@@ -50,7 +51,7 @@ class Client extends VirtualConnectionEnd {
   }
 }
 
-/** What each answer means when its block is decoded, whatever was before. */
+/** Returns a reference decoder for response blocks, without the cache. */
 function responseReader(): (method: string, block: Uint8Array, isLast: boolean) => string {
   const decoder = new HpackDecoder();
   const fields = new FieldList(HEADERS_MAX);
@@ -68,7 +69,7 @@ function responseReader(): (method: string, block: Uint8Array, isLast: boolean) 
   };
 }
 
-/** What each block means when it is decoded, whatever was before. */
+/** Returns a reference decoder for request blocks, without the cache. */
 function reader(): (block: Uint8Array, isLast: boolean) => string {
   const decoder = new HpackDecoder();
   const fields = new FieldList(HEADERS_MAX);
@@ -101,7 +102,7 @@ const TWO_RESPONSE_ENTRIES = Uint8Array.of(
   ...[0x40, ...text("b"), ...text("2")],
 );
 
-test("a block said again means what it means now: the table may have changed between", () => {
+test("a repeated block is decoded against the current dynamic table", () => {
   const server = new Server();
   const insert = (value: string) =>
     Uint8Array.of(...FIRST, ...ROOT, 0x40, ...text("a"), ...text(value));
@@ -114,14 +115,14 @@ test("a block said again means what it means now: the table may have changed bet
   ]);
   expect(server.request(11, insert("y"), true)).toEqual([head("y")]);
   for (const id of [13, 15]) expect(server.request(id, newest, true)).toEqual([head("y")]);
-  // An empty table: the index is nobody's.
+  // The table is emptied, so the index refers to no entry.
   const emptied = Uint8Array.of(0x20, ...FIRST, ...ROOT);
   expect(server.request(17, emptied, true)).toEqual(["GET / HTTP/1.1\r\nhost: app\r\n\r\n"]);
   expect(server.request(19, newest, true)).toEqual(["compression"]);
   expect(server.isOver).toBe(true);
 });
 
-test("numbers that a client may not use are refused for known heads as for others", () => {
+test("invalid stream ids are rejected for cached heads too", () => {
   const block = Uint8Array.of(...FIRST, ...ROOT);
   for (const [id, wrong] of [
     [4, "stream_id"],
@@ -135,10 +136,12 @@ test("numbers that a client may not use are refused for known heads as for other
   }
 });
 
-/** Few blocks, said again and again; each begins as told. */
+/**
+ * Generates sequences that repeat a few blocks. Each block begins with `first` and one of `second`.
+ */
 function repeatedBlocks(first: readonly number[], second: readonly (readonly number[])[]) {
   const part = fc.oneof(
-    fc.constantFrom([0xbe], [0xbe], [0xbf]), // of the dynamic table
+    fc.constantFrom([0xbe], [0xbe], [0xbf]), // Indexes into the dynamic table.
     fc
       .tuple(
         fc.constantFrom(0x40, 0x00, 0x10),
@@ -161,7 +164,7 @@ function repeatedBlocks(first: readonly number[], second: readonly (readonly num
     );
 }
 
-test("whatever is said again and again, each head is the one that decoding it gives", () => {
+test("repeated request blocks always match the reference decoder", () => {
   const sequence = repeatedBlocks(FIRST, [ROOT, [0x04, ...text("/b")], [0x44, ...text("/c")], []]);
   let delivered = 0;
   fc.assert(
@@ -180,7 +183,7 @@ test("whatever is said again and again, each head is the one that decoding it gi
   expect(delivered).toBeGreaterThan(300);
 });
 
-test("and so of answers, whose fields enter the table each time they are said", () => {
+test("repeated response blocks match the reference decoder, including their table insertions", () => {
   const status = [[0x88], [0x8b], [0x08, ...text("207")], [0x48, ...text("207")], []];
   const sequence = repeatedBlocks([], status);
   let delivered = 0;
@@ -208,12 +211,12 @@ test("and so of answers, whose fields enter the table each time they are said", 
   expect(delivered).toBeGreaterThan(300);
 });
 
-test("fields that each answer enters push out what was there before, known or not", () => {
+test("table insertions of cached responses evict older entries too", () => {
   const client = new Client();
   const meaning = responseReader();
   const large = (value: string) =>
     Uint8Array.of(0x88, 0x40, ...text("a"), ...text(value.repeat(60)));
-  const oldest = Uint8Array.of(0x88, 0xbf); // 62 + 1
+  const oldest = Uint8Array.of(0x88, 0xbf); // Index 63, the second entry of the dynamic table.
   for (let i = 0; i < 100; i++) {
     const block = i % 10 === 9 ? oldest : large(i % 3 === 0 ? "x" : "y");
     expect(client.respond("GET", block, true)).toEqual([meaning("GET", block, true)]);

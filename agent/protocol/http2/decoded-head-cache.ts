@@ -1,10 +1,13 @@
-// Heads that a peer said before on its connection, by the bytes of their blocks: a client that asks for the same again says the same few indices,
-// and an app answers the same until its clock has moved on. What a block means hangs on its bytes and on the table alone (RFC 7541 3), and what is
-// made of it on that: a block that is the same need not be decoded, judged and written again while the table is, nor ever if it names nothing of
-// the table; what it enters there is then entered again. Only what was found well-formed is kept.
+// Caches a connection's decoded heads by the bytes of their header blocks. A client that repeats a
+// request sends the same few indices, and an app's response stays the same until its date changes.
+// A block's meaning depends only on its bytes and the dynamic table (RFC 7541 3). So an identical
+// block needs no decoding, validation or conversion while the table is unchanged. A block that
+// references no table entry stays valid for ever; its insertions are replayed on a hit. Only
+// well-formed heads are cached.
 //
-// Bounds: PLACES heads of a connection, each of BLOCK_BYTES_MAX and TEXT_BYTES_MAX, and what agent/protocol/http2/hpack/saved-insertions.ts allows; a peer that never says the same
-// is soon hardly looked at.
+// Limits: CACHE_ENTRIES heads per connection, each within BLOCK_BYTES_MAX, TEXT_BYTES_MAX and the
+// limits of hpack/known-entries.ts. For a peer that never repeats a head, caching soon becomes
+// rare.
 import { copy } from "./hpack/copy.ts";
 import { SavedInsertions } from "./hpack/saved-insertions.ts";
 import type { Framing } from "./to-http1.ts";
@@ -12,24 +15,24 @@ import type { Framing } from "./to-http1.ts";
 const CACHE_ENTRIES = 4;
 const BLOCK_BYTES_MAX = 128;
 const TEXT_BYTES_MAX = 512;
-/** After so many in a row that were not known only every so manieth is kept. */
+/** After this many consecutive misses, only one in this many heads is cached. */
 const MISSES_MAX = 16;
-/** Of a block that names nothing of the table. No table has this revision. */
+/** Revision for a block that references no dynamic table entry. No table has this revision. */
 export const ANY_TABLE = -1;
 
-/** Of a place that is being written: whatever fails meanwhile, it is not found. */
+/** Revision of an entry that is being written, so that it is never found if writing fails. */
 const NONE = -2;
 
-/** What HTTP/1.1 is shown of it. */
+/** A cached head, in HTTP/1.1 form. */
 export class DecodedHead {
   readonly text = new Uint8Array(TEXT_BYTES_MAX);
   textLength = 0;
   framing: Framing = "none";
   contentLength = -1;
-  /** Of a request: its method is HEAD; of an answer: that of the request was. */
+  /** True if the method of the request, or of a response's request, is HEAD. */
   isHead = false;
   readonly entries = new SavedInsertions();
-  /** Of the block that says it. */
+  /** The header block that encodes it. */
   readonly block = new Uint8Array(BLOCK_BYTES_MAX);
   blockLength = 0;
   tableRevision = NONE;
@@ -40,7 +43,7 @@ export class DecodedHeadCache {
   readonly #entries: (DecodedHead | undefined)[] = [];
   #misses = 0;
 
-  /** Said with this block, as the last of its stream or not, while the table was at that revision. */
+  /** Finds a head with the same block, the same END_STREAM flag and a matching table revision. */
   find(
     bytes: Uint8Array,
     start: number,
@@ -58,8 +61,10 @@ export class DecodedHeadCache {
     return known;
   }
 
-  /** Where to keep the head of a block that was not found, with `text` in [from, to); undefined: it is not kept. It is not found before
-   *  `tableRevision` is set. */
+  /**
+   * Caches text[from..to) as the head of a block that was not found. Returns undefined if it is not
+   * cached. The entry cannot be found until its `tableRevision` is set.
+   */
   insert(
     bytes: Uint8Array,
     start: number,
@@ -84,7 +89,10 @@ export class DecodedHeadCache {
   }
 }
 
-/** Blocks of one client differ in what its path is, which comes early or late; of one app in a length or a date. */
+/**
+ * A cheap hash. One client's blocks differ in the path, which comes early or late; one app's blocks
+ * differ in a length or date.
+ */
 function indexOf(bytes: Uint8Array, start: number, end: number): number {
   const middle = bytes[(start + end) >> 1] ?? 0;
   return ((end - start) ^ middle ^ (middle >> 2) ^ (bytes[end - 1] ?? 0)) & (CACHE_ENTRIES - 1);

@@ -1,3 +1,4 @@
+// Tests that the cache of encoded HTTP/2 response heads does not change the bytes written.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { blockOf } from "../../../test/support/http/http2-end.ts";
@@ -5,7 +6,7 @@ import { IGNORE, ServerEnd } from "../../../test/support/http/virtual-connection
 import { bytesOf } from "../../base/bytes.ts";
 import type { Stream, StreamHandler } from "../../base/net/net.ts";
 
-/** A connection that is asked, and answers as told. */
+/** A server connection that receives requests and sends the given responses. */
 class Server extends ServerEnd {
   #id = -1;
   #stream: Stream | undefined;
@@ -18,7 +19,10 @@ class Server extends ServerEnd {
     this.#stream = stream;
   }
 
-  /** What is written of an answer on the next stream, in pieces of at most so many bytes. */
+  /**
+   * Sends a response on the next stream in pieces of at most `most` bytes, and returns the bytes
+   * written.
+   */
   respond(method: string, text: string, most: number): readonly number[] {
     this.#id += 2;
     const request = [
@@ -44,7 +48,7 @@ const BODIES = [
   ["transfer-encoding: chunked", "2\r\nhi\r\n0\r\n\r\n"],
 ] as const;
 
-test("an answer is said as if none had been said before, whatever was", () => {
+test("a response is encoded the same regardless of earlier responses", () => {
   const response = fc
     .tuple(
       fc.constantFrom("200 OK", "404 Not Found", "204 No Content"),

@@ -1,8 +1,8 @@
-// Heads of answers as a thread wrote them last, by their text: an app that answers the same, and is asked the same, has the same said of it, and
-// the blocks that we write name nothing of a table, so that they say the same on every connection. The text is compared byte for byte and is
-// then neither read nor written again.
+// Caches the HPACK encoding of a thread's last two response heads, keyed by their HTTP/1.1 text. We
+// never use the dynamic table, so a block is valid on any connection. On a hit the text is compared
+// byte for byte, and is neither parsed nor encoded again.
 //
-// Bounds: PLACES heads of a thread, each of TEXT_BYTES_MAX and BLOCK_BYTES_MAX.
+// Limits: CACHE_ENTRIES heads per thread, each within TEXT_BYTES_MAX and BLOCK_BYTES_MAX.
 import type { BodyKind, ResponseHead } from "../http1/head.ts";
 import { copy } from "./hpack/copy.ts";
 
@@ -13,7 +13,7 @@ const BLOCK_BYTES_MAX = 384;
 export class EncodedHead {
   readonly text = new Uint8Array(TEXT_BYTES_MAX);
   textLength = 0;
-  /** The request's method was HEAD. */
+  /** True if the request's method was HEAD. */
   isHead = false;
   bodyKind: BodyKind = "none";
   contentLength = -1;
@@ -25,7 +25,7 @@ export class EncodedHeadCache {
   readonly #entries: EncodedHead[] = [];
   #next = 0;
 
-  /** The one that bytes[start..end) begin with. */
+  /** Finds the cached head that bytes[start..end) starts with. */
   find(bytes: Uint8Array, start: number, end: number, isHead: boolean): EncodedHead | undefined {
     for (let i = 0; i < this.#entries.length; i++) {
       const cached = this.#entries[i] as EncodedHead;
@@ -34,7 +34,10 @@ export class EncodedHeadCache {
     return undefined;
   }
 
-  /** Keeps what was said of `head`, no interim one, as block[from..to), in place of the one that was kept before the last. */
+  /**
+   * Caches block[from..to), the encoding of a final response head. Replaces the older of the two
+   * cached entries.
+   */
   insert(head: ResponseHead, isHead: boolean, block: Uint8Array, from: number, to: number): void {
     const length = head.headEnd - head.start;
     if (length > TEXT_BYTES_MAX || to - from > BLOCK_BYTES_MAX) return;
@@ -54,7 +57,7 @@ export class EncodedHeadCache {
 function beginWith(bytes: Uint8Array, start: number, end: number, cached: EncodedHead): boolean {
   const { text, textLength } = cached;
   if (end - start < textLength) return false;
-  // From its end: what differs (a length, a date, an id) comes behind a status line that does not.
+  // Compare from the end, because lengths, dates and ids differ while the status line does not.
   for (let i = textLength - 1; i >= 0; i--) if (bytes[start + i] !== text[i]) return false;
   return true;
 }

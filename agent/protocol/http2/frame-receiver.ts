@@ -1,7 +1,8 @@
-// What a peer's frames mean, and what of them is a mistake: RFC 9113 4.3, 5.1 and 6. Header blocks are put together here; whatever the
-// frames say of streams is told to the connection (connection.ts), which has them.
+// Validates and dispatches a peer's HTTP/2 frames (RFC 9113 4.3, 5.1 and 6), and assembles header
+// blocks. Stream-level events go to the subclass (connection.ts), which owns the streams.
 //
-// Bounds: one header block of BLOCK_BYTES_MAX in at most CONTINUATIONS_MAX frames more; frames that move nothing, see agent/protocol/http2/frames/flood-guard.ts.
+// Limits: one header block of BLOCK_BYTES_MAX, with at most CONTINUATIONS_MAX CONTINUATION frames.
+// frames/flood-guard.ts limits frames that make no progress.
 
 import { ANY_TABLE, type DecodedHead, DecodedHeadCache } from "./decoded-head-cache.ts";
 import { FloodGuard } from "./frames/flood-guard.ts";
@@ -18,11 +19,11 @@ import { type FrameEvents, FrameReader } from "./frames/frame-reader.ts";
 import { HpackDecoder } from "./hpack/decoder.ts";
 import { FIELD_BYTES_MAX, type FieldList } from "./hpack/field-list.ts";
 
-/** A list of FIELD_BYTES_MAX needs no more. */
+/** Enough for a field list of FIELD_BYTES_MAX. */
 const BLOCK_BYTES_MAX = FIELD_BYTES_MAX + 4_096;
 const CONTINUATIONS_MAX = 16;
 
-/** What too many frames that move nothing are counted as. */
+/** The metric reasons for floods of frames that make no progress. */
 export type Flood =
   | "settings_flood"
   | "ping_flood"
@@ -46,7 +47,7 @@ export abstract class FrameReceiver implements FrameEvents {
   readonly #fields: FieldList;
   readonly #decoder = new HpackDecoder();
   #hasSettings = false;
-  /** A header block that is not whole yet; its stream and whether that ends with it. */
+  /** An incomplete header block. The next fields hold its stream and its END_STREAM flag. */
   #block: Uint8Array | undefined;
   #blockBytes = 0;
   #blockFrames = 0;
@@ -54,7 +55,7 @@ export abstract class FrameReceiver implements FrameEvents {
   #blockEnds = false;
   #blockBegan = 0;
   readonly #headCache = new DecodedHeadCache();
-  /** Where the block at hand lies, and the table as it was before. */
+  /** The location of the current block, and the table revision before it. */
   readonly #at: Block = { bytes: NO_BYTES, start: 0, end: 0, tableRevision: 0 };
 
   readonly #arrivals: { messages: number };
@@ -69,28 +70,30 @@ export abstract class FrameReceiver implements FrameEvents {
     this.guard = new FloodGuard(() => deps.now());
   }
 
-  /** It has said what it allows. */
+  /** True once the peer's first SETTINGS have arrived. */
   protected get hasSettings(): boolean {
     return this.#hasSettings;
   }
 
-  /** What has begun to come and is not whole, the first settings, a header block or another frame: a number of its own, for its owner's
-   *  deadline. Negative: nothing. */
+  /**
+   * Identifies the incomplete input, so that the owner can apply a timeout: the first SETTINGS, a
+   * header block or another frame. Negative if there is none.
+   */
   get pendingHead(): number {
     if (!this.#hasSettings) return 0;
     if (this.#block !== undefined) return this.#blockBegan;
     return this.reader.isWithinFrame ? this.reader.frames : -1;
   }
 
-  // ---- what they say
+  // ---- events for the subclass
 
-  /** A mistake that ends the connection, RFC 9113 5.4.1; `reason` is counted. */
+  /** Handles a connection error (RFC 9113 5.4.1). `reason` is counted. */
   abstract fail(code: number, reason: string): void;
-  /** A stream that never was, or cannot be the peer's to speak of: RFC 9113 5.1, idle. */
+  /** True for a stream that was never opened, or that the peer may not use (RFC 9113 5.1, idle). */
   protected abstract isIdle(id: number): boolean;
-  /** `fields` were decoded for that stream. */
+  /** Called with the decoded fields of a stream. */
   protected abstract onFields(id: number, fields: FieldList, isLast: boolean): void;
-  /** Content of a frame of `length` bytes. `isEditable`: see FrameEvents.onFrame. */
+  /** Called with the content of a DATA frame. For `isEditable`, see FrameEvents.onFrame. */
   protected abstract onContent(
     frame: Readonly<Frame>,
     bytes: Uint8Array,
@@ -98,20 +101,23 @@ export abstract class FrameReceiver implements FrameEvents {
     end: number,
     isEditable: boolean,
   ): void;
-  /** Whether the block at hand is one of findKnown(), and all that follows from it was done: it is not decoded. */
+  /**
+   * Tries to handle the current block from the cache (findCached()). Returns true if it did, so
+   * that the block is not decoded.
+   */
   protected abstract takeCached(id: number, isLast: boolean): boolean;
   protected abstract onReset(id: number, code: number): void;
   protected abstract onPriority(id: number, isWellFormed: boolean): void;
   protected abstract onSettings(bytes: Uint8Array, start: number, end: number): void;
   protected abstract onPing(bytes: Uint8Array, start: number): void;
-  /** An answer to a ping of ours. */
+  /** Called for a PING acknowledgement. */
   protected abstract onPong(): void;
-  /** The peer takes no streams of ours above `last`. */
+  /** Called for GOAWAY. The peer accepts no streams of ours above `last`. */
   protected abstract onGoaway(last: number): void;
-  /** `id` 0: of the connection. */
+  /** Called for WINDOW_UPDATE. `id` 0 is the connection. */
   protected abstract onWindow(id: number, bytes: number): void;
 
-  // ---- what they are
+  // ---- frame parsing
 
   protected stopReading(): void {
     this.reader.stop();
@@ -164,11 +170,14 @@ export abstract class FrameReceiver implements FrameEvents {
         this.fail(CODE.protocolError, "push");
         return;
       default:
-        this.spendIdle("unknown_frames"); // RFC 9113 5.5: kinds nobody knows are ignored
+        this.spendIdle("unknown_frames"); // RFC 9113 5.5: unknown frame types are ignored
     }
   }
 
-  /** For a frame that moves nothing. False: there were too many; counted by what the last of them was. */
+  /**
+   * Counts a frame that makes no progress. If there are too many, fails the connection with this
+   * frame's reason and returns false.
+   */
   protected spendIdle(flood: Flood): boolean {
     if (this.guard.allowsIdleFrame()) return true;
     this.fail(CODE.enhanceYourCalm, flood);
@@ -179,7 +188,10 @@ export abstract class FrameReceiver implements FrameEvents {
     this.fail(CODE.frameSizeError, "frame_size");
   }
 
-  /** Bytes of padding behind [start, end), with its length in front: RFC 9113 6.1. Negative: a mistake, and the connection ends. */
+  /**
+   * Returns the padding length of the payload [start, end) (RFC 9113 6.1). If it is invalid, fails
+   * the connection and returns a negative number.
+   */
   #paddingOf(frame: Readonly<Frame>, bytes: Uint8Array, start: number, end: number): number {
     if ((frame.flags & FLAG.padded) === 0) return 0;
     if (start === end) this.sizeError();
@@ -272,21 +284,26 @@ export abstract class FrameReceiver implements FrameEvents {
     at.end = end;
     at.tableRevision = this.#decoder.table.revision;
     if (!this.takeCached(this.#blockStream, this.#blockEnds)) this.#decodeNew(bytes, start, end);
-    at.bytes = NO_BYTES; // one that was gathered is let go
+    at.bytes = NO_BYTES; // releases an assembled block
   }
 
-  /** What the block at hand was found to mean before. Who takes it says so by enterKnown(). */
+  /**
+   * Looks up the current block in the cache. A caller that uses the result must call
+   * replayCached().
+   */
   protected findCached(isLast: boolean): DecodedHead | undefined {
     const { bytes, start, end, tableRevision } = this.#at;
     return this.#headCache.find(bytes, start, end, isLast, tableRevision);
   }
 
-  /** The table becomes what the block would have made of it. */
+  /** Applies the dynamic table insertions that decoding the block would have made. */
   protected replayCached(known: DecodedHead): void {
     if (known.entries.count > 0) this.#decoder.replayInsertions(known.entries);
   }
 
-  /** The head of the block at hand was written as text[from..to). Undefined: it is not to be kept. */
+  /**
+   * Caches text[from..to) as the head of the current block. Returns undefined if it is not cached.
+   */
   cacheHead(text: Uint8Array, from: number, to: number, isLast: boolean): DecodedHead | undefined {
     const { bytes, start, end, tableRevision } = this.#at;
     const known = this.#headCache.insert(bytes, start, end, isLast, text, from, to);

@@ -1,5 +1,6 @@
-// Says in HTTP/2 what the data path says in HTTP/1.1: heads and trailers as header blocks. Relies on the readers of protocol/http1: what
-// they refused never comes here, and fields of the hop are dropped already. RFC 9113 8.2.2, 8.3.
+// Encodes the data plane's HTTP/1.1 heads and trailers as HTTP/2 header blocks (RFC 9113 8.2.2,
+// 8.3). It relies on the parsers in protocol/http1 to have rejected invalid input and dropped
+// hop-by-hop fields.
 import { bytesOf } from "../../base/bytes.ts";
 import { LOWER } from "../http1/grammar.ts";
 import type { Head, RequestHead, ResponseHead } from "../http1/head.ts";
@@ -9,7 +10,10 @@ import { SCHEME_NAME } from "./to-http1.ts";
 const CONNECT = bytesOf("CONNECT");
 const WEBSOCKET_FIELD = bytesOf(":protocolwebsocket");
 const PROTOCOL_BYTES = 9;
-/** RFC 8441 5: a handshake that HTTP/2 does not need; RFC 9110 9.3.6: no length. */
+/**
+ * Omitted from a tunnel's head: the handshake fields, which HTTP/2 does not use (RFC 8441 5), and
+ * the length (RFC 9110 9.3.6).
+ */
 const NOT_IN_A_TUNNELS_HEAD = ["sec-websocket-key", "sec-websocket-accept", "content-length"];
 const NO_NAMES: readonly string[] = [];
 const AUTHORITY = 1;
@@ -21,18 +25,21 @@ const PATH = 4;
 const SCHEME_HTTP = 6;
 const SCHEME_HTTPS = 7;
 const STATUS = 8;
-/** Statuses of the static table, by their index. */
+/** The statuses in the static table, in index order. */
 const STATUSES: readonly number[] = [200, 204, 206, 304, 400, 404, 500];
 
 const CR = 13;
 const COLON = 58;
 const digits = new Uint8Array(3);
 
-/** An upper bound of a head's block. */
+/** An upper bound for the size of a head's block. */
 export const blockBytesMax = (head: Head): number =>
   head.headEnd - head.start + (head.fieldCount + 4) * fieldBytesMax(0, 0);
 
-/** `asksTunnel`: for a WebSocket, RFC 8441 5. Returns where the block ended. */
+/**
+ * Encodes a request head and returns the end of the block. `isTunnel`: send it as an extended
+ * CONNECT for a WebSocket (RFC 8441 5).
+ */
 export function writeRequestBlock(
   head: RequestHead,
   isTunnel: boolean,
@@ -61,12 +68,12 @@ function writeConnect(out: Uint8Array, to: number): number {
   return writeField(out, at, WEBSOCKET_FIELD, 0, PROTOCOL_BYTES, PROTOCOL_BYTES, length, LOWER);
 }
 
-/** As writeRequestBlock. */
+/** Like writeRequestBlock(), for a response. */
 export function writeResponseBlock(head: ResponseHead, out: Uint8Array, to: number): number {
   return writeFields(head, out, writeStatus(out, to, head.status), -1, -1, NO_NAMES);
 }
 
-/** What HTTP/1.1 says by a 101: a WebSocket is open. */
+/** Encodes an HTTP/1.1 101 as the 200 that opens a WebSocket. */
 export function writeTunnelBlock(head: ResponseHead, out: Uint8Array, to: number): number {
   const at = writeStatus(out, to, 200);
   return writeFields(head, out, at, -1, head.upgradeField, NOT_IN_A_TUNNELS_HEAD);
@@ -109,11 +116,14 @@ function writeFields(
   return at;
 }
 
-/** No closure in the loop that asks: it would make an object for every field. */
+/** A separate function, because a closure inside the loop would allocate for every field. */
 const isAnyOf = (head: Head, index: number, names: readonly string[]): boolean =>
   names.some((name) => head.isNamed(index, name));
 
-/** `lines` is a trailer section as BodyReader kept it: each field ends in CR. Returns where the block ended. */
+/**
+ * Encodes trailers and returns the end of the block. In `lines` each field ends in CR, as
+ * BodyReader stores them.
+ */
 export function writeTrailerBlock(
   lines: Uint8Array,
   length: number,
@@ -136,7 +146,10 @@ export function writeTrailerBlock(
   return at;
 }
 
-/** Of a trailer section of so many bytes: a field is at least three of them. */
+/**
+ * An upper bound for the block of a trailer section of this length. A field has at least three
+ * bytes.
+ */
 export const trailerBlockBytesMax = (length: number): number =>
   length + Math.ceil(length / 3) * fieldBytesMax(0, 0);
 

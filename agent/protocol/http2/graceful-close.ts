@@ -1,5 +1,6 @@
-// A connection of ours that is over, while its last frames leave: closing at once could take them from a peer that has not read them yet, since
-// bytes that still come in would turn the close into a reset. Bounded by LINGER_MS.
+// Lingering close of a client HTTP/2 connection: sends the last frames, half-closes, and waits up
+// to LINGER_MS. Closing at once while bytes still arrive would cause a reset, which can discard
+// frames that the peer has not read.
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Stream, StreamHandler } from "../../base/net/net.ts";
 
@@ -10,7 +11,7 @@ export class GracefulClose implements StreamHandler {
   readonly #deadline: Timer;
   #rest: Uint8Array;
 
-  /** `rest`: what the stream did not take yet. */
+  /** `rest` holds the bytes that the stream has not accepted yet. */
   constructor(stream: Stream, rest: Uint8Array, timers: Timers) {
     this.#stream = stream;
     this.#rest = rest;

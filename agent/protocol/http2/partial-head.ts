@@ -1,4 +1,4 @@
-// A head that was written in pieces, as far as it has come.
+// Accumulates an HTTP/1.1 head that is written in pieces.
 import type { HeadLimits } from "../http1/head.ts";
 import { isWorthReading } from "../http1/read-request.ts";
 
@@ -11,7 +11,7 @@ export class PartialHead {
   get length(): number {
     return this.#end;
   }
-  /** At most what it is: the rest comes again. */
+  /** Can only shorten the head. The removed bytes will be written again. */
   set length(length: number) {
     this.#end = Math.min(length, this.#end);
   }
@@ -20,7 +20,10 @@ export class PartialHead {
     return this.#bytes;
   }
 
-  /** True: reading it again may say more than before. At most a head's longest is taken, and one byte more. */
+  /**
+   * Appends up to one byte more than the head size limit. Returns true if it is worth parsing
+   * again.
+   */
   add(bytes: Uint8Array, start: number, end: number, limits: HeadLimits): boolean {
     const from = this.#end;
     const count = Math.min(end - start, limits.headBytesMax + 1 - from);

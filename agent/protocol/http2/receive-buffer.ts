@@ -1,6 +1,7 @@
-// What a lane (virtual-connection.ts) shows its handler: what the peer said, as HTTP/1.1, each piece with EDIT_ROOM behind it. While the handler is paused
-// pieces are held, in order, and counted as the peer's windows count them: what is shown, or nobody's, is given back as credit. What comes for
-// a tunnel is held, with its end, until the tunnel stands.
+// Delivers a virtual connection's input (virtual-connection.ts) to its handler as HTTP/1.1, each
+// piece followed by EDIT_HEADROOM spare bytes. Pieces are queued while the handler is paused. Flow
+// control credit is returned once bytes are delivered or discarded. A tunnel's data and end of
+// stream are queued until the tunnel is open.
 import type { CloseReason } from "../../base/net/net.ts";
 import { ChunkQueue } from "./chunk-queue.ts";
 import type { Http2Connection } from "./connection.ts";
@@ -11,16 +12,19 @@ import type { VirtualConnection } from "./virtual-connection.ts";
 export class ReceiveBuffer {
   readonly #vconn: VirtualConnection;
   readonly #wire: Http2Connection;
-  /** What the peer may still send on the stream at hand. */
+  /** The receive window of the current stream. */
   #window = 0;
-  /** Shown, and not yet given back to the peer. */
+  /** Delivered bytes whose credit has not been returned yet. */
   #delivered = 0;
   #isPaused = false;
-  /** Undefined for most: to ask an empty one would cost each stream a look at memory that nobody else needs. */
+  /**
+   * Usually undefined, because checking an empty queue would cost each stream an extra memory
+   * access.
+   */
   #queue: ChunkQueue | undefined;
-  /** Came for a tunnel that does not stand yet. */
+  /** Data for a tunnel that is not open yet. */
   #early: ChunkQueue | undefined;
-  /** The peer ended its direction of a tunnel, and the handler does not know yet. */
+  /** True if the peer has half-closed a tunnel and the handler has not been notified yet. */
   #isEndDue = false;
   #pendingClose: CloseReason | undefined;
 
@@ -33,13 +37,13 @@ export class ReceiveBuffer {
     return this.#queue === undefined || this.#queue.isEmpty;
   }
 
-  /** A stream begins. */
+  /** Starts a new stream. */
   begin(): void {
     this.#window = this.#wire.windows.stream;
     this.#delivered = 0;
   }
 
-  /** Nobody will be shown what is held. */
+  /** Discards the queued data. */
   forget(): void {
     this.#isEndDue = false;
     this.#wire.consumed((this.#queue?.clear() ?? 0) + (this.#early?.clear() ?? 0));
@@ -65,7 +69,7 @@ export class ReceiveBuffer {
     return this.#isPaused || !this.isEmpty;
   }
 
-  /** The tunnel stands: what was said in it is shown behind this turn of its owner's. */
+  /** Called when the tunnel opens. Its early data is delivered after the current event. */
   onTunnelOpen(): void {
     for (const { bytes, end, content } of this.#early?.takeAll() ?? [])
       this.#enqueue(bytes, 0, end, content);
@@ -73,27 +77,30 @@ export class ReceiveBuffer {
     this.#scheduleDelivery();
   }
 
-  /** The peer said all that it says in a tunnel. */
+  /** Called when the peer half-closes a tunnel. */
   end(): void {
     const vconn = this.#vconn;
     if (vconn.tunnel === "asked" || this.#mustQueue) this.#isEndDue = true;
     else if (vconn.isOpen) vconn.handler.onEnd(vconn);
   }
 
-  /** A frame of so many bytes came. False: more than its window. */
+  /** Counts a frame against the window. Returns false if it exceeds it. */
   takeWindow(length: number): boolean {
     this.#window -= length;
     return this.#window >= 0;
   }
 
-  /** The lane dies, once what is held is shown; false: nothing is held, it dies now. */
+  /**
+   * Defers the close until the queued data is delivered. Returns false if nothing is queued, so the
+   * caller closes now.
+   */
   deferClose(reason: CloseReason): boolean {
     if (this.isEmpty) return false;
     this.#pendingClose = reason;
     return true;
   }
 
-  /** As chunks. */
+  /** Delivers content with chunked framing. */
   deliverChunked(bytes: Uint8Array, start: number, end: number): void {
     const { bytes: stage, start: from } = this.#wire.deps.stage;
     const most = this.#wire.pieceBytesMax - CHUNK_OVERHEAD;
@@ -107,7 +114,10 @@ export class ReceiveBuffer {
     }
   }
 
-  /** Bytes behind which lies what is not the handler's. */
+  /**
+   * Copies the bytes first, because the handler may overwrite what follows them, and that memory is
+   * in use.
+   */
   deliverCopy(bytes: Uint8Array, start: number, end: number, content: number): void {
     const { bytes: stage, start: from } = this.#wire.deps.stage;
     let left = content;
@@ -121,7 +131,10 @@ export class ReceiveBuffer {
     }
   }
 
-  /** Bytes with EDIT_ROOM behind them, which are not kept: shown, held, or nobody's any more. `content`: so much of them counts. */
+  /**
+   * Delivers, queues or discards bytes. They must be followed by EDIT_HEADROOM spare bytes, and are not
+   * referenced afterwards. `content` is how many count for flow control.
+   */
   deliver(bytes: Uint8Array, start: number, end: number, content: number): void {
     const vconn = this.#vconn;
     if (!vconn.isOpen) this.#wire.consumed(content);
@@ -140,7 +153,7 @@ export class ReceiveBuffer {
     this.#queue.add(bytes, start, end, content);
   }
 
-  /** Whoever pauses again in the middle has the rest held again. */
+  /** Delivers the queue. If the handler pauses midway, the rest is queued again. */
   #deliverQueued(): void {
     const vconn = this.#vconn;
     if (this.#isPaused || !vconn.isOpen) return;
@@ -155,7 +168,7 @@ export class ReceiveBuffer {
     else if (vconn.streamId === 0) this.#wire.onIdle(vconn);
   }
 
-  /** The peer may send so much more. */
+  /** Returns flow control credit for this many bytes. */
   consumed(bytes: number): void {
     if (bytes === 0) return;
     this.#wire.consumed(bytes);

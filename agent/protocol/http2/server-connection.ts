@@ -1,4 +1,5 @@
-// The accepting side of an HTTP/2 connection: streams of a client come to lanes, which are given to the owner when they are new.
+// The server side of an HTTP/2 connection. It assigns each client stream to a virtual connection,
+// and hands new virtual connections to the owner.
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Http2Connection } from "./connection.ts";
 import type { DecodedHead } from "./decoded-head-cache.ts";
@@ -11,7 +12,7 @@ import { ServerVirtualConnection } from "./server-virtual-connection.ts";
 import type { Http2Deps } from "./thread-state.ts";
 import type { VirtualConnection } from "./virtual-connection.ts";
 
-/** Of a client, open at once. */
+/** Maximum concurrent streams per client. */
 export const STREAMS_MAX = 250;
 const SETTINGS = [
   [SETTING.maxConcurrentStreams, STREAMS_MAX],
@@ -27,12 +28,17 @@ export interface LeftStream {
 }
 
 export interface ServerEvents {
-  /** A new lane: its handler must be set, or it is closed, and the stream is refused. */
+  /**
+   * Called with a new virtual connection. The owner sets its handler, or returns false to refuse
+   * the stream.
+   */
   onVirtualConnection(vconn: Stream): boolean;
-  /** Bytes came or went: not idle. */
+  /** Called on activity, for the idle timeout. */
   onActive(): void;
-  /** `left`: all was said on that stream but for `rest`, which it has not taken, and who closes it should listen a while. Undefined: it is
-   *  closed. */
+  /**
+   * Called when the connection has ended. If `left` is set, the owner must send `rest` on its
+   * stream and do a lingering close. Otherwise the stream is already closed.
+   */
   onOver(left: LeftStream | undefined): void;
 }
 
@@ -43,7 +49,10 @@ export class ServerConnection extends Http2Connection {
   readonly #all = new Set<VirtualConnection>();
   #prefaceLeft = PREFACE.length;
   #left: LeftStream | undefined;
-  /** `asked`: GOAWAY is out, and a ping is under way behind which no stream comes that the client could have begun before it read it. */
+  /**
+   * `asked`: the first GOAWAY and a PING are sent. After the PING's acknowledgement, no stream can
+   * arrive that the client opened before reading the GOAWAY. `said`: the final GOAWAY is sent.
+   */
   #retirement: "none" | "asked" | "said" = "none";
 
   constructor(
@@ -72,7 +81,7 @@ export class ServerConnection extends Http2Connection {
     this.#events.onActive();
   }
 
-  /** A request came, whatever became of it. */
+  /** True once any request has arrived. */
   get hasRequests(): boolean {
     return this.history.last > 0;
   }
@@ -81,13 +90,13 @@ export class ServerConnection extends Http2Connection {
     return id % 2 === 0 || (id > this.history.last && this.#retirement !== "said");
   }
 
-  /** RFC 9113 6.8: of streams that the client was told nothing is done with, whatever comes is nobody's. */
+  /** Frames for streams above GOAWAY's last stream id are ignored (RFC 9113 6.8). */
   protected override late(id: number): void {
     if (id > this.history.last) this.spendIdle("late_frames");
     else super.late(id);
   }
 
-  /** A request, of which everything else is looked at as ever. */
+  /** Handles a cached request head. All other checks still apply. */
   protected override takeCached(id: number, isLast: boolean): boolean {
     const known = this.vconns.has(id) ? undefined : this.findCached(isLast);
     if (known === undefined) return false;
@@ -110,7 +119,7 @@ export class ServerConnection extends Http2Connection {
     }
   }
 
-  /** A stream begins, whose head is in `deps.fields`, or known. */
+  /** Starts a stream whose head is `known`, or else is in `deps.fields`. */
   protected serveStream(id: number, isLast: boolean, known?: DecodedHead): void {
     const vconn = this.#takeVconn();
     if (vconn === undefined) {
@@ -122,7 +131,7 @@ export class ServerConnection extends Http2Connection {
       known === undefined ? vconn.open(id, this.deps.fields, isLast) : vconn.openCached(id, known);
     if (malformed === undefined) return;
     this.vconns.delete(id);
-    this.#idle.push(vconn); // it was shown nothing
+    this.#idle.push(vconn); // nothing was delivered to it
     if (malformed === "protocol_unsupported") this.respond(id, NOT_IMPLEMENTED, malformed);
     else this.refuseStream(id, CODE.protocolError, malformed);
   }
@@ -137,13 +146,13 @@ export class ServerConnection extends Http2Connection {
     return vconn;
   }
 
-  /** A lane of the stream's own. */
+  /** Registers a virtual connection that is dedicated to this stream. */
   protected adopt(id: number, vconn: VirtualConnection): void {
     this.#all.add(vconn);
     this.vconns.set(id, vconn);
   }
 
-  /** Without a body, and whatever the rest of the request is. */
+  /** Sends a response without a body, and discards the rest of the request. */
   protected respond(id: number, status: number, reason: StreamError): void {
     this.count(reason);
     const at = this.beginBlock(16);
@@ -162,7 +171,10 @@ export class ServerConnection extends Http2Connection {
     if (at >= 0) this.#idle.splice(at, 1);
   }
 
-  /** No more streams: RFC 9113 6.8, in two steps, so that none is lost that is on its way. Closes with the last. */
+  /**
+   * Graceful shutdown with two GOAWAY frames (RFC 9113 6.8), so that no stream in transit is lost.
+   * The connection closes after its last stream.
+   */
   retire(): void {
     if (this.#retirement !== "none" || this.state !== "open") return;
     this.#retirement = "asked";
@@ -170,7 +182,7 @@ export class ServerConnection extends Http2Connection {
     this.sendPing();
   }
 
-  /** As retire(), without waiting for the client's answer to the PING. */
+  /** Like retire(), without waiting for the PING's acknowledgement. */
   retireNow(): void {
     this.retire();
     if (this.state === "open") this.onPong();
@@ -184,7 +196,7 @@ export class ServerConnection extends Http2Connection {
     this.emptied();
   }
 
-  /** The client is about to leave. What it asks all the same is answered. */
+  /** The client is shutting down. Any further requests are still served. */
   protected override onGoaway(): void {
     this.isRetiring = true;
     this.emptied();

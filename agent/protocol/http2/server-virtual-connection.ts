@@ -1,4 +1,5 @@
-// A lane on which a client's requests come.
+// A server-side virtual connection. It delivers a client's HTTP/2 requests as HTTP/1.1, and sends
+// the HTTP/1.1 responses written to it as frames.
 import type { StreamHandler } from "../../base/net/net.ts";
 import type { ResponseHead } from "../http1/head.ts";
 import { REFUSED_UPGRADE } from "../http1/parse-error.ts";
@@ -17,9 +18,14 @@ export class ServerVirtualConnection extends VirtualConnection {
   readonly wireProtocol = "HTTP/2";
   readonly #connection: ServerConnection;
   #isHead = false;
-  /** The request was not heard to its end: its owner ends the lane. */
+  /**
+   * True if a request was not received completely, so the owner will close this virtual connection.
+   */
   #isSpoiled = false;
-  /** What the 101 must say for the stream at hand to become a tunnel: its client cannot look itself. */
+  /**
+   * The Sec-WebSocket-Accept that the 101 must have for the current stream to become a tunnel. The
+   * client cannot check that itself.
+   */
   awaitsAccept: string | undefined;
 
   constructor(connection: ServerConnection, handler: StreamHandler) {
@@ -31,7 +37,7 @@ export class ServerVirtualConnection extends VirtualConnection {
     return super.isReusable && !this.#isSpoiled;
   }
 
-  /** A request of the peer's; undefined: its head is shown. Otherwise it is malformed. */
+  /** Starts a stream and delivers its request head. Returns the error if the head is malformed. */
   open(id: number, fields: FieldList, isLast: boolean): StreamError | undefined {
     const { facts } = this.wire.deps;
     const malformed = readRequestFields(fields, facts);
@@ -66,7 +72,7 @@ export class ServerVirtualConnection extends VirtualConnection {
     known.isHead = this.#isHead;
   }
 
-  /** As open(), for a head that was opened so before. */
+  /** Like open(), for a cached head. */
   openCached(id: number, known: DecodedHead): undefined {
     this.begin(id);
     this.#isHead = known.isHead;
@@ -79,7 +85,7 @@ export class ServerVirtualConnection extends VirtualConnection {
     this.input.deliver(bytes, start, start + known.textLength, 0);
   }
 
-  /** The key that is sent in its client's name. */
+  /** Returns the Sec-WebSocket-Key that is sent on the client's behalf, if it requests a tunnel. */
   #requestTunnel(isRequested: boolean): string | undefined {
     this.tunnel = isRequested ? "asked" : "none";
     const keys = this.wire.deps.webSocketKeys;
@@ -129,7 +135,7 @@ export class ServerVirtualConnection extends VirtualConnection {
       this.#openTunnel(head);
       return headEnd;
     }
-    // To its client that would be an open tunnel, RFC 8441 5.
+    // The client would take a 2xx for an open tunnel (RFC 8441 5).
     if (this.tunnel === "asked" && head.status >= 200 && head.status < 300) return REFUSED_UPGRADE;
     const { out } = this.wire;
     const at = this.wire.beginBlock(blockBytesMax(head));

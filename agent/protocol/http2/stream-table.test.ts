@@ -1,11 +1,12 @@
+// Tests the hash table of HTTP/2 streams.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { StreamTable } from "./stream-table.ts";
 
 const sorted = (ids: readonly number[]): number[] => [...ids].sort((a, b) => a - b);
 
-test("it keeps what a Map would, whatever numbers begin and end in what order", () => {
-  // Few numbers of one remainder collide at every size; they and any others.
+test("the stream table behaves like a Map for any sequence of ids", () => {
+  // Ids with the same remainder collide at every table size. They are mixed with arbitrary ids.
   const id = fc.oneof(
     fc.integer({ min: 0, max: 40 }).map((i) => 2 * i + 1),
     fc.integer({ min: 0, max: 40 }).map((i) => 1_024 * i + 1),
@@ -40,7 +41,7 @@ test("it keeps what a Map would, whatever numbers begin and end in what order", 
   );
 });
 
-test("streams that pass one after the other need no more places than are open at once", () => {
+test("the table keeps only the open streams after thousands have passed", () => {
   const table = new StreamTable<number>();
   for (let id = 1; id < 20_001; id += 2) {
     table.set(id, id);

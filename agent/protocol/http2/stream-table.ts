@@ -1,12 +1,13 @@
-// What is kept for each stream of a connection, by the stream's number. Numbers only grow, which in the runtime's own Map is a new place for
-// each, and all of it laid anew each time the places are used up: here a stream lies in the place of one that is over. Open addressing
-// with linear probing. Half of the places are free, so that a search ends soon; a peer that leaves gaps in its numbers, so that they collide, makes
-// it as long as its streams are many, which is bounded where they begin.
+// A hash table from stream id to stream state, with open addressing and linear probing. Ids only
+// grow, so the runtime's Map would use a new slot for each and rehash repeatedly. Here a new stream
+// reuses the bucket of a finished one. Half of the buckets are free, so searches are short. A peer
+// that picks colliding ids makes a search at most as long as its number of open streams, which is
+// limited.
 
 const INITIAL_BUCKETS = 16;
 
 export class StreamTable<T> {
-  /** 0: free. */
+  /** 0 marks a free bucket. */
   #ids = new Int32Array(INITIAL_BUCKETS);
   #values: (T | undefined)[] = new Array(INITIAL_BUCKETS);
   #mask = INITIAL_BUCKETS - 1;
@@ -24,7 +25,7 @@ export class StreamTable<T> {
     return this.#ids[this.#bucketOf(id)] === id;
   }
 
-  /** `id` is above 0. */
+  /** `id` must be above 0. */
   set(id: number, value: T): void {
     if (2 * (this.#size + 1) > this.#ids.length) this.#grow();
     const bucket = this.#bucketOf(id);
@@ -37,7 +38,8 @@ export class StreamTable<T> {
     let free = this.#bucketOf(id);
     if (this.#ids[free] !== id) return;
     this.#size--;
-    // What lies behind moves up, unless it would come before the place where its search begins.
+    // Backward shift deletion: move later entries up, unless that would put one before its home
+    // bucket.
     for (let at = this.#next(free); this.#ids[at] !== 0; at = this.#next(at)) {
       const moved = this.#ids[at] as number;
       if (((at - this.#firstOf(moved)) & this.#mask) < ((at - free) & this.#mask)) continue;
@@ -55,17 +57,20 @@ export class StreamTable<T> {
     this.#size = 0;
   }
 
-  /** As they are now, in the order in which they began. */
+  /** Returns a copy of the ids, in the order in which the streams opened. */
   ids(): number[] {
     return [...this.#ids].filter((id) => id !== 0).sort((a, b) => a - b);
   }
 
-  /** As ids(). */
+  /** Returns the values in the order of ids(). */
   values(): T[] {
     return this.ids().flatMap((id) => this.get(id) ?? []);
   }
 
-  /** Of one side all numbers are odd, or all even: a free place lies between two that follow each other, so that a search ends there. */
+  /**
+   * One side's ids are all odd or all even, so a free bucket separates consecutive ids and ends
+   * each search.
+   */
   #firstOf(id: number): number {
     return id & this.#mask;
   }
@@ -74,7 +79,7 @@ export class StreamTable<T> {
     return (bucket + 1) & this.#mask;
   }
 
-  /** Where it is, or would be. */
+  /** Returns the bucket that holds the id, or the free one where it would go. */
   #bucketOf(id: number): number {
     const ids = this.#ids;
     let bucket = this.#firstOf(id);

@@ -1,4 +1,4 @@
-// What the HTTP/2 connections of one thread share, made once.
+// State shared by all HTTP/2 connections of one thread.
 import type { Timers } from "../../base/clock.ts";
 import type { Scratch } from "../../base/net/net.ts";
 import { HEAD_LIMITS, type HeadLimits, RequestHead, ResponseHead } from "../http1/head.ts";
@@ -8,45 +8,48 @@ import { WriteBuffers } from "./frames/write-buffers.ts";
 import { FieldList } from "./hpack/field-list.ts";
 import { NestedInput } from "./nested-input.ts";
 
-/** Both sides of the handshake that WebSocket has in HTTP/1.1 only, RFC 6455 4. */
+/** Both halves of the WebSocket key handshake, which exists only in HTTP/1.1 (RFC 6455 4). */
 export interface WebSocketKeys {
-  /** A new Sec-WebSocket-Key, of 16 random bytes. */
+  /** Returns a new Sec-WebSocket-Key of 16 random bytes. */
   make(): string;
-  /** The Sec-WebSocket-Accept that shows a key was read. */
+  /** Returns the Sec-WebSocket-Accept for a key. */
   acceptOf(key: string): string;
 }
 
-/** One event is handled at a time, so that records are shared too. */
+/** Events are handled one at a time, so the parsing records are shared too. */
 export interface Http2Deps {
-  /** Runs it after the events at hand, before the thread sleeps. */
+  /** Runs the task after the current events, before the thread sleeps. */
   soon(task: () => void): void;
   now(): number;
-  /** Heads and trailers that came are added to it: one event may bring many. */
+  /** Counts received heads and trailers, because one event may bring many. */
   readonly arrivals: { messages: number };
   readonly timers: Timers;
-  /** At least 16 KiB and EDIT_ROOM. */
+  /** A staging buffer of at least 16 KiB plus EDIT_HEADROOM. */
   readonly stage: Scratch;
   readonly nested: NestedInput;
   readonly writeBuffers: WriteBuffers;
   readonly fields: FieldList;
   readonly facts: MessageFacts;
-  /** Of what the data path writes: it has added to what peers may send. */
+  /**
+   * Limits for heads that the data plane writes. They exceed those for peers, because it adds
+   * fields.
+   */
   readonly headLimits: HeadLimits;
   readonly requestHead: RequestHead;
   readonly responseHead: ResponseHead;
   readonly encodedHeads: EncodedHeadCache;
   readonly webSocketKeys: WebSocketKeys;
-  /** A bug of ours: its connection ends. */
+  /** Reports an internal error, which closes the connection. */
   bug(error: unknown): void;
-  /** Something of a peer's was refused; `reason` is one of a few words. */
+  /** Counts rejected input from a peer. `reason` comes from a small fixed set. */
   count(reason: string): void;
 }
 
-/** What agents and routes add on the way, twice over. */
+/** Twice the amount that agents and routes may add to a head. */
 const FIELDS_ADDED_MAX = 128;
 const BYTES_ADDED_MAX = 32_768;
 
-/** `headersMax`: fields of a head that a peer may send. */
+/** `headersMax` is the number of fields that a peer may send in a head. */
 export const sharedByThread = (
   headersMax: number,
   deps: Pick<

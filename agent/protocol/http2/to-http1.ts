@@ -1,6 +1,7 @@
-// Writes what HTTP/2 said as HTTP/1.1, for the data path, which speaks that. Only what was found well-formed by agent/protocol/http2/frames/field-rules.ts is written;
-// what HTTP/1.1 has no words for was refused before. RFC 9113 8.2.3 (cookies are joined), 8.3.1 (`host` is `:authority`), and RFC 8441 5 (a
-// WebSocket, whose handshake in HTTP/1.1 is RFC 6455 4: its key and the answer to it are ours to say).
+// Converts HTTP/2 messages to HTTP/1.1 for the data plane. The input must have passed
+// frames/field-rules.ts, which rejects anything that HTTP/1.1 cannot express. Cookies are joined
+// (RFC 9113 8.2.3) and `:authority` becomes `host` (8.3.1). For a WebSocket (RFC 8441 5) we
+// generate the key and accept values of the HTTP/1.1 handshake (RFC 6455 4).
 import { bytesOf } from "../../base/bytes.ts";
 import { COOKIE, type MessageFacts } from "./frames/field-rules.ts";
 import { copy } from "./hpack/copy.ts";
@@ -9,7 +10,10 @@ import type { FieldList } from "./hpack/field-list.ts";
 /** How the body that follows is delimited. */
 export type Framing = "none" | "length" | "chunked" | "tunnel";
 
-/** Of content that is to come. Behind a length HTTP/1.1 has no trailers, so those that nobody awaits are left out (RFC 9110 6.5.1). */
+/**
+ * Chooses the framing for content that follows. HTTP/1.1 has no trailers with a Content-Length, so
+ * trailers that are not expected are dropped (RFC 9110 6.5.1).
+ */
 export const framingOf = ({ contentLength, awaitsTrailers }: MessageFacts): Framing =>
   contentLength >= 0 && !awaitsTrailers ? "length" : "chunked";
 
@@ -19,8 +23,10 @@ const CHUNKED_FIELD = bytesOf("transfer-encoding: chunked\r\n");
 const NO_LENGTH_FIELD = bytesOf("content-length: 0\r\n");
 const HTTP_SCHEME = bytesOf("http");
 const HTTPS_SCHEME = bytesOf("https");
-/** Says what HTTP/1.1 has no place for: its client came by TLS, which ended at a proxy in front of the mesh. An app that is asked in HTTP/2
- *  gets its `:scheme` back. */
+/**
+ * Carries the scheme, which HTTP/1.1 has no field for: the client used TLS, terminated by a proxy
+ * in front of the mesh. An HTTP/2 app gets it back as `:scheme`.
+ */
 export const SCHEME_NAME = "x-ironmesh-scheme";
 const HTTPS_FIELD = bytesOf(`${SCHEME_NAME}: https\r\n`);
 const NO_HOST_FIELD = bytesOf("host:\r\n");
@@ -36,21 +42,24 @@ const SWITCHING_LINE = bytesOf("HTTP/1.1 101 Switching Protocols\r\n");
 const KEY_NAME = bytesOf("sec-websocket-key");
 const ACCEPT_NAME = bytesOf("sec-websocket-accept");
 const LENGTH_NAME = bytesOf("content-length");
-/** What HTTP/2 does not say of a WebSocket: not processed when it is there all the same. */
+/** Fields that HTTP/2 does not use for a WebSocket. They are ignored if present. */
 const OF_THE_HANDSHAKE = [KEY_NAME, ACCEPT_NAME, LENGTH_NAME];
 const OF_THE_LENGTH = [LENGTH_NAME];
 const NO_FIELDS: readonly Uint8Array[] = [];
 
-/** What either head may need on top of its fields. */
+/** Room for a head's start line and added fields. */
 const LINES_BYTES = 256;
 const FIELD_LINE_BYTES = 4;
 
-/** An upper bound of what the writers below write. */
+/** An upper bound for the output of the writers below. */
 export const headBytesMax = (fields: FieldList): number =>
   fields.end + fields.count * FIELD_LINE_BYTES + LINES_BYTES;
 
-/** Target in origin-form; in absolute-form for another scheme than http and https, which the reader of requests refuses by name. `key`: it asks for
- *  a WebSocket, and is to be answered by what fits that. Returns where it ended. */
+/**
+ * Writes a request head and returns its end. The target is in origin-form. For schemes other than
+ * http and https it is in absolute-form, which the request parser then rejects. `key` is the
+ * Sec-WebSocket-Key for a WebSocket request.
+ */
 export function writeRequest(
   fields: FieldList,
   facts: MessageFacts,
@@ -90,7 +99,7 @@ function writeTarget(
   return value(fields, path, out, authority < 0 ? at : value(fields, authority, out, at));
 }
 
-/** Chunks take the place of a length. */
+/** Chunked framing replaces Content-Length. */
 const replacedBy = ({ contentLength }: MessageFacts, framing: Framing): readonly Uint8Array[] =>
   contentLength >= 0 && framing === "chunked" ? OF_THE_LENGTH : NO_FIELDS;
 
@@ -100,7 +109,7 @@ function writeHandshake(name: Uint8Array, text: string, out: Uint8Array, to: num
   return put(out, at, CRLF);
 }
 
-/** A WebSocket is open: what HTTP/2 says by a 2xx. `accept` fits the key of who asked. */
+/** Writes the 101 for an HTTP/2 2xx that opens a WebSocket. `accept` matches the client's key. */
 export function writeSwitch(
   fields: FieldList,
   facts: MessageFacts,
@@ -112,7 +121,7 @@ export function writeSwitch(
   return put(out, writeFields(fields, facts, false, OF_THE_HANDSHAKE, out, at), CRLF);
 }
 
-/** `isEmpty`: the message ends with its head, and could have had content. */
+/** `isEmpty`: the message could have had content, but ends with its head. */
 export function writeResponse(
   fields: FieldList,
   facts: MessageFacts,
@@ -131,7 +140,7 @@ export function writeResponse(
   return put(out, at, CRLF);
 }
 
-/** The last chunk and the trailer section. */
+/** Writes the last chunk and the trailer section. */
 export function writeTrailers(
   fields: FieldList,
   facts: MessageFacts,
@@ -168,7 +177,7 @@ function writeFields(
   return at;
 }
 
-/** No closure in the loop that asks: it would make an object for every field. */
+/** A separate function, because a closure inside the loop would allocate for every field. */
 const isAnyOf = (fields: FieldList, index: number, names: readonly Uint8Array[]): boolean =>
   names.some((name) => fields.isNamed(index, name));
 
@@ -192,10 +201,10 @@ function put(out: Uint8Array, to: number, bytes: Uint8Array): number {
   return to + bytes.length;
 }
 
-/** Hexadecimal digits of a frame's length, and the line ends around its content. */
+/** Room for a chunk's size in hexadecimal and the line ends around its content. */
 export const CHUNK_OVERHEAD = 12;
 
-/** A chunk's size line. */
+/** Writes a chunk's size line. */
 export function writeChunkSize(out: Uint8Array, to: number, size: number): number {
   let shift = 0;
   while (size >>> (shift + 4) > 0) shift += 4;

@@ -1,9 +1,11 @@
-// One place on an HTTP/2 connection where streams pass one after the other. To the data path it is a connection that speaks HTTP/1.1: it shows
-// what the peer's frames say as HTTP/1.1, and says in frames what is written to it. Both ways are exact, or the stream is reset. An idle
-// lane is taken for the next stream, so a request in steady state makes no objects.
+// A virtual connection (`vconn`) carries the streams of an HTTP/2 connection one at a time, and
+// looks like an HTTP/1.1 connection to the data plane. It delivers the peer's frames as HTTP/1.1,
+// and converts the HTTP/1.1 written to it into frames. If a message cannot be converted exactly,
+// the stream is reset. An idle one is reused for the next stream, so a request in steady state
+// allocates nothing.
 //
-//   peer -> us:  none -> head -> body -> done        us -> peer:  head -> body -> done        both done: the stream is over
-//   tunnel:      none -> asked -> open (bytes both ways, each with an end of its own, and no stream after it), or none: refused
+//   peer -> us:  none -> head -> body -> done        us -> peer:  head -> body -> done        both done: the stream is closed
+//   tunnel:      none -> asked -> open (bytes both ways, each direction closes separately, no further stream), or none if rejected
 
 import {
   type CloseReason,
@@ -23,21 +25,23 @@ import { PartialHead } from "./partial-head.ts";
 import { ReceiveBuffer } from "./receive-buffer.ts";
 import { type Framing, LAST_CHUNK, writeTrailers } from "./to-http1.ts";
 
-/** A head is whole, and what it may become the peer has not said yet: it is to be written again. */
+/**
+ * The head is complete, but the peer's SETTINGS have not arrived. Write it again once they have.
+ */
 export const NOT_YET = -1_000;
 
 const UNKNOWN = Number.POSITIVE_INFINITY;
 
-/** A direction of a tunnel. */
+/** The framing of one direction of a tunnel. */
 export const UNTIL_ITS_END = { bodyKind: "until_close", contentLength: -1 } as const;
 
 export abstract class VirtualConnection implements Stream {
   handler: StreamHandler;
   readonly mesh: MeshPeer | undefined = undefined;
-  /** The stream at hand; 0: none. */
+  /** The current stream, or 0 if there is none. */
   streamId = 0;
   isWaiting = false;
-  /** What becomes of the stream at hand, RFC 8441. */
+  /** The extended CONNECT state of the current stream (RFC 8441). */
   tunnel: "none" | "asked" | "open" = "none";
   protected readonly wire: Http2Connection;
   protected receiving: "none" | "head" | "body" | "done" = "none";
@@ -48,7 +52,7 @@ export abstract class VirtualConnection implements Stream {
   protected framing: Framing = "none";
   protected isAlive: boolean;
   #sendWindow = 0;
-  /** Of content whose length was said. */
+  /** Remaining content, if its length was declared. */
   #contentLeft = 0;
   #hasEnded = false;
 
@@ -77,11 +81,11 @@ export abstract class VirtualConnection implements Stream {
   get peerPort(): number {
     return this.wire.peerPort;
   }
-  /** For the next stream. */
+  /** True if it can carry another stream. */
   get isReusable(): boolean {
     return this.isAlive && !this.#hasEnded && this.input.isEmpty;
   }
-  /** All that the peer says on the stream at hand. */
+  /** True once the peer has ended the current stream. */
   get hasReceived(): boolean {
     return this.receiving === "done";
   }
@@ -94,7 +98,7 @@ export abstract class VirtualConnection implements Stream {
     this.receiving = "head";
   }
 
-  // ---- what the owner does
+  // ---- Stream interface, for the owner
 
   write(bytes: Uint8Array, start: number, end: number): number {
     if (!this.isAlive || this.#hasEnded) return 0;
@@ -112,15 +116,15 @@ export abstract class VirtualConnection implements Stream {
     if (this.sending === "head")
       return this.maySendHead ? this.#sendHead(bytes, start, end) : start;
     if (this.sending === "body") return this.#sendBody(bytes, start, end);
-    return end; // to a stream that wants no more of it
+    return end; // discard bytes for a stream that accepts no more
   }
 
-  /** There is room, and a stream to send it on. */
+  /** True if there is buffer space and a stream to send on. */
   protected get maySendHead(): boolean {
     return this.wire.canSend;
   }
 
-  /** Returns where to go on. */
+  /** Returns the offset to continue at. */
   #sendHead(bytes: Uint8Array, start: number, end: number): number {
     const partial = this.#partial;
     if (partial === undefined) {
@@ -143,7 +147,10 @@ export abstract class VirtualConnection implements Stream {
     return headEnd < 0 ? this.#rejectMessage(end) : start + headEnd - before;
   }
 
-  /** Says the head that begins at `start` in frames. Returns where it ended, NEED_MORE, NOT_YET, or a refusal's code. */
+  /**
+   * Sends the head at `start` as frames. Returns its end, NEED_MORE, NOT_YET, or a parse error
+   * code.
+   */
   protected abstract takeHead(bytes: Uint8Array, start: number, end: number): number;
 
   #rejectMessage(end: number): number {
@@ -165,7 +172,7 @@ export abstract class VirtualConnection implements Stream {
       wire.out.data(this.streamId, bytes, body.contentStart, body.contentEnd, isWhole);
       if (isWhole) this.sent();
     } else if (body.isDone) {
-      // One CR alone is the section's end.
+      // A single CR is only the end of an empty trailer section.
       if (body.trailerBytes > 1) wire.sendTrailers(this.streamId, body.trailers, body.trailerBytes);
       else wire.out.end(this.streamId);
       this.sent();
@@ -173,16 +180,16 @@ export abstract class VirtualConnection implements Stream {
     return next;
   }
 
-  /** Our direction of the stream ended in order. */
+  /** Called when our direction of the stream has ended normally. */
   protected sent(): void {
     this.sending = "done";
     this.settle();
   }
 
-  /** Looks whether the stream at hand is over. */
+  /** Finishes the current stream if both directions are done. */
   protected abstract settle(): void;
 
-  /** The stream at hand is over, the lane is free. */
+  /** Frees the virtual connection after its stream has closed. */
   protected finish(): void {
     const id = this.streamId;
     if (this.tunnel === "asked") this.#forgetTunnel();
@@ -193,7 +200,7 @@ export abstract class VirtualConnection implements Stream {
   }
 
   #forgetTunnel(): void {
-    if (this.tunnel === "asked") this.input.forget(); // what was said in it
+    if (this.tunnel === "asked") this.input.forget(); // discard the tunnel's early data
     this.tunnel = "none";
   }
 
@@ -228,7 +235,7 @@ export abstract class VirtualConnection implements Stream {
     this.wire.onVconnClosed(this);
   }
 
-  /** Of a tunnel as RFC 8441 5 has it. */
+  /** A tunnel is reset with CANCEL, as RFC 8441 5 specifies. */
   reset(): void {
     const isResponse = this.wire.isServer && this.tunnel !== "open";
     if (this.streamId !== 0) this.#abandonStream(isResponse ? CODE.internalError : CODE.cancel);
@@ -245,16 +252,19 @@ export abstract class VirtualConnection implements Stream {
     this.wire.forget(id, undefined);
   }
 
-  /** Ends it with its stream, for something that cannot be said; `reason` is counted, `word` is what its owner is told. */
+  /**
+   * Resets the stream and closes this virtual connection, for a message that cannot be sent.
+   * `reason` is counted, and the owner gets `closeCode`.
+   */
   protected cut(code: number, reason: string | undefined, closeCode = "EPROTO"): void {
     if (reason !== undefined) this.wire.count(reason);
     if (this.streamId !== 0) this.#abandonStream(code);
     this.wire.soon(() => this.died({ is: "failed", code: closeCode }));
   }
 
-  // ---- what the connection tells
+  // ---- events from the HTTP/2 connection
 
-  /** It stands: of one that was dialled before. */
+  /** Called when a dialled connection is established. */
   opened(): void {}
 
   writable(): void {
@@ -262,7 +272,7 @@ export abstract class VirtualConnection implements Stream {
     if (this.isAlive) this.handler.onWritable(this);
   }
 
-  /** False: more than a window can be. */
+  /** Adds send credit. Returns false if the window overflows. */
   credited(bytes: number): boolean {
     const wasBlocked = this.#sendWindow <= 0;
     this.#sendWindow += bytes;
@@ -275,10 +285,10 @@ export abstract class VirtualConnection implements Stream {
     return this.#sendWindow <= 0 && this.sending === "body";
   }
 
-  /** A header block of the stream at hand was decoded. Undefined: well; otherwise what is wrong with it. */
+  /** Handles a decoded header block of the current stream. Returns the error if it is invalid. */
   abstract receiveFields(fields: FieldList, isLast: boolean): StreamError | undefined;
 
-  /** `length` -1: not known. */
+  /** `length` is -1 if unknown. */
   protected beginContent(framing: Framing, length: number): void {
     this.framing = framing;
     const isBounded = framing !== "tunnel" && length >= 0;
@@ -286,7 +296,10 @@ export abstract class VirtualConnection implements Stream {
     this.receiving = "body";
   }
 
-  /** `length`: of the whole frame, which all counts. Undefined: well. */
+  /**
+   * Handles a DATA frame. `length` is that of the whole frame, all of which counts for flow
+   * control. Returns the error if it is invalid.
+   */
   receiveData(
     bytes: Uint8Array,
     start: number,
@@ -297,9 +310,10 @@ export abstract class VirtualConnection implements Stream {
   ): StreamError | undefined {
     const wrong = this.#countContent(end - start, length, isEnd);
     if (wrong !== undefined) return wrong;
-    this.input.consumed(length - (end - start)); // padding is nobody's
+    this.input.consumed(length - (end - start)); // padding is discarded
     const isChunked = this.framing === "chunked";
-    // Before anything is shown: who sees the end of a response may ask again at once, on this lane.
+    // Finish before delivery, because a handler that sees the end of a response may send its next
+    // request at once.
     if (isEnd) this.#received();
     if (isChunked) {
       this.input.deliverChunked(bytes, start, end);
@@ -343,7 +357,7 @@ export abstract class VirtualConnection implements Stream {
 
   peerReset(code: number): void {
     const { isServer } = this.wire;
-    // A server that said all it has to say may end what it is still being told, RFC 9113 8.1.
+    // A server that has sent its whole response may stop the rest of the request (RFC 9113 8.1).
     if (this.receiving === "done" && !isServer && this.tunnel === "none") this.sent();
     else {
       const isRefused = code === CODE.refusedStream && !isServer && this.receiving === "head";
@@ -351,15 +365,15 @@ export abstract class VirtualConnection implements Stream {
     }
   }
 
-  /** The peer reset its stream, or the connection is gone. */
+  /** Called when the peer resets the stream or the connection is lost. */
   died(reason: CloseReason): void {
     const isTunnel = this.tunnel === "open";
-    /** A tunnel whose directions both ended has no more to do with its connection. */
+    /** A tunnel that has closed in both directions is not affected by its connection. */
     const isOver = isTunnel && this.streamId === 0;
     const how: CloseReason = isOver ? { is: "ended" } : reason;
     this.streamId = 0;
     this.sending = "done";
-    // What is said in a tunnel and not shown dies with it, as behind a TCP reset.
+    // A tunnel's undelivered data is lost, as after a TCP reset.
     const isReset = isTunnel && !isOver;
     if (!this.isAlive || isReset || !this.input.deferClose(how)) this.die(how);
   }
@@ -375,7 +389,7 @@ export abstract class VirtualConnection implements Stream {
     this.handler.onClose(this, this.tunnel === "open" ? reason : failed);
   }
 
-  /** Dialled, and its connection does not stand yet. */
+  /** True while the dialled connection is not established yet. */
   protected get isOpening(): boolean {
     return false;
   }

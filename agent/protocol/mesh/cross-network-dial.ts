@@ -1,4 +1,5 @@
-// One connection to a host of another network, while it is being dialled. Its handler gets the gateway's stream once that is open.
+// A pending dial to a host in another network, which races that network's gateways. The handler
+// gets the stream of the first gateway that opens.
 import type { Timer, Timers } from "../../base/clock.ts";
 import type {
   CloseReason,
@@ -9,7 +10,10 @@ import type {
   StreamHandler,
 } from "../../base/net/net.ts";
 
-/** A handshake with the host behind a gateway takes three round trips; after this, or half of its callers' patience, the next gateway is asked as well. */
+/**
+ * After this delay, or half the connect timeout if that is less, the next gateway is dialled in
+ * parallel. A handshake through a gateway takes three round trips.
+ */
 export const SLOW_MS = 1_000;
 
 export interface CrossNetworkDeps {
@@ -28,11 +32,11 @@ export class CrossNetworkDial implements Stream {
   readonly #attempts: CrossNetworkDeps;
   readonly #target: MeshTarget;
   readonly #left: GatewayAddress[];
-  /** Under way. */
+  /** Dials in progress. */
   readonly #dialled = new Map<GatewayAddress, Stream>();
   #slow: Timer | undefined;
   #isSlow = false;
-  /** Some gateway got no answer of the host. */
+  /** True if a gateway got no response from the host. */
   #isHostSilent = false;
   #isDone = false;
 
@@ -76,7 +80,7 @@ export class CrossNetworkDial implements Stream {
       return;
     }
     this.#dialled.delete(gateway);
-    // They were asked before, or fail only now.
+    // The other gateways were dialled earlier and are slower, so mark them as unavailable.
     for (const slower of this.#dialled.keys()) this.#attempts.noteGateway(slower, false);
     this.#giveUp();
     this.#attempts.noteGateway(gateway, true);
@@ -89,8 +93,8 @@ export class CrossNetworkDial implements Stream {
     if (this.#isDone) return;
     this.#dialled.delete(gateway);
     const code = "code" in reason ? reason.code : "ECONNRESET";
-    // A gateway that cannot reach the host resets what it had accepted. A certificate that is not the host's may be another program's, which has the
-    // gateway's port.
+    // A gateway that cannot reach the host resets the accepted connection, which is not the
+    // gateway's fault. A wrong certificate may come from another program on the gateway's port.
     if (code !== "ECONNRESET") this.#attempts.noteGateway(gateway, false);
     this.#isHostSilent ||= /^E[A-Z]+$/.test(code);
     if (this.#left.length > 0) {
@@ -118,7 +122,7 @@ export class CrossNetworkDial implements Stream {
   close(): void {
     this.reset();
   }
-  /** Its caller waits no longer. */
+  /** Called when the caller gives up. */
   reset(): void {
     if (this.#isDone) return;
     this.#giveUp();

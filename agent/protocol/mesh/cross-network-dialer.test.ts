@@ -1,3 +1,4 @@
+// Tests dialling hosts of other networks through gateways, with failover.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import type { DialTarget, MeshTarget, Stream, StreamHandler } from "../../base/net/net.ts";
@@ -15,7 +16,7 @@ const TARGET: MeshTarget = {
   crossNetwork: { host: "b", gateways: GATEWAYS, connectTimeoutMs: 10_000 },
 };
 
-/** A network whose dials end as the test says. */
+/** Creates a network whose dials the test completes or fails. */
 function world() {
   const clock = new VirtualClock();
   const dials: { to: string; target: DialTarget; isReset: boolean; handler: StreamHandler }[] = [];
@@ -70,7 +71,7 @@ test("a host of another network is dialled at a gateway, and never at its own ad
   expect(dials[1]?.to).toBe("10.0.0.1");
 });
 
-test("gateways take turns; one that refuses is passed over for a while", () => {
+test("gateways are used round-robin, and one that refuses is skipped for a while", () => {
   const { clock, dial, dials, fail, open, events } = world();
   dial();
   open();
@@ -89,7 +90,7 @@ test("gateways take turns; one that refuses is passed over for a while", () => {
   expect([next(), next()].sort()).toEqual([ONE, TWO]);
 });
 
-test("a silent gateway is overtaken by the next, and what it answers later is dropped", () => {
+test("a silent gateway is raced by the next, and its late connection is dropped", () => {
   const { clock, dial, dials, lost, open, events } = world();
   dial();
   clock.pass(SLOW_MS);
@@ -100,7 +101,7 @@ test("a silent gateway is overtaken by the next, and what it answers later is dr
   expect([events.length, lost]).toEqual([1, []]);
 });
 
-test("a host that no gateway gets through to is lost at the second time, and not when it answers", () => {
+test("a host is reported lost after all gateways fail twice, but not for a wrong identity", () => {
   const { dial, fail, lost, events } = world();
   const failAll = (): void => {
     dial();
@@ -111,7 +112,7 @@ test("a host that no gateway gets through to is lost at the second time, and not
   expect([events, lost]).toEqual([["closed connect_failed ECONNRESET"], []]);
   failAll();
   expect(lost).toEqual(["b"]);
-  // Its certificate is another's, whichever gateway leads to it.
+  // The host presents another identity, through either gateway.
   for (const _ of [1, 2]) {
     dial();
     fail("wrong_identity");
@@ -120,7 +121,7 @@ test("a host that no gateway gets through to is lost at the second time, and not
   expect([events.at(-1), lost]).toEqual(["closed connect_failed wrong_identity", ["b"]]);
 });
 
-test("where another program answers at a gateway's port, the next gateway is taken, and that one passed over for a while", () => {
+test("if another program listens on a gateway's port, the next gateway is used and that one is skipped", () => {
   const { dial, dials, fail, lost, open, events } = world();
   dial();
   fail("untrusted_issuer");
@@ -131,7 +132,7 @@ test("where another program answers at a gateway's port, the next gateway is tak
   expect([dials.length, lost]).toEqual([3, []]);
 });
 
-test("a dial that its caller gives up tells nothing of a host, unless it was slow", () => {
+test("a cancelled dial counts against a host only if it was slow", () => {
   const { clock, dial, dials, lost, events } = world();
   dial().reset();
   dial().reset();
@@ -144,7 +145,7 @@ test("a dial that its caller gives up tells nothing of a host, unless it was slo
   expect([lost, events]).toEqual([["b"], []]);
 });
 
-test("a lost host is found out though its callers wait for less than gateways take to say so", () => {
+test("a lost host is detected even if clients time out before the gateways report it", () => {
   const { clock, dial, dials, lost } = world();
   const connectTimeoutMs = 500;
   const impatient = {

@@ -1,9 +1,10 @@
-// Connections to hosts of other networks: a Network that dials one of their gateways instead, which reads the server name and passes the bytes on.
-// TLS is with the host itself. Dials take turns among the gateways; one that is slow is overtaken by the next (RFC 8305 does so with addresses).
+// A Network for hosts in other networks. It dials one of their gateways instead, which routes by
+// SNI and passes the bytes through, so TLS is end to end. Gateways are used round robin, and a slow
+// one is raced against the next, like addresses in RFC 8305 (Happy Eyeballs).
 //
-//   connecting --1 s without an answer, or failed--> the next gateway as well
-//              --one is open--> the others are given up
-//              --all failed--> the host counts as lost, when it happens twice in a row
+//   connecting --no response in 1 s, or failed--> also dial the next gateway
+//              --one is open--> the others are aborted
+//              --all failed--> the host counts as lost, if that happens twice in a row
 import type { Clock, Timers } from "../../base/clock.ts";
 import type {
   CrossNetworkHost,
@@ -17,7 +18,7 @@ import type {
 } from "../../base/net/net.ts";
 import { type CrossNetworkDeps, CrossNetworkDial } from "./cross-network-dial.ts";
 
-/** A gateway that did not answer comes last for so long. */
+/** An unresponsive gateway is tried last for this long. */
 export const UNAVAILABLE_MS = 10_000;
 const LOST_AFTER = 2;
 
@@ -25,7 +26,7 @@ export interface CrossNetworkDialerDeps {
   readonly network: Network;
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
-  /** No gateway gets through to it. */
+  /** Called when no gateway can reach the host. */
   onLost(host: string): void;
 }
 
@@ -33,9 +34,9 @@ export class CrossNetworkDialer implements Network, CrossNetworkDeps {
   readonly scratch: Scratch;
   readonly timers: Timers;
   readonly #deps: CrossNetworkDialerDeps;
-  /** By gateway, until when. */
+  /** For each unavailable gateway, the time until which it is tried last. */
   readonly #unavailableUntilMs = new Map<string, number>();
-  /** By host, dials in a row that came to nothing. */
+  /** Consecutive failed dials, by host. */
   readonly #failures = new Map<string, number>();
   #rotation = 0;
 
@@ -55,7 +56,7 @@ export class CrossNetworkDialer implements Network, CrossNetworkDeps {
     return this.#deps.network.dial({ ...target, address, port }, handler);
   }
 
-  /** Each thread begins with another gateway each time; those that are away come last. */
+  /** Rotates the first gateway with each dial, per thread. Unavailable gateways come last. */
   #inOrder({ gateways }: CrossNetworkHost): readonly GatewayAddress[] {
     this.#rotation++;
     const first = this.#rotation % Math.max(1, gateways.length);

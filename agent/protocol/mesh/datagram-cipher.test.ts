@@ -1,3 +1,4 @@
+// Tests encryption and replay protection of UDP datagrams between agents.
 import { describe, expect, test } from "bun:test";
 import { createCipheriv, createDecipheriv } from "node:crypto";
 import fc from "fast-check";
@@ -12,7 +13,7 @@ import {
 } from "./datagram-cipher.ts";
 import { REPLAY_WINDOW, ReplayWindow } from "./replay-window.ts";
 
-/** AES-128-GCM, by another path than agent/os takes. */
+/** AES-128-GCM, implemented independently of agent/os. */
 const aead = (key: Uint8Array): Aead => ({
   seal(nonce, aad, bytes, start, end) {
     const cipher = createCipheriv("aes-128-gcm", key, nonce);
@@ -55,7 +56,7 @@ function opened(by: SealedDatagrams, datagram: Uint8Array): unknown {
 }
 
 describe("sealed datagrams", () => {
-  test("come out as they went in, both ways, empty and long ones too", () => {
+  test("round-trip in both directions, including empty and long ones", () => {
     const { dialler, acceptor } = pair();
     for (const length of [0, 1, 15, 16, 1_200, SEALED_PAYLOAD_MAX]) {
       const payload = new Uint8Array(length).fill(length & 255);
@@ -67,20 +68,20 @@ describe("sealed datagrams", () => {
     }
   });
 
-  test("show nothing of the payload or the flow", () => {
+  test("hide the payload and the flow", () => {
     const { dialler } = pair();
     const datagram = sealed(dialler, 0x41424344, new TextEncoder().encode("a secret of somebody"));
     expect(Buffer.from(datagram).toString("latin1")).not.toContain("secret");
     expect(Buffer.from(datagram).toString("latin1")).not.toContain("ABCD");
   });
 
-  test("one payload twice is two datagrams", () => {
+  test("differ for the same payload", () => {
     const { dialler } = pair();
     const payload = new Uint8Array(32);
     expect(sealed(dialler, 1, payload).slice(8)).not.toEqual(sealed(dialler, 1, payload).slice(8));
   });
 
-  test("a datagram that was changed anywhere, cut or made longer is forged, and does not use up its counter", () => {
+  test("are rejected if changed, truncated or extended, without using up their counter", () => {
     const { dialler, acceptor } = pair();
     const good = sealed(dialler, 5, Uint8Array.of(1, 2, 3));
     for (let at = 0; at < good.length; at++) {
@@ -94,19 +95,19 @@ describe("sealed datagrams", () => {
     expect(opened(acceptor, good)).toEqual({ flow: 5, payload: Uint8Array.of(1, 2, 3) });
   });
 
-  test("what one end sent is not taken from the other: a reflected datagram is forged", () => {
+  test("are rejected if reflected to their sender", () => {
     const { dialler } = pair();
     expect(opened(dialler, sealed(dialler, 1, new Uint8Array(4)))).toBe("forged");
   });
 
-  test("a session of other keys opens nothing", () => {
+  test("do not open with other keys", () => {
     const { dialler } = pair();
     const other = EXPORTED.map((byte) => byte ^ 1);
     const acceptor = new SealedDatagrams(sessionKeys(other, "acceptor", aead));
     expect(opened(acceptor, sealed(dialler, 1, new Uint8Array(4)))).toBe("forged");
   });
 
-  test("a datagram comes once, also out of order within the window", () => {
+  test("are accepted only once, in any order within the window", () => {
     const { dialler, acceptor } = pair();
     const sent = Array.from({ length: 64 }, (_, i) => sealed(dialler, i, new Uint8Array(2)));
     for (const datagram of sent.toReversed())
@@ -114,7 +115,7 @@ describe("sealed datagrams", () => {
     for (const datagram of sent) expect(opened(acceptor, datagram)).toBe("replayed");
   });
 
-  test("garbage is forged, whatever its length", () => {
+  test("cannot be forged from garbage of any length", () => {
     const { acceptor } = pair();
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {
@@ -126,7 +127,7 @@ describe("sealed datagrams", () => {
 });
 
 describe("the replay window", () => {
-  test("agrees with a set that remembers everything, within its width", () => {
+  test("agrees with an unbounded set, within its width", () => {
     fc.assert(
       fc.property(fc.array(fc.integer({ min: 0, max: 5_000 }), { maxLength: 400 }), (counters) => {
         const window = new ReplayWindow();
@@ -145,7 +146,7 @@ describe("the replay window", () => {
     );
   });
 
-  test("knows the highest counters too", () => {
+  test("works for very large counters", () => {
     const window = new ReplayWindow();
     const large = 2 ** 52;
     window.note(large);

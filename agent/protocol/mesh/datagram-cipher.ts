@@ -1,28 +1,35 @@
-// Sealed datagrams of one mesh session (docs/decisions/0025-udp.md):
+// Encrypts and authenticates the datagrams of one mesh session (ADR 25):
 //
 //   | counter, 8 bytes, big endian | AEAD( flow, 4 bytes, big endian | payload ) | tag, 16 bytes |
 //
-// The counter is the associated data and, XORed to the last bytes of the direction's salt, the nonce (as TLS 1.3's, RFC 8446 5.3): it rises
-// with each datagram and a session has keys of its own, so no nonce comes twice.
+// The counter is the associated data. XORed into the last bytes of the direction's salt, it is also
+// the nonce, as in TLS 1.3 (RFC 8446 5.3). It increases with each datagram and each session has its
+// own keys, so no nonce repeats.
 import { type Aead, DATAGRAM_BYTES_MAX, TAG_BYTES } from "../../base/net/datagrams.ts";
 import { ReplayWindow } from "./replay-window.ts";
 
 export const KEY_BYTES = 16;
 export const SALT_BYTES = 12;
-/** Of both directions, the dialler's first. */
+/** Key material for both directions, the dialler's first. */
 export const SESSION_KEY_BYTES = 2 * (KEY_BYTES + SALT_BYTES);
 const COUNTER_BYTES = 8;
 const FLOW_BYTES = 4;
-/** What a datagram is longer by. */
+/** Bytes that sealing adds to a payload. */
 export const SEALED_OVERHEAD = COUNTER_BYTES + FLOW_BYTES + TAG_BYTES;
 /** Longest payload. */
 export const SEALED_PAYLOAD_MAX = DATAGRAM_BYTES_MAX - SEALED_OVERHEAD;
 
-/** RFC 9001 B.1.1: 2^28 datagrams of 2^7 blocks keep AES-GCM's margin of 2^-57; the half of that product, and the same number. */
+/**
+ * RFC 9001 B.1.1: 2^28 datagrams of 2^7 blocks keep AES-GCM's margin of 2^-57. We allow the same
+ * number of datagrams, and half as many blocks.
+ */
 const SEALED_MAX = 2 ** 28;
 const BLOCKS_MAX = 2 ** 34;
 const BLOCK_BYTES = 16;
-/** RFC 9001 B.1.2 allows 2^52 failures for such lengths. Nobody comes near it who is not an attacker. */
+/**
+ * RFC 9001 B.1.2 allows 2^52 failed decryptions for such lengths. Only an attacker comes near this
+ * limit.
+ */
 const FORGED_MAX = 2 ** 36;
 
 export interface SessionKeys {
@@ -30,7 +37,10 @@ export interface SessionKeys {
   readonly open: { readonly aead: Aead; readonly salt: Uint8Array };
 }
 
-/** `exported`: SESSION_KEY_BYTES of the mesh connection's exporter. */
+/**
+ * Derives the keys from `exported`, which is SESSION_KEY_BYTES from the mesh connection's TLS
+ * exporter.
+ */
 export function sessionKeys(
   exported: Uint8Array,
   side: "dialler" | "acceptor",
@@ -56,7 +66,7 @@ export class SealedDatagrams {
   #sealed = 0;
   #blocks = 0;
   #forged = 0;
-  /** Of what open() opened last. */
+  /** The flow id of the datagram last opened. */
   flow = 0;
 
   constructor(keys: SessionKeys) {
@@ -64,12 +74,15 @@ export class SealedDatagrams {
     this.#aadView = new DataView(this.#aad.buffer);
   }
 
-  /** New keys are due. */
+  /** True if the keys have reached a usage limit and must be replaced. */
   get isSpent(): boolean {
     return this.#sealed >= SEALED_MAX || this.#blocks >= BLOCKS_MAX || this.#forged >= FORGED_MAX;
   }
 
-  /** Writes the sealed datagram at `at` and returns its end. The payload is SEALED_PAYLOAD_MAX long at most and may lie anywhere. */
+  /**
+   * Writes the sealed datagram at `at` and returns its end. The payload has at most
+   * SEALED_PAYLOAD_MAX bytes and may overlap `out`.
+   */
   seal(
     flow: number,
     payload: { readonly bytes: Uint8Array; readonly start: number; readonly end: number },
@@ -90,7 +103,10 @@ export class SealedDatagrams {
     return plainEnd + TAG_BYTES;
   }
 
-  /** Opens bytes[start..end) in place; the payload is then bytes[start + PAYLOAD_AT..end - TAG_BYTES), its flow in `flow`. */
+  /**
+   * Decrypts bytes[start..end) in place. The payload is then bytes[start + PAYLOAD_AT..end -
+   * TAG_BYTES), and `flow` is set.
+   */
   open(bytes: Uint8Array, start: number, end: number): "opened" | OpenRefusal {
     if (end - start < SEALED_OVERHEAD) return this.#forgedOne();
     const { aead, salt } = this.#keys.open;

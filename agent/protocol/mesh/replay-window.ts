@@ -1,17 +1,21 @@
-// Which counters were seen, by the algorithm of RFC 6479: a ring of bits behind the highest one. Ask before the datagram is opened, note
-// after: a forged one must not move the window.
+// Anti-replay window (RFC 6479): a ring of bits for the counters below the highest one seen. Call
+// isNew() before decrypting a datagram and note() afterwards, so that a forged one cannot move the
+// window.
 
-/** How far behind the highest counter one may come and still be new. */
+/** How far a counter may lag behind the highest one and still be accepted. */
 export const REPLAY_WINDOW = 1_024;
 const BITS = 32;
-/** One word more than the window, so that moving on clears whole words. */
+/** One word more than the window, so that advancing clears whole words. */
 const WORDS = REPLAY_WINDOW / BITS + 1;
 
 export class ReplayWindow {
   readonly #words = new Uint32Array(WORDS);
   #highest = -1;
 
-  /** False: it was seen, or is too old to tell. `counter` is a safe integer of 0 or more. */
+  /**
+   * Returns false if the counter was seen or is too old. `counter` must be a non-negative safe
+   * integer.
+   */
   isNew(counter: number): boolean {
     if (counter > this.#highest) return true;
     if (this.#highest - counter >= REPLAY_WINDOW) return false;

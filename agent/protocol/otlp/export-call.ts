@@ -1,5 +1,5 @@
-// One export call of OTLP, written as HTTP/1.1, and the meaning of its response. The data path turns it into HTTP/2 where the port says so.
-// https://opentelemetry.io/docs/specs/otlp/
+// Encodes an OTLP export request as HTTP/1.1 and interprets its response. The data plane converts
+// it to HTTP/2 if the port requires that. https://opentelemetry.io/docs/specs/otlp/
 import { bytesOf, concat } from "../../base/bytes.ts";
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import { type Reply, readReply } from "../ext-authz/reply.ts";
@@ -17,9 +17,12 @@ export interface ExportTarget {
 }
 
 export type ExportOutcome =
-  /** `rejected`: items that the collector refused by a partial success. They must not be sent again. */
+  /**
+   * `rejected` is the number of items that the collector rejected in a partial success. They must
+   * not be sent again.
+   */
   | { readonly is: "accepted"; readonly rejected: number }
-  /** `afterMs`: as Retry-After asks; 0 without it. */
+  /** `afterMs` comes from Retry-After, or is 0. */
   | { readonly is: "retry"; readonly reason: string; readonly afterMs: number }
   | { readonly is: "refused"; readonly reason: string };
 
@@ -33,7 +36,10 @@ const TYPES = {
   protobuf: "application/x-protobuf",
   json: "application/json",
 } as const;
-/** Not sampled, so the collector's own agent makes no span of an export, which would cause the next export. */
+/**
+ * An unsampled traceparent. Otherwise the collector's own agent would create a span for each
+ * export, which would cause another export.
+ */
 const UNSAMPLED = "00-00000000000000000000000000000001-0000000000000001-00";
 const PREFIX_BYTES = 5;
 
@@ -41,7 +47,10 @@ const RETRIED_STATUSES = [429, 502, 503, 504];
 /** CANCELLED, DEADLINE_EXCEEDED, ABORTED, OUT_OF_RANGE, UNAVAILABLE, DATA_LOSS. */
 const RETRIED_GRPC_STATUSES = ["1", "4", "10", "11", "14", "15"];
 
-/** `message`: the parts of an Export*ServiceRequest. The result ends with EDIT_ROOM spare bytes. */
+/**
+ * `message` holds the parts of an Export*ServiceRequest. The result ends with EDIT_HEADROOM spare
+ * bytes.
+ */
 export function writeExportCall(
   to: ExportTarget,
   signal: Signal,
@@ -73,7 +82,10 @@ export function writeExportCall(
   ]);
 }
 
-/** `bytes`: all that came until the call ended. `head` is overwritten. Reasons hold no text of the peer. */
+/**
+ * `bytes` is everything received until the request ended. `head` is overwritten. Reasons never
+ * contain text from the peer.
+ */
 export function readExportOutcome(
   form: ExportTarget["form"],
   head: ResponseHead,

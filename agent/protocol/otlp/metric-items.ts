@@ -4,7 +4,10 @@ import { OtlpWriter } from "./otlp-writer.ts";
 
 interface Point {
   readonly labels: { readonly [name: string]: string };
-  /** Upper bounds. The cells of a histogram are the count of each bucket, that of +Inf, and the sum. */
+  /**
+   * Upper bounds of the buckets. A histogram's cells are the count of each bucket, the count of
+   * +Inf, and the sum.
+   */
   readonly buckets: readonly number[] | undefined;
   readonly cells: Float64Array;
 }
@@ -16,7 +19,7 @@ interface Metric {
   readonly samples: readonly Point[];
 }
 
-/** Wall clock. The counters began at `startMs`. */
+/** Wall clock times. The counters started at `startMs`. */
 interface Times {
   readonly startMs: number;
   readonly nowMs: number;

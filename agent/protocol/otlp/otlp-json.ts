@@ -6,7 +6,10 @@ import { ProtobufReader } from "../protobuf/reader.ts";
 export type Signal = "traces" | "metrics" | "logs";
 
 type Scalar = "text" | "id" | "enum" | "boolean" | "int64" | "fixed64" | "double";
-/** By field number. A repeated scalar is packed. It lists only the fields that agents write. */
+/**
+ * A message's fields by number. It lists only the fields that agents write. Repeated scalars are
+ * packed.
+ */
 interface Message {
   readonly [field: number]: readonly [name: string, type: Scalar | Message, repeated?: "repeated"];
 }
@@ -83,7 +86,7 @@ const REQUESTS: Readonly<Record<Signal, Message>> = {
   logs: requestOf("Logs", "logRecords", LOG_RECORD),
 };
 
-/** `request`: an Export*ServiceRequest. A field that the tables above lack is a bug. */
+/** `request` is an Export*ServiceRequest. Throws for a field that the tables above lack. */
 export const otlpJson = (signal: Signal, request: Uint8Array): string =>
   JSON.stringify(readMessage(new ProtobufReader(request), REQUESTS[signal]));
 

@@ -5,16 +5,19 @@ import { copyBytes } from "../../base/copy-bytes.ts";
 const VARINT = 0;
 const FIXED64 = 1;
 const LENGTH = 2;
-/** A key and a varint or a length. */
+/** Maximum size of a key plus a varint or a length. */
 const FIELD_BYTES_MAX = 12;
 const TWO_32 = 0x1_0000_0000;
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
-/** Field numbers go up to 15. Every text that it writes is valid UTF-8, because a receiver may refuse a whole batch for one that is not. */
+/**
+ * Supports field numbers up to 15. All strings are written as valid UTF-8, because a receiver may
+ * reject a whole batch for one invalid string.
+ */
 export class OtlpWriter {
-  /** The message lies in bytes[0..length). Set `length` to 0 to begin another. */
+  /** The message is bytes[0..length). Set `length` to 0 to start another. */
   bytes = new Uint8Array(1024);
   length = 0;
   #view = new DataView(this.bytes.buffer);
@@ -43,7 +46,10 @@ export class OtlpWriter {
     return this.length;
   }
 
-  /** `following`: bytes at the end of the message that are sent behind this writer's, so that they need no copy. */
+  /**
+   * `following` is the number of bytes at the end of the message that are sent separately after
+   * this writer's, which saves copying them.
+   */
   close(start: number, following = 0): void {
     const size = this.length - start + following;
     if (size < 128) {
@@ -65,13 +71,13 @@ export class OtlpWriter {
     return at + 1;
   }
 
-  /** A whole number from 0 to 2^53, an enum or a boolean. */
+  /** Writes an integer from 0 to 2^53, an enum or a boolean. */
   number(field: number, value: number): void {
     this.#reserve(FIELD_BYTES_MAX)[this.length] = field * 8 + VARINT;
     this.length = this.#varint(this.length + 1, value);
   }
 
-  /** Makes room for 8 bytes and returns their offset. Field 0: an element of a packed list. */
+  /** Reserves 8 bytes and returns their offset. Field 0 means an element of a packed list. */
   #fixed(field: number): number {
     const bytes = this.#reserve(FIELD_BYTES_MAX);
     if (field > 0) bytes[this.length++] = field * 8 + FIXED64;
@@ -79,13 +85,16 @@ export class OtlpWriter {
     return this.length - 8;
   }
 
-  /** Field 0: an element of a packed list. */
+  /** Field 0 means an element of a packed list. */
   double(field: number, value: number): void {
     const at = this.#fixed(field);
     this.#view.setFloat64(at, value, true);
   }
 
-  /** `value` times `factor`: whole numbers, up to 2^53 and 2^20. Field 0: an element of a packed list. */
+  /**
+   * Writes `value` times `factor`, which are integers up to 2^53 and 2^20. Field 0 means an element
+   * of a packed list.
+   */
   fixed64(field: number, value: number, factor = 1): void {
     const at = this.#fixed(field);
     const high = Math.floor(value / TWO_32);
@@ -99,7 +108,7 @@ export class OtlpWriter {
     this.fixed64(field, Math.round(wallMs * 1000), 1000);
   }
 
-  /** An id, from its lower-case hexadecimal digits. */
+  /** Writes an id, given as lower-case hexadecimal digits. */
   id(field: number, digits: Uint8Array): void {
     const start = this.open(field);
     const bytes = this.#reserve(digits.length);
@@ -124,20 +133,20 @@ export class OtlpWriter {
     this.close(start);
   }
 
-  /** Fields that are already encoded. */
+  /** Appends fields that are already encoded. */
   append(fields: Uint8Array): void {
     this.#reserve(fields.length).set(fields, this.length);
     this.length += fields.length;
   }
 
-  /** A nested message that is already encoded, in fields[0..size). */
+  /** Writes a nested message that is already encoded in fields[0..size). */
   message(field: number, fields: Uint8Array, size = fields.length): void {
     this.length = this.#varint(this.open(field) - 1, size);
     copyBytes(fields, 0, size, this.#reserve(size), this.length);
     this.length += size;
   }
 
-  /** A KeyValue. A number must be whole and not negative. */
+  /** Writes a KeyValue. A number must be a non-negative integer. */
   attribute(field: number, key: string, value: string | number): void {
     const pair = this.open(field);
     this.text(1, key);
@@ -148,13 +157,18 @@ export class OtlpWriter {
     this.close(pair);
   }
 
-  /** A KeyValue with an ASCII key, whose text is a peer's bytes from[start..end). Invalid UTF-8 is replaced. */
+  /**
+   * Writes a KeyValue with an ASCII key and an untrusted value in from[start..end). Invalid UTF-8
+   * is replaced.
+   */
   rawAttribute(field: number, key: string, from: Uint8Array, start: number, end: number): void {
     if (!this.#shortAttribute(field, key, from, start, end))
       this.attribute(field, key, decoder.decode(from.subarray(start, end)));
   }
 
-  /** The usual case in one pass. False: the value is not ASCII, or a length needs a second byte. */
+  /**
+   * Single-pass fast path. Returns false if the value is not ASCII or a length needs a second byte.
+   */
   #shortAttribute(
     field: number,
     key: string,

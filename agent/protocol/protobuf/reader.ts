@@ -1,5 +1,6 @@
-// Reads the fields of one protocol buffer message, one after the other. Strict: a length beyond the message's end, a group, or a number that
-// does not end refuses all of it. Unknown fields are the caller's to leave out. https://protobuf.dev/programming-guides/encoding/
+// Reads the fields of one protocol buffer message in order. Strict: a length beyond the message's
+// end, a group or an unterminated varint invalidates the whole message. The caller skips unknown
+// fields. https://protobuf.dev/programming-guides/encoding/
 const VARINT = 0;
 const FIXED64 = 1;
 const LENGTH = 2;
@@ -12,11 +13,14 @@ export class ProtobufReader {
   readonly #bytes: Uint8Array;
   #at: number;
   readonly #end: number;
-  /** The bytes are no such message. Nothing that was read counts. */
+  /** True if the message is malformed. Discard everything read from it. */
   isBroken = false;
-  /** Of the field at hand. */
+  /** The number of the current field. */
   field = 0;
-  /** Its value if that is a whole number. What is beyond 2^53, negative numbers among them, is 2^53 - 1: nobody may take it for 0. */
+  /**
+   * The current field's value, if it is a varint. Values beyond 2^53, including negative numbers,
+   * become 2^53 - 1, so that they are never mistaken for 0.
+   */
   number = 0;
   #start = 0;
   #stop = -1;
@@ -27,7 +31,7 @@ export class ProtobufReader {
     this.#end = end;
   }
 
-  /** False: there is no further field, or the message is broken. */
+  /** Advances to the next field. Returns false at the end or if the message is malformed. */
   next(): boolean {
     if (this.isBroken || this.#at === this.#end) return false;
     const key = this.#varint();
@@ -63,14 +67,17 @@ export class ProtobufReader {
     return 0;
   }
 
-  /** The field at hand as a message. One of another type is broken. */
+  /**
+   * Returns a reader for the current field. A field of another wire type marks this message as
+   * malformed.
+   */
   message(): ProtobufReader {
     const inner = new ProtobufReader(this.#bytes, this.#start, Math.max(this.#start, this.#stop));
     if (this.#stop < 0) this.isBroken = true;
     return inner;
   }
 
-  /** Takes over what `inner` found out. */
+  /** Marks this message as malformed if `inner` is. */
   join(inner: ProtobufReader): void {
     if (inner.isBroken) this.isBroken = true;
   }
@@ -80,7 +87,7 @@ export class ProtobufReader {
     return this.#bytes.subarray(this.#start, Math.max(this.#start, this.#stop));
   }
 
-  /** The 8 bytes of the field at hand, which must be a fixed64 or a double. */
+  /** Returns the 8 bytes of the current field, which must be a fixed64 or a double. */
   fixed64(): Uint8Array {
     return this.#bytes.subarray(this.#at - 8, this.#at);
   }
@@ -89,7 +96,7 @@ export class ProtobufReader {
     try {
       return decoder.decode(this.content());
     } catch {
-      this.isBroken = true; // no UTF-8
+      this.isBroken = true; // invalid UTF-8
       return "";
     }
   }

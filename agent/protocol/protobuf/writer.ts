@@ -1,5 +1,5 @@
-// Writes protocol buffers from their end to their beginning: a message's length is known when its head is written, so nothing is moved and
-// nothing is measured twice. https://protobuf.dev/programming-guides/encoding/
+// Writes protocol buffers back to front. A message's length is then known when its key is written,
+// so nothing is moved or measured twice. https://protobuf.dev/programming-guides/encoding/
 const VARINT = 0;
 const LENGTH = 2;
 
@@ -9,7 +9,7 @@ const decoder = new TextDecoder();
 export class ProtobufWriter {
   readonly #bytes: Uint8Array;
   readonly #start: number;
-  /** What was written lies in bytes[at..). Negative: there was no room. */
+  /** The output is bytes[at..). Negative if it did not fit. */
   at: number;
 
   /** Fills bytes[start..end) from its end. */
@@ -31,21 +31,24 @@ export class ProtobufWriter {
       this.byte((Math.floor(value / 128 ** i) % 128) + (i === groups - 1 ? 0 : 128));
   }
 
-  /** A whole number from 0 to 2^53; 0 is the default and left out. */
+  /** Writes an integer from 0 to 2^53. 0 is the default and is omitted. */
   number(field: number, value: number): void {
     if (value === 0) return;
     this.#varint(value);
     this.#varint(field * 8 + VARINT);
   }
 
-  /** An int64 of -1. */
+  /** Writes an int64 of -1. */
   minusOne(field: number): void {
     this.byte(1);
     for (let i = 0; i < 9; i++) this.byte(255);
     this.#varint(field * 8 + VARINT);
   }
 
-  /** Characters are bytes, as heads are read. Readers refuse a message with a text that is no UTF-8, so what is none is replaced. */
+  /**
+   * Writes a string that has one character per byte, as heads are parsed. Invalid UTF-8 is
+   * replaced, because readers would reject the whole message.
+   */
   text(field: number, latin1: string): void {
     if (latin1 === "") return;
     const end = this.at;
@@ -58,7 +61,7 @@ export class ProtobufWriter {
     this.close(field, end);
   }
 
-  /** A text, as text() has it. */
+  /** Writes bytes as a string, replacing invalid UTF-8. */
   utf8(field: number, bytes: Uint8Array): void {
     this.content(field, encoder.encode(decoder.decode(bytes)));
   }
@@ -75,7 +78,7 @@ export class ProtobufWriter {
     if (this.at >= 0) this.#bytes.set(bytes, at);
   }
 
-  /** What was written since `end` is a field of its own: a message, or a text. */
+  /** Wraps everything written since `end` as one length-delimited field: a message or a string. */
   close(field: number, end: number): void {
     if (this.at < 0) return;
     this.#varint(end - this.at);

@@ -1,21 +1,23 @@
-// Buffers for what could not go on at once: unsent bytes, unfinished heads, requests kept for a retry. Handed out by size class and
-// given back, so a connection that is idle holds none.
+// A pool of byte buffers in size classes, for unsent bytes, incomplete heads and requests stored
+// for a retry. Buffers are returned after use, so an idle connection holds none.
 
 const CLASSES = [256, 1024, 4096, 16_384, 73_728] as const;
-/** Per class; what comes beyond is left to the collector. Each request under way holds one of the smallest, and a few HTTP/2 connections have
- *  hundreds under way. */
+/**
+ * Maximum free buffers per size class; the rest is garbage collected. Each in-flight request holds
+ * one of the smallest, and a few HTTP/2 connections can have hundreds in flight.
+ */
 const FREE_MAX = [1024, 1024, 256, 128, 64] as const;
 
 export class BufferPool {
   readonly #free: Uint8Array[][] = CLASSES.map(() => []);
-  /** Test builds fill what is given back, so that a stale reference shows. */
+  /** Test builds overwrite returned buffers to expose use after free. */
   readonly #poisons: boolean;
 
   constructor(config: { poisons: boolean }) {
     this.#poisons = config.poisons;
   }
 
-  /** At least `bytes` long; contents are whatever was there. */
+  /** Returns a buffer of at least `bytes` bytes. Its contents are not cleared. */
   take(bytes: number): Uint8Array {
     for (let i = 0; i < CLASSES.length; i++) {
       const size = CLASSES[i] as number;

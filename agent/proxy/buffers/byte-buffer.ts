@@ -1,5 +1,6 @@
-// Bytes that were received and cannot be used yet: an unfinished head, or requests that wait for their turn. Events show bytes only
-// while they run, so these are copies of our own, with the room behind them that editing in place needs.
+// A growable buffer for received bytes that cannot be processed yet: an incomplete head, or
+// pipelined requests. Bytes passed to an event are valid only during the event, so they are copied
+// here. Spare room at the end allows editing in place.
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import { HEAD_LIMITS } from "../../protocol/http1/head.ts";
 import { isWorthReading } from "../../protocol/http1/read-request.ts";
@@ -18,15 +19,17 @@ export class ByteBuffer {
     this.#end += end - start;
   }
 
-  /** Adds to an unfinished head. Returns whether it is worth reading again: one that comes byte by byte must not cost the square of
-   *  its length. */
+  /**
+   * Appends to an incomplete head. Returns whether it is worth parsing again, so that a head sent
+   * byte by byte does not cost quadratic time.
+   */
   addToHead(bytes: Uint8Array, start: number, end: number): boolean {
     const from = this.#end;
     this.add(bytes, start, end);
     return isWorthReading(this.#bytes ?? NOTHING, 0, from, this.#end, HEAD_LIMITS);
   }
 
-  /** Calls `look` with all held bytes, which stay held. */
+  /** Calls `read` with all buffered bytes, without consuming them. */
   peek<T>(read: (bytes: Uint8Array, start: number, end: number) => T): T {
     return read(this.#bytes ?? NOTHING, 0, this.#end);
   }
@@ -35,7 +38,7 @@ export class ByteBuffer {
     return this.#end;
   }
 
-  /** Everything held, and EDIT_ROOM bytes beyond it; nothing is held any more. */
+  /** Returns all buffered bytes followed by EDIT_HEADROOM spare bytes, and empties the buffer. */
   take(): Uint8Array {
     const taken = this.#ensureCapacity(0).subarray(0, this.#end + EDIT_HEADROOM);
     this.clear();
@@ -47,7 +50,10 @@ export class ByteBuffer {
     this.#end = 0;
   }
 
-  /** Exactly as long as needed at first, since most heads come in two pieces at most; then doubled. */
+  /**
+   * Allocates the exact size at first, because most heads arrive in at most two pieces. After that
+   * the size doubles.
+   */
   #ensureCapacity(length: number): Uint8Array {
     const buffer = this.#bytes;
     const needed = this.#end + length + EDIT_HEADROOM;

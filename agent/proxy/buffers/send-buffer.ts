@@ -1,4 +1,5 @@
-// Bytes on their way to one stream: what it has not taken yet and, for a request that may be tried again, also what it has.
+// The send buffer of one stream. Holds the bytes that the stream has not accepted yet. For a
+// request that may be retried, it also retains the bytes already sent.
 import { copyBytes } from "../../base/copy-bytes.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { BufferPool } from "./buffer-pool.ts";
@@ -6,18 +7,20 @@ import type { BufferPool } from "./buffer-pool.ts";
 export class SendBuffer {
   readonly #pool: BufferPool;
   #buffer: Uint8Array | undefined;
-  /** [0, sent) went out and is kept; [sent, end) waits. */
+  /** [0, sent) was sent and is retained for replay; [sent, end) is unsent. */
   #sent = 0;
   #end = 0;
   #retainMax = 0;
-  /** A stream took some of it. */
+  /** True once a stream has accepted any bytes. */
   #hasSent = false;
 
   constructor(pool: BufferPool) {
     this.#pool = pool;
   }
 
-  /** Begins to keep what is sent, up to so many bytes; past that nothing is kept any more. */
+  /**
+   * Starts retaining sent bytes for replay. If they exceed `bytesMax`, none are retained any more.
+   */
   retain(bytesMax: number): void {
     this.#retainMax = bytesMax;
     this.#hasSent = false;
@@ -27,22 +30,25 @@ export class SendBuffer {
     return this.#end - this.#sent;
   }
 
-  /** Valid until the next call. */
+  /** The unsent bytes. Valid until the next method call. */
   get unsent(): Uint8Array {
     return this.#buffer?.subarray(this.#sent, this.#end) ?? new Uint8Array(0);
   }
 
-  /** Everything since keep() is still here. */
+  /** True if all bytes since retain() are still available. */
   get isReplayable(): boolean {
     return this.#retainMax > 0 || !this.#hasSent;
   }
 
-  /** Reads all bytes since keep(). Undefined: some of them are gone. */
+  /** Reads all bytes since retain(). Returns undefined if some were discarded. */
   peek<T>(read: (bytes: Uint8Array, start: number, end: number) => T): T | undefined {
     return this.#buffer && this.isReplayable ? read(this.#buffer, 0, this.#end) : undefined;
   }
 
-  /** Sends at once what the stream takes, and holds the rest. Without a stream holds all. True: nothing is left unsent. */
+  /**
+   * Writes as much as the stream accepts and buffers the rest. Without a stream, buffers
+   * everything. Returns true if nothing is left unsent.
+   */
   send(stream: Stream | undefined, bytes: Uint8Array, start: number, end: number): boolean {
     let written = 0;
     if (stream !== undefined && this.#end === this.#sent) written = stream.write(bytes, start, end);
@@ -57,7 +63,7 @@ export class SendBuffer {
     return this.#end === this.#sent;
   }
 
-  /** True: nothing is left unsent. */
+  /** Writes buffered bytes. Returns true if nothing is left unsent. */
   flush(stream: Stream): boolean {
     const buffer = this.#buffer;
     if (buffer === undefined || this.#end === this.#sent) return true;
@@ -69,7 +75,7 @@ export class SendBuffer {
     return true;
   }
 
-  /** All of it goes out again. */
+  /** Marks all retained bytes as unsent, for a retry. */
   rewind(): void {
     this.#sent = 0;
   }
@@ -102,7 +108,7 @@ export class SendBuffer {
   #ensureCapacity(bytes: number): Uint8Array {
     const old = this.#buffer;
     if (old !== undefined && this.#end + bytes <= old.length) return old;
-    // Sent bytes that nobody keeps make room first.
+    // First reclaim the space of sent bytes that are not retained.
     if (old !== undefined && this.#retainMax === 0 && this.#sent > 0) {
       old.copyWithin(0, this.#sent, this.#end);
       this.#end -= this.#sent;

@@ -1,3 +1,5 @@
+// Tests the connect check, which finds out whether an app listens before a client's connect()
+// completes.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import {
@@ -41,7 +43,7 @@ function check(
 const listen = (mesh: MeshFixture, ends: TextEnd[] = []): void =>
   mesh.server.network.listen(8080, (stream) => ends.push(new TextEnd().attach(stream)));
 
-test("a name is refused while no app behind it listens, and no longer", () => {
+test("a connect to a service is refused only while none of its apps listens", () => {
   const mesh = meshOf();
   const checker = new ConnectChecker(mesh.client.plane);
   expect(check(mesh, checker)).toBe("refused");
@@ -50,8 +52,8 @@ test("a name is refused while no app behind it listens, and no longer", () => {
   expect(check(mesh, checker, { address: VIP, port: 81 })).toBe("refused");
 });
 
-test("a service on another host has nothing to do with this host's port of the same number", () => {
-  const mesh = new MeshFixture({ localAddresses: [VIP] }); // as its route says
+test("the check of a remote service ignores a local port with the same number", () => {
+  const mesh = new MeshFixture({ localAddresses: [VIP] }); // The host's route makes the VIP a local address.
   const ports = service().ports.map((one) => ({ ...one, port: 8080, protocol: "tcp" as const }));
   const remote = endpoint(0, { id: "far", address: "10.0.0.1", port: 9000, mesh: undefined });
   mesh.swapServer({ services: [service({ ports })], endpoints: [remote] });
@@ -65,7 +67,7 @@ test("a service on another host has nothing to do with this host's port of the s
   expect(both()).toEqual(["up", "up"]);
 });
 
-test("so it is for a container, by name and by address", () => {
+test("a container's connect is checked too, by service address and by endpoint address", () => {
   const mesh = meshOf();
   const checker = new ConnectChecker(mesh.client.plane);
   const byAddress = { address: "10.0.0.2", port: 8080 };
@@ -75,7 +77,7 @@ test("so it is for a container, by name and by address", () => {
   expect(all()).toEqual(["up", "up"]);
 });
 
-test("an agent that refuses for a moment, as with a new certificate, is asked again", () => {
+test("a check is retried if the remote agent refuses briefly, as during a certificate change", () => {
   const mesh = meshOf();
   listen(mesh);
   mesh.server.network.unlisten(15_008);
@@ -83,7 +85,7 @@ test("an agent that refuses for a moment, as with a new certificate, is asked ag
   expect(check(mesh, new ConnectChecker(mesh.client.plane))).toBe("up");
 });
 
-test("one endpoint that listens is enough", () => {
+test("one listening endpoint is enough", () => {
   const mesh = meshOf();
   const ports = service().ports.map((port) => ({ ...port, protocol: "tcp" as const }));
   const dead = (at: number) => endpoint(at, { address: `10.0.0.${at}`, id: `10.0.0.${at}:8080` });
@@ -96,14 +98,14 @@ test("one endpoint that listens is enough", () => {
   expect(check(mesh, new ConnectChecker(mesh.client.plane))).toBe("up");
 });
 
-test("who speaks HTTP and is led to nobody on purpose is let in, and told why", () => {
+test("an HTTP service without endpoints passes the check, so that the client gets an error response", () => {
   const mesh = meshOf({ protocol: "http" });
   const ports = service().ports;
   mesh.swapClient({ services: [service({ ports })], clusters: [cluster({ endpoints: [] })] });
   expect(check(mesh, new ConnectChecker(mesh.client.plane))).toBe("up");
 });
 
-test("many who call at a time cost two looks at the server, and each hears of one after it came", () => {
+test("100 concurrent checks cause only two probes of the app", () => {
   const mesh = meshOf();
   listen(mesh);
   const checker = new ConnectChecker(mesh.client.plane);
@@ -125,7 +127,10 @@ test("many who call at a time cost two looks at the server, and each hears of on
   expect(dials).toBe(2);
 });
 
-/** While `isLosing`, dials of the app get no answer. Counts these, and those of them that are still open. */
+/**
+ * While `isLosing` is set, dials to the app get no reply. Counts the lost dials, and those still
+ * open.
+ */
 function loseProbes(mesh: MeshFixture) {
   const state = { isLosing: true, lost: 0, open: 0 };
   const { network } = mesh.server;
@@ -139,7 +144,7 @@ function loseProbes(mesh: MeshFixture) {
   return state;
 }
 
-/** A caller whose agent has its connection to the app's agent already. */
+/** Creates a caller whose agent is already connected to the app's agent. */
 function callerOf(mesh: MeshFixture) {
   listen(mesh);
   const checker = new ConnectChecker(mesh.client.plane);
@@ -154,7 +159,7 @@ function callerOf(mesh: MeshFixture) {
   return { checker, results, call };
 }
 
-test("later callers do not wait behind probes that were lost, and their probe answers the earlier callers too", () => {
+test("later checks do not wait behind lost probes, and their probe also resolves the earlier checks", () => {
   const mesh = meshOf();
   const { results, call } = callerOf(mesh);
   const probes = loseProbes(mesh);
@@ -166,7 +171,7 @@ test("later callers do not wait behind probes that were lost, and their probe an
   expect([probes.open, mesh.bugs]).toEqual([0, []]);
 });
 
-test("an app that accepts nothing gets one probe a call at most, two at a time, and counts as silent", () => {
+test("an unresponsive app gets at most one probe per check, two at a time, and counts as silent", () => {
   const mesh = meshOf();
   const { results, call } = callerOf(mesh);
   const probes = loseProbes(mesh);
@@ -179,7 +184,7 @@ test("an app that accepts nothing gets one probe a call at most, two at a time, 
   expect([probes.lost, probes.open, mesh.bugs]).toEqual([21, 0, []]);
 });
 
-test("probes end with the connection that asked for them", () => {
+test("probes end when the requesting connection closes", () => {
   const mesh = meshOf();
   const { checker, call } = callerOf(mesh);
   const probes = loseProbes(mesh);
@@ -189,7 +194,7 @@ test("probes end with the connection that asked for them", () => {
   expect([probes.open, mesh.bugs]).toEqual([0, []]);
 });
 
-test("every question is answered, also when a connection takes only one of them at a time", () => {
+test("every check gets a result even if the connection accepts only one at a time", () => {
   const mesh = meshOf();
   listen(mesh);
   const checker = new ConnectChecker(mesh.client.plane);
@@ -209,7 +214,7 @@ test("every question is answered, also when a connection takes only one of them 
   expect(writes).toBeGreaterThan(6);
 });
 
-test("an agent that ended before it answered is asked again: it is none of an older version", () => {
+test("a check is retried if the remote agent resets before replying", () => {
   const mesh = meshOf();
   const { plane } = mesh.server;
   const accept = plane.acceptMesh.bind(plane);
@@ -217,14 +222,14 @@ test("an agent that ended before it answered is asked again: it is none of an ol
   plane.acceptMesh = (stream) => {
     connections++;
     if (connections === 1)
-      stream.reset(); // the question behind the first look
+      stream.reset(); // Resets the first connection, which carries the check.
     else accept(stream);
   };
   expect(check(mesh, new ConnectChecker(mesh.client.plane))).toBe("refused");
   expect(connections).toBe(2);
 });
 
-test("an agent of an older version cannot be asked, so its apps are called as before", () => {
+test("apps behind an older agent without connect checks count as up", () => {
   const mesh = new MeshFixture({ oldWire: ["10.0.0.2"] });
   const ports = service().ports.map((port) => ({ ...port, protocol: "tcp" as const }));
   mesh.swapClient({ services: [service({ ports })] });

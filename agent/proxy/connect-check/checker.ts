@@ -1,4 +1,5 @@
-// Finds out whether a program listens at a destination: the result that connect() would have without a mesh.
+// Checks whether a program listens at a destination, to give connect() the result that it would
+// have without a mesh.
 
 import type { DialTarget } from "../../base/net/net.ts";
 import type {
@@ -22,10 +23,10 @@ import { ALPN_CONNECT_CHECK, ALPN_HBONE } from "../upstream/mesh-alpn.ts";
 import { ConnectCheckClient } from "./client.ts";
 import { PROBE_TIMEOUT_MS, probe, ROUND_MS } from "./probe.ts";
 
-/** Endpoints that are asked at a time. */
+/** Number of endpoints probed concurrently. */
 const CONCURRENT_PROBES = 3;
 
-/** One look at a server, and the calls that arrived since it began. */
+/** One running check of a destination, and the requests that arrived after it started. */
 interface Round {
   readonly startMs: number;
   readonly later: OnConnectResult[];
@@ -41,7 +42,10 @@ export class ConnectChecker {
     this.#peers = new ConnectCheckClient(proxy.context);
   }
 
-  /** However many call at a time, a server is asked once after each of them. */
+  /**
+   * Reports the result of a check that started after this call. Concurrent calls for one
+   * destination share a check.
+   */
   check(call: PendingConnect, report: OnConnectResult): void {
     const key = `${call.isLocal} ${call.to.address} ${call.to.port}`;
     const startMs = this.#proxy.context.nowMs();
@@ -65,7 +69,7 @@ export class ConnectChecker {
   #check(call: PendingConnect, done: OnConnectResult): void {
     const isElsewhere = call.isLocal || this.#isOfContainer(call);
     const dials = isElsewhere ? this.#dialsFrom(call) : this.#dialsOfApp(call);
-    // No rule can answer "unreachable" to a caller from elsewhere.
+    // No firewall rule can return "unreachable" to a remote client.
     const report: OnConnectResult = (result) =>
       done(result === "unreachable" && !call.isLocal ? "refused" : result);
     if (dials === undefined) report("up");
@@ -87,7 +91,10 @@ export class ConnectChecker {
     else this.#peers.query(dial, report);
   }
 
-  /** On its way to another host: of others only what comes to apps of this one is held. */
+  /**
+   * True for a container's connection to another host. Other non-local connections are held only if
+   * they go to apps on this host.
+   */
   #isOfContainer({ to }: PendingConnect): boolean {
     const { view } = this.#proxy;
     if (view === undefined || view.ownPortAt(to) !== undefined) return false;
@@ -97,13 +104,17 @@ export class ConnectChecker {
   #dialsOfApp({ from, to }: PendingConnect): readonly DialTarget[] | undefined {
     const { view } = this.#proxy;
     if (view === undefined) return undefined;
-    // As if a container called: one beside it then answers this host.
+    // Treat it as a connection from a container, so that a neighbouring container replies to this
+    // host.
     const arrival = { is: "plain", ...to, caller: view.client(undefined).identity } as const;
     const inbound = inboundFor(view, arrival);
     return inbound && [appTarget(inbound, arrival, from)];
   }
 
-  /** Of whom one has to listen; undefined: the agent answers by itself, or cannot know. */
+  /**
+   * Returns the targets of which at least one must listen. Undefined: the agent responds itself, or
+   * cannot check.
+   */
   #dialsFrom(call: PendingConnect): readonly DialTarget[] | undefined {
     const { view } = this.#proxy;
     const { to } = call;
@@ -135,7 +146,7 @@ export class ConnectChecker {
       if (known !== undefined && goesToOriginal(known, call.to)) return [originalOf(call)];
       for (const target of cluster.view.targets) targets.add(target);
     }
-    // A route may lead to nobody on purpose: who speaks HTTP is told so.
+    // A route may have no endpoints on purpose. An HTTP client then gets an error response.
     if (targets.size === 0 && port.protocol === "http") return undefined;
     return destinations && this.#dialsTo([...targets]);
   }
@@ -143,25 +154,28 @@ export class ConnectChecker {
   #dialsTo(targets: readonly Target[]): readonly DialTarget[] | undefined {
     const { slots } = this.#proxy.deps;
     const isHostDown = ({ endpoint }: Target): boolean => isDown(slots, endpoint);
-    // Hosts that gossip believes down are asked last.
+    // Hosts that gossip reports as down are probed last.
     const inOrder = [...targets.filter((one) => !isHostDown(one)), ...targets.filter(isHostDown)];
     const dials = inOrder.map((target) => this.#dialTo(target));
     return dials.every((dial) => dial !== undefined) ? dials : undefined;
   }
 
-  /** Undefined: its host has no agent of ours that could be asked. */
+  /** Returns undefined if the endpoint's host has no Ironmesh agent to query. */
   #dialTo({ endpoint, dialOpaque }: Target): DialTarget | undefined {
     const { view } = this.#proxy;
     const own = view?.ownPortAt(endpoint);
     if (view !== undefined && own !== undefined) return ownApp(view, own, endpoint.address);
     if (dialOpaque.is === "plain") return dialOpaque;
-    // Where a gateway is on the way, its silence would not tell whose it is.
+    // With a gateway in between, a timeout could be the fault of the gateway or of the endpoint.
     if (dialOpaque.crossNetwork !== undefined) return undefined;
     return dialOpaque.alpn === ALPN_HBONE ? undefined : { ...dialOpaque, alpn: ALPN_CONNECT_CHECK };
   }
 }
 
-/** As this host's agent dials it for callers on this host: they come by the mesh, too. */
+/**
+ * The dial target of a local app for clients on this host. Their traffic also counts as mesh
+ * traffic.
+ */
 const ownApp = (view: MeshView, at: InboundAt, address: string, from = address): DialTarget =>
   appTarget({ view, at }, { is: "mesh", serverName: "", alpn: "", at: address }, { address: from });
 
@@ -171,7 +185,10 @@ const originalOf = ({ from, to }: PendingConnect): DialTarget => ({
   source: from.address,
 });
 
-/** Wherever a connection to that port may be led; undefined: some request is answered without any server. */
+/**
+ * Returns every destination that a connection to this port may be routed to. Undefined: some
+ * requests get a response without any server.
+ */
 function destinationsOf(
   { mesh: { tables }, workload }: ClientView,
   port: ServicePort,
@@ -189,7 +206,7 @@ function destinationsOf(
   return [...destinations, ...routes.flatMap((route) => route.destinations)];
 }
 
-/** Asks one endpoint after the other, some at a time, until one is up. */
+/** Probes endpoints in order, a few at a time, until one is up. */
 class EndpointScan {
   readonly #dials: readonly DialTarget[];
   readonly #probeOne: (dial: DialTarget, done: OnConnectResult) => void;
@@ -197,7 +214,7 @@ class EndpointScan {
   #next = 0;
   #inFlight = 0;
   #isDone = false;
-  /** Of those who answered. */
+  /** The result to report if no endpoint is up. */
   #worst: ConnectResult = "silent";
 
   constructor(
@@ -237,7 +254,7 @@ class EndpointScan {
     more();
   }
 
-  /** One that refuses is an answer, whoever else is silent. */
+  /** A refusal takes precedence over timeouts of other endpoints. */
   #recordFailure(result: ConnectResult): void {
     if (result === "refused" || this.#worst === "silent") this.#worst = result;
   }

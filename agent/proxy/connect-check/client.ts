@@ -1,4 +1,5 @@
-// Asks the agents of other hosts whether an app listens: a mesh connection for each endpoint, a byte for a question, a byte for its answer.
+// Client of the connect check protocol, which queries another host's agent on whether an app
+// listens. It uses one mesh connection per endpoint, and one byte for each query and each reply.
 // server.ts is the other end.
 
 import type { MeshTarget, Stream } from "../../base/net/net.ts";
@@ -8,21 +9,27 @@ import { ErrorBoundary } from "../connection/error-boundary.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 
-/** Each is the byte that says it. */
+/** The index of a result is its byte on the wire. */
 export const CONNECT_RESULTS: readonly ConnectResult[] = ["up", "refused", "unreachable", "silent"];
-const QUERY = Uint8Array.of(63); // ?
-/** A connection without questions is kept for so long. */
+const QUERY = Uint8Array.of(63); // ASCII "?"
+/** Idle timeout of a connection without queries. */
 const IDLE_MS = 10_000;
-/** An agent that opens its listener anew, with a new certificate, refuses for a moment. */
+/**
+ * Delay before one retry. An agent refuses connections briefly while it reopens its listener with a
+ * new certificate.
+ */
 const RETRY_DELAY_MS = 50;
-/** An agent that knows no such questions is asked again after this. */
+/** Time before an agent that does not support connect checks is queried again. */
 const UNSUPPORTED_RETRY_MS = 60_000;
 const SILENT_MAX = 4_096;
 
 export class ConnectCheckClient {
   readonly #context: ThreadContext;
   readonly #connections = new Map<string, CheckConnection>();
-  /** Whose last connection ended without an answer: its agent knows no such questions, or ended. */
+  /**
+   * Targets whose last connection closed without a reply. Their agent does not support connect
+   * checks, or it exited.
+   */
   readonly #silent = new Set<string>();
 
   constructor(context: ThreadContext) {
@@ -32,12 +39,15 @@ export class ConnectCheckClient {
   query(target: MeshTarget, report: OnConnectResult): void {
     const key = `${target.as} ${target.address} ${target.port} ${target.serverName} ${target.peers.join(" ")}`;
     const connection = this.#connections.get(key);
-    // Its peer may have ended it while it was idle.
+    // Retry on loss, because the peer may have closed the idle connection.
     if (connection !== undefined) connection.query(report, () => this.query(target, report));
     else this.#connect(key, target, report);
   }
 
-  /** Why a connection of TLS failed, the runtime does not tell: it says ECONNREFUSED of a host that is away, too. */
+  /**
+   * Probes with plain TCP first. The runtime does not report why a TLS connection failed: it gives
+   * ECONNREFUSED for an unreachable host too.
+   */
   #connect(key: string, target: MeshTarget, report: OnConnectResult, isRetry = false): void {
     probe(this.#context, target, (result) => {
       if (result === "up")
@@ -77,16 +87,16 @@ class CheckConnection extends ErrorBoundary {
   readonly #isSecond: boolean;
   readonly #onClosed: (isSilent: boolean) => void;
   readonly #deadline: Deadline;
-  /** In the order in which they are answered. */
+  /** Pending queries, in the order of their replies. */
   readonly #waiting: Query[] = [];
-  /** The last ones of these, which the stream has not taken yet. */
+  /** Number of queries at the end of #waiting that are not written yet. */
   #unsent = 0;
   #isOpen = false;
   #hasReplied = false;
   #isDone = false;
   #isUnsupported = false;
 
-  /** `isSecond`: the one before ended without an answer. */
+  /** `isSecond`: the previous connection closed without a reply. */
   constructor(
     target: MeshTarget,
     context: ThreadContext,

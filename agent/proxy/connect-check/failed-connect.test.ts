@@ -1,3 +1,4 @@
+// Tests reporting a failed connect() in metrics and the flight recorder.
 import { expect, test } from "bun:test";
 import { CLIENT_ID, MeshFixture, service, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
 import { edgeKeyOf } from "../../api/session/recordings.ts";
@@ -7,7 +8,7 @@ const CLOSED = "istio_tcp_connections_closed_total";
 const from = { address: "10.0.0.1", port: 40_000 };
 const uidOf = (user: string) => (user === "client" ? 1_000 : undefined);
 
-test("a failed connect() to a service breaks its caller's edge, and is recorded", () => {
+test("a failed connect() to a service counts as a failure on its caller's edge, and is recorded", () => {
   const { client } = new MeshFixture();
   const { host } = service();
   for (const uid of [1_000, 0, undefined]) {
@@ -25,7 +26,7 @@ test("a failed connect() to a service breaks its caller's edge, and is recorded"
   ]);
 });
 
-test("a call to no service, and a call from outside, make no edge", () => {
+test("a failed connect() to an unknown address or from outside creates no edge", () => {
   const { client, server } = new MeshFixture();
   const unknown = { from, to: { address: "192.0.2.1", port: 80 }, isLocal: true };
   reportFailedConnect(client.plane, unknown, "refused", uidOf);

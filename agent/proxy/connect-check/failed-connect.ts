@@ -1,5 +1,6 @@
-// Reports a connect() that failed because no endpoint of a service listens (record 50).
-// The agent accepts no connection then, so without this report the caller's edge would turn idle and never red.
+// Reports a connect() that failed because no endpoint of a service listens (ADR 50). The agent
+// accepts no connection in that case. Without this report, the client's edge in the graph would
+// appear idle instead of failing.
 
 import { recordedCall } from "../../base/format/logged-call.ts";
 import type { ConnectResult, PendingConnect } from "../../base/net/pending-connect.ts";
@@ -14,7 +15,10 @@ type UidOf = (user: string) => number | undefined;
 
 const uids = new WeakMap<Snapshot, readonly (number | undefined)[]>();
 
-/** In the order of the workloads. `uidOf` reads a file, so each snapshot asks it once. */
+/**
+ * Returns the uid of each workload, in snapshot order. Cached per snapshot, because `uidOf` reads a
+ * file.
+ */
 function uidsOf(snapshot: Snapshot, uidOf: UidOf): readonly (number | undefined)[] {
   const known =
     uids.get(snapshot) ??
@@ -26,15 +30,18 @@ function uidsOf(snapshot: Snapshot, uidOf: UidOf): readonly (number | undefined)
   return known;
 }
 
-/** Counts a TCP connection that never opened, also for an HTTP service, and gives it to the flight recorder.
- *  The held packet names only a user. So a caller that no user selects counts as its host. */
+/**
+ * Counts a TCP connection that never opened, even for an HTTP service, and adds it to the flight
+ * recorder. The held packet identifies only a user, so a client that no user selector matches is
+ * attributed to its host.
+ */
 export function reportFailedConnect(
   { view, deps }: ProxyContext,
   { to, isLocal, uid }: PendingConnect,
   result: Exclude<ConnectResult, "up">,
   uidOf: UidOf,
 ): void {
-  // A caller from outside to an app of this host is no program of this host.
+  // A remote client that connects to a local app is not a program of this host.
   if (view === undefined || (!isLocal && view.ownPortAt(to) !== undefined)) return;
   const at = uid === undefined ? -1 : uidsOf(view.snapshot, uidOf).indexOf(uid);
   const client = view.client(at < 0 ? undefined : at);

@@ -1,4 +1,4 @@
-// Asks whether a program listens at an address, without that program noticing.
+// Probes whether a program listens at an address, without the program noticing.
 
 import {
   fallbackTargetOf,
@@ -9,10 +9,16 @@ import {
 import type { ConnectResult, OnConnectResult } from "../../base/net/pending-connect.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 
-/** A caller's kernel repeats its SYN after 1, 3 and 7 s, and each SYN is a new question. */
+/**
+ * Probe timeout. The client's kernel retransmits its SYN after 1, 3 and 7 s, and each SYN starts a
+ * new check.
+ */
 export const PROBE_TIMEOUT_MS = 5_000;
-/** Calls that arrive during a look at their server share the next look. They wait this long for the running one at most: it may have lost a
- *  packet, which TCP repeats only after a second. */
+/**
+ * Connections that arrive during a check of their server share the next check. They wait at most
+ * this long for the running one, which may have lost a packet that TCP retransmits only after a
+ * second.
+ */
 export const ROUND_MS = 50;
 
 const RESULT_BY_ERRNO: Readonly<Record<string, ConnectResult>> = {
@@ -22,10 +28,16 @@ const RESULT_BY_ERRNO: Readonly<Record<string, ConnectResult>> = {
   ETIMEDOUT: "silent",
 };
 
-/** Of a dial that failed. An error above TCP does not show whether the app listens. */
+/**
+ * Maps the error code of a failed dial to a result. An error above TCP does not show whether the
+ * app listens.
+ */
 const resultOf = (code: string): ConnectResult => RESULT_BY_ERRNO[code] ?? "up";
 
-/** See PlainTarget.isProbe. Returns a function that ends the probe without an answer. */
+/**
+ * Runs one probe; see PlainTarget.isProbe. Returns a function that cancels it without reporting a
+ * result.
+ */
 export function probe(
   context: ThreadContext,
   where: OriginalDestination | PlainTarget,

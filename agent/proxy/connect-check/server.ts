@@ -1,5 +1,6 @@
-// Tells agents of other hosts whether a local app listens. The asking agent has proven its identity, and learns no more than a
-// connect() to the app's port tells. client.ts is the other end.
+// Server of the connect check protocol, which reports to other hosts' agents whether a local app
+// listens. The querying agent is authenticated, and learns no more than a connect() to the app's
+// port would reveal. client.ts is the other end.
 
 import type { Stream } from "../../base/net/net.ts";
 import type { ConnectResult } from "../../base/net/pending-connect.ts";
@@ -11,14 +12,17 @@ import type { ProxyContext } from "../context/proxy-context.ts";
 import { CONNECT_RESULTS } from "./client.ts";
 import { probe, ROUND_MS } from "./probe.ts";
 
-/** A peer with more open questions does not read answers, and is cut. */
+/** Maximum pending queries. A peer that exceeds it is not reading replies and is disconnected. */
 const PENDING_QUERIES_MAX = 1_024;
 const REPLIES = CONNECT_RESULTS.map((_, at) => new Uint8Array(PENDING_QUERIES_MAX).fill(at));
 
-/** One probe of the app. It answers all questions that came before it, and none that comes later. */
+/**
+ * One probe of the app. Its result applies to all queries received before it started, and to no
+ * later ones.
+ */
 interface RunningProbe {
   readonly startMs: number;
-  /** How many questions the connection had received when it began. */
+  /** Number of queries that the connection had received when the probe started. */
   readonly upTo: number;
   cancel(): void;
 }
@@ -29,10 +33,13 @@ export class ConnectCheckServer extends ErrorBoundary implements OpenConnection 
   readonly #arrival: Arrival;
   readonly #stream: Stream;
   readonly #nextProbe: Deadline;
-  /** Counts of questions since the connection began. */
+  /** Query counts since the connection opened. */
   #received = 0;
   #replied = 0;
-  /** Two at most, the older first. The older one runs to its end, so that a slow or silent app gets its answer too. */
+  /**
+   * At most two probes, the older first. The older one runs to completion, so that a slow or
+   * unresponsive app also yields a result.
+   */
   #probes: readonly RunningProbe[] = [];
 
   constructor(proxy: ProxyContext, arrival: Arrival, stream: Stream) {
@@ -52,7 +59,10 @@ export class ConnectCheckServer extends ErrorBoundary implements OpenConnection 
     else this.#scheduleProbe();
   }
 
-  /** Only a new question starts a look, so an app with a full accept queue gets no more probes than its callers send SYNs. */
+  /**
+   * Only a new query starts a probe, so an app with a full accept queue gets no more probes than
+   * its clients send SYNs.
+   */
   #scheduleProbe(): void {
     const last = this.#probes.at(-1);
     if (this.#received === (last?.upTo ?? this.#replied)) return;
@@ -109,7 +119,7 @@ export class ConnectCheckServer extends ErrorBoundary implements OpenConnection 
   }
   onSnapshotChanged(): void {}
   endIdle(): number {
-    return Number.POSITIVE_INFINITY; // its peer ends it
+    return Number.POSITIVE_INFINITY; // the peer closes it
   }
 
   cut(): void {

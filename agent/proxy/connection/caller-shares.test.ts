@@ -1,3 +1,4 @@
+// Tests fair sharing of the agent's connection limit among callers and threads.
 import { expect, test } from "bun:test";
 import { SeededRandom } from "../../base/clock.ts";
 import { SharedSlots } from "../../base/slots.ts";
@@ -80,7 +81,7 @@ class Agent {
     return this.slots.read(0);
   }
 }
-/** As many as get in, each of which speaks before the next comes. */
+/** Opens up to `count` connections. Each sends data before the next is opened. */
 function talkers(thread: Thread, count: number, caller: string, member?: string): Connection[] {
   const all: Connection[] = [];
   for (let i = 0; i < count; i++) {
@@ -93,23 +94,23 @@ function talkers(thread: Thread, count: number, caller: string, member?: string)
 const openOf = (connections: readonly Connection[]): number =>
   connections.filter(({ isOpen }) => isOpen).length;
 
-test("one caller may have every connection while nobody else wants one", () => {
+test("one caller may use all connections while no other needs one", () => {
   const agent = new Agent(300);
   expect(openOf(agent.thread.many(300, "a"))).toBe(300);
   expect(agent.events).toEqual([]);
 });
 
-test("at the limit the largest caller loses its oldest silent connection, whoever comes", () => {
+test("at the limit the largest caller loses its oldest silent connection", () => {
   const agent = new Agent(300);
   const idle = agent.thread.many(10, "small");
   const greedy = agent.thread.many(400, "greedy");
   expect(greedy).toHaveLength(400);
-  expect(greedy.findIndex(({ isOpen }) => isOpen)).toBe(110); // in the order they came
+  expect(greedy.findIndex(({ isOpen }) => isOpen)).toBe(110); // Dropped in arrival order.
   expect(openOf(agent.thread.many(5, "new"))).toBe(5);
   expect([openOf(idle), openOf(greedy), agent.open]).toEqual([10, 285, 300]);
 });
 
-test("a caller above its part without a silent connection is refused, and takes nothing from others", () => {
+test("a caller above its share with no silent connection is rejected, and evicts no other", () => {
   const agent = new Agent(300);
   const others = agent.thread.many(10, "other");
   const greedy = talkers(agent.thread, 290, "greedy");
@@ -117,7 +118,7 @@ test("a caller above its part without a silent connection is refused, and takes 
   expect([openOf(others), openOf(greedy)]).toEqual([10, 290]);
 });
 
-test("a caller within its part gets in though nothing is silent, up to an eighth beyond the limit", () => {
+test("a caller within its share is admitted up to an eighth beyond the limit if no connection is silent", () => {
   const agent = new Agent(300);
   talkers(agent.thread, 300, "greedy");
   const others = ["b", "c", "d"].flatMap((name) => talkers(agent.thread, 20, name));
@@ -125,7 +126,7 @@ test("a caller within its part gets in though nothing is silent, up to an eighth
   expect(agent.thread.connect("greedy")).toBeUndefined();
 });
 
-test("a caller within its part keeps its silent connections, on every thread, while there is room beyond the limit", () => {
+test("a caller within its share keeps its silent connections on all threads while the reserve lasts", () => {
   const agent = new Agent(300, 2);
   const other = agent.threads[1] as Thread;
   talkers(agent.thread, 280, "greedy");
@@ -139,7 +140,7 @@ test("a caller within its part keeps its silent connections, on every thread, wh
   expect(agent.events).toEqual([]);
 });
 
-test("members of one caller cannot use up what is kept for others", () => {
+test("members of one group cannot use up the reserve for other callers", () => {
   const agent = new Agent(300);
   talkers(agent.thread, 300, "outsiders", "10.0.0.1");
   const addresses = Array.from({ length: 40 }, (_, i) => `10.0.1.${i}`);
@@ -148,7 +149,7 @@ test("members of one caller cannot use up what is kept for others", () => {
   expect(talkers(agent.thread, 19, "workload")).toHaveLength(19);
 });
 
-test("inside a group its largest member loses first", () => {
+test("within a group the largest member loses connections first", () => {
   const agent = new Agent(300);
   const quiet = agent.thread.many(20, "outsiders", "10.0.0.1");
   const greedy = agent.thread.many(280, "outsiders", "10.0.0.2");
@@ -157,7 +158,7 @@ test("inside a group its largest member loses first", () => {
   expect([openOf(quiet), openOf(greedy)]).toEqual([20, 220]);
 });
 
-test("a member that holds most and is never silent takes nothing from the silent ones beside it", () => {
+test("the largest member of a group cannot evict silent connections of other members", () => {
   const agent = new Agent(300);
   const quiet = agent.thread.many(20, "outsiders", "10.0.0.1");
   talkers(agent.thread, 280, "outsiders", "10.0.0.2");
@@ -165,7 +166,7 @@ test("a member that holds most and is never silent takes nothing from the silent
   expect(openOf(quiet)).toBe(20);
 });
 
-test("silent connections of another thread make room as well", () => {
+test("silent connections on another thread are evicted too", () => {
   const agent = new Agent(300, 2);
   const greedy = agent.thread.many(300, "greedy");
   const other = agent.threads[1] as Thread;
@@ -176,7 +177,7 @@ test("silent connections of another thread make room as well", () => {
   expect([openOf(greedy), agent.open]).toEqual([200, 300]);
 });
 
-test("a caller is named once a minute, by whichever thread", () => {
+test("a caller is reported once a minute across all threads", () => {
   const agent = new Agent(10, 3);
   for (const thread of agent.threads) thread.many(20, "greedy");
   expect(agent.events).toEqual(["dropped greedy"]);
@@ -185,7 +186,7 @@ test("a caller is named once a minute, by whichever thread", () => {
   expect(agent.events).toEqual(["dropped greedy", "dropped greedy"]);
 });
 
-test("callers that come once and never again are forgotten", () => {
+test("callers without connections are forgotten", () => {
   const agent = new Agent(10);
   for (let i = 0; i < 2_000; i++) agent.thread.connect("outsiders", `${i}`)?.close();
   const again = agent.thread.shares.of("outsiders", "1999");
@@ -193,9 +194,10 @@ test("callers that come once and never again are forgotten", () => {
   expect(agent.open).toBe(0);
 });
 
-// 40 callers on 3 threads; 5 of them open silent connections all the time. What cut() expects holds throughout: what has spoken stays.
+// Simulates 40 callers on 3 threads, 5 of which keep opening silent connections. cut() asserts
+// throughout that only silent connections are dropped.
 for (const seed of [1, 2, 3, 4, 5]) {
-  test(`small callers always get in while greedy ones open silent connections (seed ${seed})`, () => {
+  test(`small callers are always admitted while greedy ones open silent connections (seed ${seed})`, () => {
     const agent = new Agent(200, 3);
     const random = new SeededRandom(seed);
     const pick = <T>(from: readonly T[]): T => from[Math.floor(random.unit() * from.length)] as T;

@@ -1,19 +1,20 @@
-// Which caller holds how many of the agent's connections, and which one loses a connection when the limit is reached. Below the limit
-// nobody is limited. At the limit every caller has an equal part, and parts divide again inside a caller:
+// Divides the agent's connection limit fairly among callers, and chooses the connection to drop at
+// the limit. Below the limit no caller is restricted. At the limit every caller has an equal share,
+// which is subdivided:
 //
 //   all -> a workload of this host
 //       -> programs of no workload -> a user
-//       -> another host -> an identity that it proved
-//       -> outsiders    -> an address (of IPv6 a /64)
+//       -> another host -> an authenticated identity
+//       -> external clients -> an address (for IPv6, a /64)
 //
-// A connection is silent until its first request head is whole or, where bytes are relayed, until either side has sent one. Only silent
-// connections are dropped, the oldest of the largest caller first. Counts hold for all threads; each thread chooses among its own connections.
-// docs/decisions/0044-shares-of-callers.md
+// A connection is silent until its first request head is complete or, for a relay, until either
+// side has sent a byte. Only silent connections are dropped, the oldest of the largest caller
+// first. Counts cover all threads, but each thread drops only its own connections (ADR 44).
 import type { Slots } from "../../base/slots.ts";
 
-/** A connection that may have to give way while it is silent. */
+/** A connection that may be dropped while it is silent. */
 export interface SilentConnection {
-  /** Resets it and calls CallerShares.leave(). */
+  /** Resets the connection and calls CallerShares.leave(). */
   cut(): void;
 }
 
@@ -22,42 +23,56 @@ export type CallerKey = string | number;
 /** One caller, or a group of them. */
 export interface Share {
   readonly key: CallerKey;
-  /** Undefined: all callers. */
+  /** Undefined for the root, which stands for all callers. */
   readonly parent: Share | undefined;
 }
 
 export interface CallerSharesConfig {
-  /** Connections of all callers and threads. */
+  /** Connection limit for all callers and threads together. */
   readonly connectionsMax: number;
-  /** Counts them. */
+  /** The slot that counts all connections. */
   readonly connectionsSlot: number;
-  /** Slots that count the connections of each caller, chosen by a keyed hash: SLOTS_PER_CALLER for each. Two callers on one place
-   *  share a part; with the default of 16,384 places that is one chance in 16,384 for any two. */
+  /**
+   * Slots that count each caller's connections, in buckets of SLOTS_PER_CALLER chosen by a keyed
+   * hash. Two callers in one bucket have one share. With the default of 16,384 buckets, that chance
+   * is 1 in 16,384 for any pair.
+   */
   readonly callerSlots: { readonly first: number; readonly count: number };
 }
 
 export interface CallerSharesDeps {
   readonly slots: Slots;
-  /** Keyed, so that no caller can choose whose place it shares; the same on all threads. */
+  /** A keyed hash, so that a caller cannot choose its bucket. It is the same on all threads. */
   hash(text: string): number;
   wallMs(): number;
-  /** The limit is exceeded and this thread has nothing to drop: others may. */
+  /**
+   * Requests that other threads drop connections. Called when the limit is exceeded and this thread
+   * has none to drop.
+   */
   requestShed(): void;
-  /** `isFirst`: this minute no thread has told of this caller. */
+  /** `isFirst`: no thread has reported this caller in the current minute. */
   onDropped(caller: Share, connections: number, isFirst: boolean): void;
   onRefused(caller: Share, connections: number, isFirst: boolean): void;
 }
 
-/** Its connections, and the minute in which the log last named it. */
+/**
+ * One slot counts the caller's connections; the other holds the minute in which it was last logged.
+ */
 export const SLOTS_PER_CALLER = 2;
-/** A caller within its part gets in even when nothing is silent: up to an eighth beyond the limit. */
+/**
+ * A caller within its share is admitted even if no connection is silent, up to an eighth beyond the
+ * limit.
+ */
 const RESERVE = 1 / 8;
-/** Callers that are compared to find the largest. */
+/** Maximum number of callers compared to find the largest. */
 const COMPARED_MAX = 64;
-/** Callers without a connection that are remembered, for each group. */
+/** Maximum number of cached callers without connections, per group. */
 const IDLE_CALLERS_MAX = 256;
 const MINUTE_MS = 60_000;
-/** Other threads are asked to drop silent connections this often at most; they drop as many as are too many. */
+/**
+ * Minimum interval between shed requests to other threads. Each request makes them drop the whole
+ * excess.
+ */
 const SHED_INTERVAL_MS = 10;
 
 class Node implements Share {
@@ -67,16 +82,16 @@ class Node implements Share {
   readonly nodes = new Map<CallerKey, Node>();
   /** Connections on this thread. */
   here = 0;
-  /** Nodes that have connections on this thread. */
+  /** Number of child nodes with connections on this thread. */
   busyNodes = 0;
-  /** Silent connections on this thread, its nodes' included. */
+  /** Silent connections on this thread, including those of child nodes. */
   silentHere = 0;
-  /** Nodes that have silent connections on this thread, and some that had. */
+  /** Child nodes with silent connections on this thread. May contain stale entries. */
   readonly droppable = new Set<Node>();
   isInDroppable = false;
-  /** The largest of them, when one was last looked for. */
+  /** The largest of those children at the last search. */
   largest: Node | undefined;
-  /** In the order they came. */
+  /** Oldest first. */
   readonly silent = new Set<SilentConnection>();
 
   constructor(key: CallerKey, parent: Node | undefined, slot: number) {
@@ -98,7 +113,7 @@ export class CallerShares {
     this.#root = new Node("", undefined, config.connectionsSlot);
   }
 
-  /** `member`: the part of the caller's share that this connection belongs to, if the share is divided. */
+  /** Returns the share of a caller. If the share is subdivided, `member` selects the part. */
   of(caller: CallerKey, member?: CallerKey): Share {
     const group = this.#root.nodes.get(caller) ?? this.#add(this.#root, caller);
     if (member === undefined) return group;
@@ -120,12 +135,15 @@ export class CallerShares {
     return caller === undefined ? [] : [(caller as Node).slot, ...this.slotsOf(caller.parent)];
   }
 
-  /** Half of the connections are in use. */
+  /** True if at least half of the connection limit is in use. */
   get isScarce(): boolean {
     return this.#connectionsOf(this.#root) * 2 >= this.#config.connectionsMax;
   }
 
-  /** Counts one more connection of this caller. False: there is no room for it, and it is not counted. */
+  /**
+   * Counts a new connection of this caller. Returns false, without counting it, if there is no
+   * capacity.
+   */
   enter(caller: Share): boolean {
     const node = caller as Node;
     const total = this.#count(node);
@@ -136,7 +154,7 @@ export class CallerShares {
     return false;
   }
 
-  /** Returns the connections of all callers. */
+  /** Counts one connection and returns the total of all callers. */
   #count(caller: Node): number {
     const { slots } = this.#deps;
     let total = 0;
@@ -159,7 +177,10 @@ export class CallerShares {
     }
   }
 
-  /** A connection that is no longer silent counts for another caller. False: that one has no room for it, and it stays where it was. */
+  /**
+   * Moves a connection that is no longer silent to another caller's share. Returns false, and
+   * changes nothing, if that share has no capacity.
+   */
   move(from: Share, to: Share): boolean {
     this.leave(from);
     if (this.enter(to)) return true;
@@ -167,7 +188,7 @@ export class CallerShares {
     return false;
   }
 
-  /** It may be dropped from now on. */
+  /** Marks the connection as silent, so that it may be dropped. */
   markSilent(caller: Share, connection: SilentConnection): void {
     const leaf = caller as Node;
     leaf.silent.add(connection);
@@ -179,7 +200,7 @@ export class CallerShares {
     }
   }
 
-  /** It may not be dropped any more: it has spoken, or is gone. */
+  /** Protects the connection from being dropped, because it has sent data or has closed. */
   unmarkSilent(caller: Share, connection: SilentConnection): void {
     const leaf = caller as Node;
     if (!leaf.silent.delete(connection)) return;
@@ -189,7 +210,7 @@ export class CallerShares {
 
   // ---- at the limit
 
-  /** For a connection that is counted already. */
+  /** Tries to free capacity for a connection that is already counted. */
   #freeCapacity(newcomer: Node, total: number): boolean {
     const greediest = this.#greediest(0);
     const isGroupWithin = this.#isWithin(groupOf(newcomer));
@@ -200,7 +221,8 @@ export class CallerShares {
     if (this.#drop(greediest)) return true;
     const { connectionsMax } = this.#config;
     const reserve = Math.ceil(connectionsMax * RESERVE);
-    // The second half is for callers whose group is within its part: members of a large group cannot use it up.
+    // The second half of the reserve is for callers whose group is within its share, so that a
+    // large group cannot exhaust it.
     if (total <= connectionsMax + (isGroupWithin ? reserve : Math.floor(reserve / 2))) {
       this.#requestShed();
       return true;
@@ -215,15 +237,21 @@ export class CallerShares {
     this.#deps.requestShed();
   }
 
-  /** Another thread let somebody in beyond the limit: silent connections of callers above their part make up for it. */
+  /**
+   * Drops silent connections of callers above their share, after another thread admitted a
+   * connection beyond the limit.
+   */
   shed(): void {
     const { connectionsMax, connectionsSlot } = this.#config;
     while (this.#deps.slots.read(connectionsSlot) > connectionsMax)
       if (!this.#drop(this.#greediest(1))) return;
   }
 
-  /** Of those that have something to lose here, the largest member above its part of the largest group above its part. A caller within
-   *  its part keeps its silent connections: they may be a moment old. `others`: groups that this thread does not know. */
+  /**
+   * Among callers with silent connections on this thread, finds the largest over-share member of
+   * the largest over-share group. A caller within its share keeps its silent connections, because
+   * they may be brand new. `others` is the number of groups unknown to this thread.
+   */
   #greediest(others: number): Node | undefined {
     return this.#largestLeaf(this.#root, (node) => !this.#isWithin(node, others));
   }
@@ -244,7 +272,7 @@ export class CallerShares {
     return leaf;
   }
 
-  /** The largest of last time, and some others. */
+  /** Yields the previous largest child and a bounded sample of the others. */
   *#droppableIn(parent: Node): Iterable<Node> {
     const { largest } = parent;
     if (largest !== undefined && largest.silentHere > 0) yield largest;
@@ -256,7 +284,7 @@ export class CallerShares {
     }
   }
 
-  /** By their groups, or within one group. */
+  /** Compares the two groups, or the two callers if they are in the same group. */
   #isLarger(one: Node, other: Node): boolean {
     const groups = [groupOf(one), groupOf(other)] as const;
     const [a, b] = groups[0] === groups[1] ? [one, other] : groups;
@@ -271,25 +299,28 @@ export class CallerShares {
     return this.#connectionsOf(node) <= this.#fairShareOf(node, others);
   }
 
-  /** By the callers that this thread knows: connections are spread over threads at random. */
+  /**
+   * Computes a node's fair share from the callers on this thread. That is sufficient because
+   * connections are spread over threads at random.
+   */
   #fairShareOf({ parent }: Node, others: number): number {
     if (parent === undefined) return this.#config.connectionsMax;
     const count = Math.max(1, parent.busyNodes) + (parent === this.#root ? others : 0);
     return this.#fairShareOf(parent, others) / count;
   }
 
-  /** The oldest silent connection of `from`. False: it has none. */
+  /** Drops the oldest silent connection of `from`. Returns false if it has none. */
   #drop(from: Node | undefined): boolean {
     const [oldest] = from?.silent ?? [];
     if (from === undefined || oldest === undefined) return false;
     const { isFirst, connections } = this.#claimReport(from);
-    this.unmarkSilent(from, oldest); // whatever cut() does, it is not chosen again
+    this.unmarkSilent(from, oldest); // so that it is not chosen again, regardless of cut()
     this.#deps.onDropped(from, connections, isFirst);
     oldest.cut();
     return true;
   }
 
-  /** `held`: by its group. */
+  /** Returns whether to log this caller now, and the connection count of its group. */
   #claimReport(caller: Node): { readonly isFirst: boolean; readonly connections: number } {
     const { slots, wallMs } = this.#deps;
     const group = groupOf(caller);
@@ -305,6 +336,6 @@ function removeFromDroppable(node: Node, parent: Node): void {
   node.isInDroppable = false;
 }
 
-/** The share at the first level that it is, or is part of. */
+/** Returns the top-level share that the node belongs to, which may be the node itself. */
 const groupOf = (node: Node): Node =>
   node.parent?.parent === undefined ? node : groupOf(node.parent);

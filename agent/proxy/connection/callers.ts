@@ -1,15 +1,19 @@
-// Whom a connection belongs to, for caller-shares.ts, and what logs call that caller.
+// Maps a connection to its caller's share of the connection limit (caller-shares.ts), and names
+// that caller in logs.
 import { networkOf } from "../../base/net/ip-text.ts";
 import type { MeshPeer, Stream } from "../../base/net/net.ts";
 import type { CallerShares, Share } from "./caller-shares.ts";
 
-/** Their users divide it. */
+/** This share is subdivided by user. */
 export const NO_WORKLOAD = "programs of no workload";
-/** Together they have the part of one caller; their addresses divide it. */
+/** All external clients together have one share, subdivided by address. */
 const EXTERNAL_CLIENTS = "outsiders";
 
-/** A program of this host, by the listener that the kernel chose for it. Those of no workload share one: there `userOf` says whose it is,
- *  which costs a question to the kernel, and so is asked only when connections become scarce. */
+/**
+ * Returns the share of a local program, identified by the listener that the kernel chose. Programs
+ * of no workload share one listener, so `userOf` tells them apart. It costs a kernel query and is
+ * called only when connections are scarce.
+ */
 export function callerOfProgram(
   shares: CallerShares,
   { name, workload }: { readonly name: string; readonly workload: number | undefined },
@@ -17,26 +21,28 @@ export function callerOfProgram(
 ): Share {
   if (workload !== undefined) return shares.of(name);
   if (userOf === undefined || !shares.isScarce) return shares.of(name, "any user");
-  // The kernel does not find a client whose port the redirect had to change because another connection had it. Such clients get a share of
-  // their own: the one of "any user" may be used up.
+  // The kernel cannot find a client whose source port the redirect changed because of a collision.
+  // Such clients get their own share, because the share of "any user" may be exhausted.
   const user = userOf();
   return shares.of(name, user === undefined ? "unknown user" : `uid ${user}`);
 }
 
-/** Another host of the mesh, however many identities it holds. */
+/**
+ * Returns the share of another mesh host. A host has one share, however many identities it holds.
+ */
 export const callerOfPeer = (
   shares: CallerShares,
   { identity }: MeshPeer,
   { peerAddress }: Pick<Stream, "peerAddress">,
 ): Share => shares.of(peerAddress, identity);
 
-/** It has proven nothing. */
+/** Returns the share of an unauthenticated client. */
 export const externalCaller = (
   shares: CallerShares,
   { peerAddress }: Pick<Stream, "peerAddress">,
 ): Share => externalCallerIn(shares, networkOf(peerAddress));
 
-/** `network`: as networkOf() has it. */
+/** `network` is a result of networkOf(). */
 export const externalCallerIn = (shares: CallerShares, network: string): Share =>
   shares.of(EXTERNAL_CLIENTS, network);
 

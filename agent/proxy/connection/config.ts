@@ -1,59 +1,106 @@
 // Every limit and timeout of the data path, with its default. docs/reference/limits.md lists them for operators.
 import { HEAD_LIMITS } from "../../protocol/http1/head.ts";
 
-/** What one agent may add to a head. More than any tail we make: identity, ids and the header operations of one route. */
+/**
+ * Maximum bytes that one agent may add to a head. It is more than enough for identity, ids and the
+ * header operations of one route.
+ */
 export const TAIL_BYTES_MAX = 8192;
 
 export interface DataPlaneConfig {
-  /** How long a client may take for a whole request head, counted from its first byte. Default 10,000 (Envoy: 0, off). */
+  /**
+   * Time for a client to send a complete request head, counted from its first byte. Default 10,000
+   * (Envoy: 0, off).
+   */
   readonly headerTimeoutMs: number;
-  /** How long a client may go without sending more of a body that the app waits for: a byte of a chunked one, 1 KiB (or the rest) of one
-   *  of a given length. Default 0: as long as its app allows. A limit breaks slow uploads; without one a slow sender holds an app's worker
-   *  for as long as it would without the mesh. */
+  /**
+   * Time for a client to send more of a body that the app waits for. Progress is one byte of a
+   * chunked body, or 1 KiB (or the rest) of a fixed-length body. Default 0: only the app limits it.
+   * A limit breaks slow uploads. Without one, a slow sender occupies an app's worker as long as it
+   * would without the mesh.
+   */
   readonly bodyTimeoutMs: number;
-  /** Fields of a request's or response's head. Default 100, as Envoy. Higher costs a thread 34 bytes a field.
-   *  What comes from a peer's agent may have 64 more, and 8 KiB: what agents and routes add. */
+  /**
+   * Maximum header fields in a request or response. Default 100, as in Envoy. Each additional field
+   * costs a thread 34 bytes. Heads from a peer's agent may have 64 more fields and 8 KiB more, for
+   * additions by agents and routes.
+   */
   readonly headersMax: number;
-  /** How long a downstream HTTP connection may stay without a request. Default 3,600,000, as Envoy. */
+  /**
+   * Idle timeout of a downstream HTTP connection without requests. Default 3,600,000, as in Envoy.
+   */
   readonly idleTimeoutMs: number;
-  /** How long a request may stay without a byte in either direction. Default 0: as long as its client and its app like (Envoy's
-   *  stream_idle_timeout: 300,000). A limit cuts reports, event streams, long polls and gRPC watches. */
+  /**
+   * Idle timeout of a request without bytes in either direction. Default 0: no limit (Envoy's
+   * stream_idle_timeout: 300,000). A limit breaks slow reports, event streams, long polls and gRPC
+   * watches.
+   */
   readonly streamIdleTimeoutMs: number;
-  /** How long an opaque connection or a tunnel may stay without a byte. Default 0: as long as both ends like (Envoy: 3,600,000). A limit
-   *  cuts pooled database connections and shells. Clients that are gone are found by TCP's keepalive. */
+  /**
+   * Idle timeout of an opaque connection or a tunnel. Default 0: no limit (Envoy: 3,600,000). A
+   * limit breaks pooled database connections and shells. TCP keepalive detects dead clients.
+   */
   readonly tcpIdleTimeoutMs: number;
-  /** How long a client may stay silent before its connection is carried as opaque TCP. Default 1,000.
-   *  Lower breaks slow clients; higher delays server-first protocols (MySQL, SMTP) by this much. */
+  /**
+   * Protocol detection timeout, after which a silent client's connection is relayed as opaque TCP.
+   * Default 1,000. A lower value breaks slow clients. Server-first protocols (MySQL, SMTP) are
+   * delayed by this much.
+   */
   readonly detectTimeoutMs: number;
-  /** How long a client may take for its ClientHello where a route or policy hangs on the name in it. Default 10,000. Elsewhere
-   *  detectTimeoutMs is all that is waited. */
+  /**
+   * Time for a client to send its ClientHello if a route or policy depends on the SNI. Default
+   * 10,000. Otherwise only detectTimeoutMs applies.
+   */
   readonly helloTimeoutMs: number;
-  /** How long a dial to a local app may take. Default 5,000. To other hosts the DestinationRule decides. */
+  /**
+   * Connect timeout for local apps. Default 5,000. For other hosts, the DestinationRule sets it.
+   */
   readonly appConnectTimeoutMs: number;
-  /** Idle connections to a local app are closed after this. Default 4,000: less than the 5 s after which Node closes them itself, so
-   *  that no request meets a connection that is just being closed. */
+  /**
+   * Idle timeout of connections to a local app. Default 4,000. That is below Node's own 5 s, so
+   * that no request races with the app's close.
+   */
   readonly appIdleTimeoutMs: number;
-  /** Downstream connections of the agent, all threads together. Default 65,536. Who loses one when it is reached: caller-shares.ts. */
+  /**
+   * Maximum downstream connections of the agent, over all threads. Default 65,536. caller-shares.ts
+   * chooses the connections to drop at the limit.
+   */
   readonly connectionsMax: number;
-  /** How long a connection that we close with bytes still coming in is listened to, so that its last answer is not lost to a
-   *  reset. Default 1,000, as Envoy's delayed_close_timeout. */
+  /**
+   * Time to keep reading from a connection that we close while bytes still arrive, so that a reset
+   * does not discard the last response. Default 1,000, as Envoy's delayed_close_timeout.
+   */
   readonly lingerMs: number;
-  /** How much of a request is kept so that it can be tried again. Default 65,536; a longer one is tried once. */
+  /**
+   * Maximum request bytes buffered for a retry. Default 65,536. A larger request is not retried.
+   */
   readonly replayBytesMax: number;
-  /** Requests of one thread that may wait for a decision from elsewhere at once: others are answered 503. Each holds its head, and what came
-   *  with it. A caller may have as many as are still free, so half of them if it is the only one. Default 4,096. */
+  /**
+   * Maximum requests per thread that wait for an external decision; further ones get 503. Each
+   * holds its head and the bytes that arrived with it. A caller may have as many as remain free, so
+   * a single caller gets half. Default 4,096.
+   */
   readonly pausedRequestsMax: number;
-  /** Requests on one downstream connection before it is closed in order; 0: no bound. Default 0, as Envoy. */
+  /**
+   * Requests on one downstream connection before it is closed gracefully. Default 0: no limit, as
+   * in Envoy.
+   */
   readonly requestsPerConnectionMax: number;
-  /** Once draining, how long open requests may take until their connections are cut. Default 45,000. */
+  /**
+   * Time for in-flight requests to finish during a drain, before their connections are reset.
+   * Default 45,000.
+   */
   readonly drainTimeoutMs: number;
   /** Slot of base/slots.ts that counts downstream connections of all threads. */
   readonly connectionsSlot: number;
   /** Slots that count the connections of each caller; see caller-shares.ts. */
   readonly callerSlots: { readonly first: number; readonly count: number };
-  /** The redirect's own ports, beside the workloads' outbound ports: a connection that was going there is a loop. */
+  /**
+   * The redirect's own ports, in addition to the workloads' outbound ports. A connection with one
+   * of them as its original destination is a loop.
+   */
   readonly listenerPorts: readonly number[];
-  /** Fill buffers that are given back, so that a stale reference shows. Default false; tests set it. */
+  /** Overwrites returned buffers to expose use after free. Default false; tests set it. */
   readonly poisonsBuffers: boolean;
 }
 
@@ -80,6 +127,6 @@ export const DATA_PLANE_DEFAULTS: DataPlaneConfig = {
   poisonsBuffers: false,
 };
 
-/** When a limit that began at `sinceMs` is reached; one of 0 never is. */
+/** Returns the deadline of a timeout that started at `sinceMs`, or Infinity if `limitMs` is 0. */
 export const dueAfter = (sinceMs: number, limitMs: number): number =>
   limitMs === 0 ? Number.POSITIVE_INFINITY : sinceMs + limitMs;

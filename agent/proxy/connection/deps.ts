@@ -1,4 +1,5 @@
-// What the data path of a thread is given: sockets, time, randomness, memory that threads share, and whom it tells.
+// The dependencies injected into a thread's data plane: sockets, time, randomness, shared memory,
+// logs and metrics.
 import type { Clock, Random } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Network, OriginalDestination } from "../../base/net/net.ts";
@@ -11,40 +12,58 @@ import type { VerifyDeps } from "../../policy/jwt/validate.ts";
 import type { Http2Deps } from "../../protocol/http2/thread-state.ts";
 import type { KeyedBuckets } from "../../resilience/keyed-buckets.ts";
 
-/** For tokens of end users. */
+/** Dependencies for verifying end users' JWTs. */
 export interface TokenDeps {
   readonly verify: VerifyDeps["verify"];
-  /** Some token needs newer keys than are known of that URL; hearKeys() follows, always. */
+  /**
+   * Requests a JWKS refresh, because a token needs newer keys than those cached for this URL. A
+   * call of onKeys() always follows.
+   */
   requestKeys(url: string): void;
-  /** See TokenDeskDeps. */
+  /** See JwtVerifierDeps. */
   onJudging?(): void;
 }
 
 export interface DataPlaneDeps {
   readonly network: Network;
-  /** What its HTTP/2 connections share. */
+  /** State shared by the thread's HTTP/2 connections. */
   readonly http2: Http2Deps;
   readonly clock: Clock;
   readonly wheel: TimerWheel;
   readonly random: Random;
   readonly slots: Slots;
-  /** Rate limits' buckets of callers; the agent's, as slots are. */
+  /** Per-caller token buckets for rate limits. Shared by all threads, like the slots. */
   readonly buckets: KeyedBuckets;
   readonly metrics: SeriesTable;
   readonly accessLog: AccessLog;
   readonly decisions: DenialLog;
   readonly log: Log;
   readonly tokens: TokenDeps;
-  /** Is this an address of this host now, whatever the snapshot knows? */
+  /** True if the address currently belongs to this host, regardless of the snapshot. */
   isLocalAddress(address: string): boolean;
-  /** The uid behind a connection of a local program, if the kernel still knows it: to share by, never to trust. */
+  /**
+   * Returns the uid behind a local program's connection, if the kernel still has it. Use it for
+   * fair sharing only, never for authentication.
+   */
   userOf(from: OriginalDestination, to: OriginalDestination): number | undefined;
-  /** Somebody dials an endpoint of that name; hearNames() follows, now or later. */
+  /**
+   * Reports that an endpoint with this host name is being dialled. A call of onNamesResolved()
+   * follows, now or later.
+   */
   useName(name: string): void;
-  /** The agent has more connections than it may: the other threads drop silent ones (DataPlane.shed). */
+  /**
+   * Makes the other threads drop silent connections (DataPlane.shed), because the agent is over its
+   * connection limit.
+   */
   shedElsewhere(): void;
-  /** The answer to an ACME authority that asks for this token (challenge.ts). Absent: no gateway runs here. */
+  /**
+   * Returns the response to an ACME HTTP-01 challenge for this token (acme-challenge.ts). Absent if
+   * no gateway runs here.
+   */
   challengeResponse?(token: string): string | undefined;
-  /** A bug of ours was caught at a connection's root; the connection is gone, the rest goes on. */
+  /**
+   * Reports an internal error caught by a connection's error boundary. Only that connection is
+   * lost.
+   */
   bug(error: unknown): void;
 }

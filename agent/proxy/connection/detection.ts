@@ -1,16 +1,19 @@
-// Looks at a connection's first bytes where the port's protocol is not declared, with a deadline: a client that stays silent is
-// waiting for the server to speak, and is carried as opaque TCP.
+// Protocol detection (sniffing) for ports without a declared protocol. A client that sends nothing
+// before the deadline is assumed to wait for the server, and is relayed as opaque TCP.
 import type { Stream } from "../../base/net/net.ts";
 import { type Detected, detect, isWorthDetecting } from "../../protocol/detect.ts";
 import { FirstBytes } from "./first-bytes.ts";
 import { isServerFirst, noteServerFirst, type OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
-/** Takes the stream over: sets its handler, or resets it. Bytes that came so far follow as the handler's first event. `spoke`, if given, wants to
- *  know who of an opaque connection speaks first. */
+/**
+ * Takes over the stream by setting its handler or resetting it. Bytes received so far become the
+ * handler's first event. If given, `onFirstByte` must be called with the side of an opaque
+ * connection that sends first.
+ */
 export type TakeOver = (protocol: "http" | "opaque", onFirstByte?: OnFirstByte) => void;
 
-/** `place`: where it goes, as all that goes there says. */
+/** `destinationKey` is the same for all connections to one destination. */
 export function detectProtocol(
   stream: Stream,
   context: ThreadContext,
@@ -29,7 +32,7 @@ export function detectProtocol(
 
 class Detection extends FirstBytes {
   readonly #takeOver: TakeOver;
-  /** A request may be on its way: it gets the time that a head may take. */
+  /** The bytes so far could start a request line, so the head timeout applies. */
   #isLineBegun = false;
 
   constructor(stream: Stream, context: ThreadContext, destinationKey: string, takeOver: TakeOver) {

@@ -1,4 +1,5 @@
-// The root of a connection: the one place where a bug of ours is caught. It costs that connection and no other.
+// The error boundary of a connection: the only place that catches unexpected exceptions. An
+// internal error closes that connection and no other.
 import type { CloseReason, Stream, StreamHandler } from "../../base/net/net.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
@@ -11,13 +12,13 @@ export abstract class ErrorBoundary<Context extends ThreadContext = ThreadContex
     this.context = context;
   }
 
-  /** Only what was dialled opens. */
+  /** Called only for dialled streams. */
   protected opened(_stream: Stream): void {}
   protected abstract received(stream: Stream, bytes: Uint8Array, start: number, end: number): void;
   protected abstract writable(stream: Stream): void;
   protected abstract ended(stream: Stream): void;
   protected abstract closed(stream: Stream, reason: CloseReason): void;
-  /** Lets go of everything after a bug. */
+  /** Releases all resources after an internal error. */
   protected abstract abandon(): void;
 
   onOpen(stream: Stream): void {
@@ -56,7 +57,7 @@ export abstract class ErrorBoundary<Context extends ThreadContext = ThreadContex
     }
   }
 
-  /** For what is not an event of its stream. */
+  /** Runs code inside the boundary, for callbacks that are not stream events. */
   protected runProtected(run: () => void): void {
     try {
       run();

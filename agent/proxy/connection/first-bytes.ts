@@ -1,5 +1,6 @@
-// A connection whose first bytes are looked at before anybody takes it: what came is held, and follows as the next handler's first event,
-// byte for byte. The look has a deadline: a client that stays silent is waiting for the server to speak.
+// Base class for inspecting a connection's first bytes before choosing its handler. The bytes are
+// buffered and replayed unchanged as the next handler's first event. Inspection has a deadline,
+// because a silent client may be waiting for the server to send first.
 import { type CloseReason, EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { ByteBuffer } from "../buffers/byte-buffer.ts";
@@ -8,14 +9,17 @@ import type { OpenConnection } from "./open-connections.ts";
 import { noteServerFirst, type OnFirstByte } from "./server-first.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
-/** Sets the stream's next handler, or resets it. `spoke`, if given, wants to know who speaks first. */
+/**
+ * Sets the stream's next handler, or resets the stream. If given, `onFirstByte` must be called with
+ * the side that sends first.
+ */
 type TakeOver = (onFirstByte?: OnFirstByte) => void;
 
 export abstract class FirstBytes extends ErrorBoundary implements OpenConnection {
   openIndex = -1;
   protected readonly stream: Stream;
   protected readonly buffered = new ByteBuffer();
-  /** Where it goes, as all that goes there says. */
+  /** The same for all connections to one destination. */
   readonly #destinationKey: string;
   readonly #deadline: Deadline;
   #hasEnded = false;
@@ -31,19 +35,19 @@ export abstract class FirstBytes extends ErrorBoundary implements OpenConnection
     stream.handler = this;
   }
 
-  /** late() follows, unless it is decided by then. */
+  /** Sets the deadline. onTimeout() is called unless a decision is made before it. */
   protected setDeadline(waitMs: number): void {
     this.#deadline.set(this.context.nowMs() + waitMs);
   }
 
-  /** More came, and nothing is decided yet. */
+  /** Called with new bytes while there is no decision yet. */
   protected abstract inspect(bytes: Uint8Array, start: number, end: number): void;
-  /** Nothing was decided in time. */
+  /** Called if there is no decision by the deadline. */
   protected abstract onTimeout(): void;
-  /** The client ended behind what is held. */
+  /** Called if the client half-closes after the buffered bytes. */
   protected abstract onEarlyEnd(): void;
 
-  /** Once. False: nobody took it. */
+  /** Hands the stream to its next handler, at most once. Returns false if no handler took it. */
   protected decide(takeOver: TakeOver, wasSilent = false): boolean {
     if (this.#isDone) return false;
     this.#finish(true);
@@ -67,7 +71,7 @@ export abstract class FirstBytes extends ErrorBoundary implements OpenConnection
   };
 
   protected override received(_s: Stream, bytes: Uint8Array, start: number, end: number): void {
-    if (!this.#isDone) this.inspect(bytes, start, end); // refused, and more of it comes
+    if (!this.#isDone) this.inspect(bytes, start, end); // ignore further bytes of a rejected connection
   }
 
   protected override writable(): void {}
@@ -76,7 +80,7 @@ export abstract class FirstBytes extends ErrorBoundary implements OpenConnection
     this.#hasEnded = true;
     if (!this.buffered.isEmpty) this.onEarlyEnd();
     else {
-      stream.close(); // neither asked nor answered anything
+      stream.close(); // no data was exchanged
       this.#finish();
     }
   }

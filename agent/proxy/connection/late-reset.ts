@@ -1,15 +1,16 @@
-// A downstream connection whose answer broke off while an earlier, complete answer is still on its way to the client. A reset discards
-// the kernel's send queue, so it waits until the client's host has acknowledged that answer. No FIN is sent meanwhile: the broken
-// answer must not look complete (record 23).
+// Delays the reset of a downstream connection whose response broke off while an earlier, complete
+// response is still in transit. A reset discards the kernel's send queue, so it waits until the
+// client's host has acknowledged the earlier response. No FIN is sent meanwhile, because the broken
+// response must not look complete (ADR 23).
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
-/** A client that has not taken the earlier answers by then loses them. */
+/** A client that has not read the earlier responses by then loses them. */
 export const RESET_DELAY_MAX_MS = 30_000;
-/** No event reports an acknowledgement, so we poll. The pause doubles each time. */
+/** No event reports an acknowledgement, so we poll. The interval doubles each time. */
 const PAUSE_MIN_MS = 10;
 const PAUSE_MAX_MS = 500;
 
@@ -21,8 +22,11 @@ export class LateReset extends ErrorBoundary implements OpenConnection, Due {
   readonly #untilMs: number;
   #pauseMs = PAUSE_MIN_MS;
 
-  /** Takes the stream, and the place among open connections, of `predecessor`. The stream must not be paused. `brokenBytes`: how many
-   *  of the last bytes written belong to the broken answer. They are not waited for. */
+  /**
+   * Takes over the stream of `predecessor` and its entry among the open connections. The stream
+   * must not be paused. `brokenBytes` is the number of last written bytes that belong to the broken
+   * response. Their acknowledgement is not awaited.
+   */
   constructor(
     stream: Stream,
     predecessor: OpenConnection,
@@ -54,7 +58,7 @@ export class LateReset extends ErrorBoundary implements OpenConnection, Due {
   /** Input is discarded: a client may write all its requests before it reads. */
   protected override received(): void {}
   protected override writable(): void {}
-  /** A client that has ended its direction may still read. */
+  /** A client that has half-closed may still read. */
   protected override ended(): void {}
 
   protected override closed(_stream: Stream, _reason: CloseReason): void {

@@ -1,5 +1,6 @@
-// A downstream connection to which all is said: our direction has ended, and we listen a while, since closing with bytes still coming
-// in would reset the connection and could take our last answer from a client that has not read it (RFC 9112 9.6).
+// Lingering close of a downstream connection: half-closes it and keeps reading for a while. Closing
+// while bytes still arrive would cause a reset, which can discard a response that the client has
+// not read yet (RFC 9112 9.6).
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
@@ -15,8 +16,10 @@ export class Lingering extends ErrorBoundary implements OpenConnection, Due {
 
   #rest: Uint8Array;
 
-  /** Takes the stream, and the place among open connections, of `predecessor`. The stream must not be paused. `rest`: said before our
-   *  direction ends. */
+  /**
+   * Takes over the stream of `predecessor` and its entry among the open connections. The stream
+   * must not be paused. `rest` is sent before the half-close.
+   */
   constructor(
     stream: Stream,
     predecessor: OpenConnection,
@@ -40,7 +43,7 @@ export class Lingering extends ErrorBoundary implements OpenConnection, Due {
     if (this.#rest.length === 0) this.#stream.endWrite();
   }
 
-  /** Nobody reads it any more. */
+  /** Input is discarded. */
   protected override received(): void {}
   protected override writable(): void {
     this.#sendRest();

@@ -1,3 +1,4 @@
+// Tests the idle timeout and the memory cost of open connections.
 import { estimateShallowMemoryUsageOf } from "bun:jsc";
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
@@ -41,7 +42,7 @@ function opening(): { clock: VirtualClock; open: OpenConnections } {
   };
 }
 
-test("each idle connection ends after its own time, at most a 256th of it late", () => {
+test("each idle connection ends at its own timeout, at most a 256th of it late", () => {
   const { clock, open } = opening();
   const quiet: Quiet[] = [];
   for (let i = 0; i < 500; i++) {
@@ -54,12 +55,12 @@ test("each idle connection ends after its own time, at most a 256th of it late",
   for (const one of quiet) {
     const lateMs = (one.endedMs ?? Number.POSITIVE_INFINITY) - one.activeMs - IDLE_MS;
     expect(lateMs).toBeGreaterThanOrEqual(0);
-    expect(lateMs).toBeLessThanOrEqual(IDLE_MS / 256 + 32); // two ticks of the wheel
+    expect(lateMs).toBeLessThanOrEqual(IDLE_MS / 256 + 32); // Two ticks of the timer wheel.
   }
   expect(open.size).toBe(0);
 });
 
-test("a connection that came after all had ended is looked at again", () => {
+test("the idle check restarts for a connection that opens after all others have ended", () => {
   const { clock, open } = opening();
   new Quiet(open).activeMs = clock.nowMs();
   clock.pass(3 * IDLE_MS);

@@ -1,49 +1,70 @@
-// The downstream connections of one thread: an array in which each knows its place (a Set costs 100 bytes an entry), and one
-// deadline that looks for idle ones. A deadline in each of 5,000 idle connections would weigh more than the connections.
+// Tracks the downstream connections of one thread and enforces their idle timeout. They are stored
+// in an array and each holds its own index, because a Set costs 100 bytes per entry. One timer
+// scans for idle connections: with 5,000 of them, a timer each would use more memory than the
+// connections.
 import type { MovedRelay } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import type { Share } from "./caller-shares.ts";
 
-/** A relay, as far as moving it to another process goes. */
+/** The part of a relay that is needed to move it to another process. */
 export interface MovableConnection {
   readonly canMove: boolean;
   readonly ageMs: number;
-  /** Parks it now, or when its peer has paused. A peer may decline, so call it again while the connection is open. */
+  /**
+   * Parks the relay, now or once its peer has paused. A peer may decline, so call it again while
+   * the connection is open.
+   */
   move(): void;
   /** See MovableStream. */
   describeKept(): MovedRelay | "later" | "never";
   markKept(): void;
 }
 
-/** An open downstream connection, as far as the data plane cares. */
+/** The data plane's view of an open downstream connection. */
 export interface OpenConnection {
-  /** Where OpenConnections keeps it; -1: it does not. */
+  /** Index in OpenConnections, or -1 if not registered. */
   openIndex: number;
   readonly movable?: MovableConnection;
-  /** Ends now when idle, otherwise with what is under way. `isLastCall` false: one that never asked for anything stays, for its request
-   *  may be on the way, and no client expects to repeat that; and so does one that another agent was asked to end (Stream.isRetiring),
-   *  which alone knows whether a request is on its way. */
+  /**
+   * Closes now if idle, otherwise after the in-flight work. Unless `isFinal`, two kinds of
+   * connection stay open. One has never sent a request: its first may be in transit, and no client
+   * expects to retry that. The other is being retired by another agent (Stream.isRetiring), and
+   * only that agent can tell whether a request is in transit.
+   */
   drain(isFinal: boolean): void;
-  /** After drain(): a client that ignores the request to leave can open no further stream. */
+  /** Called after drain(), so that a client that ignores GOAWAY cannot open more streams. */
   refuseNewStreams?(): void;
-  /** Ends now. */
+  /** Aborts the connection now. */
   cut(): void;
-  /** Leaves, if it is between two requests and another thread can go on with it: Stream.release(). */
+  /**
+   * Releases the connection with Stream.release(), if it is between requests and another thread can
+   * continue it.
+   */
   release?(mayGo: (fd: number) => boolean): boolean;
-  /** A snapshot replaced the one it began with: may it stay? */
+  /**
+   * Called after a snapshot change. Closes the connection if the new snapshot does not allow it.
+   */
   onSnapshotChanged(): void;
-  /** Some host went down or came back: what waits for one that is down looks for another. */
+  /**
+   * Called when a host goes down or recovers. Work that waits for a dead host picks another one.
+   */
   hostsChanged?(): void;
-  /** Ends if it was idle for too long; otherwise says when it will have been. Infinity: it has a deadline of its own. */
+  /**
+   * Closes the connection if its idle timeout has expired; otherwise returns the expiry time.
+   * Infinity: it has its own timer.
+   */
   endIdle(nowMs: number): number;
 }
 
-/** An idle connection may end later than it should by so much of its timeout: each look costs a walk over all. */
+/**
+ * Fraction of the timeout by which an idle connection may close late. It limits the number of
+ * scans, each of which visits all connections.
+ */
 const LATENESS = 1 / 256;
 
 export class OpenConnections {
   readonly #connections: OpenConnection[] = [];
-  /** Whose each is, in the same order. */
+  /** The caller of each connection, at the same index. */
   readonly #callers: Share[] = [];
   readonly #idleTimeoutMs: number;
   readonly #idleScan: Deadline;
@@ -69,17 +90,17 @@ export class OpenConnections {
     if (this.#idleScan.slot < 0) this.#idleScan.set(this.#now() + this.#idleTimeoutMs);
   }
 
-  /** Undefined: it is not here. */
+  /** Returns undefined if the connection is not registered. */
   callerOf({ openIndex }: OpenConnection): Share | undefined {
     return openIndex < 0 ? undefined : this.#callers[openIndex];
   }
 
-  /** It counts for another caller from now on. */
+  /** Assigns the connection to another caller. */
   setCaller({ openIndex }: OpenConnection, caller: Share): void {
     if (openIndex >= 0) this.#callers[openIndex] = caller;
   }
 
-  /** Returns its caller; undefined: it was not here. */
+  /** Removes the connection. Returns its caller, or undefined if it was not registered. */
   delete(connection: OpenConnection): Share | undefined {
     const at = connection.openIndex;
     const caller = this.callerOf(connection);
@@ -95,14 +116,14 @@ export class OpenConnections {
     return caller;
   }
 
-  /** The same connection in another stage of its life. */
+  /** Replaces the entry with the object for the connection's next stage. */
   replace(connection: OpenConnection, by: OpenConnection): void {
     by.openIndex = connection.openIndex;
     connection.openIndex = -1;
     if (by.openIndex >= 0) this.#connections[by.openIndex] = by;
   }
 
-  /** As they are now: they may come and go meanwhile. */
+  /** Returns a copy, so connections may open and close during iteration. */
   all(): readonly OpenConnection[] {
     return [...this.#connections];
   }
@@ -110,7 +131,8 @@ export class OpenConnections {
   #endIdle(): void {
     const nowMs = this.#now();
     let nextMs = Number.POSITIVE_INFINITY;
-    // From the end: who ends gives its place to the last, which has been asked.
+    // Iterate backwards: a closed connection is replaced by the last one, which was already
+    // checked.
     for (let at = this.#connections.length - 1; at >= 0; at--) {
       const dueMs = this.#connections[at]?.endIdle(nowMs) ?? nextMs;
       if (dueMs < nextMs) nextMs = dueMs;

@@ -1,5 +1,6 @@
-// A connection within a request: what it says is the request's body, and what it hears the body of the answer, as Envoy does for
-// `protocol: POST`. For relays, which keep what comes while they do not read.
+// Tunnels a TCP connection through an HTTP POST, as Envoy does for `protocol: POST`. Sent bytes
+// form the request body, and received bytes are the response body. Only for relays, which buffer
+// bytes that arrive while they are paused.
 import { bytesOf, concat } from "../../base/bytes.ts";
 import type { CloseReason, Stream, StreamHandler } from "../../base/net/net.ts";
 import { BodyReader, type Framing } from "../../protocol/http1/body.ts";
@@ -13,12 +14,15 @@ export class PostTunnel implements Stream, StreamHandler {
   readonly mesh = undefined;
   readonly #stream: Stream;
   readonly #response = new BodyReader();
-  /** Taken by write(), and not by the stream. */
+  /** Bytes accepted by write() but not yet by the underlying stream. */
   #unsent: Uint8Array = NOTHING;
   #isClosing = false;
   #hasReportedEnd = false;
 
-  /** `stream`: all of the request's head was sent, and the answer's read, which is `framing`. */
+  /**
+   * On `stream`, the request head has been sent and the response head has been read. `framing` is
+   * that of the response.
+   */
   constructor(stream: Stream, framing: Framing, handler: StreamHandler) {
     this.#stream = stream;
     this.handler = handler;
@@ -103,7 +107,7 @@ export class PostTunnel implements Stream, StreamHandler {
     else this.#fail();
   }
 
-  /** The answer is cut short, or none. */
+  /** The response body is truncated or malformed. */
   #fail(): void {
     this.#stream.reset();
     this.onClose(this.#stream, { is: "failed", code: "EPROTO" });

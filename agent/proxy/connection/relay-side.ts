@@ -1,4 +1,4 @@
-// One of a relay's two streams, and the bytes that wait to be sent on it.
+// One of a relay's two streams, with its send buffer.
 import { concat } from "../../base/bytes.ts";
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import {
@@ -12,7 +12,7 @@ import { SendBuffer } from "../buffers/send-buffer.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
-/** The relay as its sides see it. */
+/** The interface of a relay that its sides use. */
 export interface SideEvents {
   readonly canMove: boolean;
   otherThan(side: RelaySide): RelaySide;
@@ -30,13 +30,13 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
   readonly #relay: SideEvents;
   stream: Stream | undefined;
   isConnected = false;
-  /** Its peer has ended. */
+  /** The peer has half-closed. */
   hasEnded = false;
-  /** We ended our direction. */
+  /** We have half-closed. */
   isEnding = false;
   sentBytes = 0;
   #isPaused = false;
-  /** The other side's link has no connection. */
+  /** The other side's resumable stream is disconnected. */
   #isFrozen = false;
 
   constructor(relay: SideEvents, context: ThreadContext) {
@@ -68,9 +68,9 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
     if (!this.#isFrozen) this.stream?.resume();
   }
 
-  // ---- moving
+  // ---- moving to another process
 
-  /** Undefined: its stream cannot move, or not now. */
+  /** Undefined if the stream cannot move, or cannot move now. */
   get movable(): MovableStream | undefined {
     const stream = this.isConnected ? movableOf(this.stream) : undefined;
     return stream?.canMove === true ? stream : undefined;
@@ -114,8 +114,11 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
     return { end, unsent: NO_BYTES, unread: NO_BYTES, sentBytes: this.sentBytes };
   }
 
-  /** Ends need no record: a socket shows its end again, and a link keeps its own. A link also keeps its unread bytes, which count against
-   *  the thread's bound there. */
+  /**
+   * End of stream need not be saved: a socket reports it again, and a resumable stream stores its
+   * own. A resumable stream also stores its unread bytes, which count against the thread's limit
+   * there.
+   */
   restore(own: MovedSide, other: MovedSide): void {
     const unread = other.end.is === "socket" ? other.unread : NO_BYTES;
     const unsent = concat([own.unsent, unread]);

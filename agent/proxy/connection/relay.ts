@@ -1,5 +1,6 @@
-// Carries bytes between two streams without looking at them: opaque TCP, and what an Upgrade became. Each direction holds at most
-// what one event brought; its source is paused until that is gone. The end of one direction is passed on, and the other stays open.
+// Relays bytes between two streams without inspecting them: opaque TCP, and HTTP connections after
+// an Upgrade. For backpressure, each direction buffers at most the bytes of one event and pauses
+// its source until they are sent. A half-close is propagated, and the other direction stays open.
 
 import {
   type CloseReason,
@@ -17,51 +18,57 @@ import type { ThreadContext } from "./thread-context.ts";
 import { dialWithPreamble, type PreambleBytes } from "./upstream-preamble.ts";
 
 export interface ConnectionTimeouts {
-  /** Without a byte; 0: as long as it likes. */
+  /** Idle timeout. 0 disables it. */
   readonly tcpIdleTimeoutMs?: number | undefined;
   readonly maxConnectionMs?: number | undefined;
 }
 
 export interface RelayHooks {
-  /** Last call, also when it has moved. */
+  /** The last hook to be called, also if the relay moved to another process. */
   ended(relay: Relay): void;
-  /** See MovedRelay.facts. Absent: it cannot move. */
+  /** See MovedRelay.facts. If absent, the relay cannot move. */
   facts?: (() => unknown) | undefined;
-  /** The shared slot that counts it under `maxConnections`. */
+  /** The shared slot that counts this relay against `maxConnections`. */
   readonly limitSlot?: number | undefined;
-  /** The dial came to nothing: where to try next, or undefined. */
+  /** Called when a dial fails. Returns the next target to try, or undefined to give up. */
   connectFailed?(code: string): DialTarget | undefined;
   connected?(): void;
-  /** Bytes taken from downstream, and bytes meant for it: as they come, so that a long life shows in the metrics. */
+  /**
+   * Reports bytes from and to downstream as they pass, so that long-lived connections show in the
+   * metrics.
+   */
   onBytes?(receivedBytes: number, sentBytes: number): void;
-  /** Once: whose the first byte was. */
+  /** Called once, with the side that sent the first byte. */
   onFirstByte?: OnFirstByte | undefined;
-  /** The dial under way goes to a host that is down. */
+  /** True if the pending dial goes to a host that is down. */
   isTargetDown?(): boolean;
-  /** Nothing more comes from upstream, though its connection looks alive. */
+  /** True if the upstream is dead, although its connection looks open. */
   isLost?(): boolean;
-  /** A snapshot replaced the one it began with; false: it must go. */
+  /** Called after a snapshot change. Returning false closes the relay. */
   reauthorize?(): boolean;
-  /** Bytes that endpoints receive before those of the client. */
+  /** Bytes sent to the endpoint before the client's bytes. */
   readonly preamble?: PreambleBytes | undefined;
-  /** Of the way it takes. Absent: the agent's idle timeout, and no bound. */
+  /**
+   * Timeouts of the chosen route. If absent, the agent's idle timeout applies and the duration is
+   * unlimited.
+   */
   readonly timeouts?: ConnectionTimeouts;
 }
 
-/** A relay that comes from another thread or process, with its two streams. */
+/** A relay received from another thread or process, with its two streams. */
 export interface RestoredRelay {
   readonly moved: MovedRelay;
   readonly down: Stream;
   readonly up: Stream;
 }
 
-/** What an access record tells of a relay. */
+/** The fields of a relay that go into an access log record. */
 export type RelayStats = Pick<Relay, "flags" | "receivedBytes" | "sentBytes"> & {
   readonly hasMoved?: boolean;
   readonly localEnd?: string | undefined;
 };
 
-/** Of a parked relay that does not go on. */
+/** Returns the stats of a parked relay that cannot be restored. */
 export const relayStatsOf = ({ down, up }: MovedRelay): RelayStats => ({
   flags: "-",
   receivedBytes: up.sentBytes,
@@ -82,13 +89,16 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
   #dialled: DialTarget | undefined;
   #isDone = false;
   #hasData = false;
-  /** It is over here, and goes on elsewhere. */
+  /** True if the relay ended here and continues in another process. */
   hasMoved = false;
-  /** How it ended, as an Envoy response flag. */
+  /** How the relay ended, as an Envoy response flag. */
   flags = "-";
-  /** Why the last dial came to nothing. */
+  /** Why the last dial failed. */
   transportFailure: string | undefined;
-  /** Our end of the upstream connection. Undefined: it did not open here, or no log asks for it. */
+  /**
+   * Local address of the upstream connection. Undefined if it was not opened here, or if no log
+   * format uses it.
+   */
   localEnd: string | undefined;
 
   constructor(downstream: Stream, context: ThreadContext, hooks: RelayHooks) {
@@ -117,7 +127,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     );
   }
 
-  /** Bytes from downstream, and bytes to it. */
+  /** Bytes received from downstream; sentBytes counts those sent to it. */
   get receivedBytes(): number {
     return this.#up.sentBytes;
   }
@@ -134,12 +144,12 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     this.#up.stream = dialWithPreamble(network, target, this.#hooks.preamble, this.#up);
   }
 
-  /** An upstream that is connected already. */
+  /** Uses an upstream that is already connected. */
   adopt(upstream: Stream): void {
     this.#up.take(upstream);
   }
 
-  /** Continues where the record ends. */
+  /** Resumes the relay from its saved state. */
   restore({ moved, up }: RestoredRelay): void {
     const nowMs = this.#context.nowMs();
     this.#startMs = nowMs - moved.ageMs;
@@ -160,7 +170,10 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     return this.#context.nowMs() - this.#startMs;
   }
 
-  /** Two links cannot move together: the peer of the second may decline when the first has paused. */
+  /**
+   * A relay with two resumable streams cannot move, because the second peer may decline after the
+   * first has paused.
+   */
   get canMove(): boolean {
     const [down, up] = [this.#down, this.#up];
     if (this.#isDone || this.#hooks.facts === undefined || (down.isResumable && up.isResumable))
@@ -217,7 +230,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     if (end > start) this.forward(this.#up, bytes, start, end);
   }
 
-  /** Downstream has got so many bytes past the relay. */
+  /** Accounts for bytes that were sent downstream directly, bypassing the relay. */
   notePreface(bytes: number): void {
     this.#down.sentBytes += bytes;
     this.#hasData = true;
@@ -317,7 +330,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     this.#finish();
   }
 
-  /** A dial to a host that is down need not wait for its timeout. */
+  /** Fails a dial to a host that is down without waiting for its timeout. */
   hostsChanged(): void {
     const isDialling = this.#connectDueMs < Number.POSITIVE_INFINITY && !this.#up.isConnected;
     if (!this.#isDone && this.#hooks.isLost?.() === true) {
@@ -329,7 +342,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     this.#connectFailed("host_down");
   }
 
-  drain(): void {} // an opaque connection has no end we know of; the drain's deadline cuts it
+  drain(): void {} // an opaque connection has no safe point to close at; the drain timeout resets it
 
   onSnapshotChanged(): void {
     if (this.#hooks.reauthorize?.() === false) this.cut();

@@ -1,9 +1,13 @@
-// What one data thread knows of host names that endpoints have: it is told addresses, and says which names are used. Looking up is one
-// thread's work (agent/proxy/dns/refresher.ts), keeping the last good answer the main thread's (agent/control/host/dns-cache.ts).
+// A data thread's copy of the DNS results for endpoints with host names. It receives addresses and
+// reports which names are in use. One thread does the lookups (agent/proxy/dns/refresher.ts), and
+// the main thread caches the last good result (agent/control/host/dns-cache.ts).
 import { type Endpoint, slotsFrom } from "../../policy/clusters.ts";
 import type { ResolvedHost } from "../../policy/resolved-hosts.ts";
 
-/** How often the use of a name is told, at most. Far below the time after which it counts as unused. */
+/**
+ * Minimum interval between usage reports for a name. Far below the time after which a name counts
+ * as unused.
+ */
 const REPORT_INTERVAL_MS = 30_000;
 const USED_NAMES_MAX = 8_192;
 
@@ -16,7 +20,7 @@ export class ResolvedHosts {
     this.#reportUse = reportUse;
   }
 
-  /** Undefined: no answer was had yet, not even that there is none. */
+  /** Returns undefined if there is no result yet, not even a negative one. */
   find(name: string): ResolvedHost | undefined {
     return this.#resolved.get(name);
   }
@@ -24,7 +28,7 @@ export class ResolvedHosts {
   use(name: string, nowMs: number): void {
     const before = this.#usedMs.get(name);
     if (before !== undefined && nowMs - before < REPORT_INTERVAL_MS) return;
-    // Clients may choose names. Reporting a name twice does no harm.
+    // Bounded because clients may choose names. Reporting a name twice does no harm.
     if (this.#usedMs.size >= USED_NAMES_MAX) this.#usedMs.clear();
     this.#usedMs.set(name, nowMs);
     this.#reportUse(name);
@@ -38,7 +42,7 @@ export class ResolvedHosts {
   }
 }
 
-/** What is dialled for an endpoint whose address is a host name. */
+/** Expands an endpoint whose address is a host name into the endpoints to dial. */
 export function endpointsAt(
   endpoint: Endpoint,
   resolved: ResolvedHost | undefined,

@@ -1,9 +1,10 @@
-// Undeclared ports whose servers speak first (SMTP, MySQL, SSH). Found by a client that stayed silent for detectTimeoutMs and a server
-// that then spoke; known from there on to all threads, so that nobody waits a second time. Only a server's own first word is believed:
-// no client can make a port opaque for others. A client that speaks first takes it back.
+// Remembers undeclared ports with server-first protocols (SMTP, MySQL, SSH), so that protocol
+// detection delays only one connection. A port is marked for all threads when a client stays silent
+// for detectTimeoutMs and the server then sends. Only a first byte from the server sets the mark,
+// so a client cannot make a port opaque for others. A client that sends first clears the mark.
 import { SERVER_FIRST_SLOT, SERVER_FIRST_SLOTS, type Slots } from "../../base/slots.ts";
 
-/** Who sent the first byte of a connection that is carried as it is. */
+/** Receives the side that sent the first byte of an opaque connection. */
 export type OnFirstByte = (by: "client" | "server") => void;
 
 export function isServerFirst(slots: Slots, destinationKey: string): boolean {
@@ -11,7 +12,10 @@ export function isServerFirst(slots: Slots, destinationKey: string): boolean {
   return slots.read(slotOf(mark)) === mark;
 }
 
-/** What `place` is taken for when its next connection comes. Two that share a slot forget each other: each waits once more. */
+/**
+ * Sets or clears the server-first mark of a destination. Two destinations that share a slot evict
+ * each other, which costs each one more detection timeout.
+ */
 export function noteServerFirst(slots: Slots, destinationKey: string, isFirst: boolean): void {
   const mark = markOf(destinationKey);
   if (isFirst) slots.write(slotOf(mark), mark);

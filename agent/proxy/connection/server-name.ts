@@ -1,6 +1,7 @@
-// Whom the client of a TLS connection wants, heard from its ClientHello without touching it: what came is held, and follows as the next
-// handler's first event, byte for byte. Bounded in bytes by client-hello.ts, in time by the deadlines below. With Encrypted Client Hello
-// it is the outer name: what the connection can be routed by, and all that anybody on the way can see.
+// TLS inspector: reads the server name (SNI) from a ClientHello without consuming it. The bytes are
+// buffered and replayed unchanged as the next handler's first event. client-hello.ts limits the
+// size, and the deadlines below limit the time. With Encrypted Client Hello the result is the outer
+// name, the only one that intermediaries can see and route by.
 import type { Stream } from "../../base/net/net.ts";
 import { type ClientHello, readClientHello } from "../../protocol/client-hello.ts";
 import { FirstBytes } from "./first-bytes.ts";
@@ -8,21 +9,27 @@ import { isServerFirst, noteServerFirst, type OnFirstByte } from "./server-first
 import type { ThreadContext } from "./thread-context.ts";
 
 export type SniResult =
-  /** `serverName`: undefined when it names none. */
+  /** `serverName` is undefined if the ClientHello has no SNI. */
   | Extract<ClientHello, { is: "hello" }>
-  /** Not TLS, or no ClientHello that a strict reader takes. */
+  /** Not TLS, or a ClientHello that the strict parser rejects. */
   | { readonly is: "not_tls" }
-  /** Not whole in time. */
+  /** The ClientHello was not complete in time. */
   | { readonly is: "hello_timeout" };
 
 export interface SniOptions {
-  /** Where it goes, as all that goes there says. */
+  /** The same for all connections to one destination. */
   readonly destinationKey: string;
-  /** Something hangs on the name: worth helloTimeoutMs. Otherwise only detectTimeoutMs, and nothing where servers speak first. */
+  /**
+   * True if a route or policy depends on the name, so helloTimeoutMs applies. Otherwise
+   * detectTimeoutMs applies, and server-first ports do not wait at all.
+   */
   readonly isNeeded: boolean;
 }
 
-/** Takes the stream over: sets its handler, or resets it. `spoke`, if given, wants to know who speaks first. */
+/**
+ * Takes over the stream by setting its handler or resetting it. If given, `onFirstByte` must be
+ * called with the side that sends first.
+ */
 export type OnSni = (sni: SniResult, onFirstByte?: OnFirstByte) => void;
 
 const NOT_TLS: SniResult = { is: "not_tls" };
@@ -44,7 +51,7 @@ export function readServerName(
 class SniReader extends FirstBytes {
   readonly #onSni: OnSni;
   #bufferedBytes = 0;
-  /** Before so many are there, looking again is no use. */
+  /** Number of bytes needed before it is worth parsing again. */
   #wantedBytes = 0;
 
   constructor(

@@ -1,5 +1,6 @@
-// What all connections of a thread share. One event is handled at a time, so the records that readers fill are shared too:
-// they are valid only until the event that filled them ends.
+// State shared by all connections of a thread. Events are handled one at a time, so the records
+// that parsers fill are shared too. They are valid only until the end of the event that filled
+// them.
 
 import { assert } from "../../base/assert.ts";
 import type { Stream } from "../../base/net/net.ts";
@@ -24,13 +25,13 @@ import {
 } from "./open-connections.ts";
 import { ResolvedHosts } from "./resolved-hosts.ts";
 
-/** Fields that say who somebody is: whoever sends them, they are ours to set. */
+/** Identity headers that only the agent may set, regardless of the sender. */
 const FORGEABLE = ["x-forwarded-client-cert"];
 
-/** Fields that one agent may add to a head: identity, ids, and those of a route. */
+/** Maximum fields that one agent may add to a head: identity, ids, and those of a route. */
 const TAIL_FIELDS_MAX = 64;
 
-/** An object and no closure: each connection has one for as long as it lives. */
+/** An object rather than a closure, because each connection holds one for its whole life. */
 class ProtectedTask implements Due {
   readonly #deps: Pick<DataPlaneDeps, "bug">;
   readonly #run: () => void;
@@ -49,10 +50,10 @@ class ProtectedTask implements Due {
   }
 }
 
-/** What relays need in order to move (agent/proxy/handover/relay-mover.ts). */
+/** Services that relays need to move to another process (agent/proxy/handover/relay-mover.ts). */
 export interface RelayMoves {
   readonly links: ResumableStreams;
-  /** This process has been replaced, and no other takes its relays. */
+  /** True if this process was replaced and no other process accepts its relays. */
   readonly isStranded: boolean;
   opened(): void;
   ended(relay: MovableConnection): void;
@@ -63,26 +64,34 @@ export class ThreadContext {
   readonly config: DataPlaneConfig;
   readonly deps: DataPlaneDeps;
   readonly buffers: BufferPool;
-  /** For who is no agent. */
+  /** Limits for peers that are not agents. */
   readonly #headLimits: HeadLimits;
-  /** What an agent let pass its peer reads too, with the fields that were added on the way. */
+  /**
+   * Larger limits for agents, so that a head that one agent accepted still fits with the fields it
+   * added.
+   */
   readonly #peerHeadLimits: HeadLimits;
   readonly requestHead: RequestHead;
   readonly responseHead: ResponseHead;
   readonly open: OpenConnections;
   readonly shares: CallerShares;
   readonly names: ResolvedHosts;
-  /** Undefined: relays stay with this thread. */
+  /** Undefined if relays cannot leave this thread. */
   moves: RelayMoves | undefined;
-  /** Answers say `connection: close`, nothing is pooled any more. */
+  /** While true, responses carry `connection: close` and no connection is pooled. */
   isDraining = false;
-  /** While draining: an idle connection is ended, though its client may be about to ask. */
+  /**
+   * While draining: idle connections are closed, even though a client may be about to send a
+   * request.
+   */
   endsIdle = false;
-  /** Connections that another thread served before: each speaks HTTP/1.1, and has asked before. */
+  /**
+   * Connections received from another thread. Each uses HTTP/1.1 and has already sent a request.
+   */
   readonly resumed = new WeakSet<Stream>();
-  /** Whose connection is counted and has not begun. */
+  /** The caller of a connection that is counted but not yet admitted. */
   #claim: Share | undefined;
-  /** What nowMs() said last: good enough for what ends within the event that asked. */
+  /** The last result of nowMs(). Accurate enough within the event that called it. */
   recentMs = 0;
 
   constructor(config: DataPlaneConfig, deps: DataPlaneDeps) {
@@ -138,37 +147,43 @@ export class ThreadContext {
     return this.recentMs;
   }
 
-  /** A deadline, not set; a bug in what it runs is caught at this root. */
+  /** Creates an unset deadline whose callback runs inside an error boundary. */
   deadline(run: () => void): Deadline {
     return new Deadline(this.deps.wheel, new ProtectedTask(this.deps, run));
   }
 
-  /** How long a request may be silent that last was not at `activeMs`. */
+  /** Returns the stream idle deadline of a request that was last active at `activeMs`. */
   streamIdleDeadline(activeMs: number): number {
     return dueAfter(activeMs, this.config.streamIdleTimeoutMs);
   }
 
-  /** `code` is an errno or a MeshRefusal word: a bounded set. */
+  /** `code` is an errno or a MeshRefusal, so the label's cardinality is bounded. */
   countConnectFailure(code: string): void {
     this.deps.metrics.counter("ironmesh_upstream_connect_failures_total", { code }).add();
   }
 
-  /** Counts one more connection of `caller`, for the next admit(). False: its caller has no room left. */
+  /**
+   * Reserves capacity for one connection of `caller`, to be used by the next admit(). Returns false
+   * if the caller is at its limit.
+   */
   claimCapacity(caller: Share): boolean {
-    this.dropClaim(); // one that a bug left behind
+    this.dropClaim(); // in case an internal error left one behind
     if (!this.shares.enter(caller)) return false;
     this.#claim = caller;
     return true;
   }
 
-  /** Nobody used it: its connection was refused after all. */
+  /** Releases an unused reservation, for a connection that was rejected after all. */
   dropClaim(): void {
     const caller = this.#claim;
     this.#claim = undefined;
     if (caller !== undefined) this.shares.leave(caller);
   }
 
-  /** `isSilent`: until heard(), it may have to give way to others. */
+  /**
+   * Registers the connection. If `isSilent`, it may be dropped at the connection limit until
+   * markActive() is called.
+   */
   admit(connection: OpenConnection, isSilent = true): void {
     const caller = this.#claim;
     assert(caller !== undefined, "a connection begins that nobody counted");
@@ -177,14 +192,16 @@ export class ThreadContext {
     if (isSilent) this.shares.markSilent(caller, connection);
   }
 
-  /** Its first request head is whole, or the first byte was relayed. */
+  /** Called when the first request head is complete or the first byte was relayed. */
   markActive(connection: OpenConnection): void {
     const caller = this.open.callerOf(connection);
     if (caller !== undefined) this.shares.unmarkSilent(caller, connection);
   }
 
-  /** Trusted proxies name the client of its newest request: the connection counts for that client, and not for the proxy.
-   *  False: the client has no room left. */
+  /**
+   * Counts the connection against the client that trusted proxies name in its latest request,
+   * instead of against the proxy. Returns false if that client is at its limit.
+   */
   attribute(connection: OpenConnection, network: string): boolean {
     const before = this.open.callerOf(connection);
     const client = externalCallerIn(this.shares, network);
@@ -194,7 +211,10 @@ export class ThreadContext {
     return true;
   }
 
-  /** `isFollowed`: its stream goes on as another connection, which admit() is called for next. */
+  /**
+   * Unregisters the connection. `isFollowed`: its stream continues as another connection, for which
+   * admit() is called next.
+   */
   unregister(connection: OpenConnection, isFollowed = false): void {
     const caller = this.open.delete(connection);
     if (caller === undefined) return;

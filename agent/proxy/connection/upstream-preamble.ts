@@ -1,5 +1,6 @@
-// Greets an endpoint on a new connection: says where its client is (PROXY protocol), or has a forward proxy connect it (RFC 9110 9.3.6).
-// The dialling code gets the connection once that is done. A refusal counts as a failed dial.
+// Sends a preamble on a new upstream connection: a PROXY protocol header with the client's address,
+// or a tunnel request to a forward proxy (RFC 9110 9.3.6). The dialling code gets the connection
+// afterwards. A rejected tunnel counts as a failed dial.
 import { bytesOf } from "../../base/bytes.ts";
 import { isLoopback } from "../../base/net/ip-text.ts";
 import type {
@@ -19,27 +20,27 @@ import { type ProxiedAddress, writeProxyHeader } from "../../protocol/proxy-head
 import { ByteBuffer } from "../buffers/byte-buffer.ts";
 import { PostTunnel } from "./post-tunnel.ts";
 
-/** The greeting for one client. */
+/** The preamble for one client. */
 export interface PreambleBytes {
   readonly bytes: Uint8Array;
-  /** Nothing follows before the other side has agreed. */
+  /** True if no data may follow before the other side has accepted. */
   readonly awaitsResponse: boolean;
-  /** The connection is the body of a request, and of its answer. */
+  /** True if the connection is tunnelled in the bodies of a POST and its response. */
   readonly isPost?: boolean;
 }
 
-/** How the connections of a cluster begin. */
+/** Builds the preambles for the connections of one cluster. */
 export class UpstreamPreamble {
   readonly #greeting: Preamble;
   readonly #hostAddress: string;
 
-  /** `hostAddress`: where programs are that have no address but the loopback's. */
+  /** `hostAddress` is reported for clients that have only a loopback address. */
   constructor(greeting: Preamble, hostAddress: string) {
     this.#greeting = greeting;
     this.#hostAddress = hostAddress;
   }
 
-  /** Of an opaque connection that went `to` somewhere. */
+  /** Returns the preamble for an opaque connection. */
   forTcp(from: ProxiedAddress, to: ProxiedAddress): PreambleBytes {
     if (this.#greeting.is === "proxy_header") return this.#header(this.#greeting.version, from, to);
     const { to: target, by } = this.#greeting;
@@ -50,7 +51,7 @@ export class UpstreamPreamble {
     return { bytes: bytesOf(text), awaitsResponse: true, isPost };
   }
 
-  /** Requests are not tunnelled. */
+  /** Returns undefined for a tunnel, because HTTP requests are not tunnelled. */
   forHttp(from: ProxiedAddress, to: ProxiedAddress): PreambleBytes | undefined {
     const greeting = this.#greeting;
     return greeting.is === "tunnel" ? undefined : this.#header(greeting.version, from, to);
@@ -114,14 +115,14 @@ class PreambleSender implements StreamHandler {
     else this.#finish(stream, stop);
   }
 
-  /** Bytes from `start` on are for the client. */
+  /** Hands over the stream. Buffered bytes from `start` on belong to the client. */
   #finish(stream: Stream, start: number): void {
     this.#isDone = true;
     const next = this.#preamble.isPost ? new PostTunnel(stream, this.#head, this.#next) : stream;
     next.handler = this.#next;
     this.#next.onOpen(next);
     const { length } = this.#response;
-    // Of a POST the answer may have no body, and be over already.
+    // The response to a POST may have no body and so be complete already.
     if (start < length || this.#preamble.isPost === true)
       stream.handler.onData(stream, this.#response.take(), start, length);
   }
@@ -142,7 +143,10 @@ class PreambleSender implements StreamHandler {
     this.#next.onClose(stream, reason.is === "connect_failed" ? reason : REFUSED);
   }
 
-  /** Where the answer's head ends by which the other side agrees; NEED_MORE, or another negative number: it does not. */
+  /**
+   * Returns the end offset of a 2xx response head, NEED_MORE, or another negative number if the
+   * tunnel was rejected.
+   */
   #readAcceptance(bytes: Uint8Array, start: number, end: number): number {
     const head = this.#head;
     const isConnect = this.#preamble.isPost !== true;

@@ -1,5 +1,6 @@
-// The app behind a port of this host as a cluster of one. Each calling host has its own, because the app sees whose a connection is; the limits of a
-// Sidecar hold for all of them together.
+// Represents the app behind a local port as a cluster with one endpoint. Each calling host gets its
+// own cluster, because the app sees the source address of a connection. A Sidecar's limits apply to
+// all of them together.
 
 import type { InboundPort } from "../../policy/local-workload.ts";
 import type { Caller } from "../../policy/request-view.ts";
@@ -21,7 +22,8 @@ export function appCluster(
   const { identity, name, namespace, labels } = inbound.workload;
   const clusterName = appClusterName(port, inbound.workload);
   const speaks = pool?.speaks ?? port.speaks;
-  // Requests are written in HTTP/1.1 whatever the app speaks.
+  // Requests are always written as HTTP/1.1; the stream translates them if the app uses another
+  // protocol.
   const http =
     speaks === undefined ? target : { ...target, wireProtocol: speaks, http2: pool?.http2 };
   return apps.get(identity, `${clusterName} ${target.address} ${target.from}`, () => {
@@ -58,7 +60,7 @@ export function appCluster(
   });
 }
 
-/** The same for ports that limit their app alike. */
+/** Serializes a port's connection pool settings, for comparison. */
 export const poolText = ({ pool }: InboundPort): string =>
   pool === undefined ? "" : JSON.stringify(pool);
 

@@ -1,9 +1,10 @@
+// Tests at which addresses the agent dials a local app.
 import { expect, test } from "bun:test";
 import { MeshFixture, serverWith, VIP } from "../../../test/support/mesh/mesh-fixture.ts";
 import type { Protocol } from "../../policy/local-workload.ts";
 import { appTarget } from "./arrival.ts";
 
-/** By then the host has a second address that no name leads to. */
+/** The host's first address. It also has a second one, to which no name resolves. */
 const FIRST = "10.0.0.2";
 const OTHER = "fd00::2";
 
@@ -22,12 +23,12 @@ function dialledFor(appAddress: string, original: string, protocol: Protocol = "
   return [address, ...elsewhere];
 }
 
-test("an app is dialled where its caller dialled it, and at its own name only by IPv4: callers by IPv6 try that next", () => {
+test("an app is dialled at the original address, with its virtual IP as a fallback for IPv4 only", () => {
   expect(dialledFor(FIRST, FIRST)).toEqual([FIRST, VIP]);
   expect(dialledFor(FIRST, OTHER)).toEqual([OTHER]);
 });
 
-test("an app on loopback is dialled at the address of its caller's version of IP", () => {
+test("an app on loopback is dialled in its caller's IP family", () => {
   expect(dialledFor("127.0.0.1", FIRST)).toEqual(["127.0.0.1", "::1", VIP]);
   expect(dialledFor("127.0.0.1", OTHER)).toEqual(["::1"]);
   expect(dialledFor("127.0.0.1", "::1")).toEqual(["::1"]);

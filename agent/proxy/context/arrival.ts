@@ -1,4 +1,5 @@
-// How a connection of somebody else came in, which local port it means, and what is known of its caller.
+// Resolves an inbound connection: how it arrived, its target workload port, the client's identity,
+// and how to dial the app.
 import { isIpv6Text, isLinkLocal, isLoopback } from "../../base/net/ip-text.ts";
 import type { OriginalDestination, PlainTarget, Stream } from "../../base/net/net.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
@@ -12,57 +13,69 @@ import type { Peers } from "../http/request/access-record.ts";
 import { ALPN_HTTP } from "../upstream/mesh-alpn.ts";
 import { type MeshView, partyOf } from "./mesh-view.ts";
 
-/** How a connection came in; what is needed to look its target up again after a swap. */
+/** How a connection arrived. Holds enough to look up its target again after a snapshot change. */
 export type Arrival =
-  /** `at`: the address of this host that was dialled; undefined where that is not known. */
+  /** `at` is the local address that was dialled, or undefined if unknown. */
   | {
       readonly is: "mesh";
       readonly serverName: string;
       readonly alpn: string;
       readonly at: string | undefined;
     }
-  /** HBONE: by address, and proven. `as`: the identity that its peer was shown, and the only one whose port it may reach. */
+  /**
+   * An authenticated HBONE tunnel to an address. `as` is the identity presented to the peer; the
+   * tunnel may reach only that identity's ports.
+   */
   | {
       readonly is: "tunnel";
       readonly address: string;
       readonly port: number;
       readonly as: string | undefined;
     }
-  /** `caller`: whose identity this host itself vouches for, as it does for its containers. */
+  /**
+   * `caller` is an identity that this host vouches for itself, such as that of a local container.
+   */
   | ({
       readonly is: "plain";
       readonly caller?: string;
-      /** That the agent ended. `certificate`: an element of x-forwarded-client-cert. */
+      /**
+       * Set if the agent terminated TLS. `certificate` is an element of x-forwarded-client-cert.
+       */
       readonly tls?: {
         readonly serverName: string | undefined;
         readonly certificate: string | undefined;
       };
     } & OriginalDestination);
 
-/** The same for arrivals that mean the same port in the same way. */
+/** A key that is equal for arrivals that reach the same port in the same way. */
 export const arrivalKey = (arrival: Arrival): string =>
   arrival.is === "mesh"
     ? `mesh ${arrival.serverName} ${arrival.at}`
     : `${arrival.is} ${arrival.address} ${arrival.port}${arrival.is === "plain" && arrival.tls ? ` ${arrival.tls.serverName} ${arrival.tls.certificate?.slice(0, HASH_CHARS)}` : ""}`;
 
-/** `Hash=` and SHA-256. */
+/** Length of `Hash=` plus a hex SHA-256. */
 const HASH_CHARS = 69;
 
 export interface Inbound {
   readonly view: MeshView;
   readonly at: InboundAt;
   readonly workload: LocalWorkload;
-  /** As policies ask for it. */
+  /** The port as authorization policies see it. */
   readonly reached: ReachedPort;
-  /** The caller's agent has read all that comes as HTTP, and let no program say who calls. */
+  /**
+   * True if the client's agent has parsed all of the traffic as HTTP and removed identity headers
+   * set by programs.
+   */
   readonly isSanitizedByPeer?: boolean;
-  /** Of a gateway's client: an element of x-forwarded-client-cert. */
+  /** The certificate of a gateway's client, as an element of x-forwarded-client-cert. */
   readonly certificate?: string | undefined;
-  /** That a gateway's client asked for, by the TLS that the agent ended. */
+  /** The SNI of a gateway's client, if the agent terminated its TLS. */
   readonly serverName?: string | undefined;
 }
 
-/** The local port an arrival means, by this snapshot. */
+/**
+ * Returns the local port that an arrival targets in this snapshot, or undefined if there is none.
+ */
 export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefined {
   const at =
     arrival.is === "mesh"
@@ -80,7 +93,10 @@ export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefine
   return { view, at, workload, reached, isSanitizedByPeer, certificate, serverName };
 }
 
-/** The same by another snapshot. Undefined: the connection could not begin like that any more. */
+/**
+ * Resolves an arrival again in a new snapshot. Returns undefined if the connection could no longer
+ * be established that way.
+ */
 export function refreshInbound(
   view: MeshView,
   before: Inbound,
@@ -92,14 +108,14 @@ export function refreshInbound(
     : undefined;
 }
 
-/** What finds an inbound port again after an upgrade. */
+/** The data needed to find an inbound port again after an upgrade. */
 export interface InboundFacts {
   readonly arrival: Arrival;
-  /** Of the called workload. */
+  /** Identity of the destination workload. */
   readonly identity: string;
 }
 
-/** Undefined: the port is gone, belongs to another identity, or wants TLS by now. */
+/** Returns undefined if the port is gone, belongs to another identity, or now requires TLS. */
 export function restoreInbound(
   view: MeshView,
   { arrival, identity }: InboundFacts,
@@ -108,20 +124,29 @@ export function restoreInbound(
   return now?.workload.identity === identity && now.at.port.endsTls === undefined ? now : undefined;
 }
 
-/** Whether callers must speak TLS with the agent, and what their certificates must be. */
+/**
+ * A comparable form of whether clients must use TLS with the agent, and of the requirements on
+ * their certificates.
+ */
 const tlsRequirementsOf = ({ at }: Inbound): string | undefined =>
   at.port.endsTls && JSON.stringify(at.port.endsTls.clients ?? null);
 
-/** The address of this host that the caller dialled; undefined where that is not known. */
+/** Returns the local address that the client dialled, or undefined if unknown. */
 export const dialledAddress = (arrival: Arrival): string | undefined =>
   arrival.is === "mesh" ? arrival.at : arrival.address;
 
-/** Of a redirected connection the kernel vouches that its address is this host's; whoever names an address himself must name one that is. */
+/**
+ * Checks that an address named by a peer belongs to this host. For redirected connections the
+ * kernel guarantees that.
+ */
 function isAt(view: MeshView, at: InboundAt, address: string): boolean {
   return at.port.appAddress === address || view.snapshot.host.addresses.includes(address);
 }
 
-/** The app as its caller would have dialled it: where he did, and from his own address. */
+/**
+ * Returns the target for dialling the app as the client would have: at the address it dialled, and
+ * from its own address.
+ */
 export function appTarget(
   { view, at }: Pick<Inbound, "view" | "at">,
   arrival: Arrival,
@@ -134,17 +159,21 @@ export function appTarget(
     return { is: "plain", address, port, from: caller.address };
   }
   const dialled = isLinkLocal(requested) ? appAddress : requested;
-  // An app may listen on loopback alone, and is then declared so. Or on another address than the first, which names of the mesh lead to.
+  // An app may be declared to listen on loopback only, or on another address than the host's first,
+  // which mesh names resolve to.
   const isMoved = arrival.is === "mesh" && appAddress !== view.snapshot.host.addresses[0];
   const isHidden = (isLoopback(appAddress) || isMoved) && !isLoopback(dialled);
   const [address, ...others] = isHidden ? hiddenAt(at.port, dialled) : [dialled];
-  // A program that calls its own host by a mesh name would have had that address as its source.
+  // A program that calls its own host by a mesh name would have had that address as its source
+  // address.
   const isWithin = isLoopback(caller.address) && !isLoopback(dialled);
-  // Two containers of one bridge would answer each other past this host, so runtimes hide the caller too.
+  // Two containers on one bridge would reply to each other directly and bypass this host, so
+  // container runtimes hide the client's address too.
   const isNeighbour =
     isPublished === true && arrival.is === "plain" && arrival.caller !== undefined;
   const from = isWithin ? dialled : caller.address;
-  // An app that listens on IPv4 alone refuses callers by IPv6, who then try IPv4. Only names may lead from one to the other.
+  // An IPv4-only app refuses IPv6 clients, which then try IPv4. Only mesh names may fall back from
+  // one family to the other.
   const isNamed = !isIpv6Text(dialled) || dialled === view.snapshot.host.addresses[0];
   const elsewhere = isNamed ? [...others, ...ownNamesOf({ view, at })] : [];
   const target = {
@@ -158,7 +187,10 @@ export function appTarget(
   return isNeighbour ? { ...target, isNeighbour } : target;
 }
 
-/** Loopback has two addresses. An app sees its caller only at the one of the caller's version of IP. */
+/**
+ * Returns the app's addresses in the order to try. Loopback has two, and an app sees the client's
+ * address only on the one of the client's IP family.
+ */
 function hiddenAt(
   { appAddress, protocol }: InboundPort,
   dialled: string,
@@ -167,11 +199,17 @@ function hiddenAt(
   return isIpv6Text(dialled) ? ["::1", appAddress] : [appAddress, "::1"];
 }
 
-/** Where an app listens that binds its own name in the mesh, as ZooKeeper's quorum port does: that address is virtual, and local to each host. */
+/**
+ * Returns the virtual IPs of the port's services, which are local on every host. An app that binds
+ * its own mesh name listens there, as ZooKeeper's quorum port does.
+ */
 const ownNamesOf = ({ view, at }: Pick<Inbound, "view" | "at">): readonly string[] =>
   at.port.services.flatMap(({ service }) => view.snapshot.services[service]?.vip4 ?? []);
 
-/** The app's cluster, as logs call it. Another protocol is another cluster: its connections are no use to this one. */
+/**
+ * Returns the name of the app's cluster, as shown in logs. It includes the protocol, because
+ * connections cannot be shared between protocols.
+ */
 export const appClusterName = (
   { appPort, appAddress, defaultEndpoint: leadsTo, speaks }: InboundPort,
   workload: Pick<LocalWorkload, "name" | "namespace">,
@@ -182,20 +220,20 @@ export const appClusterName = (
   return speaks === undefined ? name : `${name}|${speaks}`;
 };
 
-/** As far as it is known before its port is found. */
+/** Returns the destination as far as it is known before the port is resolved. */
 export const destinationOf = (arrival: Arrival): OriginalDestination =>
   arrival.is === "mesh"
     ? { address: arrival.serverName, port: 0 }
     : { address: arrival.address, port: arrival.port };
 
-/** Undefined: it may have been any of several. */
+/** Returns undefined if the port backs several services and the client did not name one. */
 function calledService({ view, at }: Pick<Inbound, "view" | "at">): string | undefined {
   const [first, ...others] = at.port.services;
   const only = others.length === 0 ? first?.service : undefined;
   return at.namedService ?? (only === undefined ? undefined : view.snapshot.services[only]?.host);
 }
 
-/** What a decision says of whom it was about. */
+/** The destination workload, as recorded with a denial. */
 export const deniedAt = ({
   view,
   at,
@@ -217,11 +255,11 @@ export const callerOf = (arrival: Arrival, { mesh, peerAddress }: Stream): Calle
   address: peerAddress,
 });
 
-/** Plaintext where the policy wants mTLS. */
+/** True for plaintext to a port that requires mTLS. */
 export const violatesStrictMtls = (caller: Caller, port: InboundPort): boolean =>
   caller.identity === undefined && port.mtls === "strict";
 
-/** The same for all that inboundTraffic() says the same of. */
+/** A cache key for the result of inboundTraffic(). */
 export const trafficKey = ({ at }: Inbound, caller: Caller): string =>
   `${at.workload} ${at.port.appPort} ${at.service} ${caller.identity} ${caller.address}`;
 
@@ -236,7 +274,10 @@ export function inboundTraffic({ view, at, workload }: Inbound, caller: Caller):
   };
 }
 
-/** The workload the mesh knows at that address under that identity; else only what the identity itself says. */
+/**
+ * Returns the known workload with that address and identity. Otherwise uses only the information in
+ * the identity.
+ */
 function callerParty({ tables }: MeshView, { identity, address }: Caller): Party {
   if (identity === undefined) return UNKNOWN_PARTY;
   const known = tables.callerAt(identity, address);

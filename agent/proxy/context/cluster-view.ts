@@ -1,4 +1,5 @@
-// A cluster of the snapshot as one local identity dials it: an address and a way to each endpoint.
+// Builds the view of a snapshot's cluster for one local identity: the address and dial settings of
+// each endpoint.
 import type { DialTarget, OriginalDestination, PlainTarget } from "../../base/net/net.ts";
 import type { Cluster, Endpoint } from "../../policy/clusters.ts";
 import type { LocalWorkload } from "../../policy/local-workload.ts";
@@ -18,20 +19,20 @@ import type { ClusterView, RequestVariant } from "../upstream/view.ts";
 
 interface Mesh {
   readonly snapshot: Snapshot;
-  /** The declared port of this very host that the kernel would deliver to. */
+  /** Returns the declared port of this host that the kernel would deliver to. */
   ownPortAt(destination: OriginalDestination, isUdp?: boolean): InboundAt | undefined;
 }
 
-/** How all endpoints of a cluster are dialled. */
+/** Dial settings common to all endpoints of a cluster. */
 interface DialSettings {
   readonly connectTimeoutMs: number;
-  /** Whose certificate agents are shown. */
+  /** The identity whose certificate is presented to other agents. */
   readonly identity: string;
-  /** Those without an agent. */
+  /** Settings for endpoints without an agent. */
   readonly plain: Pick<PlainTarget, "wireProtocol" | "http2" | "keepalive" | "tls">;
 }
 
-/** A cluster may be dialled at one of its endpoints alone, or for some requests. */
+/** Restricts a cluster to one endpoint, or to one variant of requests. */
 type Part = Pick<ClusterView, "only" | "variant">;
 
 export function clusterView(
@@ -68,7 +69,10 @@ export function clusterView(
   };
 }
 
-/** Of a local workload, on all hosts: the endpoints of the first service that it backs. */
+/**
+ * Returns the instances of a local workload on all hosts: the endpoints of the first service that
+ * it backs.
+ */
 function instancesOf({ ports }: LocalWorkload, { services, clusters, endpoints }: Snapshot) {
   const [own] = ports.flatMap((port) => port.services);
   const port = services[own?.service ?? -1]?.ports.find((one) => one.port === own?.port);
@@ -86,7 +90,7 @@ function differsOf(
   return isAlike ? undefined : { byHost, byProtocol, view };
 }
 
-/** Of all endpoints, and the host names that some are known by. */
+/** Returns the targets of all endpoints, and the host names that some of them use. */
 function targetsOf(
   mesh: Mesh,
   cluster: Cluster,
@@ -113,14 +117,20 @@ function targetsOf(
   return { targets, names: [...names] };
 }
 
-/** An endpoint of all names below one is, for each request, the name that it asks for. */
+/**
+ * Replaces the address of a wildcard endpoint with the host name that the request names. Returns
+ * undefined if the name does not match.
+ */
 function namedAs(endpoint: Endpoint | undefined, name = ""): Endpoint | undefined {
   if (endpoint?.address.startsWith("*") !== true) return endpoint;
   if (!isNameBelow(endpoint.address, name)) return undefined;
   return { ...endpoint, id: `${name}:${endpoint.port}`, address: name };
 }
 
-/** Not to one of its endpoints. Undefined: the client called this very agent. */
+/**
+ * True if traffic goes to the original destination instead of an endpoint. `original` is undefined
+ * if the client connected to this agent directly.
+ */
 export const goesToOriginal = (
   { isOriginalDst, endpoints }: Cluster,
   original: OriginalDestination | undefined,
@@ -128,7 +138,10 @@ export const goesToOriginal = (
   isOriginalDst === true &&
   (endpoints.length === 0 || (original !== undefined && !isVirtual(original.address)));
 
-/** Of such a cluster: whoever the client was calling. */
+/**
+ * Returns the view of an ORIGINAL_DST cluster whose only target is the client's original
+ * destination.
+ */
 export function originalView(
   mesh: Mesh,
   cluster: Cluster,
@@ -164,7 +177,7 @@ function dialSettings(
   const declared = ports?.find((one) => one.port === port && one.protocol !== "udp")?.speaks;
   const ofClient = variant.isHttp2 === true ? "http2" : undefined;
   const speaks = wanted === "client" ? ofClient : (wanted ?? declared);
-  // A wildcard is no name to ask for.
+  // A wildcard is not a valid SNI.
   const serverName = tls?.serverName ?? variant.host ?? (host.startsWith("*") ? "" : host);
   return {
     identity,
@@ -178,8 +191,11 @@ function dialSettings(
   };
 }
 
-/** Whatever resources say of plaintext (`tls: DISABLE`, a ServiceEntry with an address of this host), a workload here is called by its
- *  policies. One that is to be called by TLS of its own cannot be. */
+/**
+ * Routes an endpoint that is a local workload through that workload's policies, even if resources
+ * specify plaintext (`tls: DISABLE`, or a ServiceEntry with a local address). Returns undefined if
+ * the cluster originates its own TLS, which cannot work there.
+ */
 function withLocalPolicy(
   mesh: Mesh,
   endpoint: Endpoint | undefined,
@@ -200,9 +216,10 @@ function addLookedUp(
   by: DialSettings,
 ): void {
   for (const found of endpointsAt(endpoint, hostNames.find(endpoint.address))) {
-    // Of two names that lead to one address the first has it.
+    // If two names resolve to the same address, the first wins.
     if (targets.some((one) => one.endpoint.id === found.id)) continue;
-    // Where a name is one endpoint, its connections live on whatever it leads to by now.
+    // If a name is a single endpoint, key it by the name, so that its connections survive address
+    // changes.
     const key = endpoint.lookup?.takes === "first" ? endpoint.id : found.id;
     targets.push(targetOf(found, by, key));
   }
@@ -235,7 +252,9 @@ function targetOf(
   );
 }
 
-/** Between agents requests are HTTP/1.1; the one beside the app speaks as the app does. */
+/**
+ * Requests between agents use HTTP/1.1. The destination's agent translates to the app's protocol.
+ */
 function dialOf(
   { address, port, mesh, host }: Endpoint,
   identity: string,

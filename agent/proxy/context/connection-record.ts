@@ -1,4 +1,5 @@
-// The access record of an opaque connection, in the words of Istio's JSON access log.
+// Builds the access log record of an opaque connection, with the field names of Istio's JSON access
+// log.
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 import type { Relay } from "../connection/relay.ts";
 import type { Peers } from "../http/request/access-record.ts";
@@ -11,7 +12,7 @@ export interface ConnectionFacts extends Peers {
   readonly upstreamCluster: string | undefined;
   readonly route: string;
   readonly details: string | undefined;
-  /** Of a refusal. */
+  /** The decision id, if the connection was denied. */
   readonly decision?: string | undefined;
 }
 

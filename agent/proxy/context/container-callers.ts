@@ -1,13 +1,16 @@
-// Which workload a container of this host calls as. Its runtime tells names and addresses some milliseconds after a container starts, so a call that comes
-// before waits for them.
+// Maps a local container's address to its workload. The container runtime reports names and
+// addresses a few milliseconds after a container starts, so an earlier connection waits for them.
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { ContainerNames } from "../../policy/lookup/container-networks.ts";
 import type { MeshView } from "./mesh-view.ts";
 
-/** The program that asks the runtimes may have to start first. */
+/** Long enough for the program that queries the runtimes to start first. */
 const WAIT_MS = 2_000;
 const WAITING_MAX = 1_024;
-/** Addresses of which no runtime knows, whose calls have waited once. */
+/**
+ * Maximum remembered addresses that no runtime reported, and whose connections have already waited
+ * once.
+ */
 const UNKNOWN_ADDRESSES_MAX = 4_096;
 
 export class ContainerCallers {
@@ -21,7 +24,7 @@ export class ContainerCallers {
     this.#timers = timers;
   }
 
-  /** All that is known from now on. */
+  /** Replaces the set of known containers. */
   update({ containers, isLive }: ContainerNames): void {
     this.#isLive = isLive;
     this.#names.clear();
@@ -39,12 +42,12 @@ export class ContainerCallers {
     }
   }
 
-  /** Undefined: as the host. */
+  /** Returns the workload's index, or undefined if the container uses the host's identity. */
   workloadOf(view: MeshView, address: string): number | undefined {
     return view.tables.containers.workloadOf(address, this.#names.get(address));
   }
 
-  /** False: a runtime may tell its name in a moment. */
+  /** False if a runtime may still report the container's name. */
   isKnown(view: MeshView, address: string): boolean {
     return (
       !view.tables.containers.hasNames ||
@@ -54,7 +57,7 @@ export class ContainerCallers {
     );
   }
 
-  /** Calls `goOn` when the container is known, or is not going to be. */
+  /** Calls `resume` once the container is known or the wait has timed out. */
   wait(address: string, resume: () => void): void {
     if (this.#waiting.size >= WAITING_MAX) {
       resume();

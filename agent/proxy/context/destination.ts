@@ -1,4 +1,5 @@
-// Where a local process was going, by the mesh's tables, and what that means for who is dialled.
+// Resolves the original destination of an outbound connection to a service, an endpoint or an
+// egress listener.
 import type { OriginalDestination } from "../../base/net/net.ts";
 import type { Party } from "../../observe/metrics/request-metrics.ts";
 import { defaultTcpRoute } from "../../policy/default-route.ts";
@@ -10,18 +11,19 @@ import { type ForwardPlan, plainPlan } from "../http/request/traffic-plan.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import { type ClientView, type MeshView, partyOf } from "./mesh-view.ts";
 
-/** What the destination turned out to be. */
 export type ResolvedDestination =
   | { readonly is: "service"; readonly service: Service; readonly port: ServicePort }
-  /** A known endpoint dialled by its address: no routes, its own cluster's limits. */
+  /** A known endpoint, dialled by its address. No routes apply, only the limits of its cluster. */
   | { readonly is: "endpoint"; readonly endpoint: number }
-  /** A place at which the client finds several services: each request's Host says which. */
+  /** An address with several services behind it. The Host header of each request selects one. */
   | { readonly is: "listener"; readonly listener: EgressListener }
-  /** Nobody the mesh knows. */
+  /** A destination that the mesh does not know. */
   | { readonly is: "stranger" };
 
-/** By virtual IP, by the address of an endpoint, or by an address around which a service is. `client`: as it sees the mesh; absent: as one
- *  does that sees all. */
+/**
+ * Looks up a destination by virtual IP, by endpoint address, or by a service's address range. With
+ * `client`, its Sidecar scope applies; without, all services are visible.
+ */
 export function resolveDestination(
   view: MeshView,
   { address, port }: OriginalDestination,
@@ -42,7 +44,10 @@ export function resolveDestination(
 
 type ResolvedService = Extract<ResolvedDestination, { readonly is: "service" }>;
 
-/** Of a wildcard that was dialled by an address: the name below it that the client says, where that has rules of its own. */
+/**
+ * For a wildcard service dialled by address, returns the more specific service for the name that
+ * the client sent, if that name has its own rules.
+ */
 export function refineWildcard(
   { snapshot, tables }: MeshView,
   destination: ResolvedService,
@@ -71,7 +76,10 @@ function atListener({ snapshot }: MeshView, listener: EgressListener): ResolvedD
     : { is: "service", service, port: found };
 }
 
-/** What a client does not see, it reaches without routes and rules, if it may reach what it does not know. */
+/**
+ * A service outside the client's Sidecar scope is reached without routes and rules, provided that
+ * the client may reach unknown destinations.
+ */
 function serviceInScope(
   { snapshot }: MeshView,
   at: ServiceAt,
@@ -88,7 +96,7 @@ function serviceInScope(
   return { is: "service", service, port: { ...plain, cluster: bare } };
 }
 
-/** It may reach what it sees alone, and sees no service there. */
+/** True if the client is restricted to its Sidecar scope and no service in it has this endpoint. */
 function isOutOfScope(client: ClientView, { address, port }: OriginalDestination): boolean {
   if (client.outboundPolicy === "allow_any" || !client.isLimited) return false;
   const { snapshot, tables } = client.mesh;
@@ -98,14 +106,17 @@ function isOutOfScope(client: ClientView, { address, port }: OriginalDestination
   });
 }
 
-/** At an address of this host that no snapshot names. */
+/** Finds a local endpoint at an address of this host that no snapshot lists. */
 export function ownEndpointAt(view: MeshView, at: OriginalDestination): number | undefined {
   if (isVirtual(at.address) || view.ownPortAt(at) === undefined) return undefined;
   return view.tables.endpointAt("127.0.0.1", at.port);
 }
 
-/** True: a local call to this port of a local workload is served as an inbound one, under the same policies. Either the agent ends the
- *  callers' TLS there, or the app is not ready and so has no endpoint. A task becomes ready only when its platform's checks reach it. */
+/**
+ * True if a local connection to this port of a local workload is served as an inbound one, under
+ * the same policies. Either the agent terminates client TLS there, or the app is not ready and so
+ * has no endpoint. A task becomes ready only if its platform's health checks can reach it.
+ */
 export function entersDirectly(client: ClientView, original: OriginalDestination): boolean {
   const { mesh: view } = client;
   const own = view.ownPortAt(original);
@@ -115,7 +126,8 @@ export function entersDirectly(client: ClientView, original: OriginalDestination
   const mayBeUnready =
     probe !== undefined || selector?.is === "cgroups" || selector?.is === "container";
   if (!mayBeUnready || ownEndpointAt(view, original) !== undefined) return false;
-  // A service that has this address, such as a ServiceEntry's, keeps its calls: it has other endpoints.
+  // A service with this address, such as a ServiceEntry, keeps its traffic, because it has other
+  // endpoints.
   const { is } = resolveDestination(view, original, client);
   return is === "stranger" || is === "endpoint";
 }
@@ -129,8 +141,10 @@ export function endpointParty({ endpoint }: Target): Party {
   );
 }
 
-/** The endpoint alone, under the limits of the cluster it belongs to, at the address that was dialled: it has others, and its app sees by
- *  which one its caller came. */
+/**
+ * Returns a plan pinned to one endpoint, under the limits of its cluster. It keeps the dialled
+ * address, because an endpoint can have several and the app sees which one was used.
+ */
 export function endpointPlan(
   client: ClientView,
   endpoint: number,

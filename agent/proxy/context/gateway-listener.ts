@@ -1,4 +1,4 @@
-// What a port of this agent serves to one client, by the snapshot at hand.
+// Resolves which gateway server handles a client on one of the agent's ports, in a given snapshot.
 import type { ClientCertSettings } from "../../base/net/tls-settings.ts";
 import { reachedPort } from "../../policy/authz/clauses.ts";
 import {
@@ -11,22 +11,22 @@ import {
 import type { Inbound } from "./arrival.ts";
 import type { ClientView, MeshView } from "./mesh-view.ts";
 
-/** Where the agent listens. */
+/** The address and port that the agent listens on. */
 export interface GatewayAddress {
-  /** Undefined: on every address of the host. */
+  /** Undefined: all addresses of the host. */
   readonly address: string | undefined;
   readonly port: number;
 }
 
-/** How a client came. */
+/** How a client connected. */
 export interface ClientInfo {
   readonly listenAddress: GatewayAddress;
-  /** Its identity, where it is a member of the mesh and has proven that. */
+  /** The client's identity, if it is an authenticated member of the mesh. */
   readonly member?: string | undefined;
-  /** Absent: it spoke no TLS, or its ClientHello is not read yet. */
+  /** Absent if the client uses no TLS, or if its ClientHello is not read yet. */
   readonly tls?: {
     readonly serverName: string | undefined;
-    /** An element of x-forwarded-client-cert; absent: it showed none. */
+    /** An element of x-forwarded-client-cert. Absent if the client presented no certificate. */
     readonly certificate?: string | undefined;
   };
 }
@@ -35,14 +35,14 @@ export interface GatewayListener {
   readonly view: MeshView;
   readonly clientInfo: ClientInfo;
   readonly gateway: GatewayPort;
-  /** As whom the agent sends on what it got. */
+  /** The identity and view with which the agent forwards the traffic. */
   readonly client: ClientView;
   readonly serves: GatewayHttp | GatewayTcp | GatewayTls;
-  /** What its clients' certificates must be. */
+  /** Requirements on client certificates. */
   readonly clientRequirements: ClientCertSettings | undefined;
 }
 
-/** Undefined: no gateway is there, or none for the name that the client asks for. */
+/** Returns undefined if there is no gateway on the port, or no server for the client's SNI. */
 export function gatewayListenerFor(
   view: MeshView,
   clientInfo: ClientInfo,
@@ -60,7 +60,10 @@ export function gatewayListenerFor(
   return server && { ...found, serves: server.serves, clientRequirements: server.terms?.clients };
 }
 
-/** The same by another snapshot. Undefined: the connection could not begin like that any more. */
+/**
+ * Resolves the listener again in a new snapshot. Returns undefined if the connection could no
+ * longer be established that way.
+ */
 export function refreshGatewayListener(
   view: MeshView,
   before: GatewayListener,
@@ -73,7 +76,7 @@ export function refreshGatewayListener(
   return isSame ? now : undefined;
 }
 
-/** What finds a gateway's port again after an upgrade. */
+/** The data needed to find a gateway's port again after an upgrade. */
 export interface GatewayFacts {
   readonly clientInfo: ClientInfo;
   readonly identity: string;
@@ -86,7 +89,10 @@ export const gatewayFacts = ({ clientInfo, client, serves }: GatewayListener): G
   serves: serves.is,
 });
 
-/** As servedNow(). The agent did not end the TLS of a connection that can move, so it has asked for no certificate. */
+/**
+ * Like refreshGatewayListener(), after an upgrade. The agent never terminates TLS on a movable
+ * connection, so it has requested no client certificate.
+ */
 export function restoreGatewayListener(
   view: MeshView,
   facts: GatewayFacts,
@@ -96,7 +102,7 @@ export function restoreGatewayListener(
   return isSame && now.clientRequirements === undefined ? now : undefined;
 }
 
-/** The gateway as policies see the port that they guard. */
+/** Returns the gateway's port in the form that authorization policies evaluate. */
 export function inboundOf({
   view,
   gateway,

@@ -1,4 +1,5 @@
-// Fields in which the agent tells an app, and the authorities that decide about its requests, who calls.
+// Builds the headers that identify the client to an app and to ext_authz providers:
+// x-forwarded-client-cert, x-forwarded-for and x-forwarded-proto.
 import type { Caller } from "../../policy/request-view.ts";
 import type { HeaderField } from "../../policy/routing.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
@@ -7,9 +8,12 @@ import type { Inbound } from "./arrival.ts";
 
 export const CLIENT_CERTIFICATE = "x-forwarded-client-cert";
 
-/** Only for apps declared HTTP: on another port a caller whose first bytes are no HTTP is carried unread, and could write the same.
- *  `isForwarded`: the request comes with an x-forwarded-for. Many apps read its last address, and a proxy has put its client there.
- *  `client`: as clientOf() has it. */
+/**
+ * Returns headers only for ports declared as HTTP. On other ports, a client whose first bytes are
+ * not HTTP is relayed unparsed and could forge them. `isForwarded`: the request already has
+ * x-forwarded-for. Many apps read its last address, where a proxy has put its client. `client` is
+ * the result of clientOf().
+ */
 export function callerFields(
   { at, workload, certificate }: Inbound,
   { identity, address }: Caller,
@@ -18,7 +22,8 @@ export function callerFields(
 ): readonly HeaderField[] {
   if (at.port.protocol !== "http") return [];
   const fields: HeaderField[] = isForwarded ? [] : [["x-forwarded-for", address]];
-  // Envoy's format (config_http_conn_man_headers): who is called, and who was proven to call; before it, what that one says of its own client.
+  // Envoy's format (config_http_conn_man_headers): the destination and the authenticated peer,
+  // preceded by the peer's element for its own client.
   const before = client === undefined ? "" : `${client},`;
   if (at.port.endsTls !== undefined) fields.push(["x-forwarded-proto", "https"]);
   if (certificate !== undefined) fields.push([CLIENT_CERTIFICATE, certificate]);
@@ -27,12 +32,15 @@ export function callerFields(
   return fields;
 }
 
-/** The certificate of a gateway's client, as the gateway tells it. Undefined: the caller is no gateway, or its client showed none. */
+/**
+ * Returns the certificate of a gateway's client, as forwarded by the gateway. Undefined if the peer
+ * is not a gateway, or if its client presented none.
+ */
 export function clientOf(inbound: Inbound, caller: Caller, head: RequestHead): string | undefined {
   return isGateway(inbound, caller) ? head.droppedValue(CLIENT_CERTIFICATE) : undefined;
 }
 
-/** The caller is the agent of a gateway, which writes into each request where it came from. */
+/** True if the peer is a gateway's agent, which adds the origin to each request. */
 export function isGateway(
   { view, isSanitizedByPeer: isReadBefore }: Inbound,
   { identity }: Caller,
@@ -43,10 +51,13 @@ export function isGateway(
   return gatewayIdentities.includes(identity);
 }
 
-/** For x-request-id and what else every head gets. */
+/** Room for x-request-id and the other fields that every head gets. */
 const OTHER_BYTES = 512;
 
-/** The certificate itself, which is most of the element, is left out where a head has no room. */
+/**
+ * Removes the certificate itself, which is most of the element, if the head would otherwise be too
+ * large.
+ */
 export function fitCertificate(certificate: string, otherBytes: number): string {
   return certificate.length + otherBytes + OTHER_BYTES <= TAIL_BYTES_MAX
     ? certificate

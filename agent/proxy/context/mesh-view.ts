@@ -1,5 +1,6 @@
-// A snapshot as the data path uses it: its tables, and per source identity the clusters it may dial. Made at each swap; the
-// clusters themselves live on in the ClusterBook, with their connections.
+// The data plane's view of a snapshot: its lookup tables, and the clusters that each source
+// identity may dial. A new view is built for each snapshot. The clusters and their connections
+// persist in the ClusterCache.
 
 import type { OriginalDestination } from "../../base/net/net.ts";
 import type { Slots } from "../../base/slots.ts";
@@ -30,8 +31,11 @@ import { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import type { ClusterView } from "../upstream/view.ts";
 import { clusterView } from "./cluster-view.ts";
 
-/** The name alone is not enough: a namespace whose DestinationRule overrides a service's own has a cluster of the same name, with
- *  counters, and so slots, of its own. Both stay from one snapshot to the next. */
+/**
+ * A cluster key that is stable across snapshots. The name alone is not unique: a namespace whose
+ * DestinationRule overrides a service's own gets a cluster with the same name but its own counter
+ * slots.
+ */
 export const clusterKeyOf = ({ name, slots }: Pick<ClusterView, "name" | "slots">): string =>
   `${name} ${slots?.connections ?? "-"}`;
 
@@ -40,10 +44,10 @@ interface CacheEntry {
   readonly cluster: UpstreamCluster;
 }
 
-/** Dialled clusters that are remembered; destinations outside the mesh could be any number. */
+/** Maximum cached clusters. The number of destinations outside the mesh is unbounded. */
 const CLUSTERS_MAX = 16_384;
 
-/** Every cluster that was dialled, by source identity and name. */
+/** Caches every cluster that was dialled, by source identity and name. */
 export class ClusterCache {
   readonly #context: ThreadContext;
   readonly #entries = new Map<string, CacheEntry>();
@@ -66,7 +70,7 @@ export class ClusterCache {
     return this.#context.deps.isLocalAddress(address);
   }
 
-  /** `clusterKey`: see clusterKeyOf. */
+  /** Returns the cached cluster or creates it. `clusterKey` comes from clusterKeyOf(). */
   get(identity: string, clusterKey: string, view: () => ClusterView): UpstreamCluster {
     const key = `${identity} ${clusterKey}`;
     const known = this.#entries.get(key);
@@ -77,12 +81,15 @@ export class ClusterCache {
     return cluster;
   }
 
-  /** Of the clusters there are. */
+  /** Names of the cached clusters. */
   get clusterNames(): readonly string[] {
     return [...this.#entries.values()].map(({ cluster }) => cluster.view.name);
   }
 
-  /** Hands the new views to the clusters there are; those that nobody names any more retire. */
+  /**
+   * Updates the view of each cached cluster. A cluster for which `viewOf` returns undefined is
+   * retired.
+   */
   refresh(viewOf: (identity: string, current: ClusterView) => ClusterView | undefined): void {
     for (const [key, { identity, cluster }] of this.#entries) {
       const view = viewOf(identity, cluster.view);
@@ -103,18 +110,20 @@ export class ClusterCache {
     }
   }
 
-  /** These identities have new certificates. */
+  /** Replaces the pooled connections of identities that have new certificates. */
   renew(identities: ReadonlySet<string>): void {
     for (const { identity, cluster } of this.#entries.values())
       if (identities.has(identity)) cluster.renew();
   }
 
-  /** Some host went down or came back. */
+  /** Called when a host goes down or recovers. */
   hostsChanged(): void {
     for (const { cluster } of this.#entries.values()) cluster.hostsChanged();
   }
 
-  /** The other end of some mesh connection drains, or our certificate for it was renewed. */
+  /**
+   * Called when the peer of a mesh connection drains, or when our certificate for it was renewed.
+   */
   closeRetiring(): void {
     for (const { cluster } of this.#entries.values()) cluster.closeRetiring();
   }
@@ -127,10 +136,13 @@ export class ClusterCache {
 export class MeshView {
   readonly snapshot: Snapshot;
   readonly tables: Tables;
-  /** The one identity of all local workloads that others may call; undefined: there are none, or it is not one. */
+  /**
+   * The identity of the local workloads with inbound ports, if they all have the same one.
+   * Otherwise undefined.
+   */
   readonly soleIdentity: string | undefined;
   readonly #clusterCache: ClusterCache;
-  /** The workload of all processes that no other names. */
+  /** Index of the catch-all workload for processes that no other workload selects. */
   readonly #others: number | undefined;
   readonly #clients: (ClientView | undefined)[] = [];
   readonly #guards: (RolloutGuard | undefined)[] = [];
@@ -151,7 +163,10 @@ export class MeshView {
     this.soleIdentity = onlyOne(snapshot.workloads.filter(({ ports }) => ports.length > 0));
   }
 
-  /** `given`: index into snapshot.workloads; undefined: a process that no workload names. */
+  /**
+   * `given` is an index into snapshot.workloads, or undefined for a process that no workload
+   * selects.
+   */
   client(given: number | undefined): ClientView {
     const workload = given ?? this.#others;
     const at = workload === undefined ? 0 : workload + 1;
@@ -162,7 +177,7 @@ export class MeshView {
     return made;
   }
 
-  /** `at`: index into snapshot.rollouts. */
+  /** `at` is an index into snapshot.rollouts. */
   guard(at: number): RolloutGuard | undefined {
     const rollout = this.snapshot.rollouts?.[at];
     if (rollout !== undefined)
@@ -170,7 +185,10 @@ export class MeshView {
     return this.#guards[at];
   }
 
-  /** The declared port of this very host that the kernel would deliver to; undefined: it is none. Virtual addresses are local, too, and mean services. */
+  /**
+   * Returns the declared port of this host that the kernel would deliver to, if any. Virtual IPs
+   * are local too, but they denote services.
+   */
   ownPortAt({ address, port }: OriginalDestination, isUdp = false): InboundAt | undefined {
     const { tables, snapshot } = this;
     const at = isUdp ? tables.udpInboundAt(address, port) : tables.inboundAt(address, port);
@@ -180,8 +198,10 @@ export class MeshView {
     return isOwn && !isVirtual(address) ? at : undefined;
   }
 
-  /** Whose outbound listener that is by now. A port that went to another identity is not the old one's any more: such a
-   *  connection goes on as nobody's. */
+  /**
+   * Finds the client of an earlier snapshot by its outbound listener. If that port now belongs to
+   * another identity, the connection continues as that of no workload.
+   */
   clientOf(before: Pick<ClientView, "outboundPort" | "identity">): ClientView {
     const { outboundPort, identity } = before;
     if (outboundPort === undefined) return this.client(undefined);
@@ -191,29 +211,29 @@ export class MeshView {
     return this.client(at < 0 ? undefined : at);
   }
 
-  /** Some service speaks, or may speak, HTTP on that port. */
+  /** True if any service uses, or may use, HTTP on this port. */
   isHttpPort(port: number): boolean {
     this.#httpPorts ??= httpPortsOf(this.snapshot);
     return this.#httpPorts.has(port);
   }
 
-  /** Some service is found by the server name of TLS on that port. */
+  /** True if any service on this port is selected by SNI. */
   isTlsPort(port: number): boolean {
     this.#tlsPorts ??= tlsPortsOf(this.snapshot);
     return this.#tlsPorts.has(port);
   }
 
-  /** Made once for each caller of a local port, however many connections it makes. */
+  /** Cached per caller of a local port, however many connections it opens. */
   requestFamily(key: string, make: () => RequestFamily): RequestFamily {
     return cached(this.#requestFamilies, key, make);
   }
 
-  /** Made once for all connections of which it would say the same. */
+  /** Cached for all connections with the same key. */
   requestHandler(key: string, make: () => RequestHandler): RequestHandler {
     return cached(this.#requestHandlers, key, make);
   }
 
-  /** Made once for each workload that has limits. */
+  /** Cached per workload that has rate limits. */
   limiter(workload: number, make: () => RateLimiter): RateLimiter {
     this.#limiters[workload] ??= make();
     return this.#limiters[workload];
@@ -228,7 +248,7 @@ export class MeshView {
   }
 }
 
-/** Callers and destinations of which something is at hand; for more it is made anew. */
+/** Maximum entries of each cache. A full cache is cleared. */
 const CACHED_MAX = 4096;
 
 function cached<T>(known: Map<string, T>, key: string, make: () => T): T {
@@ -263,12 +283,15 @@ export class ClientView {
   readonly party: Party;
   readonly telemetry: Telemetry | undefined;
   readonly outboundPort: number | undefined;
-  /** What logs call its processes. */
+  /** The name of its processes in logs. */
   readonly name: string;
   readonly #clusterCache: ClusterCache;
   readonly #scope: SidecarScope;
   readonly #listeners: readonly EgressListener[] | undefined;
-  /** Of the first `#hiddenCount` keys that the sight hides. That list grows when a part is opened. */
+  /**
+   * Holds the first `#hiddenCount` keys that the Sidecar scope hides. That list grows when a part
+   * of the snapshot is decompressed.
+   */
   #hidden: Set<number> | undefined;
   #hiddenCount = 0;
   readonly #clusters: (UpstreamCluster | undefined)[] = [];
@@ -291,22 +314,22 @@ export class ClientView {
     this.#clusterCache = clusterCache;
   }
 
-  /** What becomes of calls to what it does not see. */
+  /** The policy for traffic to destinations outside the client's scope. */
   get outboundPolicy(): Snapshot["outboundPolicy"] {
     return this.#scope.outboundPolicy ?? this.mesh.snapshot.outboundPolicy;
   }
 
-  /** Where its Sidecar has it find services at that place. */
+  /** Returns the egress listener that the client's Sidecar defines at this address. */
   listenerAt({ address, port }: OriginalDestination): EgressListener | undefined {
     return this.#listeners?.find((one) => one.port === port && one.address === address);
   }
 
-  /** There are services that it does not see. */
+  /** True if a Sidecar hides any services from this client. */
   get isLimited(): boolean {
     return this.#scope.hides !== undefined;
   }
 
-  /** `service`: index into the snapshot's; `port`: the service's own. */
+  /** `service` is an index into snapshot.services; `port` is the service port. */
   isHidden({ service, port }: Pick<ServiceAt, "service" | "port">): boolean {
     const { hides } = this.#scope;
     if (hides === undefined) return false;
@@ -327,7 +350,7 @@ export class ClientView {
     return made;
   }
 
-  /** As a connection is carried that asks for this name. */
+  /** Returns the cluster for a connection with this SNI. */
   clusterFor(index: number, serverName: string | undefined): UpstreamCluster | undefined {
     const cluster = this.cluster(index);
     const goesByName = this.mesh.snapshot.clusters[index]?.goesByName === true;
@@ -341,7 +364,7 @@ export class ClientView {
     );
   }
 
-  /** One endpoint of it, at another of its addresses. */
+  /** Returns the cluster restricted to one endpoint, at another of that endpoint's addresses. */
   clusterAt(
     index: number,
     only: { readonly id: string; readonly address: string },
@@ -354,7 +377,9 @@ export class ClientView {
     );
   }
 
-  /** The same way as a request takes it whose Host, or protocol, decides how its server is dialled. */
+  /**
+   * Specializes a plan for a request whose Host or protocol determines how the upstream is dialled.
+   */
   planFor(plan: ForwardPlan, authority: string, isHttp2: boolean): ForwardPlan {
     const view = plan.cluster?.view;
     const differs = view?.differs;
@@ -389,7 +414,10 @@ export class ClientView {
   }
 }
 
-/** Tasks count under the name of their TaskWorkload, as Istio's pods do under their Deployment's: a new task adds no series. */
+/**
+ * Tasks are counted under the name of their TaskWorkload, as Istio counts pods under their
+ * Deployment, so a new task adds no series.
+ */
 export function partyOf(
   name: string,
   namespace: string,

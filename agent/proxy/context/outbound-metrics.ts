@@ -1,4 +1,5 @@
-// Metrics of requests that this host sends on, for a program or as a gateway: one family for each endpoint, and one for what reached none.
+// Metrics for requests that this host forwards, for a program or as a gateway. There is one family
+// per endpoint, and one for requests that reached no endpoint.
 import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
 import {
   type Party,
@@ -23,7 +24,7 @@ export class OutboundFamilies {
     this.#source = source;
   }
 
-  /** `asked`: the service that the client meant, where that is known without a route. */
+  /** `requested` is the service that the client addressed, if that is known without a route. */
   of({ target, plan }: Exchange, requested: Traffic["service"] | undefined): RequestFamily {
     if (target === undefined) {
       this.#withoutTarget ??= this.#make(undefined, requested);

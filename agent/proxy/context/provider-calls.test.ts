@@ -1,4 +1,5 @@
-// A namespace's writer controls its routes, Sidecars and Telemetry. None of them may touch the checks of a mesh-wide CUSTOM policy.
+// Tests that a namespace's routes, Sidecars and Telemetry, which its owner controls, cannot affect
+// the checks of a mesh-wide CUSTOM policy.
 import { expect, test } from "bun:test";
 import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
 import { serve } from "../../../test/support/mesh/external-service.ts";
@@ -30,7 +31,7 @@ const REQUEST = { target: "/a", waitMs: 5_000 };
 test.each([
   "{ directResponse: { status: 200 } }",
   "{ rewrite: { uri: /b }, route: [{ destination: { host: server.default.mesh, port: { number: 80 } } }] }",
-])("no route of the workload's namespace answers or diverts a check: %s", (route) => {
+])("a route of the workload's namespace cannot answer or divert a check: %s", (route) => {
   const spec = `{ hosts: [opa.example], exportTo: ["."], http: [${route}] }`;
   const routed = documentOf("VirtualService", "default", spec);
   const mesh = new TracedMesh(CUSTOM + routed, providers("192.0.2.1"));
@@ -40,7 +41,7 @@ test.each([
   expect(mesh.heads).toEqual([]);
 });
 
-test("a Sidecar that hides the authority does not stop its checks", () => {
+test("a Sidecar that hides the provider does not stop its checks", () => {
   const spec = '{ egress: [{ hosts: ["./*"] }], outboundTrafficPolicy: { mode: REGISTRY_ONLY } }';
   const hiding = documentOf("Sidecar", "default", spec);
   const mesh = new TracedMesh(CUSTOM + hiding, providers("192.0.2.1"));
@@ -68,7 +69,10 @@ test("a check goes to another endpoint when one refuses its connection", () => {
   expect(mesh.heads).toHaveLength(10);
 });
 
-/** A second workload on the server's host. The writer's rule does not select it, as it would not select one of another namespace. */
+/**
+ * A second workload on the server's host. The namespace owner's rule does not select it, like a
+ * workload of another namespace.
+ */
 const NEIGHBOUR = `---
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -95,23 +99,23 @@ function neighboursResponse(mesh: TracedMesh): string {
   return client.text;
 }
 
-test("checks that wait behind a writer's limit do not make the authority dead for others", () => {
+test("checks queued behind one workload's connection limit do not mark the provider dead for others", () => {
   const limit =
     "connectionPool: { tcp: { maxConnections: 1 }, http: { http1MaxPendingRequests: 9999 } }";
   const mesh = new TracedMesh(CUSTOM + NEIGHBOUR + writersRule(limit), providers("192.0.2.1"));
-  // The writer's app can hold the one connection, by a request that it never ends.
+  // The workload's app can occupy the only connection with a request that it never finishes.
   serve(mesh, 80, (end, nth) => (nth === 0 ? undefined : respondEach(OK)(end, nth)));
   for (let i = 0; i < PENDING_CHECKS_MAX; i++) mesh.dial("server.default.mesh", 80).send(GET);
   mesh.clock.pass(1_500);
   expect(neighboursResponse(mesh)).toStartWith("HTTP/1.1 200");
 });
 
-test("failures that a writer's rule causes do not eject the authority for others", () => {
+test("failures caused by one workload's DestinationRule do not eject the provider for others", () => {
   const outlier = "outlierDetection: { consecutive5xxErrors: 1, maxEjectionPercent: 100 }";
   const spec = `{ host: opa.example, trafficPolicy: { ${outlier} } }`;
   const rules = documentOf("DestinationRule", "security", spec) + writersRule(outlier);
   const mesh = new TracedMesh(CUSTOM + NEIGHBOUR + rules, providers("192.0.2.1"));
-  // A rule can cause this answer: it may leave out the TLS or the PROXY header that the authority expects.
+  // A rule can cause this response by omitting the TLS or PROXY header that the provider expects.
   serve(mesh, 80, (end, nth) => respondEach(nth === 0 ? OK.replace("200", "500") : OK)(end, nth));
   mesh.request([], REQUEST);
   expect(mesh.heads).toEqual([]);

@@ -1,6 +1,7 @@
-// The agent's own requests to a provider of the MeshConfig: an outside authority or a collector. They go to the service's cluster under a
-// workload's identity, so mTLS, balancing and DestinationRules apply. Routes, Sidecars and Telemetry do not: a namespace's writer controls those,
-// and could answer a check or read its headers.
+// Routes the agent's own requests to a MeshConfig provider: an ext_authz service or a telemetry
+// collector. They go to the service's cluster under a workload's identity, so mTLS, load balancing
+// and DestinationRules apply. Routes, Sidecars and Telemetry do not apply. A namespace's writer
+// controls those, and could use them to forge a check's response or read its headers.
 import type { Stream } from "../../base/net/net.ts";
 import { callerOfProgram } from "../connection/callers.ts";
 import { unreportedHandler } from "../http/handler.ts";
@@ -16,7 +17,10 @@ interface Provider {
   readonly form: string;
 }
 
-/** Claims room for one connection, and returns the function that serves it; call that at once. A string says why the provider cannot be called. */
+/**
+ * Reserves capacity for one connection and returns the function that serves it, which must be
+ * called at once. A string is the reason why the provider is unavailable.
+ */
 export function connectorToProvider(
   { context }: Pick<ProxyContext, "context">,
   client: ClientView,

@@ -1,4 +1,4 @@
-// The part of a thread's data path (agent/proxy/data-plane.ts) that connections use.
+// The interface of a thread's data plane (agent/proxy/data-plane.ts) that connections use.
 import type { MeshRefusal, OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { TlsSettings } from "../../base/net/tls-settings.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
@@ -17,12 +17,14 @@ import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import type { ContainerCallers } from "./container-callers.ts";
 import type { ClientView, ClusterCache, MeshView } from "./mesh-view.ts";
 
-/** What a connection was for; what is not known of it is left out. */
+/** Details of a rejected connection. Unknown fields are omitted. */
 export type Refused = Partial<Omit<Denial, "request" | "caller">> & {
   readonly identity?: string | undefined;
 };
 
-/** Why a connection was reset before it began; label of ironmesh_connections_refused_total. */
+/**
+ * Why a connection was reset before it was served. A label of ironmesh_connections_refused_total.
+ */
 export type RefusalReason =
   | "no_snapshot"
   | "too_many"
@@ -42,20 +44,29 @@ export type RefusalReason =
   | "tls_changed"
   | "tunnels_by_gateway"
   | MeshRefusal
-  /** Of a client's certificate: it has none of the names, or is none of those that are wanted. */
+  /**
+   * The client certificate has none of the required names, or is not one of the required
+   * certificates.
+   */
   | "wrong_name"
   | "wrong_certificate";
 
 export interface TlsClient {
-  /** That its ClientHello asks for. */
+  /** The SNI of the ClientHello. */
   readonly serverName: string | undefined;
-  /** Its handshake is done, and its certificate is what the terms want. `certificate`: an element of x-forwarded-client-cert; undefined: it
-   *  showed none. */
+  /**
+   * Called when the handshake is done and the client certificate meets the requirements.
+   * `certificate` is an element of x-forwarded-client-cert, or undefined if the client presented
+   * none.
+   */
   onEstablished(stream: Stream, certificate?: string): void;
-  /** Nothing follows. */
+  /** Called if the handshake is rejected. No further calls follow. */
   refused(reason: RefusalReason): void;
 }
-/** `hello`: all that `stream` has shown, which is not used any more. */
+/**
+ * Terminates TLS. `hello` holds all bytes that `stream` has delivered so far; `stream` must not be
+ * used afterwards.
+ */
 export type TerminateTls = (
   stream: Stream,
   hello: Uint8Array,
@@ -64,14 +75,14 @@ export type TerminateTls = (
 ) => void;
 
 export interface ProxyContext {
-  /** For clients that came by TCP. Undefined until a snapshot needs it. */
+  /** Terminates TLS for TCP clients. Undefined until a snapshot needs it. */
   readonly terminateTls: TerminateTls | undefined;
   readonly config: DataPlaneConfig;
   readonly deps: DataPlaneDeps;
   readonly context: HttpContext;
-  /** Local apps, once for each host that calls them. */
+  /** Clusters of local apps, one per calling host. */
   readonly apps: ClusterCache;
-  /** The request head at hand, as policies see it. */
+  /** The current request head, as policies see it. */
   readonly headView: HeadView;
   readonly shares: ConcurrencyLimiters;
   readonly endUsers: JwtAuthenticators;
@@ -80,22 +91,27 @@ export interface ProxyContext {
   readonly extAuthz: ExtAuthzClient;
   readonly mirror: Mirror;
   readonly directConnections: Counter;
-  /** What stands now; undefined until the first snapshot. */
+  /** The current view. Undefined until the first snapshot. */
   readonly view: MeshView | undefined;
 
-  /** Resets a connection that nothing was said on, counts why, and notes what it was for. Who sees the reset finds it counted. */
+  /**
+   * Rejects a connection with a reset and records the reason. The counter is raised before the
+   * reset is sent, so a client that sees the reset can already read the new count.
+   */
   refuse(stream: Stream, reason: RefusalReason, what: Refused): void;
-  /** Straight to where a connection was going, in the clear: nobody we know. */
+  /** Returns a plaintext cluster for an original destination that the mesh does not know. */
   passThrough(client: ClientView, original: OriginalDestination): UpstreamCluster;
-  /** The same as one of a cluster, whose name and limits it has; undefined: virtual addresses lead nowhere, and declared ports of this host are not
-   *  called past their policies. */
+  /**
+   * Like passThrough(), but with the name and limits of `cluster`. Returns undefined for virtual
+   * IPs, which lead nowhere, and for declared local ports, whose policies must not be bypassed.
+   */
   toOriginal(
     client: ClientView,
     cluster: Cluster,
     original: OriginalDestination,
   ): UpstreamCluster | undefined;
-  /** A port of the redirect's own. */
+  /** True for the redirect's own listener ports. */
   isListener(port: number): boolean;
-  /** True in `percent` of the cases. */
+  /** Returns true with a probability of `percent` percent. */
   sample(percent: number): boolean;
 }

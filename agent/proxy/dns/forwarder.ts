@@ -1,24 +1,31 @@
-// One question to one resolver of the host, asked by the agent itself: for a program, whose words it repeats, or for names that it looks
-// up on its own. Such a question passes the redirect by: the rules exempt the agent's uid. RFC 1035; RFC 5452 (ids and ports nobody guesses).
+// Sends one DNS query to one of the host's resolvers, either on behalf of a program or for the
+// agent's own lookups. The redirect rules exempt the agent's uid, so the query is not captured
+// again. RFC 1035; RFC 5452 (random ids and ports).
 import type { Timer, Timers } from "../../base/clock.ts";
 
-/** A resolver that is silent this long is passed over for the next one. */
+/** Time to wait for a resolver before trying the next one. */
 export const RESOLVER_TIMEOUT_MS = 2_000;
 const HEADER_BYTES = 12;
 
-/** One question on its way to one resolver, from a source of its own. */
+/** The socket for one query to one resolver, with its own source port. */
 export interface Forward {
   send(message: Uint8Array): void;
   close(): void;
 }
 export interface ForwardEvents {
-  /** From the resolver's address and port 53, or it would not be here. The bytes are valid during the call only. */
+  /**
+   * Called only for messages from the resolver's address and port 53. The bytes are valid during
+   * the call only.
+   */
   onMessage(message: Uint8Array): void;
-  /** It cannot be reached. */
+  /** The resolver is unreachable. */
   onFailed(): void;
 }
 export interface Forwarders {
-  /** UDP from a fresh random port, or a TCP connection; undefined: not even a socket could be had. */
+  /**
+   * Opens a UDP socket on a fresh random port, or a TCP connection. Returns undefined if no socket
+   * could be created.
+   */
   open(resolver: string, transport: "udp" | "tcp", events: ForwardEvents): Forward | undefined;
 }
 
@@ -29,7 +36,10 @@ interface ExchangeHooks {
   done(message: Uint8Array): void;
 }
 
-/** One question to one resolver: ends once, with its answer or with `next`. */
+/**
+ * One query to one resolver. Ends exactly once, by calling `done` with the response or by calling
+ * `next`.
+ */
 export class DnsExchange implements ForwardEvents {
   readonly #query: Uint8Array;
   readonly #questionEnd: number;
@@ -62,7 +72,7 @@ export class DnsExchange implements ForwardEvents {
   }
 
   onMessage(message: Uint8Array): void {
-    if (this.#isDone || !this.#isResponseToQuery(message)) return; // a forgery, or late: keep waiting
+    if (this.#isDone || !this.#isResponseToQuery(message)) return; // forged or late: keep waiting
     const response = new Uint8Array(message); // slice() of a Buffer would share its memory
     response[0] = this.#query[0] as number;
     response[1] = this.#query[1] as number;
@@ -76,7 +86,7 @@ export class DnsExchange implements ForwardEvents {
     this.#hooks.next();
   }
 
-  /** Neither an answer nor `next` follows. */
+  /** Stops the exchange without calling `done` or `next`. */
   cancel(): void {
     if (!this.#isDone) this.#end();
   }
@@ -87,8 +97,11 @@ export class DnsExchange implements ForwardEvents {
     this.#forward?.close();
   }
 
-  /** Same id, a response, and our question letter for letter (so 0x20 case counts as entropy too). A refusal may leave the
-   *  question out (RFC 1035 4.1.1 on format errors), and so may what answers an update (RFC 2136 3.8). */
+  /**
+   * True for a response with our id and our question section byte for byte, so that 0x20 case
+   * randomization adds entropy. An error response may omit the question (RFC 1035 4.1.1, format
+   * errors), and so may the response to an update (RFC 2136 3.8).
+   */
   #isResponseToQuery(message: Uint8Array): boolean {
     if (message.length < HEADER_BYTES) return false;
     const id = ((message[0] as number) << 8) | (message[1] as number);

@@ -1,5 +1,6 @@
-// One name's addresses of one family, asked of the host's resolvers in turn: the first that answers has the word, also where it says that
-// there are none. One that cannot answer (SERVFAIL, REFUSED, silence, nonsense) is passed over, as libc does.
+// Resolves a name's addresses of one family by trying the host's resolvers in order. The first
+// valid response is final, even a negative one. As in libc, a resolver that fails (SERVFAIL,
+// REFUSED, timeout, malformed response) is skipped.
 import type { Timers } from "../../base/clock.ts";
 import {
   type AddressType,
@@ -19,10 +20,10 @@ export interface LookupDeps {
 
 export type LookupOutcome =
   | { readonly is: "answered"; readonly found: LookedUp; readonly resolver: string }
-  /** None of the resolvers; what the last of them did. */
+  /** All resolvers failed. `reason` describes the last failure. */
   | { readonly is: "failed"; readonly reason: string };
 
-/** `done` is called once, later or at once. */
+/** Calls `done` exactly once, possibly synchronously. */
 export function lookUp(
   { name, type }: { readonly name: string; readonly type: AddressType },
   resolvers: readonly string[],

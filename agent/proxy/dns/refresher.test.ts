@@ -1,3 +1,4 @@
+// Tests resolving and refreshing endpoint host names: TTLs, failover, backoff and limits.
 import { expect, test } from "bun:test";
 import { type Answer, decode, encode, type Packet } from "dns-packet";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
@@ -23,7 +24,7 @@ interface Query {
   fail(): void;
 }
 
-/** Resolvers that answer when the test says so, or at once as it says. */
+/** Creates fake resolvers. They respond when the test calls them, or at once through `always`. */
 function watching(
   options: {
     hasIpv6?: boolean;
@@ -81,7 +82,7 @@ function watching(
 const a = (name: string, data: string, ttl = 60): Answer => ({ type: "A", name, ttl, data });
 const aaaa = (name: string, data: string): Answer => ({ type: "AAAA", name, ttl: 60, data });
 
-test("a name that is wanted is asked for at once, and again when its time is over; its use in between asks nobody", () => {
+test("a name is resolved at once and again when its TTL expires, but not on each use", () => {
   const { clock, query: queries, results, watch } = watching();
   watch.want("db.example");
   expect(queries).toMatchObject([{ resolver: "10.0.0.53", name: "db.example", type: "A" }]);
@@ -104,7 +105,7 @@ test("a name that is wanted is asked for at once, and again when its time is ove
   expect(queries).toHaveLength(2);
 });
 
-test("an answer's time has a floor and a ceiling, and that there is none is asked again within a minute", () => {
+test("a TTL is clamped to a minimum and a maximum, and a negative result is retried within a minute", () => {
   for (const [ttl, seconds] of [
     [0, LOOKUP_TTL_SECONDS_MIN],
     [604_800, LOOKUP_TTL_SECONDS_MAX],
@@ -124,7 +125,7 @@ test("an answer's time has a floor and a ceiling, and that there is none is aske
   expect(results).toMatchObject([{ is: "answered", addresses: [], ttlSeconds: 60 }]);
 });
 
-test("both families are asked where the host has both, IPv4 first; one that fails is missed only where the other has nothing", () => {
+test("a dual-stack host queries both families, IPv4 first, and one failure matters only without any address", () => {
   const both = watching({ hasIpv6: true });
   both.watch.want("x");
   expect(both.query.map(({ type }) => type)).toEqual(["A", "AAAA"]);
@@ -146,7 +147,7 @@ test("both families are asked where the host has both, IPv4 first; one that fail
   }
 });
 
-test("a resolver that cannot, is silent or unreachable is passed over; a cut answer is asked for again over TCP", () => {
+test("a failing, silent or unreachable resolver is skipped, and a truncated response is retried over TCP", () => {
   const { clock, query: queries, results, watch } = watching({ resolvers: ["a", "b", "c", "d"] });
   watch.want("x");
   queries[0]?.respond([], { flags: 0x182 });
@@ -169,7 +170,7 @@ test("a resolver that cannot, is silent or unreachable is passed over; a cut ans
   ]);
 });
 
-test("after failures it waits longer and longer, to a bound, and after an answer begins anew", () => {
+test("failed lookups are retried with bounded exponential backoff until one succeeds", () => {
   let works = false;
   const {
     clock,
@@ -198,7 +199,7 @@ test("after failures it waits longer and longer, to a bound, and after an answer
   expect(results.at(-1)).toMatchObject({ is: "answered" });
 });
 
-test("a name that nobody used for ten minutes is not asked for any more, and is told so", () => {
+test("a name unused for ten minutes is reported as unused and no longer resolved", () => {
   const {
     clock,
     query: queries,
@@ -219,7 +220,7 @@ test("a name that nobody used for ten minutes is not asked for any more, and is 
   expect(queries).toHaveLength(count + 1);
 });
 
-test("a name that was dropped is not asked for, nor is an answer to it told", () => {
+test("a dropped name is not queried again, and its pending response is ignored", () => {
   const { clock, query: queries, results, watch } = watching();
   watch.want("x");
   watch.drop("x");
@@ -228,7 +229,7 @@ test("a name that was dropped is not asked for, nor is an answer to it told", ()
   expect([queries.length, results]).toEqual([1, []]);
 });
 
-test("addresses that a name may not lead to are left out, each with why", () => {
+test("forbidden addresses are dropped, each with a reason", () => {
   const found = ["127.0.0.1", "192.0.2.1", "10.0.0.1", "240.240.0.3"].map((ip) => a("x", ip));
   const { results, watch } = watching({ always: (one) => one.respond(found) });
   watch.want("x");
@@ -244,7 +245,7 @@ test("addresses that a name may not lead to are left out, each with why", () => 
   ]);
 });
 
-test("so many names and no more are looked up, so many at once, and each of them in its turn", () => {
+test("the numbers of names and of concurrent lookups are bounded, and queued names are all resolved", () => {
   const { query: queries, results, watch } = watching();
   for (let i = 0; i < WATCHED_NAMES_MAX; i++) watch.want(`n${i}`);
   expect(queries).toHaveLength(LOOKUPS_AT_ONCE_MAX);
@@ -257,7 +258,7 @@ test("so many names and no more are looked up, so many at once, and each of them
   expect(results).toHaveLength(1 + WATCHED_NAMES_MAX);
 });
 
-test("a name that is dropped while it waits for its turn is not asked for", () => {
+test("a name dropped while queued is not queried", () => {
   const { query: queries, watch } = watching();
   for (let i = 0; i <= LOOKUPS_AT_ONCE_MAX; i++) watch.want(`n${i}`);
   watch.want("last");

@@ -1,8 +1,9 @@
-// Host names of endpoints, kept looked up for as long as somebody on this host uses them: each when its answer's time is over, after
-// failures at growing intervals. One thread of the agent does this for all; what it learns it tells, and remembers no address.
+// Keeps the host names of endpoints resolved while they are in use on this host. A name is resolved
+// again when its TTL expires, or with exponential backoff after a failure. One thread does this for
+// the whole agent; it reports the results and stores no addresses.
 //
-//   unknown --want--> asking --answer, failure--> waiting --due--> asking
-//                                                    `--due, and unused--> unknown
+//   unknown --want--> resolving --result, failure--> waiting --due--> resolving
+//                                                       `--due, and unused--> unknown
 import { Backoff } from "../../base/backoff.ts";
 import type { Random, Timer, Timers } from "../../base/clock.ts";
 import type { ResolutionEvent } from "../../policy/resolved-hosts.ts";
@@ -10,20 +11,20 @@ import type { AddressType } from "../../protocol/dns-lookup.ts";
 import type { LookupOutcome } from "./lookup.ts";
 import { unusableAddress } from "./unusable-address.ts";
 
-/** However short an answer's time is said to be, it is used this long. */
+/** Lower bound for the TTL of a result. */
 export const LOOKUP_TTL_SECONDS_MIN = 5;
-/** And no longer than this, however long. */
+/** Upper bound for the TTL of a result. */
 export const LOOKUP_TTL_SECONDS_MAX = 3_600;
-/** The same of "there is none": a name that comes to be is soon seen. */
+/** Upper bound for the TTL of a negative result, so that a new name is noticed soon. */
 const ABSENT_TTL_SECONDS_MAX = 60;
-/** After a failure; doubles up to the second. */
+/** Backoff after a failure. It doubles up to RETRY_MS_MAX. */
 const RETRY_MS_MIN = 1_000;
 const RETRY_MS_MAX = 60_000;
-/** A name that nobody used for so long is not looked up any more. */
+/** A name that is unused for this long is no longer refreshed. */
 export const UNUSED_MS = 600_000;
-/** Names that are looked up for this host; more are told to fail. */
+/** Maximum names resolved for this host. Further names are reported as failed. */
 export const WATCHED_NAMES_MAX = 1_024;
-/** Names that resolvers are asked about at once; others wait. */
+/** Maximum names resolved concurrently. Others wait in a queue. */
 export const LOOKUPS_AT_ONCE_MAX = 32;
 
 export interface DnsRefresherDeps {
@@ -34,7 +35,6 @@ export interface DnsRefresherDeps {
   readonly timers: Timers;
   readonly random: Random;
   nowMs(): number;
-  /** Is it an address of this host? */
   isLocalAddress(address: string): boolean;
   report(result: ResolutionEvent): void;
 }
@@ -59,7 +59,7 @@ export class DnsRefresher {
     this.#deps = deps;
   }
 
-  /** Somebody uses it. */
+  /** Marks the name as used, and starts resolving it if it is new. */
   want(name: string): void {
     const known = this.#watched.get(name);
     if (known !== undefined) {
@@ -83,7 +83,7 @@ export class DnsRefresher {
     this.#resolve(watched);
   }
 
-  /** No endpoint has it any more. */
+  /** Stops resolving a name that no endpoint has any more. */
   drop(name: string): void {
     const watched = this.#watched.get(name);
     if (watched !== undefined) this.#end(watched);
@@ -140,7 +140,10 @@ export class DnsRefresher {
     });
   }
 
-  /** A family that fails is missed only where the other has nothing: many a resolver fails at AAAA for ever. */
+  /**
+   * Merges the results of both families. A failure of one counts only if the other has no address,
+   * because many resolvers always fail for AAAA.
+   */
   #mergeOutcomes(
     name: string,
     outcomes: readonly LookupOutcome[],
@@ -157,7 +160,7 @@ export class DnsRefresher {
       if (why !== undefined) refused.push(`${address}: ${why}`);
       return why === undefined;
     });
-    // The shortest of those that found something; where nothing was found, of all.
+    // Use the shortest TTL of the responses with addresses, or of all responses if none has any.
     const relevant = found.length === 0 ? responses : responses.filter(hasFound);
     const reportedTtl = Math.min(...relevant.map((one) => one.found.ttlSeconds));
     const most = found.length === 0 ? ABSENT_TTL_SECONDS_MAX : LOOKUP_TTL_SECONDS_MAX;

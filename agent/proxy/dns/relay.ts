@@ -1,17 +1,18 @@
-// A DNS connection that asks for more than one answer, or for none, is the resolver's own affair: zone transfers (RFC 5936), updates (RFC 2136), keys
-// (RFC 2930). It is carried to the resolver that the program meant, byte for byte.
+// Relays a DNS TCP connection unchanged to the resolver that the program dialled. Used for anything
+// but simple query and response: zone transfers (RFC 5936), updates (RFC 2136) and key exchange
+// (RFC 2930).
 import type { CloseReason, Network, Stream, StreamHandler } from "../../base/net/net.ts";
 import { DNS_PORT } from "../../protocol/dns.ts";
 
 const NOTHING = new Uint8Array(0);
 
-/** One of its two streams, and what waits to be written there. */
+/** One of the two streams, with its unsent bytes. */
 class Side implements StreamHandler {
   readonly #onClosed: () => void;
   stream: Stream | undefined;
   other: Side | undefined;
   #unsent = NOTHING;
-  /** Once all of it is written. */
+  /** The action to take once all bytes are written. */
   #then: "go on" | "end" | "close" = "go on";
 
   constructor(onClosed: () => void) {
@@ -62,7 +63,10 @@ class Side implements StreamHandler {
   }
 }
 
-/** Takes `stream` over; `received`: what came on it already. `onOver` is called once or twice. */
+/**
+ * Takes over `stream`. `received` holds the bytes already read from it. `onClosed` is called once
+ * or twice.
+ */
 export function relayDns(
   network: Pick<Network, "dial">,
   stream: Stream,

@@ -1,3 +1,4 @@
+// Tests the agent's DNS server: mesh names, search domains and forwarding.
 import { describe, expect, test } from "bun:test";
 import { decode, encode } from "dns-packet";
 import fc from "fast-check";
@@ -62,7 +63,7 @@ const only = <T>(list: readonly T[]): T => {
 };
 
 describe("names of the mesh", () => {
-  test("are answered at once, by type, with the short TTL and the letters as asked", () => {
+  test("are resolved at once, by type, with a short TTL and the query's letter case", () => {
     const { send, replies, sent } = setUp();
     send(dnsQuery("rEvIeWs"));
     send(dnsQuery("reviews", "AAAA"));
@@ -80,7 +81,7 @@ describe("names of the mesh", () => {
     expect(decode(only(replies))).toMatchObject({ rcode: "NOERROR", answers: [] });
   });
 
-  test("have the records of other types that the host's resolver knows; without any they exist all the same", () => {
+  test("get other record types from the host's resolver, and still exist if it has none", () => {
     const { send, replies, sent } = setUp();
     for (const code of [0, 3, 2]) {
       send(dnsQuery("reviews", "TXT"));
@@ -113,14 +114,17 @@ describe("names of the mesh", () => {
     expect(resolve("api.example.org")).toBe("not_ours");
   });
 
-  test("of a host's own services are addresses that a program can listen on", () => {
+  test("of the host's own services resolve to addresses that a program can listen on", () => {
     const own = { ...service(), names: ["server"], vip4: "240.240.0.1", vip6: "2001:2::1" };
     const resolve = namesOf({ services: [own], workloads: [serverWorkload()] });
     expect(resolve("server")).toEqual({ vip4: "240.240.0.1", vip6: undefined });
   });
 });
 
-/** A zone by its names' addresses; `*` stands for every name that does not exist, as a conforming server has it. */
+/**
+ * Maps a zone's names to addresses. `*` matches every name that does not exist, as on a conforming
+ * server.
+ */
 type Zone = Readonly<Record<string, string>>;
 function conforming(zone: Zone): (name: string) => string | undefined {
   return (name) => {
@@ -130,7 +134,7 @@ function conforming(zone: Zone): (name: string) => string | undefined {
   };
 }
 
-describe("a mesh name with a search domain behind it", () => {
+describe("a mesh name with a search domain appended", () => {
   const NAME = "reviews.corp.example";
   function addressOf(find: (name: string) => string | undefined, type: "A" | "AAAA" = "A") {
     const { send, sent, replies } = setUp(true, []);
@@ -140,7 +144,7 @@ describe("a mesh name with a search domain behind it", () => {
       const forwarded = decode(message).questions?.[0];
       const found = forwarded?.type === "A" ? find(forwarded.name) : undefined;
       const response = dnsResponseTo(message, found);
-      if (found === undefined) response[3] = 0x80 | 3; // whose records do not count then
+      if (found === undefined) response[3] = 0x80 | 3; // NXDOMAIN, so the response's records do not count.
       events.onMessage(found === undefined ? withoutRecords(response) : response);
     }
     const response = decode(only(replies));
@@ -174,18 +178,18 @@ describe("a mesh name with a search domain behind it", () => {
     expect(addressOf(find)).toBe(expected);
   });
 
-  test("is the mesh's where a wildcard hands out addresses in turn", () => {
+  test("resolves to the mesh if a wildcard rotates its addresses", () => {
     let next = 0;
     expect(addressOf(() => `10.0.0.${++next}`)).toBe("240.240.0.7");
   });
 
-  test("has no AAAA of the mesh where the zone has the name with an A", () => {
+  test("gets no AAAA from the mesh if the zone has an A record for it", () => {
     expect(addressOf(conforming({ [NAME]: "10.0.0.9" }), "AAAA")).toBe("code 3");
   });
 });
 
 describe("other names", () => {
-  test("go to the resolver that was asked, byte for byte but the id, and the answer comes back the same way", () => {
+  test("are forwarded to the original resolver unchanged except for the id, and so is the response", () => {
     const { send, sent, replies } = setUp();
     const query = dnsQuery("example.org", "A", {
       additionals: [
@@ -213,7 +217,7 @@ describe("other names", () => {
     expect(out.isClosed).toBe(true);
   });
 
-  test("an update of a zone goes to its server and to no other, and may be answered without its question", () => {
+  test("a zone update goes only to its server, and its response may omit the question", () => {
     const { send, sent, replies, clock } = setUp();
     const update = dnsQuery("corp.example");
     update.writeUInt16BE(0x2800, 2);
@@ -230,7 +234,7 @@ describe("other names", () => {
     expect(sent.map(({ resolver }) => resolver)).toEqual(["10.0.0.2", "10.0.0.2"]);
   });
 
-  test("a forged answer is not believed: wrong id, other question, other letters, or a query", () => {
+  test("a forged response is ignored: wrong id, question or letter case, or a query", () => {
     const { send, sent, replies, clock } = setUp();
     send(dnsQuery("eXample.org"));
     const out = only(sent);
@@ -249,7 +253,7 @@ describe("other names", () => {
     expect(replies).toHaveLength(1);
   });
 
-  test("a silent resolver is passed over after its time, and with none left the answer is SERVFAIL", () => {
+  test("a silent resolver is skipped after its timeout, and SERVFAIL follows the last one", () => {
     const { send, sent, replies, clock, names } = setUp();
     send(dnsQuery("example.org"));
     clock.pass(RESOLVER_TIMEOUT_MS);
@@ -265,21 +269,21 @@ describe("other names", () => {
     expect(replies).toHaveLength(1);
   });
 
-  test("nobody stands in for a resolver of this host, or one that may have names of its own: it gets the time that it needs", () => {
+  test("a local resolver has no fallback, and is given more time", () => {
     const { send, sent, replies, clock } = setUp(true, []);
     send(dnsQuery("example.org"), "127.0.0.1");
     clock.pass(2 * RESOLVER_TIMEOUT_MS);
     expect([only(sent).resolver, replies.length]).toEqual(["127.0.0.1", 0]);
   });
 
-  test("a resolver that refuses is passed over at once", () => {
+  test("a resolver that refuses is skipped at once", () => {
     const { send, sent } = setUp();
     send(dnsQuery("example.org"));
     sent[0]?.events.onFailed();
     expect(sent[1]?.resolver).toBe("10.0.0.2");
   });
 
-  test("questions under way are bounded, and the oldest gives way: names that nobody answers keep no other name out", () => {
+  test("pending queries are bounded and the oldest is dropped, so unresolved names block no others", () => {
     const { send, sent, replies, names } = setUp();
     for (let i = 0; i <= FORWARDS_MAX; i++) send(dnsQuery(`n${i}.example.org`));
     expect(sent.map(({ isClosed }) => isClosed)).toEqual([
@@ -290,7 +294,7 @@ describe("other names", () => {
     expect(names.counts.failed).toBe(1);
   });
 
-  test("nonsense gets no answer, and never throws", () => {
+  test("garbage gets no response, and never throws", () => {
     const { names } = setUp();
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 600 }), (bytes) => {

@@ -1,5 +1,6 @@
-// The agent as its host's resolver: names of the mesh from the snapshot, everything else to the resolvers that were asked, as
-// it came. It needs no server: with all of them gone, names resolve as before. RFC 1035; RFC 5452 (ids and ports nobody guesses).
+// The agent's DNS proxy. It resolves mesh names from the snapshot, and forwards all other queries
+// unchanged to the resolver that the program addressed. It keeps working when all config servers
+// are down. RFC 1035; RFC 5452 (random ids and ports).
 import type { Timers } from "../../base/clock.ts";
 import { labelOf, type Part } from "../../policy/lookup/snapshot-parts.ts";
 import { idsAt, type PackedTable, readRow } from "../../policy/packed-table.ts";
@@ -8,12 +9,20 @@ import { type DnsQuery, parseQuery, writeResponse } from "../../protocol/dns.ts"
 import { DnsExchange, type Forwarders, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
 import { ZoneNames } from "./zone-names.ts";
 
-/** Seconds a program may keep a service's virtual IP. It is stable, so this only says how fast a new or deleted name is seen. */
+/**
+ * TTL of a service's virtual IP. The address is stable, so this only determines how fast a new or
+ * deleted name is noticed.
+ */
 export const MESH_NAME_TTL_SECONDS = 5;
-/** Queries on their way to resolvers, over all programs of the host. One more ends the oldest, which is answered SERVFAIL: a program that
- *  asks for names nobody answers delays itself, not the others. */
+/**
+ * Maximum forwarded queries in flight, for all programs of the host. One more fails the oldest with
+ * SERVFAIL, so a program with unresolvable names delays only itself.
+ */
 export const FORWARDS_MAX = 512;
-/** A resolver that nobody stands in for may take long: it asks others in turn. Programs ask again after 5 s (resolv.conf(5)), and of the next one. */
+/**
+ * Timeout for a resolver without fallbacks, which may be slow because it recurses. Programs retry
+ * after 5 s (resolv.conf(5)) with their next resolver.
+ */
 export const SOLE_RESOLVER_TIMEOUT_MS = 10_000;
 const HEADER_BYTES = 12;
 const NXDOMAIN = 3;
@@ -22,14 +31,20 @@ export interface ServiceAddresses {
   readonly vip4: string | undefined;
   readonly vip6: string | undefined;
 }
-/** `name` is lower case, without final dot. */
+/** `name` is lower case, without a trailing dot. */
 export type ResolveName = (name: string) => ServiceAddresses | "not_ours";
 
-/** May change at any time: it is read at each question. */
+/** May change at any time; it is read for each query. */
 export interface DnsServerConfig {
-  /** Resolvers of other hosts in resolv.conf, in its order: any of them may answer a question to another one. */
+  /**
+   * The remote resolvers in resolv.conf, in order. Any of them may serve a query addressed to
+   * another.
+   */
   readonly fallbackResolvers: readonly string[];
-  /** Lower case, without final dot: programs append them to what they are asked for (resolv.conf(5)). */
+  /**
+   * Lower case, without a trailing dot. Programs append them to the names that they resolve
+   * (resolv.conf(5)).
+   */
   readonly searchDomains: readonly string[];
   readonly hasIpv6: boolean;
 }
@@ -44,9 +59,9 @@ export interface DnsServerDeps {
 export interface DnsCounts {
   mesh: number;
   forwarded: number;
-  /** No resolver answered in time, or too many questions at once. */
+  /** No resolver responded in time, or too many queries were in flight. */
   failed: number;
-  /** Not a query, or not readable as one. */
+  /** Not a query, or malformed. */
   ignored: number;
 }
 
@@ -57,7 +72,7 @@ export class DnsServer {
   readonly #config: DnsServerConfig;
   readonly #deps: DnsServerDeps;
   readonly #zones: ZoneNames;
-  /** In the order they came. */
+  /** Oldest first. */
   readonly #forwards = new Set<{ giveUp(): void }>();
 
   constructor(config: DnsServerConfig, deps: DnsServerDeps) {
@@ -70,8 +85,12 @@ export class DnsServer {
     return this.#forwards.size;
   }
 
-  /** `asked` is the resolver that the program meant: it is tried first. The bytes are read during the call only; `reply`
-   *  follows once, now or later, or never for what is no query or what no resolver answers. */
+  /**
+   * Handles one query. `originalResolver` is the resolver that the program addressed, and is tried
+   * first. The bytes are read during the call only. `reply` is called at most once, possibly
+   * synchronously. It is not called for a non-query, or for an unparsed message that no resolver
+   * responds to.
+   */
   handleQuery(
     bytes: Uint8Array,
     transport: "udp" | "tcp",
@@ -88,7 +107,7 @@ export class DnsServer {
       bytes: new Uint8Array(bytes),
       ...{ questionEnd, transport, reply },
       query: query.ok ? query.value : undefined,
-      // What is no question may be an update of a zone: it is meant for one server.
+      // A message that is not a query may be a zone update, which is meant for one specific server.
       resolvers: query.ok ? this.#order(originalResolver) : [originalResolver],
     };
     const ours = query.ok && query.value.isPlain ? this.#find(query.value.name) : undefined;
@@ -107,8 +126,12 @@ export class DnsServer {
     return undefined;
   }
 
-  /** Addresses come from the mesh alone, where the name is not another one's. For other records the host's resolver is asked; and a name that has an
-   *  address exists, or programs and caches would take "no such name" for an answer about its addresses too (RFC 8020). */
+  /**
+   * Responds for a mesh name. Addresses come only from the mesh, unless the name really exists
+   * under a search domain. Other record types are forwarded to the host's resolver. Its NXDOMAIN is
+   * replaced by an empty response, because programs and caches would apply it to the addresses too
+   * (RFC 8020).
+   */
   #respondForMeshName(
     pending: PendingQuery,
     query: DnsQuery,
@@ -191,7 +214,7 @@ interface PendingQuery {
   readonly bytes: Uint8Array;
   readonly questionEnd: number;
   readonly transport: "udp" | "tcp";
-  /** Undefined: only the question itself can be read. */
+  /** Undefined if only the question section could be parsed. */
   readonly query: DnsQuery | undefined;
   readonly resolvers: readonly string[];
   readonly reply: Reply;
@@ -199,11 +222,14 @@ interface PendingQuery {
 
 interface Found {
   readonly addresses: ServiceAddresses;
-  /** With a search domain behind it. */
+  /** True if the name matched after removing a search domain. */
   readonly isAppended: boolean;
 }
 
-/** End of the one question; undefined: no query with one question. Reads no further: what follows is the resolver's to judge. */
+/**
+ * Returns the end offset of the question section, or undefined unless this is a query with one
+ * question. The rest is left for the resolver to validate.
+ */
 function findQuestionEnd(bytes: Uint8Array): number | undefined {
   if (bytes.length < HEADER_BYTES + 5 || ((bytes[2] as number) & 0x80) !== 0) return undefined;
   if (bytes[4] !== 0 || bytes[5] !== 1) return undefined;
@@ -217,8 +243,11 @@ function findQuestionEnd(bytes: Uint8Array): number | undefined {
   return at + 4 <= bytes.length ? at + 4 : undefined;
 }
 
-/** Names as this host sees them. Made once per snapshot. A program may listen on its own name: the kernel lets it bind the IPv4 address, which is local
- *  to every host, but no IPv6 address that no interface has. So a service of this host has none here. */
+/**
+ * Builds this host's name table, once per snapshot. A program may listen on its own mesh name. The
+ * kernel lets it bind the IPv4 address, which is local on every host, but not an IPv6 address that
+ * no interface has. So local services get no IPv6 address here.
+ */
 export function namesOf({
   services,
   workloads = [],
@@ -232,7 +261,7 @@ export function namesOf({
   );
   for (const [at, service] of services.entries()) {
     if (service.vip4 === undefined && service.vip6 === undefined) continue;
-    // The first service of a name keeps it: the compiler orders them.
+    // The first service with a name wins; the compiler orders them.
     for (const name of service.names) {
       if (!table.has(name))
         table.set(name, { vip4: service.vip4, vip6: own.has(at) ? undefined : service.vip6 });
@@ -242,7 +271,10 @@ export function namesOf({
   return (name) => table.get(name) ?? packed?.(name) ?? "not_ours";
 }
 
-/** Parts whose names are kept unpacked. Programs may resolve thousands of names that they never dial. */
+/**
+ * Maximum snapshot parts whose names stay decompressed. Programs may resolve thousands of names
+ * that they never dial.
+ */
 const PARTS_MAX = 256;
 
 function packedNames(table: PackedTable): ResolveName {

@@ -1,3 +1,4 @@
+// Tests the agent's DNS server over TCP.
 import { expect, test } from "bun:test";
 import { decode, streamDecode, streamEncode } from "dns-packet";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
@@ -12,7 +13,10 @@ import { DNS_IDLE_MS, DNS_STREAMS_MAX, DnsTcpServer, forwardOverTcp } from "./tc
 const RESOLVERS = ["10.0.0.1", "10.0.0.2"];
 const REVIEWS = { vip4: "240.240.0.7", vip6: "2001:2::7" };
 
-/** A resolver: one answer to each question, many to a zone transfer, which ends the connection. */
+/**
+ * A fake resolver. It sends one response per query. For a zone transfer it sends many and closes
+ * the connection.
+ */
 function serveResolver(stream: Stream): void {
   let got = Buffer.alloc(0);
   const onData = (_s: Stream, bytes: Uint8Array, start: number, end: number): void => {
@@ -79,7 +83,7 @@ function setUpTcp() {
   };
 }
 
-test("questions that come in pieces and together are each answered in a frame of its own", () => {
+test("split and pipelined queries each get a response in its own frame", () => {
   const { clock, app, received } = setUpTcp();
   const both = Buffer.concat([
     streamEncode({
@@ -111,7 +115,7 @@ test("questions that come in pieces and together are each answered in a frame of
   );
 });
 
-test("a zone transfer is the resolver's: all of it comes, behind what was asked before", () => {
+test("a zone transfer is relayed completely, after the earlier responses", () => {
   const { clock, app, received } = setUpTcp();
   const query = (type: "A" | "AXFR", id: number): Buffer =>
     streamEncode({ type: "query", id, flags: 256, questions: [{ type, name: "corp.example" }] });
@@ -124,7 +128,7 @@ test("a zone transfer is the resolver's: all of it comes, behind what was asked 
   expect(ids).toEqual([1, ...Array(200).fill(2)]);
 });
 
-test("connections that ask nothing keep no question out", () => {
+test("idle connections do not block a query", () => {
   const { clock, streams, dial } = setUpTcp();
   for (let i = 0; i < 2 * DNS_STREAMS_MAX; i++) dial(IGNORE);
   clock.pass(100);
@@ -145,7 +149,7 @@ test("connections that ask nothing keep no question out", () => {
   expect(streamDecode(response).answers).toMatchObject([{ data: "240.240.0.7" }]);
 });
 
-test("a connection that asks nothing is cut", () => {
+test("an idle connection is closed", () => {
   const { clock, isClosed, streams } = setUpTcp();
   clock.pass(DNS_IDLE_MS + 100);
   expect([isClosed(), streams.open]).toEqual([true, 0]);

@@ -1,4 +1,5 @@
-// DNS over TCP on the agent's side (RFC 7766): questions in, each with its length before it; answers out as they come.
+// DNS over TCP (RFC 7766). Reads length-prefixed queries and writes responses as they become ready.
+// Also forwards single queries to a resolver over TCP.
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { CloseReason, Network, Stream, StreamHandler } from "../../base/net/net.ts";
 import {
@@ -12,11 +13,14 @@ import type { Forward, ForwardEvents } from "./forwarder.ts";
 import { relayDns } from "./relay.ts";
 import type { DnsServer } from "./server.ts";
 
-/** A client that asks nothing, or takes no answer, for this long is cut. */
+/** A client that neither sends a query nor reads a response for this long is disconnected. */
 export const DNS_IDLE_MS = 10_000;
-/** Questions one connection may have open; then it is not read until some are answered. */
+/** Maximum pending queries per connection. Further ones are not read until some complete. */
 const PENDING_QUERIES_MAX = 16;
-/** Connections at once, over all programs of the host. One more ends the oldest that waits for no answer. */
+/**
+ * Maximum concurrent connections, for all programs of the host. One more closes the oldest that
+ * waits for no response.
+ */
 export const DNS_STREAMS_MAX = 128;
 
 export interface DnsTcpServerDeps {
@@ -27,7 +31,7 @@ export interface DnsTcpServerDeps {
 
 export class DnsTcpServer {
   readonly #deps: DnsTcpServerDeps;
-  /** In the order they came. */
+  /** Oldest first. */
   readonly #open = new Set<DnsTcpConnection>();
 
   constructor(deps: DnsTcpServerDeps) {
@@ -38,7 +42,10 @@ export class DnsTcpServer {
     return this.#open.size;
   }
 
-  /** `asked` is the resolver that the connection was going to; undefined: nothing redirected it here, so it is cut. */
+  /**
+   * `originalResolver` is the connection's original destination. If it is undefined, the connection
+   * was not redirected and is reset.
+   */
   accept(stream: Stream, originalResolver: string | undefined): void {
     if (originalResolver === undefined || !this.#freeCapacity()) {
       stream.reset();
@@ -72,7 +79,9 @@ class DnsTcpConnection implements StreamHandler {
   #pendingQueries = 0;
   #isDone = false;
   #hasEnded = false;
-  /** What comes next is not for us, but for the resolver. */
+  /**
+   * True if the next message must be relayed to the resolver, once earlier queries are complete.
+   */
   #isRelayPending = false;
   #isRelayed = false;
   #idle: Timer | undefined;
@@ -90,7 +99,7 @@ class DnsTcpConnection implements StreamHandler {
     this.#touch();
   }
 
-  /** Its client waits for an answer. */
+  /** True if the client is waiting for a response. */
   get isAwaited(): boolean {
     return this.#pendingQueries > 0 || this.#isRelayed;
   }
@@ -118,12 +127,15 @@ class DnsTcpConnection implements StreamHandler {
       if (!this.#take(this.#received.slice(2, end))) return;
       this.#received = this.#received.slice(end);
     }
-    // A full frame and a half may wait; more than that is not read from the socket.
+    // Stop reading from the socket while more than two maximum-size queries are buffered.
     if (this.#received.length > 2 * DNS_QUERY_BYTES_MAX) this.#stream.pause();
     else this.#stream.resume();
   }
 
-  /** False: it is for the resolver, and so is all that follows. Empty: it is too long for a question. */
+  /**
+   * Returns false if this message and all that follow must be relayed to the resolver. An empty
+   * `query` stands for a message too long to be a query.
+   */
   #take(query: Uint8Array): boolean {
     if (query.length > 0 && isPlainQuery(query)) {
       this.#pendingQueries++;
@@ -132,7 +144,7 @@ class DnsTcpConnection implements StreamHandler {
       );
       return true;
     }
-    // What was asked before is answered first.
+    // Respond to earlier queries first.
     this.#isRelayPending = this.#pendingQueries > 0 || this.#unsent.length > 0;
     if (this.#isRelayPending) this.#stream.pause();
     else this.#relay();
@@ -145,7 +157,8 @@ class DnsTcpConnection implements StreamHandler {
     this.#touch();
     this.#unsent.push(frameForTcp(message));
     this.#flush();
-    // Not from inside our own loop over frames: that one goes on by itself.
+    // Resume reading only if the limit had stopped it. Otherwise the loop over frames continues by
+    // itself.
     if (this.#pendingQueries === PENDING_QUERIES_MAX - 1) this.#readFrames();
   }
 
@@ -209,7 +222,7 @@ class DnsTcpConnection implements StreamHandler {
   }
 }
 
-/** One question over a TCP connection of its own to a resolver. */
+/** Forwards one query to a resolver over a dedicated TCP connection. */
 export function forwardOverTcp(network: Network, resolver: string, events: ForwardEvents): Forward {
   const handler = new ForwardStream(events);
   const stream = network.dial({ is: "plain", address: resolver, port: DNS_PORT }, handler);
@@ -219,7 +232,7 @@ export function forwardOverTcp(network: Network, resolver: string, events: Forwa
   };
 }
 
-/** An answer's length field says at most this. */
+/** The largest response, including its length field. */
 const RESPONSE_BYTES_MAX = 65_535 + 2;
 
 class ForwardStream implements StreamHandler {

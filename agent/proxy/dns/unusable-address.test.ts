@@ -1,15 +1,16 @@
+// Tests which resolved addresses the agent refuses to dial.
 import { expect, test } from "bun:test";
 import { unusableAddress } from "./unusable-address.ts";
 
 const why = (address: string): string | undefined =>
   unusableAddress(address, (one) => one === "10.0.0.1" || one === "2001:db8::1");
 
-test("a name leads to other hosts", () => {
+test("addresses of other hosts are usable", () => {
   for (const address of ["10.0.0.2", "169.254.169.254", "192.0.2.1", "2001:db8::2", "fd00::1"])
     expect([address, why(address)]).toEqual([address, undefined]);
 });
 
-test("a name leads neither to this host, past its workloads' policy, nor into the mesh's own ranges", () => {
+test("local, loopback, virtual and invalid addresses are unusable, each with its reason", () => {
   const not = {
     "this host itself": ["10.0.0.1", "2001:db8::1"],
     loopback: ["127.0.0.1", "127.9.9.9"],

@@ -1,8 +1,9 @@
-// What a name may not lead to. The agent dials what it finds with the rights of its own uid, which the redirect and perhaps a firewall
-// exempt: whoever answers for a name must not reach by it what stands behind the policy of a workload here.
+// Rejects addresses that a host name must not resolve to. The agent dials with its own uid, which
+// the redirect and perhaps a firewall exempt. The owner of a DNS name must not be able to use that
+// to bypass the policy of a local workload.
 import { parseIpv4, parseIpv6 } from "../../base/net/ip-text.ts";
 
-/** Why, in words; undefined: it may be dialled. */
+/** Returns why the address is forbidden, or undefined if it may be dialled. */
 export function unusableAddress(
   address: string,
   isLocalAddress: (address: string) => boolean,
@@ -18,7 +19,8 @@ function unusable4([first = 0]: readonly number[]): string | undefined {
   if (first === 0) return "no host";
   if (first === 127) return "loopback";
   if (first >= 224 && first < 240) return "multicast";
-  // The mesh's virtual addresses are there too: a resolver behind another agent would lead in a circle.
+  // This range includes the mesh's virtual IPs. A resolver behind another agent would otherwise
+  // cause a loop.
   return first >= 240 ? "reserved, or a virtual address of a mesh" : undefined;
 }
 

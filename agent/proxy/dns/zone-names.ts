@@ -1,12 +1,12 @@
 import type { AddressType } from "../../protocol/dns-lookup.ts";
 import { type LookupDeps, type LookupOutcome, lookUp } from "./lookup.ts";
 
-/** How long what was found is taken for true: programs ask for A and AAAA, and often again. */
+/** How long a result is cached. Programs query both A and AAAA, and often repeat them. */
 export const ZONE_NAME_MS = 10_000;
 const CACHED_MAX = 1_024;
 const FAMILIES: readonly AddressType[] = ["A", "AAAA"];
 
-/** `unknown`: no resolver can say. */
+/** `unknown`: no resolver responded. */
 export type InZone = "present" | "absent" | "unknown";
 
 interface Known {
@@ -22,7 +22,10 @@ export class ZoneNames {
     this.#deps = deps;
   }
 
-  /** `done` is called once, later or at once. */
+  /**
+   * Finds out whether the name really exists in DNS, rather than only matching a wildcard record.
+   * Calls `done` exactly once, possibly synchronously.
+   */
   check(name: string, resolvers: readonly string[], done: (result: InZone) => void): void {
     const key = `${name} ${resolvers.join()}`;
     const known = this.#known.get(key);
@@ -35,7 +38,7 @@ export class ZoneNames {
       return;
     }
     const entry: Known = { result: undefined, waiting: [done] };
-    if (this.#known.size >= CACHED_MAX) this.#known.clear(); // who waits is told all the same
+    if (this.#known.size >= CACHED_MAX) this.#known.clear(); // waiting callbacks are still called
     this.#known.set(key, entry);
     this.#find(name, resolvers, (result) => {
       entry.result = result;
@@ -61,7 +64,7 @@ export class ZoneNames {
     });
   }
 
-  /** In the order of the names; undefined: no resolver can say. */
+  /** Results are in the order of the names. Undefined: no resolver responded. */
   #addressesOf(
     names: readonly string[],
     resolvers: readonly string[],
@@ -85,7 +88,10 @@ function addressesIn(outcomes: readonly LookupOutcome[]): readonly string[] | un
   return found.length === 0 && outcomes.some(({ is }) => is === "failed") ? undefined : found;
 }
 
-/** Where neighbours have different addresses too, these are handed out in turn and say nothing. */
+/**
+ * True if the name's addresses come from a wildcard record. If the two random names also differ
+ * from each other, addresses rotate and a difference proves nothing.
+ */
 function isWildcard(
   own: readonly string[],
   below: readonly string[],

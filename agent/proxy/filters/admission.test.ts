@@ -1,4 +1,5 @@
-// What policies ask of the way a request came: from the bytes of its head, and from the address that was dialled.
+// Tests the request attributes that policies match, from the head's bytes and from the original
+// destination.
 import { expect, test } from "bun:test";
 import { app, ok, responding, sendRequest } from "../../../test/support/http/http-conversation.ts";
 import { MeshFixture, serverWith } from "../../../test/support/mesh/mesh-fixture.ts";
@@ -7,7 +8,7 @@ import type { InboundPort } from "../../policy/local-workload.ts";
 
 const EVERYBODY: AuthorizationRule = { from: [], to: [], when: [] };
 
-/** Of a DENY policy of that rule. */
+/** Returns whether a DENY policy with this rule denies the request. */
 function isDenied(
   rule: Partial<AuthorizationRule>,
   fields: readonly string[],
@@ -24,13 +25,13 @@ function isDenied(
   return sendRequest(mesh, head).startsWith("HTTP/1.1 403 ");
 }
 
-test("lines of one field are one value, joined by a comma without a space", () => {
+test("repeated header lines are joined by a comma without a space", () => {
   const when = [{ key: { is: "header", name: "x" }, values: ["1,2"] }] as const;
   expect(isDenied({ when }, ["x: 1", "X: 2"])).toBe(true);
   expect(isDenied({ when }, ["x: 1, 2"])).toBe(false);
 });
 
-test("the first trusted proxy says where a request began, and nobody does where none is trusted", () => {
+test("remoteIpBlocks uses x-forwarded-for only behind a trusted proxy", () => {
   const from = [{ remoteIpBlocks: ["192.0.2.0/24"] }];
   const forwarded = ["x-forwarded-for: 127.0.0.1", "x-forwarded-for: 192.0.2.7"];
   expect(isDenied({ from }, forwarded, { trustedProxies: 1 })).toBe(true);
@@ -38,7 +39,7 @@ test("the first trusted proxy says where a request began, and nobody does where 
   expect(isDenied({ from: [{ remoteIpBlocks: ["10.0.0.1"] }] }, forwarded)).toBe(true);
 });
 
-test("destination.ip is what the caller dialled, also where the app listens on loopback alone", () => {
+test("destination.ip is the original destination, even if the app listens only on loopback", () => {
   const dialled = (values: string[]) => ({
     when: [{ key: { is: "destination.ip" } as const, values }],
   });
@@ -47,7 +48,7 @@ test("destination.ip is what the caller dialled, also where the app listens on l
   expect(isDenied(dialled(["127.0.0.1"]), [], loopback)).toBe(false);
 });
 
-test("the host is asked for without regard to case", () => {
+test("the :authority condition is case-insensitive", () => {
   const key = { is: "header", name: ":authority" } as const;
   expect(isDenied({ when: [{ key, values: ["server"] }] }, [])).toBe(true);
 });

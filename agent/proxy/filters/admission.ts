@@ -1,4 +1,5 @@
-// What stands between a caller and a local workload's app. agent/proxy/filters/chain.ts says in which order.
+// The admission steps for requests to a local workload: authentication, ext_authz, authorization,
+// rate limits and concurrency limits. agent/proxy/filters/chain.ts defines their order.
 import { networkOf } from "../../base/net/ip-text.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
 import type { AuthzInput, ReachedPort } from "../../policy/authz/attributes.ts";
@@ -41,7 +42,7 @@ import { amendedFields, amendedTarget, amendedView, asRead } from "./ext-authz/m
 import { type JwtFilter, jwtRejection } from "./jwt.ts";
 import { RateLimiter } from "./rate-limit.ts";
 
-/** Undefined, as it is for most: nothing to ask. */
+/** Returns undefined if the workload has no rate limits, which is the common case. */
 export function limiterOf(
   proxy: ProxyContext,
   { view, at, workload }: Inbound,
@@ -51,28 +52,34 @@ export function limiterOf(
   return view.limiter(at.workload, () => new RateLimiter(rateLimits, proxy.deps));
 }
 
-/** Clients of one proxy whose shares are remembered. */
+/** Maximum cached shares for the clients of one trusted proxy. */
 const CLIENTS_MAX = 1_024;
 
-/** Of one caller to one port, by one snapshot. */
+/** Admission for one caller to one port, under one snapshot. */
 export class Admission implements AdmissionSteps {
   readonly #proxy: ProxyContext;
   readonly #inbound: Inbound;
   readonly #caller: Caller;
-  /** What tells the client of the request at hand from others that share some room. */
+  /** Identifies the current request's client for fair sharing of limited capacity. */
   #callerKey: string;
-  /** Trusted proxies name the clients. Members of the mesh are counted by identity, because each of them could write any address. */
+  /**
+   * True if trusted proxies name the clients. Mesh members are counted by identity instead, because
+   * they could write any address.
+   */
   readonly #isProxied: boolean;
   readonly #reached: ReachedPort;
   readonly #limiter: RateLimiter | undefined;
-  /** Of an app whose capacity is divided among its callers: that of the request at hand. */
+  /** The current request's share, if the app has a concurrency limit. */
   share: Share | undefined;
-  /** By client. A request that waits is in one, and later ones of its client queue behind it. */
+  /**
+   * Shares by client. A queued request waits in one, and later requests of that client queue behind
+   * it.
+   */
   readonly #shares = new Map<string, Share>();
   readonly #violatesStrictMtls: boolean;
-  /** Of all callers. Undefined: no rule looks for tokens. */
+  /** The JWT rules for all requests. Undefined if there are none. */
   readonly #allUsers: JwtFilter | undefined;
-  /** By the rules that hold for the request at hand. */
+  /** The JWT rules that apply to the current request. */
   #users: JwtFilter | undefined;
 
   constructor(proxy: ProxyContext, inbound: Inbound, caller: Caller) {
@@ -101,7 +108,7 @@ export class Admission implements AdmissionSteps {
     return share;
   }
 
-  /** Network of the client that trusted proxies name for the request at hand. */
+  /** The network of the client that trusted proxies name for the current request. */
   get client(): string | undefined {
     return this.#isProxied ? this.#callerKey : undefined;
   }
@@ -116,7 +123,7 @@ export class Admission implements AdmissionSteps {
   authenticate(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined {
     const { headView } = this.#proxy;
     this.#identifyClient(request);
-    // A tunnel keeps the user that it began with.
+    // A tunnel keeps the user that it started with.
     if (request === headView) headView.setUser(undefined, undefined);
     if (this.#violatesStrictMtls)
       return this.#denied(
@@ -133,7 +140,10 @@ export class Admission implements AdmissionSteps {
     return this.#denied(jwtRejection(found, headView), why, request);
   }
 
-  /** The request goes on to the app: without its tokens, unless they are to be forwarded. */
+  /**
+   * Called when the request is forwarded to the app. Removes its tokens, unless they are to be
+   * forwarded.
+   */
   release(head: RequestHead): void {
     this.#users?.stripTokens(head, this.#proxy.deps.clock.wallMs());
   }
@@ -142,7 +152,7 @@ export class Admission implements AdmissionSteps {
     const { outside: extAuthz } = this.#inbound.workload.authorization;
     if (extAuthz === undefined) return undefined;
     const finished = lastCheckIn(pause);
-    // The policy that asked may be gone since.
+    // The policy that started the check may have been removed since.
     const isWanted = extAuthz.some(({ provider }) => provider.name === finished?.provider.name);
     const stopped =
       finished && isWanted ? this.#evaluateCheck(finished, request, finished === pause) : undefined;
@@ -158,7 +168,10 @@ export class Admission implements AdmissionSteps {
     return undefined;
   }
 
-  /** Undefined: the authority can be asked. */
+  /**
+   * Buffers the request body if the provider needs it. Returns undefined when the check can be
+   * sent.
+   */
   #bufferBody(
     provider: ExtAuthzProvider,
     request: RequestView,
@@ -196,22 +209,23 @@ export class Admission implements AdmissionSteps {
       destination: { ...this.#reached, identity: workload.identity },
       wallMs: deps.clock.wallMs(),
       trace: workload.telemetry?.tracing && traceFieldsOf(head),
-      // Absent where the request has none, as Envoy has it.
+      // Absent if the request has no body, as in Envoy.
       body: wanted && {
         content: wanted.content,
         isPartial: wanted.state === "longer",
         isRaw: provider.body?.isRaw === true,
       },
     };
-    const before = wanted === undefined ? pause : wanted.before; // the body is not kept any longer
+    const before = wanted === undefined ? pause : wanted.before; // releases the buffered body
     return extAuthz.createCheck(provider, check, at.workload, before);
   }
 
-  /** What the app would get if nobody else were asked. */
+  /** Returns the headers that the app would receive if no further provider were consulted. */
   #fieldsForProvider({ name }: ExtAuthzProvider, pause: Pause | undefined): readonly Field[] {
     const { head, added } = this.#proxy.headView;
     const isForwarded = head.find("x-forwarded-for") >= 0;
-    // At a port of the agent's own; callerFields() has that of an app's client.
+    // Only for a port of the agent itself. callerFields() covers the certificate of an app's
+    // client.
     const certificate =
       this.#inbound.at.port.endsTls === undefined ? this.#inbound.certificate : undefined;
     const client = clientOf(this.#inbound, this.#caller, head);
@@ -223,7 +237,10 @@ export class Admission implements AdmissionSteps {
     return amendedFields(fields, allowedIn(pause, name));
   }
 
-  /** Undefined: it let the request pass, or has failed and fails open. `isNew`: the request has not waited for anything else since. */
+  /**
+   * Returns undefined if the provider allowed the request, or failed and is configured to fail
+   * open. `isNew`: this check is the request's most recent pause.
+   */
   #evaluateCheck(
     { provider, result: reply, isUnenforceable: isUndoable }: ExtAuthzCheck,
     request: RequestView,
@@ -283,7 +300,7 @@ export class Admission implements AdmissionSteps {
   }
 
   limit(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined {
-    // Who waits for his turn was counted when he came.
+    // A queued request was already counted by the rate limits when it arrived.
     const refusal = hasQueued(pause) ? undefined : this.#rateLimited(request);
     return refusal ?? (this.share && this.#queue(this.share, request, pause));
   }

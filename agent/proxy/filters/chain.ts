@@ -1,7 +1,7 @@
-// The order in which the agent decides every request. It cannot be configured.
+// The filter chain: the fixed order in which the agent processes every request.
 //
-//   an app's or a gateway's        authenticate -> ask outside -> authorize -> limit
-//   a caller's or a gateway's      -> fault -> route -> balance
+//   inbound or gateway      authenticate -> ext_authz -> authorize -> limit
+//   outbound or gateway     -> fault -> route -> balance
 import type { Stream } from "../../base/net/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { HttpRoute } from "../../policy/routing.ts";
@@ -9,20 +9,25 @@ import type { RequestHead } from "../../protocol/http1/head.ts";
 import type { Pause } from "../http/paused-request.ts";
 import type { ForwardPlan, LocalReply } from "../http/request/traffic-plan.ts";
 
-/** Each answers undefined where the request may go on. `held`: what it waited for, if it did. */
+/**
+ * A step returns undefined to continue, a LocalReply to reject, or a Pause to wait. `pause` is the
+ * wait that the request has just finished, if any.
+ */
 export interface AdmissionSteps {
   /** Identifies the caller and its end user. */
   authenticate(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined;
-  /** Whether the authorities let it pass that outside policies name. */
+  /** Consults the ext_authz providers that CUSTOM policies name. */
   checkExtAuthz(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined;
-  /** The request with the changes of those authorities: the steps behind them and the app see it so. */
+  /**
+   * Returns the request with the providers' mutations applied, as later steps and the app see it.
+   */
   withMutations(request: RequestView, pause: Pause): RequestView;
-  /** Asks the mesh's own policies. */
+  /** Evaluates the mesh's own authorization policies. */
   authorize(request: RequestView): LocalReply | undefined;
-  /** Tells what the policies say that decide nothing. */
+  /** Logs matches of AUDIT and dry-run policies. Never denies. */
   audit(request: RequestView, pause: Pause | undefined): void;
   auditTunnel(request: RequestView): void;
-  /** Asks rate limits, then the caller's share of the app's capacity. */
+  /** Applies rate limits, then the caller's share of the concurrency limit. */
   limit(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined;
 }
 
@@ -38,7 +43,10 @@ export const admit = (
   return steps.authorize(seen) ?? steps.limit(seen, pause);
 };
 
-/** A request that passed became a tunnel, and policies changed: would it still pass? Limits count it once. */
+/**
+ * Checks a tunnel's original request again after a policy change. Limits are skipped, because they
+ * have already counted it.
+ */
 export function reauthorize(steps: AdmissionSteps, request: RequestView): boolean {
   steps.auditTunnel(request);
   return (
@@ -47,11 +55,17 @@ export function reauthorize(steps: AdmissionSteps, request: RequestView): boolea
 }
 
 export interface RoutingSteps {
-  /** The route that takes it, which its fault belongs to; or where it goes without one. Held: its end user is not known yet. */
+  /**
+   * Returns the matching route, or a plan if no route is needed. Returns a Pause while the end user
+   * is being verified.
+   */
   find(head: RequestHead, pause: Pause | undefined): HttpRoute | ForwardPlan | LocalReply | Pause;
-  /** Held: it is delayed before. */
+  /** Applies fault injection. Returns a Pause if the abort is delayed. */
   fault(httpRoute: HttpRoute): LocalReply | Pause | undefined;
-  /** Whom it goes to by that route, or what the route itself answers. Held: that is delayed. */
+  /**
+   * Picks the route's destination, or returns the route's own reply. Returns a Pause if that reply
+   * is delayed.
+   */
   balance(httpRoute: HttpRoute, head: RequestHead, from: Stream): ForwardPlan | LocalReply | Pause;
 }
 

@@ -1,4 +1,5 @@
-// An app that can work on a few requests at once, and its callers: through the real data path, in virtual time.
+// Tests an app's concurrency limit and fair queuing of its callers, through the real data path in
+// virtual time.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { app, ok, settle } from "../../../test/support/http/http-conversation.ts";
@@ -22,10 +23,13 @@ const LIMIT: ConcurrencyLimit = {
   slot: 500,
   places: Array.from({ length: 16 }, (_, i) => 505 + 5 * i),
 };
-/** So that no two callers of a test come to the same one. */
+/** Enough slots that no two callers of a test share one. */
 const MANY_SLOTS = Array.from({ length: 61 }, (_, i) => 505 + 5 * i);
 
-/** The app answers each request after ANSWER_MS, however many there are. `most`: that it saw at once. */
+/**
+ * Starts an app that responds to each request after RESPONSE_MS, regardless of load. `most` is the
+ * highest concurrency that it saw.
+ */
 function serving(limit: Partial<ConcurrencyLimit> = {}) {
   const mesh = new MeshFixture();
   mesh.swapServer({ workloads: [serverWorkload({ concurrencyLimit: { ...LIMIT, ...limit } })] });
@@ -43,7 +47,10 @@ function serving(limit: Partial<ConcurrencyLimit> = {}) {
   return { mesh, seen };
 }
 
-/** Asks once, on a connection of its own: in plaintext from that address, or as the mesh's client. */
+/**
+ * Sends one request on a new connection: in plaintext from the address `from`, or else as the mesh
+ * client.
+ */
 function send(mesh: MeshFixture, from?: string, text = GET): TextEnd {
   const end = new TextEnd();
   if (from === undefined) end.attach(mesh.client.dialOut({ address: VIP, port: 80 }, end));
@@ -54,7 +61,7 @@ function send(mesh: MeshFixture, from?: string, text = GET): TextEnd {
 }
 const isServed = (end: TextEnd): boolean => end.text.startsWith("HTTP/1.1 200 ");
 
-test("the app gets no more at once than it may, and everybody is answered in the end", () => {
+test("the app never exceeds its concurrency limit, and all requests are eventually served", () => {
   const { mesh, seen } = serving();
   const ends = Array.from({ length: 10 }, () => send(mesh, "10.0.0.7"));
   settle(mesh, 4 * RESPONSE_MS);
@@ -64,7 +71,7 @@ test("the app gets no more at once than it may, and everybody is answered in the
   expect([LIMIT.slot, LIMIT.slot + 1].map((slot) => mesh.server.slots.read(slot))).toEqual([0, 0]);
 });
 
-test("who comes late and asks little is next, before a caller with a long queue", () => {
+test("a late caller with few requests is served before a caller with a long queue", () => {
   const { mesh } = serving();
   const greedy = Array.from({ length: 20 }, () => send(mesh, "10.0.0.7"));
   settle(mesh, RESPONSE_MS / 2);
@@ -74,7 +81,10 @@ test("who comes late and asks little is next, before a caller with a long queue"
   expect(greedy.filter(isServed).length).toBeLessThan(8);
 });
 
-/** Clients call through one proxy at 10.0.0.9, which adds their address to x-forwarded-for. `claims`: what they write there themselves. */
+/**
+ * Sends through a proxy at 10.0.0.9, which appends the client's address to x-forwarded-for.
+ * `claims` is the client's own prefix of that header.
+ */
 const behindProxy = (mesh: MeshFixture, client: string, claims = ""): TextEnd =>
   send(
     mesh,
@@ -82,7 +92,7 @@ const behindProxy = (mesh: MeshFixture, client: string, claims = ""): TextEnd =>
     GET.replace("\r\n\r\n", `\r\nx-forwarded-for: ${claims}${client}\r\n\r\n`),
   );
 
-test("behind trusted proxies each client has a share, whatever it writes itself; without them the proxy is one caller", () => {
+test("clients behind a trusted proxy each have a share despite forged entries, and an untrusted proxy is one caller", () => {
   const modestIsNext = (trustedProxies: number | undefined, claim: (i: number) => string) => {
     const { mesh } = serving();
     mesh.swapServer(
@@ -100,7 +110,7 @@ test("behind trusted proxies each client has a share, whatever it writes itself;
   expect(modestIsNext(undefined, () => "")).toBe(false);
 });
 
-test("a member of the mesh is one caller, whatever x-forwarded-for it sends; a gateway's clients have a share each", () => {
+test("a mesh workload is one caller regardless of x-forwarded-for, but a gateway's clients each have a share", () => {
   const modestIsNext = (gatewayIdentities: readonly string[]) => {
     const { mesh } = serving();
     const limits = { concurrencyLimit: { ...LIMIT, places: MANY_SLOTS } };
@@ -117,7 +127,7 @@ test("a member of the mesh is one caller, whatever x-forwarded-for it sends; a g
   expect(modestIsNext([])).toBe(false);
 });
 
-test("what does not fit into a caller's queue gets 429, says when to come again, and can be explained", () => {
+test("a request beyond a caller's queue gets 429 with retry-after and a decision id", () => {
   const { mesh } = serving({ queueRequests: 3 });
   const ends = Array.from({ length: 6 }, () => send(mesh, "10.0.0.7"));
   settle(mesh, 20);
@@ -129,7 +139,7 @@ test("what does not fit into a caller's queue gets 429, says when to come again,
   expect(id).not.toBe("");
 });
 
-test("who waits for too long, or hangs up, takes no place", () => {
+test("a request that times out in the queue or disconnects uses no permit", () => {
   const { mesh, seen } = serving({ maxRequests: 1, queueMs: 150 });
   const ends = Array.from({ length: 4 }, () => send(mesh, "10.0.0.7"));
   ends[1]?.stream?.reset();
@@ -140,7 +150,7 @@ test("who waits for too long, or hangs up, takes no place", () => {
   expect([LIMIT.slot, LIMIT.slot + 1].map((slot) => mesh.server.slots.read(slot))).toEqual([0, 0]);
 });
 
-test("clients that never end their requests leave the places to others, and count again once they do", () => {
+test("unfinished requests release their permits, and count again once they finish", () => {
   const { mesh, seen } = serving();
   const part = "POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 9\r\n\r\n1";
   const slow = [1, 2].map(() => send(mesh, "10.0.0.7", part));
@@ -161,7 +171,7 @@ const call = (fields = "") =>
 const limited = (mesh: MeshFixture) =>
   mesh.server.count("ironmesh_concurrency_limited_total", { limit: LIMIT.name });
 
-test("a call that was refused is not tried again by its caller's agent", () => {
+test("a rejected gRPC call is not retried by the caller's agent", () => {
   const { mesh } = serving({ maxRequests: 1, queueRequests: 1 });
   const ends = [1, 2, 3].map(() => send(mesh, undefined, call()));
   settle(mesh, 10 * RESPONSE_MS);
@@ -169,7 +179,7 @@ test("a call that was refused is not tried again by its caller's agent", () => {
   expect(ends.filter(({ text }) => text.includes("grpc-status: 14"))).toHaveLength(1);
 });
 
-test("a call waits no longer than its caller does, and is refused at once if that is too short", () => {
+test("a gRPC call is rejected at once if its deadline is too short for the queue", () => {
   const { mesh } = serving({ maxRequests: 1 });
   send(mesh);
   settle(mesh, 2 * RESPONSE_MS);
@@ -185,7 +195,7 @@ test("a call waits no longer than its caller does, and is refused at once if tha
 });
 
 test.each([3, 4])(
-  "a caller whose requests take long does not have all of %p places when others come",
+  "a caller with slow requests does not hold all %p permits when others arrive",
   (maxRequests) => {
     const { mesh } = serving({ maxRequests, queueMs: 1_000 });
     send(mesh, "10.0.0.8");

@@ -1,4 +1,5 @@
-// Queues requests for an app that works at its limit, by fair shares (agent/resilience/fair-shares.ts). This is the last step of admission.
+// Concurrency limit filter: queues requests for an app that is at its limit, with fair shares per
+// caller (agent/resilience/fair-shares.ts). This is the last step of admission.
 import { principalOf } from "../../policy/authz/identity-parts.ts";
 import { matchesPattern } from "../../policy/authz/patterns.ts";
 import type { ConcurrencyLimit } from "../../policy/local-workload.ts";
@@ -12,10 +13,13 @@ import { NO_RETRY_FIELD } from "../http/request/denial.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 
-/** Limits that a thread knows: a few for each workload, as they change. */
+/**
+ * Maximum cached limiters per thread. A workload has a few, because each change of its limit adds
+ * one.
+ */
 const LIMITS_MAX = 1_024;
 
-/** The limits of one thread. Requests outlive the snapshot under which they began, so the limits do too. */
+/** The concurrency limiters of one thread. They outlive snapshots, because requests do. */
 export class ConcurrencyLimiters {
   readonly #deps: DataPlaneDeps;
   readonly #limits = new Map<string, FairShares>();
@@ -24,7 +28,7 @@ export class ConcurrencyLimiters {
     this.#deps = deps;
   }
 
-  /** `key`: what tells the caller from others. */
+  /** `key` distinguishes the caller from others. */
   of(limit: ConcurrencyLimit, { identity }: Pick<Caller, "identity">, key: string): Share {
     return this.#find(limit).of(key, weightOf(limit, identity));
   }
@@ -67,12 +71,15 @@ function weightOf({ weights }: ConcurrencyLimit, identity: string | undefined): 
   return named?.weight ?? 1;
 }
 
-/** A request that waits for its turn. */
+/** A request's position in the queue. */
 export class QueueTicket implements Pause {
   readonly is = "held";
   readonly withinMs: number;
   readonly before: Pause | undefined;
-  /** It may go on. Still false when it is decided again: its time is over. */
+  /**
+   * True once the request may proceed. If it is still false when the request resumes, the wait
+   * timed out.
+   */
   isGranted = false;
   readonly #share: Share;
   #resume: (() => void) | undefined;
@@ -96,7 +103,7 @@ export class QueueTicket implements Pause {
   }
 }
 
-/** Undefined: it may go on now. */
+/** Returns undefined if the request may proceed now. */
 export function ticketFor(
   share: Share,
   request: RequestView,
@@ -109,11 +116,11 @@ export function ticketFor(
   return share.mayWait(withinMs) ? new QueueTicket(share, withinMs, pause) : "refused";
 }
 
-/** The request has queued before, so rate limits have counted it. */
+/** True if the request has queued before, so rate limits have already counted it. */
 export const hasQueued = (pause: Pause | undefined): boolean =>
   pause instanceof QueueTicket || (pause !== undefined && hasQueued(pause.before));
 
-/** The refusal of a request that would wait, or has waited, for too long. */
+/** The reply for a request that would wait, or has waited, too long. */
 export function queueTimeoutReply(share: Share, limit: string): LocalReply {
   const seconds = String(Math.max(1, Math.ceil(share.expectedMs / 1_000)));
   const reply = localReply(FAILURES.no_share, [["retry-after", seconds], NO_RETRY_FIELD]);

@@ -1,17 +1,24 @@
-// Requests that a page of another origin makes from a browser: answers its preflight requests, and says which responses it may read. The
-// browser enforces it; whoever is none is not kept out. https://fetch.spec.whatwg.org/#http-cors-protocol
-// As in Envoy, preflight requests of origins that are not allowed go on to the app.
+// CORS filter: responds to preflight requests and adds the response headers that let a page of
+// another origin read a response. Only browsers enforce CORS; it does not keep other clients out.
+// As in Envoy, preflight requests from disallowed origins are forwarded to the app.
+// https://fetch.spec.whatwg.org/#http-cors-protocol
 import { matchesString } from "../../policy/lookup/match-route.ts";
 import type { CorsPolicy, HeaderField } from "../../policy/routing.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import type { LocalReply } from "../http/request/traffic-plan.ts";
 
-/** A scheme, a host name and a port are shorter. What a client says goes into the response, which has room for so much. */
+/**
+ * Longer than any scheme, host name and port. The origin is echoed in the response, which has
+ * limited room.
+ */
 const ORIGIN_CHARS_MAX = 300;
 
 const NOTHING: readonly HeaderField[] = [];
 
-/** The answer to a preflight request; or the fields that the response is to have, which replace the app's own. */
+/**
+ * Returns the reply to a preflight request. For other requests, returns the response headers that
+ * replace the app's own.
+ */
 export function applyCors(
   policy: CorsPolicy,
   head: RequestHead,

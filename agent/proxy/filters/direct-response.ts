@@ -1,4 +1,4 @@
-// Routes that answer by themselves: VirtualService `redirect` and `directResponse`.
+// Builds the local replies of routes with a VirtualService `redirect` or `directResponse`.
 import { unreachable } from "../../base/assert.ts";
 import type { DirectAction, HeaderEdit, HttpRoute, RedirectAction } from "../../policy/routing.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
@@ -44,11 +44,14 @@ function locationOf(action: RedirectAction, route: HttpRoute, head: RequestHead)
   const scheme = action.scheme ?? head.scheme;
   const authority = authorityOf(action, head, scheme);
   const path = pathOf(action, route, head);
-  // Of a client that named no host; `//a/b` alone would mean host a.
+  // The client named no host. Collapse leading slashes, because `//a/b` would mean host a.
   return authority === "" ? path.replace(/^\/+/, "/") : `${scheme}://${authority}${path}`;
 }
 
-/** With the request's query, unless the resource says another. A fragment of the resource stays behind it. */
+/**
+ * Keeps the request's query unless the route specifies one. A fragment in the route goes after the
+ * query.
+ */
 function pathOf(
   { uri: given, prefixRewrite }: RedirectAction,
   { matches }: HttpRoute,
@@ -64,7 +67,10 @@ function pathOf(
 
 const DEFAULT_PORTS: { readonly [scheme: string]: number } = { http: 80, https: 443 };
 
-/** Without a port of its own, the answer keeps that of the request: but not the default port of another scheme. */
+/**
+ * If the route sets no port, keeps the request's port, except for the old scheme's default port
+ * when the scheme changes.
+ */
 function authorityOf(action: RedirectAction, head: RequestHead, scheme: string): string {
   const { authority = head.authority, port } = action;
   const bare = authority.replace(/:\d+$/, "");

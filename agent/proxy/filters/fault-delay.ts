@@ -1,4 +1,4 @@
-// An answer of the agent's own to a request that a fault delays: the request waits for it.
+// Pauses a request for an injected fault delay before its local reply is sent.
 import type { Pause } from "../http/paused-request.ts";
 import type { LocalReply } from "../http/request/traffic-plan.ts";
 
@@ -12,7 +12,7 @@ export class DelayedReply implements Pause {
     this.reply = reply;
   }
 
-  /** Time alone ends the wait. */
+  /** Only the timeout ends this pause. */
   start(): void {}
   cancel(): void {}
 }

@@ -1,4 +1,5 @@
-// End users of the requests that a workload gets: who they are by their tokens, and what the app is told of them.
+// JWT authentication filter (RequestAuthentication): identifies a request's end user by its tokens,
+// and passes claims to the app in headers.
 
 import type { ReachedPort } from "../../policy/authz/attributes.ts";
 import { Authenticator, TokenWait } from "../../policy/jwt/authenticate.ts";
@@ -18,19 +19,22 @@ import type { AddedFields, HeadView } from "../http/request/head-view.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 
-/** Longest part of a request's URL that `www-authenticate` repeats, as in Envoy. */
+/** Maximum length of the request URL that `www-authenticate` repeats, as in Envoy. */
 const REALM_CHARS_MAX = 256;
 
 export class JwtFilter {
   readonly #authenticator: Authenticator;
-  /** Of requests that this workload sends. */
+  /** Authenticator for this workload's outbound requests. */
   #reader: Authenticator | undefined;
   readonly #verifier: JwtVerifier;
-  /** Fields that only the agent may write. */
+  /** Headers that only the agent may write. */
   readonly #own: readonly Uint8Array[];
-  /** Of headers that hold tokens: whoever writes them otherwise means them all the same. */
+  /**
+   * Names of token headers. Look-alike spellings are dropped, because an app may treat them as the
+   * same header.
+   */
   readonly #tokenHeaders: readonly (readonly [folded: Uint8Array, name: string])[];
-  /** By which rules hold there, where some do not hold for all calls. */
+  /** Authenticators by set of applicable rules, used if some rules apply only to some requests. */
   readonly #byRuleSet = new Map<string, JwtFilter>();
   readonly #isForAll: boolean;
 
@@ -54,7 +58,10 @@ export class JwtFilter {
       .map((name) => [foldedName(name), name]);
   }
 
-  /** By the rules that hold for such calls. Undefined: none does. */
+  /**
+   * Returns the authenticator for the rules that apply to this port and authority, or undefined if
+   * none does.
+   */
   for(reached: ReachedPort, authority: string): JwtFilter | undefined {
     if (this.#isForAll) return this;
     const { rules } = this.#authenticator;
@@ -71,7 +78,10 @@ export class JwtFilter {
     return found;
   }
 
-  /** Undefined: the request may go on, and `view` knows its user. A refusal has no decision's id yet. */
+  /**
+   * Returns undefined if the request may proceed, after setting its user in `view`. A rejection has
+   * no decision id yet.
+   */
   admit(
     view: HeadView,
     wallMs: number,
@@ -91,7 +101,10 @@ export class JwtFilter {
     return undefined;
   }
 
-  /** For a route: who the user is, if a valid token says so. Nothing is refused or removed, since the called host decides. */
+  /**
+   * Identifies the user for route matching, if there is a valid token. Nothing is rejected or
+   * removed, because the destination host decides that.
+   */
   recognize(view: HeadView, wallMs: number, pause: Pause | undefined): Pause | undefined {
     this.#reader ??= new Authenticator(
       this.#authenticator.rules.map((rule) => ({ ...rule, isForwarded: true })),
@@ -103,7 +116,7 @@ export class JwtFilter {
     return undefined;
   }
 
-  /** Path and query without the tokens that cutTokens() will take out. */
+  /** Returns the path and query without the tokens that stripTokens() will remove. */
   targetWithoutTokens(head: RequestHead, wallMs: number): string {
     const tokens = this.#authenticator.paramsToCut(head, wallMs);
     if (tokens.length === 0) return head.target;
@@ -114,14 +127,14 @@ export class JwtFilter {
     return head.path + query;
   }
 
-  /** Once it is decided that the request goes on: changes what was received. */
+  /** Removes tokens from the query, in place. Call it only once the request is admitted. */
   stripTokens(head: RequestHead, wallMs: number): void {
     for (const { start, end } of this.#authenticator.paramsToCut(head, wallMs))
       cutQuery(head, head.queryStart + start, head.queryStart + end);
   }
 }
 
-/** Made once for each token. */
+/** Cached per token. */
 const added = new WeakMap<VerifiedToken, AddedFields>();
 
 function addedBy(token: VerifiedToken): AddedFields | undefined {
@@ -134,7 +147,7 @@ function addedBy(token: VerifiedToken): AddedFields | undefined {
   return found;
 }
 
-/** RFC 6750 3, in Envoy's form. */
+/** Builds the 401 or 403 reply of RFC 6750 3, in Envoy's format. */
 export function jwtRejection({ status, reason }: RefusedToken, { head }: HeadView): LocalReply {
   const url = `http://${head.authority}${head.path}`.slice(0, REALM_CHARS_MAX);
   const realm = url.replace(/[\\"]/g, encodeURIComponent);
@@ -148,7 +161,10 @@ export function jwtRejection({ status, reason }: RefusedToken, { head }: HeadVie
   };
 }
 
-/** Of one thread: the same rules have the same users from one snapshot to the next, so that known tokens stay known. */
+/**
+ * The JWT authenticators of one thread. Unchanged rules keep their authenticator across snapshots,
+ * so verified tokens stay cached.
+ */
 export class JwtAuthenticators {
   readonly #verifier: JwtVerifier;
   readonly #keys: JwksCache;
@@ -164,7 +180,7 @@ export class JwtAuthenticators {
     return rules && this.#byRules.get(rules);
   }
 
-  /** All rules of a snapshot that is to be used. */
+  /** Applies all JWT rules of a new snapshot. */
   update(all: readonly (readonly TokenRule[])[]): void {
     if (all.length === 0 && this.#byText.size === 0) return;
     const texts = new Set<string>();

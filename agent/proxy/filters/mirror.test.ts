@@ -1,3 +1,4 @@
+// Tests request mirroring.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { app, dial, GET, ok, settle } from "../../../test/support/http/http-conversation.ts";
@@ -10,7 +11,7 @@ import {
   service,
 } from "../../../test/support/mesh/mesh-fixture.ts";
 
-/** Requests to the server's app, which answers those that are whole, with copies for another program that answers nothing. */
+/** Creates a mesh whose route mirrors every request to a second program that does not respond. */
 function mirrored(options: FixtureOptions = {}) {
   const mesh = new MeshFixture(options);
   const second = endpoint(1, {
@@ -32,7 +33,7 @@ function mirrored(options: FixtureOptions = {}) {
 const chunk = (text: string): string => `${text.length.toString(16)}\r\n${text}\r\n`;
 const CHUNKED = "POST /a HTTP/1.1\r\nhost: server\r\ntransfer-encoding: chunked\r\n\r\n";
 
-test("a copy follows its request as it comes, and ends with it", () => {
+test("a mirrored request is streamed along with the original, and its response is discarded", () => {
   const { mesh, copies } = mirrored();
   const apps = app(mesh, ({ text }) => (text.endsWith("0\r\n\r\n") ? ok() : undefined));
   const client = dial(mesh);
@@ -51,7 +52,7 @@ test("a copy follows its request as it comes, and ends with it", () => {
   expect(client.text).not.toContain("thrown");
 });
 
-test("a client that leaves in the middle of its request ends the copy too", () => {
+test("a client that disconnects mid-request ends the mirror too", () => {
   const { mesh, copies } = mirrored();
   app(mesh, () => undefined);
   const client = dial(mesh);
@@ -63,7 +64,7 @@ test("a client that leaves in the middle of its request ends the copy too", () =
   expect(mesh.client.plane.openConnections).toBe(0);
 });
 
-test("a request does not wait for a copy that nobody reads: it is given up and counted", () => {
+test("a request does not wait for an unread mirror, which is dropped and counted", () => {
   const { mesh, copies } = mirrored();
   const apps = app(mesh, ({ bytesReceived }) => (bytesReceived > 3_000_000 ? ok() : undefined));
   const client = dial(mesh);
@@ -79,7 +80,7 @@ test("a request does not wait for a copy that nobody reads: it is given up and c
   expect(mesh.client.plane.mirror.unsentBytes).toBe(0);
 });
 
-test("the caller's agent reports no copies, and copies no tunnels", () => {
+test("the caller's agent does not report mirrored requests, and does not mirror upgrades", () => {
   const { mesh, copies } = mirrored({ accessLog: "on" });
   app(mesh, () => ok());
   const client = dial(mesh);
@@ -94,7 +95,7 @@ test("the caller's agent reports no copies, and copies no tunnels", () => {
   expect(copies).toHaveLength(1);
 });
 
-test("copies count as their caller's connections, and go without where it has no room", () => {
+test("mirrors count as their caller's connections, and are dropped at the connection limit", () => {
   const { mesh, copies } = mirrored({ config: { connectionsMax: 1 } });
   app(mesh, () => ok());
   const client = dial(mesh);

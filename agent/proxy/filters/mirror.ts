@@ -1,5 +1,6 @@
-// Copies of requests, for the destinations that a VirtualService's `mirror` and `mirrors` name. A copy goes out as its request does, header
-// edits included, and its answer is thrown away. The request never waits for it: a copy whose destination is too slow is given up.
+// Traffic mirroring (VirtualService `mirror` and `mirrors`). A copy is sent like its request,
+// including header edits, and its response is discarded. The request never waits: a copy whose
+// destination is too slow is dropped.
 import { bytesOf } from "../../base/bytes.ts";
 import { type CloseReason, EDIT_HEADROOM, IGNORE, type Stream } from "../../base/net/net.ts";
 import { ByteBuffer } from "../buffers/byte-buffer.ts";
@@ -10,15 +11,15 @@ import { HttpConnection } from "../http/http-connection.ts";
 import type { HttpContext } from "../http/http-context.ts";
 import type { ForwardPlan } from "../http/request/traffic-plan.ts";
 
-/** Of one copy, and of all copies of a thread, as long as their destinations have not taken them. */
+/** Limits on unsent bytes: for one copy, and for all copies of a thread. */
 const UNSENT_BYTES_MAX = 1_048_576;
 const ALL_UNSENT_BYTES_MAX = 16_777_216;
-/** Its connection ends with it. */
+/** Each copy uses its virtual connection only once. */
 const CLOSE = bytesOf("connection: close\r\n");
 const LINE_END = 10;
 const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
-/** A thread's. */
+/** Creates the mirrored requests of one thread. */
 export class Mirror {
   readonly #context: HttpContext;
   unsentBytes = 0;
@@ -27,12 +28,12 @@ export class Mirror {
     this.#context = context;
   }
 
-  /** `plan`: the copy's own way. The request's bytes follow. */
+  /** Starts a copy that is forwarded by `plan`. Pass the request's bytes to its add(). */
   make(client: ClientView, plan: ForwardPlan): MirroredRequest {
     return new MirroredRequest(this, (copy) => this.#serve(copy, client, plan));
   }
 
-  /** After the event at hand, whose records the copy would overwrite. */
+  /** Runs the task after the current event, whose shared records the copy would overwrite. */
   soon(task: () => void): void {
     this.#context.deps.http2.soon(task);
   }
@@ -49,7 +50,7 @@ export class Mirror {
   }
 }
 
-/** The client's end of a connection that only the agent knows. */
+/** The client side of an in-memory connection that carries one mirrored request. */
 export class MirroredRequest implements Stream {
   handler = IGNORE;
   isOpen = true;
@@ -68,7 +69,10 @@ export class MirroredRequest implements Stream {
     this.#serve = serve;
   }
 
-  /** Further bytes of the request, as its own destination gets them; the first are its whole head. */
+  /**
+   * Appends request bytes as they are sent to the primary destination. The first call must contain
+   * the whole head.
+   */
   add(bytes: Uint8Array, start: number, end: number): void {
     if (!this.isOpen) return;
     const length = end - start;
@@ -92,7 +96,7 @@ export class MirroredRequest implements Stream {
     this.#wake();
   }
 
-  /** The request ended before it was whole. */
+  /** Called if the request ends before it is complete. */
   abort(): void {
     if (!this.isOpen) return;
     this.close();
@@ -125,7 +129,7 @@ export class MirroredRequest implements Stream {
     return this.#unsent.take();
   }
 
-  /** The answer. */
+  /** Discards the response. */
   write(_bytes: Uint8Array, start: number, end: number): number {
     return end - start;
   }

@@ -1,3 +1,4 @@
+// Tests local rate limits through the real data path.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import {
@@ -46,7 +47,7 @@ const codes = (mesh: MeshFixture, ...texts: string[]): string[] =>
   texts.map((text) => sendRequest(mesh, text).slice(9, 12));
 
 describe("a rate limit", () => {
-  test("answers 429 beyond it, says when to come again, and lets pass from then on", () => {
+  test("responds 429 with retry-after when exceeded, and allows requests again after that time", () => {
     const mesh = limited([limit()]);
     expect(codes(mesh, GET(), GET())).toEqual(["200", "200"]);
     const refused = sendRequest(mesh, GET()).toLowerCase();
@@ -60,7 +61,7 @@ describe("a rate limit", () => {
     expect(codes(mesh, GET(), GET())).toEqual(["200", "429"]);
   });
 
-  test("shows as RL in Istio's metric and by its name in our own", () => {
+  test("appears as RL in Istio's metric, and by name in the agent's own", () => {
     const mesh = limited([limit()]);
     codes(mesh, GET(), GET(), GET(), GET());
     const flagged = { response_flags: "RL", response_code: "429" };
@@ -69,7 +70,7 @@ describe("a rate limit", () => {
     expect(mesh.server.count("ironmesh_rate_limited_total", named)).toBe(2);
   });
 
-  test("counts only the requests it is about", () => {
+  test("counts only matching requests", () => {
     const mesh = limited([limit({ to: [{ paths: ["/search*"], methods: ["GET"] }] })]);
     const search = GET("", "/search?q=1");
     expect(codes(mesh, search, search, search, GET(), GET(), GET())).toEqual([
@@ -78,7 +79,7 @@ describe("a rate limit", () => {
     ]);
   });
 
-  test("counts nothing of what policy refuses", () => {
+  test("does not count requests that policy denies", () => {
     const mesh = limited([limit()]);
     const deny = {
       policy: "default/no",
@@ -93,7 +94,7 @@ describe("a rate limit", () => {
     ]);
   });
 
-  test("by header counts each value by itself, and those without it together", () => {
+  test("by header counts each value separately, and requests without the header together", () => {
     const mesh = limited([limit({ byHeader: "x-user" })]);
     const [a, b] = [GET("X-User: a\r\n"), GET("X-User: b\r\n")];
     expect(codes(mesh, a, a, a, b, GET(), GET(), GET(), b)).toEqual([
@@ -102,14 +103,14 @@ describe("a rate limit", () => {
     ]);
   });
 
-  test("by identity counts each caller by itself", () => {
+  test("by identity counts each caller separately", () => {
     const mesh = limited([limit({ byIdentity: true })]);
     expect(codes(mesh, GET(), GET(), GET())).toEqual(["200", "200", "429"]);
     mesh.swapClient({ workloads: [workload("other")] });
     expect(codes(mesh, GET(), GET(), GET())).toEqual(["200", "200", "429"]);
   });
 
-  test("made-up callers beyond the table share one bucket, and cost no more than that", () => {
+  test("puts keys beyond the table's capacity into one shared bucket", () => {
     const mesh = limited(
       [limit({ byHeader: "x-user" })],
       new KeyedBuckets([3, 4], bucketMemory(8)),
@@ -117,13 +118,14 @@ describe("a rate limit", () => {
     const flood = Array.from({ length: 100 }, (_, i) => GET(`X-User: u${i}\r\n`));
     const passed = codes(mesh, ...flood).filter((code) => code === "200").length;
     const elapsedMs = flood.length * 200;
-    // Eight of their own, then the shared one at its rate; a place that is free again goes to the next.
+    // Eight keys get their own bucket, and the rest share one. A bucket that is free again goes to
+    // the next key.
     expect(passed).toBeLessThanOrEqual(8 * (1 + elapsedMs / 5_000) + 2 + elapsedMs / 5_000);
     const named = { limit: "default/server:all" };
     expect(mesh.server.count("ironmesh_rate_limit_shared_total", named)).toBeGreaterThan(50);
   });
 
-  test("that refuses leaves the others as they were", () => {
+  test("that rejects a request consumes no tokens from other limits", () => {
     const both = limit({
       name: "default/server:wide",
       requests: 3,
@@ -139,7 +141,7 @@ describe("a rate limit", () => {
     ]);
   });
 
-  test("stays as full as it was when a snapshot replaces the one it came with", () => {
+  test("keeps its state across a snapshot change", () => {
     const mesh = limited([limit()]);
     expect(codes(mesh, GET(), GET(), GET())).toEqual(["200", "200", "429"]);
     mesh.swapServer({ version: 2, workloads: [serverWorkload({ rateLimits: [limit()] })] });
@@ -149,7 +151,7 @@ describe("a rate limit", () => {
   });
 });
 
-test("four threads of an agent count as one", () => {
+test("four threads of an agent share one rate limit", () => {
   const mesh = new MeshFixture();
   app(
     mesh,

@@ -1,6 +1,8 @@
-// The rate limits of one local workload, asked by one thread of each request and datagram that policy admitted. Buckets are the agent's: a workload's
-// own in slots, callers' in the shared table. A key for which the table has no place left shares the limit's own bucket with all
-// others of that kind: a flood of made-up keys costs the caller that sends it and the few that share its part of the table, and no memory.
+// Rate limit filter of one local workload, applied to each request and datagram that policy
+// admitted. Token buckets are shared by all threads: the workload's own are in slots, and
+// per-caller buckets are in the shared table. Keys that do not fit in the table share the limit's
+// own bucket. So a flood of made-up keys costs no memory, and hurts only its sender and the few
+// callers that share its part of the table.
 import { networkOf } from "../../base/net/ip-text.ts";
 import type { Slots } from "../../base/slots.ts";
 import type { Counter, SeriesTable } from "../../observe/metrics/series.ts";
@@ -16,7 +18,9 @@ import { NO_RETRY_FIELD } from "../http/request/denial.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 
-/** Of a header's value; what is behind does not tell callers apart. Hashing takes time by length. */
+/**
+ * Only this much of a header value distinguishes callers, because hashing time grows with length.
+ */
 const HEADER_CHARS_MAX = 256;
 
 export interface RateLimiterDeps {
@@ -28,12 +32,12 @@ export interface RateLimiterDeps {
 class Limit {
   readonly #config: RateLimit;
   readonly #rate: Rate;
-  /** The operations that a datagram can be: it has no method, path or host. */
+  /** The operations that can match a datagram, which has no method, path or host. */
   readonly #ofPorts: readonly OperationMatch[];
   readonly #deps: RateLimiterDeps;
   #refused: Counter | undefined;
   #shared: Counter | undefined;
-  /** The bucket asked last: the table's, or -1 for the limit's own. */
+  /** The bucket used last: an index into the table, or -1 for the limit's own. */
   #bucket = -1;
 
   constructor(config: RateLimit, deps: RateLimiterDeps) {
@@ -54,7 +58,7 @@ class Limit {
     return this.#ofPorts.length > 0 && matchesOperations(this.#ofPorts, caller, reached, undefined);
   }
 
-  /** 0, or in how many milliseconds there may be room. */
+  /** Takes a token. Returns 0 on success, otherwise the milliseconds until one may be available. */
   take(attributes: AuthzInput, nowMs: number): number {
     const { slots, buckets } = this.#deps;
     this.#bucket = this.#find(attributes, nowMs);
@@ -76,7 +80,7 @@ class Limit {
     const identity = byIdentity ? (caller.identity ?? "") : "";
     const value = byHeader === undefined ? undefined : request?.header(byHeader);
     const header = value === undefined ? "" : `=${value.slice(0, HEADER_CHARS_MAX)}`;
-    // No part holds a line end. The slot stands for limit, workload and rate.
+    // No part contains a newline. The slot identifies the limit, workload and rate.
     const network = networkOf(clientAddress(attributes));
     const key = `${slot}\n${identity}\n${header}\n${byAddress === true ? network : ""}`;
     const by = caller.identity ?? network;
@@ -100,7 +104,8 @@ class Limit {
     const reply = localReply(FAILURES.rate_limited, [
       ["retry-after", seconds],
       NO_RETRY_FIELD,
-      // As Envoy writes them, after draft-ietf-httpapi-ratelimit-headers-03: the window in whole seconds.
+      // Envoy's format, after draft-ietf-httpapi-ratelimit-headers-03. The window is in whole
+      // seconds.
       ["x-ratelimit-limit", `${requests}, ${requests};w=${Math.max(1, Math.round(perMs / 1_000))}`],
       ["x-ratelimit-remaining", "0"],
       ["x-ratelimit-reset", seconds],
@@ -115,7 +120,7 @@ const namesPortsOnly = ({ ports: _, notPorts: __, ...rest }: OperationMatch): bo
 export class RateLimiter {
   readonly #limits: readonly Limit[];
   readonly #charged: Limit[] = [];
-  /** The limit that refused last, and in how many milliseconds it may have room. */
+  /** The limit that rejected last; #waitMs is the time until it may have capacity. */
   refusedBy = "";
   #waitMs = 0;
 
@@ -123,7 +128,10 @@ export class RateLimiter {
     this.#limits = limits.map((limit) => new Limit(limit, deps));
   }
 
-  /** Counts the request against each limit that is about it. Undefined: all have room. Otherwise it counts against none. */
+  /**
+   * Counts the request against every limit that applies, and returns undefined if all have
+   * capacity. Otherwise counts it against none and returns the rejection.
+   */
   refusalOf(
     caller: Caller,
     reached: ReachedPort,
@@ -133,7 +141,7 @@ export class RateLimiter {
     return this.#take(caller, reached, request, nowMs)?.reply(this.#waitMs);
   }
 
-  /** The same for a datagram: limits by operation count it where they name nothing but ports. */
+  /** The same check for a datagram. Limits by operation apply only if they match on ports alone. */
   refusesDatagram(caller: Caller, reached: ReachedPort, nowMs: number): boolean {
     return this.#take(caller, reached, undefined, nowMs) !== undefined;
   }

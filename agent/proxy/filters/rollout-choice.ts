@@ -1,4 +1,4 @@
-// Which version of a service gets a request while a Rollout is under way: by chance, or always the same for clients with the same cookie.
+// Chooses the version of a service for a request during a Rollout: at random, or sticky by cookie.
 import type { Random } from "../../base/clock.ts";
 import { cookiesNamed } from "../../policy/jwt/token-locations.ts";
 import type { Destination, RolloutPart } from "../../policy/routing.ts";
@@ -8,12 +8,12 @@ import type { RolloutGuard } from "../../resilience/rollout-guard.ts";
 
 interface Choice {
   readonly destination: Destination;
-  /** For the client, whose next requests then go the same way. */
+  /** A Set-Cookie value that sends the client's later requests to the same version. */
   readonly newCookie: string | undefined;
 }
 
 const CHANCES = 2 ** 32;
-/** As long as the browser runs. */
+/** A session cookie, which lasts until the browser exits. */
 const ATTRIBUTES = "Path=/; HttpOnly; SameSite=Lax";
 
 export function chooseVersion(
@@ -28,7 +28,7 @@ export function chooseVersion(
   if (cookie === undefined) return { destination: choose(random.unit()), newCookie: undefined };
   const known = cookiesNamed(head, cookie)[0];
   const value = known ?? `${randomHex(random)}${randomHex(random)}`;
-  // Not the same clients first in every rollout.
+  // Hash with the rollout's name, so that different clients go first in each rollout.
   const chance = (keyHash(`${name} ${value}`) >>> 0) / CHANCES;
   const newCookie = known === undefined ? `${cookie}=${value}; ${ATTRIBUTES}` : undefined;
   return { destination: choose(chance), newCookie };

@@ -1,4 +1,5 @@
-// Where a local process's request goes: by the service it dialled, by its Host, or straight on. agent/proxy/filters/chain.ts says in which order.
+// Routes a local process's request: by the service that it dialled, by its Host header, or as
+// passthrough. agent/proxy/filters/chain.ts defines the order of the steps.
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { EgressListener } from "../../policy/local-workload.ts";
 import { pickDestination, routeHttp, routesByClaims } from "../../policy/lookup/match-route.ts";
@@ -38,16 +39,16 @@ import type { JwtFilter } from "./jwt.ts";
 import type { MirroredRequest } from "./mirror.ts";
 import { chooseVersion } from "./rollout-choice.ts";
 
-/** What a route means, however it was found. */
+/** Executes a route's action, regardless of how the route was found. */
 export abstract class RouteSteps implements RoutingSteps {
   protected readonly proxy: ProxyContext;
-  /** As whom it is sent on. */
+  /** The client under whose identity requests are forwarded. */
   protected readonly client: ClientView;
   protected readonly isHttp2: boolean;
-  /** Where its client was going. Undefined: to this very agent. */
+  /** The client's original destination. Undefined if it connected to this agent directly. */
   protected readonly original: OriginalDestination | undefined;
 
-  /** `isHttp2`: its clients speak that. */
+  /** `isHttp2`: the clients use HTTP/2. */
   constructor(
     proxy: ProxyContext,
     client: ClientView,
@@ -67,7 +68,7 @@ export abstract class RouteSteps implements RoutingSteps {
 
   abstract peersOf(from: Stream): Peers;
 
-  /** `ADDRESS:PORT` of whom the request began with. */
+  /** Returns `ADDRESS:PORT` of the original client. */
   protected clientOf({ peerAddress, peerPort }: Stream): string {
     return `${peerAddress}:${peerPort}`;
   }
@@ -126,7 +127,7 @@ export abstract class RouteSteps implements RoutingSteps {
     if ("is" in reply) return reply;
     const plan = this.#choose(route, action, head);
     if (plan.is !== "forward") return plan;
-    // A tunnel has no end at which its copy could be dropped.
+    // Upgrades are not mirrored, because a tunnel has no end at which its copy could be dropped.
     const copies = head.isUpgrade ? [] : this.#copiesOf(mirrors ?? [], plan, head);
     return { ...withResponseFields(plan, reply), copies };
   }
@@ -183,7 +184,7 @@ export abstract class RouteSteps implements RoutingSteps {
     return plan ?? localReply(FAILURES.no_cluster);
   }
 
-  /** Where the way hangs on the request, or on what its client dialled. */
+  /** Specializes a plan that depends on the request or on the client's original destination. */
   #planFor(
     plan: ForwardPlan,
     { cluster: index }: Pick<Destination, "cluster">,
@@ -199,14 +200,14 @@ export abstract class RouteSteps implements RoutingSteps {
   }
 }
 
-/** Of one workload to one destination, by one snapshot. */
+/** Routing for one workload to one destination, under one snapshot. */
 export class Routing extends RouteSteps {
   readonly #destination: ResolvedDestination;
   readonly #original: OriginalDestination;
   #endpointPlan: ForwardPlan | undefined;
-  /** Undefined: not asked yet. */
+  /** Undefined until it is first needed. */
   #isOwnPort: boolean | undefined;
-  /** Of this workload's requests. Undefined: nobody looks for tokens. */
+  /** JWT rules for this workload's requests. Undefined if there are none. */
   readonly #users: JwtFilter | undefined;
 
   constructor(
@@ -287,9 +288,11 @@ export class Routing extends RouteSteps {
     const port = at && mesh.snapshot.services[at.service]?.ports[at.portIndex];
     if (at !== undefined && port !== undefined && !this.client.isHidden(at))
       return this.#routeOf(port, pause);
-    // A service that went away under an open connection: its address is nobody's now, and local to this host.
+    // The service was deleted while the connection was open. Its virtual IP is now unassigned, and
+    // local to this host.
     if (isVirtual(this.#original.address)) return localReply(FAILURES.no_route);
-    // Its port was declared here meanwhile: who calls it anew comes by its policies.
+    // The port was declared on this host meanwhile. The client must reconnect, so that the port's
+    // policies apply.
     this.#isOwnPort ??= mesh.ownPortAt(this.#original) !== undefined;
     if (this.#isOwnPort) return localReply(FAILURES.no_route);
     if (this.client.outboundPolicy === "registry_only") return this.#notMesh();

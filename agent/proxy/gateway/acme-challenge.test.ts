@@ -1,4 +1,4 @@
-// An authority that asks a gateway for a token, among ordinary clients.
+// Tests a gateway that serves ACME HTTP-01 challenges alongside ordinary clients.
 import { expect, spyOn, test } from "bun:test";
 import { GatewayMesh } from "../../../test/support/gateway/gateway-mesh.ts";
 
@@ -38,7 +38,7 @@ function worldOf(yaml: string): GatewayMesh {
 const challengeRequest = (token: string, host: string): string =>
   `GET /.well-known/acme-challenge/${token}; host: ${host}`;
 
-test("it is answered before redirects and policies, whatever host it names", () => {
+test("a challenge is served before redirects and policies, for any host", () => {
   const world = worldOf(MESH + NOBODY);
   for (const port of [80, 81])
     for (const host of ["shop.example.com", "other.example.com"])
@@ -46,7 +46,7 @@ test("it is answered before redirects and policies, whatever host it names", () 
   expect(world.response("GET /; host: shop.example.com", 81)).toBe("403");
 });
 
-test("a token that the config server did not give out is an ordinary request", () => {
+test("a challenge path with an unknown token is an ordinary request", () => {
   const world = worldOf(MESH);
   expect(world.response(challengeRequest("another-token-of-someone", "shop.example.com"), 81)).toBe(
     "200 web",
@@ -57,7 +57,7 @@ test("a token that the config server did not give out is an ordinary request", (
   expect(world.response(`GET /x/${TOKEN}; host: shop.example.com`, 81)).toBe("200 web");
 });
 
-test("behind a proxy its connection counts for no other client, whose room may be used up", () => {
+test("a challenge behind a proxy is not attributed to a forwarded client, whose share may be used up", () => {
   const world = worldOf(MESH);
   const isAgent = '"process":{"agent":true}';
   const behindProxy = JSON.stringify(world.resources).replace(

@@ -1,12 +1,16 @@
-// Requests by which an authority checks that a host is ours, before it gives the host's certificate (ACME, RFC 8555 8.3). They are answered
-// before any policy, limit or redirect: those are for the app's clients.
+// Responds to ACME HTTP-01 challenges, by which an ACME server verifies a host before issuing its
+// certificate (RFC 8555 8.3). They are handled before any policy, limit or redirect, because those
+// are meant for the app's clients.
 import { CHALLENGE_PATH } from "../../base/net/acme-challenge.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import type { LocalReply } from "../http/request/traffic-plan.ts";
 
 const DOT = 0x2e;
 
-/** Undefined: an ordinary request, such as one for a token that another program waits for. */
+/**
+ * Returns undefined for an ordinary request, including one for a token that belongs to another
+ * program.
+ */
 export function replyToChallenge(
   head: RequestHead,
   responseFor: (token: string) => string | undefined,

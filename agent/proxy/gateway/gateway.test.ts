@@ -1,3 +1,5 @@
+// Tests Istio Gateways: host routing, policies, forwarded headers, TLS termination, the PROXY
+// protocol and TCP routes.
 import { describe, expect, test } from "bun:test";
 import { GatewayMesh, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
 import { helloFor } from "../../../test/support/network/client-hello-bytes.ts";
@@ -24,13 +26,13 @@ spec: ${spec}
 `;
 const TO_WEB = "http: [{ route: [{ destination: { host: web } }] }]";
 
-/** `field`: of the gateway's Workload. */
+/** Adds `field` to the gateway's Workload. */
 function trustProxies(world: GatewayMesh, field: string): void {
   const spec = '"process":{"agent":true}';
   world.use(JSON.parse(JSON.stringify(world.resources).replace(spec, `${spec},${field}`)));
 }
 
-/** [what a client asks, what it gets] */
+/** Pairs of a request and its expected response. */
 type Rows = readonly (readonly [string, string])[];
 function expectResponses(world: GatewayMesh, rows: Rows, port = 80): void {
   expect(rows.map(([request]) => [request, world.response(request, port)])).toEqual(
@@ -38,8 +40,8 @@ function expectResponses(world: GatewayMesh, rows: Rows, port = 80): void {
   );
 }
 
-describe("a gateway leads requests by their host", () => {
-  test("exact names, names below a wildcard, ports and case", () => {
+describe("a gateway routes by host", () => {
+  test("with exact names, wildcards, ports and any letter case", () => {
     const world = new GatewayMesh(
       gateway(HTTP) +
         rule(`{ hosts: [shop.example.com], gateways: [public], ${TO_WEB} }`) +
@@ -61,7 +63,7 @@ describe("a gateway leads requests by their host", () => {
     ]);
   });
 
-  test("names that end like a wildcard with a part of a label, the longest first", () => {
+  test("with wildcards for part of a label, the longest first", () => {
     const api = "http: [{ route: [{ destination: { host: api } }] }]";
     const hosts = "hosts: ['*-dev.example.com', '*.example.org']";
     const responsesFor = (servers: string, port: number, isByTls = false): string[] => {
@@ -87,7 +89,7 @@ describe("a gateway leads requests by their host", () => {
     expect(responsesFor(https, 443, true).slice(4)).not.toContain("200 api");
   });
 
-  test("servers that bind every address share a port, however they write that", () => {
+  test("for servers that share a port by binding all addresses, in any notation", () => {
     const port = "port: { number: 80, name: http, protocol: HTTP }";
     const rules = rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
     const responsesFor = (bind: string): readonly (string | undefined)[] => {
@@ -103,7 +105,7 @@ describe("a gateway leads requests by their host", () => {
     expect(responsesFor("10.0.0.1")).toEqual(["10.0.0.1", undefined, "404"]);
   });
 
-  test("only hosts that the Gateway has too, and only Gateways that the rule names", () => {
+  test("only for hosts that the Gateway lists, and for rules that name the Gateway", () => {
     const servers =
       "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: ['*.example.com', 'default/a.example.org', 'other/b.example.org'] }]";
     const world = new GatewayMesh(
@@ -124,32 +126,29 @@ describe("a gateway leads requests by their host", () => {
     "match: [{ uri: { prefix: / } }],",
     "match: [{ uri: { regex: '.*' } }],",
     "match: [{ headers: {}, sourceLabels: { istio: ingressgateway } }],",
-  ])(
-    "rules of several VirtualServices are one list, those that take everything last: %s",
-    (match) => {
-      const to = (host: string) => `route: [{ destination: { host: ${host} } }]`;
-      const never = `{ match: [{ uri: { prefix: /never } }], ${to("api")} }`;
-      const world = new GatewayMesh(
-        gateway(HTTP) +
-          rule(
-            `{ hosts: ['*'], gateways: [public], http: [{ ${match} ${to("web")} }, ${never}] }`,
-            "a",
-          ) +
-          rule(
-            `{ hosts: ['*'], gateways: [public], http: [{ match: [{ uri: { prefix: /api } }], ${to("api")} }] }`,
-            "b",
-          ),
-        ["web", "api"],
-      );
-      expectResponses(world, [
-        ["GET /api/x; host: a", "200 api"],
-        ["GET /x; host: a", "200 web"],
-        ["GET /never; host: a", "200 web"],
-      ]);
-    },
-  );
+  ])("with the rules of several VirtualServices merged, and catch-all rules last: %s", (match) => {
+    const to = (host: string) => `route: [{ destination: { host: ${host} } }]`;
+    const never = `{ match: [{ uri: { prefix: /never } }], ${to("api")} }`;
+    const world = new GatewayMesh(
+      gateway(HTTP) +
+        rule(
+          `{ hosts: ['*'], gateways: [public], http: [{ ${match} ${to("web")} }, ${never}] }`,
+          "a",
+        ) +
+        rule(
+          `{ hosts: ['*'], gateways: [public], http: [{ match: [{ uri: { prefix: /api } }], ${to("api")} }] }`,
+          "b",
+        ),
+      ["web", "api"],
+    );
+    expectResponses(world, [
+      ["GET /api/x; host: a", "200 api"],
+      ["GET /x; host: a", "200 web"],
+      ["GET /never; host: a", "200 web"],
+    ]);
+  });
 
-  test("matches hold at the gateways and ports that they name", () => {
+  test("with matches limited to the gateways and ports that they name", () => {
     const match = (matcher: string, to: string) =>
       `{ match: [${matcher}], route: [{ destination: { host: ${to} } }] }`;
     const servers =
@@ -167,8 +166,8 @@ describe("a gateway leads requests by their host", () => {
   });
 });
 
-describe("what a client of a gateway meets", () => {
-  test("a rule for gateways alone changes nothing within the mesh", () => {
+describe("requests at a gateway", () => {
+  test("a gateway-only rule does not affect routing within the mesh", () => {
     const world = new GatewayMesh(
       gateway(HTTP) +
         rule("{ hosts: [web], gateways: [public], http: [{ directResponse: { status: 418 } }] }"),
@@ -178,7 +177,7 @@ describe("what a client of a gateway meets", () => {
     expect(routes?.map(({ name }) => name)).toEqual(["default"]);
   });
 
-  test("httpsRedirect sends everybody to the same URL with https, also where there is no rule", () => {
+  test("httpsRedirect redirects to the same URL with https, even without a route", () => {
     const servers =
       "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: [a.example.com, b.example.com], tls: { httpsRedirect: true } }]";
     const world = new GatewayMesh(
@@ -191,7 +190,7 @@ describe("what a client of a gateway meets", () => {
     ]);
   });
 
-  test("the policies and limits of the gateway's workload, before any route", () => {
+  test("the policies and rate limits of the gateway's workload apply before routing", () => {
     const world =
       new GatewayMesh(`${gateway(HTTP)}${rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`)}
 apiVersion: security.istio.io/v1
@@ -227,7 +226,7 @@ spec:
     ]);
   });
 
-  test("a fault that delays and aborts takes both its time and its status, and counts once", () => {
+  test("a fault with delay and abort applies both, and counts once against the rate limit", () => {
     const always = "percentage: { value: 100 }";
     const fault = `{ delay: { fixedDelay: 2s, ${always} }, abort: { httpStatus: 418, ${always} } }`;
     const world = new GatewayMesh(`${gateway(HTTP)}${rule(
@@ -244,7 +243,7 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: a
     expect(world.reached).toEqual([]);
   });
 
-  test("a limit for each client address: of those that trusted proxies tell, too", () => {
+  test("a rate limit by address counts each client, also behind trusted proxies", () => {
     const limit = (by: string): string => `
 apiVersion: ironmesh.dev/v1
 kind: RateLimit
@@ -266,12 +265,12 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: a
     };
     for (const isBehindProxy of [false, true]) {
       const each = statuses(", by: { address: true }", isBehindProxy);
-      expect(each).toEqual(["200", "429", "200", "200"]); // one /64
+      expect(each).toEqual(["200", "429", "200", "200"]); // The two IPv6 clients share one /64.
     }
     expect(statuses("")).toEqual(["200", "429", "429", "429"]);
   });
 
-  test("the app sees where its client came from, and the gateway as its caller", () => {
+  test("the app sees the client's address, and the gateway as its caller", () => {
     const world = new GatewayMesh(
       gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
     );
@@ -285,7 +284,7 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: a
     expect(seen).not.toContain("By=me");
   });
 
-  test("useSourceIp tells clients apart that come by one trusted proxy", () => {
+  test("useSourceIp distinguishes clients behind one trusted proxy", () => {
     const byAddress = `
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
@@ -299,14 +298,14 @@ spec: { host: web, trafficPolicy: { loadBalancer: { consistentHash: { useSourceI
       Array.from({ length: 12 }, (_, i) =>
         world.response(`GET /; host: a; x-forwarded-for: 203.0.113.${i}`),
       );
-    expect(new Set(served()).size).toBe(1); // anybody could say so
+    expect(new Set(served()).size).toBe(1); // Without a trusted proxy the header could be forged.
     trustProxies(world, '"numTrustedProxies":1');
     const chosen = served();
     expect(new Set(chosen)).toEqual(new Set(["200 web-v1", "200 web-v2"]));
     expect(served()).toEqual(chosen);
   });
 
-  test("one request id is in the logs of gateway and app, whoever made it", () => {
+  test("gateway and app log the same request id, whether given or generated", () => {
     const yaml = gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`);
     const world = new GatewayMesh(yaml);
     const idsOf = (fields: string): unknown[] => {
@@ -322,7 +321,7 @@ spec: { host: web, trafficPolicy: { loadBalancer: { consistentHash: { useSourceI
     expect(idsOf("")).not.toContain(made);
   });
 
-  test("nothing of what a client says in the names of proxies and agents reaches policies or the app", () => {
+  test("forged proxy and agent headers reach neither policies nor the app", () => {
     const world =
       new GatewayMesh(`${gateway(HTTP)}${rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`)}
 apiVersion: security.istio.io/v1
@@ -348,7 +347,7 @@ spec:
     expect(seen).not.toMatch(/x.envoy|x-ironmesh|forged|203\.0\.113\.9/i);
   });
 
-  test("a route tells parts of a client's certificate in fields of its own", () => {
+  test("a route can copy parts of the client certificate into headers", () => {
     const tls = "tls: { mode: MUTUAL, credentialName: a }";
     const parts = ["SUBJECT", "URI_SAN", "DNS_SAN", "FINGERPRINT_256"];
     const set = parts.map((part, i) => `x-${i}: '<%DOWNSTREAM_PEER_${part}%>'`).join();
@@ -374,7 +373,7 @@ spec:
     expect(forwardedCert(undefined)).toEqual(["", "", "", ""]);
   });
 
-  test("a member of the mesh has its identity for an alternative name", () => {
+  test("a mesh client's URI SAN is its identity", () => {
     const tls = "tls: { mode: ISTIO_MUTUAL }";
     const set = "set: { x-by: '%DOWNSTREAM_PEER_URI_SAN% %DOWNSTREAM_PEER_SUBJECT%.' }";
     const world = new GatewayMesh(
@@ -390,7 +389,7 @@ spec:
     expect(client?.text).toContain(`x-by: ${member} .\r\n`);
   });
 
-  test("a route cannot say whose certificate a client showed", () => {
+  test("a route cannot set x-forwarded-client-cert", () => {
     const set = "headers: { request: { set: { x-forwarded-client-cert: Hash=1, x-set: yes } } }";
     const world = new GatewayMesh(
       gateway(HTTP) +
@@ -403,7 +402,7 @@ spec:
     expect(seen).not.toContain("Hash=1");
   });
 
-  test("a change of its rules holds for the next request of an open connection", () => {
+  test("a rule change applies to the next request of an open connection", () => {
     const world = new GatewayMesh(
       gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
     );
@@ -422,7 +421,7 @@ spec:
     expect(world.mesh.bugs).toEqual([]);
   });
 
-  test("a request under way is answered though its Gateway goes, and is the last of its connection", () => {
+  test("a request in progress completes when its Gateway is deleted, and its connection then closes", () => {
     const world = new GatewayMesh(
       gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
     );
@@ -438,7 +437,7 @@ spec:
   });
 });
 
-/** It shows what it got, whatever that is. */
+/** A TCP app that echoes everything it receives. */
 const CACHE = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -451,7 +450,7 @@ spec:
 ---
 `;
 
-describe("TLS of clients", () => {
+describe("client TLS at a gateway", () => {
   const server = (name: string, host: string, mode: string) =>
     `{ port: { number: 443, name: ${name}, protocol: HTTPS }, hosts: [${host}], tls: { mode: ${mode}, credentialName: ${name} } }`;
   const world = new GatewayMesh(
@@ -473,7 +472,7 @@ describe("TLS of clients", () => {
   const request = (host: string, serverName: string): string =>
     world.response(`GET /; host: ${host}`, 443, serverName);
 
-  test("the server name chooses certificate, terms and hosts", () => {
+  test("the server name selects the certificate, TLS settings and hosts", () => {
     expect(request("shop.example.com", "shop.example.com")).toBe("200 web");
     expect(world.hellos.at(-1)?.terms).toEqual({
       credentials: [{ name: "open" }],
@@ -494,12 +493,12 @@ describe("TLS of clients", () => {
     expect(request("elsewhere.example.org", "shop.example.com")).toBe("404");
   });
 
-  test("a browser that shares a connection is sent away from a host whose own app ends its TLS", () => {
+  test("a coalesced request for a passthrough host gets 421", () => {
     expect(request("passed.example.com", "shop.example.com")).toBe("421");
     expect(request("other.example.com", "shop.example.com")).toBe("200 web");
   });
 
-  test("what passes through goes on byte for byte", () => {
+  test("passthrough forwards the ClientHello without terminating TLS", () => {
     const before = world.hellos.length;
     const client = world.dial(443);
     client?.send(Uint8Array.from(helloFor("passed.example.org")));
@@ -508,7 +507,7 @@ describe("TLS of clients", () => {
     expect(world.hellos).toHaveLength(before);
   });
 
-  test("the app is told whose certificate its client showed, and never what the client says of that", () => {
+  test("the app gets the client's real certificate, never a forged header", () => {
     const forged = "x-forwarded-client-cert: Hash=1; x_forwarded_client_cert: Hash=2";
     const seenBy = (host: string) =>
       /x-forwarded-client-cert: (.*)\r/.exec(
@@ -524,18 +523,18 @@ describe("TLS of clients", () => {
     expect(forwardedCert).toBe(world.certificate);
     expect(rest).toMatch(own);
     expect(seenBy("shop.example.com")).toMatch(own);
-    // Where a head has no room for the certificate itself, its names are told.
+    // If the certificate does not fit in the head, only its hash and names are sent.
     world.certificate = `Hash=${"b".repeat(64)};Cert="${"x".repeat(7_900)}";${names}`;
     expect(seenBy("inner.example.com")).toStartWith(`Hash=${"b".repeat(64)};${names},By=`);
     world.certificate = undefined;
   });
 
-  test("the app is told that its client spoke TLS", () => {
+  test("the app gets x-forwarded-proto: https", () => {
     const seen = world.rawResponse("GET /; host: a.example.com", 443, "a.example.com");
     expect(seen).toContain("x-forwarded-proto: https\r\n");
   });
 
-  test("new terms for clients end open connections", () => {
+  test("changed client TLS settings close open connections", () => {
     const client = world.dial(443);
     client?.send(Uint8Array.from(helloFor("a.example.com")));
     world.mesh.clock.pass(10);
@@ -551,7 +550,7 @@ describe("TLS of clients", () => {
   });
 });
 
-describe("behind proxies that end the client's TLS", () => {
+describe("behind proxies that terminate the client's TLS", () => {
   const servers =
     "[{ port: { number: 80, name: http, protocol: HTTP }, hosts: ['*'], tls: { httpsRedirect: true } }]";
   const world = new GatewayMesh(
@@ -559,7 +558,7 @@ describe("behind proxies that end the client's TLS", () => {
   );
   const request = (scheme: string): string => `GET /a; host: a; x-forwarded-proto: ${scheme}`;
 
-  test("their word decides whether a client is sent to https, and only theirs", () => {
+  test("x-forwarded-proto controls the https redirect only if the proxy is trusted", () => {
     expect(world.response(request("https"))).toBe("301 https://a/a");
     trustProxies(world, '"numTrustedProxies":1');
     expect(world.response(request("https"))).toBe("200 web");
@@ -568,7 +567,7 @@ describe("behind proxies that end the client's TLS", () => {
   });
 });
 
-test("a route at a gateway can tell apps where a request began, as trusted proxies say", () => {
+test("a gateway route can pass the client address from trusted proxies in a header", () => {
   const setsHeader = `http: [{ route: [{ destination: { host: web } }], headers: { request: { set: { x-from: '%DOWNSTREAM_REMOTE_ADDRESS% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%' } } } }]`;
   const world = new GatewayMesh(
     gateway(HTTP) +
@@ -584,7 +583,7 @@ test("a route at a gateway can tell apps where a request began, as trusted proxi
   expect(fromOf()).toBe(`192.0.2.7:0 ${direct[1]}`);
 });
 
-describe("behind a load balancer that speaks the PROXY protocol", () => {
+describe("behind a load balancer with the PROXY protocol", () => {
   const world = new GatewayMesh(
     gateway(HTTP) + rule(`{ hosts: ['*'], gateways: [public], ${TO_WEB} }`),
   );
@@ -600,7 +599,7 @@ describe("behind a load balancer that speaks the PROXY protocol", () => {
   };
   const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
-  test("its client's address is the one that it names", () => {
+  test("the client address comes from the PROXY header", () => {
     for (const pieces of [
       [`PROXY TCP4 203.0.113.5 10.0.0.1 4321 80\r\n${GET}`],
       ["PROXY TCP4 203.0.113.5 10.0", ".0.1 4321 80\r\n", GET],
@@ -610,7 +609,7 @@ describe("behind a load balancer that speaks the PROXY protocol", () => {
     expect(world.mesh.client.records()[0]?.["downstream_remote_address"]).toBe("203.0.113.5:4321");
   });
 
-  test("nobody comes in without it", () => {
+  test("a connection without the header is closed", () => {
     const client = request(GET);
     expect(client?.text).toBe("");
     expect(client?.closed).toBeDefined();
@@ -621,7 +620,7 @@ describe("behind a load balancer that speaks the PROXY protocol", () => {
   });
 });
 
-describe("connections that are not read", () => {
+describe("opaque TCP connections at a gateway", () => {
   const servers = "[{ port: { number: 6379, name: redis, protocol: TCP }, hosts: ['*'] }]";
   const world = (more = ""): GatewayMesh =>
     new GatewayMesh(
@@ -635,7 +634,7 @@ metadata: { name: blocked, namespace: istio-system }
 spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }] }] }
 `;
 
-  test("go where the TCP route says", () => {
+  test("follow the TCP route", () => {
     const edge = world();
     const client = edge.dial(6379);
     client?.send("PING");
@@ -643,7 +642,7 @@ spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }]
     expect(client?.text).toContain("PING");
   });
 
-  test("tell an app nothing of their clients, whatever these write", () => {
+  test("cannot forge a client certificate header for the app", () => {
     const edge = new GatewayMesh(
       `${gateway(servers)}${rule("{ hosts: ['*'], gateways: [public], tcp: [{ route: [{ destination: { host: web } }] }] }")}`,
     );
@@ -654,7 +653,7 @@ spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }]
     expect(client?.text).not.toContain("Hash=1");
   });
 
-  test("are refused by the policies of the gateway's workload, also once they are open", () => {
+  test("are denied by the policies of the gateway's workload, even when already open", () => {
     const open = world();
     const client = open.dial(6379);
     client?.send("PING");
@@ -669,7 +668,7 @@ spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }]
   });
 });
 
-test("hosts without a gateway's Workload, and others than it selects, listen nowhere", () => {
+test("a Gateway that selects no Workload of a host opens no listener there", () => {
   const other = gateway(HTTP).replace("ingressgateway", "egressgateway");
   expect(new GatewayMesh(other).response("GET /; host: a")).toBe("nobody listens");
 });

@@ -1,4 +1,5 @@
-// Clients from outside, on a port that the agent serves as a gateway: whether they speak TLS, who ends it, and what carries them on.
+// Accepts connections on a gateway port: reads the PROXY header and the SNI, terminates or passes
+// through TLS, and hands over to the HTTP or TCP path.
 import type { Stream } from "../../base/net/net.ts";
 import type { TlsSettings } from "../../base/net/tls-settings.ts";
 import { type GatewayTls, tlsServerFor } from "../../policy/gateway-ports.ts";
@@ -19,7 +20,7 @@ import { GatewayHandler } from "./http.ts";
 import { acceptProxyHeader } from "./proxy-protocol.ts";
 import { relayGatewayTcp } from "./tcp.ts";
 
-/** `stream` was just accepted there, or is a member's. */
+/** `stream` was just accepted on the port, or comes from a mesh member. */
 export function serveGateway(
   proxy: ProxyContext,
   view: MeshView,
@@ -38,10 +39,11 @@ export function serveGateway(
   }
   const { context } = proxy;
   acceptProxyHeader(stream, context, (hasHeader) => {
-    const now = proxy.view && gatewayListenerFor(proxy.view, clientInfo); // a swap may have come meanwhile
+    const now = proxy.view && gatewayListenerFor(proxy.view, clientInfo); // the snapshot may have changed meanwhile
     if (!hasHeader) proxy.refuse(stream, "no_proxy_header", at(clientInfo.listenAddress));
     else if (now === undefined) proxy.refuse(stream, "not_declared", at(clientInfo.listenAddress));
-    // It is its client's from here on: one client must not use up what the load balancer may have.
+    // From here on count the connection against the real client, so that one client cannot exhaust
+    // the load balancer's share.
     else if (context.claimCapacity(externalCaller(context.shares, stream)))
       enter(proxy, now, stream, terminateTls);
     else proxy.refuse(stream, "too_many", at(clientInfo.listenAddress));
@@ -84,7 +86,7 @@ function dispatch(
   new HttpConnection(stream, handler, proxy.context);
 }
 
-/** `Hash=` and SHA-256. */
+/** Length of `Hash=` plus a hex SHA-256. */
 const HASH_CHARS = 69;
 
 function inspectTls(
@@ -106,12 +108,12 @@ function inspectTls(
     }
     const { serverName } = sni;
     const listener =
-      proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls: { serverName } }); // a swap may have come meanwhile
+      proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls: { serverName } }); // the snapshot may have changed meanwhile
     const settings = listener && tlsSettingsOf(listener);
     if (listener === undefined)
       proxy.refuse(stream, "unknown_server_name", { ...at(listenAddress), serverName });
     else if (settings === undefined) relayGatewayTcp(proxy, listener, caller, stream, true);
-    // Its agent speaks mTLS already: a second one within is for whom it is passed on to.
+    // A member's agent already uses mTLS. TLS inside it can only be meant for passthrough.
     else if (clientInfo.member !== undefined)
       proxy.refuse(stream, "unknown_server_name", at(listenAddress));
     else startHandshake(proxy, listener, caller, settings, stream, terminateTls);

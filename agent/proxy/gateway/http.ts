@@ -1,5 +1,5 @@
-// Requests at a gateway: admitted by the policies of its workload, and then led on by the VirtualServices that are bound to it.
-// agent/proxy/filters/chain.ts says in which order.
+// Handles HTTP requests at a gateway: admits them by the policies of the gateway's workload, then
+// routes them by the VirtualServices bound to it. agent/proxy/filters/chain.ts defines the order.
 import type { Stream } from "../../base/net/net.ts";
 import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import { reachedPort } from "../../policy/authz/clauses.ts";
@@ -43,22 +43,25 @@ import { FAILURES, type Failure } from "../upstream/failure.ts";
 import { replyToChallenge } from "./acme-challenge.ts";
 import { dropForged } from "./sanitize-headers.ts";
 
-/** Unless a Telemetry sets `outsideTracesPerSecond`. */
+/** The default, unless a Telemetry resource sets the rate. */
 const EXTERNAL_TRACES_PER_SECOND = 100;
 
 export class GatewayHandler implements RequestHandler {
   readonly #proxy: ProxyContext;
   readonly #caller: Caller;
   #view: MeshView;
-  /** Undefined: the port was a gateway's when the connection began, and is not any more. */
+  /** Undefined if the port stopped being a gateway port after the connection was opened. */
   #listener: GatewayListener | undefined;
   #admission: Admission | undefined;
   #routing: GatewayRouting | undefined;
   #families: OutboundFamilies;
-  /** Other clients of the same proxy share this role. */
+  /** The current request's client. Other clients of the same proxy share this handler. */
   client: string | undefined;
 
-  /** Fields of requests that bring none of them: all of a connection's are alike. `member`: by TLS, for an agent. */
+  /**
+   * Cached headers for requests that bring none of their own, which are the same for a whole
+   * connection. `member`: an HTTPS request forwarded to an agent.
+   */
   readonly #cachedFields: { member?: Uint8Array; http?: Uint8Array; https?: Uint8Array } = {};
   readonly #isByTls: boolean;
   readonly #isHttp2: boolean;
@@ -117,7 +120,7 @@ export class GatewayHandler implements RequestHandler {
     const routing = this.#routing;
     if (admission === undefined || routing === undefined) return localReply(this.#gone);
     head.scheme = this.#schemeOf(head);
-    head.drop(SCHEME_NAME); // fieldsFor() says it anew
+    head.drop(SCHEME_NAME); // fieldsFor() sets it again
     if (this.#caller.identity === undefined) dropForged(head);
     const stopped = admit(admission, headView, pause);
     this.client = admission.client;
@@ -130,7 +133,10 @@ export class GatewayHandler implements RequestHandler {
     return admission.share === undefined ? amended : { ...amended, share: admission.share };
   }
 
-  /** A trusted proxy has ended the client's TLS, or the agent of a member knows of one, and says so. */
+  /**
+   * Returns the client's scheme. A trusted proxy that terminated TLS, or a member's agent, may
+   * report it in a header.
+   */
   #schemeOf(head: RequestHead): RequestHead["scheme"] {
     const forwarded = this.#isBehindProxies ? head.joined("x-forwarded-proto") : undefined;
     const isTrusted = this.#isBehindProxies || this.#caller.identity !== undefined;
@@ -143,7 +149,10 @@ export class GatewayHandler implements RequestHandler {
     return this.#listener?.gateway.at.trustedProxies !== undefined;
   }
 
-  /** Where the client came from, behind what it said itself: apps and later hops count from the end. */
+  /**
+   * Builds the forwarding headers. The client's address is appended to its own x-forwarded-for,
+   * because apps and later hops count from the end.
+   */
   fieldsFor(head: RequestHead, plan: ForwardPlan): Uint8Array {
     const { certificate } = this.#listener?.clientInfo.tls ?? {};
     const isUsual =
@@ -179,7 +188,9 @@ export class GatewayHandler implements RequestHandler {
     return fieldBytes(drops.length === 0 ? all : all.filter(([name]) => !drops.includes(name)));
   }
 
-  /** Its client may find what it wants on a new connection. */
+  /**
+   * The failure for a port that changed. With TLS, 421 makes the client retry on a new connection.
+   */
   get #gone(): Failure {
     return this.#isByTls ? FAILURES.misdirected : FAILURES.no_route;
   }
@@ -248,14 +259,14 @@ const HTTPS: HttpRoute = {
   action: { is: "redirect", status: 301, scheme: "https" },
 };
 
-/** By the Host that the client asked for. */
+/** Routes by the request's Host. */
 class GatewayRouting extends RouteSteps {
-  /** The request at hand, as admission left it. */
+  /** The current request, after admission's mutations. */
   request: RequestView;
   readonly #caller: Caller;
   readonly #hosts: ReturnType<typeof virtualHostsOf>;
   readonly #listener: GatewayListener;
-  /** Some server of the port does not take its clients as this one does. */
+  /** True if another server on the port accepts clients differently from this one. */
   readonly #hasOtherSettings: boolean;
 
   constructor(
@@ -284,7 +295,7 @@ class GatewayRouting extends RouteSteps {
     return address === from.peerAddress ? super.clientOf(from) : `${address}:0`;
   }
 
-  /** Of the client, as trusted proxies say. */
+  /** The client's address, according to trusted proxies. */
   get #address(): string {
     return clientAddress({
       caller: this.#caller,
@@ -293,7 +304,10 @@ class GatewayRouting extends RouteSteps {
     });
   }
 
-  /** Clients of one proxy are told apart where their address chooses the endpoint. */
+  /**
+   * Uses the real client's address behind a trusted proxy, for consistent hashing by source
+   * address.
+   */
   override balance(
     route: HttpRoute,
     head: RequestHead,
@@ -306,7 +320,7 @@ class GatewayRouting extends RouteSteps {
     return { ...plan, source: this.#address };
   }
 
-  /** It asks the same certificates of its clients, and reads their requests. */
+  /** True if the server requires the same client certificates and also parses HTTP. */
   #acceptsAlike({ terms, serves, isApart }: GatewayTlsServer): boolean {
     const isRead = terms !== undefined && serves.is === "http" && isApart !== true;
     return (
@@ -323,8 +337,11 @@ class GatewayRouting extends RouteSteps {
     return host.routes.find(this.request) ?? localReply(FAILURES.no_route);
   }
 
-  /** Browsers use a connection for every host that its certificate is for. This host has another server at the port, and that one alone checks
-   *  its clients as it should, or passes them on to the host's own. */
+  /**
+   * True if the request is misdirected. Browsers reuse a connection for every host that its
+   * certificate covers. This host belongs to another server on the port, and only that server
+   * verifies its clients correctly or passes them through.
+   */
   #isMisdirected(isUnknown: boolean): boolean {
     const { gateway, clientInfo } = this.#listener;
     const port = gateway.serves;

@@ -1,11 +1,14 @@
-// Clients of a gateway that come by a load balancer: it says first where they came from, and only then follows what they say.
+// Reads the PROXY protocol header that a load balancer sends ahead of a gateway client's bytes.
 import type { Stream } from "../../base/net/net.ts";
 import { canonicalAddress } from "../../policy/match/address-block.ts";
 import { type ProxiedAddress, readProxyHeader } from "../../protocol/proxy-header.ts";
 import { FirstBytes } from "../connection/first-bytes.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 
-/** `hear` takes the stream over, which then has its client's address; false: there is no header, and it resets it. */
+/**
+ * `done` takes over the stream, whose peer address is then the client's. If its argument is false,
+ * there is no valid header and it must reset the stream.
+ */
 export function acceptProxyHeader(
   stream: Stream,
   context: ThreadContext,

@@ -1,17 +1,20 @@
-// Fields of requests from outside that a gateway never believes: in them proxies and agents of a mesh tell each other something. Apps that get fields
-// as variables read `x_forwarded_for` as `x-forwarded-for`, so such disguises go, too.
+// Removes mesh-internal headers from external requests at a gateway. Look-alike spellings are
+// removed too, because apps that get headers as variables read `x_forwarded_for` as
+// `x-forwarded-for`.
 import { bytesOf } from "../../base/bytes.ts";
 import { isNameOrDisguise } from "../../protocol/http1/grammar.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 
-/** Envoy's own, by which it would change timeouts, retries and what it logs; and ours. */
+/**
+ * Prefixes of our own headers and of Envoy's, which would change its timeouts, retries and logs.
+ */
 const INTERNAL = ["x-envoy-", "x-ironmesh-"].map(bytesOf);
-/** The gateway writes them itself, after what the client said in their true names. */
+/** The gateway writes these itself, based on the client's correctly spelled values. */
 const WRITTEN = ["x-forwarded-for", "x-forwarded-proto"];
 const X = 120;
 const LOWER_CASE = 32;
 
-/** Drops them before any policy sees them. */
+/** Drops the headers before any policy sees them. */
 export function dropForged(head: RequestHead): void {
   const { bytes, fields, fieldCount } = head;
   for (let i = 0; i < fieldCount; i++) {
@@ -22,7 +25,7 @@ export function dropForged(head: RequestHead): void {
   }
 }
 
-/** Without closures, as all that is asked of every field. */
+/** Avoids closures, like all code that runs for every field. */
 function isInternal(bytes: Uint8Array, start: number, end: number): boolean {
   for (let i = 0; i < INTERNAL.length; i++) {
     const prefix = INTERNAL[i] as Uint8Array;

@@ -1,4 +1,5 @@
-// Connections that a gateway does not read: authorized when they begin, and again whenever policies change.
+// Opaque TCP connections at a gateway. They are authorized when they open, and again whenever
+// policies change.
 import type { Stream } from "../../base/net/net.ts";
 import { routeTls, tcpRouteIn } from "../../policy/lookup/match-route.ts";
 import type { Caller } from "../../policy/request-view.ts";
@@ -12,7 +13,7 @@ import type { ProxyContext } from "../context/proxy-context.ts";
 import { refusalOf } from "../inbound/tcp.ts";
 import { relayRoutedTcp } from "../outbound/tcp.ts";
 
-/** Undefined: the port is gone. */
+/** Authorizes a connection. `listener` is undefined if the port no longer exists. */
 export function isAllowedAt(
   proxy: ProxyContext,
   listener: GatewayListener | undefined,
@@ -25,7 +26,7 @@ export function isAllowedAt(
   return inbound !== undefined && refusalOf(proxy, inbound, caller, sni, isNew) === undefined;
 }
 
-/** `isPassedOn`: its TLS goes on as it came, by the name that its client asks for. */
+/** `isPassthrough`: the TLS stream is forwarded unchanged and routed by its SNI. */
 export function relayGatewayTcp(
   proxy: ProxyContext,
   listener: GatewayListener,

@@ -1,18 +1,22 @@
-// Gives the service manager a copy of each relay that has lasted a second, so that the next process can continue it if this one is killed.
-// A record is written once: the kernel counts the bytes that move afterwards (catchUp() in agent/base/net/relay-state.ts).
+// Checkpoints each relay older than a second in the service manager's file descriptor store, so
+// that the next process can continue it after a kill. A record is written only once, because the
+// kernel counts the bytes that move afterwards (catchUp() in agent/base/net/relay-state.ts).
 import type { MovedRelay } from "../../base/net/relay-state.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
 import type { MovableConnection } from "../connection/open-connections.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
 
-/** Stores copies of the relays' sockets. Returns the call that discards them, or undefined if they were not stored. */
+/**
+ * Stores copies of the relays' sockets. Returns a function that discards them, or undefined if they
+ * were not stored.
+ */
 export type StoreRelays = (relays: readonly MovedRelay[]) => (() => void) | undefined;
 
 const SWEEP_MS = 1_000;
 /** A restored relay is old enough already. */
 const SWEEP_SOON_MS = 100;
 const AGE_MIN_MS = 1_000;
-/** One message passes 253 descriptors, and a relay has two at most. */
+/** One message passes at most 253 descriptors, and a relay has up to two. */
 export const BATCH_RELAYS_MAX = 126;
 
 interface Batch {
@@ -26,7 +30,7 @@ export class RelayCheckpointer {
   readonly #storeRelays: StoreRelays;
   readonly #sweep: Deadline;
   readonly #batches = new Set<Batch>();
-  /** Undefined for a relay that cannot be kept. */
+  /** The batch of each relay, or undefined for a relay that cannot be checkpointed. */
   readonly #known = new Map<MovableConnection, Batch | undefined>();
   #isStopped = false;
 
@@ -50,7 +54,7 @@ export class RelayCheckpointer {
     else this.opened(false);
   }
 
-  /** This process is about to end. Parcels are still discarded with their last relay. */
+  /** Called when this process is about to exit. A batch is still discarded with its last relay. */
   stop(): void {
     this.#isStopped = true;
     this.#sweep.cancel();
@@ -58,7 +62,8 @@ export class RelayCheckpointer {
 
   #run(): void {
     const fresh = this.#findFresh();
-    // A parcel holds the sockets of its ended relays too, and the manager takes a limited number of parcels.
+    // Repack sparse and small batches. A batch also holds the sockets of its closed relays, and the
+    // manager accepts a limited number of batches.
     const isStale = ({ members, size }: Batch): boolean =>
       members.size <= 0.75 * size || (fresh.length > 0 && size < BATCH_RELAYS_MAX / 2);
     const stale = [...this.#batches].filter(isStale);

@@ -1,4 +1,5 @@
-// Relays that move between processes, case by case. test/simulation/resumption.test.ts mixes the cases at random.
+// Tests the handover of relays between processes, case by case. test/simulation/resumption.test.ts
+// mixes the cases at random.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import {
@@ -55,7 +56,7 @@ const ACTS = {
 
 for (const [act, replace] of Object.entries(ACTS))
   test.each([...KINDS])(
-    `a connection of kind %s goes on when one agent or both are ${act}`,
+    `a connection of kind %s survives when one agent or both are ${act}`,
     (kind) => {
       const mesh = meshFor(kind);
       const pair = mesh.connect(kind);
@@ -94,7 +95,7 @@ test("a connection has one access record and is counted once, however often it m
   }
 });
 
-test("a reader that has stopped does not keep its connection from moving, and no move lets more bytes pile up", () => {
+test("a connection with a paused reader moves, and moves do not increase its buffered bytes", () => {
   const mesh = new MovingMesh({ network: { windowBytes: 8_192 } });
   const { client, app } = mesh.connect("mesh");
   client.stream?.pause();
@@ -112,7 +113,7 @@ test("a reader that has stopped does not keep its connection from moving, and no
   expect(client.bytesReceived).toBe(300_000);
 });
 
-test("a client that ends its direction before the 101 still gets the tunnel's bytes", () => {
+test("a client that half-closes before the 101 still gets the tunnel's bytes", () => {
   const mesh = meshFor("websocket");
   const { client, app } = mesh.connect("websocket", (early) => early.end());
   mesh.pass(KEPT_AFTER_MS);
@@ -130,7 +131,7 @@ test("a client that ends its direction before the 101 still gets the tunnel's by
 
 describe("policy", () => {
   test.each(["mesh", "websocket", "outsider"] as const)(
-    "that changed in the gap ends a connection of kind %s before a byte moves",
+    "that changed during the restart ends a connection of kind %s before any byte is forwarded",
     (kind) => {
       const mesh = meshFor(kind);
       const pair = mesh.connect(kind);
@@ -161,7 +162,7 @@ describe("policy", () => {
     },
   );
 
-  test("a port that passed to another identity does not get the connection", () => {
+  test("that gives the port to another identity resets the connection", () => {
     const mesh = meshFor("outsider");
     const pair = mesh.connect("outsider");
     mesh.called.snapshot = mesh.calledWith({ identity: `${SERVER_ID}-2` });
@@ -172,7 +173,10 @@ describe("policy", () => {
 });
 
 describe("a hostile member", () => {
-  /** The caller's agent is away for 5 s. Returns what the member learns by asking with that identity. */
+  /**
+   * Restarts the caller's agent for 5 s. Returns the reply to a hostile resume request with the
+   * identity `as`.
+   */
   function tryResume(as: string, change: (link: MovedLink) => Partial<Resume>) {
     const mesh = meshFor("mesh");
     const pair = mesh.connect("mesh");
@@ -193,7 +197,7 @@ describe("a hostile member", () => {
     return { mesh, pair, reply: hostile.text.charCodeAt(2) };
   }
 
-  test("learns nothing and disturbs nothing with a stolen id and its own identity, or with the identity and a wrong id", () => {
+  test("cannot resume or disturb a link with a stolen id and its own identity, or the right identity and a wrong id", () => {
     for (const { mesh, pair, reply } of [
       tryResume(`${CLIENT_ID}-2`, () => ({})),
       tryResume(CLIENT_ID, () => ({ id: "0".repeat(32) })),
@@ -218,7 +222,7 @@ describe("a hostile member", () => {
     },
   );
 
-  /** It opens ten links and pauses each. Returns how many connections the app has. */
+  /** Opens ten links and pauses each. Returns a function that counts the app's open connections. */
   function pauseTen(mesh: MovingMesh): () => number {
     const apps: TextEnd[] = [];
     mesh.fabric.host("10.0.0.2").listen(8080, (stream) => apps.push(new TextEnd().attach(stream)));
@@ -244,7 +248,7 @@ describe("a hostile member", () => {
 
   test("cannot exceed the agent's connection limit by pausing its links", () => {
     const mesh = new MovingMesh({ config: { connectionsMax: 3 } });
-    expect(pauseTen(mesh)()).toBeLessThan(5); // the limit and its reserve
+    expect(pauseTen(mesh)()).toBeLessThan(5); // The limit plus its reserve.
     mesh.pass(20_000);
     expect(mesh.called.threads[0]?.slots.read(0)).toBe(0);
   });
@@ -260,7 +264,7 @@ describe("a hostile member", () => {
     expect(mesh.called.threads[0]?.slots.read(limited.connections)).toBe(0);
   });
 
-  test("that pauses its links and never comes back holds a bounded number of them, for a bounded time", () => {
+  test("that pauses its links and never resumes holds a bounded number of them, for a bounded time", () => {
     const mesh = meshFor("mesh");
     mesh.called.parkedMax = 4;
     mesh.called.upgrade();
@@ -271,7 +275,7 @@ describe("a hostile member", () => {
     expect(recordsOf(mesh.called)).toHaveLength(10);
   });
 
-  test("that sends data behind its pause is reset", () => {
+  test("that sends data after its pause is reset", () => {
     const mesh = new MovingMesh({ network: { windowBytes: 1_000 } });
     const app = new TextEnd();
     mesh.fabric.host("10.0.0.2").listen(8080, (stream) => app.attach(stream));
@@ -280,7 +284,7 @@ describe("a hostile member", () => {
     const target = { is: "mesh", ...to, as: CLIENT_ID, alpn: "ironmesh/3+opaque" } as const;
     hostile.attach(mesh.fabric.host("10.0.0.9").dial(target, hostile));
     mesh.pass(50);
-    hostile.stream?.pause(); // the agent's own pause cannot leave, so the link stays attached
+    hostile.stream?.pause(); // The agent's own pause frame cannot be sent, so the link stays attached.
     app.send("x".repeat(20_000));
     mesh.pass(50);
     hostile.send(
@@ -293,8 +297,8 @@ describe("a hostile member", () => {
   });
 });
 
-describe("what is lost is reset", () => {
-  test("bytes that a killed agent had read", () => {
+describe("a reset ends", () => {
+  test("a connection whose killed agent had read unsent bytes", () => {
     for (const kind of ["mesh", "outsider"] as const) {
       const mesh = new MovingMesh({ network: { windowBytes: 1_000 } });
       const pair = mesh.connect(kind);
@@ -309,7 +313,7 @@ describe("what is lost is reset", () => {
   });
 
   test.each([...KINDS])(
-    "a connection of kind %s whose agent is killed before it was kept",
+    "a connection of kind %s whose agent is killed before storing it",
     (kind) => {
       const mesh = meshFor(kind);
       const pair = mesh.connect(kind);
@@ -319,7 +323,7 @@ describe("what is lost is reset", () => {
     },
   );
 
-  test("at once: a program's reset, a killed agent whose sockets nobody keeps, and a host that fell silent", () => {
+  test("a connection at once after a client's reset, an unmanaged agent's death, or a peer's timeout", () => {
     const cases: readonly (readonly [boolean, (mesh: MovingMesh, pair: Pair) => void])[] = [
       [true, (_, { client }) => client.stream?.reset()],
       [false, ({ caller }) => caller.kill(300)],
@@ -342,7 +346,7 @@ describe("what is lost is reset", () => {
     }
   });
 
-  test("within 10 s where a killed agent does not come back, and at once where its port is closed", () => {
+  test("a connection within 10 s if a killed agent does not return, and at once if its port is closed", () => {
     const mesh = meshFor("mesh");
     const pair = mesh.connect("mesh");
     mesh.pass(KEPT_AFTER_MS);
@@ -362,7 +366,7 @@ describe("what is lost is reset", () => {
 });
 
 test.each(["mesh", "websocket"] as const)(
-  "with an older peer a connection of kind %s stays in the old process, as before",
+  "with an older peer a connection of kind %s stays in the old process",
   (kind) => {
     for (const [older, newer] of [
       ["10.0.0.1", "called"],
@@ -378,7 +382,7 @@ test.each(["mesh", "websocket"] as const)(
   },
 );
 
-test("a link whose peer declines to pause goes on in the old process", () => {
+test("a link whose peer declines to pause continues in the old process", () => {
   const mesh = meshFor("mesh");
   const pair = mesh.connect("mesh");
   for (const { mover } of mesh.called.threads) mover?.strand();
@@ -387,7 +391,7 @@ test("a link whose peer declines to pause goes on in the old process", () => {
   expect(openIn(mesh.caller, 0)).toBe(1);
 });
 
-test("a link that stays in a replaced process goes on when its peer restarts", () => {
+test("a link that stays in a replaced process survives its peer's restart", () => {
   const mesh = meshFor("mesh");
   const pair = mesh.connect("mesh");
   const peers = mesh.called.threads.flatMap(({ mover }) => mover ?? []);
@@ -402,7 +406,7 @@ test("a link that stays in a replaced process goes on when its peer restarts", (
   expectAlive(mesh, pair);
 });
 
-test("a field that an authority removed from a tunnel's request is still absent after a move", () => {
+test("a header that ext_authz removed from a tunnel's request is still absent after a move", () => {
   const line = { method: "GET", path: "/", authority: "server", scheme: "http" };
   const view = viewOf({
     ...line,

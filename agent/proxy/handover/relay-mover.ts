@@ -1,5 +1,6 @@
-// A data thread's part in moving relays between processes (docs/decisions/0073-resumed-connections.md). Relays leave as records to the main
-// thread (agent/control/upgrade/parked-relays.ts). They come back from there: unasked, or when the peer's agent asks to resume one.
+// A data thread's part in moving relays between processes (ADR 73). Relays leave as records sent to
+// the main thread (agent/control/upgrade/parked-relays.ts). The main thread sends them back, either
+// on its own or when the peer's agent requests to resume one.
 import type { Timer } from "../../base/clock.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { MovedRelay, MovedSide, MovedSocket } from "../../base/net/relay-state.ts";
@@ -14,21 +15,29 @@ import { recordLostRelay, restoreRelay } from "./restore-relay.ts";
 
 export interface RelayMoverDeps {
   readonly links: ResumableStreams;
-  /** The stream of a descriptor that has come to this thread. */
+  /** Wraps a descriptor that this thread received in a stream. */
   openSocket(socket: MovedSocket): Stream;
   park(relay: MovedRelay): void;
-  /** Takes the parked relay of that key. `answer` follows within seconds, never inside this call. */
+  /**
+   * Claims the parked relay with this key. `done` is called within seconds, never synchronously.
+   */
   claim(key: string, done: (relay: MovedRelay | undefined) => void): void;
-  /** Absent: no service manager keeps sockets. */
+  /** Absent if no service manager stores sockets. */
   readonly storeRelays?: StoreRelays | undefined;
-  /** `reason`: a label of ironmesh_connections_lost_total. */
+  /** `reason` is a label of ironmesh_connections_lost_total. */
   onLost(reason: string): void;
 }
 
 const POLL_MS = 50;
-/** After the relays that could move have left: later ones were young, or their peers declined. */
+/**
+ * Poll interval once the movable relays have left. The remaining ones were too young, or their
+ * peers declined.
+ */
 const SLOW_POLL_MS = 250;
-/** In an upgrade, per look. Each link costs the successor a handshake, and a relay that waits for one is paused. */
+/**
+ * Relays moved per poll during an upgrade. Each resumable stream costs the successor a handshake,
+ * and its relay is paused meanwhile.
+ */
 const MOVES_PER_POLL = 32;
 
 export class RelayMover implements RelayMoves {
@@ -49,7 +58,7 @@ export class RelayMover implements RelayMoves {
     proxy.context.moves = this;
   }
 
-  /** No relay is on its way to this thread, and peers have read what it sent. */
+  /** True if no relay is on its way to this thread and peers have read everything it sent. */
   get isDrained(): boolean {
     return this.#claims === 0 && this.links.isDrained;
   }
@@ -64,16 +73,19 @@ export class RelayMover implements RelayMoves {
     this.#deps.park(relay);
   }
 
-  // ---- leaving
+  // ---- moving out
 
-  /** Calls `run` once only relays that can move are open. */
+  /** Calls `run` once all open connections are movable relays. */
   whenOnlyMovable(run: () => void): void {
     const { context, deps } = this.#proxy;
     if (context.open.all().every(({ movable }) => movable?.canMove === true)) run();
     else this.#poll = deps.wheel.after(POLL_MS, () => this.whenOnlyMovable(run));
   }
 
-  /** Parks every relay that can move, now and later. With `limitMs` all go at once, and connections that are left after it are reset. */
+  /**
+   * Parks every relay that can move, now and later. With `limitMs`, all move at once, and
+   * connections that remain after that time are reset.
+   */
   moveOut(limitMs?: number): void {
     this.#checkpointer?.stop();
     this.#poll?.cancel();
@@ -85,7 +97,7 @@ export class RelayMover implements RelayMoves {
     });
   }
 
-  /** Relays stay here until they end, and peers that ask to pause one are declined. */
+  /** Keeps relays here until they close. Peers' requests to pause one are declined. */
   strand(): void {
     this.isStranded = true;
     this.#checkpointer?.stop();
@@ -106,9 +118,9 @@ export class RelayMover implements RelayMoves {
     this.#poll = deps.wheel.after(isPaced && left === most ? SLOW_POLL_MS : POLL_MS, next);
   }
 
-  // ---- coming
+  // ---- moving in
 
-  /** False: the connection does not ask to resume a link. */
+  /** Returns false if the connection is not a request to resume a stream. */
   accept(stream: Stream): boolean {
     return this.links.accept(stream, (request) => {
       this.#claims++;
@@ -123,7 +135,7 @@ export class RelayMover implements RelayMoves {
   #resume(relay: MovedRelay, { transport: wire, offsets, settle }: ResumeRequest): void {
     const { end } = relay.down;
     if (!wire.isOpen) {
-      this.park(relay); // the peer may ask again
+      this.park(relay); // the peer may retry
       return;
     }
     if (end.is === "link" && end.received === offsets.sent && end.sent === offsets.received) {
@@ -146,7 +158,7 @@ export class RelayMover implements RelayMoves {
     }
   }
 
-  /** Continues a parked relay. `wire`: the connection of a peer whose offsets agree. */
+  /** Continues a parked relay. `wire` is the new connection from a peer whose offsets match. */
   adopt(moved: MovedRelay, wire?: Transport): void {
     let link: ResumableStream | undefined;
     const open = ({ end, unread }: MovedSide): Stream => {

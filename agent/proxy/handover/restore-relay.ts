@@ -1,4 +1,5 @@
-// Continues a relay that comes from another process or thread. The current snapshot decides again whether it may stay, before a byte moves.
+// Restores a relay that comes from another process or thread. It is authorized again under the
+// current snapshot before any byte moves.
 
 import { IGNORE, type Stream } from "../../base/net/net.ts";
 import type { MovedRelay } from "../../base/net/relay-state.ts";
@@ -26,7 +27,7 @@ import {
   restoreOutboundTcp,
 } from "../outbound/tcp.ts";
 
-/** One of the three is set: see HttpRole.tunnelFacts(). */
+/** Exactly one field is set. See RequestHandler.tunnelFacts(). */
 interface TunnelRole {
   readonly client?: OutboundTcpFacts["client"];
   readonly inbound?: InboundFacts;
@@ -37,7 +38,10 @@ type Facts = InboundTcpFacts | OutboundTcpFacts | TunnelFacts<TunnelRole>;
 /** A label of ironmesh_connections_lost_total. */
 export type RestoreFailure = "denied" | "overflow";
 
-/** Returns why the relay cannot go on; the caller then resets its streams. Undefined: it goes on. */
+/**
+ * Returns undefined on success. Otherwise returns the reason, and the caller must reset the
+ * streams.
+ */
 export function restoreRelay(
   proxy: ProxyContext,
   restored: RestoredRelay,
@@ -51,7 +55,10 @@ export function restoreRelay(
   return failure;
 }
 
-/** Otherwise a peer could keep a connection out of the access log by pausing it for ever. A tunnel was logged with its 101. */
+/**
+ * Logs a parked relay that was lost. Without this, a peer could keep a connection out of the access
+ * log by pausing it for ever. Tunnels were already logged with their 101.
+ */
 export function recordLostRelay(proxy: ProxyContext, moved: MovedRelay): void {
   const { view } = proxy;
   const facts = moved.facts as Facts;
@@ -137,7 +144,7 @@ function restoreTunnel(
     const { view } = proxy;
     if (inbound !== undefined)
       return admits(view && restoreInbound(view, inbound), callerOf(inbound.arrival, down));
-    if (gateway === undefined) return true; // the called agent decides
+    if (gateway === undefined) return true; // the destination's agent decides
     const listener = view && restoreGatewayListener(view, gateway);
     return admits(listener && inboundOf(listener), clientAt(gateway, down));
   };

@@ -1,5 +1,6 @@
-// How one request gets to an upstream: which endpoint, over a pooled connection or a new one, and what happens when a try fails before
-// a response has begun. From there on the exchange has the word.
+// The upstream attempts of one request: picks an endpoint, takes a pooled connection or dials a new
+// one, and retries failures that occur before a response starts. After that the exchange takes
+// over.
 //
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
@@ -27,25 +28,30 @@ import type { RequestContext } from "./request-context.ts";
 import { Retries } from "./retries.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
-/** How often a request that its upstream did not begin with is asked again at once, before the route's retries have the word: an app
- *  that is about to leave says so once for each connection, one that has no room says it every time. */
+/**
+ * Immediate retries of a request that the upstream refused unprocessed, before the route's retry
+ * policy applies. An app that is shutting down refuses once per connection; an overloaded one
+ * refuses every time.
+ */
 const REFUSALS_MAX = 2;
 
 const TOO_MANY = 429;
 
 type State = "idle" | "waiting" | "connecting" | "sent" | "backing_off";
 
-/** The connection that the request came by. */
+/** The downstream connection of the request. */
 export interface Requester extends Client {
-  /** Its client has ended its direction, or is gone altogether, and the request at hand is its last. */
+  /** True if the client has half-closed or is gone, and the current request is its last. */
   readonly hasHalfClosed: boolean;
-  /** Addresses that an upstream may be told of its client. */
+  /** Builds the upstream preamble with this client's addresses. */
   preambleFor(greetings: UpstreamPreamble | undefined): PreambleBytes | undefined;
-  /** The app hung up when it heard that its client has ended: it took it for gone. */
+  /**
+   * Called if the app closed after seeing the client's half-close, taking the client to be gone.
+   */
   hangUp(): void;
 }
 
-/** The request that is tried. */
+/** The request being attempted. */
 interface AttemptedRequest extends UpstreamListener {
   readonly connection: Requester;
   readonly plan: ForwardPlan | undefined;
@@ -53,9 +59,9 @@ interface AttemptedRequest extends UpstreamListener {
   readonly grpc: GrpcCall;
   readonly isRequestSent: boolean;
   isLogin: boolean;
-  /** There is room for more of it. */
+  /** Called when the upstream can accept more of the request. */
   resumeRequest(): void;
-  /** Something may be due sooner than before. */
+  /** Re-arms the timer, because a deadline may have moved earlier. */
   armNext(): void;
   fail(failure: Failure): void;
   cut(): void;
@@ -64,31 +70,36 @@ interface AttemptedRequest extends UpstreamListener {
 export class Attempts implements Waiter {
   readonly #exchange: AttemptedRequest;
   readonly #context: RequestContext;
-  /** The request, as far as it is unsent or may have to be sent again. */
+  /** The request bytes that are unsent or may have to be replayed. */
   readonly #sendBuffer: SendBuffer;
   readonly #retries: Retries;
   #state: State = "idle";
   #upstream: HttpUpstream | undefined;
-  /** Endpoint of the try under way, or of the last one. */
+  /** The endpoint of the current or last attempt. */
   target: Target | undefined;
-  /** Why the last dial came to nothing: an errno, or what was wrong with the peer's certificate. */
+  /** Why the last dial failed: an errno, or a problem with the peer's certificate. */
   transportFailure: string | undefined;
-  /** Our end of that connection. Undefined: it did not open, or no log asks for it. */
+  /**
+   * Local address of the upstream connection. Undefined if it did not open, or if no log format
+   * uses it.
+   */
   localEnd: string | undefined;
   #position = -1;
-  /** What the endpoint is chosen by, where hashes decide. */
+  /** The hash that selects the endpoint, with consistent hashing. */
   #hash: number | undefined;
-  /** A field for the client, by which it is led to the same endpoint again. */
+  /** A Set-Cookie field for session affinity. */
   newCookie: string | undefined;
-  /** It goes on in HTTP/1.0, behind which an app may close without a word. */
+  /** The request is forwarded as HTTP/1.0, after which an app may close without notice. */
   #isHttp10 = false;
-  /** After a pooled connection died under a request: only a new one is sure to be alive. */
+  /**
+   * Set after a pooled connection died during a request. Only a new connection is sure to be alive.
+   */
   #wantsNewConnection = false;
   #refusals = 0;
   #tryDueMs = NEVER;
-  /** When the back-off, the dial or the wait for names is over. */
+  /** When the backoff, the dial or the wait for DNS ends. */
   #stepDueMs = NEVER;
-  /** When names are waited for no longer. */
+  /** Deadline for DNS resolution. */
   #namesDueMs = NEVER;
 
   constructor(exchange: AttemptedRequest, context: RequestContext) {
@@ -98,7 +109,7 @@ export class Attempts implements Waiter {
     this.#retries = new Retries(context.deps.random);
   }
 
-  /** A new request, of which nothing was sent yet. */
+  /** Prepares for a new request. */
   reset(): void {
     this.target = undefined;
     this.transportFailure = undefined;
@@ -111,7 +122,10 @@ export class Attempts implements Waiter {
     this.#sendBuffer.retain(this.#context.config.replayBytesMax);
   }
 
-  /** Before the first try: `head` is another's afterwards. */
+  /**
+   * Computes the load balancing hash. Call it before the first attempt, because `head` is reused
+   * afterwards.
+   */
   computeHash({ cluster, source }: ForwardPlan, head: RequestHead, downstream: Stream): void {
     this.#isHttp10 = head.hostField < 0;
     const key = cluster?.view.hashKey;
@@ -124,37 +138,40 @@ export class Attempts implements Waiter {
     this.newCookie = typeof made === "object" ? made.field : undefined;
   }
 
-  /** When runDue() has something to do. */
+  /** When runDue() must be called next. */
   get dueMs(): number {
     return Math.min(this.#tryDueMs, this.#stepDueMs);
   }
 
-  /** The request is on its way to the last byte. */
+  /** True if all request bytes so far have been written. */
   get isSent(): boolean {
     return this.#sendBuffer.unsentBytes === 0;
   }
 
-  /** All that the route's policy allows were made. */
+  /** True if the route's retries are exhausted. */
   get areExhausted(): boolean {
     return this.#retries.areExhausted(this.#exchange.plan);
   }
 
-  /** How often an app was asked. */
+  /** Number of attempts made. */
   get attempts(): number {
     return this.target === undefined ? 0 : this.#retries.count + 1;
   }
 
-  /** An upstream failed it, and it was tried again. */
+  /** True if the request was retried after an upstream failure. */
   get wasRetried(): boolean {
     return this.#retries.count > 0;
   }
 
-  /** From the copy for retries, until end(). Empty: the request was too large for one. */
+  /**
+   * Reads the request line from the replay buffer, until end(). Empty if the request was too large
+   * to buffer.
+   */
   readLine(): RequestLine {
     return this.#sendBuffer.peek(lineOfBytes) ?? {};
   }
 
-  /** Bytes of the request, in order. False: the upstream does not keep up. */
+  /** Sends the next bytes of the request. Returns false on backpressure. */
   send(bytes: Uint8Array, start: number, end: number): boolean {
     const upstream = this.#upstream;
     const stream = upstream?.isConnected === true ? upstream.stream : undefined;
@@ -163,7 +180,10 @@ export class Attempts implements Waiter {
     return isWritten;
   }
 
-  /** An app may stop working for a client that has ended its direction, and hears of it as it would without us. */
+  /**
+   * Propagates the client's half-close, as the app would see it without the mesh. An app may use it
+   * to stop working on the request.
+   */
   passEnd(): void {
     const { connection, upgrade } = this.#exchange;
     if (!connection.hasHalfClosed || upgrade !== undefined) return;
@@ -176,7 +196,7 @@ export class Attempts implements Waiter {
     this.#exchange.armNext();
   }
 
-  /** The first try, or the next. */
+  /** Starts the first or the next attempt. */
   attempt(): void {
     const plan = this.#exchange.plan;
     const cluster = plan?.cluster;
@@ -215,7 +235,10 @@ export class Attempts implements Waiter {
     else this.#exchange.fail(FAILURES.overflow);
   }
 
-  /** Nothing is known of its endpoints' names yet: the answer is waited for as long as a dial would be. */
+  /**
+   * Waits, for up to the connect timeout, if the endpoints' host names are not resolved yet.
+   * Returns false if there is nothing to wait for.
+   */
   #awaitsNames(cluster: UpstreamCluster): boolean {
     if (!cluster.isAwaitingNames) return false;
     const nowMs = this.#context.nowMs();
@@ -248,7 +271,7 @@ export class Attempts implements Waiter {
       this.localEnd = this.#upstream?.stream.localEnd;
   }
 
-  // ---- what the upstream says
+  // ---- upstream events
 
   connected(): void {
     this.#noteLocalEnd();
@@ -270,7 +293,7 @@ export class Attempts implements Waiter {
     this.#failed("connect_failure", FAILURES.connect_failure);
   }
 
-  /** The connection ended before the response did. */
+  /** Called if the connection closes before the response is complete. */
   lost(): void {
     if (this.#exchange.state === "responding") {
       this.reportLoss();
@@ -283,8 +306,9 @@ export class Attempts implements Waiter {
       this.#exchange.connection.hangUp();
       return;
     }
-    // A pooled connection may be closed by its server while a request is on its way to it (RFC 9112 9.3.1): what may be sent
-    // twice is, once, on a new connection, and nobody's health is blamed.
+    // A server may close a pooled connection while a request is in transit (RFC 9112 9.3.1). An
+    // idempotent request is then resent once on a new connection, and outlier detection does not
+    // count it.
     const isSilent = upstream !== undefined && !upstream.hasResponse;
     const wasReused = isSilent && (upstream.wasInUse || upstream.isHostDown);
     const isFirstTime = !this.#wantsNewConnection;
@@ -295,7 +319,10 @@ export class Attempts implements Waiter {
     this.#failed("reset", FAILURES.upstream_reset);
   }
 
-  /** The upstream has not begun with the request (RFC 9113 8.7), so any may be asked again, and nobody's health is blamed. */
+  /**
+   * The upstream did not process the request (RFC 9113 8.7), so any method may be retried. Outlier
+   * detection does not count it.
+   */
   refused(): void {
     if (this.#refusals < REFUSALS_MAX && this.#sendBuffer.isReplayable) {
       this.#refusals++;
@@ -303,12 +330,15 @@ export class Attempts implements Waiter {
     } else this.#failed("refused", FAILURES.upstream_refused);
   }
 
-  /** Nothing was sent yet, and there are other endpoints now. No retry is counted, and nobody's health is blamed. */
+  /**
+   * Redials because the endpoints changed before anything was sent. Counts neither as a retry nor
+   * for outlier detection.
+   */
   redial(): void {
     this.#resend();
   }
 
-  /** At once, and not where it was. */
+  /** Resends at once, on a new connection. */
   #resend(): void {
     this.drop();
     this.#wantsNewConnection = true;
@@ -317,7 +347,10 @@ export class Attempts implements Waiter {
     this.#exchange.armNext();
   }
 
-  /** A response has begun: true if it is not wanted, since another try is to come. `isReusable`: it is whole. */
+  /**
+   * Called when a response starts. Returns true if it is discarded because a retry follows.
+   * `isReusable`: the response is complete.
+   */
   retryOnStatus(status: number, isReusable: boolean): boolean {
     const { plan, grpc } = this.#exchange;
     const retry = plan?.retry;
@@ -333,13 +366,13 @@ export class Attempts implements Waiter {
     return true;
   }
 
-  /** This try is the one that answers: its own timeout is met. */
+  /** Accepts this attempt's response and stops the per-try timeout. */
   onResponse(status: number): void {
     this.#reportStatus(status);
     this.#tryDueMs = NEVER;
   }
 
-  // ---- failing, and trying again
+  // ---- failures and retries
 
   #debug(message: string, fields: LogFields): void {
     const { plan, connection } = this.#exchange;
@@ -381,7 +414,7 @@ export class Attempts implements Waiter {
     this.#exchange.armNext();
   }
 
-  /** A timeout of the try, the end of a back-off. */
+  /** Handles a per-try timeout or the end of a backoff. */
   runDue(nowMs: number): void {
     if (nowMs >= this.#tryDueMs) {
       this.#failed("per_try_timeout", FAILURES.per_try_timeout);
@@ -394,22 +427,25 @@ export class Attempts implements Waiter {
       this.#failed("connect_failure", FAILURES.connect_timeout);
     } else if (this.#state === "waiting") {
       this.#exchange.plan?.cluster?.leave(this);
-      this.attempt(); // and that fails: it is due
+      this.attempt(); // fails, because the deadline has passed
     }
   }
 
-  // ---- ends
+  // ---- completion
 
   #reportStatus(status: number): void {
     if (this.target !== undefined) this.#exchange.plan?.cluster?.reportStatus(this.target, status);
   }
 
-  /** Its upstream gave no answer, or none that can be read. */
+  /** Reports a missing or malformed response to outlier detection. */
   reportLoss(): void {
     if (this.target !== undefined) this.#exchange.plan?.cluster?.report(this.target, "no_answer");
   }
 
-  /** Lets go of the connection: back to its pool, closed in order, or, by default, reset in the middle. */
+  /**
+   * Releases the upstream connection: back to its pool if `isReusable`, closed gracefully if
+   * `isOver`, otherwise reset.
+   */
   drop(isReusable = false, isOver = false): void {
     if (this.#state === "waiting") this.#exchange.plan?.cluster?.leave(this);
     this.#state = "idle";
@@ -426,7 +462,7 @@ export class Attempts implements Waiter {
     else upstream.abort();
   }
 
-  /** The connection is a tunnel's now; it is the tunnel that ends it. */
+  /** Hands the connection to a tunnel, which closes it later. */
   handOver(): void {
     const upstream = this.#upstream;
     this.#upstream = undefined;
@@ -434,7 +470,7 @@ export class Attempts implements Waiter {
     upstream?.cluster.countActive(upstream.target, -1);
   }
 
-  /** The request is over. */
+  /** Called when the request is finished. */
   end(): void {
     this.#state = "idle";
     this.#tryDueMs = NEVER;

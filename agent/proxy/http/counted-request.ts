@@ -1,4 +1,5 @@
-// A request as a rollout counts it: when its answer began, and whether it failed. Part of an Exchange, and reused with it.
+// Measures a request for a Rollout's analysis: its latency to the response head, and whether it
+// failed. Part of an Exchange, and reused with it.
 import type { VersionCount } from "../../resilience/rollout-guard.ts";
 import { FAILURES } from "../upstream/failure.ts";
 import type { GrpcCall } from "./request/grpc-call.ts";
@@ -7,7 +8,7 @@ import type { GrpcCall } from "./request/grpc-call.ts";
 const GRPC_FAULTS = ["2", "4", "12", "13", "14", "15"];
 const GRPC_CANCELLED = "1";
 
-/** What its outcome is told by. */
+/** The fields that determine a request's outcome. */
 interface Ended {
   readonly status: number;
   readonly flags: string;
@@ -28,7 +29,7 @@ export class CountedRequest {
     count.sent();
   }
 
-  /** The head of its answer goes to the client. */
+  /** Called when the response head is sent to the client. */
   onResponse(nowMs: number): void {
     if (this.#hasResponse) return;
     this.#hasResponse = true;
@@ -42,7 +43,10 @@ export class CountedRequest {
   }
 }
 
-/** A client that left says nothing of the version, but for how long it waited. A failure counts even if a retry succeeded. */
+/**
+ * A client that disconnected counts only for latency, not against the version. A failed attempt
+ * counts even if a retry succeeded.
+ */
 function outcomeOf({
   status,
   details,

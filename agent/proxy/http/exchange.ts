@@ -1,5 +1,6 @@
-// One request and its response: what was decided of it is carried out, and recorded at its end. A downstream connection borrows one
-// for each request, and while it reads a request's head in pieces.
+// One HTTP request and its response. Executes the filter chain's decision and records the result. A
+// downstream connection borrows an Exchange for each request, and while it reads a head that
+// arrives in pieces.
 //
 //   over -> delayed? -> trying (attempts.ts) -> responding -> over
 import { assert } from "../../base/assert.ts";
@@ -39,18 +40,18 @@ const UNAUTHORIZED = 401;
 
 type State = "over" | "delayed" | "trying" | "responding";
 
-/** The connection that an exchange serves. */
+/** The downstream connection that an exchange serves. */
 export interface Downstream extends Requester, ResponseSink {
-  /** The request at hand was received whole. */
+  /** True once the current request has been received completely. */
   readonly isRequestDone: boolean;
-  /** The upstream does not keep up with the request. */
+  /** Applies backpressure, because the upstream is not keeping up with the request. */
   pauseRequest(): void;
   resumeRequest(): void;
-  /** The client cannot be understood: one answer, and no more is read. */
+  /** Rejects a malformed request: sends one reply and stops reading. */
   refuse(failure: Failure): void;
   /** Nothing more will be sent for this request. */
   responseDone(): void;
-  /** `up` answered 101 to `request` with the head in bytes[..headEnd). */
+  /** Called when `up` responded to `request` with a 101, whose head is bytes[..headEnd). */
   becomeTunnel(
     request: StoredView,
     upstream: HttpUpstream,
@@ -61,15 +62,21 @@ export interface Downstream extends Requester, ResponseSink {
   ): void;
   record(exchange: Exchange): void;
   recordMessages(exchange: Exchange): void;
-  /** The exchange's deadline ran. */
+  /** Called when the exchange's timer fires. */
   requestDue(): void;
-  /** The request at hand cannot be completed: resets the connection, but not before earlier answers have arrived. */
+  /**
+   * Resets the connection because the current request cannot be completed, but only after earlier
+   * responses have been delivered.
+   */
   breakOff(): void;
 }
 
 export class Exchange implements Due, UpstreamListener {
   readonly #context: RequestContext;
-  /** Moved only when something is due sooner, and left where it is between requests: it finds out when it runs. */
+  /**
+   * Only ever moved earlier, and left set between requests. When it fires, the handler checks what
+   * is actually due.
+   */
   readonly #deadline: Deadline;
   #downstream: Downstream | undefined;
   readonly attempts: Attempts;
@@ -79,21 +86,21 @@ export class Exchange implements Due, UpstreamListener {
   readonly grpc = new GrpcCall();
   state: State = "over";
   plan: ForwardPlan | undefined;
-  /** The request waited, and is decided again. */
+  /** Set if the request was paused and goes through the filter chain again. */
   paused: PausedRequest | undefined;
-  /** Kept for the access log, when it is on. */
+  /** Data for the access log, if that is enabled. */
   entry: RequestEntry | undefined;
   /** Set when the request fails, for the flight recorder. */
   line: RequestLine | undefined;
-  /** Undefined: the request is not traced, or has ended. */
+  /** Undefined if the request is not traced, or has ended. */
   trace: RequestTrace | undefined;
-  /** The memory of `entry`, for the next request. */
+  /** The `entry` object, reused for the next request. */
   #spareEntry: RequestEntry | undefined;
-  /** Kept if the request asks for a tunnel. */
+  /** A copy of the request, if it is an upgrade. */
   upgrade: StoredView | undefined;
   isHead = false;
   isIdempotent = false;
-  /** Its connection to the app is its client's alone from now on. */
+  /** True for an NTLM or Negotiate login, which pins the upstream connection to this client. */
   isLogin = false;
   startMs = 0;
   requestBytes = 0;
@@ -101,15 +108,15 @@ export class Exchange implements Due, UpstreamListener {
   status = 0;
   flags = "-";
   details = "via_upstream";
-  /** Of a refusal. */
+  /** The decision id, if the request was denied. */
   decision: string | undefined;
   #holdsRequest = false;
-  /** While the app works on it. */
+  /** The concurrency permit, held while the app works on the request. */
   readonly #permit = new Permit();
   readonly #counted = new CountedRequest();
-  /** When a head that came in pieces must be whole. */
+  /** Deadline for a head that arrives in pieces. */
   #headDueMs = NEVER;
-  /** When the fault's delay is over; after it, when the route's timeout is. */
+  /** First the end of the fault delay, then the route's timeout. */
   #totalDueMs = NEVER;
 
   constructor(context: RequestContext) {
@@ -120,13 +127,16 @@ export class Exchange implements Due, UpstreamListener {
     this.response = new ResponseWriter(this, context);
   }
 
-  // ---- whose it is
+  // ---- ownership
 
   serve(connection: Downstream): void {
     this.#downstream = connection;
   }
 
-  /** Nobody's any more. What it knew of a request would keep a snapshot alive. */
+  /**
+   * Detaches from the connection. Clears the request's references, which would keep a snapshot
+   * alive.
+   */
   leave(): void {
     this.#downstream = undefined;
     this.#headDueMs = NEVER;
@@ -141,7 +151,7 @@ export class Exchange implements Due, UpstreamListener {
     this.response.clear();
   }
 
-  /** Never to be used again. */
+  /** Releases an exchange that will not be used again. */
   discard(): void {
     this.#deadline.cancel();
   }
@@ -158,14 +168,14 @@ export class Exchange implements Due, UpstreamListener {
 
   // ---- the request
 
-  /** Part of a head has come. */
+  /** Starts the header timeout when part of a head has arrived. */
   awaitHead(nowMs: number): void {
     if (this.#headDueMs !== NEVER) return;
     this.#headDueMs = nowMs + this.#context.config.headerTimeoutMs;
     this.arm(this.#headDueMs);
   }
 
-  /** A new request, of which nothing is known yet. */
+  /** Prepares for a new request. */
   reset(nowMs: number): void {
     this.#headDueMs = NEVER;
     this.startMs = nowMs;
@@ -182,7 +192,7 @@ export class Exchange implements Due, UpstreamListener {
     this.response.reset();
   }
 
-  /** `takesWeb`: see GrpcCall. */
+  /** For `takesWeb`, see GrpcCall. */
   begin(head: RequestHead, takesWeb: boolean): void {
     this.isHead = head.isHead;
     this.isIdempotent = isIdempotent(head.method);
@@ -195,13 +205,15 @@ export class Exchange implements Due, UpstreamListener {
     this.response.begin(head);
     this.requestBody.begin(head);
     this.grpc.begin(head, this.requestBody, takesWeb);
-    // A stream of messages may be silent for as long as its caller likes.
+    // A gRPC stream may be idle for as long as its client likes.
     if (!this.requestBody.isDone && !this.grpc.isGrpc) {
-      this.pace.begin(head.bodyKind, this.#context.recentMs, head.expectsContinue); // it may have waited since its start
+      this.pace.begin(head.bodyKind, this.#context.recentMs, head.expectsContinue); // the request may have been paused since it started
     }
   }
 
-  /** Answered here, without an upstream. `head`: the request's, if it could be read. */
+  /**
+   * Sends a local reply, without an upstream. `head` is the request's head, if it could be parsed.
+   */
   reply(reply: LocalReply, head?: RequestHead): void {
     if (reply.status >= 400 || reply.grpcStatus) this.line = head ? lineOfHead(head) : {};
     this.#ignoreRest();
@@ -219,8 +231,10 @@ export class Exchange implements Due, UpstreamListener {
     this.responseBytes += this.response.sendReply(encoded);
   }
 
-  /** Sends the head in bytes[..headEnd) and the body in [headEnd, stop) on their way; `plan` has a cluster. Nothing of use lies in
-   *  [end, limit). */
+  /**
+   * Forwards the head in bytes[..headEnd) and the body in [headEnd, stop). `plan` must have a
+   * cluster. [end, limit) is free space.
+   */
   forward(
     plan: ForwardPlan,
     head: RequestHead,
@@ -236,7 +250,7 @@ export class Exchange implements Due, UpstreamListener {
     const room = headEnd === end ? limit : 0;
     const { web } = this.grpc;
     const fields = web === undefined ? identityFields : web.fieldsWith(identityFields, head);
-    const until = web?.isText === true ? headEnd : stop; // its body is written anew
+    const until = web?.isText === true ? headEnd : stop; // its body is re-encoded
     const cut = sender.writeRequest(head, fields, plan, bytes, headEnd, until, room, this.trace);
     if (cut < 0) {
       this.connection.refuse(FAILURES.head_too_long);
@@ -252,7 +266,7 @@ export class Exchange implements Due, UpstreamListener {
       this.flags = "DI";
       this.#totalDueMs = this.startMs + delayMs;
     } else this.#try(plan);
-    // It may be over by now, and may even have been given back.
+    // The exchange may have finished by now, and may even be back in the pool.
     if (this.plan !== plan || this.state === "over") return;
     this.#send(sender.bytes, sender.start, sender.end);
     if (cut < stop) this.sendBody(bytes, cut, stop);
@@ -274,7 +288,7 @@ export class Exchange implements Due, UpstreamListener {
     this.attempts.attempt();
   }
 
-  /** Further bytes of the request's body, which requestBody has scanned. */
+  /** Forwards further body bytes, which requestBody has already scanned. */
   sendBody(bytes: Uint8Array, start: number, end: number): void {
     const { web } = this.grpc;
     if (web?.isText !== true) {
@@ -306,15 +320,17 @@ export class Exchange implements Due, UpstreamListener {
     this.connection.resumeRequest();
   }
 
-  /** To the last byte. Before that the connection is nobody else's: its server would read another's request as the rest of this
-   *  one's body. */
+  /**
+   * True once the last byte of the request is written. Before that the upstream connection must not
+   * be reused, because its server would read the next request as the rest of this body.
+   */
   get isRequestSent(): boolean {
     return this.connection.isRequestDone && this.attempts.isSent;
   }
 
   // ---- the response
 
-  /** A 1xx, whose head is the thread's response head. */
+  /** Forwards a 1xx response, which is parsed in the thread's response head. */
   forwardInterim(bytes: Uint8Array, headEnd: number): void {
     const head = this.#context.responseHead;
     if (head.status === 100) {
@@ -324,8 +340,11 @@ export class Exchange implements Due, UpstreamListener {
     if (!this.response.sendInterim(head, bytes, headEnd)) this.onInvalidResponse();
   }
 
-  /** Sends the final head and what came with its body; `isReusable`: that is the whole response, and nothing came behind it.
-   *  False: the response was not wanted, a retry is under way. */
+  /**
+   * Forwards the final head and the body bytes that came with it. `isReusable`: they are the whole
+   * response, and nothing followed. Returns false if the response was discarded, for example for a
+   * retry.
+   */
   forwardResponse(
     bytes: Uint8Array,
     headEnd: number,
@@ -375,7 +394,7 @@ export class Exchange implements Due, UpstreamListener {
     return true;
   }
 
-  /** Of an answer whose body is written anew. */
+  /** Sends bytes of a re-encoded response body. */
   #sendTranslated(bytes: Uint8Array): void {
     this.responseBytes += bytes.length;
     if (bytes.length > 0) this.response.sendBody(bytes, 0, bytes.length);
@@ -399,7 +418,7 @@ export class Exchange implements Due, UpstreamListener {
     this.response.sendBody(bytes, start, end);
   }
 
-  /** While the call lasts: a stream may last for days. */
+  /** Counts gRPC messages as they pass, because a stream may last for days. */
   #countMessages(): void {
     if (this.grpc.isGrpc && this.target !== undefined) this.#downstream?.recordMessages(this);
   }
@@ -419,12 +438,13 @@ export class Exchange implements Due, UpstreamListener {
     else this.fail(FAILURES.upstream_protocol_error);
   }
 
-  /** The upstream agreed to another protocol: from here on bytes are only carried. */
+  /** Handles a 101 response. From here on, bytes are only relayed. */
   switchProtocols(upstream: HttpUpstream, bytes: Uint8Array, headEnd: number, end: number): void {
     const { upgrade } = this;
     const { awaitsAccept } = this.connection.from;
     const mayBe = upgrade && isValidUpgrade(this.#context.responseHead, upgrade, awaitsAccept);
-    // Before the request is whole its rest would be lost, or be read as the new protocol's beginning.
+    // If the request is incomplete, its rest would be lost or be read as the start of the new
+    // protocol.
     if (upgrade === undefined || !mayBe || !this.isRequestSent) {
       this.onInvalidResponse();
       return;
@@ -445,9 +465,9 @@ export class Exchange implements Due, UpstreamListener {
     this.attempts.resumeResponse();
   }
 
-  // ---- time
+  // ---- timeouts
 
-  /** The next moment at which something is overdue; silence is the connection's matter. */
+  /** The earliest deadline. The connection handles the idle timeout. */
   get dueMs(): number {
     return Math.min(
       this.#headDueMs,
@@ -458,7 +478,7 @@ export class Exchange implements Due, UpstreamListener {
     );
   }
 
-  /** Something is due then; moves the deadline only if it is set for later. */
+  /** Makes the timer fire no later than `dueMs`. */
   arm(dueMs: number): void {
     if (dueMs < this.#deadline.atMs) this.#deadline.set(dueMs);
   }
@@ -471,7 +491,7 @@ export class Exchange implements Due, UpstreamListener {
     this.#downstream?.requestDue();
   }
 
-  /** Does what is due and leaves the rest. */
+  /** Handles the deadlines that have passed. */
   runDue(nowMs: number): void {
     if (this.state === "over") return;
     if (nowMs >= this.#permit.dueMs) this.#permit.giveBack();
@@ -486,17 +506,20 @@ export class Exchange implements Due, UpstreamListener {
     }
   }
 
-  /** Answered with `failure`, or cut under its flag when an answer has begun. */
+  /**
+   * Replies with `failure`. If the response has already started, resets the connection with the
+   * failure's flag.
+   */
   giveUp(failure: Failure): void {
     this.attempts.drop();
     if (this.state === "responding") this.cut(failure.flag);
     else this.fail(failure);
   }
 
-  // ---- ends
+  // ---- completion
 
   fail(failure: Failure): void {
-    // Within forward(), the head is still in the sender, and the answer may overwrite it.
+    // Inside forward() the head is still in the sender, where the reply may overwrite it.
     const { sender } = this.#context;
     if (this.state === "trying" && this.requestBytes === 0)
       this.line = lineOfBytes(sender.bytes, sender.start, sender.end);
@@ -509,7 +532,9 @@ export class Exchange implements Due, UpstreamListener {
     this.connection.responseDone();
   }
 
-  /** Part of the response is out: a cut connection is the only honest end. */
+  /**
+   * Resets the connection. Once part of a response is sent, that is the only way to signal failure.
+   */
   cut(flag: string = FAILURES.upstream_cut.flag): void {
     this.flags = flag;
     this.details = FAILURES.upstream_cut.details;
@@ -517,13 +542,19 @@ export class Exchange implements Due, UpstreamListener {
     this.connection.breakOff();
   }
 
-  /** A lower bound of the bytes of this answer that the client's stream took. HTTP/1.0 gets fewer than responseBytes counts: no chunks. */
+  /**
+   * A lower bound of the response bytes that the client's stream accepted. An HTTP/1.0 client gets
+   * fewer than responseBytes, because chunk framing is removed.
+   */
   get writtenBytesMin(): number {
     const { isHttp10: speaksOld, unsentBytes } = this.response;
     return speaksOld ? 0 : Math.max(0, this.responseBytes - unsentBytes);
   }
 
-  /** The client is gone: nobody to answer. `isUndecided`: it waited for a decision. */
+  /**
+   * Ends the exchange because the client is gone. `isUndecided`: the request was paused in the
+   * filter chain.
+   */
   abandon(isUndecided = false): void {
     if (this.state === "over" && !isUndecided) return;
     this.attempts.drop();
@@ -532,7 +563,7 @@ export class Exchange implements Due, UpstreamListener {
     this.#finish();
   }
 
-  /** Of the request: it may be endless, and nothing takes it any more. */
+  /** Stops watching the request body, which may be endless and has no consumer any more. */
   #ignoreRest(): void {
     this.pace.end();
     this.requestBody.watcher = undefined;

@@ -1,5 +1,6 @@
-// What outbound and inbound do differently with a request. One role serves every connection of which it would say the same: those of
-// one workload to one destination, those of one caller to one port.
+// The per-request logic that differs between the outbound, inbound and gateway paths. One handler
+// is shared by all equivalent connections: those of one workload to one destination, or of one
+// caller to one port.
 import type { Stream } from "../../base/net/net.ts";
 import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import type { RequestView } from "../../policy/request-view.ts";
@@ -11,39 +12,61 @@ import type { Peers } from "./request/access-record.ts";
 import type { ForwardPlan, LocalReply } from "./request/traffic-plan.ts";
 
 export interface RequestHandler {
-  /** Who the caller is, as fields for the next hop, except those that the plan drops. */
+  /**
+   * Returns the headers that identify the caller to the next hop, except those that the plan drops.
+   */
   fieldsFor(head: RequestHead, plan: ForwardPlan): Uint8Array;
-  /** Whether the request may pass, and where to. `held`: what it answered to this request before, if that was to wait. `from`: the connection it came by. */
+  /**
+   * Runs the filter chain: returns a plan, a local reply or a pause. `pause` is the previous result
+   * for this request, if that was a pause. `from` is the downstream stream.
+   */
   decide(
     head: RequestHead,
     pause: Pause | undefined,
     from: Stream,
   ): ForwardPlan | LocalReply | Pause;
-  /** Network of the client that trusted proxies name for the request that was decided last. Undefined: the connection is its caller's own. */
+  /**
+   * The network of the client that trusted proxies named in the last request. Undefined if the
+   * connection's peer is the client.
+   */
   readonly client?: string | undefined;
-  /** By the snapshot that decided last. Undefined: its requests are not traced. */
+  /**
+   * Tracing settings from the snapshot of the last decision. Undefined if requests are not traced.
+   */
   readonly tracing?: Tracing | undefined;
-  /** For clients that speak HTTP/2, where it differs. */
+  /** The handler for HTTP/2 clients, if it differs. */
   readonly forHttp2?: RequestHandler;
-  /** Calls in gRPC-Web go on as gRPC. */
+  /** True if gRPC-Web requests are translated to gRPC. */
   readonly takesGrpcWeb?: boolean | undefined;
-  /** Whether a request that passed, and became a tunnel, would still pass. */
+  /** Returns whether a request that became a tunnel would still be allowed. */
   reauthorize(request: RequestView): boolean;
-  /** JSON by which another process finds the policies of a tunnel (restore-relay.ts). Absent or undefined: its tunnels cannot move. */
+  /**
+   * Returns JSON from which another process finds a tunnel's policies (restore-relay.ts). If absent
+   * or undefined, the tunnels cannot move.
+   */
   tunnelFacts?(): unknown;
-  /** A snapshot replaced the one it decides by: idle connections must not keep the old one alive. */
+  /** Switches to the current snapshot, so that idle connections do not keep the old one alive. */
   refresh(): void;
-  /** The connections that it serves are to end in order: a client finds on a new one what holds now. */
+  /**
+   * True if its connections should close gracefully, so that clients reconnect under the current
+   * configuration.
+   */
   readonly isObsolete?: boolean;
-  /** What counts a request: by who called whom. Undefined: nothing tells of it, the access log neither. */
+  /**
+   * The metric series for this source and destination. Undefined: the request is neither counted
+   * nor logged.
+   */
   familyOf(exchange: Exchange): RequestFamily | undefined;
-  /** The ends of a connection that a request came by, for the access log. */
+  /** Returns the addresses and identity of a downstream connection, for the access log. */
   peersOf(downstream: Stream): Peers;
 }
 
 const NO_FIELDS = new Uint8Array(0);
 
-/** For requests of the agent's own. As in Istio, the caller's agent reports no copies: their failures are not its caller's. */
+/**
+ * A handler without metrics or logs, for the agent's own requests. As in Istio, the client's agent
+ * does not report mirrored requests, because their failures are not the client's.
+ */
 export const unreportedHandler = (plan: ForwardPlan): RequestHandler => ({
   decide: () => plan,
   fieldsFor: () => NO_FIELDS,

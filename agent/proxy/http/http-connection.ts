@@ -1,9 +1,10 @@
-// One downstream HTTP/1.1 connection: reads its requests one after the other, has each decided and carried, and lets the next begin
-// when the answer before it is out. Bytes of the next request wait, unread, until then. What only a request under way needs lies in
-// an Exchange that is borrowed for it: an idle connection is this object and its stream (112 bytes each), and has no deadline.
+// One downstream HTTP/1.1 connection. Reads requests one at a time, runs the filter chain on each
+// and forwards it. A pipelined request stays unparsed until the previous response is sent.
+// Per-request state lives in a borrowed Exchange, so an idle connection is only this object and its
+// stream (112 bytes each) and has no timer.
 //
-//   head -> body -> answering -> head ...      any -> closed, if need be by way of Lingering or LateReset
-//   head -> held -> head                       the request waits for its decision (paused-request.ts)
+//   head -> body -> answering -> head ...      any -> closed, if necessary through Lingering or LateReset
+//   head -> held -> head                       the request waits for a decision (paused-request.ts)
 
 import { parseListenAddress } from "../../base/net/listen-address.ts";
 import { type CloseReason, EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
@@ -41,7 +42,9 @@ export class HttpConnection
   readonly #handler: RequestHandler;
   #exchange: Exchange | undefined;
   #state: State = "head";
-  /** Received and not yet used: an unfinished head, requests that wait for their turn, or one that waits for its decision. */
+  /**
+   * Received bytes not yet processed: an incomplete head, pipelined requests, or a paused request.
+   */
   #buffered: ByteBuffer | undefined;
   #isTaking = false;
   #isPaused = false;
@@ -56,7 +59,7 @@ export class HttpConnection
     this.#activeMs = context.nowMs();
     const isResumed = context.resumed.delete(stream);
     if (isResumed) this.#requests = 1;
-    context.admit(this, stream.wireProtocol === undefined && !isResumed); // a request of HTTP/2 is whole when it comes
+    context.admit(this, stream.wireProtocol === undefined && !isResumed); // an HTTP/2 request head is complete on arrival, so it is never silent
     stream.handler = this;
   }
 
@@ -101,7 +104,10 @@ export class HttpConnection
     this.#take(bytes, 0, bytes.length - EDIT_HEADROOM, bytes.length);
   }
 
-  /** Uses as much of bytes[start..end) as the state allows and holds the rest. [end, limit) may be overwritten. */
+  /**
+   * Processes as much of bytes[start..end) as the state allows and buffers the rest. [end, limit)
+   * may be overwritten.
+   */
   #take(bytes: Uint8Array, start: number, end: number, limit: number): void {
     this.#isTaking = true;
     let at = start;
@@ -146,7 +152,7 @@ export class HttpConnection
     return end;
   }
 
-  /** The client speaks HTTP/2, without having asked (RFC 9113 3.3). */
+  /** Switches to HTTP/2 with prior knowledge (RFC 9113 3.3). */
   #takePreface(isWhole: boolean, bytes: Uint8Array, start: number, end: number): number {
     if (!isWhole) return this.#awaitHead(bytes, start, end);
     const [stream, handler] = [this.#stream, this.#handler.forHttp2 ?? this.#handler];
@@ -192,7 +198,10 @@ export class HttpConnection
     return stop;
   }
 
-  /** The request at hand is not decided yet: it is read again, from its head on, when it can be. False: too many wait. */
+  /**
+   * Pauses the current request. It is parsed again from its head when it resumes. Returns false if
+   * too many requests are paused.
+   */
   #wait(
     decision: Pause,
     exchange: Exchange,
@@ -225,7 +234,7 @@ export class HttpConnection
     this.#continue();
   }
 
-  /** Its client is gone. A request that was not decided yet is told of, too. */
+  /** Called when the client is gone. A paused request is recorded too. */
   #abandonRequest(): void {
     const request = this.#buffered;
     if (!(request instanceof PausedRequest)) {
@@ -252,12 +261,15 @@ export class HttpConnection
     return stop;
   }
 
-  /** How far the body goes; negative: it is nonsense and the connection is ending. */
+  /**
+   * Returns the end offset of the body bytes. Negative: the body is malformed and the connection is
+   * closing.
+   */
   #scan(exchange: Exchange, bytes: Uint8Array, start: number, end: number): number {
     const scanned = exchange.requestBody.scan(bytes, start, end);
     if (scanned === NEED_MORE) return end;
     if (scanned >= 0) return scanned;
-    // Answered in full already, and only not all of it taken: that answer is the last word.
+    // The response is complete and only waits to be flushed, so no error reply follows it.
     if (exchange.response.isComplete) this.#state = "answering";
     else if (exchange.state === "over") this.refuse(parseFailure(scanned));
     else exchange.giveUp(parseFailure(scanned));
@@ -271,7 +283,7 @@ export class HttpConnection
     exchange.reply(localReply(failure));
   }
 
-  // ---- what the exchange asks for (Downstream)
+  // ---- Downstream interface, used by the exchange
 
   get isRequestDone(): boolean {
     return this.#state !== "body";
@@ -316,7 +328,8 @@ export class HttpConnection
   }
 
   #next(keepsAlive: boolean): void {
-    // A request that waits was not for us any more if we said close; after the client's end it still is.
+    // A pipelined request is dropped if we announced close. It is still served after the client's
+    // half-close.
     const hasMore = keepsAlive && this.#buffered !== undefined && this.#state !== "body";
     const isLast = !keepsAlive || this.#state === "body" || this.#hasEnded;
     if (isLast && !hasMore) {
@@ -333,10 +346,10 @@ export class HttpConnection
     if (this.#buffered !== undefined) this.#takeBuffered(this.#buffered);
     if (this.#state === "head" && this.#hasEnded) this.#closeGracefully();
     else if (this.#state === "body" && this.#hasEnded)
-      this.breakOff(); // it will never be whole
+      this.breakOff(); // the body will never be complete
     else if (this.#state === "head" || this.#state === "body") this.#resume();
     else if (this.#state === "answering" && this.#buffered === undefined)
-      this.#resume(); // its end may come
+      this.#resume(); // to notice a half-close
     else if (this.#buffered instanceof PausedRequest && this.#buffered.takesBody) this.#resume();
   }
 
@@ -372,7 +385,7 @@ export class HttpConnection
     if (openTunnel(ends, pending, bytes, headEnd, end, this.context)) this.#resume();
   }
 
-  // ---- flow
+  // ---- flow control
 
   #pause(): void {
     if (this.#isPaused) return;
@@ -396,9 +409,12 @@ export class HttpConnection
     else exchange.resumeResponse();
   }
 
-  // ---- time
+  // ---- timeouts
 
-  /** With a request under way. Silence is measured here, the rest by the exchange. */
+  /**
+   * The next deadline of an in-flight request. The idle timeout is tracked here, all others by the
+   * exchange.
+   */
   #dueMs(exchange: Exchange): number {
     if (this.#state === "head") return exchange.dueMs;
     return Math.min(exchange.dueMs, this.context.streamIdleDeadline(this.#activeMs));
@@ -433,9 +449,9 @@ export class HttpConnection
     return Number.POSITIVE_INFINITY;
   }
 
-  // ---- ends
+  // ---- closing
 
-  /** All is said. */
+  /** Closes gracefully once everything is sent. */
   #closeGracefully(): void {
     this.#buffered = undefined;
     if (this.#hasEnded) {
@@ -447,7 +463,9 @@ export class HttpConnection
     new Lingering(this.#stream, this, this.context);
   }
 
-  /** Before a successor takes the stream and the place among open connections. */
+  /**
+   * Called before another object takes over the stream and the entry among the open connections.
+   */
   #leaveStream(): void {
     this.#state = "closed";
     this.#giveExchangeBack();
@@ -458,7 +476,7 @@ export class HttpConnection
   protected override ended(): void {
     this.#hasEnded = true;
     if (this.#state === "body")
-      this.breakOff(); // its body will never be whole
+      this.breakOff(); // the body will never be complete
     else if (this.#state === "head") this.#closeGracefully();
     else if (this.#state === "answering") this.#exchange?.attempts.passEnd();
   }
@@ -485,14 +503,14 @@ export class HttpConnection
     const isBetween =
       this.#state === "head" && this.#buffered === undefined && this.#exchange === undefined;
     if (!isBetween || this.#hasEnded || this.#requests === 0) return false;
-    // What is counted, or logged in, is known here alone.
+    // The request count and NTLM pinning exist only on this thread.
     if (config.requestsPerConnectionMax > 0 || loggedIn.has(this)) return false;
     if (this.#stream.release?.(mayGo) !== true) return false;
     this.#finish();
     return true;
   }
 
-  /** Each request is decided by the snapshot of its moment. */
+  /** Each request is decided under the snapshot that is current when it arrives. */
   onSnapshotChanged(): void {
     this.#handler.refresh();
     if (this.#buffered instanceof PausedRequest) this.#buffered.onSnapshotChanged();
@@ -500,7 +518,7 @@ export class HttpConnection
   }
 
   breakOff(): void {
-    // A held request is not counted yet.
+    // A paused request is not counted yet.
     const hasEarlier = this.#requests > (this.#state === "held" ? 0 : 1);
     const brokenBytes = this.#exchange?.writtenBytesMin ?? 0;
     if (!hasEarlier || this.#stream.hasUndelivered?.(brokenBytes) !== true) {

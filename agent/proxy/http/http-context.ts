@@ -1,15 +1,18 @@
-// What the HTTP connections of a thread share: beside a RequestContext, the exchanges that they borrow for their requests.
+// State shared by a thread's HTTP connections: a RequestContext plus a pool of Exchange objects.
 import { type Downstream, Exchange } from "./exchange.ts";
 import { RequestContext } from "./request-context.ts";
 
-/** As many requests are under way at once before more exchanges are made and let go. */
+/**
+ * Maximum pooled exchanges. With more concurrent requests, the extra ones are allocated and
+ * discarded.
+ */
 const FREE_EXCHANGES_MAX = 1024;
 
 export class HttpContext extends RequestContext {
-  /** Not in use. */
+  /** The free exchanges. */
   readonly #exchanges: Exchange[] = [];
 
-  /** For one request. */
+  /** Returns an exchange for one request. Return it with giveBack(). */
   borrowExchange(connection: Downstream): Exchange {
     const exchange = this.#exchanges.pop() ?? new Exchange(this);
     exchange.serve(connection);

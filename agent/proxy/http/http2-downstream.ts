@@ -1,6 +1,6 @@
-// One downstream HTTP/2 connection. Each of its lanes is served as an HTTP/1.1 connection is (http-connection.ts), so whatever holds for a
-// request holds here: routes, policy, limits, retries, records. This keeps what belongs to the connection: deadlines, drain, and its place
-// among the agent's.
+// One downstream HTTP/2 connection. Each of its virtual connections is served like an HTTP/1.1
+// connection (http-connection.ts), so routes, policy, limits, retries and logging work the same.
+// This class handles the connection level: timeouts, draining and the connection limit.
 import type { Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { CODE } from "../../protocol/http2/frames/frame.ts";
@@ -24,10 +24,13 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
   readonly #context: ThreadContext;
   readonly #deadline: Deadline;
   #activeMs: number;
-  /** Which head is awaited; see Http2Connection.pendingHead. */
+  /** Identifies the head being waited for; see Http2Connection.pendingHead. */
   #awaited = -1;
 
-  /** `role`: of every request on it. `serve` takes each lane over, `make` makes the connection of another kind. */
+  /**
+   * `handler` serves all requests. `serve` takes over each virtual connection. `make` overrides how
+   * the HTTP/2 connection is created.
+   */
   constructor(
     stream: Stream,
     handler: Pick<RequestHandler, "refresh" | "isObsolete">,
@@ -45,7 +48,7 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
     this.#await();
   }
 
-  // ---- what the connection tells
+  // ---- connection events
 
   onVirtualConnection(vconn: Stream): boolean {
     this.#context.markActive(this);
@@ -67,9 +70,9 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
     else new Lingering(left.stream, this, this.#context, left.rest);
   }
 
-  // ---- time
+  // ---- timeouts
 
-  /** A head, or the preface, has begun: it must be whole in time. */
+  /** Applies the header timeout while a head or the preface is incomplete. */
   #await(): void {
     const pending = this.#connection.pendingHead;
     if (pending === this.#awaited) return;
@@ -97,11 +100,11 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
       this.#connection.retire();
       return dueMs + headerTimeoutMs;
     }
-    this.#connection.end(); // it did not answer
+    this.#connection.end(); // the client ignored the GOAWAY
     return NEVER;
   }
 
-  // ---- ends
+  // ---- closing
 
   drain(isFinal: boolean): void {
     if (isFinal || this.#connection.hasRequests) this.#connection.retire();

@@ -1,3 +1,4 @@
+// Tests pinning upstream connections for connection-based authentication (NTLM, Negotiate).
 import { describe, expect, test } from "bun:test";
 import type { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { app, dial, settle } from "../../../test/support/http/http-conversation.ts";
@@ -12,7 +13,9 @@ const get = (fields = ""): string => `GET / HTTP/1.1\r\nhost: a\r\n${fields}\r\n
 const response = (head: string, body: string): string =>
   `HTTP/1.1 ${head}\r\ncontent-length: ${body.length}\r\n\r\n${body}`;
 
-/** Knows its connections by whoever logged in on them last, as IIS and Apache do. */
+/**
+ * Creates an app that treats each connection as its last authenticated user, as IIS and Apache do.
+ */
 function meshOf(shares = false): MeshFixture {
   const mesh = new MeshFixture({ sharesConnections: shares });
   const users = new Map<number, string>();
@@ -36,10 +39,10 @@ function request(mesh: MeshFixture, client: TextEnd, text: string): string {
   return client.take().split("\r\n\r\n")[1] ?? "";
 }
 
-describe("a login that holds for a connection", () => {
+describe("connection-based authentication", () => {
   for (const shares of [false, true])
     for (const scheme of ["Negotiate", "NTLM"])
-      test(`is its client's alone (${scheme}, ${shares ? "one" : "a"} mesh connection for ${shares ? "all" : "each"})`, () => {
+      test(`is not shared with other clients (${scheme}, ${shares ? "one" : "a"} mesh connection for ${shares ? "all" : "each"})`, () => {
         const mesh = meshOf(shares);
         const [alice, bob, other] = [dial(mesh), dial(mesh), dial(mesh)];
         expect(request(mesh, alice, get())).toBe("nobody");
@@ -57,7 +60,7 @@ describe("a login that holds for a connection", () => {
         for (let i = 0; i < 5; i++) expect(request(mesh, dial(mesh), get())).toBe("nobody");
       });
 
-  test("is one in whatever case, and behind another scheme", () => {
+  test("is detected in any letter case, and after another scheme", () => {
     const head = new RequestHead();
     for (const [value, expected] of [
       ["kerberos x", true],
@@ -73,7 +76,7 @@ describe("a login that holds for a connection", () => {
     }
   });
 
-  test("ends with its request where the client speaks HTTP/2, whose users may share a connection", () => {
+  test("lasts for one request of an HTTP/2 client, whose users may share a connection", () => {
     const mesh = meshOf();
     const balancer = new Http2End("client");
     balancer.attach(mesh.client.dialOut({ address: VIP, port: 80 }, balancer));
@@ -87,7 +90,7 @@ describe("a login that holds for a connection", () => {
     expect(pages).toEqual([expect.stringContaining("alice"), expect.stringContaining("nobody")]);
   });
 
-  test("leaves connections of other clients pooled", () => {
+  test("does not stop pooling for other schemes", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end) =>
       end.take().endsWith("\r\n\r\n") ? response("200 OK", "hello") : undefined,

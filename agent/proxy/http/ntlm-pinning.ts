@@ -1,17 +1,21 @@
-// NTLM and Negotiate log in a connection and not a request (RFC 4559 6): whatever comes on it later is answered as to that user. So a connection
-// to an app that carried such a login belongs to one client connection, until either ends. It holds through both agents, since each does so.
+// Pins upstream connections for NTLM and Negotiate. These schemes authenticate a connection, not a
+// request (RFC 4559 6), so later requests on it run as that user. An upstream connection that
+// carried such a login therefore belongs to one client connection until either closes. Both agents
+// do this, so it holds end to end.
 import type { Stream } from "../../base/net/net.ts";
 import type { Head } from "../../protocol/http1/head.ts";
 import type { HttpUpstream } from "../upstream/http-upstream.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 
-/** A client connection. */
+/** A downstream connection. */
 export interface Client {
-  /** Its stream. */
   readonly from: Stream;
 }
 
-/** Kerberos and Nego2 are older and newer names of the same (MS-N2HT). A field may list several schemes. */
+/**
+ * Kerberos and Nego2 are older and newer names for Negotiate (MS-N2HT). A field may list several
+ * schemes.
+ */
 const SCHEME = /(?:^|,)\s*(?:ntlm|negotiate|nego2|kerberos)(?=$|[\s,])/i;
 
 export const requestsLogin = (head: Head): boolean => names(head, "authorization");
@@ -26,7 +30,10 @@ function names(head: Head, field: string): boolean {
 const COMMA = 44;
 const [A, K, N, Z] = [97, 107, 110, 122];
 
-/** False for most, as `Bearer ...`, without reading a long token as text: one scheme that begins by another letter. */
+/**
+ * A fast check that avoids decoding long tokens such as `Bearer ...`. False for a single scheme
+ * that starts with another letter.
+ */
 function mayName({ bytes, fields }: Head, index: number): boolean {
   const [start, end] = [fields[index * 4 + 2] as number, fields[index * 4 + 3] as number];
   const first = (bytes[start] as number) | 32;
@@ -34,7 +41,10 @@ function mayName({ bytes, fields }: Head, index: number): boolean {
   return !isOther || bytes.subarray(start, end).includes(COMMA);
 }
 
-/** A client of HTTP/2 may be a balancer, whose users share its connection and the lanes in it: what one of them did ends with the request. */
+/**
+ * Pins the upstream to its client. For an HTTP/2 client it is closed instead: that client may be a
+ * load balancer, whose users share its connection and virtual connections.
+ */
 export function pinToClient(
   upstream: HttpUpstream,
   client: Client,
@@ -44,7 +54,7 @@ export function pinToClient(
   else upstream.cluster.release(upstream, () => pinnedUpstreams.pin(client, upstream));
 }
 
-/** Of a thread. Each lies here between the requests of its client connection. */
+/** The pinned upstream connections of one thread, stored here between their clients' requests. */
 export class PinnedUpstreams {
   readonly #upstreams = new Map<Client, HttpUpstream>();
 
@@ -53,7 +63,7 @@ export class PinnedUpstreams {
     this.#upstreams.set(client, upstream);
   }
 
-  /** The client's connection to that cluster, if it is still open. */
+  /** Returns the client's pinned connection to that cluster, if it is still open. */
   take(client: Client, cluster: UpstreamCluster): HttpUpstream | undefined {
     if (this.#upstreams.size === 0) return undefined;
     const upstream = this.#upstreams.get(client);

@@ -1,4 +1,5 @@
-// Requests that wait for their decision: whatever the exchange, it goes as it does without waiting, and nothing is left of those that end meanwhile.
+// Tests requests that are paused for their decision. Every exchange must behave as without the
+// pause, and aborted requests must leak nothing.
 import { afterAll, beforeAll, beforeEach, describe, expect, spyOn, test } from "bun:test";
 import { SCENARIOS } from "../../../test/support/http/exchange-scenarios.ts";
 import { Hop, type HopOptions, OK, respondEach, WAYS } from "../../../test/support/http/one-hop.ts";
@@ -14,11 +15,11 @@ import type { Pause } from "./paused-request.ts";
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const LATEST_MS = 5_000;
 
-/** Answers that are waited for. */
+/** Callbacks that resume the paused requests. */
 let waiting: (() => void)[];
 let cancelled: number;
 let overdue: number;
-/** What a request waits for first. */
+/** Returns the first pause for a request. */
 let first: (head: RequestHead) => Pause | undefined;
 beforeEach(() => {
   [waiting, cancelled, overdue] = [[], 0, 0];
@@ -41,7 +42,7 @@ class FakePause implements Pause {
   }
 }
 
-/** Every request waits once; what comes too late is let through, and counted. */
+/** Pauses every request once. A request whose result is overdue is let through and counted. */
 function pausing(role: RequestHandler): RequestHandler {
   const decide = role.decide.bind(role);
   role.decide = (head: RequestHead, held: Pause | undefined, from: Stream) => {
@@ -62,7 +63,7 @@ beforeAll(() => {
 });
 afterAll(() => spy.mockRestore());
 
-/** Answers whatever waits, until nothing does. */
+/** Resumes paused requests until none is left. */
 function resumeAll(hop: Hop): void {
   while (waiting.length > 0) {
     for (const resume of waiting.splice(0)) resume();
@@ -74,7 +75,7 @@ const planeOf = (hop: Hop, { way }: HopOptions) =>
 
 describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
   test.each(Object.entries(SCENARIOS))("%s", (_, { clientSteps: says, makeApp, ends, prepare }) => {
-    if (prepare !== undefined && way !== "outbound") return; // of routes, which only callers have
+    if (prepare !== undefined && way !== "outbound") return; // This scenario needs routes, which only outbound traffic has.
     const hop = new Hop(makeApp(), { way, wire: "shared connection" });
     prepare?.(hop);
     for (const part of says) {
@@ -89,7 +90,7 @@ describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
   });
 });
 
-describe("where the decision needs the body", () => {
+describe("if the decision needs the body", () => {
   const early = ["an answer before the request is whole", "a conversation in both directions"];
   const scenarios = Object.entries(SCENARIOS).filter(([name]) => !early.includes(name));
   test.each(scenarios)("%s", (_, { clientSteps: says, makeApp, ends, prepare }) => {
@@ -112,7 +113,7 @@ describe("where the decision needs the body", () => {
 });
 
 describe.each([...WAYS])("%s", (way) => {
-  test("the app sees nothing before the decision, and the client's end while it waits is no loss", () => {
+  test("the app sees nothing before the decision, and a client that half-closes meanwhile is still served", () => {
     const hop = new Hop(respondEach(OK), { way });
     hop.send(GET);
     expect([hop.seen, hop.client.text, waiting.length]).toEqual(["", "", 1]);
@@ -123,7 +124,7 @@ describe.each([...WAYS])("%s", (way) => {
     hop.expectNothingLeft();
   });
 
-  test("who hangs up is not decided any more, and is told of", () => {
+  test("a client that disconnects cancels the decision, and is logged", () => {
     const hop = new Hop(respondEach(OK), { way, accessLog: "on" });
     hop.send(GET);
     hop.client.stream?.reset();
@@ -136,7 +137,7 @@ describe.each([...WAYS])("%s", (way) => {
     hop.expectNothingLeft();
   });
 
-  test("a body that never becomes whole ends with its client", () => {
+  test("an incomplete body ends the request when its client closes", () => {
     const hop = new Hop(respondEach(OK), { way });
     hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nabc");
     hop.client.end();
@@ -146,7 +147,7 @@ describe.each([...WAYS])("%s", (way) => {
     hop.expectNothingLeft();
   });
 
-  test("a body's pace is its client's matter only from the decision on", () => {
+  test("the body timeout starts only after the decision", () => {
     const whole = (end: { text: string }) => (end.text.endsWith("abcdefghi") ? OK : undefined);
     const hop = new Hop(whole, { way, config: { bodyTimeoutMs: 1_000 } });
     hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nabc");
@@ -157,17 +158,17 @@ describe.each([...WAYS])("%s", (way) => {
     hop.expectNothingLeft();
   });
 
-  test("an answer that does not come in time is decided without", () => {
+  test("a request is decided without a result that is overdue", () => {
     const hop = new Hop(respondEach(OK), { way });
     hop.send(GET);
     hop.pass(LATEST_MS + 100);
     expect([overdue, hop.client.text]).toEqual([1, OK]);
-    resumeAll(hop); // it comes after all
+    resumeAll(hop); // The result arrives late.
     expect(hop.client.text).toBe(OK);
     hop.expectNothingLeft();
   });
 
-  test("no more wait than may: others are refused at once, and keep their connection", () => {
+  test("requests beyond the pause limit are rejected at once, and keep their connection", () => {
     const hop = new Hop(respondEach(OK), { way, config: { pausedRequestsMax: 2 } });
     const clients = [hop.client, hop.dial(), hop.dial()];
     for (const client of clients) hop.send(GET, client);
@@ -181,7 +182,7 @@ describe.each([...WAYS])("%s", (way) => {
     hop.expectNothingLeft();
   });
 
-  test("a long wait is no idle connection, and ends with the agent's drain at the latest", () => {
+  test("a long pause does not trigger the idle timeout, and ends with the agent's drain at the latest", () => {
     const hop = new Hop(respondEach(OK), { way, config: { idleTimeoutMs: 1_000 } });
     hop.send(GET);
     hop.pass(3_000);
@@ -190,7 +191,7 @@ describe.each([...WAYS])("%s", (way) => {
   });
 });
 
-test("a caller may hold as many as are still free, so that another finds room", () => {
+test("a caller may pause only as many requests as remain free, so that others still fit", () => {
   const hop = new Hop(respondEach(OK), { way: "inbound", config: { pausedRequestsMax: 9 } });
   const ask = (address: string) => {
     const end = hop.dial(address);
@@ -208,7 +209,7 @@ test("a caller may hold as many as are still free, so that another finds room", 
   expect([modest.every(({ text }) => text === OK), roomForRequests.callers]).toEqual([true, 0]);
 });
 
-test("local programs are counted by their workload, callers of other hosts by their identity", () => {
+test("paused requests count by workload for local programs, and by identity for remote callers", () => {
   const hop = new Hop(respondEach(OK), { way: "mesh" });
   hop.send(GET);
   const { client, server } = hop.mesh;
@@ -219,7 +220,7 @@ test("local programs are counted by their workload, callers of other hosts by th
   expect(callers).toEqual([["workload default/client"], [CLIENT_ID]]);
 });
 
-test("the snapshot of the moment decides, not the one that stood when it came", () => {
+test("the snapshot at decision time applies, not the one at arrival", () => {
   const hop = new Hop(respondEach(OK), { way: "outbound" });
   hop.send(GET);
   hop.mesh.swapClient({ services: [], endpoints: [] });

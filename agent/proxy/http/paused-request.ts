@@ -1,34 +1,44 @@
-// A request that waits for an answer before it can be decided, such as a verified token or the verdict of an outside authority.
-// The agent pauses the client and keeps a copy of the request's bytes here. When the answer arrives, or is overdue, the connection reads the
-// request again and decides it by the current snapshot.
+// A request that waits for an asynchronous result, such as JWT verification or an ext_authz check.
+// The agent stops reading from the client and stores a copy of the request's bytes here. When the
+// result arrives or times out, the connection parses the request again and decides it under the
+// current snapshot.
 import { bytesOf } from "../../base/bytes.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { ByteBuffer } from "../buffers/byte-buffer.ts";
 import type { RequestContext } from "./request-context.ts";
 
-/** What a role answers when it cannot decide yet. The role gets the same object back when it decides again. */
+/**
+ * Returned by a handler that cannot decide yet. The handler gets the same object back on the next
+ * decision.
+ */
 export interface Pause {
   readonly is: "held";
-  /** What it waited for before this. */
+  /** The request's previous pause. */
   readonly before?: Pause | undefined;
-  /** It decides then, whatever is known. */
+  /** Timeout, after which the request resumes without the result. */
   readonly withinMs: number;
-  /** Asks for the answer. `goOn` is called once, when it is there. */
+  /** Starts the asynchronous operation. `resume` is called once, when the result is available. */
   start(resume: () => void): void;
-  /** The answer is not needed any more. Also called after `goOn`. */
+  /** Called when the result is no longer needed, including after `resume`. */
   cancel(): void;
-  /** Where the decision needs the request's body: more came behind its head, as the client framed it. `hasRoom`: for more of it. True: enough, it
-   *  decides. Absent: the client is paused. */
+  /**
+   * Receives body bytes, with the client's framing, if the decision needs the body. `hasRoom`:
+   * there is capacity for more. Returns true when it has enough. If absent, reading from the client
+   * stops.
+   */
   takeBody?(bytes: Uint8Array, start: number, end: number, hasRoom: boolean): boolean;
-  /** A snapshot came. True: by it the answer is not needed any more, so the request is decided now. */
+  /**
+   * Called after a snapshot change. True if the result is no longer needed, so the request resumes
+   * now.
+   */
   isOutdated?(): boolean;
 }
 
 export class PausedRequest extends ByteBuffer implements Due {
   readonly decision: Pause;
   readonly startMs: number;
-  /** Its client is not paused: the decision needs more of the body. */
+  /** True if reading continues, because the decision needs more of the body. */
   takesBody = false;
   readonly #context: RequestContext;
   readonly #caller: string;
@@ -36,7 +46,7 @@ export class PausedRequest extends ByteBuffer implements Due {
   readonly #deadline: Deadline;
   #isWaiting = true;
 
-  /** `goOn`: it can be decided; never called while the constructor runs. */
+  /** `resume` is called when the request can be decided, never during the constructor. */
   constructor(
     decision: Pause,
     startMs: number,
@@ -54,13 +64,13 @@ export class PausedRequest extends ByteBuffer implements Due {
     context.pausedRequestQuota.take(caller, 1);
   }
 
-  /** Once its bytes are here. */
+  /** Starts waiting. Call it after adding the request's bytes. */
   wait(): void {
     const nowMs = this.#context.nowMs();
     this.#deadline.set(nowMs + this.decision.withinMs);
     let isStarting = true;
     this.decision.start(() => {
-      // Never within the event that asks: the connection is still busy with it.
+      // Never resume synchronously, because the connection is still handling the current event.
       if (isStarting) this.#deadline.set(nowMs);
       else this.onDue();
     });
@@ -72,7 +82,7 @@ export class PausedRequest extends ByteBuffer implements Due {
     this.#context.pausedByteQuota.take(this.#caller, end - start);
   }
 
-  /** Undefined: its body is not needed. */
+  /** Passes body bytes to the pause. Returns undefined if it does not need the body. */
   deliverBody(bytes: Uint8Array, start: number, end: number): boolean | undefined {
     const hasRoom = this.#context.pausedByteQuota.hasCapacityFor(this.#caller);
     return this.decision.takeBody?.(bytes, start, end, hasRoom);
@@ -86,7 +96,7 @@ export class PausedRequest extends ByteBuffer implements Due {
     if (this.#isWaiting) this.#resume();
   }
 
-  /** Ends the wait: the request is decided now, or dropped. */
+  /** Ends the wait, because the request is being decided or dropped. */
   override clear(): void {
     this.#context.pausedByteQuota.take(this.#caller, -this.length);
     super.clear();
@@ -100,8 +110,11 @@ export class PausedRequest extends ByteBuffer implements Due {
 
 const CONTINUE = bytesOf("HTTP/1.1 100 Continue\r\n\r\n");
 
-/** Asks for the body that a decision needs. A client that has not read its earlier answers goes without. False: half of the interim answer
- *  is out, and would spoil the answer that follows. */
+/**
+ * Sends 100 Continue to get the body that a decision needs. It is skipped if the client has not
+ * read its earlier responses. Returns false after a partial write, which would corrupt the next
+ * response.
+ */
 export function sendContinue(client: Stream): boolean {
   const written = client.write(CONTINUE, 0, CONTINUE.length);
   return written <= 0 || written === CONTINUE.length;

@@ -1,4 +1,4 @@
-// What the requests of a thread share, beside what all of its connections do.
+// State shared by all requests of a thread, in addition to the ThreadContext.
 import { DynamicQuota } from "../../base/dynamic-quota.ts";
 import { RequestIds } from "../../observe/logs/request-id.ts";
 import type { PathNormalization } from "../../protocol/http1/normalize.ts";
@@ -14,17 +14,17 @@ const PAUSED_BYTES_MAX = 67_108_864;
 
 export class RequestContext extends ThreadContext {
   readonly sender: HeadSender;
-  /** The request head at hand, as policies see it. */
+  /** The current request head, as policies see it. */
   readonly headView: HeadView;
   readonly pinnedUpstreams = new PinnedUpstreams();
-  /** By the snapshot that stands. */
+  /** From the current snapshot. */
   pathNormalization: PathNormalization | undefined;
-  /** Undefined until a snapshot asks for traces. */
+  /** Undefined until a snapshot enables tracing. */
   tracer: RequestTracer | undefined;
   traceGate: TraceGate | undefined;
-  /** For requests that wait for an answer from elsewhere. */
+  /** Limits the number of paused requests. */
   readonly pausedRequestQuota: DynamicQuota;
-  /** For their bytes, with bodies that an outside authority wants to see. */
+  /** Limits the bytes of paused requests, including bodies buffered for ext_authz. */
   readonly pausedByteQuota = new DynamicQuota(PAUSED_BYTES_MAX);
 
   constructor(config: DataPlaneConfig, deps: DataPlaneDeps) {

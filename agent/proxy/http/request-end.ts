@@ -1,11 +1,11 @@
-// The end of every request, inbound and outbound. Only this file reports requests to metrics, traces, access log and flight recorder.
+// Records every finished request, inbound and outbound. Only this file reports requests to metrics,
+// traces, the access log and the flight recorder.
 import type { Stream } from "../../base/net/net.ts";
 import type { Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { EndedCall, isFailed } from "./request/access-record.ts";
 
-/** `downstream`: the stream it came by. */
 export function endRequest(
   handler: RequestHandler,
   exchange: Exchange,

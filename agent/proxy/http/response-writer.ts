@@ -1,4 +1,5 @@
-// The answer to the request at hand, as its client is to see it: persistence, HTTP/1.0, and what the client has not taken yet.
+// Writes the current response to the client. Handles keep-alive, HTTP/1.0 clients and the buffering
+// of unsent bytes.
 import type { Stream } from "../../base/net/net.ts";
 import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import { encodeReply } from "../../protocol/http1/local-reply.ts";
@@ -7,9 +8,9 @@ import { Dechunker } from "./request/dechunker.ts";
 import type { FieldPlan, LocalReply } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
 
-/** The connection that the answer goes to. */
+/** The downstream connection that receives the response. */
 export interface ResponseSink {
-  /** No request follows the one at hand, whatever it says itself. */
+  /** True if the connection closes after the current request, regardless of its headers. */
   readonly closesAfterThis: boolean;
   sendResponse(bytes: Uint8Array, start: number, end: number): void;
 }
@@ -18,14 +19,14 @@ export class ResponseWriter {
   readonly #exchange: { readonly connection: ResponseSink };
   readonly #context: RequestContext;
   readonly #sendBuffer: SendBuffer;
-  /** The connection is for another request after this one. */
+  /** True if the connection stays open for another request. */
   keepsAlive = true;
-  /** All of it was given to us, though perhaps not all is sent. */
+  /** True once the whole response was passed to this writer. Some of it may be unsent. */
   isComplete = false;
   #isHead = false;
-  /** HTTP/1.0: no interim responses, no chunks, one request. */
+  /** An HTTP/1.0 client: no interim responses, no chunking, one request. */
   isHttp10 = false;
-  /** HTTP/0.9: no heads either. */
+  /** An HTTP/0.9 client: no response head either. */
   #isSimple = false;
   #dechunker: Dechunker | undefined;
 
@@ -39,7 +40,7 @@ export class ResponseWriter {
     return this.#sendBuffer.unsentBytes;
   }
 
-  /** To a request whose head cannot be read: nothing is known of the client. */
+  /** Sets the defaults, which also apply to a request whose head cannot be parsed. */
   reset(): void {
     this.keepsAlive = true;
     this.isComplete = false;
@@ -55,11 +56,12 @@ export class ResponseWriter {
     this.keepsAlive = head.keepAlive && !this.isHttp10;
   }
 
-  /** An answer of our own. Returns its length in bytes. */
+  /** Sends a local reply and returns its length in bytes. */
   sendReply({ status, body, bytes: content, fields }: LocalReply): number {
     const { connection } = this.#exchange;
     if (connection.closesAfterThis) this.keepsAlive = false;
-    // Without a status a failure would pass for the page, and a check for a sign of life.
+    // HTTP/0.9 has no status, so an error body would look like content, or like a passed health
+    // check.
     if (this.#isSimple && status >= 400) return 0;
     const bytes = encodeReply({
       status,
@@ -72,7 +74,10 @@ export class ResponseWriter {
     return bytes.length;
   }
 
-  /** The head as the client is to see it, with what came of the body. Returns how many bytes that were; -1: it cannot be placed. */
+  /**
+   * Sends the edited head and the body bytes that came with it. Returns the number of bytes, or -1
+   * if the head does not fit.
+   */
   sendHead(
     head: ResponseHead,
     plan: FieldPlan | undefined,
@@ -103,7 +108,7 @@ export class ResponseWriter {
     return sent;
   }
 
-  /** A 1xx, without what was for the hop it came over. False: it cannot be placed. */
+  /** Sends a 1xx without its hop-by-hop headers. Returns false if the head does not fit. */
   sendInterim(head: ResponseHead, bytes: Uint8Array, headEnd: number): boolean {
     if (this.isHttp10) return true;
     const { sender } = this.#context;
@@ -118,17 +123,17 @@ export class ResponseWriter {
     else this.#dechunker.scan(bytes, start, end, (b, s, e) => connection.sendResponse(b, s, e));
   }
 
-  /** For the connection, which has the stream. False: the client does not keep up. */
+  /** Called by the connection, which owns the stream. Returns false on backpressure. */
   send(stream: Stream, bytes: Uint8Array, start: number, end: number): boolean {
     return this.#sendBuffer.send(stream, bytes, start, end);
   }
 
-  /** True: nothing is left unsent. */
+  /** Returns true if nothing is left unsent. */
   flush(stream: Stream): boolean {
     return this.#sendBuffer.flush(stream);
   }
 
-  /** The exchange is given back. */
+  /** Called when the exchange returns to the pool. */
   clear(): void {
     this.#sendBuffer.clear();
     this.#dechunker = undefined;

@@ -1,23 +1,23 @@
-// How often one request was tried again, where, and when it may be tried next.
+// The retry state of one request: the count, the endpoints already tried, and the backoff.
 import { Backoff } from "../../base/backoff.ts";
 import type { Random } from "../../base/clock.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 import type { ForwardPlan } from "./request/traffic-plan.ts";
 
-/** Envoy's: the wait between tries grows to ten times the first. */
+/** As in Envoy, the backoff grows to at most ten times its base. */
 const BACKOFF_GROWTH_MAX = 10;
 const NONE: readonly number[] = [];
 const ATTEMPTS_PER_PRIORITY = 2;
 
 export class Retries {
   count = 0;
-  /** Positions of the cluster's targets that failed this request. */
+  /** Positions of the cluster's targets that the next attempt should avoid. */
   tried: readonly number[] = NONE;
-  /** The same, also where a retry may go there again. */
+  /** Positions of all attempted targets, even if a retry may use them again. */
   #attempted: readonly number[] = NONE;
   readonly #random: Random;
   #backoff: Backoff | undefined;
-  /** Counts against the cluster's retries until the next one, or until the request is over. */
+  /** The cluster whose retry limit this request counts against, until its next retry or its end. */
   #claimed: UpstreamCluster | undefined;
 
   constructor(random: Random) {
@@ -31,7 +31,10 @@ export class Retries {
     this.#backoff = undefined;
   }
 
-  /** Whether the plan and the cluster's budget leave one more. Each must find room anew: while an outage lasts there is less and less. */
+  /**
+   * True if the retry policy and the cluster's retry budget allow another retry. Each retry must
+   * claim budget again, because the budget shrinks during an outage.
+   */
   tryClaim(plan: ForwardPlan): boolean {
     const { retry, cluster } = plan;
     if (retry === undefined || cluster === undefined || this.count >= retry.attempts) return false;
@@ -40,7 +43,7 @@ export class Retries {
     return this.#claimed !== undefined;
   }
 
-  /** Notes that the try at `position` failed; says how long to wait before the next. */
+  /** Records that the attempt at `position` failed. Returns the backoff in milliseconds. */
   next(plan: ForwardPlan, position: number): number {
     const baseMs = plan.retry?.backoffBaseMs ?? 25;
     this.#backoff ??= new Backoff({ baseMs, maxMs: baseMs * BACKOFF_GROWTH_MAX }, this.#random);
@@ -50,14 +53,17 @@ export class Retries {
     return this.#backoff.nextMs();
   }
 
-  /** As Envoy does: after every second try, those endpoints are left out that are as near as one that was tried. */
+  /**
+   * As in Envoy, after every second attempt this excludes all endpoints with the same locality
+   * priority as an attempted one.
+   */
   #excludeTriedPriorities({ cluster }: ForwardPlan, position: number): void {
     this.#attempted = [...this.#attempted, position];
     if (this.count % ATTEMPTS_PER_PRIORITY !== 0) return;
     this.tried = [...this.tried, ...(cluster?.withSamePriority(this.#attempted) ?? [])];
   }
 
-  /** All that the policy allowed were used. */
+  /** True if all retries that the policy allows were used. */
   areExhausted(plan: ForwardPlan | undefined): boolean {
     return this.count > 0 && this.count >= (plan?.retry?.attempts ?? 0);
   }

@@ -1,4 +1,5 @@
-// What a request became whose upstream agreed to another protocol (RFC 9110 7.8): bytes both ways, for as long as policy admits it.
+// Turns an upgraded request (RFC 9110 7.8) into a relay, which runs for as long as policy allows
+// it.
 import { EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
 import type { RequestView } from "../../policy/request-view.ts";
 import type { ResponseHead } from "../../protocol/http1/head.ts";
@@ -11,9 +12,9 @@ import type { RequestContext } from "./request-context.ts";
 export interface TunnelEnds {
   readonly down: Stream;
   readonly up: Stream;
-  /** Whose connection `up` was: it counts it until the tunnel ends. */
+  /** The pooled connection that `up` came from. It stays counted until the tunnel closes. */
   readonly upstream: HttpUpstream;
-  /** See HttpRole. */
+  /** See RequestHandler. */
   readonly role: { reauthorize(request: RequestView): boolean; tunnelFacts?(): unknown };
   readonly request: StoredView;
 }
@@ -24,8 +25,11 @@ export interface TunnelFacts<Role = unknown> {
   readonly request: RequestFacts;
 }
 
-/** Does a 101 choose only what the request offered (RFC 9110 7.8: no other protocol may be switched to), and prove what its client
- *  cannot look at, if there is such? `accept`: Stream.awaitsAccept. */
+/**
+ * Validates a 101: it may switch only to protocols that the request offered (RFC 9110 7.8). If
+ * `accept` (Stream.awaitsAccept) is set, sec-websocket-accept must match it, because the client
+ * cannot check that itself.
+ */
 export function isValidUpgrade(
   head: ResponseHead,
   request: RequestView,
@@ -36,7 +40,10 @@ export function isValidUpgrade(
   return protocolsOf(head.joined("upgrade") ?? "").every((one) => offers.includes(one));
 }
 
-/** RFC 8441: to who asked for a tunnel every 2xx is one, and in HTTP/1.1 only a 101 is. */
+/**
+ * False for a 2xx to an extended CONNECT (RFC 8441). The client would take it for an open tunnel,
+ * but in HTTP/1.1 only a 101 opens one.
+ */
 export const isForwardableStatus = (status: number, accept: string | undefined): boolean =>
   accept === undefined || status < 200 || status > 299;
 
@@ -47,15 +54,18 @@ const protocolsOf = (list: string): string[] =>
     .map((one) => one.trim())
     .filter((one) => one !== "");
 
-/** What the client said before it knew. */
+/** Input that the client sent before the 101. */
 interface EarlyInput {
-  /** With EDIT_ROOM behind it. */
+  /** Followed by EDIT_HEADROOM spare bytes. */
   readonly early: Uint8Array | undefined;
   readonly hasEnded: boolean;
 }
 
-/** Sends the 101, whose head is the thread's response head and ends at headEnd, and what came behind it. False: it may not be, and
- *  both ends are reset. */
+/**
+ * Sends the 101, which is parsed in the thread's response head and ends at headEnd, and the bytes
+ * after it. Returns false, and resets both streams, if the tunnel is denied or the head does not
+ * fit.
+ */
 export function openTunnel(
   { down, up, upstream, role, request }: TunnelEnds,
   { early, hasEnded }: EarlyInput,
@@ -96,7 +106,10 @@ export function openTunnel(
 const factsOf = (role: unknown, request: StoredView): (() => TunnelFacts) | undefined =>
   role === undefined ? undefined : () => ({ is: "tunnel", role, request: request.facts() });
 
-/** Between two agents the bytes behind a 101 are a link, so that they can be resumed. This one sends the 101 itself. */
+/**
+ * Between two agents, the bytes after a 101 use a resumable stream. On the accepting side that
+ * stream sends the 101 itself.
+ */
 function acceptedLink(
   down: Stream,
   { moves, sender }: RequestContext,

@@ -1,4 +1,5 @@
-// A client whose TLS the agent is about to end. It counts as a connection meanwhile.
+// A client connection during TLS termination. It counts against the connection limit while the
+// handshake runs.
 import type { Stream } from "../../base/net/net.ts";
 import type { TlsSettings } from "../../base/net/tls-settings.ts";
 import { ErrorBoundary } from "../connection/error-boundary.ts";
@@ -9,11 +10,11 @@ export class Handshake extends ErrorBoundary implements OpenConnection, TlsClien
   openIndex = -1;
   readonly #settings: TlsSettings;
   readonly #terminateTls: TerminateTls;
-  /** Told once. */
+  /** Notified exactly once. */
   readonly #client: TlsClient;
   #isCut = false;
 
-  /** `carrier`: its ClientHello is held, and comes whole as the first event. */
+  /** `transport` must deliver the complete, buffered ClientHello as its first event. */
   constructor(
     { context }: ProxyContext,
     transport: Stream,
@@ -29,7 +30,7 @@ export class Handshake extends ErrorBoundary implements OpenConnection, TlsClien
     transport.handler = this;
   }
 
-  /** The ClientHello, once. */
+  /** Called once, with the ClientHello. */
   protected override received(stream: Stream, bytes: Uint8Array, start: number, end: number): void {
     this.#terminateTls(stream, bytes.slice(start, end), this.#settings, this);
   }
@@ -64,7 +65,7 @@ export class Handshake extends ErrorBoundary implements OpenConnection, TlsClien
   drain(): void {}
   onSnapshotChanged(): void {}
   endIdle(): number {
-    return Number.POSITIVE_INFINITY; // the handshake has a limit of its own
+    return Number.POSITIVE_INFINITY; // the handshake has its own timeout
   }
   cut(): void {
     this.#isCut = true;

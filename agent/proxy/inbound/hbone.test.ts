@@ -1,4 +1,5 @@
-// HBONE as a peer that is no agent speaks it: what it may ask for, what it is answered, and what the app sees.
+// Tests HBONE from a peer that is not an agent: the allowed targets, the responses, and the bytes
+// that reach the app.
 import { describe, expect, test } from "bun:test";
 import { app, settle } from "../../../test/support/http/http-conversation.ts";
 import { type Fields, Http2End } from "../../../test/support/http/http2-end.ts";
@@ -33,7 +34,7 @@ function peerOf(mesh: MeshFixture, as = SERVER_ID, serverName = ""): Http2End {
   return end;
 }
 
-/** What a CONNECT on stream 1 is answered. */
+/** Returns the frames received for a CONNECT on stream 1. */
 function connectFrames(mesh: MeshFixture, fields = connecting(APP), as = SERVER_ID): string[] {
   const peer = peerOf(mesh, as);
   peer.headers(1, fields, false);
@@ -49,7 +50,10 @@ const allowing = (principal: string) => {
   const authorization = { deny: [], allow: [{ policy: "default/p", rules }] };
   return serverWith({ protocol: "tcp" }, { authorization });
 };
-/** What is asked of a port declared HTTP is in agent/proxy/inbound/tests/forged-identity.test.ts. */
+/**
+ * Uses a TCP port. Tunnels to HTTP ports are tested in
+ * agent/proxy/inbound/tests/forged-identity.test.ts.
+ */
 function opaqueMesh(options: FixtureOptions = {}): MeshFixture {
   const mesh = new MeshFixture(options);
   mesh.swapServer(serverWith({ protocol: "tcp" }));
@@ -62,7 +66,7 @@ function nothingIsLeft(mesh: MeshFixture): void {
   expect(mesh.server.plane.openConnections).toBe(0);
 }
 
-test("a peer of another network has no tunnels: its gateway passes on calls of one port, and these would reach all", () => {
+test("a peer from another network gets no tunnels, which would reach more than the one port its gateway forwards", () => {
   const isServed = (serverName: string): boolean => {
     const mesh = opaqueMesh();
     app(mesh, () => undefined);
@@ -75,9 +79,9 @@ test("a peer of another network has no tunnels: its gateway passes on calls of o
   expect(isServed("9090.other.server.default.server.ironmesh")).toBe(false);
 });
 
-describe("a tunnel of HBONE", () => {
+describe("an HBONE tunnel", () => {
   for (const splits of [false, true]) {
-    test(`carries bytes both ways, each direction with its own end${splits ? ", in pieces" : ""}`, () => {
+    test(`carries bytes in both directions, each with its own half-close${splits ? ", in pieces" : ""}`, () => {
       const mesh = opaqueMesh({ network: splits ? { splits } : {} });
       const apps = app(mesh, () => undefined);
       const peer = peerOf(mesh);
@@ -101,7 +105,7 @@ describe("a tunnel of HBONE", () => {
     });
   }
 
-  test("takes 256 KiB ahead of its app, and a dozen whose apps do not read keep no other waiting", () => {
+  test("buffers 256 KiB ahead of its app, and a dozen stalled tunnels block no other", () => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);
     const peer = peerOf(mesh);
@@ -131,7 +135,7 @@ describe("a tunnel of HBONE", () => {
     expect(peer.credit.get(1)).toBeGreaterThanOrEqual(131_072);
   });
 
-  test("more than it was given credit for ends it, and no other", () => {
+  test("that exceeds its flow control window is reset, without affecting others", () => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);
     const peer = peerOf(mesh);
@@ -148,7 +152,7 @@ describe("a tunnel of HBONE", () => {
     expect([apps[0]?.closed?.is, apps[1]?.text]).toEqual(["failed", "well"]);
   });
 
-  test("many share a connection, each with a fate of its own", () => {
+  test("shares its connection with others, and ends independently", () => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);
     const peer = peerOf(mesh);
@@ -167,7 +171,7 @@ describe("a tunnel of HBONE", () => {
     nothingIsLeft(mesh);
   });
 
-  test("is a TCP connection of the identity that TLS proved, to metrics and log", () => {
+  test("appears in metrics and logs as a TCP connection of the TLS peer's identity", () => {
     const mesh = opaqueMesh({ accessLog: "on" });
     const apps = app(mesh, () => undefined);
     const peer = peerOf(mesh);
@@ -189,7 +193,7 @@ describe("a tunnel of HBONE", () => {
     ]);
   });
 
-  test("what is not read stays with its sender", () => {
+  test("applies backpressure to its sender while the app does not read", () => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);
     const peer = peerOf(mesh);
@@ -209,7 +213,7 @@ describe("a tunnel of HBONE", () => {
     nothingIsLeft(mesh);
   });
 
-  test("that policy does not admit is a 401, and a decision that can be explained", () => {
+  test("that policy denies gets 401 and a recorded decision", () => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);
     mesh.swapServer(allowing("cluster.local/ns/shop/sa/other"));
@@ -220,7 +224,7 @@ describe("a tunnel of HBONE", () => {
     expect(connectFrames(mesh)).toEqual(["HEADERS 1 :status=200"]);
   });
 
-  test("is reset once a new policy would not admit it, or its port is declared no more, or by another identity", () => {
+  test("is reset when a new policy denies it, or its port is removed or changes identity", () => {
     const identity = workload("other").identity;
     for (const changes of [
       allowing("cluster.local/ns/shop/sa/other"),
@@ -240,13 +244,13 @@ describe("a tunnel of HBONE", () => {
     }
   });
 
-  test("to an app that is not there is a 503", () => {
+  test("to an app that does not listen gets 503", () => {
     expect(connectFrames(opaqueMesh())).toEqual(declined(503));
   });
 
   test.each([
     ["10.0.0.2:8081", 404, "not_declared"],
-    ["10.0.0.3:8080", 404, "not_declared"], // declared here, but not there
+    ["10.0.0.3:8080", 404, "not_declared"], // The port is declared on this host, but not at that address.
     ["127.0.0.1:8080", 404, "not_declared"],
     ["server:8080", 400, "authority_invalid"],
     ["10.0.0.2", 400, "authority_invalid"],
@@ -256,7 +260,7 @@ describe("a tunnel of HBONE", () => {
     ["user@10.0.0.2:8080", 400, "authority_invalid"],
     ["[fd00::2]", 400, "authority_invalid"],
     ["[10.0.0.2]:8080", 400, "authority_invalid"],
-  ] as const)("to %s is a %d by name: %s", (authority, status, reason) => {
+  ] as const)("to %s gets %d with the reason %s", (authority, status, reason) => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);
     expect(connectFrames(mesh, connecting(authority))).toEqual(declined(status));
@@ -265,7 +269,7 @@ describe("a tunnel of HBONE", () => {
     nothingIsLeft(mesh);
   });
 
-  test("to the port of another identity than the one it was shown is a 400", () => {
+  test("to a port of another identity than the certificate's gets 400", () => {
     const mesh = opaqueMesh();
     const as = workload("other").identity;
     expect(connectFrames(mesh, connecting(APP), as)).toEqual(declined(400));
@@ -274,7 +278,7 @@ describe("a tunnel of HBONE", () => {
   });
 });
 
-describe("on a connection of HBONE", () => {
+describe("on an HBONE connection", () => {
   const refused = (fields: Fields, options: FixtureOptions = {}) => {
     const mesh = opaqueMesh(options);
     const seen = connectFrames(mesh, fields);
@@ -282,7 +286,7 @@ describe("on a connection of HBONE", () => {
     return { seen, count };
   };
 
-  test("another request than CONNECT is a 400", () => {
+  test("a request other than plain CONNECT gets 400", () => {
     const get = [
       [":method", "GET"],
       [":scheme", "http"],
@@ -297,7 +301,7 @@ describe("on a connection of HBONE", () => {
     }
   });
 
-  test("a malformed one is reset", () => {
+  test("a malformed CONNECT is reset", () => {
     for (const fields of [
       [...connecting(APP), [":path", "/"]],
       connecting(APP, [["connection", "close"]]),
@@ -306,13 +310,13 @@ describe("on a connection of HBONE", () => {
       expect(refused(fields).seen).toEqual([`RST 1 ${CODE.protocolError}`]);
   });
 
-  test("more than 16 KiB of fields are a 431", () => {
+  test("more than 16 KiB of fields get 431", () => {
     const { seen, count } = refused(connecting(APP, [["baggage", "x".repeat(16_200)]]));
     expect(seen).toEqual(declined(431));
     expect(count("fields_too_long")).toBe(1);
   });
 
-  test("a drain lets tunnels go on and takes no new ones", () => {
+  test("a drain sends GOAWAY and lets open tunnels continue", () => {
     const mesh = opaqueMesh();
     const apps = app(mesh, () => undefined);
     const peer = peerOf(mesh);

@@ -1,7 +1,8 @@
-// HBONE, as Istio's ztunnel speaks it: mTLS with ALPN `h2`, and in it a CONNECT for each TCP connection, whose authority is an address and port of
-// this host. Each is a connection of the peer whose identity TLS proved. On a port declared HTTP its bytes are read as HTTP, so that policies,
-// limits, metrics and log are those of any request; on others it is opaque. The agent ignores what the fields of the CONNECT say of the caller
-// (baggage, forwarded). docs/decisions/0030-hbone.md.
+// HBONE server, compatible with Istio's ztunnel: mTLS with ALPN `h2`, and one CONNECT per TCP
+// connection, whose authority is an address and port of this host. Each tunnel counts as a
+// connection of the peer that TLS authenticated. On a port declared as HTTP the bytes are parsed as
+// HTTP, so policies, limits, metrics and logs apply per request. On other ports they are opaque.
+// The CONNECT headers that describe the client (baggage, forwarded) are ignored (ADR 30).
 import { isIpv6Text, parseIpv4 } from "../../base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "../../base/net/net.ts";
 import { TunnelServer } from "../../protocol/http2/pools/hbone-server.ts";
@@ -13,15 +14,18 @@ import { serveInboundHttp } from "./inbound.ts";
 import { relayInboundTcp, relayInboundTls } from "./tcp.ts";
 
 const BAD_REQUEST = 400;
-/** As ztunnel answers whom a policy refuses. */
+/** The status that ztunnel uses for a policy denial. */
 const UNAUTHORIZED = 401;
 const NOT_FOUND = 404;
 const UNAVAILABLE = 503;
 const NO_DESTINATION = { address: "", port: 0 };
-/** Each request is decided by itself. */
+/** Each tunnel is authorized separately, so there is nothing to refresh. */
 const NO_HANDLER = { refresh() {} };
 
-/** The connection is admitted, its peer proven, and `peer.as` is who it was shown to be speaking with. */
+/**
+ * Serves an admitted and authenticated connection. `peer.as` is the identity that was presented to
+ * the peer.
+ */
 export function serveHbone(proxy: ProxyContext, stream: Stream, peer: MeshPeer): void {
   new Http2Downstream(
     stream,
@@ -52,21 +56,21 @@ function serveTunnel(proxy: ProxyContext, tunnel: AcceptedTunnel, peer: MeshPeer
   if (inbound === undefined) refuse(NOT_FOUND, "not_declared", to);
   else if (inbound.workload.identity !== peer.as) refuse(BAD_REQUEST, "another_identity", to);
   else if (inbound.at.port.isTls === true) {
-    tunnel.open(); // policy may ask for the server name, which is said once the tunnel stands
+    tunnel.open(); // policy may need the SNI, which the client sends only once the tunnel is open
     relayInboundTls(proxy, inbound, arrival, caller, tunnel);
   } else if (inbound.at.port.protocol === "http") {
-    tunnel.open(); // each request is answered by itself
+    tunnel.open(); // each request gets its own response
     serveInboundHttp(proxy, inbound, arrival, caller, tunnel);
   } else {
     tunnel.refusal = UNAUTHORIZED;
     relayInboundTcp(proxy, inbound, arrival, caller, tunnel, {
       whenConnected: () => tunnel.open(),
     });
-    tunnel.refusal = UNAVAILABLE; // should the app not be there
+    tunnel.refusal = UNAVAILABLE; // in case the app is not listening
   }
 }
 
-/** An IP address and a port, as a URI writes them. */
+/** Parses an IP address and port in URI syntax. */
 function parseTarget(authority: string): OriginalDestination | undefined {
   const [, six, four, digits = ""] =
     /^(?:\[([^\]]+)\]|([^:]+)):([1-9]\d{0,4})$/.exec(authority) ?? [];

@@ -1,4 +1,5 @@
-// Connections of others towards a local workload: who is calling, whether they may, and the app behind it.
+// The inbound path: terminates TLS if configured, detects the protocol, and serves HTTP requests to
+// a local workload's app.
 import { concat } from "../../base/bytes.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { RequestFamily } from "../../observe/metrics/request-metrics.ts";
@@ -54,7 +55,7 @@ export function serveInbound(
   const { endsTls } = inbound.at.port;
   if (endsTls !== undefined && !(arrival.is === "plain" && arrival.tls !== undefined)) {
     terminateInboundTls(proxy, inbound, arrival, endsTls, stream, (terminated, within) => {
-      const now = proxy.view && refreshInbound(proxy.view, inbound, terminated); // a swap may have come meanwhile
+      const now = proxy.view && refreshInbound(proxy.view, inbound, terminated); // the snapshot may have changed meanwhile
       if (now !== undefined) serveInbound(proxy, now, terminated, within);
       else proxy.refuse(within, "not_declared", deniedAt(inbound));
     });
@@ -79,12 +80,15 @@ export function serveInbound(
 
 type WireProtocol = "http" | "opaque";
 
-/** How a connection is read; undefined: its first bytes decide. Whatever the caller calls it, nothing reaches an app declared HTTP without
- *  being read as HTTP: the app believes what we say of its callers, and its policies and limits are about requests. */
+/**
+ * Returns how to parse a connection, or undefined if protocol detection decides. Traffic to a port
+ * declared as HTTP is always parsed as HTTP, regardless of the client's ALPN. That app trusts our
+ * identity headers, and its policies and limits apply to requests.
+ */
 function protocolAt({ at: { port } }: Inbound, arrival: Arrival): WireProtocol | undefined {
   if (port.protocol !== "auto") return port.protocol === "http" ? "http" : "opaque";
   if (arrival.is !== "mesh") return undefined;
-  return arrival.alpn === ALPN_HTTP ? "http" : "opaque"; // the caller's agent has looked
+  return arrival.alpn === ALPN_HTTP ? "http" : "opaque"; // the client's agent has already detected the protocol
 }
 
 export function serveInboundHttp(
@@ -102,7 +106,7 @@ export function serveInboundHttp(
   new HttpConnection(stream, handler, proxy.context);
 }
 
-/** `forwarded`: for a request that comes with an x-forwarded-for. */
+/** `forwarded` is the variant for a request that already has x-forwarded-for. */
 const fieldsOf = (inbound: Inbound, caller: Caller) => ({
   own: fieldBytes(callerFields(inbound, caller, false)),
   forwarded: fieldBytes(callerFields(inbound, caller, true)),
@@ -114,7 +118,7 @@ class InboundHandler implements RequestHandler {
   readonly #caller: Caller;
   #inbound: Inbound;
   #view: MeshView;
-  /** Undefined: its port was declared when the connection began, and is no more. */
+  /** Undefined if the port was removed after the connection was opened. */
   #admission: Admission | undefined;
   #fields: { readonly own: Uint8Array; readonly forwarded: Uint8Array };
   #plan: ForwardPlan;
@@ -141,7 +145,7 @@ class InboundHandler implements RequestHandler {
     this.#admission.release(head);
     if (this.#inbound.at.port.endsTls !== undefined) {
       head.scheme = "https";
-      head.drop("x-forwarded-proto"); // fieldsFor() says it anew
+      head.drop("x-forwarded-proto"); // fieldsFor() sets it again
     }
     const { share } = this.#admission;
     if (this.#plan.cluster?.isStale === true) this.#plan = this.#buildPlan();
@@ -165,7 +169,7 @@ class InboundHandler implements RequestHandler {
     const client = clientOf(this.#inbound, this.#caller, head);
     if (drops.length > 0 || client !== undefined) {
       const others = own.length + (added?.bytes.length ?? 0) + tail.length;
-      // An authority changed the request as it would have gone on, or a gateway sent it.
+      // Slow path: an ext_authz provider mutated the request, or a gateway sent it.
       const fields = [
         ...callerFields(
           this.#inbound,
@@ -211,7 +215,7 @@ class InboundHandler implements RequestHandler {
     return withDecision(localReply(FAILURES.no_route), decision);
   }
 
-  /** By the snapshot that stands now. */
+  /** Switches to the current snapshot. */
   refresh(): void {
     const { view } = this.#proxy;
     if (view === undefined || view === this.#view) return;

@@ -1,4 +1,5 @@
-// Opaque connections towards a local workload: authorized once when they begin, and again whenever the snapshot changes.
+// Opaque TCP connections to a local workload. They are authorized when they open, and again
+// whenever the snapshot changes.
 import { recordedCall } from "../../base/format/logged-call.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { Denial } from "../../observe/logs/denial-log.ts";
@@ -39,7 +40,10 @@ import { connectionRecord } from "../context/connection-record.ts";
 import type { ProxyContext, RefusalReason } from "../context/proxy-context.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
 
-/** Undefined: allowed. `heard`: undefined where the port is none of TLS, and so nobody listens for a name. */
+/**
+ * Returns undefined if the connection is allowed. `sni` is undefined on ports that are not declared
+ * as TLS.
+ */
 function deniedBy(
   { policyLog }: ProxyContext,
   inbound: Inbound,
@@ -49,7 +53,8 @@ function deniedBy(
 ): Pick<Denial, "cause" | "by"> | undefined {
   const { at, workload } = inbound;
   if (violatesStrictMtls(caller, at.port)) return byPeerAuthentication(inbound);
-  // It began before its port was declared HTTP. That app believes its agent about who calls, so nothing unread may reach it.
+  // The connection predates the port's declaration as HTTP. That app trusts its agent's identity
+  // headers, so no unparsed bytes may reach it.
   if (at.port.protocol === "http")
     return { cause: "connection", by: "declared_http" satisfies RefusalReason };
   const { authorization } = workload;
@@ -72,7 +77,10 @@ export interface Refusal {
   readonly decision: string;
 }
 
-/** Undefined: this caller may connect. A refusal is in the decision book by now. `isNew`: what policies say that decide nothing was not told of it. */
+/**
+ * Authorizes a connection and records a denial in the DenialLog. Returns undefined if it is
+ * allowed. `isNew`: the current AUDIT and dry-run policies have not been logged for it yet.
+ */
 export function refusalOf(
   proxy: ProxyContext,
   inbound: Inbound,
@@ -90,7 +98,10 @@ export function refusalOf(
   };
 }
 
-/** To an app that terminates TLS itself: policy may ask whom the client wants. */
+/**
+ * Relays TLS to an app that terminates it itself. Reads the SNI first, because policies may match
+ * on it.
+ */
 export function relayInboundTls(
   proxy: ProxyContext,
   inbound: Inbound,
@@ -102,18 +113,18 @@ export function relayInboundTls(
   const destinationKey = `at ${appAddress} ${appPort}`;
   const isNeeded = needsServerName(inbound.workload.authorization);
   readServerName(stream, proxy.context, { destinationKey, isNeeded }, (sni, onFirstByte) => {
-    const now = proxy.view && refreshInbound(proxy.view, inbound, arrival); // a swap may have come meanwhile
+    const now = proxy.view && refreshInbound(proxy.view, inbound, arrival); // the snapshot may have changed meanwhile
     if (now !== undefined)
       relayInboundTcp(proxy, now, arrival, caller, stream, { onFirstByte, sni });
     else proxy.refuse(stream, "not_declared", deniedAt(inbound));
   });
 }
 
-/** What was learnt of a connection before it is carried. */
+/** Information gathered about a connection before it is relayed. */
 interface ConnectionHints {
   readonly onFirstByte?: OnFirstByte | undefined;
   readonly sni?: SniResult | undefined;
-  /** Its caller waits for it before it says anything. */
+  /** Called once the app is connected. The client sends nothing before that. */
   readonly whenConnected?: (() => void) | undefined;
 }
 
@@ -133,7 +144,7 @@ export interface InboundTcpFacts extends InboundFacts {
   readonly sni: SniResult | undefined;
 }
 
-/** Authorizes the connection again. Returns why it cannot go on, or undefined. */
+/** Authorizes a restored connection again. Returns why it cannot continue, or undefined. */
 export function restoreInboundTcp(
   proxy: ProxyContext,
   inbound: Inbound,
@@ -161,8 +172,11 @@ interface Arrived extends ConnectionHints {
   readonly stream: Stream;
 }
 
-/** The caller's own connection goes to the app's very address and port, so the kernel could not tell apart one that the agent makes from the same port. Programs
- *  get their ports from the kernel, which begins at 32,768 (ip(7)): each of these has one below. */
+/**
+ * Picks another source port. The client's own connection goes to the app's exact address and port,
+ * so the kernel could not distinguish an agent connection from the same source port. Ephemeral
+ * ports start at 32,768 (ip(7)), and each maps to a port below that.
+ */
 const portBeside = (port: number): number => 1_024 + (port % 31_744);
 
 class InboundTcp implements RelayHooks {
@@ -173,7 +187,7 @@ class InboundTcp implements RelayHooks {
   #startMs: number;
   #refusal: Refusal | undefined;
   #audited = "";
-  /** Counts the connection. Undefined: its app has no limits. */
+  /** The cluster whose limit counts this connection. Undefined if the app has no limits. */
   #claimed: UpstreamCluster | undefined;
 
   constructor(proxy: ProxyContext, inbound: Inbound, arrived: Arrived) {
@@ -278,7 +292,7 @@ class InboundTcp implements RelayHooks {
 
   ended({ flags, receivedBytes, sentBytes, localEnd, hasMoved }: RelayStats): void {
     this.#claimed?.releaseConnection();
-    if (hasMoved === true) return; // counted and logged where it ends
+    if (hasMoved === true) return; // counted and logged by the process where it ends
     this.#family.closed(flags);
     const { accessLog, clock } = this.#proxy.deps;
     const refusal = this.#refusal;

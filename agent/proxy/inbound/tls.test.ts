@@ -1,3 +1,4 @@
+// Tests open connections when the TLS termination settings of their port change.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { app, ok, settle } from "../../../test/support/http/http-conversation.ts";
@@ -13,7 +14,7 @@ const MUTUAL: TlsSettings = {
   clients: { isRequired: true, trustedCas: { name: "shop" } },
 };
 
-describe("a connection that began by other terms of its port than those that hold now ends", () => {
+describe("a connection ends if its port's TLS requirements change", () => {
   for (const protocol of ["http", "tcp"] as const)
     for (const [name, before, after, isServed] of [
       ["the same", SIMPLE, { ...SIMPLE, credentials: [{ name: "renewed" }] }, true],

@@ -1,4 +1,5 @@
-// Callers from outside the mesh that speak TLS with an app whose Sidecar has the agent end it (`ingress[].tls`).
+// Terminates TLS from clients outside the mesh, for apps whose Sidecar configures it
+// (`ingress[].tls`).
 import type { Stream } from "../../base/net/net.ts";
 import type { TlsSettings } from "../../base/net/tls-settings.ts";
 import { readServerName } from "../connection/server-name.ts";
@@ -8,7 +9,7 @@ import { Handshake } from "./handshake.ts";
 
 type Plain = Extract<Arrival, { is: "plain" }>;
 
-/** `serve`: takes over what comes within. */
+/** `serve` takes over the decrypted stream. */
 export function terminateInboundTls(
   proxy: ProxyContext,
   inbound: Inbound,
@@ -19,7 +20,8 @@ export function terminateInboundTls(
 ): void {
   const { terminateTls, context } = proxy;
   const about = deniedAt(inbound);
-  // Agents call such a port in the clear. One that calls it over the mesh is this host's own, and its program's TLS is within.
+  // Other agents dial such a port without mTLS. A mesh connection comes from this host's own agent,
+  // and carries its program's TLS inside.
   if (arrival.is !== "plain" || terminateTls === undefined) {
     proxy.refuse(stream, "tls_by_mesh", about);
     return;

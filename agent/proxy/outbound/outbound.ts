@@ -1,4 +1,5 @@
-// Connections of local processes towards the mesh: which service was meant, what it speaks, and which route takes it.
+// The outbound path for connections of local processes: resolves the destination service, detects
+// the protocol, and hands over to HTTP routing or the TCP relay.
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import type { Protocol } from "../../policy/local-workload.ts";
@@ -64,13 +65,14 @@ function protocolOf(
 ): Protocol {
   if (destination.is === "listener") return "http";
   if (destination.is === "stranger") {
-    // Looked at only where a Host could name one of ours; else a server that speaks first would be kept waiting for nothing.
+    // Detect the protocol only on ports where a Host header could name a mesh service. Elsewhere it
+    // would only delay server-first protocols.
     return view.isHttpPort(original.port) ? "auto" : "tcp";
   }
   return portOf(view, destination)?.protocol ?? "auto";
 }
 
-/** Of the service that was meant, or whose endpoint was dialled. */
+/** Returns the port of the dialled service, or of the service whose endpoint was dialled. */
 function portOf(view: MeshView, destination: ResolvedDestination): ServicePort | undefined {
   if (destination.is === "service") return destination.port;
   if (destination.is !== "endpoint") return undefined;
@@ -153,12 +155,15 @@ class OutboundHandler implements RequestHandler {
     return this.#takesGrpcWeb;
   }
 
-  /** The app of this host that it called is no longer ready. A health check must reconnect to reach it again. */
+  /**
+   * True if the local app that it targets is no longer ready. A health check must reconnect to
+   * reach it again.
+   */
   get isObsolete(): boolean {
     return this.#destination.is === "stranger" && entersDirectly(this.#client, this.#original);
   }
 
-  /** Who may call whom is decided at the other end. */
+  /** The destination's agent does the authorization. */
   reauthorize(): boolean {
     return true;
   }

@@ -1,4 +1,5 @@
-// Opaque connections of local processes: a TCP route, an endpoint, and bytes both ways.
+// Opaque TCP connections of local processes: picks a TCP route and an endpoint, dials with retries,
+// and relays the bytes.
 import { recordedCall } from "../../base/format/logged-call.ts";
 import type { DialTarget, OriginalDestination, Stream } from "../../base/net/net.ts";
 import { CallerFamilies } from "../../observe/metrics/caller-families.ts";
@@ -25,9 +26,11 @@ import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
 
-/** Endpoints that are tried before a connection is given up; nothing was sent yet, so it is always fair. */
+/**
+ * Maximum endpoints tried for one connection. Nothing has been sent yet, so a retry is always safe.
+ */
 const ATTEMPTS_MAX = 3;
-/** For a neighbour's answer when the gossip pool gets none. */
+/** Shortened connect timeout for a host that gossip reports as down. */
 const LOST_TIMEOUT_MS = 200;
 
 interface TcpPlan {
@@ -36,12 +39,12 @@ interface TcpPlan {
   readonly route: string;
 }
 
-/** What was learnt of a connection before it is carried. */
+/** Information gathered about a connection before it is relayed. */
 interface ConnectionHints {
   readonly onFirstByte?: OnFirstByte | undefined;
-  /** Of its ClientHello. */
+  /** The SNI of its ClientHello. */
   readonly serverName?: string | undefined;
-  /** Asked whenever policies have changed. Absent: who may call whom is decided at the other end. */
+  /** Called whenever policies change. If absent, the destination's agent does the authorization. */
   readonly mayStay?: (() => boolean) | undefined;
   readonly gateway?: GatewayFacts | undefined;
 }
@@ -56,7 +59,10 @@ export interface OutboundTcpFacts {
   readonly gateway: GatewayFacts | undefined;
 }
 
-/** The connection stays with its endpoint, whatever the routes say by now. False: its cluster has no room. */
+/**
+ * Restores a moved connection. It keeps its endpoint, even if routes have changed. Returns false if
+ * its cluster is at its limit.
+ */
 export function restoreOutboundTcp(
   proxy: ProxyContext,
   client: ClientView,
@@ -107,7 +113,10 @@ export function relayOutboundTcp(
   startRelay(proxy, client, tcpPlan, stream, original, hints);
 }
 
-/** By a route that was found otherwise; undefined: there is none for it. */
+/**
+ * Relays a connection by a route that the caller has already matched. `route` is undefined if none
+ * matched.
+ */
 export function relayRoutedTcp(
   proxy: ProxyContext,
   client: ClientView,
@@ -142,7 +151,7 @@ function startRelay(
   new OutboundTcp(proxy, client, tcpPlan, stream, { ...original, serverName }, hints).begin();
 }
 
-/** Where a connection was going, and whom it asked for. */
+/** A connection's original destination and SNI. */
 interface TcpDestination extends OriginalDestination {
   readonly serverName: string | undefined;
 }
@@ -157,7 +166,7 @@ function planFor(
     const plan = endpointPlan(client, destination.endpoint, original.address);
     return plan?.cluster && { cluster: plan.cluster, pinned: plan.pinned, route: plan.name };
   }
-  if (destination.is === "listener") return undefined; // nothing says which service is meant
+  if (destination.is === "listener") return undefined; // nothing identifies the service
   if (destination.is === "stranger") {
     if (client.outboundPolicy === "registry_only") return undefined;
     const cluster = proxy.passThrough(client, original);
@@ -165,7 +174,8 @@ function planFor(
   }
   const route = routeOf(client, destination.port, original);
   if (route === "none") return undefined;
-  // An HTTP port has no TCP routes: what is not HTTP on it goes to the service as a whole, as in Istio.
+  // An HTTP port has no TCP routes. As in Istio, non-HTTP traffic on it goes to the service's
+  // default cluster.
   if (route === undefined) {
     const cluster = client.mesh.tables.clusterFor(client.workload, destination.port);
     return planForCluster(proxy, client, "default", cluster, original);
@@ -205,7 +215,7 @@ function planForCluster(
   return cluster && { cluster, pinned: cluster.target(0), route: name };
 }
 
-/** "none": names are routed there, and this one is not. */
+/** Returns "none" if the port has TLS routes and none matches this SNI. */
 function routeOf(
   { mesh, workload }: ClientView,
   port: ServicePort,
@@ -229,7 +239,7 @@ class OutboundTcp implements RelayHooks {
   #family: ConnectionFamily | undefined;
   #relay: Relay | undefined;
   readonly onFirstByte: OnFirstByte | undefined;
-  /** For an endpoint's name. */
+  /** Cancels the wait for DNS resolution. */
   #stopWaiting: (() => void) | undefined;
 
   readonly #mayStay: (() => boolean) | undefined;
@@ -268,7 +278,7 @@ class OutboundTcp implements RelayHooks {
     }
     this.#relay = new Relay(this.#stream, this.#proxy.context, this);
     const { connectTimeoutMs } = cluster.view.limits;
-    // It may be there after all, but its callers have others to go to.
+    // The host may be up after all, but its clients have other endpoints to try.
     const timeoutMs = this.isLost()
       ? Math.min(LOST_TIMEOUT_MS, connectTimeoutMs)
       : connectTimeoutMs;
@@ -343,7 +353,10 @@ class OutboundTcp implements RelayHooks {
     return this.#target !== undefined && this.#tcpPlan.cluster.hasLost(this.#target);
   }
 
-  /** Nothing is known of its endpoints' names yet: the answer is waited for as long as a dial would be. What the client says is kept. */
+  /**
+   * Waits, for up to the connect timeout, until the endpoints' host names are resolved. The
+   * client's bytes are buffered meanwhile.
+   */
   #awaitNames(relay: Relay): void {
     const { cluster } = this.#tcpPlan;
     const { connectTimeoutMs } = cluster.view.limits;
@@ -419,11 +432,11 @@ class OutboundTcp implements RelayHooks {
   ended(relay: Relay): void {
     this.#stopWaiting?.();
     this.#tcpPlan.cluster.releaseConnection();
-    if (!relay.hasMoved) this.#record(relay); // a moved one is counted and logged where it ends
+    if (!relay.hasMoved) this.#record(relay); // a moved relay is counted and logged by the process where it ends
   }
 
   #record(relay: RelayStats): void {
-    this.#family ??= this.#familyOf(this.#target); // never connected, so nothing moved
+    this.#family ??= this.#familyOf(this.#target); // never connected, so no bytes were counted
     this.#family.closed(relay.flags);
     const { accessLog, clock } = this.#proxy.deps;
     if (!accessLog.wantsEnd(relay.flags)) return;

@@ -1,5 +1,6 @@
-// TLS of local processes, carried as it comes: the ClientHello's server name chooses the route, and for what is dialled by an address
-// that the mesh does not know, the service. https://istio.io/latest/docs/reference/config/networking/virtual-service/#TLSRoute
+// TLS passthrough for local processes. The SNI selects the route, and also the service if the mesh
+// does not know the dialled address.
+// https://istio.io/latest/docs/reference/config/networking/virtual-service/#TLSRoute
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import { readServerName, type SniResult } from "../connection/server-name.ts";
 import {
@@ -11,7 +12,7 @@ import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 import { relayOutboundTcp } from "./tcp.ts";
 
-/** Is it worth a look at the ClientHello? Of what was dialled by an endpoint's address it would change nothing. */
+/** True if the SNI can affect routing. It cannot for a connection to an endpoint's address. */
 export function isTls(
   view: MeshView,
   destination: ResolvedDestination,
@@ -31,7 +32,7 @@ export function relayOutboundTls(
   const destinationKey = `to ${original.address} ${original.port}`;
   const isNeeded = needsSni(client, destination);
   readServerName(stream, proxy.context, { destinationKey, isNeeded }, (sni, onFirstByte) => {
-    const { view = client.mesh } = proxy; // a swap may have come meanwhile
+    const { view = client.mesh } = proxy; // the snapshot may have changed meanwhile
     const now = view === client.mesh ? client : view.clientOf(client);
     const resolved = resolveWithSni(now, sni, original);
     const serverName = sni.is === "hello" ? sni.serverName : undefined;
@@ -44,7 +45,7 @@ export function relayOutboundTls(
   });
 }
 
-/** There is no way for a connection whose name is not known. */
+/** True if the connection cannot be routed without an SNI. */
 function needsSni(
   { mesh, workload, outboundPolicy }: ClientView,
   destination: ResolvedDestination,
@@ -55,7 +56,7 @@ function needsSni(
   );
 }
 
-/** What was dialled, if the mesh knows it; else what the client asks for by name, if it knows that. */
+/** Resolves the destination by its address if the mesh knows that, and otherwise by the SNI. */
 function resolveWithSni(
   client: ClientView,
   sni: SniResult,

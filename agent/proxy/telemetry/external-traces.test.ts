@@ -1,3 +1,4 @@
+// Tests the limit on traces that external callers can force.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { enterGateway, GATEWAY } from "../../../test/support/gateway/gateway-fixture.ts";
@@ -35,7 +36,7 @@ function continued(mesh: TracedMesh, way: "plaintext" | "gateway", times: number
   return heads.filter((head) => traceLines(head).length > 0).length;
 }
 
-test("callers without an identity force only so many samples, and members are not limited", () => {
+test("samples forced by callers without an identity are rate limited, and those of mesh callers are not", () => {
   const mesh = new TracedMesh(sampling(0, ", outsideTracesPerSecond: 1"));
   expect(continued(mesh, "plaintext", 30)).toBe(10);
   mesh.clock.pass(2_000);
@@ -46,7 +47,7 @@ test("callers without an identity force only so many samples, and members are no
   expect(mesh.spans).toHaveLength(2 + 60);
 });
 
-test("a gateway has a bound by default, but none while all requests are sampled", () => {
+test("a gateway limits forced samples by default, but not while all requests are sampled", () => {
   const gateway = (documents: string): TracedMesh => {
     const mesh = new TracedMesh(documents);
     const { telemetry } = compileDocuments(providerDocuments() + documents).client.host;

@@ -1,4 +1,5 @@
-// Bounds the sampling that callers from outside the mesh can force. Beyond the bound the agent restarts the trace, as W3C allows at a trust boundary.
+// Rate limits the sampling that clients outside the mesh can force. Above the limit the agent
+// restarts the trace, as W3C allows at a trust boundary.
 // https://www.w3.org/TR/trace-context/#denial-of-service
 import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 import type { Counter } from "../../observe/metrics/series.ts";
@@ -10,13 +11,16 @@ import type { DataPlaneDeps } from "../connection/deps.ts";
 import type { TraceGate } from "../http/request/request-trace.ts";
 
 const BURST_SECONDS = 10;
-/** Different rates that a thread has seen. One more starts all budgets anew. */
+/** Maximum distinct rates per thread. One more resets all limiters. */
 const RATES_MAX = 1_024;
 
 export class ExternalTraceLimiter implements TraceGate {
   readonly #deps: Pick<DataPlaneDeps, "clock" | "metrics">;
   readonly #context = new TraceContext();
-  /** By rate, and not by rule: each snapshot has new rules, and must not refill a budget. */
+  /**
+   * Keyed by rate rather than by rule, because each snapshot has new rule objects and must not
+   * refill the buckets.
+   */
   readonly #limiters = new Map<number, KeyedRateLimiter>();
   #restarted: Counter | undefined;
 

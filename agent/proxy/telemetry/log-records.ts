@@ -1,4 +1,5 @@
-// Calls as OTLP log records, for the provider `envoyOtelAls`. https://opentelemetry.io/docs/specs/otel/logs/data-model/
+// Exports access log entries as OTLP log records, for the provider `envoyOtelAls`.
+// https://opentelemetry.io/docs/specs/otel/logs/data-model/
 import type { LoggedCall } from "../../base/format/logged-call.ts";
 import type { OpenLogExport } from "../../observe/logs/access-outputs.ts";
 import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
@@ -6,7 +7,7 @@ import type { ProxyContext } from "../context/proxy-context.ts";
 import { type OtlpExporter, resourceOf } from "./otlp-exporter.ts";
 import type { OtlpQueue } from "./otlp-queue.ts";
 
-/** Fields of a LogRecord. */
+/** Field numbers of a LogRecord. */
 const [TIME, SEVERITY, BODY, ATTRIBUTES, TRACE_ID, OBSERVED_TIME] = [1, 2, 5, 6, 9, 11];
 const [INFO, WARN] = [9, 13];
 
@@ -26,7 +27,7 @@ export function logExports(proxy: ProxyContext, exporter: OtlpExporter): OpenLog
   };
 }
 
-/** `labels`: a JSON object. The result is valid until the writer's next use. */
+/** `labels` is a JSON object. The result is valid until the writer's next use. */
 function writeRecord(
   writer: OtlpWriter,
   call: LoggedCall,
@@ -46,7 +47,7 @@ function writeRecord(
   return writer.written;
 }
 
-/** Counts stay numbers. Nested labels become their JSON. */
+/** Non-negative integers stay numbers. Other non-string values become their JSON. */
 const attributeOf = (value: unknown): string | number =>
   typeof value === "string" || (Number.isSafeInteger(value) && Number(value) >= 0)
     ? (value as string | number)

@@ -1,3 +1,4 @@
+// Tests exporting spans over OTLP: retries, queue limits and shutdown.
 import { expect, test } from "bun:test";
 import { OK } from "../../../test/support/http/one-hop.ts";
 import {
@@ -15,7 +16,7 @@ const sent = ({ client }: TracedMesh): number => client.count("ironmesh_otlp_sen
 const dropped = ({ client }: TracedMesh, reason: string): number =>
   client.count("ironmesh_otlp_dropped_total", { reason, signal: "traces", provider: "otel" });
 
-test("a batch is sent again with growing pauses, also across snapshots, and arrives in the end", () => {
+test("a batch is retried with backoff, also across snapshots, until it arrives", () => {
   const mesh = new TracedMesh(ONLY_CLIENT);
   mesh.receiverResponse = response(503);
   for (let i = 0; i < 20; i++) {
@@ -49,7 +50,7 @@ test("a refused batch and a partial success are counted, and not sent again", ()
   expect(mesh.exportedAtMs).toHaveLength(2);
 });
 
-test("with a silent collector requests go on, memory is bounded, and each span is counted", () => {
+test("with a silent collector requests continue, memory is bounded, and each span is counted", () => {
   const mesh = new TracedMesh(ONLY_CLIENT);
   mesh.receiverResponse = undefined;
   mesh.request();
@@ -84,7 +85,7 @@ test("a thread that ends sends its spans at once, and waits a second at most", (
   }
 });
 
-test("exports to a traced workload make no spans, so an idle mesh falls silent", () => {
+test("exports to a traced workload create no spans, so an idle mesh stops exporting", () => {
   const mesh = new TracedMesh(sampling(100), providerDocuments("", "server.default.mesh"));
   mesh.request([], { waitMs: 20_000 });
   expect(sent(mesh)).toBe(1);
@@ -93,7 +94,7 @@ test("exports to a traced workload make no spans, so an idle mesh falls silent",
   expect(exports.join()).toContain("URI=spiffe://mesh/ns/default/sa/client");
 });
 
-test("a collector that a Sidecar hides, and that is known by a DNS name, gets the spans", () => {
+test("a collector with a DNS name gets the spans even if a Sidecar hides it", () => {
   const sidecar = `---
 apiVersion: networking.istio.io/v1
 kind: Sidecar

@@ -1,4 +1,5 @@
-// A data thread's exports by OTLP, for all three signals. provider-calls.ts says which resources apply to the calls.
+// A data thread's OTLP exporter for traces, metrics and logs. provider-calls.ts describes which
+// resources apply to the export requests.
 import type { Timer } from "../../base/clock.ts";
 import { EDIT_HEADROOM } from "../../base/net/net.ts";
 import type { Collector } from "../../policy/telemetry.ts";
@@ -15,17 +16,17 @@ import type { ProxyContext } from "../context/proxy-context.ts";
 import { ProviderCall } from "../filters/ext-authz/call.ts";
 import { OtlpQueue } from "./otlp-queue.ts";
 
-/** Of all queues of a thread. */
+/** Memory limit for all queues of a thread. */
 const QUEUED_BYTES_MAX = 8_388_608;
-/** A thread that ends waits this long for its collectors. */
+/** An exiting thread waits this long for its collectors. */
 const FINISH_MS = 1_000;
-/** Beyond these, idle queues of earlier snapshots are forgotten. */
+/** Above this number of queues, idle ones from earlier snapshots are evicted. */
 const QUEUES_MAX = 512;
 
 export interface Export {
   readonly collector: Collector;
   readonly signal: Signal;
-  /** The calls have its identity. */
+  /** Export requests use this client's identity. */
   readonly client: Pick<ClientView, "outboundPort" | "identity">;
   /** Attributes of the OTLP resource, such as `service.name`. */
   readonly resource: Readonly<Record<string, string>>;
@@ -34,7 +35,7 @@ export interface Export {
 export class OtlpExporter {
   readonly #proxy: ProxyContext;
   readonly #queues = new Map<string, OtlpQueue>();
-  /** With those that were forgotten and are used again. */
+  /** Queues in use, including evicted ones that are still being used. */
   readonly #used = new Set<OtlpQueue>();
   readonly #request = new OtlpWriter();
   readonly #calls = new Set<ProviderCall>();
@@ -45,12 +46,15 @@ export class OtlpExporter {
     this.#proxy = proxy;
   }
 
-  /** Connections of the data plane that are export calls. */
+  /** Number of data plane connections that are export requests. */
   get openCalls(): number {
     return this.#calls.size;
   }
 
-  /** Equal arguments give the same queue, so a new snapshot keeps batches and back-off. Not for the hot path: keep the result. */
+  /**
+   * Returns the same queue for equal arguments, so batches and backoff survive a new snapshot. Too
+   * slow for the hot path; cache the result.
+   */
   queue({ client: { outboundPort, identity }, ...rest }: Export): OtlpQueue {
     const target = { ...rest, client: { outboundPort, identity } };
     const key = JSON.stringify(target);
@@ -92,7 +96,10 @@ export class OtlpExporter {
     };
   }
 
-  /** For a thread that has served its last request. Call it until it is true: all is sent or counted as lost. */
+  /**
+   * Flushes a thread that has served its last request. Call it until it returns true, when
+   * everything is sent or counted as lost.
+   */
   finish(): boolean {
     if (this.#queuedBytes === 0) return true;
     if (this.#isFinishing) return false;
@@ -135,7 +142,9 @@ export class OtlpExporter {
     return { cancel };
   }
 
-  /** The Export*ServiceRequest in two parts: all signals number these fields alike. */
+  /**
+   * Returns the Export*ServiceRequest in two parts. All signals use the same field numbers here.
+   */
   #envelope({ resource }: Export, items: Uint8Array): Uint8Array[] {
     const writer = this.#request;
     writer.length = 0;

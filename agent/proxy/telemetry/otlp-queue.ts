@@ -1,4 +1,5 @@
-// Spans, metrics or log records of one resource on their way to one collector: bounded batches, one call at a time, back-off, counted losses.
+// The export queue for one resource's spans, metrics or log records to one collector. It batches
+// items, sends one request at a time, retries with backoff, and counts dropped items.
 //
 //   idle -> gathering -> sending -> idle or gathering or sending
 //                        sending -> backing off -> sending
@@ -12,13 +13,13 @@ import { OtlpWriter } from "../../protocol/otlp/otlp-writer.ts";
 /** A batch is sent when it reaches this size, or GATHER_MS after its first item. */
 const BATCH_BYTES = 262_144;
 const GATHER_MS = 1_000;
-/** With the batch that is being sent. Newer items are dropped. */
+/** Includes the batch being sent. Further items are dropped. */
 export const QUEUE_BYTES_MAX = 4_194_304;
 const BACKOFF = { baseMs: 1_000, maxMs: 30_000 };
 /** A batch that still fails after this time is dropped, as by OpenTelemetry's SDKs. It also caps Retry-After. */
 const RETRY_FOR_MS = 300_000;
 const WARN_EVERY_MS = 60_000;
-/** `spans`, `metrics` and `log_records` of a scope. */
+/** Field number of `spans`, `metrics` and `log_records` in a scope. */
 const ITEMS_FIELD = 2;
 
 type Loss = "queue_full" | "expired" | "refused" | "rejected" | "shutdown";
@@ -34,11 +35,14 @@ export interface OtlpQueueDeps {
   readonly random: Random;
   readonly metrics: SeriesTable;
   readonly log: Log;
-  /** Runs the task after the event at hand, at once if `afterMs` is 0. */
+  /** Runs the task after `afterMs`. With 0, it runs right after the current event. */
   after(afterMs: number, task: () => void): Timer;
-  /** Calls `done` once, later, unless it is cancelled. */
+  /** Calls `done` once, asynchronously, unless it is cancelled. */
   send(items: Uint8Array, done: (outcome: ExportOutcome) => void): Timer;
-  /** Claims memory that the queues of a thread share, or returns it if negative. False: there is no room. */
+  /**
+   * Claims memory that the thread's queues share, or releases it if `bytes` is negative. Returns
+   * false if the limit is reached.
+   */
   claim(bytes: number): boolean;
 }
 
@@ -52,7 +56,7 @@ export class OtlpQueue {
   readonly #sealed: Batch[] = [];
   #queuedBytes = 0;
   #state: "idle" | "gathering" | "sending" | "backing_off" = "idle";
-  /** The timer or the call of that state. */
+  /** The timer or request of the current state. */
   #pending: Timer | undefined;
   #isFailing = false;
   #isFinishing = false;
@@ -68,8 +72,10 @@ export class OtlpQueue {
     return this.#state === "idle";
   }
 
-  /** Copies one encoded Span, Metric or LogRecord, of at most some 256 KiB. `count`: the data points of a Metric.
-   *  `length`: where the item ends. Never blocks or sends. */
+  /**
+   * Copies one encoded Span, Metric or LogRecord of up to about 256 KiB. `count` is the number of
+   * data points of a Metric, and `length` the end of the item. Never blocks or sends.
+   */
   add(item: Uint8Array, count = 1, length = item.length): void {
     const open = this.#open;
     const before = open.length;
@@ -88,13 +94,13 @@ export class OtlpQueue {
     if (this.#state === "gathering") this.#wait("gathering", 0);
   }
 
-  /** The thread ends: sends what is queued now, and retries nothing. */
+  /** Called when the thread exits. Sends the queued items now, without retries. */
   finish(): void {
     this.#isFinishing = true;
     if (this.#state !== "idle" && this.#state !== "sending") this.#wait("gathering", 0);
   }
 
-  /** Drops and counts all that is queued. */
+  /** Drops and counts all queued items. */
   abandon(): void {
     this.#pending?.cancel();
     this.#seal();
@@ -152,7 +158,7 @@ export class OtlpQueue {
     const { metrics, log } = this.#deps;
     metrics.counter("ironmesh_otlp_sent_total", this.#labels).add(count - rejected);
     if (rejected > 0) this.#lose("rejected", rejected);
-    if (this.#isFailing) log.info("OTLP export works again", this.#labels);
+    if (this.#isFailing) log.info("OTLP export recovered", this.#labels);
     this.#isFailing = false;
   }
 

@@ -1,5 +1,6 @@
-// The span of one sampled request, encoded as OTLP while the request goes on. Values are copied out of the head at once, because its buffer is reused.
-// Attributes and errors follow https://opentelemetry.io/docs/specs/semconv/http/http-spans/, with Istio's tags beside them.
+// The span of one sampled request, encoded as OTLP while the request runs. Values are copied from
+// the head at once, because its buffer is reused. Attributes and errors follow
+// https://opentelemetry.io/docs/specs/semconv/http/http-spans/, plus Istio's tags.
 import type { Stream } from "../../base/net/net.ts";
 import type { Side, Tracing } from "../../policy/telemetry.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
@@ -12,7 +13,7 @@ import { FAILURES } from "../upstream/failure.ts";
 import type { Target } from "../upstream/http-upstream.ts";
 import type { OtlpQueue } from "./otlp-queue.ts";
 
-/** Fields of opentelemetry.proto.trace.v1.Span. */
+/** Field numbers of opentelemetry.proto.trace.v1.Span. */
 const TRACE_ID = 1;
 const SPAN_ID = 2;
 const TRACE_STATE = 3;
@@ -27,25 +28,28 @@ const STATUS = 15;
 const KINDS = { server: 2, client: 3 } as const;
 const ERROR = 2;
 const TRACE_STATE_CHARS_MAX = 512;
-/** For one endpoint. */
+/** Maximum cached encodings per endpoint. */
 const SHARED_MAX = 8;
 const OTHER = "_OTHER";
 const METHODS = new Set("GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH QUERY".split(" "));
 /** UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS. */
 const GRPC_SERVER_ERRORS = ["2", "4", "12", "13", "14", "15"];
 
-/** What the spans of one side of one workload share. */
+/** State shared by the client spans, or the server spans, of one workload. */
 export interface SpanSource {
   readonly rule: Tracing;
   readonly queue: OtlpQueue;
   /** Encoded attributes that are the same for all requests. */
   readonly fixed: Uint8Array;
-  /** Names of the custom tags, which replace our attributes of those names. Undefined: there are none. */
+  /**
+   * Names of the custom tags, which override our attributes of the same name. Undefined if there
+   * are none.
+   */
   readonly custom: ReadonlySet<string> | undefined;
   readonly shared: WeakMap<Target, readonly Shared[]>;
 }
 
-/** Encoded fields of the spans of requests that agree in all other properties here. */
+/** Encoded span fields, shared by all requests that match the other properties here. */
 interface Shared {
   readonly method: string;
   readonly scheme: string;
@@ -56,7 +60,7 @@ interface Shared {
 }
 
 export interface SpanDeps extends Pick<RequestTrace, "propagate"> {
-  /** Milliseconds since the epoch, read now and with a fraction. */
+  /** The current Unix time in milliseconds, with a fraction. */
   preciseWallMs(): number;
   release(span: Span): void;
 }
@@ -103,7 +107,7 @@ export class Span implements RequestTrace {
     }
   }
 
-  /** It is the first field of the span. */
+  /** Read from the encoded span, whose first field it is. */
   get traceId(): string {
     return Buffer.from(this.#writer.bytes.subarray(2, 18)).toString("hex");
   }
@@ -126,7 +130,8 @@ export class Span implements RequestTrace {
     const writer = this.#writer;
     const { attempts, grpc } = request;
     const { rule, queue } = this.#source;
-    // A response ends before its last write: the caller may end its own span before this thread runs again.
+    // End the span before the response's last write, because the client may end its own span before
+    // this thread runs again.
     const isWhole = this.#respondedMs > 0 && !isCut(request);
     const endMs = isWhole ? this.#respondedMs : this.#deps.preciseWallMs();
     writer.time(START, this.#startMs);
@@ -148,7 +153,10 @@ export class Span implements RequestTrace {
     this.#deps.release(this);
   }
 
-  /** Two thirds of a span are the same for many requests to one endpoint. They are encoded once. */
+  /**
+   * Appends the cached fields. Two thirds of a span are the same for many requests to one endpoint,
+   * so they are encoded once.
+   */
   #appendShared(request: TracedRequest, identity: string | undefined): void {
     const { target, status, flags } = request;
     const { shared } = this.#source;
@@ -197,7 +205,7 @@ export class Span implements RequestTrace {
     if (this.#source.custom?.has(key) !== true) this.#writeBytes(key, bytes, start, end);
   }
 
-  /** Cuts a long value between two characters. */
+  /** Truncates a long value at a character boundary. */
   #writeBytes(key: string, bytes: Uint8Array, start: number, end: number): void {
     let stop = Math.min(end, start + this.#source.rule.tagBytesMax);
     while (stop < end && stop > start && ((bytes[stop] as number) & 0xc0) === 0x80) stop--;
@@ -211,7 +219,10 @@ const endOf = (head: RequestHead, field: number): number => head.fields[4 * fiel
 const isCut = ({ details }: TracedRequest): boolean =>
   details === FAILURES.upstream_cut.details || details === FAILURES.downstream_gone.details;
 
-/** The span's `error.type`. Undefined: the request did not fail. A 4xx is an error only for the client. */
+/**
+ * Returns the span's `error.type`, or undefined if the request did not fail. A 4xx is an error only
+ * for client spans.
+ */
 function errorOf(request: TracedRequest, side: Side): string | undefined {
   const { status, flags, details, grpc } = request;
   if (status === 0 || details === FAILURES.upstream_cut.details) return flags;

@@ -1,3 +1,4 @@
+// Tests tracing: W3C and B3 propagation, sampling, span tags and statuses.
 import { expect, test } from "bun:test";
 import { Http2End } from "../../../test/support/http/http2-end.ts";
 import {
@@ -45,7 +46,7 @@ test("an app's sampled trace is continued at 0 %, through one span of each agent
   expect(mesh.spans).toEqual([]);
 });
 
-test("an earlier refusal holds at 100 %, and passes byte for byte", () => {
+test("an earlier decision not to sample is kept at 100 %, and its header passes unchanged", () => {
   const mesh = new TracedMesh(sampling(100));
   for (const line of [parent("00"), parent("fe"), `${parent("00", "cc")}-more`])
     expect(traceLines(mesh.request([line]))).toEqual([line]);
@@ -54,7 +55,7 @@ test("an earlier refusal holds at 100 %, and passes byte for byte", () => {
   expect(mesh.spans).toEqual([]);
 });
 
-test("only the first agent draws, and the second follows it", () => {
+test("only the first agent makes the sampling decision, and the second follows it", () => {
   const mesh = new TracedMesh(sampling(25));
   mesh.request([], { times: 200 });
   const sampled = mesh.heads.filter((head) => /^traceparent: .*-01$/m.test(head)).length;
@@ -92,13 +93,13 @@ test("an invalid traceparent starts a new trace, without its tracestate", () => 
   }
 });
 
-test("a later version goes on as 00, with the random flag and without unknown ones", () => {
+test("a later traceparent version is forwarded as 00, with the random flag and without unknown flags", () => {
   const mesh = new TracedMesh(sampling(0));
   const head = mesh.request([`TraceParent: \tcc-${TRACE}-${PARENT}-ff-more `]);
   expect(traceLines(head)).toEqual([`traceparent: 00-${TRACE}-${mesh.take().server?.spanId}-03`]);
 });
 
-test("B3 is continued in the form and width in which it came, and as W3C", () => {
+test("B3 is continued in its original form and id width, and also as W3C", () => {
   const mesh = new TracedMesh(sampling(100));
   const short = TRACE.slice(16);
   for (const [state, sent] of [
@@ -135,7 +136,7 @@ test("W3C wins over B3, whose other trace passes unchanged", () => {
   ]);
 });
 
-test("a B3 decision without ids is no second trace, so it cuts none", () => {
+test("a B3 sampling decision without ids does not break the existing trace", () => {
   const mesh = new TracedMesh(sampling(0), providerDocuments(", propagation: [B3]"));
   for (const lines of [
     [parent("01"), "x-b3-sampled: 1"],
@@ -172,7 +173,7 @@ test("a route that removes traceparent wins", () => {
   expect(traceLines(new TracedMesh(sampling(0) + route).request([parent("01")]))).toEqual([]);
 });
 
-test("custom tags replace ours, and a peer's bytes become short, valid text", () => {
+test("custom tags override built-in ones, and a peer's bytes become short, valid text", () => {
   const tags = [
     "url.path: { literal: { value: hidden } }",
     "tenant: { header: { name: X-Tenant } }, absent: { header: { name: x-no } }",
@@ -202,7 +203,7 @@ test("spans of one endpoint each have their own status", () => {
   }
 });
 
-test("a gRPC status is the client's error, and the server's only if it blames the server", () => {
+test("a gRPC failure is an error of the client span, and of the server span only for server faults", () => {
   const mesh = new TracedMesh(sampling(100));
   const errors = [0, 5, 13].map((status) => {
     mesh.appResponse = `HTTP/1.1 200 OK\r\ngrpc-status: ${status}\r\ncontent-length: 0\r\n\r\n`;
@@ -267,7 +268,7 @@ test("the spans of a gRPC call over HTTP/2 last until its trailers, and have the
   expect(mesh.bugs).toEqual([]);
 });
 
-test("the tries of a request share one span, and a held request's span includes its wait", () => {
+test("the attempts of a request share one span, and a paused request's span includes its wait", () => {
   const to = "route: [{ destination: { host: server } }]";
   const fault =
     "delay: { fixedDelay: 0.2s, percent: 100 }, abort: { httpStatus: 418, percentage: { value: 100 } }";
@@ -287,7 +288,7 @@ test("the tries of a request share one span, and a held request's span includes 
   expect(client?.tags["http.request.resend_count"]).toBe(2);
 });
 
-test("a refusal is the client's error and names its decision; a broken body is an error of both", () => {
+test("a denial is an error of the client span and records its decision; a broken body is a server error too", () => {
   const deny = `---
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy

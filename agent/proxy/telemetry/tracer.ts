@@ -1,4 +1,4 @@
-// A data thread's tracing: continues or starts the trace of a request, and decides whether it gets a span.
+// A data thread's tracer: continues or starts a request's trace, and makes the sampling decision.
 // An unsampled request allocates nothing, unless it has B3 headers.
 import type { Random } from "../../base/clock.ts";
 import type { Tracing } from "../../policy/telemetry.ts";
@@ -16,16 +16,16 @@ const FREE_SPANS_MAX = 256;
 export interface TracerDeps {
   readonly proxy: ProxyContext;
   readonly exporter: OtlpExporter;
-  /** For ids and sampling. Its sequence must differ from that of every other thread of the mesh. */
+  /** For ids and sampling. Its sequence must differ from that of every other thread in the mesh. */
   readonly random: Random;
-  /** Milliseconds since the epoch, read now and with a fraction. */
+  /** The current Unix time in milliseconds, with a fraction. */
   preciseWallMs(): number;
-  /** A variable of the agent's environment. */
+  /** Reads an environment variable of the agent. */
   variable(name: string): string | undefined;
 }
 
 interface Source extends SpanSource {
-  /** Bits of the rule's formats. */
+  /** Bit mask of the rule's propagation formats. */
   readonly formats: number;
 }
 
@@ -36,14 +36,14 @@ export class Tracer implements RequestTracer {
   readonly #spans: Span[] = [];
   readonly #spanDeps: SpanDeps;
   readonly #unsampled: RequestTrace;
-  /** Of the request at hand: the formats to write, and its side. */
+  /** The formats to write for the current request, and its side. */
   #formats = 0;
   #isClient = false;
 
   constructor(deps: TracerDeps) {
     this.#deps = deps;
     const propagate: RequestTrace["propagate"] = (head, plan, tail) => {
-      // A destination that the mesh does not know gets the request as the app wrote it.
+      // A destination outside the mesh gets the request's trace headers unchanged.
       if (this.#isClient && plan.cluster?.view.service === undefined) return;
       // A route's own edits of trace headers win.
       this.#context.write(this.#formats & ~formatsAmong(plan.request.drops), head, tail);
@@ -66,7 +66,8 @@ export class Tracer implements RequestTracer {
     context.read(head);
     const decided = context.isSampled;
     if (decided === undefined && rule.percent === 0) return undefined;
-    // An earlier refusal passes unchanged, and is only repeated in the formats that it lacks.
+    // An earlier decision not to sample passes unchanged, and is only added in the formats that
+    // lack it.
     const formats =
       decided === false ? source.formats & ~context.formats : source.formats | context.formats;
     this.#formats = formats & ~context.otherFormats;
@@ -80,7 +81,7 @@ export class Tracer implements RequestTracer {
     return span;
   }
 
-  /** Undefined: the rule is of an earlier snapshot, whose workload is gone. */
+  /** Returns undefined for a rule from an earlier snapshot whose workload is gone. */
   #newSource(rule: Tracing): Source | undefined {
     const { proxy, exporter, variable } = this.#deps;
     const { view } = proxy;

@@ -1,5 +1,6 @@
-// Apps that reset, cut short, answer nonsense or not at all, clients that hang up, endpoints that are not there, limits and swaps in
-// between, from a seed: at the end nothing is left open, counted or caught.
+// Seeded chaos test. Apps reset, truncate, send garbage or stay silent. Clients disconnect,
+// endpoints are missing, limits apply and snapshots change. At the end nothing may stay open or
+// counted, and no exception may be caught.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import {
@@ -110,6 +111,6 @@ function run(seed: number): void {
   expect(slots).toEqual([0, 0, 0, 0, 0, 0, 0]);
 }
 
-test("whatever goes wrong, in whatever order, nothing stays open, counted or caught", () => {
+test("random failures in any order leak no connection or counter, and throw nothing", () => {
   for (let seed = 1; seed <= SEEDS; seed++) run(seed);
 });

@@ -1,7 +1,7 @@
-// Faults at the socket seam, at every step of every kind of exchange: each scenario is run once to count the steps that the agent's
-// streams take (opened, written, data, end, writable), then once more for each step and each fault: a write of which one byte or
-// nothing is taken, a reset, an early end, a peer that falls silent. Whatever happens, the exchange comes to an end within the agent's
-// deadlines, and nothing stays open, lent or counted.
+// Injects socket faults at every step of every kind of exchange. Each scenario runs once to count
+// the steps of the agent's streams (opened, written, data, end, writable). It then runs once for
+// each step and fault: a write of one byte or none, a reset, an early end, a silent peer. The
+// exchange must end within the agent's deadlines, and nothing may stay open, lent or counted.
 import { describe, expect, test } from "bun:test";
 import { countLent } from "../../../test/support/base/buffer-leaks.ts";
 import { SCENARIOS, type Scenario } from "../../../test/support/http/exchange-scenarios.ts";
@@ -19,18 +19,21 @@ import type { Exchange } from "../http/exchange.ts";
 import type { HttpContext } from "../http/http-context.ts";
 
 const DEADLINES = { ...QUICK, idleTimeoutMs: 60_000 };
-/** Between two things the client says nothing may happen: then it happens to its connection, or to the app's. */
+/**
+ * Between two client actions there may be no step. The fault then hits the waiting client's
+ * connection, or the app's.
+ */
 type FaultPoint = Step | "client waits" | "app waits";
 
 interface Run {
   readonly steps: Steps<FaultPoint>;
   readonly hop: Hop;
-  /** Requests, once there was time for all but deadlines. */
+  /** Requests still in progress after everything but the deadlines had time to run. */
   readonly underWay: number;
   readonly lent: () => number;
 }
 
-/** Runs it with the fault at that step; -1: nowhere. */
+/** Runs the scenario with the fault at step `at`. -1 injects no fault. */
 function run(scenario: Scenario, options: HopOptions, at: number, fault: Fault | undefined): Run {
   const hop = new Hop(scenario.makeApp(), { ...options, config: DEADLINES });
   scenario.prepare?.(hop);
@@ -59,7 +62,7 @@ function run(scenario: Scenario, options: HopOptions, at: number, fault: Fault |
   }
   hop.pass(AT_ONCE_MS);
   const underWay = hop.mesh.client.slots.read(12);
-  // Past all deadlines but that of an idle connection.
+  // Past all deadlines except the idle timeout.
   hop.pass(12_000);
   return {
     steps,
@@ -69,7 +72,7 @@ function run(scenario: Scenario, options: HopOptions, at: number, fault: Fault |
   };
 }
 
-/** In which states of an exchange something was made to fail: request's body and answer. */
+/** The exchange states, of request body and response, in which a fault was injected. */
 const failedIn = new Set<string>();
 
 function watchStates(context: HttpContext): () => string {
@@ -102,21 +105,23 @@ function checkFailed(
   const failed = run(scenario, options, at, fault);
   const { hop } = failed;
   const where = { at, step: baseline.steps.points[at], fault };
-  // No request is under way any more, though nobody hung up: neither counted, nor holding a buffer, nor waiting for a turn.
+  // Although no peer disconnected, no request may still be counted, hold a buffer or wait in a
+  // queue.
   const counted = [11, 12, 13, 100].map((slot) => hop.mesh.client.slots.read(slot));
   expect({ ...where, counted, lent: failed.lent() }).toEqual({
     ...where,
     counted: [0, 0, 0, 0],
     lent: 0,
   });
-  // What the kernel tells of is not left to a deadline; of a tunnel one direction may end and the other go on.
+  // A fault that the kernel reports must end the exchange without waiting for a deadline. A tunnel
+  // may continue in one direction.
   const underWay = isReported(fault) && !scenario.isTunnel ? 0 : failed.underWay;
   expect({ ...where, underWay: failed.underWay }).toEqual({ ...where, underWay });
-  // Whom the agent has hung up on it does not keep.
+  // The agent keeps no connection that it has closed.
   const { plane } = hop.mesh[options.way === "inbound" ? "server" : "client"];
   const connections = hop.isOver ? 0 : plane.openConnections;
   expect({ ...where, connections: plane.openConnections }).toEqual({ ...where, connections });
-  // A short write or a full socket is no failure.
+  // A short write or a full socket must not change the result.
   const text = fault.is === "takes" ? baseline.hop.client.text : hop.client.text;
   expect({ ...where, text: hop.client.text }).toEqual({ ...where, text });
   hop.expectNothingLeft();
@@ -127,7 +132,7 @@ describe.each(Object.entries(SCENARIOS))("%s", (_name, scenario) => {
   const ways = scenario.prepare === undefined ? WAYS : (["outbound"] as const);
 
   test.each(ways)(
-    "%s: ends within its deadlines and leaves nothing, whatever fails at whichever step",
+    "%s: any fault at any step ends within the deadlines and leaks nothing",
     (way) => {
       const baseline = run(scenario, { way }, -1, undefined);
       expect(baseline.hop.client.text).toEndWith(scenario.ends);
@@ -141,7 +146,7 @@ describe.each(Object.entries(SCENARIOS))("%s", (_name, scenario) => {
   );
 });
 
-test("all states of an exchange were failed in", () => {
+test("faults were injected in every state of an exchange", () => {
   expect([...failedIn].sort()).toEqual([
     "a head is coming",
     "answered, and not all of it taken",

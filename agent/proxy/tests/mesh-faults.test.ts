@@ -1,5 +1,5 @@
-// Faults at the socket seam with two agents in the way, at every step that a stream of either takes: the client's, the app's, and whatever
-// is between the agents. faults.test.ts has the same of one agent.
+// Injects socket faults into exchanges through two agents, at every step of every stream: the
+// client's, the app's and those between the agents. faults.test.ts does the same for one agent.
 import { describe, expect, test } from "bun:test";
 import { countLent } from "../../../test/support/base/buffer-leaks.ts";
 import { SCENARIOS, type Scenario } from "../../../test/support/http/exchange-scenarios.ts";
@@ -17,10 +17,10 @@ import type { Fault } from "../../../test/support/network/memory-stream.ts";
 const DEADLINES = { ...QUICK, idleTimeoutMs: 60_000 };
 const WIRES: readonly Wire[] = ["own connection", "shared connection", "HBONE"];
 const isFull = process.env["IRONMESH_TIER"] === "full";
-/** In the fast tier every so-manieth step is failed, another first one for each fault. */
+/** The fast tier fails only every STRIDE-th step, starting at a different step for each fault. */
 const STRIDE = isFull ? 1 : 3;
 
-/** Opaque connections, which the exchanges of exchange-scenarios.ts are not. */
+/** Scenarios for opaque connections, which exchange-scenarios.ts does not cover. */
 const LARGE = "x".repeat(150_000);
 const OPAQUE: Readonly<Record<string, Scenario>> = {
   "bytes there and back": {
@@ -52,12 +52,12 @@ const OPAQUE: Readonly<Record<string, Scenario>> = {
 interface Run {
   readonly steps: Steps;
   readonly hop: Hop;
-  /** Requests, once there was time for all but deadlines. */
+  /** Requests still in progress after everything but the deadlines had time to run. */
   readonly underWay: number;
   readonly lent: () => number;
 }
 
-/** Runs it with the fault at that step; -1: nowhere. */
+/** Runs the scenario with the fault at step `at`. -1 injects no fault. */
 function run(scenario: Scenario, wire: Wire, at: number, fault: Fault | undefined): Run {
   const protocol = Object.values(OPAQUE).includes(scenario) ? "tcp" : "http";
   const hop = new Hop(scenario.makeApp(), { way: "mesh", wire, protocol, config: DEADLINES });
@@ -72,7 +72,7 @@ function run(scenario: Scenario, wire: Wire, at: number, fault: Fault | undefine
   }
   hop.pass(AT_ONCE_MS);
   const underWay = hop.mesh.client.slots.read(12);
-  hop.pass(12_000); // past all deadlines but that of an idle connection
+  hop.pass(12_000); // Past all deadlines except the idle timeout.
   return {
     steps,
     hop,
@@ -97,15 +97,17 @@ function checkFailed(
     counted: [0, 0, 0, 0],
     lent: 0,
   });
-  // What the kernel tells of is not left to a deadline; of a tunnel one direction may end and the other go on.
+  // A fault that the kernel reports must end the exchange without waiting for a deadline. A tunnel
+  // may continue in one direction.
   const underWay = isReported(fault) && scenario.isTunnel !== true ? 0 : failed.underWay;
   expect({ ...where, underWay: failed.underWay }).toEqual({ ...where, underWay });
-  // A short write or a full socket is no failure.
+  // A short write or a full socket must not change the result.
   const text = fault.is === "takes" ? baseline.hop.client.text : hop.client.text;
   expect({ ...where, text: hop.client.text }).toEqual({ ...where, text });
-  hop.pass(120_000); // connections between agents are kept for a while
+  hop.pass(120_000); // Connections between agents are kept for a while.
   hop.expectNothingLeft();
-  // Below a connection between agents the kernel sees that its peer is silent (agent/os/tls/dead-peer.ts), and there is none here.
+  // Between agents the kernel detects a silent peer (agent/os/tls/dead-peer.ts), and this
+  // simulation has no kernel.
   const open = fault.is === "peer_falls_silent" ? failed.steps.open : 0;
   expect({ ...where, open: failed.steps.open }).toEqual({ ...where, open });
 }

@@ -1,4 +1,4 @@
-// The data path of a process that was replaced (record 80).
+// Tests the data path of a process that an upgrade replaced (ADR 80).
 import { expect, test } from "bun:test";
 import { GET_FIELDS, Http2End } from "../../../test/support/http/http2-end.ts";
 import { ServerHop } from "../../../test/support/http/http2-hop.ts";
@@ -19,7 +19,7 @@ function expectFlowing(hop: ServerHop): void {
   expect(hop.pass().client.take()).toEqual(["DATA 1 more"]);
 }
 
-test("a silent stream outlives the 15 minutes of earlier versions, and its client is sent elsewhere", () => {
+test("a silent stream in a replaced process outlives 15 minutes, and its client gets GOAWAY", () => {
   const hop = streaming();
   hop.host.plane.handOver(Number.POSITIVE_INFINITY);
   expect(hop.pass(4 * IDLE_GRACE_MS).client.take()).toContain(LAST_GOAWAY);

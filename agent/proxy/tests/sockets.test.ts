@@ -1,6 +1,7 @@
-// The data path on real sockets of this machine's loopback, with send buffers so small that writes are short and sockets full, and with
-// clients and apps that reset, end, stall and take their time, from a seed. At the end no descriptor, buffer, slot or connection is
-// left, and who did nothing wrong got exactly his answer.
+// Seeded test of the data path on real loopback sockets. Send buffers are so small that writes are
+// short and sockets fill up. Clients and apps reset, end, stall and delay. At the end no
+// descriptor, buffer, slot or connection may be left, and well-behaved clients must have their
+// exact response.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import {
@@ -31,7 +32,7 @@ import { DATA_PLANE_DEFAULTS } from "../connection/config.ts";
 import { DataPlane } from "../data-plane.ts";
 
 const SO_SNDBUF = 7;
-/** The kernel's least: 4,608 bytes. */
+/** The kernel raises this to its minimum of 4,608 bytes. */
 const SMALLEST = 1;
 const EXCHANGES = Number(process.env["FAULT_EXCHANGES"] ?? 300);
 const SEED = Number(process.env["FAULT_SEED"] ?? Date.now() % 2 ** 31);
@@ -124,7 +125,7 @@ describe.each([
     loop.stop();
   });
 
-  test(`${EXCHANGES} exchanges of every temper, seed ${SEED}`, async () => {
+  test(`${EXCHANGES} exchanges with random faults leak nothing, seed ${SEED}`, async () => {
     const { port } = localEnd(loop, listener.fd);
     const before = descriptors();
     const lent = countLent(plane.context.buffers);
@@ -135,7 +136,7 @@ describe.each([
     };
     await Promise.all(Array.from({ length: AT_ONCE }, one));
     expect(bugs).toEqual([]);
-    // Some did nothing wrong, and met an app that did nothing wrong.
+    // Some well-behaved clients must have met a well-behaved app.
     expect(served).toBeGreaterThan(EXCHANGES / 10);
     await until(
       () => plane.openConnections === 0 && slots.read(12) === 0 && slots.read(100) === 0,
@@ -153,7 +154,7 @@ describe.each([
   }, 60_000);
 });
 
-/** The real network, whose sockets take little at a time. */
+/** The real network, with the smallest send buffers. */
 function smallBuffers(loop: Loop): Network {
   const { bytes } = loop.arena;
   return {
@@ -167,7 +168,7 @@ function smallBuffers(loop: Loop): Network {
   };
 }
 
-/** Reads requests by their heads and bodies, roughly; answers well, or not. */
+/** Roughly parses requests, and either responds correctly or misbehaves. */
 function serveBadly(socket: Socket, random: SeededRandom): void {
   let text = "";
   const later = (ms: number, run: () => void): void => void setTimeout(run, random.unit() * ms);
@@ -197,7 +198,10 @@ function serveBadly(socket: Socket, random: SeededRandom): void {
   });
 }
 
-/** One connection with one request; whether it got its answer whole. */
+/**
+ * Sends one request on a new connection, sometimes misbehaving. Returns whether the whole response
+ * arrived.
+ */
 function requestRandomly(port: number, random: SeededRandom): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = createConnection({ port, host: "127.0.0.1", allowHalfOpen: true });

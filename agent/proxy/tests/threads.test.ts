@@ -1,4 +1,5 @@
-// Limits hold per agent: four data planes that share their slots, as an agent's threads do, count as one.
+// Tests that limits apply per agent. Four data planes that share their slots, as an agent's threads
+// do, count as one.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import {
@@ -35,7 +36,7 @@ function fourThreads(changes: Partial<Cluster>, config = {}) {
 const respondOnce = (app: TextEnd): void =>
   app.send("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n");
 
-test("maxConnections and maxPendingRequests hold over all threads, and a freed connection serves another thread", () => {
+test("maxConnections and maxPendingRequests apply across threads, and a freed connection serves another thread", () => {
   const limits = { ...cluster().limits, maxConnections: 2, maxPendingRequests: 2 };
   const { mesh, slots, threads, dial } = fourThreads({ limits });
   const apps: TextEnd[] = [];
@@ -50,14 +51,14 @@ test("maxConnections and maxPendingRequests hold over all threads, and a freed c
   expect(clients.filter((c) => c.text.startsWith("HTTP/1.1 503")).length).toBe(4);
   for (const app of apps) app.onText = () => respondOnce(app);
   for (const app of apps) respondOnce(app);
-  mesh.clock.pass(1000); // no thread closes on its own: the waiting ones must be given way
+  mesh.clock.pass(1000); // No thread closes its connection unprompted, so idle ones must be released for the waiting requests.
   expect(clients.filter((c) => c.text.startsWith("HTTP/1.1 200")).length).toBe(4);
   expect([10, 11, 12, 13].map((slot) => slots.read(slot))).toEqual([expect.any(Number), 0, 0, 0]);
   expect(slots.read(10)).toBeLessThanOrEqual(2);
   expect(mesh.bugs).toEqual([]);
 });
 
-test("failures that four threads saw one each of eject together", () => {
+test("one failure on each of four threads adds up to an ejection", () => {
   const outlier = {
     consecutive5xx: 4,
     consecutiveGatewayErrors: 0,

@@ -1,4 +1,4 @@
-// Where datagrams were going, by the mesh's tables.
+// Resolves the original destination of datagrams to a cluster or a local workload port.
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import { reachedPort } from "../../policy/authz/clauses.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
@@ -14,13 +14,13 @@ const LOOPBACK = "127.0.0.1";
 
 export interface UdpPlan {
   readonly cluster: UpstreamCluster;
-  /** The endpoint that was meant by its own address. */
+  /** Set if an endpoint was addressed directly. */
   readonly pinned: Target | undefined;
-  /** As logs name it. Absent: the service's own way. */
+  /** The route name for logs. Absent for the service's default route. */
   readonly route?: string;
 }
 
-/** Undefined: nobody declared that for UDP. */
+/** Returns undefined if the destination is not declared for UDP. */
 export function udpPlanFor(
   proxy: ProxyContext,
   client: ClientView,
@@ -41,7 +41,10 @@ export function udpPlanFor(
   return plan?.cluster && { cluster: plan.cluster, pinned: plan.pinned };
 }
 
-/** A declared port is guarded on every address of the host, also on one that no snapshot names. */
+/**
+ * A declared port is protected on every address of the host, including addresses that no snapshot
+ * lists.
+ */
 function localEndpoint(
   { deps }: ProxyContext,
   { mesh: { tables } }: ClientView,
@@ -54,7 +57,7 @@ function localEndpoint(
     : undefined;
 }
 
-/** Of a peer's session. */
+/** Returns the arrival of a peer's session. */
 export const arrivalOf = ({ mesh }: Stream): Arrival & { readonly is: "mesh" } => ({
   is: "mesh",
   serverName: mesh?.serverName ?? "",
@@ -62,7 +65,7 @@ export const arrivalOf = ({ mesh }: Stream): Arrival & { readonly is: "mesh" } =
   at: mesh?.at,
 });
 
-/** As inboundFor() for connections. */
+/** The UDP counterpart of inboundFor(). */
 export function udpInboundFor(view: MeshView, arrival: Arrival): Inbound | undefined {
   const at =
     arrival.is === "mesh"

@@ -1,14 +1,14 @@
-// Datagrams of a flow whose destination is a host name that was not looked up yet.
+// Buffers the datagrams of a flow whose destination host name is not resolved yet.
 import type { UpstreamCluster, Waiter } from "../upstream/upstream-cluster.ts";
 
-/** A thread may have 4,096 such flows of each workload. */
+/** Per flow. A thread may have 4,096 such flows per workload. */
 export const EARLY_BYTES_MAX = 8_192;
 
 export interface EarlyDeps {
   nowMs(): number;
-  /** How long they are kept. */
+  /** How long datagrams are buffered. */
   readonly keepMs: number;
-  /** The name is known by now, or is not to be had. */
+  /** Called once the name is resolved or has failed to resolve. */
   send(datagram: Uint8Array): void;
   drop(datagrams: number): void;
 }

@@ -1,4 +1,4 @@
-// RateLimits of the called workload, or of a gateway's, applied to one flow.
+// Applies the RateLimits of the destination workload, or of a gateway's workload, to one UDP flow.
 import type { Caller } from "../../policy/request-view.ts";
 import { deniedAt, type Inbound } from "../context/arrival.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
@@ -6,7 +6,7 @@ import { limiterOf } from "../filters/admission.ts";
 import type { RateLimiter } from "../filters/rate-limit.ts";
 
 export class FlowLimit {
-  /** Of the first datagram that a limit had no room for. */
+  /** The decision id of the first datagram that was rate limited. */
   decision: string | undefined;
   readonly #proxy: ProxyContext;
   readonly #caller: Caller;
@@ -20,13 +20,16 @@ export class FlowLimit {
     this.#limiter = limiterOf(proxy, inbound);
   }
 
-  /** A new snapshot. */
+  /** Applies a new snapshot. */
   update(inbound: Inbound): void {
     this.#inbound = inbound;
     this.#limiter = limiterOf(this.#proxy, inbound);
   }
 
-  /** Has a decision noted for the first one: a flow that goes on too fast costs no more. */
+  /**
+   * True if the datagram must be dropped. Only the first drop records a decision, so a flow that
+   * stays too fast costs nothing more.
+   */
   refuses(nowMs: number): boolean {
     const limiter = this.#limiter;
     if (limiter === undefined) return false;

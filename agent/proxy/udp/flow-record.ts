@@ -1,12 +1,13 @@
-// The access record of a flow: a connection's, and how many datagrams went each way.
+// Builds the access log record of a UDP flow: the fields of a connection, plus datagram counts in
+// each direction.
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 import { type ConnectionFacts, connectionRecord } from "../context/connection-record.ts";
 
 export interface FlowCounters {
-  /** From downstream, and passed on. */
+  /** Datagrams from downstream that were forwarded. */
   received: number;
   receivedBytes: number;
-  /** To downstream. */
+  /** Datagrams sent to downstream. */
   sent: number;
   sentBytes: number;
 }

@@ -1,14 +1,14 @@
-// Flows by key, bounded: one more than allowed ends the longest silent of the oldest. They are in the order they were made, so only the
-// first few are looked at; a flood of new flows passes over flows that are in use.
+// A bounded table of UDP flows. When it is full, it evicts the longest idle of its oldest few
+// flows. So eviction is cheap, and a flood of new flows spares those in use.
 
 export interface Flow {
-  /** When a datagram came last, in either direction. */
+  /** Time of the last datagram in either direction. */
   readonly lastMs: number;
   readonly isOver: boolean;
   end(): void;
 }
 
-/** How many of the oldest are compared. */
+/** Number of oldest flows compared for eviction. */
 const EVICTION_SAMPLE = 16;
 
 export class FlowTable<Key, F extends Flow> {
@@ -22,7 +22,7 @@ export class FlowTable<Key, F extends Flow> {
   get size(): number {
     return this.#flows.size;
   }
-  /** Undefined too when it ended by itself. */
+  /** Also returns undefined for a flow that has ended by itself. */
   get(key: Key): F | undefined {
     const flow = this.#flows.get(key);
     if (flow?.isOver !== true) return flow;
@@ -50,7 +50,7 @@ export class FlowTable<Key, F extends Flow> {
     for (const [key, flow] of this.#flows) if (holds(flow)) this.#end(key, flow);
   }
 
-  /** The longest silent of the oldest. False: there is none. */
+  /** Evicts the longest idle of the oldest flows. Returns false if the table is empty. */
   endOne(): boolean {
     let found: [Key, F] | undefined;
     let compared = 0;

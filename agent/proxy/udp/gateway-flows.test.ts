@@ -1,4 +1,4 @@
-// UDPRoutes at the edge.
+// Tests UDPRoutes at a gateway.
 import { describe, expect, test } from "bun:test";
 import { gateway, warningsOf } from "../../../test/support/gateway/gateway-api-yaml.ts";
 import { GATEWAY_WORKLOAD } from "../../../test/support/gateway/gateway-mesh.ts";
@@ -7,7 +7,7 @@ import { UdpGateway } from "../../../test/support/gateway/udp-gateway.ts";
 const listener = (port: number, more = ""): string =>
   `{ name: dns-${port}, port: ${port}, protocol: UDP${more} }`;
 const DNS = gateway(`[${listener(53)}]`);
-/** `to`: `NAME` or `NAME=WEIGHT`, each. */
+/** Each item of `to` is `NAME` or `NAME=WEIGHT`. */
 const udp = (to: readonly string[], parent = "name: public", metadata = "name: dns"): string => `
 apiVersion: gateway.networking.k8s.io/v1alpha2
 kind: UDPRoute
@@ -31,7 +31,7 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, ${spec} }
 const OTHER = { from: "203.0.113.9" };
 
 describe("a gateway's UDP port", () => {
-  test("leads a client to the service of its UDPRoute, and answers from where it was asked", () => {
+  test("forwards to the service of its UDPRoute, and replies from the address that the client used", () => {
     const edge = new UdpGateway(DNS + udp(["one"]));
     expect(edge.send(53)).toBe("one");
     expect(edge.send(53, { at: "10.0.0.77" })).toBe("one");
@@ -43,7 +43,7 @@ describe("a gateway's UDP port", () => {
     expect(edge.send(53)).toBe("two");
   });
 
-  test("is beside a TCP port of the same number", () => {
+  test("can coexist with a TCP port of the same number", () => {
     const tcp = "{ name: tcp, port: 53, protocol: TCP }";
     const edge = new UdpGateway(gateway(`[${tcp}, ${listener(53)}]`) + udp(["one"]));
     expect(edge.send(53)).toBe("one");
@@ -51,7 +51,7 @@ describe("a gateway's UDP port", () => {
     expect([gateways?.length, udpGateways?.length]).toEqual([1, 1]);
   });
 
-  test("takes the route that names its listener, by name or port", () => {
+  test("uses the route that names its listener, by name or port", () => {
     const both = gateway(`[${listener(53)}, ${listener(54)}]`);
     for (const [parent, first, second] of [
       ["name: public", "one", "one"],
@@ -82,7 +82,7 @@ describe("a gateway's UDP port", () => {
     ]);
   });
 
-  test("keeps a client at its backend, also when weights change, until it is silent for long", () => {
+  test("keeps a client on its backend across weight changes, until its flow is idle", () => {
     const edge = new UdpGateway(DNS + udp(["one"]), { flowIdleMs: 1_000 });
     for (let i = 0; i < 5; i++) {
       expect(edge.send(53)).toBe("one");
@@ -96,7 +96,7 @@ describe("a gateway's UDP port", () => {
     expect(edge.send(53)).toBe("three");
   });
 
-  test("admits clients by address and port, as AuthorizationPolicies of the gateway's Workload say", () => {
+  test("admits clients by address and port under the AuthorizationPolicies of the gateway's Workload", () => {
     const routes = gateway(`[${listener(53)}, ${listener(54)}]`) + udp(["one"]);
     const only = (rule: string): string => policy(`rules: [{ ${rule} }]`);
     for (const [rule, first, second, other] of [
@@ -110,7 +110,7 @@ describe("a gateway's UDP port", () => {
     }
   });
 
-  test("has policies that name its Gateway, and none for the same port of TCP", () => {
+  test("applies policies for its own Gateway, and not those for a TCP Gateway on the same port", () => {
     const tcp = gateway("[{ name: tcp, port: 53, protocol: TCP }]", "", "name: other");
     for (const [name, reply] of [
       ["public", "nothing"],
@@ -129,7 +129,7 @@ spec: { targetRefs: [${target}], action: DENY, rules: [{}] }
     }
   });
 
-  test("judges each client anew when policies change; a refused one is one decision", () => {
+  test("reauthorizes each client when policies change, and closes a denied flow once", () => {
     const edge = new UdpGateway(DNS + udp(["one"]));
     expect(edge.send(53)).toBe("one");
     edge.use(DNS + udp(["one"]) + policy("action: DENY, rules: [{}]"));
@@ -140,7 +140,7 @@ spec: { targetRefs: [${target}], action: DENY, rules: [{}] }
     expect(edge.send(53)).toBe("one");
   });
 
-  test("has room for so many clients; the longest silent gives way, and refused clients push out none", () => {
+  test("evicts a flow at the flow limit, but never for a denied client", () => {
     const blocks = policy("rules: [{ from: [{ source: { ipBlocks: [198.51.100.0/24] } }] }]");
     const edge = new UdpGateway(DNS + udp(["one"]) + blocks, { flowsMax: 2 });
     for (const fromPort of [1, 2]) edge.send(53, { fromPort });
@@ -168,7 +168,7 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: f
     ]);
   });
 
-  test("has a line in the access log and figures for each client, which has no identity", () => {
+  test("logs and counts each client's flow, without an identity", () => {
     const edge = new UdpGateway(DNS + udp(["one"]));
     edge.send(53);
     edge.send(53);
@@ -188,7 +188,7 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: f
     expect(client.count("ironmesh_udp_received_datagrams_total")).toBe(2);
   });
 
-  test("is not served where clients come by a load balancer's PROXY protocol", () => {
+  test("is not served if the Workload uses the PROXY protocol", () => {
     const edge = new UdpGateway(DNS + udp(["one"]));
     const agent = "process: { agent: true }";
     edge.use(DNS + udp(["one"]), GATEWAY_WORKLOAD.replace(agent, `${agent}, proxyProtocol: true`));
@@ -199,7 +199,7 @@ spec: { selector: { matchLabels: { istio: ingressgateway } }, limits: [{ name: f
   });
 });
 
-test("a UDPRoute leads to UDP ports alone, of services that it may name", () => {
+test("a UDPRoute forwards only to UDP ports of a service", () => {
   const web = `
 apiVersion: ironmesh.dev/v1
 kind: Workload

@@ -1,5 +1,6 @@
-// Datagrams of clients from outside, at UDP ports that the agent serves as a gateway. All from one client address and port are a flow: policy is asked
-// when it begins and at each change, and its route leads it to one backend.
+// UDP flows of external clients at a gateway port. All datagrams from one client address and port
+// form a flow. It is authorized when it starts and at each snapshot change, and its route sends it
+// to one backend.
 import type { DirectDatagram } from "../../base/net/datagrams.ts";
 import { pickDestination, tcpRouteIn } from "../../policy/lookup/match-route.ts";
 import type { Caller } from "../../policy/request-view.ts";
@@ -23,12 +24,12 @@ export class GatewayFlows {
   readonly #udp: UdpContext;
   readonly #sessions: SessionPool;
   readonly #flows: FlowTable<string, GatewayFlow>;
-  /** Apart, so that clients whom no policy admits push out no others. */
+  /** A separate table, so that denied clients cannot evict others. */
   readonly #refused: FlowTable<string, RefusedFlow>;
 
   readonly #refuse: Refuse;
 
-  /** `refuse` counts a datagram and notes a decision. */
+  /** `refuse` counts a dropped datagram and records a decision. */
   constructor(udp: UdpContext, sessions: SessionPool, refuse: Refuse) {
     this.#udp = udp;
     this.#refuse = refuse;
@@ -84,14 +85,16 @@ export class GatewayFlows {
     return flow;
   }
 
-  /** Costs one decision, not one a datagram. */
+  /** Remembers a rejected flow, so that it costs one decision instead of one per datagram. */
   #remember(key: string, reason: DropReason): RefusedFlow {
     const flow = new RefusedFlow(this.#udp, reason);
     this.#refused.add(key, flow);
     return flow;
   }
 
-  /** `before`: where the flow goes already, and stays if the route still leads there. */
+  /**
+   * `before` is the flow's current cluster. The flow stays there if the route still includes it.
+   */
   #planFor(client: ClientView, port: number, before?: UpstreamCluster): UdpPlan | undefined {
     const routes = gatewayAt(client.mesh, port)?.routes ?? [];
     const route = tcpRouteIn(routes, "");
@@ -108,9 +111,9 @@ export class GatewayFlows {
     return cluster && { cluster, pinned: undefined, route: route.name };
   }
 
-  /** A new snapshot. */
+  /** Applies a new snapshot. */
   refresh(view: MeshView): void {
-    this.#refused.endAll(); // the next datagram of each is judged anew
+    this.#refused.endAll(); // the next datagram of each flow is evaluated again
     this.#flows.endIf((flow) => {
       const outcome = flow.refresh(gatewayInboundAt(view, flow.port));
       if (outcome === "refused") this.#remember(flow.key, "denied");
@@ -143,7 +146,7 @@ interface FlowKey {
   readonly key: string;
   readonly port: number;
   readonly caller: Caller;
-  /** The gateway's identity, by which the flow goes on. */
+  /** The gateway's identity, under which the flow is forwarded. */
   readonly as: string;
 }
 

@@ -1,5 +1,6 @@
-// One caller's flow to a local app: authorized once, and again whenever the snapshot changes. A refused one is remembered, so that a caller
-// who goes on costs one decision and not one a datagram; allowed later, it begins anew.
+// One client's UDP flow to a local app. It is authorized when it starts and whenever the snapshot
+// changes. A denied flow is remembered, so it costs one decision instead of one per datagram. If it
+// is allowed later, it starts afresh.
 
 import { recordedCall } from "../../base/format/logged-call.ts";
 import type { DatagramSocket } from "../../base/net/datagrams.ts";
@@ -22,10 +23,10 @@ import { releaseFlow, type UdpContext } from "./udp-context.ts";
 
 export interface InboundEnds {
   readonly caller: Caller;
-  /** It is counted for it. */
+  /** The share that the flow counts against. */
   readonly share: Share;
   readonly arrival: Arrival;
-  /** Of the caller's agent, or of a caller without one. */
+  /** The source port of the client's agent, or of a client without an agent. */
   readonly peerPort: number;
   reply(bytes: Uint8Array, start: number, end: number): boolean;
 }
@@ -46,7 +47,7 @@ export class InboundFlow implements Flow {
   #isUnreachable = false;
   isOver = false;
 
-  /** The flow is counted by its maker already. */
+  /** The caller has already counted the flow against its share. */
   constructor(udp: UdpContext, inbound: Inbound, ends: InboundEnds) {
     this.#udp = udp;
     this.#inbound = inbound;
@@ -58,7 +59,7 @@ export class InboundFlow implements Flow {
       () => new FlowFamily(udp.proxy.deps.metrics, inboundTraffic(inbound, ends.caller)),
     );
     this.#limit = new FlowLimit(udp.proxy, inbound, ends.caller);
-    // A refusal ends it for figures and log, as it ends a connection.
+    // As for a connection, a denial ends the flow for metrics and the log.
     this.#refusal = refusalOf(udp.proxy, inbound, ends.caller, undefined, true);
     if (this.#refusal === undefined) this.#openApp();
     else this.#finish();
@@ -109,13 +110,13 @@ export class InboundFlow implements Flow {
   #onReply(bytes: Uint8Array, start: number, end: number): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#isUnreachable = false;
-    if (!this.#ends.reply(bytes, start, end)) return; // counted there
+    if (!this.#ends.reply(bytes, start, end)) return; // reply() has counted the drop
     this.#counters.sent++;
     this.#counters.sentBytes += end - start;
     this.#family.sent(end - start);
   }
 
-  /** A new snapshot. */
+  /** Applies a new snapshot. */
   refresh(inbound: Inbound): void {
     const [before, now] = [this.#inbound, inbound].map(({ workload }) =>
       auditPoliciesKey(workload.authorization),

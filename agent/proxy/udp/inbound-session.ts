@@ -1,6 +1,7 @@
-// Our end of a datagram session that a peer's agent dialled: its connection has proven who it is and names one port of one local workload.
+// The accepting end of a datagram session between agents. Its mTLS connection authenticates the
+// peer and names one port of one local workload.
 //
-//   fresh --HELLO, READY--> ready --connection ended, breach--> over
+//   fresh --HELLO, READY--> ready --connection closed, protocol error--> over
 import { type DatagramSocket, TAG_BYTES } from "../../base/net/datagrams.ts";
 import type { Stream } from "../../base/net/net.ts";
 import type { Deadline } from "../../base/timer-wheel.ts";
@@ -22,7 +23,7 @@ import { claimFlow, type UdpContext } from "./udp-context.ts";
 
 export interface InboundSessionFacts {
   readonly meshPort: number;
-  /** Ends when it is over. */
+  /** Called when the session has ended. */
   onOver(session: InboundSession): void;
 }
 
@@ -54,7 +55,7 @@ export class InboundSession extends ErrorBoundary {
   get arrival(): Arrival {
     return arrivalOf(this.#stream);
   }
-  /** Who is called. */
+  /** The identity of the destination workload. */
   get identity(): string {
     return this.#inbound.workload.identity;
   }
@@ -84,7 +85,9 @@ export class InboundSession extends ErrorBoundary {
       onNotSent: (datagrams) => drops.add("not_sent", datagrams),
     });
     if (typeof socket === "string") {
-      this.#udp.proxy.deps.log.warn("no socket for a peer's datagrams", { reason: socket });
+      this.#udp.proxy.deps.log.warn("cannot open a UDP socket for a peer's session", {
+        reason: socket,
+      });
       this.end();
       return;
     }
@@ -140,14 +143,14 @@ export class InboundSession extends ErrorBoundary {
     return isSent;
   }
 
-  /** Asks the dialler for new keys. */
+  /** Requests that the dialling peer opens a new session with new keys. */
   renew(): void {
     if (this.#isOver || this.#socket === undefined || this.#hasRequestedRenewal) return;
     this.#hasRequestedRenewal = true;
     this.#sendMessage(RENEW);
   }
 
-  /** A new snapshot; undefined: nobody declares that port any more. */
+  /** Applies a new snapshot. `inbound` is undefined if the port is no longer declared. */
   refresh(inbound: Inbound | undefined): void {
     if (inbound === undefined) {
       this.end();

@@ -1,4 +1,5 @@
-// One local program's datagrams towards one destination: an endpoint chosen once, and answers that seem to come from where it sent to.
+// The UDP flow of one local program to one destination. The endpoint is chosen once, and replies
+// appear to come from the original destination.
 
 import { recordedCall } from "../../base/format/logged-call.ts";
 import type { DatagramSocket, ReplySender } from "../../base/net/datagrams.ts";
@@ -21,10 +22,10 @@ import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import type { SessionPool } from "./session-pool.ts";
 import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
 
-/** Additions to the flow of a gateway's client. */
+/** Extra state for the flow of a gateway's client. */
 interface GatewayClient {
   readonly replySender: ReplySender;
-  /** By a new snapshot, from the cluster that it goes to. */
+  /** Routes the flow again under a new snapshot. `before` is its current cluster. */
   replan(client: ClientView, before: UpstreamCluster): UdpPlan | undefined;
 }
 
@@ -32,9 +33,9 @@ export interface OutboundEnds {
   readonly id: number;
   readonly from: OriginalDestination;
   readonly original: OriginalDestination;
-  /** It is counted for it. */
+  /** The share that the flow counts against. */
   readonly caller: Share;
-  /** Of a gateway's client. Absent: a program of this host sends. */
+  /** Set for a gateway's client. Absent if the sender is a local program. */
   readonly gatewayClient?: GatewayClient;
 }
 
@@ -55,14 +56,14 @@ export class OutboundFlow implements Flow, SessionUser {
   #target: Target | undefined;
   #family: FlowFamily | undefined;
   #session: OutboundSession | undefined;
-  /** Still good while the next one is dialled. */
+  /** The previous session, usable while the next one is dialled. */
   #before: OutboundSession | undefined;
   #plain: DatagramSocket | undefined;
   #early: EarlyDatagrams | undefined;
   #dial: { readonly of: MeshTarget; readonly as: MeshTarget } | undefined;
   isOver = false;
 
-  /** The flow is counted by its maker already, for the agent and at the cluster. */
+  /** The caller has already counted the flow against the agent's and the cluster's limits. */
   constructor(
     udp: UdpContext,
     sessions: SessionPool,
@@ -84,7 +85,7 @@ export class OutboundFlow implements Flow, SessionUser {
     this.lastMs = this.#startMs;
   }
 
-  /** From the program, or the gateway's client. */
+  /** Forwards a datagram from the program or the gateway's client. */
   take(bytes: Uint8Array, start: number, end: number): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#target ??= this.#choose();
@@ -109,7 +110,10 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#early.add(bytes.slice(start, end));
   }
 
-  /** Sessions are shared by all programs that come from one address. */
+  /**
+   * Adds the source address to the target. All programs with the same source address share a
+   * session.
+   */
   #fromProgram(dial: MeshTarget): MeshTarget {
     if (this.#dial?.of !== dial) {
       const { from, gatewayClient } = this.#ends;
@@ -146,7 +150,9 @@ export class OutboundFlow implements Flow, SessionUser {
     return next;
   }
 
-  /** Old keys do until the new ones are there, unless they are spent. */
+  /**
+   * The previous session's keys are used until the new ones are ready, unless they are exhausted.
+   */
   get #stillGood(): OutboundSession | undefined {
     const before = this.#before;
     return before?.state === "retired" && !before.isSpent ? before : undefined;
@@ -198,7 +204,7 @@ export class OutboundFlow implements Flow, SessionUser {
     else this.#fail();
   }
 
-  /** Another endpoint, or the same one anew, for the next datagram. */
+  /** Reports a failure. The next datagram picks an endpoint again, possibly the same one. */
   #fail(): void {
     if (this.#target !== undefined) this.#cluster.report(this.#target, "no_answer");
     this.#leave();
@@ -263,7 +269,10 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#udp.drops.add(reason, datagrams);
   }
 
-  /** A new snapshot. False: nobody declares its destination any more, or other limits have no room. */
+  /**
+   * Applies a new snapshot. Returns false if the destination is no longer declared, or if its new
+   * cluster is at its limit.
+   */
   refresh(): boolean {
     const { view } = this.#udp.proxy;
     if (view === undefined) return false;
@@ -293,19 +302,22 @@ export class OutboundFlow implements Flow, SessionUser {
     else this.#target = target;
   }
 
-  /** By its hash: all flows of one key are to meet at one endpoint, and old ones last as long as their programs. */
+  /**
+   * True if consistent hashing now selects another endpoint. All flows with one key must reach the
+   * same endpoint, and old flows last as long as their programs.
+   */
   #belongsElsewhere(target: Target): boolean {
     return this.#cluster.view.hashKey !== undefined && this.#choose() !== target;
   }
 
-  /** Some host went down or came back. */
+  /** Called when a host goes down or recovers. */
   hostsChanged(): void {
     const target = this.#target;
     if (target === undefined) return;
     if (this.#cluster.shouldFailOver(target) || this.#belongsElsewhere(target)) this.#leave();
   }
 
-  /** `limited`: the decision of a RateLimit that had no room for some datagrams. */
+  /** `limited` is the decision id, if a RateLimit dropped any datagrams. */
   end(limited?: string): void {
     if (this.isOver) return;
     this.isOver = true;

@@ -1,7 +1,8 @@
-// Our end of a datagram session that we dialled: one for each source identity and target, shared by all flows between them.
+// The dialling end of a datagram session between agents. There is one per source identity and
+// target, shared by all flows between them.
 //
-//   dialling --proven, READY--> ready --RENEW, certificate renewed, spent--> retired (hears, sends no more) --lingerMs--> over
-//       \--refused, dialTimeoutMs--> over        \--connection ended--> over
+//   dialling --authenticated, READY--> ready --RENEW, certificate renewed, keys exhausted--> retired (only receives) --lingerMs--> over
+//       \--refused, dialTimeoutMs--> over        \--connection closed--> over
 import type { DatagramSocket } from "../../base/net/datagrams.ts";
 import { TAG_BYTES } from "../../base/net/datagrams.ts";
 import type { MeshTarget, Stream } from "../../base/net/net.ts";
@@ -22,14 +23,14 @@ export interface SessionUser {
   readonly id: number;
   ready(): void;
   onReply(bytes: Uint8Array, start: number, end: number): void;
-  /** The session is over. */
+  /** Called when the session has ended. */
   lost(code: string): void;
 }
 
 export class OutboundSession extends ErrorBoundary {
   readonly as: string;
   readonly users = new Map<number, SessionUser>();
-  /** Bytes that its flows keep for it. */
+  /** Bytes that its flows have queued for it. */
   queuedBytes = 0;
   state: "dialling" | "ready" | "retired" | "over" = "dialling";
   quietSinceMs: number;
@@ -57,7 +58,10 @@ export class OutboundSession extends ErrorBoundary {
     return this.#sealed?.isSpent === true;
   }
 
-  /** False: lost, and counted. Only while it is ready. */
+  /**
+   * Call it only while the session is ready. Returns false if the datagram was dropped, which is
+   * counted.
+   */
   send(flow: number, bytes: Uint8Array, start: number, end: number): boolean {
     const { drops, datagrams } = this.#udp;
     if (end - start > SEALED_PAYLOAD_MAX) {
@@ -73,7 +77,7 @@ export class OutboundSession extends ErrorBoundary {
     return isSent;
   }
 
-  /** Sends no more, and hears for a while what is under way. */
+  /** Stops sending, but keeps receiving in-flight datagrams for lingerMs. */
   retire(): void {
     if (this.state === "over" || this.state === "retired") return;
     if (this.state === "dialling") {

@@ -1,4 +1,5 @@
-// Flows of callers without an agent, where the PeerAuthentication lets them in, and of this host's containers. Policy is asked as for all others.
+// Plaintext UDP flows to local workloads, from local containers and, if the PeerAuthentication
+// permits it, from clients without an agent. They are authorized like all other flows.
 import type { CapturedDatagram } from "../../base/net/datagrams.ts";
 import { externalCaller } from "../connection/callers.ts";
 import { type Inbound, violatesStrictMtls } from "../context/arrival.ts";
@@ -16,7 +17,7 @@ export class PlaintextFlows extends FlowTable<string, InboundFlow> {
     this.#udp = udp;
   }
 
-  /** `identity`: a container's. Undefined: there are too many. */
+  /** `identity` is set for a container. Returns undefined if the connection limit is reached. */
   begin(
     { flowKey, from, to }: CapturedDatagram,
     inbound: Inbound,
@@ -37,7 +38,7 @@ export class PlaintextFlows extends FlowTable<string, InboundFlow> {
     return flow;
   }
 
-  /** A new snapshot. */
+  /** Applies a new snapshot. */
   refresh(view: MeshView): void {
     this.endIf((flow) => {
       const inbound = udpInboundFor(view, flow.arrival);

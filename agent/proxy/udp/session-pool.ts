@@ -1,4 +1,4 @@
-// The datagram sessions that this thread dialled.
+// The pool of datagram sessions that this thread has dialled.
 import type { MeshTarget } from "../../base/net/net.ts";
 import { ALPN_DATAGRAMS } from "../upstream/mesh-alpn.ts";
 import { OutboundSession } from "./outbound-session.ts";
@@ -8,7 +8,7 @@ import type { UdpContext } from "./udp-context.ts";
 export class SessionPool {
   readonly #udp: UdpContext;
   readonly #sessions = new Map<string, OutboundSession>();
-  /** Until when a target that failed is left alone. */
+  /** For each failed target, the time before which it is not dialled again. */
   readonly #failedUntilMs = new Map<string, number>();
 
   #nextFlow = 1;
@@ -17,14 +17,17 @@ export class SessionPool {
     this.#udp = udp;
   }
 
-  /** Identifies a flow within its session: 32 bits. */
+  /** Returns a 32-bit id that identifies a flow within its session. */
   newFlow(): number {
     const id = this.#nextFlow;
     this.#nextFlow = id === 0xffff_ffff ? 1 : id + 1;
     return id;
   }
 
-  /** The session towards an endpoint, dialled if there is none; undefined: that failed a moment ago. */
+  /**
+   * Returns the session to an endpoint, dialling it if necessary. Returns undefined if a dial has
+   * just failed.
+   */
   to(dial: MeshTarget): OutboundSession | undefined {
     const key = `${dial.as} ${dial.source} ${dial.address} ${dial.port} ${dial.serverName} ${dial.peers.join(" ")}`;
     const known = this.#sessions.get(key);
@@ -44,18 +47,18 @@ export class SessionPool {
     return made;
   }
 
-  /** These identities have new certificates, so new keys. */
+  /** Retires the sessions of identities that have new certificates, so that they get new keys. */
   renew(identities: ReadonlySet<string>): void {
     for (const session of [...this.#sessions.values()])
       if (identities.has(session.as)) session.retire();
   }
 
-  /** Nothing more is sent by any; what is under way is still heard. */
+  /** Stops sending on all sessions. In-flight datagrams are still received. */
   retireAll(): void {
     for (const session of [...this.#sessions.values()]) session.retire();
   }
 
-  /** Ends sessions that had no flow for so long. */
+  /** Closes sessions that have had no flow for flowIdleMs. */
   sweep(nowMs: number): void {
     for (const session of [...this.#sessions.values()]) {
       if (session.users.size > 0) session.quietSinceMs = nowMs;

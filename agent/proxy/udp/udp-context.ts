@@ -1,29 +1,44 @@
-// What everything of a thread's datagrams shares, and its bounds.
+// Shared state, limits and drop counters of a thread's UDP proxy.
 import type { DatagramNetwork } from "../../base/net/datagrams.ts";
 import type { Counter } from "../../observe/metrics/series.ts";
 import type { Share } from "../connection/caller-shares.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
 
-/** docs/reference/limits.md names them. */
+/** docs/reference/limits.md lists these for operators. */
 export interface UdpBounds {
-  /** A flow without a datagram in either direction ends after this. Default 60,000, as Envoy's udp_proxy. */
+  /**
+   * Idle timeout of a flow without datagrams in either direction. Default 60,000, as in Envoy's
+   * udp_proxy.
+   */
   readonly flowIdleMs: number;
-  /** Flows of one listener (so of one workload) and thread; one more ends the one of the oldest that is silent longest. Default 4,096. */
+  /**
+   * Maximum flows per listener (so per workload) and thread. One more evicts the longest idle of
+   * the oldest flows. Default 4,096.
+   */
   readonly flowsMax: number;
-  /** The same for what one caller opens at one of our ports, by one session. Default 4,096. */
+  /**
+   * The same limit for the flows of one accepted session, that is, of one caller to one port.
+   * Default 4,096.
+   */
   readonly sessionFlowsMax: number;
-  /** Datagrams a flow keeps while its session is dialled, the oldest dropped first. Default 64. */
+  /**
+   * Datagrams that a flow queues while its session is being dialled. The oldest is dropped first.
+   * Default 64.
+   */
   readonly queueMax: number;
-  /** Bytes that all flows of a session keep. Default 262,144. */
+  /** Bytes that all flows of one session may queue. Default 262,144. */
   readonly queueBytesMax: number;
-  /** How long a session may take to be ready. Default 5,000. */
+  /** Time for a session to become ready. Default 5,000. */
   readonly dialTimeoutMs: number;
-  /** After a session failed nobody dials it anew for so long. Default 250. */
+  /** Delay before a failed session is dialled again. Default 250. */
   readonly redialMs: number;
-  /** What a session with old keys is kept for, to hear what is under way. Default 2,000. */
+  /** How long a session with old keys keeps receiving in-flight datagrams. Default 2,000. */
   readonly lingerMs: number;
-  /** Sessions a thread accepts; one more ends one without flows of the host that has most. Default 1,024: each has a socket at the mesh
-   *  port, and the kernel looks through them one by one. */
+  /**
+   * Maximum accepted sessions per thread. One more closes a session without flows of the host that
+   * has the most. Default 1,024, because each has a socket on the mesh port and the kernel searches
+   * those linearly.
+   */
   readonly acceptedMax: number;
 }
 
@@ -39,36 +54,38 @@ export const UDP_BOUNDS: UdpBounds = {
   acceptedMax: 1_024,
 };
 
-/** Why a datagram was not passed on; label of ironmesh_udp_dropped_total. */
+/** Why a datagram was dropped. A label of ironmesh_udp_dropped_total. */
 export type DropReason =
   /** There is no snapshot yet. */
   | "no_snapshot"
-  /** A listener of ours was dialled. */
+  /** It was sent directly to one of our listeners. */
   | "listener_dialled"
-  /** Nobody declared that destination for UDP. */
+  /** The destination is not declared for UDP. */
   | "not_declared"
-  /** No UDPRoute of the gateway leads anywhere, or its share is refused. */
+  /**
+   * No UDPRoute of the gateway has a backend, or the weighted choice fell on an invalid backend.
+   */
   | "no_route"
   | "plaintext_to_strict"
   /** `--connections-max`, or the DestinationRule's maxConnections. */
   | "too_many"
   | "overflow"
   | "no_healthy_upstream"
-  /** The peer's agent or the app's host is not reached. */
+  /** The peer's agent or the app's host is unreachable. */
   | "unreachable"
-  /** It belongs to a mesh endpoint, and DatagramNetwork.canSeal is false here. */
+  /** It is for a mesh endpoint, and DatagramNetwork.canSeal is false on this host. */
   | "cannot_seal"
-  /** A policy of the called workload. */
+  /** Denied by a policy of the destination workload. */
   | "denied"
-  /** A RateLimit of the called workload. */
+  /** Dropped by a RateLimit of the destination workload. */
   | "rate_limited"
   | "queue_full"
   | "too_long"
-  /** The kernel's buffer was full, or an ICMP error was in its place. */
+  /** The kernel's buffer was full, or the send returned a pending ICMP error. */
   | "not_sent"
   | "forged"
   | "replayed"
-  /** An answer that belongs to no flow any more. */
+  /** A reply for a flow that no longer exists. */
   | "no_flow";
 
 export class Drops {
@@ -96,7 +113,10 @@ export interface UdpContext {
   readonly bounds: UdpBounds;
 }
 
-/** One more flow of those connections that the agent may have. A caller that may have no more gives up one of its own in `table`. */
+/**
+ * Counts a new flow against the agent's connection limit. A caller at its limit evicts one of its
+ * own flows in `table`.
+ */
 export function claimFlow(
   { proxy }: UdpContext,
   caller: Share,

@@ -1,3 +1,4 @@
+// Tests UDP flows through two agents: policy, encryption, key changes, handover and rate limits.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { CLIENT_ID, SERVER_ID, VIP, workload } from "../../../test/support/mesh/mesh-fixture.ts";
@@ -6,8 +7,8 @@ import { captured, MemoryDatagrams } from "../../../test/support/network/memory-
 import type { RateLimit } from "../../policy/local-workload.ts";
 import { UDP_BOUNDS } from "./udp-context.ts";
 
-describe("a flow", () => {
-  test("carries each datagram as one, answers come from where it was sent to, and its end is one line at both ends", () => {
+describe("a UDP flow", () => {
+  test("preserves datagram boundaries, replies from the original destination, and is logged once at each end", () => {
     const mesh = new UdpMesh();
     for (const text of ["one", "", "three"]) mesh.send(text);
     mesh.settle();
@@ -36,7 +37,7 @@ describe("a flow", () => {
     expect(mesh.client.slots.read(10)).toBe(0);
   });
 
-  test("goes on while somebody speaks, ends when nobody does, and the app sees another one then", () => {
+  test("stays open while in use, ends when idle, and then has a new source port at the app", () => {
     const mesh = new UdpMesh({ flowIdleMs: 1_000 });
     for (let i = 0; i < 8; i++) {
       mesh.send("still");
@@ -50,7 +51,7 @@ describe("a flow", () => {
     expect(ports[8]).not.toBe(ports[0]);
   });
 
-  test("keeps the newest datagrams while its session is dialled, and counts what it had to drop", () => {
+  test("queues the newest datagrams while its session is dialled, and counts the dropped ones", () => {
     const mesh = new UdpMesh({ queueMax: 4 });
     for (let i = 0; i < 10; i++) mesh.send(`${i}`);
     mesh.settle();
@@ -58,7 +59,7 @@ describe("a flow", () => {
     expect(mesh.dropped("queue_full")).toBe(6);
   });
 
-  test("gives its place to a new one when its workload has as many as it may", () => {
+  test("is evicted for a new one at its workload's flow limit", () => {
     const mesh = new UdpMesh({ flowsMax: 2 });
     for (const port of [1, 2, 3]) {
       mesh.send("x", port);
@@ -68,7 +69,7 @@ describe("a flow", () => {
     expect(mesh.client.count("ironmesh_udp_flows_closed_total")).toBe(1);
   });
 
-  test("that nobody's policy admits reaches nobody; it is one decision, and goes on when a new policy admits it", () => {
+  test("that policy denies is dropped with one decision, and resumes when a new policy allows it", () => {
     const mesh = new UdpMesh();
     mesh.declare(DENIED);
     for (let i = 0; i < 5; i++) {
@@ -91,7 +92,7 @@ describe("a flow", () => {
     expect(mesh.server.records()).toHaveLength(2);
   });
 
-  test("to a mesh endpoint is dropped and counted where nothing can be sealed, and the endpoint is not to blame", () => {
+  test("to a mesh endpoint is dropped and counted if encryption is unavailable, without blaming the endpoint", () => {
     const mesh = new UdpMesh();
     mesh.atClient.canSeal = false;
     for (let i = 0; i < 20; i++) mesh.send("secret");
@@ -103,7 +104,7 @@ describe("a flow", () => {
     expect(mesh.texts()).toEqual(["sealed"]);
   });
 
-  test("ends when nobody declares its destination any more", () => {
+  test("ends when its destination is no longer declared", () => {
     const mesh = new UdpMesh();
     mesh.send("last");
     mesh.settle();
@@ -137,7 +138,7 @@ describe("a caller without an agent", () => {
     ]);
   });
 
-  test("is asked for by the called workload's policy", () => {
+  test("is subject to the destination workload's policy", () => {
     const mesh = new UdpMesh();
     mesh.declare(DENIED, undefined, "permissive");
     for (const text of ["one", "two"]) mesh.sendPlain(text);
@@ -181,7 +182,7 @@ describe("a container", () => {
 });
 
 describe("between hosts", () => {
-  test("loss and delay of one datagram keep no other waiting, and what comes late is still taken", () => {
+  test("a lost or delayed datagram blocks no other, and a late one is still delivered", () => {
     const mesh = new UdpMesh();
     mesh.send("first");
     mesh.settle();
@@ -194,7 +195,7 @@ describe("between hosts", () => {
     expect(mesh.texts()).toEqual(["first", "prompt", "late"]);
   });
 
-  test("a datagram that comes twice, is altered, or is of another session, is dropped and counted", () => {
+  test("a replayed, altered or foreign-session datagram is dropped and counted", () => {
     const mesh = new UdpMesh();
     mesh.send("once");
     mesh.settle();
@@ -210,7 +211,7 @@ describe("between hosts", () => {
     expect(mesh.texts()).toEqual(["once"]);
     expect([mesh.dropped("replayed"), mesh.dropped("forged")]).toEqual([1, 2]);
     mesh.caller.onCertificatesRenewed(new Set([CLIENT_ID]));
-    // The first one after it goes by the old keys, and has new ones made.
+    // The first datagram after the renewal uses the old keys and triggers a rekey.
     for (const text of ["anew", "newer"]) {
       mesh.send(text);
       mesh.settle();
@@ -228,7 +229,7 @@ describe("between hosts", () => {
     ["caller's", CLIENT_ID],
     ["called one's", SERVER_ID],
   ] as const)
-    test(`keys change with the ${who} certificate, and no datagram is lost for it`, () => {
+    test(`keys change with the ${who} certificate, without losing a datagram`, () => {
       const mesh = new UdpMesh();
       mesh.send("before");
       mesh.settle();
@@ -253,7 +254,7 @@ describe("between hosts", () => {
       expect(ports()).toBe(2);
     });
 
-  test("a peer that starts anew is dialled anew, and the flow goes on", () => {
+  test("a restarted peer is dialled again, and the flow continues", () => {
     const mesh = new UdpMesh();
     mesh.send("before");
     mesh.settle();
@@ -265,7 +266,7 @@ describe("between hosts", () => {
     expect(mesh.sessions).toBe(2);
   });
 
-  test("a peer that cannot be reached is not dialled for each datagram", () => {
+  test("an unreachable peer is not dialled for each datagram", () => {
     const mesh = new UdpMesh();
     mesh.server.network.unlisten(15_008);
     for (let i = 0; i < 20; i++) {
@@ -280,7 +281,7 @@ describe("between hosts", () => {
 });
 
 describe("a process that hands over to its successor", () => {
-  test("where flows are called from, hears the answers that are under way, and ends its flows with their lines", () => {
+  test("on the caller's host delivers pending replies, then ends and logs its flows", () => {
     const mesh = new UdpMesh();
     mesh.send("first");
     mesh.settle();
@@ -298,7 +299,7 @@ describe("a process that hands over to its successor", () => {
     expect(mesh.client.slots.read(10)).toBe(0);
   });
 
-  test("where flows are called, loses none: callers speak to it until they have keys with the successor", () => {
+  test("on the destination host loses no datagram, because callers use it until they have keys with the successor", () => {
     const mesh = new UdpMesh();
     mesh.send("0");
     mesh.settle();
@@ -345,7 +346,7 @@ describe("a rate limit", () => {
     return mesh.atApp.length - before;
   };
 
-  test("lets its burst through and drops and counts the rest, over all flows; a decision says which limit", () => {
+  test("passes its burst across all flows, drops and counts the rest, and records the limit in a decision", () => {
     const mesh = limited([limit()]);
     expect(flood(mesh, 5_000) + flood(mesh, 5_001)).toBeLessThanOrEqual(12);
     expect(mesh.atApp.length).toBeGreaterThanOrEqual(10);
@@ -361,20 +362,20 @@ describe("a rate limit", () => {
     expect(mesh.server.records()[0]).toHaveProperty("decision_id");
   });
 
-  test("of each identity counts a caller's flows together, in a bucket of its own", () => {
+  test("by identity counts all flows of a caller together", () => {
     const mesh = limited([limit({ byIdentity: true })]);
     expect(flood(mesh, 5_000)).toBe(10);
     expect(flood(mesh, 5_001)).toBeLessThanOrEqual(1);
   });
 
-  test("of an operation counts datagrams where it names their port and nothing else", () => {
+  test("with an operation counts datagrams only if it matches their port and nothing else", () => {
     expect(flood(limited([limit({ to: [{ ports: [8080] }] })]), 5_000)).toBe(10);
     for (const to of [[{ ports: [9] }], [{ ports: [8080], paths: ["/"] }], [{ methods: ["GET"] }]])
       expect(flood(limited([limit({ to })]), 5_000)).toBe(50);
   });
 });
 
-test("at the agent's limit a program's new flows end its own silent ones, and keep no other program out", () => {
+test("at the connection limit a program's new flows evict its own idle ones, and block no other program", () => {
   const mesh = new UdpMesh({}, { connectionsMax: 8 });
   for (let port = 1; port <= 20; port++) {
     mesh.send(`${port}`, port);

@@ -1,5 +1,6 @@
-// One thread's datagrams: those that the redirect brings to its listeners, and the sessions of its peers. It goes by the same snapshot,
-// clusters, policy and counters as connections do (data-plane.ts).
+// The UDP proxy of one thread: handles the datagrams that the redirect delivers to its listeners,
+// and the sessions of peers. It uses the same snapshot, clusters, policies and counters as
+// connections (data-plane.ts).
 import { FairSet } from "../../base/fair-set.ts";
 import type {
   CapturedDatagram,
@@ -28,11 +29,14 @@ import {
   type UdpContext,
 } from "./udp-context.ts";
 
-/** Looks for idle flows so often, as a share of what they may be idle. */
+/** Number of scans for idle flows per idle timeout. */
 const SWEEPS = 4;
-/** A peer dials anew and then waits lingerMs itself. Less than the process stays for (Upgrade's LINGER_MS). */
+/**
+ * Hand-over time in units of lingerMs: a peer redials and then lingers itself. It is shorter than
+ * the time that the old process stays (Upgrade's LINGER_MS).
+ */
 const HAND_OVER_LINGERS = 2;
-/** In the place of a listener's port: containers that call as their host. */
+/** Used instead of a listener port for containers that have their host's identity. */
 const NO_WORKLOAD = 0;
 
 export interface UdpPlaneConfig {
@@ -45,9 +49,9 @@ export class UdpPlane {
   readonly #udp: UdpContext;
   readonly #config: UdpPlaneConfig;
   readonly #sessions: SessionPool;
-  /** By the host they come from. */
+  /** Accepted sessions, grouped by the peer's host. */
   readonly #accepted: FairSet<InboundSession>;
-  /** By the listener's port: one workload's flows push out its own only. */
+  /** One table per listener port, so that a workload's flows evict only its own. */
   readonly #flows = new Map<number, FlowTable<string, OutboundFlow>>();
   readonly #plaintextFlows: PlaintextFlows;
   readonly #gateways: GatewayFlows;
@@ -80,7 +84,10 @@ export class UdpPlane {
     sweep.set(this.#proxy.context.nowMs() + flowIdleMs / SWEEPS);
   }
 
-  /** A datagram of a local program, by a workload's own listener (index into snapshot.workloads); undefined: a process of none. */
+  /**
+   * Handles a local program's datagram. `workload` is an index into snapshot.workloads, or
+   * undefined for a process of no workload.
+   */
   takeOutbound(datagram: CapturedDatagram, listener: number, workload: number | undefined): void {
     const table = this.#tableOf(listener);
     const key = datagram.flowKey;
@@ -122,18 +129,18 @@ export class UdpPlane {
     return flow;
   }
 
-  /** A plaintext datagram from another host to a UDP port of a workload. */
+  /** Handles a plaintext datagram from another host to a workload's UDP port. */
   takePlain(datagram: CapturedDatagram): void {
     const flow = this.#plaintextFlows.get(datagram.flowKey) ?? this.#newPlaintextFlow(datagram);
     flow?.take(datagram.bytes, datagram.start, datagram.end);
   }
 
-  /** Of a client from outside, to a port that the agent serves as a gateway. */
+  /** Handles an external client's datagram to a gateway port. */
   takeGateway(datagram: DirectDatagram): void {
     this.#gateways.take(datagram);
   }
 
-  /** Of a container of this host, as Plane.acceptContainer() has connections. */
+  /** Handles a local container's datagram, as DataPlane.acceptContainer() does for connections. */
   takeContainer(datagram: CapturedDatagram): void {
     const { view, containers } = this.#proxy;
     const { address } = datagram.from;
@@ -156,7 +163,7 @@ export class UdpPlane {
     const { view, containers } = this.#proxy;
     const workload = view && containers.workloadOf(view, datagram.from.address);
     if (view?.ownPortAt(datagram.to, true) === undefined) {
-      // Another container may have the address by now: it then has another table.
+      // The address may belong to another container by now, which then uses another table.
       const { outboundPort = NO_WORKLOAD } = view?.snapshot.workloads[workload ?? -1] ?? {};
       this.takeOutbound(datagram, outboundPort, workload);
       return;
@@ -191,7 +198,7 @@ export class UdpPlane {
     return this.#refuse("listener_dialled", { destination: to, address: from.address });
   }
 
-  /** Counts and notes it. */
+  /** Counts the drop and records the decision. */
   #refuse(reason: DropReason, what: Refused & { readonly address?: string }): undefined {
     const { identity, address = "", ...about } = what;
     this.#udp.drops.add(reason);
@@ -208,7 +215,7 @@ export class UdpPlane {
     return undefined;
   }
 
-  /** A peer's session; stream.mesh is set, its identity proven. */
+  /** Accepts a peer's session. stream.mesh is set and the peer is authenticated. */
   acceptMesh(stream: Stream): void {
     const serverName = stream.mesh?.serverName ?? "";
     const { view } = this.#proxy;
@@ -232,12 +239,12 @@ export class UdpPlane {
     this.#accepted.add(peerAddress, session);
   }
 
-  /** Sessions that peers have here. */
+  /** Number of sessions accepted from peers. */
   get accepted(): number {
     return this.#accepted.size;
   }
 
-  /** Call it after Plane.swap(). */
+  /** Call it after DataPlane.swap(). */
   swap(): void {
     const { view } = this.#proxy;
     if (view === undefined) return;
@@ -252,7 +259,7 @@ export class UdpPlane {
     this.#gateways.refresh(view);
   }
 
-  /** Local identities whose certificates were replaced: keys end with them. */
+  /** Replaces the session keys of local identities whose certificates were renewed. */
   onCertificatesRenewed(identities: ReadonlySet<string>): void {
     this.#sessions.renew(identities);
     for (const session of this.#accepted.all())
@@ -264,8 +271,10 @@ export class UdpPlane {
     this.#gateways.hostsChanged();
   }
 
-  /** Another process reads our listeners and accepts sessions from now on. Peers are asked to dial it, and speak by the old keys until
-   *  they have; answers under way come to where their questions were sent from. */
+  /**
+   * Called when another process takes over our listeners. Peers are told to redial, and use the old
+   * keys until they have. In-flight replies still reach the sockets that sent the requests.
+   */
   handOver(): void {
     const { context } = this.#proxy;
     this.#sessions.retireAll();
@@ -274,7 +283,7 @@ export class UdpPlane {
     end.set(context.nowMs() + this.#udp.bounds.lingerMs * HAND_OVER_LINGERS);
   }
 
-  /** Flows end with their log lines; peers and programs begin anew with whoever serves then. */
+  /** Ends and logs all flows. Peers and programs start again with the process that serves next. */
   close(): void {
     for (const table of this.#flows.values()) table.endAll();
     this.#plaintextFlows.endAll();

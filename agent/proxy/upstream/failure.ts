@@ -1,18 +1,19 @@
-// What failed on the way, and everything that is said about it: the status a client gets, Envoy's response flag and details for
-// log and metrics, and whose fault it was. This table alone decides; the data path only names the failure.
+// The table of request failures. Each has the status for the client, Envoy's response flag and
+// details for logs and metrics, and the side at fault. The data plane only names a failure; this
+// table defines its effects.
 import { type CloseReason, UNPROCESSED } from "../../base/net/net.ts";
 import { refusalOf } from "../../protocol/http1/parse-error.ts";
 
 export interface Failure {
-  /** 0: nobody is left to answer. */
+  /** 0 if no response can be sent. */
   readonly status: number;
-  /** Envoy's response flag (RESPONSE_FLAGS of its access log); "-": none. */
+  /** Envoy's response flag (RESPONSE_FLAGS in its access log), or "-" for none. */
   readonly flag: string;
   /** Envoy's response code details. */
   readonly details: string;
-  /** The side that is blamed; a retry is only ever fair for `upstream`. */
+  /** The side at fault. Only `upstream` failures may be retried. */
   readonly side: "downstream" | "upstream" | "policy" | "agent";
-  /** What the client reads. */
+  /** The response body. */
   readonly body: string;
 }
 
@@ -174,7 +175,7 @@ export const FAILURES = {
     side: "downstream",
     body: "",
   },
-  /** gRPC-Web's text. */
+  /** A malformed gRPC-Web text body. */
   no_base64: {
     status: 400,
     flag: "DPE",
@@ -254,22 +255,28 @@ export const FAILURES = {
   },
 } as const satisfies Record<string, Failure>;
 
-/** An upstream of HTTP/2 cannot be asked for the tunnel that was wanted of it: by the words of agent/protocol/http2/client-virtual-connection.ts. */
+/**
+ * Returns the failure if an HTTP/2 upstream cannot serve the requested upgrade. The codes come from
+ * agent/protocol/http2/client-virtual-connection.ts.
+ */
 export function upgradeFailureOf(closed: CloseReason): Failure | undefined {
   if (closed.is !== "failed") return undefined;
   if (closed.code === "no_tunnels") return FAILURES.upgrade_unsupported;
   return closed.code === "no_websocket" ? FAILURES.websocket_invalid : undefined;
 }
 
-/** The upstream has not begun with the request. */
+/** True if the upstream has not started processing the request. */
 export const isUnprocessed = (closed: CloseReason): boolean =>
   closed.is === "failed" && closed.code === UNPROCESSED;
 
-/** A client's bytes were refused with that code (agent/protocol/http1/parse-error.ts). */
+/**
+ * Returns the failure for a malformed request, from its parse error code
+ * (agent/protocol/http1/parse-error.ts).
+ */
 export function parseFailure(code: number): Failure {
   const { status, reason } = refusalOf(code);
   return { ...FAILURES.downstream_protocol_error, status, body: `${reason}\n` };
 }
 
-/** Flag of a failure that retries could not mend, as Envoy writes both. */
+/** Adds the flag for exhausted retries. Envoy also reports both flags. */
 export const withRetriesExhausted = (flag: string): string => `${flag},URX`;

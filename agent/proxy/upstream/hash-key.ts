@@ -1,5 +1,5 @@
-// What a DestinationRule's consistentHash goes by, taken from a caller or a request. Undefined: nothing is there to go by, and any
-// endpoint will do, as in Envoy.
+// Computes the hash for a DestinationRule's consistentHash from a client or a request. Undefined
+// means that there is nothing to hash, so any endpoint may be used, as in Envoy.
 import type { Random } from "../../base/clock.ts";
 import { isLoopback } from "../../base/net/ip-text.ts";
 import type { HashBy } from "../../policy/clusters.ts";
@@ -21,16 +21,17 @@ export class HashKey {
   readonly #by: HashBy;
   readonly #hostAddress: string;
 
-  /** `hostAddress`: what a caller counts as that has no address but the loopback's. */
+  /** `hostAddress` is hashed for clients that have only a loopback address. */
   constructor(by: HashBy, hostAddress: string) {
     this.#by = by;
     this.#hostAddress = hostAddress;
   }
 
-  /** Of a connection, or of a flow of datagrams. */
+  /** Returns the hash for a TCP connection or a UDP flow. */
   ofSource(address: string): number | undefined {
     if (this.#by.is !== "source_ip") return undefined;
-    // A program that dials a virtual address comes from one of these: the same on every host.
+    // A program that dials a virtual IP has one of these source addresses, which are the same on
+    // every host.
     const isOfNoHost = isLoopback(address) || isVirtual(address);
     return keyHash(isOfNoHost ? this.#hostAddress : address);
   }
@@ -42,7 +43,10 @@ export class HashKey {
     return value === undefined ? undefined : keyHash(value);
   }
 
-  /** For a client that has none yet: what it is led by, and the field that gives it the cookie. Undefined: it gets none. */
+  /**
+   * Generates an affinity cookie for a client that has none. Returns its hash and Set-Cookie field,
+   * or undefined if the rule sets no cookie.
+   */
   newCookie(random: Random): { readonly hash: number; readonly field: string } | undefined {
     const by = this.#by;
     if (by.is !== "cookie" || by.sets === undefined) return undefined;

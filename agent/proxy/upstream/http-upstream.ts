@@ -1,4 +1,5 @@
-// An endpoint with its HTTP/1.1 connections. Each serves one exchange at a time and lies idle in its target's pool between:
+// An endpoint (Target) and its upstream HTTP/1.1 connections. Each connection serves one exchange
+// at a time, and waits in its target's pool in between:
 //
 //   connecting -> head <-> body -> (released) idle -> head ...        any -> closed
 //                  head -> switched (101: a tunnel takes the stream)
@@ -26,27 +27,32 @@ import type { ThreadContext } from "../connection/thread-context.ts";
 import { dialWithPreamble, type PreambleBytes } from "../connection/upstream-preamble.ts";
 import { type Failure, isUnprocessed, upgradeFailureOf } from "./failure.ts";
 
-/** One endpoint: how it is dialled, and what of it is idle, newest last. */
+/** One endpoint, with its dial settings and its idle connections, newest last. */
 export class Target {
   readonly endpoint: Endpoint;
   readonly dialHttp: DialTarget;
   readonly dialOpaque: DialTarget;
-  /** Same key, same place with the same identity: its idle connections survive a swap. */
+  /**
+   * Equal keys mean the same address and identity, so idle connections survive a snapshot change.
+   */
   readonly key: string;
   readonly idle: HttpUpstream[] = [];
-  /** Dialled and not closed yet, idle ones too. */
+  /** All connections that are not closed yet, including idle ones. */
   readonly open = new Set<HttpUpstream>();
-  /** Made when first asked for. */
+  /** Created on first use. */
   requestFamilies: CallerFamilies<RequestFamily> | undefined;
   connectionFamilies: CallerFamilies<ConnectionFamily> | undefined;
   flowFamilies: CallerFamilies<FlowFamily> | undefined;
-  /** After a swap: the same endpoint in the new view, or nobody. */
+  /** After a snapshot change: the same endpoint in the new view, if it still exists. */
   successor: Target | undefined;
   isGone = false;
-  /** When it came to a cluster that was there before; -Infinity: with the cluster. */
+  /** When it was added to an existing cluster. -Infinity if it was created with the cluster. */
   sinceMs = Number.NEGATIVE_INFINITY;
 
-  /** `id`: the endpoint's own, unless it stays who it is at another address. */
+  /**
+   * `id` defaults to the endpoint's id. Pass another if the target must keep its key when its
+   * address changes.
+   */
   constructor(
     endpoint: Endpoint,
     dialHttp: DialTarget,
@@ -64,7 +70,7 @@ export class Target {
   }
 }
 
-/** Whom a connection serves: what it tells of the request, and of the response. */
+/** The exchange that an upstream connection serves and reports its events to. */
 export interface UpstreamListener {
   readonly state: string;
   readonly isHead: boolean;
@@ -72,13 +78,13 @@ export interface UpstreamListener {
   readonly attempts: {
     connected(): void;
     connectFailed(code: string): void;
-    /** There is room for more of the request. */
+    /** The connection can accept more of the request. */
     writable(): void;
-    /** It ended before the response did. */
+    /** The connection closed before the response was complete. */
     lost(): void;
-    /** Its server has not begun with the request. */
+    /** The server refused the request without processing it. */
     refused(): void;
-    /** Nothing was sent yet, and there are other endpoints now. */
+    /** The endpoints changed before anything was sent. */
     redial(): void;
   };
   readonly grpc: {
@@ -86,7 +92,7 @@ export interface UpstreamListener {
     ended(body: BodyReader): void;
   };
   forwardInterim(bytes: Uint8Array, headEnd: number): void;
-  /** False: it was not wanted, another try is under way. */
+  /** Returns false if the response was discarded for a retry. */
   forwardResponse(
     bytes: Uint8Array,
     headEnd: number,
@@ -101,7 +107,7 @@ export interface UpstreamListener {
   giveUp(failure: Failure): void;
 }
 
-/** What connections and their requests use of an UpstreamCluster. */
+/** The part of an UpstreamCluster that connections and their requests use. */
 interface Pool {
   readonly view: { readonly limits: ClusterLimits };
   readonly generation: number;
@@ -119,31 +125,36 @@ export class HttpUpstream extends ErrorBoundary {
   target: Target;
   exchange: UpstreamListener | undefined;
   isConnected = false;
-  /** Our direction has ended. */
+  /** True once we have half-closed. */
   hasHalfClosed = false;
-  /** Exchanges it has been given. */
+  /** Number of exchanges started on this connection. */
   requests = 0;
   idleSinceMs = 0;
   /** See UpstreamCluster. */
   readonly generation: number;
-  /** Given up because its host is down: whoever waits for an answer is served elsewhere, if its request may be sent twice. */
+  /**
+   * True if the connection was abandoned because its host is down. A pending idempotent request is
+   * resent elsewhere.
+   */
   isHostDown = false;
   readonly #body = new BodyReader(true);
   #isInBody = false;
   readonly #interim = new InterimAllowance();
-  /** An interim response was passed on. */
+  /** True if an interim response was forwarded. */
   #hasInterim = false;
-  /** An unfinished head. */
+  /** An incomplete response head. */
   #partialHead: ByteBuffer | undefined;
   #isCounted = true;
-  /** Undefined: it may live as long as it likes. */
+  /** Undefined if the connection's duration is unlimited. */
   #lifetime: Deadline | undefined;
-  /** It ends with the request at hand. */
+  /**
+   * True if the maximum duration has passed, so the connection closes after the current request.
+   */
   isExpired = false;
   #isPaused = false;
   #keepAlive = true;
 
-  /** Dials. The caller has claimed the connection from the cluster. */
+  /** Dials the target. The caller must have claimed the connection from the cluster. */
   constructor(cluster: Pool, target: Target, context: ThreadContext, preamble?: PreambleBytes) {
     super(context);
     this.#preamble = preamble;
@@ -160,7 +171,7 @@ export class HttpUpstream extends ErrorBoundary {
     this.stream = dialWithPreamble(context.deps.network, this.#dialled, preamble, this);
   }
 
-  /** The exchange's request begins here. */
+  /** Starts an exchange on this connection. */
   begin(exchange: UpstreamListener): void {
     this.exchange = exchange;
     this.requests++;
@@ -169,19 +180,24 @@ export class HttpUpstream extends ErrorBoundary {
     this.#hasInterim = false;
   }
 
-  /** A byte of the response has arrived. */
+  /** True once any byte of the response has arrived. */
   get hasResponse(): boolean {
     return this.#isInBody || this.#hasInterim || this.#partialHead !== undefined;
   }
 
-  /** What it is on was there before this request, or is open to us before the agent at its other end has seen our certificate
-   *  (RFC 8446 2): a pooled connection, one that carries many streams. */
+  /**
+   * True if the connection may have been dead before the request was sent: a pooled connection, or
+   * a multiplexed one. The latter also opens for us before the peer's agent has verified our
+   * certificate (RFC 8446 2).
+   */
   get wasInUse(): boolean {
     return this.requests > 1 || this.stream.isSessionGone === true;
   }
 
-  /** No request follows the one at hand. An app that speaks HTTP/2 was told by its end, and would take more for a cancellation, as a server
-   *  does that is asked by TLS. */
+  /**
+   * Half-closes after the last request. Skipped for HTTP/2 apps, which already got END_STREAM and
+   * would see a cancellation, and for TLS servers, which would too.
+   */
   endRequests(): void {
     const { dialHttp } = this.target;
     const isPlain = dialHttp.is === "plain";
@@ -198,7 +214,7 @@ export class HttpUpstream extends ErrorBoundary {
     this.close();
   }
 
-  /** By the snapshot that stands now. */
+  /** True if the endpoint is not in the current snapshot. */
   get isEndpointGone(): boolean {
     while (this.target.successor !== undefined) this.target = this.target.successor;
     return this.target.isGone;
@@ -215,8 +231,11 @@ export class HttpUpstream extends ErrorBoundary {
     this.stream.resume();
   }
 
-  /** Its host is down and others are up: an idle connection ends, a dial is given up, and a request of which no answer came yet goes
-   *  elsewhere if it may be sent twice. What has begun to be answered goes on: the host may only be out of our sight. */
+  /**
+   * Called if the host is down while others are up. Closes an idle connection, aborts a dial, and
+   * resends an idempotent request that has no response yet. A response in progress continues,
+   * because gossip may be wrong about the host.
+   */
   hostDown(): void {
     const { exchange } = this;
     if (exchange === undefined) {
@@ -229,7 +248,7 @@ export class HttpUpstream extends ErrorBoundary {
     }
   }
 
-  /** Its host moved, or stopped serving: a dial would wait for an answer from where nobody is. */
+  /** Redials if the endpoint moved or was removed, because a pending dial would only time out. */
   endpointGone(): void {
     if (!this.isConnected) this.exchange?.attempts.redial();
   }
@@ -241,8 +260,10 @@ export class HttpUpstream extends ErrorBoundary {
     this.#uncount();
   }
 
-  /** Ends it in the middle of an exchange: a reset, so that the other side does not take it for a client that only has no more to
-   *  say, and stops working for nobody. */
+  /**
+   * Aborts in the middle of an exchange. Sends a reset rather than a normal close, so the server
+   * knows the client is gone and stops processing the request.
+   */
   abort(): void {
     this.exchange = undefined;
     this.#partialHead = undefined;
@@ -250,14 +271,16 @@ export class HttpUpstream extends ErrorBoundary {
     this.#uncount();
   }
 
-  /** A tunnel takes the stream over; what it counted stays counted until it says so. */
+  /**
+   * Hands the stream to a tunnel. The connection stays counted until detachedClosed() is called.
+   */
   detach(): Stream {
     this.exchange = undefined;
     this.#leave(this.target);
     return this.stream;
   }
 
-  /** For who detached it: the stream is closed. */
+  /** Called by the owner of a detached stream when it has closed. */
   detachedClosed(): void {
     this.#uncount();
   }
@@ -274,7 +297,8 @@ export class HttpUpstream extends ErrorBoundary {
     end: number,
   ): void {
     if (this.exchange === undefined) {
-      // Nobody asked: a late 408, or nonsense. Such a connection cannot be trusted with a request.
+      // Unsolicited bytes, such as a late 408. The connection cannot be trusted with another
+      // request.
       this.cluster.forget(this);
       this.close();
       return;
@@ -379,7 +403,10 @@ export class HttpUpstream extends ErrorBoundary {
     exchange.responseDone(isReusable);
   }
 
-  /** Nothing came behind the response, nor has arrived unseen, which the next request would take for its own (RFC 9112 6.3). */
+  /**
+   * True if no bytes follow the response, read or unread. The next request would take them for its
+   * own response (RFC 9112 6.3).
+   */
   #endsAt(stop: number, end: number): boolean {
     return stop === end && this.stream.hasUnread !== true;
   }
@@ -438,7 +465,7 @@ export class HttpUpstream extends ErrorBoundary {
     this.cluster.releaseConnection();
   }
 
-  /** It may have moved on with a snapshot while its target had successors. */
+  /** Also removes it from the target's successors, which it may have moved to with a snapshot. */
   #leave(target: Target): void {
     for (let at: Target | undefined = target; at !== undefined; at = at.successor) {
       at.open.delete(this);

@@ -1,3 +1,4 @@
+// Tests that the proxy's copies of the ALPN names match the mesh wire format.
 import { expect, test } from "bun:test";
 import {
   MESH_ALPN_CONNECT_CHECK,
@@ -14,7 +15,7 @@ import {
   ALPN_OPAQUE,
 } from "./mesh-alpn.ts";
 
-test("the proxy says the words of the mesh wire", () => {
+test("the proxy's ALPN constants equal those of the mesh wire format", () => {
   expect([ALPN_HTTP, ALPN_OPAQUE, ALPN_DATAGRAMS, ALPN_HBONE, ALPN_CONNECT_CHECK]).toEqual([
     MESH_ALPN_HTTP,
     MESH_ALPN_OPAQUE,

@@ -1,5 +1,6 @@
-// What flows inside a mesh connection; the words of agent/api/session/mesh-wire.ts, which this sealed room may not import
-// (mesh-alpn.test.ts holds the two together).
+// ALPN names of the protocols inside a mesh connection. They are copied from
+// agent/api/session/mesh-wire.ts, which this folder may not import. mesh-alpn.test.ts keeps the two
+// in sync.
 
 export const ALPN_HTTP = "ironmesh/1+http/1.1";
 export const ALPN_OPAQUE = "ironmesh/1+opaque";

@@ -1,11 +1,12 @@
-// A destination nobody in the mesh knows, as a cluster of one: plaintext to the address that was dialled, as Istio's PassthroughCluster.
+// Istio's PassthroughCluster: a cluster with one endpoint, for plaintext to an original destination
+// that the mesh does not know.
 import type { OriginalDestination } from "../../base/net/net.ts";
 import type { Endpoint } from "../../policy/clusters.ts";
 import { Target } from "./http-upstream.ts";
 import { UNLIMITED } from "./upstream-cluster.ts";
 import type { ClusterView } from "./view.ts";
 
-/** Nobody that the mesh knows. */
+/** Returns an endpoint for an address that the mesh does not know. */
 export const unknownEndpointAt = ({ address, port }: OriginalDestination): Endpoint => ({
   id: `${address}:${port}`,
   address,

@@ -1,5 +1,6 @@
-// One cluster as one source identity sees it: balancer, outlier counts, limits, and a pool of idle connections an endpoint.
-// It outlives snapshots: a swap hands it the new view and it keeps its connections.
+// One upstream cluster for one source identity: load balancer, outlier detection, circuit breaker
+// limits, and a pool of idle connections per endpoint. It outlives snapshots: it receives each new
+// view and keeps its connections.
 import type { Deadline } from "../../base/timer-wheel.ts";
 import { Balancer } from "../../resilience/balancer.ts";
 import { isDown, vouchFor } from "../../resilience/host-health.ts";
@@ -12,22 +13,27 @@ import type { PreambleBytes } from "../connection/upstream-preamble.ts";
 import { HttpUpstream, type Target } from "./http-upstream.ts";
 import type { ClusterView } from "./view.ts";
 
-/** Who waits for a connection to become free. */
+/** A request or connection queued for an upstream connection. */
 export interface Waiter {
-  /** A connection may be had now. */
+  /** Called when a connection may be available. */
   onAvailable(): void;
 }
 
 export const UNLIMITED = 2 ** 31 - 1;
-/** Another thread's connection may have closed: who waits looks again this often. */
+/** Interval at which waiters retry, because another thread's connection may have closed. */
 const RECHECK_MS = 16;
-/** Under maxConnections, how soon an idle connection is given up when another thread waits for one. */
+/**
+ * With maxConnections set, how soon an idle connection is closed when another thread waits for one.
+ */
 const YIELD_MS = 50;
 
 export class UpstreamCluster {
   view: ClusterView;
   isStale = false;
-  /** Connections of an earlier one end with their request: they were made with a certificate that has been replaced. */
+  /**
+   * Increases when the source certificate is renewed. Connections of an older generation close
+   * after their current request.
+   */
   generation = 0;
   readonly #context: ThreadContext;
   readonly #waiters: Waiter[] = [];
@@ -45,7 +51,7 @@ export class UpstreamCluster {
     this.#recheck = context.deadline(() => this.#wakeWaiters());
   }
 
-  /** Takes the view of a new snapshot. `view.targets` begin without idle connections. */
+  /** Applies the view of a new snapshot. `view.targets` must have no idle connections yet. */
   update(view: ClusterView): void {
     const after = new Map(view.targets.map((target) => [target.key, target]));
     this.#stampNewTargets(view);
@@ -71,7 +77,7 @@ export class UpstreamCluster {
     if (view.lookups !== undefined && this.#waiters.length > 0) this.#wakeWaiters();
   }
 
-  /** Each began when it first came. */
+  /** Records when each target first appeared, for slow start. */
   #stampNewTargets({ warmup, targets }: ClusterView): void {
     if (warmup === undefined) return;
     const before = new Map(this.view.targets.map((target) => [target.key, target]));
@@ -81,21 +87,27 @@ export class UpstreamCluster {
       target.sinceMs = before.get(target.key)?.sinceMs ?? (isFirst ? target.sinceMs : nowMs);
   }
 
-  /** No target yet, but there may be some soon: a host name of it was not looked up before. */
+  /** True if there is no target yet because a host name is still unresolved. */
   get isAwaitingNames(): boolean {
     const { lookups, targets } = this.view;
     if (lookups === undefined || targets.length > 0) return false;
     return lookups.names.some((name) => this.#context.names.find(name) === undefined);
   }
 
-  /** No snapshot names it any more: connections in use end with their request. */
+  /**
+   * Called when the cluster leaves the snapshot. Connections in use close after their current
+   * request.
+   */
   retire(): void {
     this.isStale = true;
     for (const target of this.view.targets) closeAll(target.idle);
     this.#sweep.cancel();
   }
 
-  /** Position of a target, or -1 when all are ejected or there is none. `hash`: by `view.hashKey`. */
+  /**
+   * Returns the position of a target, or -1 if there is none or all are ejected. `hash` comes from
+   * `view.hashKey`.
+   */
   pick(tried: readonly number[], hash?: number): number {
     const nowMs = this.#context.nowMs();
     const { lookups } = this.view;
@@ -104,7 +116,7 @@ export class UpstreamCluster {
     return this.#balancer.pick(nowMs, tried, hash);
   }
 
-  /** Positions of all targets that are as near to the caller as one of these. */
+  /** Returns the positions of all targets with the same locality priority as one of these. */
   withSamePriority(positions: readonly number[]): readonly number[] {
     const { groups = [] } = this.view;
     const found = groups.filter((group) => group.positions.some((at) => positions.includes(at)));
@@ -113,7 +125,7 @@ export class UpstreamCluster {
     );
   }
 
-  /** Undefined when a snapshot took it away meanwhile, and for -1. */
+  /** Returns undefined for -1, or if a snapshot has removed the target. */
   target(position: number): Target | undefined {
     return this.view.targets[position];
   }
@@ -127,14 +139,14 @@ export class UpstreamCluster {
     this.#detector?.report(target.endpoint, verdict, this.#context.nowMs());
   }
 
-  /** An idle connection, the one that was used last. */
+  /** Takes the most recently used idle connection. */
   takeIdle({ idle }: Target): HttpUpstream | undefined {
     if (idle.at(-1)?.stream.isSettling !== true) return idle.pop();
     const at = idle.findLastIndex(({ stream }) => stream.isSettling !== true);
     return at < 0 ? undefined : idle.splice(at, 1)[0];
   }
 
-  /** Counts a connection, if one more is allowed. */
+  /** Counts a connection against maxConnections. Returns false at the limit. */
   claimConnection(): boolean {
     const slots = this.view.slots;
     if (slots === undefined) return true;
@@ -145,7 +157,10 @@ export class UpstreamCluster {
     return this.#evictIdle() && this.claimConnection();
   }
 
-  /** Counts a connection that was moved here. New ones may have taken its place meanwhile, so twice the limit is allowed. */
+  /**
+   * Counts a connection that was moved from another process. New ones may have used its capacity
+   * meanwhile, so twice the limit is allowed.
+   */
   claimRestored(): boolean {
     const { slots, limits } = this.view;
     const shared = this.#context.deps.slots;
@@ -161,12 +176,15 @@ export class UpstreamCluster {
     this.#wakeWaiters();
   }
 
-  /** `said`: what it hears before its first request. */
+  /** `preamble` is sent before the first request. */
   dial(target: Target, preamble?: PreambleBytes): HttpUpstream {
     return new HttpUpstream(this, target, this.#context, preamble);
   }
 
-  /** Takes a connection back that finished its exchange in order. `keep`: does so instead of the pool, for who alone may use it again. */
+  /**
+   * Takes back a connection whose exchange finished normally. If given, `keep` stores it instead of
+   * the pool, for a pinned connection.
+   */
   release(upstream: HttpUpstream, keep?: () => void): void {
     const { maxRequestsPerConnection } = this.view.limits;
     const isSpent = maxRequestsPerConnection > 0 && upstream.requests >= maxRequestsPerConnection;
@@ -190,13 +208,13 @@ export class UpstreamCluster {
     if (this.#waiters.length > 0) this.#wakeWaiters();
   }
 
-  /** An idle connection ended by itself. */
+  /** Removes a closed idle connection from the pool. */
   forget(upstream: HttpUpstream): void {
     const at = upstream.target.idle.indexOf(upstream);
     if (at >= 0) upstream.target.idle.splice(at, 1);
   }
 
-  /** Queues for a connection. False: the queue is full. */
+  /** Queues for a connection. Returns false if the queue is full. */
   wait(waiter: Waiter): boolean {
     const { slots, limits } = this.view;
     if (slots !== undefined) {
@@ -217,7 +235,7 @@ export class UpstreamCluster {
     this.#countWaiter(-1);
   }
 
-  /** Requests under way, all threads; false: over the limit. */
+  /** Counts an in-flight request, over all threads. Returns false at the limit. */
   claimRequest(): boolean {
     const { slots, limits } = this.view;
     if (slots === undefined) return true;
@@ -235,7 +253,7 @@ export class UpstreamCluster {
     if (slots !== undefined) this.#context.deps.slots.hold(slots.requests, -1);
   }
 
-  /** A retry more, all threads together; false: the budget has no room. */
+  /** Counts a retry, over all threads. Returns false if the retry budget is exhausted. */
   claimRetry(): boolean {
     const { slots, limits } = this.view;
     if (slots === undefined) return true;
@@ -254,30 +272,36 @@ export class UpstreamCluster {
     if (slots !== undefined) this.#context.deps.slots.hold(slots.retries, -1);
   }
 
-  /** Requests under way at an endpoint, for least request. */
+  /** Counts an endpoint's in-flight requests, for least-request balancing. */
   countActive(target: Target, delta: number): void {
     if (this.view.slots !== undefined) {
       this.#context.deps.slots.hold(target.endpoint.slots.active, delta);
     }
   }
 
-  /** The source identity has a new certificate: what follows is dialled anew, what is under way is not touched. */
+  /**
+   * Called when the source identity has a new certificate. Later requests use new connections;
+   * in-flight ones are not affected.
+   */
   renew(): void {
     this.generation++;
     this.closeIdleNow();
   }
 
-  /** Its host is down, and another endpoint's is not. */
+  /** True if the target's host is down and another endpoint's host is up. */
   shouldFailOver(target: Target): boolean {
     return isDown(this.#context.deps.slots, target.endpoint) && this.#hasOtherUp(target);
   }
 
-  /** What is open there is lost. */
+  /** True if the target's host is down and the cluster closes connections in that case. */
   hasLost({ endpoint }: Target): boolean {
     return this.view.endsWithHost === true && isDown(this.#context.deps.slots, endpoint);
   }
 
-  /** Some host went down or came back. What waits for one that is down need not wait for its timeout. */
+  /**
+   * Called when a host goes down or recovers. Requests to a dead host fail over without waiting for
+   * their timeout.
+   */
   hostsChanged(): void {
     for (const target of this.view.targets) {
       if (target.open.size === 0 || !this.shouldFailOver(target)) continue;
@@ -285,7 +309,7 @@ export class UpstreamCluster {
     }
   }
 
-  /** Otherwise giving up a connection would only cost it. */
+  /** Without another live endpoint, abandoning a connection gains nothing. */
   #hasOtherUp(target: Target): boolean {
     const { slots } = this.#context.deps;
     return this.view.targets.some((one) => one !== target && !isDown(slots, one.endpoint));
@@ -305,7 +329,8 @@ export class UpstreamCluster {
 
   #wakeWaiters(): void {
     this.#recheck.cancel();
-    // Each looks once; who finds nothing queues again, so this ends.
+    // Wake each waiter once. One that finds no connection queues again, so the count bounds the
+    // loop.
     for (let remaining = this.#waiters.length; remaining > 0; remaining--) {
       const waiter = this.#waiters.shift();
       if (waiter === undefined) break;
@@ -320,7 +345,10 @@ export class UpstreamCluster {
     if (slots !== undefined) this.#context.deps.slots.hold(slots.pending, delta);
   }
 
-  /** Makes room under maxConnections: an idle connection to one endpoint must not starve another. */
+  /**
+   * Frees capacity under maxConnections, so that an idle connection to one endpoint does not starve
+   * another.
+   */
   #evictIdle(): boolean {
     for (const target of this.view.targets) {
       const oldest = target.idle.shift();
@@ -340,7 +368,7 @@ export class UpstreamCluster {
     return this.#isLimited ? Math.min(YIELD_MS, idleTimeoutMs) : idleTimeoutMs;
   }
 
-  /** Somebody waits, and nobody here: an idle connection of ours is in the way. */
+  /** True if only other threads are waiting, so our idle connections block them. */
   get #mustYield(): boolean {
     const slots = this.view.slots;
     if (slots === undefined || !this.#isLimited || this.#waiters.length > 0) return false;

@@ -1,4 +1,4 @@
-// What a cluster consists of: its endpoints, and how they are chosen and limited.
+// The configuration of an upstream cluster: its endpoints, load balancing settings and limits.
 import type { Traffic } from "../../observe/metrics/request-metrics.ts";
 import type { Cluster, ClusterLimits, ClusterSlots } from "../../policy/clusters.ts";
 import type { Group } from "../../resilience/localities.ts";
@@ -6,49 +6,52 @@ import type { UpstreamPreamble } from "../connection/upstream-preamble.ts";
 import type { HashKey } from "./hash-key.ts";
 import type { Target } from "./http-upstream.ts";
 
-/** What of a request may change the way in which endpoints without an agent are dialled. */
+/** The request properties that can change how endpoints without an agent are dialled. */
 export interface RequestVariant {
-  /** Lower case, without port. */
+  /** Lower case, without the port. */
   readonly host?: string | undefined;
   readonly isHttp2?: boolean | undefined;
 }
 interface Differs {
-  /** Servers are told the Host. */
+  /** The request's Host determines the SNI or the endpoint. */
   readonly byHost: boolean;
-  /** They are asked in what the client speaks. */
+  /** The upstream uses the client's HTTP version. */
   readonly byProtocol: boolean;
   view(variant: RequestVariant): ClusterView;
 }
 
 export interface ClusterView {
-  /** As logs and metrics call it. */
+  /** The name in logs and metrics. */
   readonly name: string;
-  /** What metrics say is called there; undefined: nobody the mesh knows. */
+  /** The destination service for metrics. Undefined if it is outside the mesh. */
   readonly service: Traffic["service"] | undefined;
   readonly balancer: Cluster["balancer"];
-  /** Undefined: endpoints are not chosen by hash. */
+  /** Undefined unless consistent hashing is used. */
   readonly hashKey?: HashKey | undefined;
   readonly hashPlaces?: Cluster["hashPlaces"];
   readonly warmup?: Cluster["warmup"];
-  /** Undefined: the caller prefers none. */
+  /** Locality groups. Undefined if the client has no preference. */
   readonly groups?: readonly Group[] | undefined;
   readonly outlier: Cluster["outlier"];
   readonly greetings?: UpstreamPreamble | undefined;
   readonly limits: ClusterLimits;
-  /** Undefined for a local app without limits: nothing is counted. */
+  /** Undefined for a local app without limits, for which nothing is counted. */
   readonly slots: ClusterSlots | undefined;
-  /** Of a local app: by which limits it was made. Other ones need another cluster. */
+  /** For a local app, the limits that it was created with. Other limits need a new cluster. */
   readonly settings?: string | undefined;
   readonly targets: readonly Target[];
   readonly endsWithHost?: Cluster["endsWithHost"];
-  /** One endpoint, at another of its addresses. */
+  /** Restricts the cluster to one endpoint, at another of its addresses. */
   readonly only?: { readonly id: string; readonly address: string } | undefined;
-  /** Of TLS to servers outside the mesh. Absent: none is dialled. */
+  /** The SNI for TLS origination. Absent if there is none. */
   readonly serverName?: string | undefined;
-  /** The requests that it is for. Absent: any. */
+  /** The variant of requests that this view serves. Absent: all requests. */
   readonly variant?: RequestVariant | undefined;
-  /** Requests are carried otherwise by what is asked of. Absent: all are alike. */
+  /** Set if requests need different views, depending on their properties. */
   readonly differs?: Differs | undefined;
-  /** Host names that targets are the addresses of, and the view anew, as these are known by then. Absent: there are none. */
+  /**
+   * The host names behind the targets, and a function that rebuilds the view from the latest DNS
+   * results. Absent if there are none.
+   */
   readonly lookups?: { readonly names: readonly string[]; renew(): ClusterView } | undefined;
 }

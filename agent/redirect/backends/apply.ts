@@ -1,4 +1,5 @@
-// The redirect on this host: applied whole, compared, removed whole. Nothing here decides what it should be: agent/redirect/plan/plan.ts does.
+// Applies, compares and removes the redirect on this host, always as a whole. The desired state
+// comes from agent/redirect/plan/plan.ts.
 import { err, ok, type Result } from "../../base/result.ts";
 import { enableSourcePreservation } from "../../os/host/fwmark-accept.ts";
 import type { Runner } from "../../os/process/exec.ts";
@@ -15,12 +16,15 @@ import { applyNft, nftDifferences, removeNft } from "./nft-kernel.ts";
 import { addQueueRule } from "./queue-rule.ts";
 import { kernelRoutes, plannedRoutes, reconcileRoutes } from "./routes.ts";
 
-/** What is applied already, whoever asks: root and the agent's user may use different programs. Otherwise iptables where the
- *  host has it (with ipset) and this user may use it, since that is what its people look at; else nft. */
+/**
+ * Prefers the backend that is already applied, because root and the agent's user may have access to
+ * different programs. Otherwise it picks iptables with ipset if this user can use them, because
+ * operators expect it. The fallback is nft.
+ */
 export async function chooseBackend(
   runner: Runner,
 ): Promise<Result<RedirectPlan["backend"], string>> {
-  // Not the table's rules, which can take many seconds to list (nft-outline.ts).
+  // Lists only table names. Listing the rules can take many seconds (nft-outline.ts).
   const tables = await runner.run(["nft", "list", "tables"]);
   if (tables.stdout.split("\n").includes(`table ${NFT_TABLE}`)) return ok("nft");
   const iptables = await firstFailure([["iptables-save"], ["ipset", "list", "-n"]], runner);
@@ -48,19 +52,20 @@ async function firstFailure(
 }
 
 export interface Applied {
-  /** False when the host already was as planned. */
+  /** False if the host already matched the plan. */
   readonly changed: boolean;
-  /** A limit of this host, as a sentence for its operator. */
+  /** A limitation of this host, as a sentence for the operator. */
   readonly weakness?: string | undefined;
 }
 
-/** After an error the host is as it was before. */
+/** Applies routes and rules. After an error the host is rolled back. */
 export async function applyRedirect(
   plan: RedirectPlan,
   runner: Runner,
 ): Promise<Result<Applied, string>> {
   const cookies = await runner.run(["cat", "/proc/sys/net/ipv4/tcp_syncookies"]);
-  // A cookie belongs to no socket, so the guard could not tell our listeners' answers from a stranger's.
+  // A SYN cookie belongs to no socket, so the guard could not distinguish our listeners' SYN-ACKs
+  // from another program's.
   if (cookies.stdout.trim() === "2") {
     return err(
       "this host answers every connection by a SYN cookie, which hides whose answer it is: set net.ipv4.tcp_syncookies to 1 (sysctl -w) and apply again",
@@ -68,7 +73,8 @@ export async function applyRedirect(
   }
   const routesBefore = await kernelRoutes(runner);
   if (!routesBefore.ok) return routesBefore;
-  // Routes first: a virtual IP that has a rule but no route is refused by the kernel, one with a route only by its port.
+  // Routes first. With a rule but no route, the kernel rejects a virtual IP as unreachable; with
+  // only a route, just the port is closed.
   const routes = await reconcileRoutes(plannedRoutes(plan), runner, routesBefore);
   const rules = routes.ok ? await applyRules(plan, runner) : routes;
   if (routes.ok && rules.ok) {
@@ -84,19 +90,22 @@ export async function applyRedirect(
   );
 }
 
-/** What this plan is for a kernel that cannot hold packets. */
+/** The same plan without the queue rules, for a kernel without NFQUEUE. */
 const withoutQueue = (plan: RedirectPlan): RedirectPlan => ({
   ...plan,
   chains: withoutHolds(plan.chains),
 });
 
-/** The kernel has no such rule, or may have none: iptables names the extension or the chain, old versions of either program name nothing. */
+/**
+ * Detects that the kernel lacks, or may lack, the queue rule. iptables names the extension or the
+ * chain; old versions of either program name nothing.
+ */
 const isQueueError = (error: string): boolean =>
   /queue num|NFQUEUE|_HELD|process rule: (No such file|Operation not supp)|line \d+ failed/.test(
     error,
   );
 
-/** Where nft could not. */
+/** Adds the queue rule as an iptables target over netlink, if nft could not add its own. */
 function queueByTarget(plan: RedirectPlan): void {
   const [line = ""] = nftChains(plan).find(({ name }) => name === "held")?.lines ?? [];
   const [, comment = ""] = /comment "(.*)"$/.exec(line) ?? [];
@@ -118,7 +127,7 @@ async function reconcileRules(
   const isNft = plan.backend === "nft";
   const rules = isNft ? await applyNft(plan, runner) : await applyIptables(plan, runner);
   if (!rules.ok || !rules.value) return rules;
-  // The host may have changed from one program to the other: what the other one holds of ours would redirect twice.
+  // The host may have switched backends. Our rules in the other one would redirect twice.
   const other = isNft ? await removeIptables(runner) : await removeNft(runner);
   if (other.ok || isProgramMissing(other.error)) return rules;
   const back = isNft ? await removeNft(runner) : await removeIptables(runner);
@@ -127,7 +136,7 @@ async function reconcileRules(
 
 const isProgramMissing = (error: string): boolean => error.includes("which is not here");
 
-/** The kernel says no more than "invalid argument" when a rule names a cgroup that does not exist. */
+/** The kernel reports only "invalid argument" when a rule names a cgroup that does not exist. */
 function sliceHint(plan: RedirectPlan): string {
   const slices = plan.chains
     .flatMap((chain) => chain.rules.flatMap((rule) => rule.matches))
@@ -139,7 +148,7 @@ function sliceHint(plan: RedirectPlan): string {
     : `; a rule cannot wait for a slice that is not there: check that ${slices.join(", ")} runs (systemctl start), or pin the workload by its user`;
 }
 
-/** Takes away everything of ours, by whichever program it was put there. */
+/** Removes all our rules and routes, from both backends. */
 export async function removeRedirect(runner: Runner): Promise<Result<void, string>> {
   const problems: string[] = [];
   const iptables = await removeIptables(runner);
@@ -152,7 +161,7 @@ export async function removeRedirect(runner: Runner): Promise<Result<void, strin
   return problems.length === 0 ? ok(undefined) : err(problems.join("; "));
 }
 
-/** What the host lacks or has too much of, one sentence each; none: it is as planned. */
+/** Compares the host with the plan. Returns one sentence per difference. */
 export async function redirectStatus(
   plan: RedirectPlan,
   runner: Runner,
@@ -179,7 +188,10 @@ export function describePlan(plan: RedirectPlan): string {
   return `${plan.backend === "nft" ? nftText(plan) : iptablesText(plan)}\n${routes.join("\n")}\n`;
 }
 
-/** Endpoints that came and went, one kernel element each; rules and other elements are not touched. */
+/**
+ * Adds and removes endpoints, one kernel set element each. Rules and other elements are not
+ * touched.
+ */
 export async function updateEndpoints(
   backend: RedirectPlan["backend"],
   changes: { readonly add: readonly AddressPort[]; readonly remove: readonly AddressPort[] },
@@ -197,7 +209,7 @@ export async function updateEndpoints(
   }
   const line = (verb: string, [address, port, protocol = "tcp"]: AddressPort): string =>
     `${verb} element ${NFT_TABLE} ${nftSet("endpoints", address.includes(":") ? "ip6" : "ip")} { ${nftElement(address, protocol, port)} }`;
-  // nft refuses to delete what is not there, so it is added first.
+  // nft fails to delete a missing element, so it is added first.
   const text = [
     ...changes.add.map((e) => line("add", e)),
     ...changes.remove.flatMap((e) => [line("add", e), line("delete", e)]),

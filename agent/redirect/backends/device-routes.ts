@@ -1,13 +1,16 @@
-// Sockets that are bound to a device (SO_BINDTODEVICE: `curl --interface`, HAProxy's `source`, DHCP clients). For these the kernel takes only routes by
-// that device. So connections that the redirect sends to this host hung, and datagrams left in plaintext past the agent. Each device
-// gets a local route of its own, behind the one by `lo`. They carry another protocol number than the planned routes: the kernel removes them
-// with their device, which is no change by another program.
+// Adds routes for sockets bound to a device (SO_BINDTODEVICE: `curl --interface`, HAProxy's
+// `source`, DHCP clients). For these the kernel uses only routes through that device. Without one,
+// redirected connections hang, and datagrams bypass the agent in plaintext. So each device gets its
+// own local route, with lower priority than the one through `lo`.
+//
+// These routes have a different protocol number than the planned ones. The kernel removes them with
+// their device, and that must not count as drift.
 
 import type { Runner } from "../../os/process/exec.ts";
 import { DNS_TABLE, type Family } from "../../os/sys/marks.ts";
 
 const PROTOCOL = 144;
-/** Behind every route of the table that has none. */
+/** Ranks them after every route in the table that has no metric. */
 const METRIC_MIN = 2_000;
 const ANYWHERE: Record<Family, string> = { ip: "0.0.0.0/0", ip6: "::/0" };
 
@@ -17,7 +20,9 @@ interface Device {
   readonly addr_info?: readonly unknown[];
 }
 
-/** For all devices that have an address now. One that goes meanwhile needs no route. */
+/**
+ * Adds routes for all devices that have an address. A device that disappears meanwhile needs none.
+ */
 export async function routeDevices(families: readonly Family[], runner: Runner): Promise<void> {
   const listed = await runner.run(["ip", "-j", "address", "show", "scope", "global"]);
   if (listed.code !== 0 || listed.stdout.trim() === "") return;
@@ -36,6 +41,6 @@ export async function routeDevices(families: readonly Family[], runner: Runner):
 export async function removeDeviceRoutes(runner: Runner): Promise<void> {
   for (const flag of ["-4", "-6"]) {
     const ours = ["table", `${DNS_TABLE}`, "protocol", `${PROTOCOL}`];
-    await runner.run(["ip", flag, "route", "flush", ...ours]); // fails where there is no such table
+    await runner.run(["ip", flag, "route", "flush", ...ours]); // fails if the table does not exist
   }
 }

@@ -1,4 +1,4 @@
-// ipset(8): the kernel sets that iptables rules ask.
+// Manages the ipset(8) sets that our iptables rules match against.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
@@ -7,7 +7,10 @@ import type { Family } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { createSets, endpointElement, setName } from "./iptables.ts";
 
-/** ipset knows protocols by name only from /etc/protocols, which small hosts lack; their numbers (IANA) it always knows. */
+/**
+ * Replaces protocol names with IANA numbers. ipset resolves names through /etc/protocols, which
+ * minimal hosts lack.
+ */
 export const byNumber = (line: string): string =>
   line.replace(/,tcp:/g, ",6:").replace(/,udp:/g, ",17:");
 const byName = (line: string): string => line.replace(/,6:/, ",tcp:").replace(/,17:/, ",udp:");
@@ -19,7 +22,7 @@ async function ourSets(runner: Runner): Promise<Result<string[], string>> {
   return ok(result.stdout.split("\n").filter((name) => name.startsWith("ironmesh_")));
 }
 
-/** The commands that lead from the kernel's sets to the planned ones, one element at a time. */
+/** The commands that turn the kernel's sets into the planned ones, one element at a time. */
 export async function setChanges(
   plan: RedirectPlan,
   runner: Runner,
@@ -60,7 +63,7 @@ function memberChanges(
   ];
 }
 
-/** What was done; nothing, when it failed. */
+/** Returns the commands that were run. After a failure they are rolled back. */
 export async function applySets(
   plan: RedirectPlan,
   runner: Runner,
@@ -69,11 +72,11 @@ export async function applySets(
   if (!changes.ok || changes.value.length === 0) return changes;
   const done = await restoreSets(changes.value, runner);
   if (done.ok) return changes;
-  await undoSets(changes.value, runner); // as far as it came
+  await undoSets(changes.value, runner); // undo the part that was applied
   return done;
 }
 
-/** Takes back what applySets() did. Rules that ask new sets must be gone by now. */
+/** Reverts applySets(). Rules that refer to new sets must already be removed. */
 export async function undoSets(
   done: readonly string[],
   runner: Runner,
@@ -86,7 +89,7 @@ export async function undoSets(
     if (verb === "create" || created.includes(name)) return [];
     return [`${verb === "add" ? "del" : "add"} ${name} ${element}`];
   });
-  // One by one: a set that was never made must not keep the others.
+  // One by one, so that a set that was never created does not block the others.
   for (const name of created) await runner.run(["ipset", "destroy", name]);
   const undone = swapped.length === 0 ? ok(true) : await restoreSets(swapped.reverse(), runner);
   return undone.ok ? ok(undefined) : undone;
@@ -101,7 +104,7 @@ export async function restoreSets(
   return result.code === 0 ? ok(true) : err(describeFailure(argv, result));
 }
 
-/** Rules that ask them must be gone by now. */
+/** Destroys all our sets. Rules that refer to them must already be removed. */
 export async function destroySets(runner: Runner): Promise<Result<void, string>> {
   const result = await runner.run(["ipset", "list", "-n"]);
   if (result.code === 127) return ok(undefined);

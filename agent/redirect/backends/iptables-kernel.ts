@@ -1,5 +1,5 @@
-// iptables, ip6tables and ipset: the plan made so, taken away, compared. Each restore is one transaction per table; what a
-// failure leaves half done is led back to what was.
+// Applies, removes and compares the plan with iptables, ip6tables and ipset. Each restore is one
+// transaction per table. A partial failure is rolled back.
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { describeFailure } from "../../os/process/exec-error.ts";
@@ -81,7 +81,7 @@ export async function applyIptables(
     : err(`${rules.error}; and what was there before could not be restored: ${back.error}`);
 }
 
-/** Notes in `before` what each family held, before it is touched. */
+/** Records each family's state in `before`, before changing it. */
 async function applyFamilies(
   plan: RedirectPlan,
   before: Map<Family, IptablesState>,
@@ -138,10 +138,10 @@ async function removeFamily(
 ): Promise<Result<void, string>> {
   const argv = [program(family, variant, "save")];
   const result = await runner.run(argv);
-  // Only root may read legacy tables, so only root can have put anything of ours there.
+  // Only root can read legacy tables, so only root can have put our rules there.
   const isUnreadable = variant === "legacy" && result.stderr.includes("_tables_names");
   if (result.code === 127 || isUnreadable) return ok(undefined);
-  // Without IPv6 in the kernel there is nothing of ours to take away.
+  // Without IPv6 in the kernel there is nothing to remove.
   if (result.code !== 0)
     return family === "ip6" ? ok(undefined) : err(describeFailure(argv, result));
   const now = readState(result.stdout);
@@ -175,6 +175,6 @@ function familyDifferences(plan: RedirectPlan, family: Family, now: IptablesStat
   });
 }
 
-/** A host without IPv6 may have no ip6tables; where IPv6 is planned it must. */
+/** A host without IPv6 may lack ip6tables. It is required only if IPv6 is planned. */
 const isNeeded = (family: Family, plan: RedirectPlan): boolean =>
   family === "ip" || plan.families.includes(family);

@@ -1,3 +1,4 @@
+// Tests comparing iptables-save output with the plan, and the resulting restore text.
 import { expect, test } from "bun:test";
 import { readState, restoreText, tableDifferences, wantedState } from "./iptables-state.ts";
 
@@ -37,14 +38,14 @@ const WANTED = wantedState(
   readState(SAVED).get("nat"),
 );
 
-test("only our chains and the rules that enter them are seen", () => {
+test("only the agent's chains and the jumps into them are read", () => {
   const nat = readState(SAVED).get("nat");
   expect([...(nat?.chains.keys() ?? [])]).toEqual(["IRONMESH_OUT", "IRONMESH_OLD"]);
   expect(nat?.jumps.map(({ from }) => from)).toEqual(["OUTPUT", "OUTPUT"]);
   expect(readState(SAVED).get("filter")).toBeUndefined();
 });
 
-test("a chain of an older plan is left, emptied and taken away, and what is right stays", () => {
+test("a chain of an older plan is unlinked, flushed and deleted, and other chains stay", () => {
   const text = restoreText("nat", WANTED, readState(SAVED).get("nat"));
   expect(text).toContain(
     '-D OUTPUT -p tcp -m comment --comment "ironmesh:0000bbbb entry" -j IRONMESH_OLD',
@@ -54,13 +55,13 @@ test("a chain of an older plan is left, emptied and taken away, and what is righ
   expect(text).not.toContain("DOCKER");
 });
 
-test("what is as wanted asks for no restore at all", () => {
+test("rules that match the plan need no restore", () => {
   const clean = SAVED.replace(/^.*IRONMESH_OLD.*\n/gm, "");
   expect(restoreText("nat", WANTED, readState(clean).get("nat"))).toBe("");
   expect(tableDifferences("ip nat", WANTED, readState(clean).get("nat"))).toEqual([]);
 });
 
-test("a stranger's rule in our chain is a difference", () => {
+test("a foreign rule in the agent's chain is a difference", () => {
   const meddled = SAVED.replace("COMMIT\n*nat", "COMMIT\n*nat").replace(
     /(-A IRONMESH_OUT .*\n)/,
     "$1-A IRONMESH_OUT -j ACCEPT\n",

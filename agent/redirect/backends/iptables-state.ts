@@ -1,5 +1,5 @@
-// What iptables-save says of our chains, and the restore text that leads from there to what is wanted. Wanting nothing
-// removes; wanting what was there before rolls back.
+// Parses our chains from iptables-save output, and computes the iptables-restore text that reaches
+// a desired state. An empty desired state removes everything; the previous state rolls back.
 
 import { readStamp } from "../plan/stamp.ts";
 import { CHAIN_PREFIX, TABLES, type Table, type TableText } from "./iptables.ts";
@@ -11,7 +11,10 @@ export interface TableState {
 }
 export type IptablesState = ReadonlyMap<Table, TableState>;
 
-/** An empty chain in a table that did not exist before us: removing the redirect takes such a table away again. */
+/**
+ * An empty marker chain in a table that we created. Removing the redirect also removes such a
+ * table.
+ */
 const MADE_TABLE = `${CHAIN_PREFIX}MADE_TABLE`;
 
 interface TableReading {
@@ -50,7 +53,10 @@ export const hasMadeTable = (state: TableState | undefined): boolean =>
 export const holdsOurs = (state: TableState): boolean =>
   state.chains.size > 0 || state.jumps.length > 0;
 
-/** The state that a plan's table means; marks the table as made by us where it is not there yet, or was so marked. */
+/**
+ * The desired state for a plan's table. Marks the table as created by us if it does not exist yet,
+ * or already has the marker.
+ */
 export function wantedState(text: TableText, before: TableState | undefined): TableState {
   const chains = new Map(text.chains.map(({ name, lines }) => [name, lines]));
   if (before === undefined || hasMadeTable(before)) chains.set(MADE_TABLE, []);
@@ -92,7 +98,7 @@ export function tableDifferences(
   return found;
 }
 
-/** For iptables-restore --noflush; empty when nothing is to be done. */
+/** Input for iptables-restore --noflush. Empty if nothing needs to change. */
 export function restoreText(
   table: Table,
   wanted: TableState = EMPTY,
@@ -108,7 +114,7 @@ export function restoreText(
   const stale = [...now.chains.keys()].filter((name) => !wanted.chains.has(name));
   return [
     `*${table}`,
-    // A chain named here is made, or emptied if it is there.
+    // Declaring a chain creates it, or flushes it if it exists.
     ...[...wanted.chains.keys()].map((name) => `:${name} - [0:0]`),
     ...now.jumps.filter((jump) => !stay(jump)).map(({ from, line }) => `-D ${from} ${line}`),
     ...stale.map((name) => `-F ${name}`),

@@ -1,4 +1,5 @@
-// The plan in iptables' words (iptables(8), iptables-extensions(8)), for iptables-restore --noflush, one text per family.
+// Renders the plan as input for iptables-restore --noflush, one text per family (iptables(8),
+// iptables-extensions(8)).
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import type { Owner } from "../../os/host/cgroup.ts";
 import { slicePath } from "../../os/host/slice.ts";
@@ -35,10 +36,10 @@ const HOOKS = {
   postrouting: "POSTROUTING",
 } as const;
 
-/** How many ports one multiport match takes; a range counts twice. */
+/** Maximum ports in one multiport match; a range counts twice. */
 const MULTIPORT_SLOTS = 15;
 
-/** What one table of one family should hold of ours. Lines are without `-A CHAIN`. */
+/** Our desired content of one table in one family. Lines omit `-A CHAIN`. */
 export interface TableText {
   readonly table: Table;
   readonly chains: readonly { readonly name: string; readonly lines: readonly string[] }[];
@@ -93,7 +94,7 @@ function ruleLines(rule: Rule, family: Family): string[] {
   });
 }
 
-/** One rule becomes several when it lists more ports than a multiport match takes. */
+/** Splits a rule that lists more ports than one multiport match allows. */
 function splitPorts(matches: readonly Match[]): (readonly Match[])[] {
   const i = matches.findIndex((match) => match.is === "to_ports" || match.is === "from_ports");
   const match = matches[i];
@@ -171,7 +172,7 @@ function matchText(match: Match, family: Family): string {
     case "transparent_socket":
       return "-m socket --transparent";
     case "bound_socket":
-      return "-m socket"; // which ignores others
+      return "-m socket"; // this match ignores wildcard sockets
   }
 }
 
@@ -235,7 +236,7 @@ function verdictText(verdict: Verdict, family: Family): string {
   }
 }
 
-/** The whole plan as a person may read it, or paste it. */
+/** The whole plan as text that an operator can read or paste. */
 export function iptablesText(plan: RedirectPlan): string {
   return plan.families
     .map((family) => {

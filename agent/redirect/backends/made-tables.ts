@@ -1,5 +1,6 @@
-// iptables-nft makes a table with its base chains on first use and never takes it away. One that we made, and that is empty
-// again, goes; a host without the program nft keeps it, which changes nothing for any packet.
+// Removes the empty tables that we caused iptables-nft to create. It creates a table with its base
+// chains on first use, and never removes it. A host without the nft program keeps the table, which
+// affects no packet.
 import { parseListing } from "../../base/format/nft-listing.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import type { Family } from "../../os/sys/marks.ts";
@@ -18,7 +19,7 @@ export async function removeMadeTables(
       sets.size === 0 &&
       chains.every(({ rules, base }) => rules.length === 0 && base?.policy !== "drop");
     if (!isEmpty) continue;
-    // A rule that was added since the listing goes too: nft cannot delete a chain only if it is empty.
+    // A rule added since the listing is deleted too, because nft has no "delete only if empty".
     const text = [
       ...chains.map((chain) => `delete chain ${family} ${table} ${chain.name}`),
       `delete table ${family} ${table}`,

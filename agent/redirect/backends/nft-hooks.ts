@@ -1,4 +1,5 @@
-// Whether packets enter a table of ours as planned. The stamps of its rules (agent/redirect/plan/stamp.ts) do not show that.
+// Checks that one of our tables is attached to the planned hooks. The stamps of its rules
+// (agent/redirect/plan/stamp.ts) do not cover that.
 import { baseIn, type ChainBase } from "../../base/format/nft-listing.ts";
 
 export interface TableHooks {
@@ -7,7 +8,10 @@ export interface TableHooks {
   readonly bases: ReadonlyMap<string, ChainBase | undefined>;
 }
 
-/** One sentence for each difference, except for missing chains. A planned `hook` is in nft's words, and empty for a chain without one. */
+/**
+ * Returns one sentence per difference, except for missing chains. A planned `hook` is in nft
+ * syntax, and empty for a chain without one.
+ */
 export function hookDifferences(
   table: string,
   planned: readonly { readonly name: string; readonly hook: string }[],

@@ -1,4 +1,5 @@
-// nft: the plan made so in one transaction, taken away, compared by the stamps its rules carry.
+// Applies the plan with nft in one transaction, removes it, and compares it with the kernel by the
+// stamps in its rules' comments.
 
 import { parseListing } from "../../base/format/nft-listing.ts";
 import { isIpv6Text } from "../../base/net/ip-text.ts";
@@ -10,7 +11,7 @@ import { readStamp } from "../plan/stamp.ts";
 import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
 import { hookDifferences, type TableHooks } from "./nft-hooks.ts";
 
-/** What the kernel holds of one table. */
+/** The content of one table in the kernel. */
 export interface TableView extends TableHooks {
   /** Stamps of each chain's rules, in order. */
   readonly chains: ReadonlyMap<string, readonly string[]>;
@@ -23,7 +24,10 @@ const PROTOCOLS: Readonly<Record<string, string>> = { 6: "tcp", 17: "udp" };
 const elementText = (key: readonly string[]): string =>
   key.map((part, at) => (at === 1 ? (PROTOCOLS[part] ?? part) : part)).join(" . ");
 
-/** undefined: there is no such table. nft never prints rules that match cgroups here, because that can take many seconds (nft-outline.ts). */
+/**
+ * Returns undefined if the table does not exist. Rules that match cgroups are read over netlink,
+ * because nft can take many seconds to print them (nft-outline.ts).
+ */
 export async function readTable(
   runner: Runner,
   table = NFT_TABLE,
@@ -40,15 +44,15 @@ export async function readTable(
   return ok({ isDormant: outline.isDormant, bases: outline.bases, chains: new Map(chains), sets });
 }
 
-/** `what`: a table or one set, in nft's words. */
+/** `object` is a table or a set, in nft syntax. */
 async function list(
   runner: Runner,
   object: string,
 ): Promise<Result<TableView | undefined, string>> {
-  // Priorities as numbers. `-y` asks for only that, but nft 0.9.0 refuses it.
+  // `-n` prints priorities as numbers. `-y` would do only that, but nft 0.9.0 rejects it.
   const argv = ["nft", "-n", "list", ...object.split(" ")];
   const result = await runner.run(argv);
-  // A kernel without nf_tables holds no table either.
+  // A kernel without nf_tables has no table either.
   if (result.code !== 0)
     return /No such file or directory|Protocol not supported/.test(result.stderr)
       ? ok(undefined)
@@ -119,7 +123,7 @@ const setDifferences = (plan: RedirectPlan, { sets }: TableView): string[] =>
     ];
   });
 
-/** True when anything changed. A change of endpoints alone touches just those elements. */
+/** Returns true if anything changed. If only endpoints differ, only those elements are updated. */
 export async function applyNft(
   plan: RedirectPlan,
   runner: Runner,

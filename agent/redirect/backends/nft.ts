@@ -1,4 +1,4 @@
-// The plan in nft's words (nft(8)): one table of our own, replaced in one transaction.
+// Renders the plan in nft syntax (nft(8)): one table of our own, replaced in one transaction.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import type { Owner } from "../../os/host/cgroup.ts";
 import { slicePath } from "../../os/host/slice.ts";
@@ -26,7 +26,10 @@ import { comment } from "../plan/stamp.ts";
 export const NFT_TABLE = "inet ironmesh";
 export const nftSet = (set: SetName, family: Family): string => `${set}_${family}`;
 
-/** Just before where iptables hooks in, so that Docker's rules for local addresses do not take our connections first. */
+/**
+ * Just before iptables' priorities, so that Docker's rules for local addresses do not capture our
+ * connections first.
+ */
 const PRIORITY = {
   first: -2_147_483_648,
   raw: -301,
@@ -35,10 +38,13 @@ const PRIORITY = {
   filter: -1,
   last: 2_147_483_000,
 } as const;
-/** Of nat, where what comes in passes last; and what leaves comes first: the kernel asks no further chain once one has decided on a connection's source. */
+/**
+ * Source NAT priorities: last for incoming packets, first for outgoing ones. Once a chain has
+ * decided a connection's source, the kernel consults no further chain.
+ */
 const NAT_PRIORITY: Partial<Record<Hook, number>> = { input: 101, postrouting: 99 };
 
-/** From just before to just behind iptables. */
+/** Moves a chain from just before to just after iptables. */
 const LATE = 2;
 
 export interface NftChain {
@@ -47,7 +53,7 @@ export interface NftChain {
   readonly lines: readonly string[];
 }
 
-/** nft before 1.0 takes `in` and `out` for words of its own. */
+/** nft before 1.0 treats `in` and `out` as keywords. */
 const nftChainName = (name: ChainName): string =>
   name === "in" || name === "out" ? `${name}bound` : name;
 
@@ -85,7 +91,10 @@ function hookOf(chain: Chain, families: readonly Family[]): NftChain[] {
   ];
 }
 
-/** A set holds addresses of one family, and so does a socket: a rule that asks one or leads to one is written once for each. */
+/**
+ * Sets and sockets belong to one address family, so a rule that uses either is written once per
+ * family.
+ */
 function ruleLines(rule: Rule, families: readonly Family[]): string[] {
   const { verdict: to, matches } = rule;
   const isOfFamily =
@@ -129,7 +138,7 @@ function matchText(match: Match, family: Family): string {
     case "owner":
       return ownerMatch(match.owner);
     case "socket_of_another":
-      return `meta skuid != ${match.uid}`; // breaks off, so does not match, where there is no socket
+      return `meta skuid != ${match.uid}`; // does not match if the packet has no socket
     case "to":
       return `${match.cidr.includes(":") ? "ip6" : "ip"} daddr ${match.cidr}`;
     case "to_local":
@@ -179,7 +188,7 @@ function ownerMatch(owner: Owner): string {
   return `socket cgroupv2 level ${path.split("/").length} "${path}"`;
 }
 
-/** nft before 1.0 refuses a range of one port. */
+/** nft before 1.0 rejects a range of one port. */
 export const portsText = (ports: readonly PortRange[]): string =>
   `{ ${ports.map(([first, last]) => (first === last ? `${first}` : `${first}-${last}`)).join(", ")} }`;
 
@@ -187,12 +196,19 @@ const toSocket = (family: Family, port: number): string =>
   family === "ip" ? `tproxy ip to 127.0.0.1:${port}` : `tproxy ip6 to [::1]:${port}`;
 const ofFamily = (family: Family): string => `meta nfproto ipv${family === "ip" ? 4 : 6}`;
 
-/** TPROXY prefers a socket that is connected to the sender, as servers of DTLS and QUIC have one for each client, and then fails because it is not
- *  transparent. No such socket has port 0, so this asks with that. If no agent listens, the packet keeps port 0, and a later rule drops it. */
+/**
+ * A TPROXY rule that skips connected sockets. TPROXY prefers a socket connected to the sender,
+ * which DTLS and QUIC servers have for each client, and then fails because it is not transparent.
+ * No such socket has port 0, so the lookup uses that port. If no agent listens, the packet keeps
+ * port 0 and a later rule drops it.
+ */
 export const tproxyPast = (family: Family, port: number): string =>
   `${ofFamily(family)} ct direction original th dport set 0 ${toSocket(family, port)} th dport set ct original proto-dst`;
 
-/** Where there is no socket, iptables' TPROXY drops, and nft's goes on with the next rule (nft_tproxy.c): the last one drops. */
+/**
+ * Without a socket, iptables' TPROXY drops the packet, but nft's continues with the next rule
+ * (nft_tproxy.c). The last rule therefore drops.
+ */
 const verdictTexts = (verdict: Verdict, family: Family): string[] =>
   verdict.is === "tproxy"
     ? [
@@ -250,7 +266,7 @@ const memorySet = (set: DynamicSetName, family: Family): string => `${set}_${fam
 const networkText = (family: Family): string =>
   family === "ip" ? "ip saddr & 255.255.255.0" : "ip6 saddr & ffff:ffff:ffff:ffff::";
 
-/** Those that the plan's rules fill. */
+/** Declares the dynamic sets that the plan's rules fill. */
 function memoryTexts(plan: RedirectPlan): string[] {
   const sets = dynamicSetsOf(plan);
   return plan.families.flatMap((family) =>
@@ -286,8 +302,11 @@ const elementsText = (elements: readonly string[]): string =>
 type Leased = ReadonlyMap<string, ReadonlySet<string>>;
 const NOTHING_LEASED: Leased = new Map();
 
-/** One transaction: the old table, if any, is gone the moment the new one is there. `leased`: what the old one held of resolvers (agent/redirect/dns-lease.ts)
- *  and callers; without it names were not captured until the next renewal, and answers left the host. */
+/**
+ * Renders one transaction that atomically replaces the old table, if any. `leased` carries over its
+ * resolver entries (agent/redirect/dns-lease.ts) and client entries. Without them, DNS would not be
+ * captured until the next renewal, and UDP replies would leave the host.
+ */
 export function nftText(plan: RedirectPlan, leased = NOTHING_LEASED): string {
   const sets: readonly SetName[] = [
     "endpoints",
@@ -302,7 +321,7 @@ export function nftText(plan: RedirectPlan, leased = NOTHING_LEASED): string {
     `table ${NFT_TABLE} {`,
     ...memoryTexts(plan),
     ...sets.flatMap((set) => plan.families.map((family) => setText(plan, set, family, leased))),
-    // A chain must stand before another one names it.
+    // A chain must be declared before another one refers to it.
     ...called.map((chain) => `  chain ${chain.name} { ${chain.type} }`),
     "}",
     `table ${NFT_TABLE} {`,

@@ -1,5 +1,6 @@
-// The rule that leads packets to the agent's queue, for kernels that have iptables' NFQUEUE and not nft's `queue`. The program nft cannot write such a rule, so it
-// is written here, by netlink (linux/netfilter/nf_tables.h, nf_tables_compat.h, xt_NFQUEUE.h).
+// Adds the rule that sends packets to the agent's queue, on kernels that have iptables' NFQUEUE
+// target but not nft's `queue`. The nft program cannot write such a rule, so it is sent over
+// netlink (linux/netfilter/nf_tables.h, nf_tables_compat.h, xt_NFQUEUE.h).
 import {
   type Attribute,
   encode,
@@ -18,7 +19,10 @@ const INET = 1;
 
 const kernel = new NetfilterSocket();
 
-/** At the end of a chain of ours. False: the kernel has neither, or the chain is not there. */
+/**
+ * Appends the rule to one of our chains. Returns false if the kernel lacks NFQUEUE too, or the
+ * chain does not exist.
+ */
 export function addQueueRule(table: string, chain: string, comment: string): boolean {
   const rule = ruleOf(table, chain, comment).flatMap(encode);
   return kernel.send(transaction(message(NEW_RULE, APPENDED, INET, rule))) === 0;
@@ -45,6 +49,6 @@ const ruleOf = (table: string, chain: string, comment: string): readonly Attribu
 const TARGET: readonly Attribute[] = [
   [1, text("NFQUEUE")],
   [2, word(3)], // its revision
-  // struct xt_NFQ_info_v3: the queue, how many of them, NFQ_FLAG_BYPASS.
+  // struct xt_NFQ_info_v3: queue number, queue count, NFQ_FLAG_BYPASS.
   [3, new Uint8Array(Uint16Array.of(HOLD_QUEUE, 1, 1, 0).buffer)],
 ];

@@ -1,4 +1,5 @@
-// The redirect's routes and routing rules (ip-route(8), ip-rule(8)), told apart from everybody else's by a protocol number.
+// Reconciles the redirect's routes and routing rules (ip-route(8), ip-rule(8)). A protocol number
+// distinguishes them from those of other programs.
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { describeFailure } from "../../os/process/exec-error.ts";
@@ -23,17 +24,20 @@ const MARKS = {
   udp: `${hex(UDP_MARK)}/${hex(UDP_MASK)}`,
 } as const;
 
-/** One line per route or rule that is ours, as `FAMILY WHAT`; the same words for plan and kernel. */
+/**
+ * One line per route or rule of ours, as `FAMILY DESCRIPTION`. kernelRoutes() uses the same format.
+ */
 export function plannedRoutes(plan: RedirectPlan): string[] {
   const routes = plan.routes.map(
     (route) => `${route.family} route ${route.to} table ${route.table}`,
   );
   const marks = plan.marks.map(({ family, is }) => ruleLine(family, `fwmark ${MARKS[is]}`));
-  // The kernel refuses to send from loopback to another host before any firewall's rule could mark the packet (EINVAL).
+  // The kernel rejects a send from loopback to another host (EINVAL) before any firewall rule could
+  // mark the packet.
   const replies = plan.families.flatMap((family) =>
     plan.loopbackUdpPorts.map((port) => ruleLine(family, repliesFrom(LOOPBACK[family], port))),
   );
-  // What a socket bound to a device sends to a listener of ours: device-routes.ts.
+  // For packets that a device-bound socket sends to one of our listeners; see device-routes.ts.
   const bound = plan.families.map((family) => ruleLine(family, `to ${LOOPBACK_RANGE[family]}`));
   const ofContainers = plan.families.flatMap((family) =>
     plan.guard.containerBridges.map((name) => ruleLine(family, fromBridge(name))),
@@ -66,13 +70,13 @@ interface ListedRule {
 }
 
 export interface KernelRoutes {
-  /** As in plannedRoutes(). A rule that is not at its place also says where it is. */
+  /** As in plannedRoutes(). A rule with the wrong priority also has that priority in its line. */
   readonly lines: readonly string[];
   readonly priorities: Readonly<Record<Family, number>>;
 }
 
 export async function kernelRoutes(runner: Runner): Promise<Result<KernelRoutes, string>> {
-  // At once: whoever repairs them is in a hurry.
+  // In parallel, because a repair is urgent.
   const [ip, ip6] = await Promise.all([routesOf("ip", runner), routesOf("ip6", runner)]);
   if (!ip.ok) return ip;
   if (!ip6.ok) return ip6;
@@ -82,15 +86,18 @@ export async function kernelRoutes(runner: Runner): Promise<Result<KernelRoutes,
   });
 }
 
-/** Our rules come before everybody else's. The kernel puts a rule without a priority before all that are there: wg-quick(8) and scripts for several
- *  uplinks add such rules, and these would lead our packets out of the host. */
+/**
+ * Returns a priority that puts our rules before all foreign ones. The kernel inserts a rule without
+ * a priority before all existing rules. wg-quick(8) and multi-uplink scripts add such rules, which
+ * would route our packets out of the host.
+ */
 function priorityAmong(rules: readonly ListedRule[]): number {
   const others = rules.filter(
     (rule) =>
       rule.priority > 0 &&
       rule.table !== "local" &&
       rule.table !== `${DNS_TABLE}` &&
-      // Asked for VRFs alone, whose loopback is not ours.
+      // This rule applies only to VRFs, which have their own loopback.
       !JSON.stringify(rule).includes("l3mdev"),
   );
   const first = Math.min(...others.map(({ priority }) => priority));
@@ -146,8 +153,11 @@ async function list<T>(
   return ok(result.stdout.trim() === "" ? [] : (JSON.parse(result.stdout) as T[]));
 }
 
-/** Adds what is missing and takes away what is ours and not wanted; true when anything changed. Wanting nothing removes, wanting
- *  what kernelRoutes() said before rolls back. `now`: what it says now. */
+/**
+ * Adds missing routes and removes our unwanted ones. Returns true if anything changed. An empty
+ * `wanted` removes all; an earlier result of kernelRoutes() rolls back. `now` is its current
+ * result, if available.
+ */
 export async function reconcileRoutes(
   wanted: readonly string[],
   runner: Runner,
@@ -158,7 +168,7 @@ export async function reconcileRoutes(
   const { lines, priorities } = found.value;
   const surplus = lines.filter((line, i) => !wanted.includes(line) || lines.indexOf(line) !== i);
   const missing = wanted.filter((line) => !lines.includes(line));
-  // A rule that moves is there all the time.
+  // Add before removing, so that a rule that changes priority is never absent.
   for (const argv of [
     ...missing.map((line) => addition(line, priorities)),
     ...surplus.map(removal),
@@ -179,7 +189,8 @@ function addition(line: string, priorities: KernelRoutes["priorities"]): string[
     const preference = line.includes(" pref ") ? [] : ["pref", `${priorities[family]}`];
     return ["ip", flag, "rule", "add", ...line.split(" ").slice(2), ...preference, ...PROTOCOL];
   }
-  // Programs that dial a virtual IP come from 127.0.0.1; without this they would come from the virtual IP itself.
+  // Programs that dial a virtual IP get 127.0.0.1 as their source. Without this it would be the
+  // virtual IP itself.
   const source = family === "ip" && table === "local" ? ["src", "127.0.0.1"] : [];
   return [
     "ip",

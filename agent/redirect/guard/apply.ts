@@ -1,6 +1,8 @@
-// The redirect and its guard, changed together. A port is guarded after it is redirected and until it no longer is: in no order would
-// plaintext pass, and in this one nobody is refused on the way. Between the two, conntrack forgets who called such a port before and had no answer yet:
-// his next packet would go where the first one went, and the guard would refuse it.
+// Changes the redirect and its guard together. A port is guarded only after it is redirected, and
+// unguarded before its redirect ends. No order would let plaintext pass, but this one also rejects
+// no client during the change. Between the two steps, unreplied conntrack entries for such ports
+// are deleted. Otherwise a retransmitted SYN would follow the first one, and the guard would reject
+// it.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { ConntrackSocket, End } from "../../os/netlink/conntrack-socket.ts";
@@ -26,7 +28,7 @@ import type { GuardOwnerConfig } from "./owner-process.ts";
 import { clearRemovedMark, markRemoved } from "./removal.ts";
 
 export interface ApplyGuardedOptions {
-  /** This very plan, which another program changed: no port left it. */
+  /** The same plan is reapplied after another program changed it, so no port was removed. */
   readonly isRepair?: boolean;
   readonly conntrack?: Pick<ConntrackSocket, "deleteUnreplied">;
 }
@@ -34,7 +36,10 @@ export interface ApplyGuardedOptions {
 /** By family: added endpoints minus removed ones. */
 export type Growth = Readonly<Record<Family, number>>;
 
-/** `before`: what this process applied last, if anything. `growth`: only endpoints differed, so the kernel's rules were not read. */
+/**
+ * `before` is the plan that this process last applied, if any. `growth` is set if only endpoints
+ * differed; the kernel's rules were then not read.
+ */
 export async function applyGuarded(
   plan: RedirectPlan,
   before: RedirectPlan | undefined,
@@ -58,7 +63,7 @@ export async function applyGuarded(
   if (!narrowed.ok) return narrowed;
   const redirected = await applyRedirect(plan, runner);
   if (!redirected.ok) {
-    // What is still redirected is guarded again.
+    // Guard the ports again that are still redirected.
     if (narrowed.value.hasChanged && before !== undefined)
       await applyGuard(before, guardOwner, runner);
     return redirected;
@@ -94,7 +99,10 @@ async function updateGuarded(
   return ok({ hasChanged: add.length + remove.length > 0, growth });
 }
 
-/** By the address and port dialled. Ports of this host count at any address: who is not meant loses nothing. */
+/**
+ * Matches by the dialled address and port. This host's ports match on any address, because deleting
+ * an unrelated unreplied entry is harmless.
+ */
 function isGuarded({ endpoints, guard }: RedirectPlan): (to: End) => boolean {
   const guarded = new Set(endpoints.map(([address, port]) => `${address} ${port}`));
   const ports = new Set(guard.tcpPorts);

@@ -1,3 +1,4 @@
+// Tests finding and resetting connections that reach an app without passing the agent.
 import { expect, test } from "bun:test";
 import type { Runner } from "../../os/process/exec.ts";
 import { findBypasses, resetBypasses } from "./bypasses.ts";
@@ -15,7 +16,7 @@ TIME-WAIT 0 0    10.9.0.1:9080            10.9.0.3:55732
 ESTAB  0 0       10.9.0.1:50051           10.9.0.3:443 uid:7 ino:8 sk:8 <->
 `;
 
-test("callers who were connected before are found, and neither the agent nor what this host dials from such a port", () => {
+test("existing direct connections are found, but not the agent's or this host's outgoing ones", () => {
   expect(findBypasses(SS, { ports: [9080, 50051] }, AGENT)).toEqual([
     { app: "[::ffff:127.0.0.1]:9080", caller: "[::ffff:127.0.0.1]:54014" },
     { app: "[::ffff:10.9.0.1]:9080", caller: "[::ffff:10.9.0.2]:58008" },
@@ -34,7 +35,7 @@ const appEnd = (port: number, state = "ESTAB"): string =>
 const agentEnd = (port: number): string =>
   `ESTAB 0 0 10.9.0.2:${port} 10.9.0.1:9080 uid:${AGENT} ino:5`;
 
-test("a connection that the agent has closed is no bypass, although its end has no owner", () => {
+test("a connection that the agent has closed is not a bypass, although its end has no owner", () => {
   const closed = "FIN-WAIT-1 0 900 10.9.0.2:1001 10.9.0.1:9080 timer:(persist,1sec,0) ino:0 sk:9";
   const halfClosed = "FIN-WAIT-2 0 0 10.9.0.2:1002 10.9.0.1:9080 uid:8 ino:6 sk:a";
   const listed = [LISTENER, closed, halfClosed, appEnd(1001), appEnd(1002, "CLOSE-WAIT")];

@@ -1,5 +1,6 @@
-// Connections to a declared port that are older than its redirect, and so go past the agent. The guard refuses new ones only: the kernel's
-// table of sockets is the list of its exceptions, and each ends with its connection.
+// Finds and resets connections to a declared port that predate its redirect, and so bypass the
+// agent. The guard rejects only new connections. Its exceptions are therefore exactly the existing
+// sockets, and each ends with its connection.
 
 import { unmapped } from "../../base/net/ip-text.ts";
 import { formatListenAddress } from "../../base/net/listen-address.ts";
@@ -8,7 +9,7 @@ import type { Runner } from "../../os/process/exec.ts";
 import { describeFailure } from "../../os/process/exec-error.ts";
 
 export interface Bypass {
-  /** The app's end and the caller's, as ss(8) writes them: `10.0.0.1:9080`, `[fd00::1]:9080`. */
+  /** The app's end and the client's, in ss(8) notation: `10.0.0.1:9080`, `[fd00::1]:9080`. */
   readonly app: string;
   readonly caller: string;
 }
@@ -17,25 +18,31 @@ export interface SocketLine {
   readonly isListening: boolean;
   /** Its program waits in connect(). */
   readonly isConnecting: boolean;
-  /** Its program has closed it. The kernel may show no owner then. */
+  /** Its program has closed it. The kernel may then report no owner. */
   readonly isClosed: boolean;
-  /** It waits in its listener's queue. Older kernels show root as its owner then. */
+  /** It waits in its listener's accept queue. Older kernels then report root as its owner. */
   readonly isUnaccepted: boolean;
-  /** It has got its peer's FIN. */
+  /** It has received its peer's FIN. */
   readonly hasPeerEnded: boolean;
   readonly local: string;
   readonly peer: string;
   readonly uid: number;
 }
 
-/** Which ones count. */
+/** The ports to search. */
 export interface GuardedPorts {
   readonly ports: readonly number[];
-  /** Where other programs have them (agent/base/net/listen-address.ts). */
+  /**
+   * Listen addresses of other programs on these ports, which are ignored
+   * (agent/base/net/listen-address.ts).
+   */
   readonly portConflicts?: readonly string[] | undefined;
 }
 
-/** Of all sockets that ss lists. The agent's own connections are no bypasses. A local caller that has closed its end may be the agent. */
+/**
+ * Finds the bypasses in the output of ss. The agent's own connections do not count, nor does a
+ * closed local client, which may be the agent.
+ */
 export function findBypasses(
   listed: string,
   { ports, portConflicts = [] }: GuardedPorts,
@@ -53,7 +60,7 @@ export function findBypasses(
   return sockets
     .filter(({ isListening, local, peer }) => {
       const port = portOf(local);
-      // Nobody serves the port: it is the near end of a connection that this host made.
+      // If nothing listens on the port, this is the local end of an outbound connection.
       if (isListening || !ports.includes(port) || !served.has(port)) return false;
       if (portConflicts.includes(formatListenAddress(addressOf(local), port))) return false;
       return !ofAgent.has(`${unmapped(peer)} ${unmapped(local)}`);
@@ -61,14 +68,14 @@ export function findBypasses(
     .map(({ local, peer }) => ({ app: local, caller: peer }));
 }
 
-/** What `ss -Htnae` prints, without connections that are over. */
+/** Parses the output of `ss -Htnae`, skipping sockets in TIME-WAIT. */
 export const readSockets = (listed: string): readonly SocketLine[] =>
   listed.split("\n").flatMap(readLine);
 
 function readLine(line: string): SocketLine[] {
   const [state = "", , , local = "", peer = ""] = line.trim().split(/\s+/);
   if (peer === "" || state === "TIME-WAIT") return [];
-  const uid = Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0); // root's is left out
+  const uid = Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0); // ss omits the uid for root
   const [isListening, isConnecting] = [state === "LISTEN", state === "SYN-SENT"];
   const hasFile = !/ ino:0\b/.test(line);
   const isClosed = /^(FIN-WAIT|CLOSING|LAST-ACK)/.test(state) && !hasFile;
@@ -78,12 +85,15 @@ function readLine(line: string): SocketLine[] {
   return [{ isListening, isConnecting, isClosed, isUnaccepted, hasPeerEnded, ...ends, uid }];
 }
 
-/** Without the interface that a socket is bound to. */
+/** Removes the interface that a socket is bound to. */
 const bare = (end: string): string => end.replace(/%[^\]:]+/, "");
 const addressOf = (end: string): string => unmapped(end).replace(/:\d+$/, "").replace(/[[\]]/g, "");
 const portOf = (end: string): number => Number(end.slice(end.lastIndexOf(":") + 1));
 
-/** ss reads the sockets one by one, so a list can show the app's end of a new connection without the agent's end. A second list shows both. */
+/**
+ * Lists twice, because ss reads sockets one by one. One list can show the app's end of a new
+ * connection without the agent's end.
+ */
 export async function listBypasses(
   guarded: GuardedPorts,
   agentUid: number,
@@ -118,10 +128,13 @@ async function listOnce(
     : err(describeFailure(argv, result));
 }
 
-/** In one filter expression. */
+/** Maximum sockets per filter expression. */
 const RESETS_PER_COMMAND = 100;
 
-/** Resets both ends. Gives those that are still there: a kernel may lack CONFIG_INET_DIAG_DESTROY, and then does nothing, silently. */
+/**
+ * Resets both ends and returns the connections that remain. A kernel without
+ * CONFIG_INET_DIAG_DESTROY silently does nothing.
+ */
 export async function resetBypasses(
   guarded: GuardedPorts,
   agentUid: number,
@@ -138,7 +151,7 @@ export async function resetBypasses(
   return left.ok ? ok({ cut: found.value.length - left.value.length, left: left.value }) : left;
 }
 
-/** Resets both ends, if the kernel can. */
+/** Resets both ends, if the kernel supports it. */
 export async function resetSockets(
   sockets: readonly Pick<SocketLine, "local" | "peer">[],
   runner: Runner,

@@ -1,4 +1,5 @@
-// Finds out what this host's kernel and nft support, by trying. Versions tell little, because Red Hat backports features to Linux 4.18.
+// Probes the features of this host's kernel and nft. Version numbers are unreliable, because Red
+// Hat backports features to Linux 4.18.
 
 import type { ExecResult, Runner } from "../../os/process/exec.ts";
 import { ownersOf, type RedirectInput } from "../plan/input.ts";
@@ -7,7 +8,7 @@ import { guardCommands } from "./ruleset.ts";
 
 /** A feature that this host lacks. */
 export interface Gap {
-  /** A stable word for programs. */
+  /** A stable identifier for programs. */
   readonly name: string;
   /** The missing feature and the consequence, in one or two sentences. */
   readonly found: string;
@@ -18,14 +19,20 @@ export const OWNERS_NEED = "tables with an owner need Linux 5.12 and nft 1.0";
 
 let probes = 0;
 
-/** nft removes an owned table when it ends, so this one is never seen. Others may probe at the same time. */
+/**
+ * Probes for owned tables. The table disappears when nft exits. Its name is unique, because other
+ * processes may probe at the same time.
+ */
 export const probeOwners = (runner: Runner): Promise<ExecResult> =>
   runner.run(
     ["nft", "-f", "-"],
     `table inet ironmesh_probe_${process.pid}_${probes++} { flags owner; }\n`,
   );
 
-/** The guard asks the kernel whether a socket is bound to its address (Linux 5.10, nft 0.9.7). */
+/**
+ * Probes for `socket wildcard`, by which the guard checks that a socket is bound to a specific
+ * address (Linux 5.10, nft 0.9.7).
+ */
 export const probeBoundSockets = (runner: Runner): Promise<ExecResult> =>
   runner.run(
     ["nft", "-c", "-f", "-"],
@@ -49,13 +56,16 @@ const rejectsCgroups = async (runner: Runner): Promise<boolean> =>
 const CGROUPS_NEED =
   "nft matches a cgroup only with Linux 5.13, nft 0.9.9 and cgroups v2 at /sys/fs/cgroup; upgrade, or use the iptables backend";
 
-/** An input that this host can load, and a sentence on the parts that it leaves out. */
+/** An input that this host can load, and a sentence about the parts that were left out. */
 export interface SupportedInput {
   readonly input: RedirectInput;
   readonly weakness?: string;
 }
 
-/** One rule that nft rejects would fail the redirect of all workloads. A container brings such a rule just by starting. */
+/**
+ * Drops cgroup owners if nft cannot match them, because one rejected rule would fail the redirect
+ * of all workloads. Merely starting a container adds such a rule.
+ */
 export async function withMatchableOwners(
   input: RedirectInput,
   runner: Runner,

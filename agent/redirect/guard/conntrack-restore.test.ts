@@ -1,3 +1,4 @@
+// Tests restoring the conntrack entries of open connections after conntrack lost them.
 import { expect, test } from "bun:test";
 import type { TrackedConnection } from "../../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../../os/process/exec.ts";
@@ -39,13 +40,16 @@ const line = (local: string, peer: string, uid: number): string =>
 const own = ["10.0.0.1", "127.0.0.1"];
 const find = (calls: readonly RedirectedCall[], ...lines: readonly string[]) =>
   findUntracked({ listed: lines.join("\n"), calls, isWhole: true, own }, plan);
-/** Connections of a process that is being replaced: no thread of this process has them. */
+/**
+ * Treats the connections as those of a process being replaced, so no thread of this process has
+ * them.
+ */
 const of = (...lines: readonly string[]) => {
   const { found, lost } = find([], ...lines);
   expect(lost).toEqual([]);
   return found.map(({ from, to, redirectedTo }) => ({ from, to, redirectedTo }));
 };
-/** Of a caller at 10.0.0.1. */
+/** A redirected connection of a caller at 10.0.0.1. */
 const call = (port: number, at: number, to: string): RedirectedCall => ({
   from: { address: "10.0.0.1", port },
   at: { address: "127.0.0.1", port: at },
@@ -58,7 +62,7 @@ const briefly = ({ found, lost }: UntrackedConnections) => ({
   lost: lost.map(({ from, to }) => `${from.port} ${to.address}`),
 });
 
-test("a program's connection is found by the agent's end of it, also where that is a socket of IPv6", () => {
+test("a program's connection is matched by the agent's end, also for IPv6 sockets", () => {
   expect(
     of(
       line("10.0.0.1:40000", "240.240.0.7:80", 1000),
@@ -75,7 +79,7 @@ test("a program's connection is found by the agent's end of it, also where that 
   ]);
 });
 
-test("connections that are older than their port's declaration go where they went, and all others are left alone", () => {
+test("connections older than their port's declaration stay direct, and unrelated ones are ignored", () => {
   expect(
     of(
       line("10.0.0.1:50000", "10.0.0.2:5432", 1000),
@@ -98,14 +102,14 @@ test("connections that are older than their port's declaration go where they wen
   ]);
 });
 
-test("a connection that is still being made passes for no older one: conntrack would lead it past the agent", () => {
+test("a connection that is still connecting is not treated as older, which would bypass the agent", () => {
   const connecting = line("10.0.0.1:40000", "10.0.0.2:5432", 1000).replace("ESTAB", "SYN-SENT");
   const stray = line("127.0.0.1:15101", "10.0.0.1:61234", AGENT);
   for (const lines of [[connecting], [connecting, stray]])
     expect(briefly(find([], ...lines))).toEqual({ found: [], lost: [] });
 });
 
-test("connections from one port are told apart by where each was going, also where the redirect changed their port", () => {
+test("connections from one port are distinguished by destination, even if the redirect changed their port", () => {
   const lines = [
     line("10.0.0.1:40000", "10.0.0.2:5432", 1000),
     line("10.0.0.1:40000", "10.0.0.3:5432", 1000),
@@ -119,20 +123,20 @@ test("connections from one port are told apart by where each was going, also whe
     call(61_234, 15_101, "10.0.0.3"),
     call(40_000, 15_102, "10.0.0.4"),
     call(40_000, 15_101, "10.0.0.2"),
-    call(50_000, 15_101, "10.0.0.2"), // it has ended
+    call(50_000, 15_101, "10.0.0.2"), // This connection has ended.
   ];
   expect(briefly(find(calls, ...lines))).toEqual({
     found: ["40000 10.0.0.2 15101 ", "40000 10.0.0.3 15101 61234", "40000 10.0.0.4 15102 "],
     lost: [],
   });
-  // Their destination is lost.
+  // Without the threads' lists their destinations are unknown.
   expect(briefly(find([], ...lines))).toEqual({
     found: [],
     lost: ["40000 10.0.0.2", "40000 10.0.0.3", "40000 10.0.0.4"],
   });
 });
 
-test("nothing is concluded from a thread that has not answered yet: its connections are neither reset nor let past the agent", () => {
+test("connections of a thread that has not replied are neither reset nor allowed to bypass the agent", () => {
   const listed = [
     line("10.0.0.1:40000", "10.0.0.2:5432", 1000),
     line("10.0.0.1:40000", "10.0.0.3:5432", 1000),
@@ -147,7 +151,7 @@ test("nothing is concluded from a thread that has not answered yet: its connecti
   });
 });
 
-test("a connection whose port the redirect changed never passes for one that is older", () => {
+test("a connection whose port the redirect changed is never treated as older", () => {
   const client = line("10.0.0.1:40000", "10.0.0.3:5432", 1000);
   const end = line("127.0.0.1:15101", "10.0.0.1:61234", AGENT);
   expect(briefly(find([call(61_234, 15_101, "10.0.0.3")], client, end))).toEqual({
@@ -157,7 +161,7 @@ test("a connection whose port the redirect changed never passes for one that is 
   expect(briefly(find([], client, end))).toEqual({ found: [], lost: ["40000 10.0.0.3"] });
 });
 
-test("of two changed connections to one place nothing tells which is which", () => {
+test("two connections with changed ports to one destination are ambiguous, and count as lost", () => {
   const listed = [
     line("10.0.0.1:40000", "10.0.0.3:5432", 1000),
     line("10.0.0.1:40002", "10.0.0.3:5432", 1000),
@@ -171,7 +175,7 @@ test("of two changed connections to one place nothing tells which is which", () 
   });
 });
 
-test("a connection that the agent has not yet accepted is no older one, though older kernels show no owner", () => {
+test("a connection that the agent has not yet accepted is not treated as older, though old kernels show no owner", () => {
   const client = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
   const waiting = "ESTAB 5 0 127.0.0.1:15101 10.0.0.1:40000 ino:0 sk:2 <->";
   expect(briefly(find([], client, waiting))).toEqual({
@@ -189,14 +193,14 @@ test("another user's ownerless sockets cannot get an older connection cut", () =
     });
 });
 
-test("a connection that the agent may have closed long ago is cut, and does not go on in plaintext", () => {
+test("a connection that the agent may have closed long ago is cut instead of continuing in plaintext", () => {
   for (const state of ["CLOSE-WAIT", "LAST-ACK", "CLOSING"]) {
     const pooled = line("10.0.0.1:40000", "10.0.0.2:5432", 1000).replace("ESTAB", state);
     expect(briefly(find([], pooled))).toEqual({ found: [], lost: ["40000 10.0.0.2"] });
   }
 });
 
-test("a connection goes on in plaintext only if two lists show it without an end at the agent", async () => {
+test("a connection continues in plaintext only if two lists show it without an end at the agent", async () => {
   const [old, beginning, ending] = [40_000, 40_001, 40_002].map((port) =>
     line(`10.0.0.1:${port}`, "10.0.0.2:5432", 1000),
   );

@@ -1,9 +1,12 @@
-// After `conntrack -F`, or when an idle connection has outlived conntrack's time-out, the kernel no longer redirects its packets: they would leave in
-// plaintext, past the agent. The guard drops them. Here the agent finds these connections in the kernel's table of sockets and tells conntrack of them
-// again; their senders repeat what was dropped, and go on.
+// Restores lost conntrack entries of redirected connections. After `conntrack -F`, or when an idle
+// connection outlives conntrack's timeout, the kernel stops redirecting its packets. They would
+// bypass the agent in plaintext, so the guard drops them. The agent finds these connections in the
+// kernel's socket table and recreates their entries. The senders retransmit, and the connections
+// continue.
 //
-// Connections to different places may have the same port. Behind the redirect they would look the same, so the kernel changes the port of the later one.
-// The agent's threads know where each was going.
+// Connections to different destinations may have the same source port. They would collide after the
+// redirect, so the kernel changes the port of the later one. The agent's threads remember each
+// original destination.
 import { err, ok, type Result } from "../../base/result.ts";
 import type { ConntrackSocket, End, TrackedConnection } from "../../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../../os/process/exec.ts";
@@ -12,9 +15,11 @@ import type { RedirectedCall, ReportedCalls } from "../../os/tcp/original-destin
 import type { GuardPlan, RedirectPlan } from "../plan/plan.ts";
 import { readSockets, resetSockets, type SocketLine } from "./bypasses.ts";
 
-/** `calls`: by the agent's threads. A process that is being replaced has others. */
+/**
+ * `calls` come from this agent's threads. A process that is being replaced has further connections.
+ */
 export interface KnownConnections extends ReportedCalls {
-  /** By `ss -Htnae`. */
+  /** Output of `ss -Htnae`. */
   readonly listed: string;
   /** This host's addresses. */
   readonly own: readonly string[];
@@ -22,7 +27,7 @@ export interface KnownConnections extends ReportedCalls {
 
 export interface UntrackedConnections {
   readonly found: readonly TrackedConnection[];
-  /** They may be redirected ones, and their ends at the agent are gone or cannot be told apart. */
+  /** Connections that may be redirected, but whose agent-side socket is gone or ambiguous. */
   readonly lost: readonly Caller[];
 }
 
@@ -34,13 +39,17 @@ interface Caller {
 
 type GuardedPlan = Pick<RedirectPlan, "guard" | "endpoints">;
 
-/** Connections of local programs to what is guarded. The other end of a redirected one is a socket of the agent; one without is older than its port's
- *  declaration, and goes on as it is. Until all threads have answered, only those are judged that one of them knows: their senders repeat what is dropped,
- *  and each time the agent looks again. */
+/**
+ * Finds local programs' connections to guarded destinations. The other end of a redirected
+ * connection is a socket of the agent. A connection without one predates its port's declaration and
+ * continues unchanged. Until all threads have replied, only connections that a thread has reported
+ * are handled. The others retransmit, which triggers another search.
+ */
 export function findUntracked(known: KnownConnections, plan: GuardedPlan): UntrackedConnections {
   const sockets = readSockets(known.listed).filter(({ isListening }) => !isListening);
   const callers = sockets
-    // One that is still connecting has no end at the agent yet, and is not older than the redirect: its first packet may wait for the agent's answer.
+    // A connecting socket has no agent-side end yet, but does not predate the redirect. Its SYN may
+    // be waiting for the agent's verdict.
     .filter(({ uid, isConnecting }) => uid !== plan.guard.agentUid && !isConnecting)
     .map((socket) => ({ from: endOf(socket.local), to: endOf(socket.peer), socket }));
   const ends = new Map(
@@ -75,7 +84,7 @@ export function findUntracked(known: KnownConnections, plan: GuardedPlan): Untra
   return { found: [...found, ...rest.found], lost: [...lost, ...rest.lost] };
 }
 
-/** `ends`: of the agent, and it is not known where they were going. */
+/** Matches by source port. `ends` are the agent's sockets whose original destination is unknown. */
 function findByPort(
   callers: readonly Caller[],
   ends: readonly Pick<RedirectedCall, "at" | "from">[],
@@ -94,10 +103,12 @@ function findByPort(
     else if (more.length + likely.length > 1) lost.push(...likely);
     else found.push(...likely.map((one) => ({ ...one, redirectedTo: end.at })));
   }
-  // The end of a caller whose port was changed. It looks older than the redirect, and would go on in plaintext.
+  // A stray end belongs to a client whose port was changed. That client seems to predate the
+  // redirect, and would continue in plaintext.
   const strays = ends.filter((end) => !callersBy.has(fromOf(end)));
   const ambiguous = new Set(strays.map(({ from }) => from.address));
-  // So does a caller whose connection the agent has closed: the agent's end and the conntrack entry expire a minute later.
+  // So does a client whose connection the agent has closed, because the agent's socket and the
+  // conntrack entry expire a minute later.
   for (const caller of alone)
     if (ambiguous.has(caller.from.address) || caller.socket.hasPeerEnded) lost.push(caller);
     else found.push({ ...caller, redirectedTo: undefined });
@@ -112,7 +123,7 @@ function guardedBy({ guard, endpoints }: GuardedPlan, own: readonly string[]) {
 
 function isAtListener(socket: SocketLine, { agentUid, listenerPorts }: GuardPlan): boolean {
   const { address, port } = endOf(socket.local);
-  // At these addresses only the agent can have its ports.
+  // On these addresses, only the agent can have bound its ports.
   const isQueued = socket.isUnaccepted && (address === "127.0.0.1" || address === "::1");
   const isOfAgent = socket.uid === agentUid || isQueued;
   return isOfAgent && listenerPorts.some(([first, last]) => port >= first && port <= last);
@@ -120,10 +131,10 @@ function isAtListener(socket: SocketLine, { agentUid, listenerPorts }: GuardPlan
 
 const keyOf = ({ address, port }: End): string => `${address} ${port}`;
 const fromOf = ({ from }: Pick<Caller, "from">): string => keyOf(from);
-/** The same for all connections from one address to one place. */
+/** A key shared by all connections from one address to one destination. */
 const pathKeyOf = ({ from, to }: Omit<Caller, "socket">): string => `${from.address} ${keyOf(to)}`;
 
-/** As ss(8) writes it: `10.0.0.1:80`, `[fd00::1]:80`, `[::ffff:10.0.0.1]:80`. */
+/** Parses ss(8) notation: `10.0.0.1:80`, `[fd00::1]:80`, `[::ffff:10.0.0.1]:80`. */
 function endOf(text: string): End {
   const at = text.lastIndexOf(":");
   const address = text.slice(0, at).replace(/^\[(?:::ffff:(?=[\d.]+\]))?(.*)\]$/, "$1");
@@ -131,9 +142,9 @@ function endOf(text: string): End {
 }
 
 export interface RestoreCounts {
-  /** Redirected connections that go on. */
+  /** Number of redirected connections that were restored. */
   readonly redirected: number;
-  /** Reset, so that their callers connect again. */
+  /** Number of connections that were reset, so that their clients reconnect. */
   readonly cut: number;
 }
 
@@ -177,8 +188,11 @@ export async function restoreConntrackEntries(
 
 const isOlder = ({ redirectedTo }: TrackedConnection): boolean => redirectedTo === undefined;
 
-/** An older connection goes on in plaintext, so two lists must agree on it. ss reads the sockets one by one: one list can miss the agent's
- *  end of a connection that begins or ends meanwhile. */
+/**
+ * A connection that predates the redirect continues in plaintext, so two listings must agree on it.
+ * ss reads sockets one by one, so one listing can miss the agent's end of a connection that starts
+ * or ends meanwhile.
+ */
 async function stillOlder(
   earlier: readonly TrackedConnection[],
   search: () => Promise<Result<UntrackedConnections, string>>,

@@ -1,14 +1,15 @@
-// What redirect and guard leave alone by now: places at which another program listens than the workload that declared the port.
+// Reads the port conflicts that the redirect and guard currently exempt: addresses where another
+// program listens on a workload's declared port.
 import { formatListenAddress } from "../../base/net/listen-address.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { readTable } from "../backends/nft-kernel.ts";
 import { probeBoundSockets } from "./capabilities.ts";
 import { GUARD_TABLE } from "./ruleset.ts";
 
-/** What is left alone now. Undefined: nothing can be on this host. */
+/** Returns the exempted listen addresses, or undefined if this host cannot exempt any. */
 export async function listPortConflicts(runner: Runner): Promise<readonly string[] | undefined> {
   const { code } = await probeBoundSockets(runner);
-  if (code === 127) return []; // iptables can always ask
+  if (code === 127) return []; // no nft, and iptables always supports the match
   if (code !== 0) return undefined;
   const view = await readTable(runner, GUARD_TABLE.held);
   if (!view.ok || view.value === undefined) return [];

@@ -1,5 +1,6 @@
-// Ports that are open while no agent runs (`whileAgentIsDown: OPEN`): their redirect and their guard are one table that belongs to a child of the
-// agent. The child reads from a pipe of ours, so whatever ends the agent ends the child, and the kernel removes the table at once.
+// Fail-open ports, which stay reachable while no agent runs (`whileAgentIsDown: OPEN`). Their
+// redirect and guard are in one table, owned by a child process of the agent. The child reads from
+// our pipe, so it exits whenever the agent does, and the kernel removes the table immediately.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Feed, Runner } from "../../os/process/exec.ts";
@@ -12,7 +13,7 @@ import { OPENS } from "./ruleset.ts";
 const TIMEOUT_MS = 3_000;
 const POLL_MS = 10;
 
-/** What is in the table, in one line, as `nft -i` reads it. */
+/** The table's content on one line, for `nft -i`. */
 function openText(plan: RedirectPlan): string {
   const ports = `{ ${plan.guard.openPorts.join(", ")} }`;
   const refuse = "counter name refused reject with tcp reset";
@@ -55,7 +56,10 @@ const conflictMatches = ({ guard }: RedirectPlan): string[] =>
 
 export class OpenPorts {
   readonly #runner: Runner;
-  /** A successor has its own beside ours until we end, and a new one of ours stands before the old one goes. */
+  /**
+   * Alternates the table name, because a new table is created before the old one is removed. A
+   * successor has its own table alongside ours.
+   */
   #made = 0;
   #feed: Feed | undefined;
   #text = "";
@@ -64,12 +68,12 @@ export class OpenPorts {
     this.#runner = runner;
   }
 
-  /** Undefined: there are no such ports. */
+  /** The table's name, or undefined if there are no such ports. */
   get table(): string | undefined {
     return this.#feed === undefined ? undefined : `ironmesh_open_${process.pid}_${this.#made % 2}`;
   }
 
-  /** True when anything changed. */
+  /** Applies the plan's fail-open ports. Returns true if anything changed. */
   async apply(plan: RedirectPlan): Promise<Result<boolean, string>> {
     const text = plan.open.length === 0 ? "" : openText(plan);
     if (text === this.#text && (text === "" || this.#feed?.isAlive === true)) return ok(false);

@@ -1,17 +1,22 @@
-// Some firewalls admit every connection that was redirected, whatever they say about its port: firewalld takes the redirect for its own. So the first one
-// of each caller is not redirected but given to the agent's socket as it is (TPROXY). If it passes the host's rules, its caller is admitted, and for some
-// seconds the next ones are redirected as everywhere. Not all of them, since agent and app would then have sockets with the same two ends.
-// What an administrator leaves untracked (NOTRACK) cannot be redirected either, so there all connections are given to the agent.
+// Makes the host firewall's port rules apply to redirected connections. firewalld accepts every
+// redirected connection regardless of its port, because it mistakes the redirect for its own. So
+// each client's first connection is not redirected, but passed to the agent's socket untranslated
+// (TPROXY). If it passes the host's rules, the client is admitted, and its connections are
+// redirected normally for some seconds. TPROXY is not used for all connections, because agent and
+// app would then have sockets with the same two ends.
+//
+// Untracked connections (NOTRACK) cannot be redirected either, so they all reach the agent by
+// TPROXY.
 
 import { REFUSED_MARK, UNREACHABLE_MARK } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { hex } from "../plan/rules.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
 
-/** The chain by which firewalld is known. */
+/** The chain by which firewalld is detected. */
 export const FIREWALLD = { family: "inet", table: "firewalld", name: "filter_INPUT" } as const;
 
-/** Conntrack's label on connections that are not redirected. */
+/** Conntrack label of connections that reach the agent by TPROXY. */
 const TPROXY_LABEL = 98;
 const ADMITTED_SECONDS = 10;
 const ADMITTED_MAX = 65_536;
@@ -21,7 +26,10 @@ export const TPROXY_SETS = {
   bridges: "type ifname;",
 } as const;
 
-/** Caller, address and port, of connections that the host's firewall let in lately. */
+/**
+ * Client address, destination address and port of connections that the host's firewall recently
+ * accepted.
+ */
 const ADMITTED_SETS = {
   admitted_ip: "type ipv4_addr . ipv4_addr . inet_service;",
   admitted_ip6: "type ipv6_addr . ipv6_addr . inet_service;",
@@ -39,12 +47,15 @@ const FAMILIES = [
 ] as const;
 const admittedKey = (ip: string): string => `${ip} saddr . ${ip} daddr . tcp dport`;
 
-/** Behind the rules that hold a first packet back until somebody listens. */
+/** After the rules that queue a SYN until the agent has checked for a listener. */
 const AFTER_MANGLE = -148;
 /** Before br_netfilter's own hook, see planBridged() in agent/redirect/plan/udp.ts. */
 const FIRST = -2_147_483_648;
 
-/** `leaveTaken`: rules that let connections to other programs than the workload's return. */
+/**
+ * Builds the TPROXY chains. `skipConflicts` are rules that return for connections to programs other
+ * than the workload.
+ */
 export function tproxyChains(
   { guard }: RedirectPlan,
   rule: MakeRule,
@@ -72,7 +83,8 @@ export function tproxyChains(
       rules: [
         ...toAgent,
         rule(`ct label ${TPROXY_LABEL} meta l4proto tcp reject with tcp reset`, "no agent"),
-        // An app may have a transparent socket too, which the guard could not tell from the agent's.
+        // An app may also have a transparent socket, which the guard could not distinguish from the
+        // agent's.
         rule("tcp flags & (syn | ack) == syn ct state untracked goto refuse", "no agent"),
       ],
     },
@@ -101,7 +113,9 @@ export function tproxyChains(
   ];
 }
 
-/** No other nat chain changes where such a connection goes: it is translated to where it was going anyway. */
+/**
+ * Translates such a connection to its own destination, so that no other NAT chain can change it.
+ */
 export const pinTproxyDestination = (rule: MakeRule): string[] =>
   FAMILIES.map(({ ip, version }) =>
     rule(`meta nfproto ${version} ct label ${TPROXY_LABEL} dnat ${ip} to ${ip} daddr`, "as it is"),

@@ -1,4 +1,4 @@
-// The guard on this host: made, compared, taken away. ruleset.ts says what it is.
+// Applies, compares and removes the guard on this host. Its rules are defined in ruleset.ts.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
@@ -31,7 +31,10 @@ import {
 
 export interface GuardResult {
   readonly hasChanged: boolean;
-  /** What this host's guard does not withstand, a sentence for its operator. Absent: that was not looked at. */
+  /**
+   * A limitation of this host's guard, as a sentence for the operator. Absent if that was not
+   * checked.
+   */
   readonly weakness?: string | undefined;
 }
 
@@ -40,7 +43,7 @@ export async function applyGuard(
   guardOwner: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<GuardResult, string>> {
-  // An earlier plan may have had a guard that nft could load. It would go on refusing its ports.
+  // An earlier plan may have installed an nft guard, which would keep rejecting its ports.
   const removed = isByIptables(plan) ? await removeTable(GUARD_TABLE.plain, runner) : ok(undefined);
   return removed.ok ? reconcileAll(plan, () => true, guardOwner, runner) : removed;
 }
@@ -49,7 +52,7 @@ export async function applyGuard(
 const isByIptables = ({ chains }: RedirectPlan): boolean =>
   chains.some(({ name }) => name === "refuse_in");
 
-/** Ends the guard of ports and endpoints that are planned no more, and nothing else. */
+/** Only removes the guard from ports and endpoints that are no longer planned. */
 export const narrowGuard = (
   plan: RedirectPlan,
   guardOwner: GuardOwnerConfig,
@@ -62,7 +65,7 @@ export const narrowGuard = (
     runner,
   );
 
-/** What is left alone is not guarded, so more of that is less. */
+/** Port conflicts are exempt from the guard, so adding one narrows it. */
 const narrows = (command: string): boolean =>
   command.startsWith("delete element ") !== / taken_ip6? \{/.test(command);
 
@@ -91,19 +94,20 @@ async function reconcileAll(
   if (code === 127) return ok({ hasChanged: false, weakness: NO_NFT });
   if (isByIptables(plan)) return ok({ hasChanged: false, weakness: OLD_NFT });
   if (code !== 0) return await applyPlain(OWNERS_NEED);
-  // The copy first: it stands while the other one is made anew.
+  // The copy comes first, so that it protects while the owned table is recreated.
   const copy = await reconcileForm("copy");
   if (!copy.ok) return copy;
   const owned = await reconcileForm("held");
   if (owned.ok) return ok({ hasChanged: copy.value || owned.value, weakness: undefined });
   const plain = await applyPlain(owned.error);
   if (plain.ok) return plain;
-  // A holder that was slow has made its table, which nobody else may change.
+  // A slow owner process may have created its table meanwhile, and no other process may change that
+  // table.
   const late = await reconcileForm("held");
   return late.ok ? ok({ hasChanged: true, weakness: undefined }) : plain;
 }
 
-/** Endpoints that came or went, with nothing read: RedirectWatch notices tables that are not there. */
+/** Adds or deletes endpoints without reading the tables. DriftDetector notices missing tables. */
 export async function updateGuard(
   verb: "add" | "delete",
   endpoints: readonly AddressPort[],
@@ -122,13 +126,13 @@ export async function updateGuard(
     endpointCommands(verb, endpoints, "held"),
     runner,
   );
-  // What is no longer redirected must not be refused for even a moment.
+  // Wait, because an endpoint that is no longer redirected must not be rejected even briefly.
   if (sent.ok && verb === "delete") await untilGone(endpoints, runner);
   return sent;
 }
 
 async function untilGone(endpoints: readonly AddressPort[], runner: Runner): Promise<void> {
-  // The last one that the holder was told.
+  // The last element that was sent to the owner process.
   const last = endpoints.findLast(([address]) => isIpv6Text(address)) ?? endpoints.at(-1);
   const [command = ""] = endpointCommands("add", last === undefined ? [] : [last], "held");
   const argv = ["nft", command.replace("add", "get")];
@@ -143,7 +147,7 @@ const NO_NFT =
 const OLD_NFT =
   "nft cannot load the guard on this kernel, so the guard is made of iptables rules, which `iptables -F` removes, and leaves out containers";
 
-/** `input` for what this host can do, and what that leaves out. */
+/** Reduces `input` to the features that this host supports, and describes the omitted parts. */
 export async function restrictToSupported(
   input: RedirectInput,
   runner: Runner,
@@ -180,7 +184,7 @@ const hasFirewalld = async (runner: Runner): Promise<boolean> =>
 const TIMEOUT_MS = 5_000;
 const POLL_MS = 10;
 
-/** `look` tells what is still to be done. */
+/** `remaining` returns the commands that are still needed. */
 async function reconcileTable(
   form: GuardForm,
   remaining: () => Promise<Result<string[], string>>,
@@ -207,7 +211,8 @@ async function reconcileOwned(
   const startMs = performance.now();
   let sent = "";
   for (let left = commands; left.length > 0; ) {
-    // A holder that had to be replaced took the table with it: then there is more to do than at first.
+    // If the owner process had to be replaced, its table is gone, so more commands are needed than
+    // at first.
     if (left.join() !== sent) {
       const done = await sendToGuardOwner(guardOwner, left, runner);
       if (!done.ok) return done;
@@ -225,7 +230,7 @@ async function reconcileOwned(
   return ok(true);
 }
 
-/** One sentence for each part that is not as planned. */
+/** Returns one sentence for each difference from the plan. */
 export async function guardDifferences(
   plan: RedirectPlan,
   runner: Runner,
@@ -275,7 +280,8 @@ async function removeTable(table: string, runner: Runner): Promise<Result<void, 
     if (view.value === undefined) return ok(undefined);
     const argv = ["nft", "delete", "table", ...table.split(" ")];
     const result = await runner.run(argv);
-    // Until its holder has ended, the kernel lets nobody else delete it.
+    // Retry on failure, because the kernel lets no other process delete the table until its owner
+    // has exited.
     if (result.code === 0) return ok(undefined);
     if (performance.now() - startMs > TIMEOUT_MS) return err(describeFailure(argv, result));
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));

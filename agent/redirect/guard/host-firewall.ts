@@ -1,21 +1,30 @@
-// What the host's own firewall is shown of redirected connections. See docs/decisions/0056-host-firewalls.md.
+// Presents redirected connections to the host's own firewall with their original destination (ADR
+// 56).
 
 import { portsText } from "../backends/nft.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
 import { admit } from "./firewalld.ts";
 
-/** The guard judges packets before they are shown to others: where it is, they carry the agent's port. */
+/**
+ * The guard evaluates packets before their destination is restored, so it sees the agent's port.
+ */
 export const GUARD_PRIORITY = { input: -310, output: -99 };
 const ORIG_DST_PRIORITY = { input: -309, output: -98 };
-/** Behind all filter rules, and before the nat chains of the same hook. */
+/** After all filter rules, and before the NAT chains of the same hook. */
 const ORIG_DST_END_PRIORITY = 98;
 
-/** How the names of these chains begin. They ask no set, and are there at once when the guard is made anew. */
+/**
+ * Name prefix of these chains. They use no set, and are in place immediately when the guard is
+ * recreated.
+ */
 export const ORIG_DST_PREFIX = "shown";
 
-/** The host's own filter rules speak of the address and port that a caller asked for, not of the agent's. So a redirected packet carries these while it
- *  passes those rules, and the agent's again behind them. */
+/**
+ * The host's filter rules refer to the address and port that the client dialled, not the agent's. A
+ * redirected packet therefore carries its original destination while it passes those rules, and the
+ * agent's again afterwards.
+ */
 export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   const { listenerPorts, containerPort } = guard;
   const listeners = portsText(listenerPorts);
@@ -33,7 +42,8 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
       "the port redirected to",
     ),
   );
-  // Firewalls drop what came for another machine's address: ufw does before it looks at any rule of its user.
+  // Firewalls drop packets for another machine's address. ufw does so before it evaluates any user
+  // rule.
   const containersToOriginal = ["ip", "ip6"].flatMap((ip) => {
     const called = `${ip} version ${ip === "ip" ? 4 : 6} tcp dport ${containerPort} ${original}`;
     return [

@@ -1,5 +1,6 @@
-// The small process that owns the guard's table: nft, reading commands from a named pipe (about 3 MB). The kernel removes the table when
-// this process ends, so it belongs to no agent: agents come, go and are killed, and each finds it again by the pipe's path.
+// The small process that owns the guard's table: nft reading commands from a named pipe (about 3
+// MB). The kernel removes the table when this process exits, so it is independent of any agent.
+// Agents may restart or be killed, and each finds it again by the pipe's path.
 import {
   closeSync,
   constants,
@@ -15,27 +16,31 @@ import { closeListener } from "../../os/tcp/listening-socket.ts";
 import { type ReservedPorts, reservePorts } from "../../os/tcp/reserved-ports.ts";
 
 export interface GuardOwnerConfig {
-  /** The pipe, in a directory of the agent's own: who may write to it may change the guard. */
+  /**
+   * The pipe, in a directory private to the agent. Write access to it allows changing the guard.
+   */
   readonly path: string;
-  /** The agent's user, as whom it runs. */
+  /** The agent's user, as which the process runs. */
   readonly uid: number;
-  /** Kept for that user for as long as it runs. */
+  /** Ports that are reserved for that user while the process runs. */
   readonly ports?: Omit<ReservedPorts, "uid">;
 }
 
-/** Its own reader and writer, so it never sees an end. The lock keeps a second one from reading every other command; one that was killed may hold it
- *  for a moment more. */
+/**
+ * Opens the pipe for reading and writing, so that it never sees end of file. The lock keeps a
+ * second process from stealing commands. A killed one may hold the lock for a moment longer.
+ */
 const SCRIPT = `umask 077; [ -p "$1" ] || mkfifo "$1" || exit
 exec 0<>"$1" || exit
 ! command -v flock || flock -w 2 0 || exit
 exec nft -i`;
-/** Hosts that boot are busy. Traffic is redirected meanwhile. */
+/** Generous, because a booting host is busy. Traffic is redirected meanwhile. */
 const STARTS_WITHIN_MS = 10_000;
 const POLL_MS = 10;
 
 const wait = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** Undefined: nobody reads it. */
+/** Returns undefined if no process reads the pipe. */
 function openPipe(path: string): number | undefined {
   const flags = constants.O_WRONLY | constants.O_NONBLOCK | constants.O_NOFOLLOW;
   try {
@@ -43,7 +48,7 @@ function openPipe(path: string): number | undefined {
     if (fstatSync(fd).isFIFO()) return fd;
     closeSync(fd);
   } catch {
-    // ENOENT: no holder has run yet. ENXIO: it died.
+    // ENOENT: no owner process has run yet. ENXIO: it died.
   }
   return undefined;
 }
@@ -55,7 +60,10 @@ export function isGuardOwnerAlive({ path }: GuardOwnerConfig): boolean {
   return true;
 }
 
-/** Starts a holder where none runs. Resolves when it reads. */
+/**
+ * Starts an owner process if none is running. Resolves to the pipe's fd once it reads, or undefined
+ * on timeout.
+ */
 async function connectToOwner(
   config: GuardOwnerConfig,
   runner: Runner,
@@ -63,7 +71,7 @@ async function connectToOwner(
   const running = openPipe(config.path);
   if (running !== undefined) return running;
   endStrays(config);
-  // A file that the agent's user may replace is opened with that user's rights only.
+  // The agent's user can replace the file, so it is opened only with that user's rights.
   const asAgent =
     process.getuid?.() === config.uid
       ? []
@@ -74,7 +82,7 @@ async function connectToOwner(
   const reserved =
     config.ports === undefined ? [] : reservePorts({ ...config.ports, uid: config.uid });
   runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", config.path], reserved);
-  for (const fd of reserved) closeListener(fd); // closeSync() of Deno knows only what node:fs opened
+  for (const fd of reserved) closeListener(fd); // Deno's closeSync() handles only descriptors opened by node:fs
   for (let waitedMs = 0; waitedMs < STARTS_WITHIN_MS; waitedMs += POLL_MS) {
     await wait(POLL_MS);
     const fd = openPipe(config.path);
@@ -83,7 +91,10 @@ async function connectToOwner(
   return undefined;
 }
 
-/** Holders whose pipe was deleted: nobody can tell them anything any more, and their table cannot be changed. */
+/**
+ * Kills owner processes whose pipe was deleted. They can receive no commands, so their table could
+ * never be changed.
+ */
 function endStrays({ path }: GuardOwnerConfig): void {
   for (const pid of readdirSync("/proc").filter((name) => /^\d+$/.test(name))) {
     try {
@@ -94,13 +105,15 @@ function endStrays({ path }: GuardOwnerConfig): void {
   }
 }
 
-/** So that it belongs to whoever calls this first: to the boot's unit, not to the agent's. */
+/**
+ * Starts the owner process early, so that it belongs to the boot unit rather than the agent's unit.
+ */
 export const startGuardOwner = (
   config: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<void, string>> => sendToGuardOwner(config, [], runner);
 
-/** Resolves when the holder has been given all lines, not yet when it has carried them out. */
+/** Resolves when all lines are written to the pipe, which may be before they are executed. */
 export async function sendToGuardOwner(
   config: GuardOwnerConfig,
   lines: readonly string[],
@@ -123,7 +136,7 @@ async function writeLine(fd: number, line: string): Promise<void> {
   let left = Buffer.from(`${line}\n`);
   for (let waitedMs = 0; ; waitedMs += POLL_MS) {
     try {
-      // A pipe that is nearly full takes a part of what is longer than PIPE_BUF.
+      // A nearly full pipe accepts only part of a write longer than PIPE_BUF.
       while (left.length > 0) left = left.subarray(writeSync(fd, left));
       return;
     } catch (error) {
@@ -134,7 +147,7 @@ async function writeLine(fd: number, line: string): Promise<void> {
   }
 }
 
-/** The guard goes with it. */
+/** Stops the owner process, which removes the guard. */
 export async function stopGuardOwner(
   config: GuardOwnerConfig,
   runner: Runner,

@@ -1,4 +1,5 @@
-// Whom the guard refused lately, as the kernel keeps it: also while no agent ran.
+// Lists the clients that the guard recently rejected. The kernel records them, even while no agent
+// runs.
 
 import type { Runner } from "../../os/process/exec.ts";
 import { REFUSED_SECONDS, REFUSED_SETS } from "./ruleset.ts";
@@ -18,7 +19,7 @@ interface Listing {
 
 const TABLES = ["ironmesh_guard", "ironmesh_guard_copy"] as const;
 
-/** One text for each caller and port of the last `withinSeconds`, the latest first. */
+/** One text per client and port within the last `withinSeconds`, most recent first. */
 export async function listRefused(withinSeconds: number, runner: Runner): Promise<string[]> {
   const sets = TABLES.flatMap((table) => Object.keys(REFUSED_SETS).map((set) => [table, set]));
   const listed = await Promise.all(

@@ -1,4 +1,5 @@
-// `meshctl redirect remove` leaves a note for a running agent, which would otherwise take it for another program's doing and restore the rules.
+// A marker file by which `meshctl redirect remove` informs a running agent. Otherwise the agent
+// would treat the removal as drift and restore the rules.
 import { closeSync, existsSync, openSync, rmSync } from "node:fs";
 import type { GuardOwnerConfig } from "./owner-process.ts";
 
@@ -6,9 +7,9 @@ const markerPathOf = ({ path }: GuardOwnerConfig): string => `${path}-removed`;
 
 export function markRemoved(guardOwner: GuardOwnerConfig): void {
   try {
-    closeSync(openSync(markerPathOf(guardOwner), "wx")); // follows no link that the agent's user may have put there
+    closeSync(openSync(markerPathOf(guardOwner), "wx")); // follows no symlink that the agent's user may have created
   } catch {
-    // It is there already, or there is no state directory, and then no agent that would restore anything.
+    // The marker exists already, or there is no state directory and so no agent.
   }
 }
 
@@ -19,6 +20,7 @@ export function clearRemovedMark(guardOwner: GuardOwnerConfig): void {
   try {
     rmSync(markerPathOf(guardOwner), { force: true });
   } catch {
-    // At boot, the unit of 0.1.0 may only read the state directory. The rules matter more; the agent deletes the note when it starts.
+    // At boot, the unit of version 0.1.0 can only read the state directory. The rules matter more,
+    // and the agent deletes the marker when it starts.
   }
 }

@@ -1,3 +1,4 @@
+// Tests the nft commands that create and update the guard table.
 import { expect, test } from "bun:test";
 import { baseIn } from "../../base/format/nft-listing.ts";
 import { nftText } from "../backends/nft.ts";
@@ -40,7 +41,7 @@ const many = Array.from(
   (_, i): AddressPort => [`2001:db8:aaaa:bbbb:cccc:dddd:eeee:${i.toString(16)}`, 65_000, "tcp"],
 );
 
-test("every command goes through a pipe in one piece, however many ports and endpoints there are", () => {
+test("every command fits in one pipe write, for any number of ports and endpoints", () => {
   const ports = Array.from({ length: 1_500 }, (_, i) => 20_000 + i);
   for (const form of ["held", "copy", "plain"] as GuardForm[]) {
     const commands = guardCommands(planOf(many, ports), form, undefined);
@@ -51,11 +52,11 @@ test("every command goes through a pipe in one piece, however many ports and end
     const text = commands.join(" ");
     expect(many.every(([address]) => text.includes(`${address} . tcp . 65000`))).toBe(true);
     expect(ports.every((port) => text.includes(` ${port}`))).toBe(true);
-    expect(text).not.toMatch(/\b(\d+)-\1\b/); // nft before 1.0 refuses a range of one port
+    expect(text).not.toMatch(/\b(\d+)-\1\b/); // nft before 1.0 rejects a range of one port.
   }
 });
 
-test("what differs by elements alone is mended by elements alone", () => {
+test("a difference only in set elements is repaired without replacing the table", () => {
   const plan = planOf([["10.0.0.1", 80]], [8080, 9090]);
   const skeleton = guardCommands(plan, "held", undefined).slice(0, 2).join(" ");
   const chains = new Map<string, string[]>();
@@ -84,14 +85,14 @@ test("what differs by elements alone is mended by elements alone", () => {
   expect(isReplaced("type filter hook input priority raw - 10; policy accept;")).toBe(false);
   expect(isReplaced("type filter hook input priority -310; policy accept;", true)).toBe(true);
   expect(isReplaced("type filter hook input priority 0; policy accept;")).toBe(true);
-  // A rule that is not ours, or of another version: all is made anew.
+  // A foreign rule, or one of another version, causes the whole table to be replaced.
   chains.get("hook_in")?.push("foreign");
   expect(guardCommands(plan, "held", view)[0]).toStartWith(
     "delete table inet ironmesh_guard; table inet ironmesh_guard { flags owner; ",
   );
 });
 
-test("it knows as many callers as the redirect does, so no answer to one of them leaves in plaintext", () => {
+test("the guard's caller sets are as large as the redirect's, so no reply leaves in plaintext", () => {
   const plan = planOf([], [8080]);
   const sizes = (text: string): readonly string[] =>
     [...text.matchAll(/set callers_\w+ \{[^}]*size (\d+)/g)].map(([, size = ""]) => size);

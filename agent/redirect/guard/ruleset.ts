@@ -1,6 +1,7 @@
-// The guard in nft's words. It refuses what the redirect should have taken and did not, whatever state conntrack and the nat chains are
-// in, so it looks at the packet itself: a redirected one carries the agent's port by the time the guard sees it.
-// Its rules never change, only the elements of its sets do. See docs/decisions/0041-guard.md.
+// The guard's nftables rules (ADR 41). The guard rejects packets that the redirect should have
+// captured but did not, regardless of the state of conntrack and the NAT chains. It therefore
+// checks the packet itself: a redirected packet already has the agent's port when the guard sees
+// it. The rules are static; only the elements of their sets change.
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import {
   APP_MARK,
@@ -29,9 +30,10 @@ import { GUARD_PRIORITY, ORIG_DST_PREFIX, origDstChains } from "./host-firewall.
 import { sessionChains } from "./udp-sessions.ts";
 
 /**
- * held   belongs to the process that made it (`flags owner`, Linux 5.12): `nft flush ruleset` leaves it alone
- * copy   stands beside it in case that process dies; hooked in as nat, so the kernel asks it about first packets only, and about apps' answers by UDP
- * plain  takes the place of both where the kernel or nft knows no owners
+ * The forms of the guard table:
+ *   held   owned by the process that created it (`flags owner`, Linux 5.12), so `nft flush ruleset` does not remove it
+ *   copy   a backup in case that process dies; uses nat hooks, so it sees only first packets, plus apps' UDP replies
+ *   plain  replaces both if the kernel or nft does not support owned tables
  */
 export type GuardForm = "held" | "copy" | "plain";
 
@@ -41,11 +43,16 @@ export const GUARD_TABLE: Record<GuardForm, string> = {
   plain: "inet ironmesh_guard",
 };
 
-/** What a pipe takes in one piece (PIPE_BUF): the holder reads its commands from one. Only the rules themselves, which must change at once, are longer. */
+/**
+ * The size of an atomic pipe write (PIPE_BUF), because the owner process reads its commands from a
+ * pipe. Only the rules themselves, which must change in one command, are longer.
+ */
 export const COMMAND_BYTES_MAX = 4_096;
 
-/** A first packet, whatever else it carries. With conntrack flushed, later packets of a redirected connection find no socket at the
- *  app's port, so the kernel answers them with a reset without our help. */
+/**
+ * Matches a SYN, regardless of its other flags. After a conntrack flush, later packets of a
+ * redirected connection find no socket at the app's port, so the kernel resets them itself.
+ */
 export const OPENS = "tcp flags & (syn | ack) == syn";
 
 export const GUARD_SETS = {
@@ -59,31 +66,46 @@ export const GUARD_SETS = {
 } as const;
 export type GuardSet = keyof typeof GUARD_SETS;
 
-/** Who was refused lately, by address and the port asked for: what the agent's log tells. Full, it forgets nobody and refuses as before. */
+/**
+ * Recently rejected clients, by address and dialled port, for the agent's log. A full set evicts
+ * nothing, and the guard still rejects.
+ */
 export const REFUSED_SETS = {
   refused_ip: "type ipv4_addr . inet_service;",
   refused_ip6: "type ipv6_addr . inet_service;",
 } as const;
-/** In whose names the agent sends datagrams to apps. The redirect leads the answers back to it; without its rules they would leave in plaintext. */
+/**
+ * The clients on whose behalf the agent sends datagrams to apps. The redirect routes the replies
+ * back to the agent. Without its rules they would leave in plaintext.
+ */
 const CALLER_SETS = {
   callers_ip: "type ipv4_addr . inet_service;",
   callers_ip6: "type ipv6_addr . inet_service;",
 } as const;
 
-/** How long an entry lasts. */
+/** Lifetime of an entry in REFUSED_SETS. */
 export const REFUSED_SECONDS = 3_600;
 const REFUSED_MAX = 1_024;
-/** Answered a second; the rest of a flood is counted and dropped, which costs less than a closed port's answer. */
+/**
+ * Rejections per second that get a reply. The rest of a flood is counted and dropped, which is
+ * cheaper than a closed port's reply.
+ */
 const REFUSALS_MAX = 1_000;
 
-/** The kernel reports that a quota is used up, in this case by the first packet: how it tells that something was refused. Reset, it reports the next one. */
+/**
+ * A quota that notifies the agent of a rejection. The first packet exhausts it, and the kernel
+ * reports that. After a reset it reports the next one.
+ */
 export const NOTIFY_QUOTA = "bell";
 
-/** Conntrack's label (of 128) on connections to a declared port of this host, put there before any program's nat rules. A container's published
- *  port has another address and port behind them. */
+/**
+ * Conntrack label (one of 128) on connections to a declared port of this host, set before any
+ * program's NAT rules. After those rules, a container's published port has a different address and
+ * port.
+ */
 const LABEL = 97;
 
-/** The copy comes right after the redirect, and before the connection enters conntrack. */
+/** The copy runs right after the redirect, before the connection is confirmed in conntrack. */
 const HOOKS: Record<GuardForm, readonly [input: string, output: string]> = {
   held: hooksOf("filter", GUARD_PRIORITY),
   plain: hooksOf("filter", GUARD_PRIORITY),
@@ -100,7 +122,8 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
   const [input, output] = HOOKS[form];
   const rule = (text: string, why: string): string =>
     `${text} comment "${comment(`${form} ${text}`, why)}"`;
-  // The kernel runs nat chains only while something on the host uses conntrack; after a flush this rule may be all there is.
+  // The kernel runs NAT chains only while something on the host uses conntrack. After a flush this
+  // rule may be the only user.
   const conntrack = form === "copy" ? [rule("ct state established return", "keeps conntrack")] : [];
   const udp = plan.guard.hasUdp ? udpRules(plan, form, rule) : undefined;
   return [
@@ -144,7 +167,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
       hook: input,
       rules: [
         ...conflictRules(plan, rule, "goto taken"),
-        // What comes by loopback was judged on its way out, where its sender is known.
+        // Loopback traffic was already checked on output, where its sender is known.
         rule('iif "lo" meta l4proto tcp return', ""),
         ...allowTproxied(rule),
         rule(`iif != "lo" ${OPENS} tcp dport @tcp_ports goto refuse`, "workloads"),
@@ -155,17 +178,23 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
   ];
 }
 
-/** On flows of datagrams that the agent answered. If the program has closed its socket, the kernel, or a container's, refuses a late answer by an ICMP error.
- *  That goes to the server's host, and quotes the answer in plaintext. */
+/**
+ * Conntrack label on UDP flows that the agent has replied to. If the program has closed its socket,
+ * a late reply causes an ICMP error from the host or container. That error would go to the server's
+ * host and quote the reply in plaintext.
+ */
 const REPLIED_LABEL = 99;
-/** Names that nft knows by itself: small hosts have no /etc/protocols. */
+/** Uses only protocol names built into nft, because minimal hosts have no /etc/protocols. */
 const DROP_QUOTING_ICMP = `meta l4proto { icmp, icmpv6 } ct label ${REPLIED_LABEL} drop`;
-/** Not the answers to it. */
+/** Matches only the original direction, not replies. */
 const LABELLED_DATAGRAM = `meta l4proto udp ct label ${LABEL} ct direction original goto refuse`;
 
 const NAMES = `meta l4proto udp iif "lo" th dport 53 meta mark ${hex(DNS_MARK)} goto names`;
 
-/** Where another program listens than the workload that declared the port. Older kernels do not know the words, so they are there only when needed. */
+/**
+ * Matches port conflicts: addresses where another program listens on a workload's port. Older
+ * kernels lack these expressions, so the rules exist only when needed.
+ */
 const conflictRules = ({ guard }: RedirectPlan, rule: MakeRule, verdict: string): string[] =>
   guard.portConflicts.length === 0
     ? []
@@ -173,7 +202,10 @@ const conflictRules = ({ guard }: RedirectPlan, rule: MakeRule, verdict: string)
         rule(`${family} daddr . meta l4proto . th dport @taken_${family} ${verdict}`, ""),
       );
 
-/** If its socket is gone, the workload's own may answer there by now: the kernel knows before the agent does. */
+/**
+ * If the other program's socket is gone, the workload's wildcard socket may now receive there. The
+ * kernel sees that before the agent does.
+ */
 const conflictChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] =>
   guard.portConflicts.length === 0
     ? []
@@ -189,14 +221,17 @@ const conflictChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] =>
         },
       ];
 
-/** While the DNS lease of an agent that just died still stands: a query that is dropped is sent again, one that is refused is not. */
+/**
+ * Drops queries while the DNS lease of a dead agent is still active. A client retries a dropped
+ * query, but not a rejected one.
+ */
 const namesChain = (rule: MakeRule): GuardChain => ({
   name: "names",
   hook: "",
   rules: [rule("socket transparent 1 return", "the agent answers"), rule("drop", "it is gone")],
 });
 
-/** What the host merely routes for others carries no label. */
+/** Traffic that the host only forwards for others gets no label. */
 function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
   const { guard } = plan;
   const labels = [
@@ -233,12 +268,18 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
   ];
 }
 
-/** Later packets of connections that conntrack does not know, or not any more: nobody redirects them. A reset may pass, since it carries nothing. */
+/**
+ * Mid-connection packets without a conntrack entry, which are not redirected. A reset may pass,
+ * because it carries no data.
+ */
 const UNKNOWN_FLOW = "tcp flags & (syn | rst) == 0 ct state new,invalid goto forgotten";
 
-/** They are dropped, not refused: the agent tells conntrack of the connection again (conntrack-restore.ts), and the sender repeats them. */
+/**
+ * These packets are dropped rather than rejected. The agent restores the conntrack entry
+ * (conntrack-restore.ts), and the sender retransmits.
+ */
 function unknownFlowChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
-  // The last one takes what comes from other hosts, whose sockets are not here to be found.
+  // Omits the last listener, which serves other hosts. Their sockets cannot be found here.
   const listeners = portsText(guard.listenerPorts.slice(0, -1));
   return [
     {
@@ -268,8 +309,8 @@ function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string
       `${OPENS} meta mark ${hex(UNREACHABLE_MARK)} reject with icmpx type host-unreachable`,
       "the host called is away",
     ),
-    // An app's socket for one of the agent's calls has its mark. Disconnected (connect(2), AF_UNSPEC), it could call any port of this host by an address
-    // that is not the host's.
+    // An app's socket for a connection from the agent inherits the agent's mark. Once disconnected
+    // (connect(2), AF_UNSPEC), it could reach any port of this host through a non-local address.
     rule(`${OPENS} meta mark ${hex(APP_MARK)} goto refuse`, "used again"),
     ...conflictRules(plan, rule, "return"),
     ...(form === "copy" ? [] : [rule(container, "containers")]),
@@ -293,7 +334,9 @@ function replyRules({ guard, families }: RedirectPlan, rule: MakeRule): string[]
   ]);
 }
 
-/** An answer is no first packet, so a nat chain never sees it. */
+/**
+ * A filter chain is needed, because a reply is not a first packet and so never passes a NAT chain.
+ */
 const copyReplyChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] =>
   plan.guard.hasUdp
     ? [
@@ -305,7 +348,10 @@ const copyReplyChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] =>
       ]
     : [];
 
-/** Datagrams keep their port when they are redirected: on their way out they carry a mark, and they arrive at a transparent socket. */
+/**
+ * Redirected datagrams keep their port. They are recognized by their mark on output, and by their
+ * transparent socket on input.
+ */
 function udpRules(
   plan: RedirectPlan,
   form: GuardForm,
@@ -323,13 +369,15 @@ function udpRules(
     rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
     ...conflictRules(plan, rule, "return"),
     rule(`${marked} return`, "redirected"),
-    // A user's tools may set marks (mtr, ping -m), so this one counts only where the chain `names` looks again.
+    // A user's tools may set marks (mtr, ping -m), so this mark is accepted only where the chain
+    // `names` checks again.
     ...(resolvers.length > 0
       ? [rule(`th dport 53 meta mark ${hex(DNS_MARK)} return`, "redirected names")]
       : []),
     ...(form === "copy" ? [] : [rule(LABELLED_DATAGRAM, "containers")]),
     rule("udp dport @udp_ports fib daddr type local goto refuse", "workloads"),
-    // Broadcast, multicast and anycast addresses are not of type local, and loopback delivers them too.
+    // Broadcast, multicast and anycast addresses are not of type local, but loopback delivers them
+    // too.
     rule('udp dport @udp_ports oif "lo" goto refuse', "workloads"),
     rule("ip daddr . meta l4proto . th dport @endpoints_ip goto refuse", "mesh endpoints"),
     rule("ip6 daddr . meta l4proto . th dport @endpoints_ip6 goto refuse", "mesh endpoints"),
@@ -354,11 +402,14 @@ function udpRules(
   };
 }
 
-/** The guard made anew, with its sets still empty. The kernel enters no chain that asks them before the second line, and the copy stands meanwhile. */
+/**
+ * Recreates the guard with empty sets. The hooks of the chains that use the sets are added only by
+ * the second line. The copy protects meanwhile.
+ */
 function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[] {
   const table = GUARD_TABLE[form];
   const flags = form === "held" ? ["flags owner"] : [];
-  // A chain must stand before another one names it.
+  // A chain must be declared before another one refers to it.
   const chains = guardChains(plan, form);
   const isEntered = ({ name, hook }: GuardChain): boolean =>
     hook !== "" && !name.startsWith(ORIG_DST_PREFIX);
@@ -410,7 +461,10 @@ function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]
   };
 }
 
-/** What leads from `view` to the plan, each line but the skeleton within COMMAND_BYTES_MAX; none: it is as planned. */
+/**
+ * The commands that turn `view` into the plan; empty if they match. Every line except the skeleton
+ * fits COMMAND_BYTES_MAX.
+ */
 export function guardCommands(
   plan: RedirectPlan,
   form: GuardForm,
@@ -424,7 +478,7 @@ export function guardCommands(
     const missing = [...wanted].filter((one) => !now.has(one));
     const surplus = [...now].filter((one) => !wanted.has(one));
     const name = `element ${GUARD_TABLE[form]} ${set}`;
-    // An interface may be called `bridge`, which is a word of nft's own.
+    // Quoted, because an interface may be called `bridge`, which is an nft keyword.
     const texts = (some: readonly string[]): readonly string[] =>
       set === "bridges" ? some.map((one) => `"${one}"`) : some;
     return [
@@ -445,7 +499,7 @@ export const endpointCommands = (
     const elements = elementsOf(endpoints, isIpv6);
     const lines = (word: string): string[] =>
       linesOf(`${word} element ${GUARD_TABLE[form]} ${set}`, elements);
-    // nft refuses to delete what is not there, so it is added first.
+    // nft fails to delete a missing element, so it is added first.
     return [...lines("add"), ...(verb === "delete" ? lines("delete") : [])];
   });
 

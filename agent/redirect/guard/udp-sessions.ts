@@ -1,5 +1,7 @@
-// Servers of QUIC and DTLS have a socket for each caller, connected to it. iptables' TPROXY drops the datagrams of such callers, and nft's second rule for
-// them (verdictTexts() in agent/redirect/backends/nft.ts) has no equal there. So where iptables makes the redirect, the guard gives them to the agent before iptables is asked.
+// Redirects datagrams for servers with one connected socket per client, such as QUIC and DTLS
+// servers. iptables' TPROXY drops these datagrams, and has no equivalent of nft's second rule
+// (verdictTexts() in agent/redirect/backends/nft.ts). With the iptables backend, the guard
+// therefore passes them to the agent before iptables sees them.
 
 import { SESSION_MARK } from "../../os/sys/marks.ts";
 import { tproxyPast } from "../backends/nft.ts";
@@ -7,10 +9,10 @@ import type { RedirectPlan } from "../plan/plan.ts";
 import { hex } from "../plan/rules.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
 
-/** Behind conntrack, and before iptables' table mangle. */
+/** After conntrack, and before iptables' mangle table. */
 const BEFORE_MANGLE = -151;
 
-/** `leaveTaken`: rules for places of other programs. */
+/** `skipConflicts` are the rules that exempt other programs' addresses. */
 export function sessionChains(
   { backend, guard }: RedirectPlan,
   rule: MakeRule,

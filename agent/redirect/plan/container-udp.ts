@@ -1,6 +1,7 @@
-// Datagrams of containers to declared UDP ports, as udp.ts has them of the host's own programs. A mark leads them to this host, TPROXY to the agent. Only
-// nft can do that for containers (see planBridged() in udp.ts).
-// Who sends is known by address. No answer proves it, so it must at least belong to the network behind the bridge.
+// Redirects containers' datagrams to declared UDP ports, as udp.ts does for the host's own
+// programs. A mark routes them to this host, and TPROXY passes them to the agent. Only nft can do
+// that for containers (see planBridged() in udp.ts). The sender is identified by its address. No
+// handshake proves that address, so it must at least belong to the bridge's network.
 
 import { CONTAINER_MARK } from "../../os/sys/marks.ts";
 import { arrivalRules, probeRules } from "./containers.ts";
@@ -13,7 +14,7 @@ const isSupported = ({ backend, containerBridges }: RedirectInput): boolean =>
 
 const markOf = ({ containerPort }: RedirectInput): number => CONTAINER_MARK + containerPort;
 
-/** Where TPROXY is asked. */
+/** The TPROXY rule for containers' datagrams. */
 export const fromContainers = (input: RedirectInput): Rule[] =>
   isSupported(input)
     ? [
@@ -25,14 +26,17 @@ export const fromContainers = (input: RedirectInput): Rule[] =>
       ]
     : [];
 
-/** Entered before TPROXY is asked: of chains with the same hook and priority, the kernel enters the last one first. */
+/**
+ * These chains run before the TPROXY rule. Of chains with the same hook and priority, the kernel
+ * runs the last one first.
+ */
 export function planContainerDatagrams(input: RedirectInput, withDns: boolean): Chain[] {
   if (!isSupported(input)) return [];
   const mark = { is: "mark", mark: markOf(input) } as const;
   const apps = rangesOf(input.workloads.flatMap((workload) => workload.udpPorts ?? []));
   const take = (verdict: Verdict, why: string, ...matches: readonly Match[]): Rule[] =>
     input.containerBridges.map((name) => ({
-      // What a published port answers is none of the container's calls.
+      // Replies from a published port are not the container's own requests.
       matches: [
         { is: "in_interface", name },
         udp,

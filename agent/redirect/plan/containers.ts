@@ -1,8 +1,10 @@
-// Containers with a network of their own: the host routes what they send, so it passes `prerouting` and has no owner here. Who is calling is known by
-// address, which the answers prove: they go where the host's routes say that this container is.
+// Redirect rules for containers with their own network. The host routes their packets, which
+// therefore pass `prerouting` and have no owner here. The client is identified by its address. The
+// handshake proves that address, because replies follow the host's route to that container.
 //
-// What was forwarded before now comes in, and a firewall may drop that (ufw does). So one packet of a network is tried: if it does not arrive, its
-// sender's next attempt and all others of that network pass as if there were no mesh, until it is tried again.
+// Traffic that used to be forwarded is now input, which a firewall may drop (ufw does). So one
+// packet per network is redirected as a probe. If it does not arrive, the retransmission and all
+// other traffic of that network bypass the mesh until the next probe.
 
 import { CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
@@ -12,7 +14,7 @@ import type { Chain, DynamicSetName, Match, PortRange, Rule, Verdict } from "./r
 
 const NAMES_MARK = CONTAINER_MARK + DNS_MARK;
 
-/** Before what holds for other machines. */
+/** Must precede the rules for other machines. */
 export const fromContainers = (input: RedirectInput): Rule[] =>
   ofBridges(input, { is: "call", chain: "containers" });
 
@@ -27,15 +29,21 @@ const ofBridges = (
     why: "containers",
   }));
 
-/** In `hold_in`. */
+/** Rules for the chain `hold_in`. */
 export const holdContainers = (input: RedirectInput): Rule[] =>
   ofBridges(input, { is: "call", chain: "hold_containers" });
 
-/** Before the refusal itself: a firewall that drops what comes in drops that, too. */
+/**
+ * Records a probe before a refusal, because a firewall that drops input drops the refused packet
+ * too.
+ */
 export const probeRefusals = (input: RedirectInput): Rule[] =>
   ofBridges(input, { is: "learn", set: "tried_tcp" }, { is: "marked", mark: REFUSED_MARK });
 
-/** What `out` takes of the host's own programs. All else is between containers and whom they call. */
+/**
+ * Captures the same destinations for containers as `out` does for the host's own programs. Other
+ * container traffic is not touched.
+ */
 export function planContainers(input: RedirectInput, withDns: boolean): Chain[] {
   if (input.containerBridges.length === 0) return [];
   const verdict = { is: "call", chain: "containers_in" } as const;
@@ -60,7 +68,7 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
       entry: undefined,
       rules: [
         {
-          // They call as without a mesh.
+          // These networks bypass the mesh.
           matches: [tcp, { is: "from_remembered", set: "tried_tcp" }],
           verdict: { is: "return" },
           why: "a firewall drops it",
@@ -74,7 +82,10 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
   ];
 }
 
-/** After `conntrack -F` nobody redirects the packets of a connection that is under way. The agent knows which ones are its own (agent/os/container-conntrack.ts). */
+/**
+ * After `conntrack -F`, packets of established connections are no longer redirected. They are
+ * queued to the agent, which recognizes its own connections (agent/os/container-conntrack.ts).
+ */
 function planUnknownFlows(input: RedirectInput, apps: readonly PortRange[]): Chain[] {
   const hold = { is: "call", chain: "held" } as const;
   const toOwn: readonly Match[] = [{ is: "to_ports", ports: apps }, local];
@@ -108,7 +119,7 @@ function planUnknownFlows(input: RedirectInput, apps: readonly PortRange[]): Cha
   ];
 }
 
-/** All of the mesh but this host's own workloads. */
+/** Matches all mesh destinations except this host's own workloads. */
 function toOthers({ vip4, vip6, hasIpv6 }: RedirectInput, verdict: Verdict): Rule[] {
   const to = (why: string, match: Match): Rule => ({ matches: [tcp, match], verdict, why });
   return [
@@ -118,7 +129,10 @@ function toOthers({ vip4, vip6, hasIpv6 }: RedirectInput, verdict: Verdict): Rul
   ];
 }
 
-/** For ports that are open while no agent runs: who calls them came in before. */
+/**
+ * For fail-open ports. They need no probe, because their clients' packets were input before the
+ * redirect too.
+ */
 export const planContainersToOpen = (
   input: RedirectInput,
   ports: readonly PortRange[],
@@ -133,7 +147,10 @@ const toApps = (ports: readonly PortRange[], verdict: Verdict): Rule[] => [
   { matches: [tcp, { is: "to_ports", ports }, local], verdict, why: "workloads of this host" },
 ];
 
-/** As `dns` for the host's own programs. Docker's resolver asks the host's resolvers in its container's name. */
+/**
+ * Like the chain `dns`, for containers. Docker's resolver queries the host's resolvers from its
+ * container's address.
+ */
 const planDns = (input: RedirectInput): Chain[] => [
   {
     name: "dns_containers_in",
@@ -169,10 +186,13 @@ const planDns = (input: RedirectInput): Chain[] => [
   },
 ];
 
-/** `udp`: of names. Firewalls may let these in and no others. */
+/** `udp` stands for DNS. Firewalls may accept DNS but no other datagrams. */
 type ProbeKind = "tcp" | "udp" | "datagrams";
 
-/** `take`, and `notes` before, for networks whose packets arrive, and for one packet of those of which that is not known. */
+/**
+ * Applies `notes` and then `take` to networks whose packets are known to arrive, and to one probe
+ * packet of each unknown network.
+ */
 export function probeRules(of: ProbeKind, take: Verdict, notes: readonly Rule[] = []): Rule[] {
   const leave = { is: "return" } as const;
   const any = of === "tcp" ? tcp : udp;
@@ -186,7 +206,8 @@ export function probeRules(of: ProbeKind, take: Verdict, notes: readonly Rule[] 
     { matches: from(`arrives_${of}`), verdict: leave, why: "" },
     { matches: from(`tried_${of}`), verdict: leave, why: "a firewall drops it" },
     {
-      // Of a flow that is known, conntrack and so every firewall has decided before.
+      // Only a new flow is a probe. For a known flow, conntrack and therefore every firewall has
+      // already decided.
       matches: [any, { is: "new" }],
       verdict: { is: "learn", set: `tried_${of}` },
       why: "one is tried",
@@ -196,7 +217,10 @@ export function probeRules(of: ProbeKind, take: Verdict, notes: readonly Rule[] 
   ];
 }
 
-/** Only networks that were tried are remembered, not whoever dials the agent's port. */
+/**
+ * Records that a probe arrived. Only probed networks are recorded, not every client that dials the
+ * agent's port.
+ */
 export const arrivalRules = (of: ProbeKind, matches: readonly Match[]): Rule[] => [
   ...(["tried", "arrives"] as const).map(
     (known): Rule => ({
@@ -208,10 +232,10 @@ export const arrivalRules = (of: ProbeKind, matches: readonly Match[]): Rule[] =
   { matches, verdict: { is: "forget", set: `tried_${of}` }, why: "" },
 ];
 
-/** Behind every firewall's rules. */
+/** Runs after every firewall's rules. */
 function planArrivals({ containerPort, listenerRange }: RedirectInput, withDns: boolean): Chain {
   const ports = rangesOf([containerPort, listenerRange[1]]);
-  // Without the agent's socket it would not be answered.
+  // Without the agent's socket the query would get no response.
   const marked: readonly Match[] = [
     ...[udp, dnsPorts, { is: "marked", mark: NAMES_MARK } as const],
     { is: "transparent_socket" },

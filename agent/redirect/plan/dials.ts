@@ -1,10 +1,14 @@
-// What the agent sends to apps in their callers' names (agent/os/tcp/transparent-dial.ts), kept apart from what other programs' rules do.
+// Isolates the agent's connections to apps, which use their clients' addresses
+// (agent/os/tcp/transparent-dial.ts), from other programs' rules.
 
 import { APP_MARK, APP_ZONE } from "../../os/sys/marks.ts";
 import { tcp, udp } from "./parts.ts";
 import type { Chain } from "./rules.ts";
 
-/** A caller's own connection to the redirect may have the very ports that the agent uses towards the app in its name. */
+/**
+ * Uses a separate conntrack zone. A client's own connection to the redirect may have the same ports
+ * that the agent uses towards the app on its behalf.
+ */
 const dials = (): Chain => ({
   name: "dials",
   table: "raw",
@@ -12,12 +16,12 @@ const dials = (): Chain => ({
   rules: [
     {
       matches: [tcp],
-      // As in published-ports.ts, some of whose connections come here.
+      // As in published-ports.ts, some of whose connections also pass here.
       verdict: { is: "zone", zone: APP_ZONE, direction: "original" },
       why: "apps as their callers",
     },
     {
-      // Answers to the caller's own datagrams look the same, so these are told apart too.
+      // Replies to the client's own datagrams look the same, so the zone covers both directions.
       matches: [udp],
       verdict: { is: "zone", zone: APP_ZONE },
       why: "apps as their callers",
@@ -25,7 +29,10 @@ const dials = (): Chain => ({
   ],
 });
 
-/** Hosts with containers translate whatever comes from a container's address and leaves by another device: the app saw the host call. */
+/**
+ * Skips source NAT. Container hosts masquerade everything from a container's address that leaves by
+ * another device, so the app would see the host as its client.
+ */
 const pastNat = (): Chain => ({
   name: "dials_past_nat",
   table: "nat",
@@ -33,8 +40,11 @@ const pastNat = (): Chain => ({
   rules: [{ matches: [], verdict: { is: "keep_source" }, why: "apps as their callers" }],
 });
 
-/** Some programs replace each packet's mark by its connection's: wg-quick(8) that of all datagrams that arrive, hosts with several uplinks that of all that
- *  leave. So conntrack keeps the same mark as the packet. */
+/**
+ * Saves the packet's mark to conntrack, because some programs overwrite a packet's mark with its
+ * connection's. wg-quick(8) does so for all incoming datagrams, and multi-uplink hosts for all
+ * outgoing packets.
+ */
 const marked = (): Chain => ({
   name: "dials_marked",
   table: "mangle",

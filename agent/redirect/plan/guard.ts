@@ -1,4 +1,5 @@
-// Chains that refuse: answers from our ports that are not ours, and, where the host has no nft, what the redirect should have taken.
+// Plans the chains that reject packets: replies that other users send from the agent's ports and,
+// on hosts without nft, traffic that escaped the redirect.
 
 import { APP_MARK, DNS_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
 import type { RedirectInput } from "./input.ts";
@@ -18,8 +19,11 @@ import {
 import type { Chain, Match, Rule } from "./rules.ts";
 import { udpPorts } from "./udp.ts";
 
-/** Only the handshake's answer is judged: a closed socket's last bytes and a kernel's RST carry no owner and must pass. On the
- *  wildcard ports an answer without any socket (a SYN cookie) passes too, or a flood would cut the agent off. */
+/**
+ * Checks only the SYN-ACK, because a closed socket's last bytes and a kernel's RST have no owner
+ * and must pass. On the wildcard ports a SYN-ACK without a socket (a SYN cookie) passes too, or a
+ * SYN flood would cut the agent off.
+ */
 export function planGuard(input: RedirectInput, withDns: boolean): Chain {
   const loopback = withDns
     ? [...listenerPorts(input), [input.dnsPort, input.dnsPort] as const]
@@ -63,8 +67,11 @@ export function planGuard(input: RedirectInput, withDns: boolean): Chain {
   };
 }
 
-/** Conntrack keeps a connection's redirect for some seconds after its socket is gone. Another user who takes that socket's port then comes
- *  out at its owner's listener, so the owner is asked again here, behind conntrack. */
+/**
+ * Checks the socket's owner again, after conntrack. Conntrack keeps a redirect for some seconds
+ * after its socket is gone. Another user that reuses the port would otherwise reach the previous
+ * owner's listener.
+ */
 export function planCallers(input: RedirectInput): Chain {
   const to = (port: number): Match => ({ is: "led_to", range: [port, port] });
   const leave = { is: "return" } as const;
@@ -84,7 +91,10 @@ export function planCallers(input: RedirectInput): Chain {
   return { name: "callers", table: "filter", entry: undefined, rules };
 }
 
-/** What agent/redirect/guard/ruleset.ts does better where the host has nft. Containers are left out. */
+/**
+ * The iptables fallback for agent/redirect/guard/ruleset.ts on hosts without nft. It does not cover
+ * containers.
+ */
 export function planRefusals(
   input: RedirectInput,
   { withDns, withUdp }: { readonly withDns: boolean; readonly withUdp: boolean },

@@ -1,4 +1,5 @@
-// What the redirect is asked to do, and the refusals: everything that reaches a firewall's command text is checked here, once.
+// The redirect's input and its validation. Everything that ends up in a firewall command is
+// validated here, once.
 import { isCgroupPath } from "../../base/net/cgroup-path.ts";
 import { ipFamily } from "../../base/net/ip-text.ts";
 import type { Problem } from "../../base/result.ts";
@@ -9,31 +10,40 @@ export interface RedirectWorkload {
   readonly name: string;
   /** Its own outbound listener. */
   readonly outboundPort: number;
-  /** Undefined: this host does not have it yet. Nobody is it then; what comes to its ports is redirected all the same. */
+  /**
+   * Undefined if the owner does not exist on this host yet. No process then gets this identity, but
+   * inbound traffic is still redirected.
+   */
   readonly owner: Owner | undefined;
   /** Further owners, for a workload in several cgroups. */
   readonly otherOwners?: readonly Owner[] | undefined;
-  /** Where its apps listen. */
+  /** The TCP ports on which its apps listen. */
   readonly appPorts: readonly number[];
-  /** Those of them that are redirected and guarded only while this agent runs. */
+  /** The subset of `appPorts` that is redirected and guarded only while this agent runs. */
   readonly openPorts?: readonly number[] | undefined;
-  /** The same for datagrams. */
+  /** The UDP ports on which its apps listen. */
   readonly udpPorts?: readonly number[] | undefined;
-  /** Those of them whose app listens on loopback only. */
+  /** The subset of `udpPorts` whose app listens on loopback only. */
   readonly loopbackUdpPorts?: readonly number[] | undefined;
-  /** Of `appPorts`: what comes to them may be led on to a container, past the firewall's rules for this host. */
+  /**
+   * The subset of `appPorts` that may be forwarded to a container, bypassing the firewall's input
+   * rules.
+   */
   readonly publishedPorts?: readonly number[] | undefined;
-  /** Where its own processes, and no others, find services. */
+  /** Addresses at which only this workload's processes reach services. */
   readonly listensAt?: readonly AddressPort[] | undefined;
 }
 
 export const ownersOf = ({ owner, otherOwners = [] }: RedirectWorkload): readonly Owner[] =>
   owner === undefined ? [] : [owner, ...otherOwners];
 
-/** Of TCP where nothing else is said. */
+/** The protocol defaults to TCP. */
 export type AddressPort = readonly [address: string, port: number, protocol?: "tcp" | "udp"];
 
-/** Only `all` mode has exclusions; virtual IPs, mesh endpoints and workloads' own ports are redirected whatever they say. */
+/**
+ * Only `all` mode has exclusions. Virtual IPs, mesh endpoints and workloads' own ports are
+ * redirected regardless.
+ */
 export interface Exclusions {
   readonly uids: readonly number[];
   readonly cidrs: readonly string[];
@@ -42,19 +52,22 @@ export interface Exclusions {
 }
 
 export interface RedirectInput {
-  /** This host has a firewall that admits whatever was redirected, so it is asked before. See agent/redirect/guard/firewalld.ts. */
+  /**
+   * This host's firewall accepts all redirected connections, so it must be consulted before the
+   * redirect. See agent/redirect/guard/firewalld.ts.
+   */
   readonly consultsFirewall?: boolean | undefined;
-  /** This host has no nft, so the guard is made of iptables' rules. */
+  /** This host has no usable nft, so the guard consists of iptables rules. */
   readonly guardsByIptables?: boolean | undefined;
   readonly backend: "iptables" | "nft";
-  /** `default`: whatever `iptables` means on this host. */
+  /** `default`: the variant that the `iptables` command uses on this host. */
   readonly variant?: "default" | "nft" | "legacy";
   readonly agentUid: number;
   readonly mode: "declared" | "all";
   readonly workloads: readonly RedirectWorkload[];
-  /** Interfaces by which containers of this host call, and nobody else. */
+  /** Interfaces that carry traffic only from this host's containers. */
   readonly containerBridges: readonly string[];
-  /** Outbound listener of everybody who is no workload. */
+  /** Outbound listener for processes outside any workload. */
   readonly hostListenerPort: number;
   readonly inboundPort: number;
   readonly containerPort: number;
@@ -67,17 +80,20 @@ export interface RedirectInput {
   readonly vip4: string;
   readonly vip6: string;
   readonly endpoints: readonly AddressPort[];
-  /** Places of this host at which another program listens than the workload that declared the port; absent: none. */
+  /** Addresses of this host at which another program listens on a workload's declared port. */
   readonly portConflicts?: readonly AddressPort[] | undefined;
   readonly hasIpv6: boolean;
   readonly exclusions: Exclusions;
-  /** Server ports of SSH sessions that are open now: never redirected, whatever the rest says. */
+  /**
+   * Server ports of currently open SSH sessions. They are never redirected, regardless of other
+   * settings.
+   */
   readonly sshPorts: readonly number[];
 }
 
-/** More workloads than listener ports could not be told apart. */
+/** Each workload needs its own listener port. */
 const WORKLOADS_MAX = 99;
-/** Elements of the kernel sets; also their `maxelem`. */
+/** Maximum elements of a kernel set; also its `maxelem`. */
 export const ENDPOINTS_MAX = 65_536;
 export const RESOLVERS_MAX = 8;
 
@@ -217,7 +233,7 @@ export function ownerText(owner: Owner): string {
   }
 }
 
-/** Why nobody can be this owner; undefined: somebody can. */
+/** Returns the reason why this owner is invalid, or undefined. */
 export function checkOwner(owner: Owner, agentUid: number): string | undefined {
   if (owner.is === "slice") {
     return /^[A-Za-z0-9_.-]{1,120}\.slice$/.test(owner.slice) && !owner.slice.startsWith("-")
@@ -244,7 +260,7 @@ type AgentPorts = Pick<
   | "sshPorts"
 >;
 
-/** Why an app's port cannot be redirected; undefined: it can. */
+/** Returns the reason why an app's port cannot be redirected, or undefined. */
 export function refuseAppPort(port: number, input: AgentPorts): string | undefined {
   const { hostListenerPort, inboundPort, containerPort, meshPort, dnsPort } = input;
   const own = [hostListenerPort, inboundPort, containerPort, meshPort, dnsPort];
@@ -257,7 +273,10 @@ export function refuseAppPort(port: number, input: AgentPorts): string | undefin
   return undefined;
 }
 
-/** Why these resolvers cannot be captured, before any socket is opened for them; undefined: they can. */
+/**
+ * Returns the reason why these resolvers cannot be captured, or undefined. Call it before opening
+ * sockets for them.
+ */
 export const refuseResolvers = (resolvers: readonly string[]): string | undefined =>
   resolvers.flatMap((resolver) => checkResolver(resolver, "resolvers"))[0]?.reason;
 

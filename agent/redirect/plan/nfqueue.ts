@@ -1,8 +1,9 @@
-// The kernel holds a connection's first packet until the agent knows whether somebody listens where it goes, so that connect() fails when and
-// as it does without a mesh. For a second after that it asks no more. docs/decisions/0050-connect-fails-as-before.md.
-//   hold_out, hold_in   first packets to the mesh -> held; those of containers by hold_containers (containers.ts)
-//   held                -> the agent's queue (agent/os/netlink/nfqueue.ts); without an agent the packet goes on
-//   owner, in           a packet marked REFUSED_MARK -> a port on which nobody listens, which the kernel answers itself
+// Queues a connection's SYN until the agent has checked that a server listens at its destination
+// (ADR 50). connect() therefore fails when and how it would without a mesh. A success is cached for
+// one second.
+//   hold_out, hold_in   SYNs to the mesh -> held; those of containers through hold_containers (containers.ts)
+//   held                -> the agent's queue (agent/os/netlink/nfqueue.ts); without an agent the packet passes
+//   owner, in           a packet marked REFUSED_MARK -> a closed port, for which the kernel sends the reset
 //   guard               a packet marked UNREACHABLE_MARK -> "host unreachable"
 
 import { REFUSED_MARK, UNREACHABLE_MARK } from "../../os/sys/marks.ts";
@@ -24,8 +25,11 @@ const appsOf = (input: RedirectInput): Match[] => [
   local,
 ];
 
-/** `out`: what it leads to the agent's listeners is held before. Its first rule lets the agent's own connections go, those in a caller's name among them.
- *  `ofContainers`: what holds theirs. */
+/**
+ * Queues every SYN that the chain `out` would redirect to the agent's listeners. Its first rule
+ * exempts the agent's own connections, including those made on a client's behalf. `ofContainers`
+ * are the rules that queue containers' SYNs.
+ */
 export function planHolds(
   input: RedirectInput,
   out: Chain,
@@ -74,24 +78,24 @@ export function planHolds(
 const hasApps = ({ workloads }: RedirectInput): boolean =>
   workloads.some(({ appPorts }) => appPorts.length > 0);
 
-/** In chains of type nat, before their redirect. */
+/** Caches the destination as reachable. Used in NAT chains, before their redirect. */
 export const noteUp: Rule = {
   matches: [tcp, { is: "marked", mark: 0 }],
   verdict: { is: "note_up" },
   why: "the agent lets it in",
 };
-/** The same where connections to other ports pass, too. */
+/** The same, for chains that connections to other ports pass too. */
 export const noteApps = (input: RedirectInput): Rule[] =>
   hasApps(input) ? [{ ...noteUp, matches: [...appsOf(input), { is: "marked", mark: 0 }] }] : [];
 
-/** Where the guard cannot say it. */
+/** Rejects with "host unreachable" where the guard cannot. */
 export const unreachable: Rule = {
   matches: [tcp, { is: "marked", mark: UNREACHABLE_MARK }],
   verdict: { is: "unreachable" },
   why: "the host called is away",
 };
 
-/** What the agent refuses finds nobody. */
+/** Adds the rule that redirects a SYN refused by the agent to a closed port. */
 export const withRefused = (
   { listenerRange }: RedirectInput,
   chain: Chain,
@@ -99,7 +103,8 @@ export const withRefused = (
 ): Chain => ({
   ...chain,
   rules: [
-    // The kernel's answer must be about the address that was dialled: from a redirected packet it would not find its way back.
+    // The ICMP error must refer to the dialled address. For a redirected packet it would not reach
+    // the client.
     ...(chain.name === "owner"
       ? [{ matches: unreachable.matches, verdict: leave, why: "the guard answers" }]
       : []),
@@ -113,6 +118,6 @@ export const withRefused = (
   ],
 });
 
-/** For kernels in which the rule that holds packets cannot be written. */
+/** For kernels that do not support the queue rule. */
 export const withoutHolds = (chains: readonly Chain[]): Chain[] =>
   chains.map((chain) => (chain.name === "held" ? { ...chain, rules: [] } : chain));

@@ -1,4 +1,4 @@
-// What several chains of the redirect are made of.
+// Matches and rules shared by several chains of the redirect.
 
 import type { Owner } from "../../os/host/cgroup.ts";
 import { ownersOf, ownerText, type RedirectInput, type RedirectWorkload } from "./input.ts";
@@ -14,7 +14,10 @@ export const exempt = (input: RedirectInput): Rule => ({
   why: "the agent itself",
 });
 
-/** Sorted, without twins, neighbours joined: the same ports always give the same text. */
+/**
+ * Sorts, deduplicates and merges ports into ranges, so that the same ports always give the same
+ * text.
+ */
 export function rangesOf(ports: readonly number[]): PortRange[] {
   const ranges: [number, number][] = [];
   for (const port of [...new Set(ports)].sort((a, b) => a - b)) {
@@ -30,7 +33,7 @@ const RANK: Record<Owner["is"], number> = { cgroup: -1, class: -1, uid: 0, slice
 const rankOf = (owner: Owner): number =>
   RANK[owner.is] - (owner.is === "cgroup" ? owner.path.split("/").length : 0);
 
-/** The kernel's number of the cgroup that a rule's path means. */
+/** The kernel's id of the cgroup that a rule's path refers to. */
 export function meaningOf(owner: Owner): Pick<Rule, "meaning"> {
   const inode = owner.is === "cgroup" ? owner.inode : owner.is === "slice" && owner.cgroup;
   return typeof inode === "number" ? { meaning: `cgroup ${inode}` } : {};
@@ -55,7 +58,7 @@ export function ownerRules(
   );
 }
 
-/** For TCP, without those that are open while no agent runs. */
+/** The TCP ports, without the fail-open ones. */
 export const closedPorts = ({ appPorts: ports, openPorts = [] }: RedirectWorkload): number[] =>
   ports.filter((port) => !openPorts.includes(port));
 
@@ -68,7 +71,9 @@ export const listenerPorts = (input: RedirectInput): PortRange[] => [
   input.listenerRange,
 ];
 
-/** Where another program listens: one rule for each address. `more`: what else must hold. */
+/**
+ * One return rule for each address at which another program listens. `more` are additional matches.
+ */
 export function skipPortConflicts(
   { portConflicts = [] }: RedirectInput,
   protocol: "tcp" | "udp",

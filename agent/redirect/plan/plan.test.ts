@@ -1,3 +1,4 @@
+// Tests planning the redirect rules for iptables and nftables.
 import { describe, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -65,7 +66,7 @@ const refusals = (changes: Partial<RedirectInput>): string => {
   return plan.ok ? "" : plan.error.map(({ path, reason }) => `${path}: ${reason}`).join("\n");
 };
 
-describe("the plan's text is the golden one", () => {
+describe("the plan's text matches the golden file", () => {
   const golden: [string, Partial<RedirectInput>][] = [
     ["iptables-declared", {}],
     ["iptables-all", ALL],
@@ -82,11 +83,11 @@ describe("the plan's text is the golden one", () => {
   }
 });
 
-test("no chain of nft's is named by what nft before 1.0 takes for words of its own", () => {
+test("no nft chain has a name that nft before 1.0 reserves", () => {
   expect(textOf({ backend: "nft" })).not.toMatch(/(chain|jump) (in|out) /);
 });
 
-test("the same input gives the same plan, in whatever order workloads and ports come", () => {
+test("the plan is independent of the order of workloads and ports", () => {
   const reversed = INPUT.workloads
     .toReversed()
     .map((workload) => ({ ...workload, appPorts: workload.appPorts.toReversed() }));
@@ -130,18 +131,18 @@ const workloads = (owner: RedirectInput["workloads"][number]["owner"]): Partial<
   ),
 });
 
-test("a workload whose owner is not on this host is nobody, and what comes to its ports is redirected all the same", () => {
+test("a workload whose owner is not on this host gets no identity, but its ports are still redirected", () => {
   for (const backend of ["iptables", "nft"] as const) {
     const text = textOf({ backend, ...workloads(undefined) });
     expect(text).not.toContain("default/reviews");
-    expect(text).not.toContain("15101 "); // its listener's; the range of all of them stays
+    expect(text).not.toContain("15101 "); // No rule uses its listener port. The range of all listener ports stays.
     expect(text).toContain(backend === "nft" ? "9080-9081" : "9080:9081");
     expect(text).toContain("default/ratings is gid 1300");
   }
   expect(refusals(workloads(undefined))).toBe("");
 });
 
-test("a slice that was made anew makes another rule, though its text is the same", () => {
+test("a recreated slice gives its rule a new stamp, although the text is the same", () => {
   const [first, again, other] = [7, 7, 8].map((cgroup) =>
     textOf(workloads({ is: "slice", slice: "a.slice", cgroup })),
   );
@@ -151,7 +152,7 @@ test("a slice that was made anew makes another rule, though its text is the same
   expect(bare(first)).toBe(bare(other));
 });
 
-test("a slice is there, or not, by its directory; where no cgroups can be seen nothing is said", () => {
+test("a slice is present or absent according to its cgroup directory", () => {
   const root = mkdtempSync(join(tmpdir(), "ironmesh-slice-"));
   expect(readSlice("a-b.slice", root)).toEqual({ is: "absent" });
   mkdirSync(join(root, "a.slice/a-b.slice"), { recursive: true });
@@ -159,12 +160,12 @@ test("a slice is there, or not, by its directory; where no cgroups can be seen n
   rmSync(root, { recursive: true });
 });
 
-test("resolvers that cannot be captured are known before a socket is opened", () => {
+test("resolvers that cannot be captured are rejected before a socket is opened", () => {
   expect(refuseResolvers(["10.0.0.53", "fe80::1%eth0"])).toContain("fe80::1%eth0");
   expect(refuseResolvers(["10.0.0.53", "127.0.0.53", "fd00::53"])).toBeUndefined();
 });
 
-describe("what cannot be done is refused by name", () => {
+describe("an impossible plan is rejected with a reason", () => {
   const workload = (changes: object) => ({
     workloads: [
       {

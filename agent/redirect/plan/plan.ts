@@ -1,21 +1,21 @@
-// The redirect as a plan: what rules, sets and routes there should be, from what the agent knows. Pure; agent/redirect/backends/apply.ts makes it so.
-// Chains, and who enters them:
-//   out     first packets of local connections -> owner, the host listener, or nothing
-//   owner   who is calling: the kernel knows, one rule per workload; everybody else is the host
-//   in      first packets from other hosts to a workload's port -> inbound listener
-//   containers  the same from containers of this host, wherever they go -> container listener
-//   dns     queries to this host's resolvers, while the agent says that it lives -> marked, which routes them back to this host
-//   dns_in  what carries that mark -> the agent's resolver
-//   udp_out    datagrams to declared UDP ports -> udp_owner
-//   udp_owner  who is calling, as in owner -> a mark that says so, which routes them back to this host
-//   udp_in  what carries such a mark -> the caller's listener; what other hosts send to a UDP port of a workload -> inbound listener
-//   udp_containers  datagrams of containers to declared UDP ports -> the mark of the container listener, for udp_in
-//   guard   answers from our ports that are not ours -> cut, so that a dead agent's port is no prize
-//   dials   what the agent sends to apps in their callers' names -> a conntrack zone of its own
-//   dials_marked  the same, and its answers -> conntrack keeps the mark
-//   published_* the same to ports that lead to containers -> their answers come back to the agent
+// Computes the redirect plan: the desired rules, sets and routes. It has no side effects;
+// agent/redirect/backends/apply.ts applies the plan. The chains and their traffic:
+//   out             SYNs of local connections -> owner, the host listener, or not redirected
+//   owner           selects the listener by socket owner, one rule per workload; other processes count as the host
+//   in              SYNs from other hosts to a workload's port -> inbound listener
+//   containers      SYNs from this host's containers, to any mesh destination -> container listener
+//   dns             queries to this host's resolvers, while the agent's lease lasts -> a mark that routes them to this host
+//   dns_in          packets with that mark -> the agent's resolver
+//   udp_out         datagrams to declared UDP ports -> udp_owner
+//   udp_owner       selects by owner, as above -> a mark that names the listener and routes them to this host
+//   udp_in          packets with such a mark -> the client's listener; other hosts' datagrams to a workload -> inbound listener
+//   udp_containers  containers' datagrams to declared UDP ports -> the container listener's mark, for udp_in
+//   guard           other users' SYN-ACKs from our ports -> reset, so that taking a dead agent's port gains nothing
+//   dials           the agent's traffic to apps on behalf of clients -> a separate conntrack zone
+//   dials_marked    the same traffic and its replies -> conntrack saves the mark
+//   published_*     the same traffic to containers' published ports -> their replies return to the agent
 //   hold_out, hold_in  see nfqueue.ts
-//   callers  who comes out at another one's listener, because conntrack remembers that one -> reset
+//   callers         connections that a stale conntrack entry sends to another workload's listener -> reset
 import { err, ok, type Problem, type Result } from "../../base/result.ts";
 import { DNS_MARK, DNS_TABLE, type Family } from "../../os/sys/marks.ts";
 import {
@@ -49,12 +49,15 @@ import { planUdp, udpPorts } from "./udp.ts";
 
 export interface Route {
   readonly family: Family;
-  /** A range, or `default`: all of it is local. */
+  /** A CIDR range, or `default`. The whole range is routed as local. */
   readonly to: string;
   readonly table: string;
 }
 
-/** What of it the guard needs beside the endpoints; agent/redirect/guard/ruleset.ts makes rules of it. */
+/**
+ * The parts of the plan that the guard needs besides the endpoints. agent/redirect/guard/ruleset.ts
+ * turns them into rules.
+ */
 export interface GuardPlan {
   readonly agentUid: number;
   readonly tcpPorts: readonly number[];
@@ -62,7 +65,7 @@ export interface GuardPlan {
   readonly openPorts: readonly number[];
   readonly udpPorts: readonly number[];
   readonly hasUdp: boolean;
-  /** Where redirected connections go. */
+  /** The targets of redirected connections. */
   readonly listenerPorts: readonly PortRange[];
   readonly containerPort: number;
   /** See agent/redirect/guard/firewalld.ts. */
@@ -83,12 +86,12 @@ export interface RedirectPlan {
   /** Resolvers to capture, both families. */
   readonly resolvers: readonly string[];
   readonly routes: readonly Route[];
-  /** Which marks lead to the table in which everything is local. */
+  /** The marks that select the routing table in which everything is local. */
   readonly marks: readonly { readonly family: Family; readonly is: "app" | "dns" | "udp" }[];
-  /** So does what apps on loopback send from these ports. */
+  /** Datagrams that apps on loopback send from these ports also use that table. */
   readonly loopbackUdpPorts: readonly number[];
   readonly guard: GuardPlan;
-  /** Chains of the ports that are open while no agent runs; none: there is no such port. */
+  /** Chains of the fail-open ports. Empty if there are none. */
   readonly open: readonly Chain[];
 }
 
@@ -119,7 +122,8 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
     families,
     chains: [
       ...planDials(),
-      // Of chains with the same hook and priority, the kernel enters the last one first: what marks names of containers is further below.
+      // Of chains with the same hook and priority, the kernel runs the last one first. The chain
+      // that marks containers' DNS queries is further below.
       ...(withDns ? [planDnsIn(input)] : []),
       ...planPublished(input),
       ...planHolds(withoutOpenPorts, planOut(withoutOpenPorts, withDns), holdContainers(input)),
@@ -166,7 +170,7 @@ const tproxyPorts = ({ workloads }: RedirectInput): number[] => [
   ),
 ];
 
-/** What `out`, `owner` and `in` are for all other ports. */
+/** The equivalents of `out`, `owner` and `in` for the fail-open ports. */
 function planOpen(input: RedirectInput): Chain[] {
   const ports = rangesOf(input.workloads.flatMap(({ openPorts = [] }) => openPorts));
   if (ports.length === 0) return [];
@@ -239,7 +243,10 @@ function planOut(input: RedirectInput, withDns: boolean): Chain {
   return { ...OUT, rules };
 }
 
-/** Places that lead one workload alone to services: for all others they are what they were. */
+/**
+ * Redirects the addresses at which one workload reaches services. Other processes' connections to
+ * them are not touched.
+ */
 const ownListeners = (input: RedirectInput): Rule[] =>
   input.workloads.flatMap((workload) =>
     ownersOf(workload).flatMap((owner) =>
@@ -259,7 +266,10 @@ const ownListeners = (input: RedirectInput): Rule[] =>
     ),
   );
 
-/** Somebody who dials a listener of ours wants to borrow its identity: the inbound listener refuses and counts him. */
+/**
+ * A process that dials one of our listeners directly is trying to use its identity. The inbound
+ * listener rejects and counts it.
+ */
 const directDials = (input: RedirectInput): Rule => ({
   matches: [tcp, { is: "to_ports", ports: listenerPorts(input) }, local],
   verdict: { is: "redirect", port: input.inboundPort },
@@ -324,9 +334,12 @@ function planIn(input: RedirectInput): Chain {
   return { ...IN, rules };
 }
 
-/** By mark and TPROXY, not by REDIRECT: a socket in use would keep its translation in conntrack, alive by its own retries,
- *  long after the agent died. Here each packet asks the set anew, and nothing is remembered. A resolver on this host keeps its port and what
- *  other hosts ask it. */
+/**
+ * Uses a mark and TPROXY rather than REDIRECT. With REDIRECT, a socket's retries would keep its
+ * conntrack translation alive long after the agent died. Here every packet is matched against the
+ * set, and no state is kept. A resolver on this host keeps its port, and still receives other
+ * hosts' queries.
+ */
 const planDns = (input: RedirectInput): Chain => ({
   name: "dns",
   table: "mangle",
@@ -361,7 +374,7 @@ const planDnsIn = ({ dnsPort }: RedirectInput): Chain => ({
   table: "mangle",
   entry: {
     hook: "prerouting",
-    // Also of containers (CONTAINER_MARK).
+    // The mask also matches containers' queries (CONTAINER_MARK).
     matches: [udp, dnsPorts, { is: "marked", mark: DNS_MARK, mask: 0xffff }],
   },
   rules: [
@@ -373,7 +386,10 @@ const planDnsIn = ({ dnsPort }: RedirectInput): Chain => ({
   ],
 });
 
-/** A host without a default route could not reach a virtual IP at all: connect() fails before any rule is asked. */
+/**
+ * Without these routes, a host with no default route could not reach a virtual IP: connect() fails
+ * before any rule applies.
+ */
 function planRoutes(input: RedirectInput, marks: RedirectPlan["marks"]): Route[] {
   const routes: Route[] = [{ family: "ip", to: input.vip4, table: "local" }];
   if (input.hasIpv6) routes.push({ family: "ip6", to: input.vip6, table: "local" });

@@ -1,5 +1,7 @@
-// What the agent sends to a container's published port in a caller's name. The container runtime leads it on to the container, so it must not be local
-// by its mark, as what goes to other apps is. The container's answers go to that caller's address, and belong to this host. Conntrack tells them apart.
+// Rules for the agent's traffic to a container's published port on behalf of a client. The
+// container runtime forwards it to the container, so its mark must not route it locally, unlike
+// traffic to other apps. The container's replies are addressed to the client, but must return to
+// this host. Conntrack identifies them.
 
 import {
   APP_MARK,
@@ -15,7 +17,7 @@ import type { Chain, Rule } from "./rules.ts";
 
 const marked = { is: "marked", mark: PUBLISHED_MARK, mask: PUBLISHED_MASK } as const;
 
-/** Programs of root are dialled so, too: on a host without containers as well. */
+/** Root's programs are dialled this way too, even on a host without containers. */
 const isUsed = ({ containerBridges, workloads }: RedirectInput): boolean =>
   containerBridges.length > 0 ||
   workloads.some(({ publishedPorts = [] }) => publishedPorts.length > 0);
@@ -31,7 +33,8 @@ export const planPublished = (input: RedirectInput): Chain[] =>
           rules: [
             {
               matches: [],
-              // The answers come from elsewhere, and no rule could say there that they are of this zone.
+              // Original direction only. The replies arrive on another path, where no rule could
+              // assign them to this zone.
               verdict: { is: "zone", zone: APP_ZONE, direction: "original" },
               why: "published ports as their callers",
             },
@@ -72,7 +75,8 @@ export const planPublished = (input: RedirectInput): Chain[] =>
           ],
         },
         {
-          // TCP's answers carry the mark by themselves. Last, so that conntrack does not keep it: it knows the next answers by its own.
+          // TCP replies get the mark automatically. This chain runs last so that the mark is not
+          // saved to conntrack, whose own mark identifies the next replies.
           name: "published_back",
           table: "mangle",
           isLate: true,
@@ -88,7 +92,7 @@ export const planPublished = (input: RedirectInput): Chain[] =>
         {
           name: "published_here",
           table: "mangle",
-          // In `output` the kernel still shows the device that it had before nat.
+          // In `output` the kernel still reports the device chosen before NAT.
           entry: { hook: "postrouting", matches: [marked, { is: "out_loopback" }] },
           rules: [
             {

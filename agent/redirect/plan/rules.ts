@@ -1,32 +1,45 @@
-// The redirect's rules as values, before any firewall's syntax: a handful of matches and verdicts that iptables and nft both have.
+// The redirect's rules as data, independent of firewall syntax: matches and verdicts that both
+// iptables and nft support. Also defines the fwmarks.
 import type { Owner } from "../../os/host/cgroup.ts";
 import type { Family } from "../../os/sys/marks.ts";
 
 /** First and last port, both included. */
 export type PortRange = readonly [first: number, last: number];
 
-/** Kernel sets of address and port: `endpoints` of the mesh; `dns`, whose entries die unless the agent renews them; `callers`, in whose names
- *  the agent sent datagrams to apps lately, and `up`, where somebody listened less than a second ago: the rules add them by themselves. */
+/**
+ * Kernel sets of address and port:
+ *   endpoints  the mesh endpoints
+ *   dns        the resolvers; entries expire unless the agent renews them
+ *   callers    clients on whose behalf the agent recently sent datagrams to apps; filled by the rules
+ *   up         destinations that had a listener within the last second; filled by the rules
+ */
 export type SetName = "endpoints" | "dns" | "callers" | "up";
 
-/** Kernel sets of networks (of an IPv4 address its /24, of IPv6 its /64) that rules themselves fill, by what they send: whether it arrives here
- *  is known, or was tried. */
+/**
+ * Kernel sets of source networks (/24 for IPv4, /64 for IPv6), filled by the rules. They record
+ * that a network's packets are known to arrive, or that a probe was sent.
+ */
 export type DynamicSetName = `${"arrives" | "tried"}_${"tcp" | "udp" | "datagrams"}`;
-/** How long each is remembered after its last packet. A firewall that was opened or closed is noticed by then. */
+/**
+ * Lifetime of an entry after its last packet. A firewall that was opened or closed is detected
+ * within that time.
+ */
 export const REMEMBERED_SECONDS = { arrives: 10, tried: 600 } as const;
 
 export type Match =
   | { readonly is: "protocol"; readonly protocol: "tcp" | "udp" }
-  /** A connection's first packet. Without it a session that is older than conntrack's hooks (SSH) would look new in the middle
-   *  and be redirected to death. */
+  /**
+   * A connection's first packet. Without this match, a session that predates conntrack's hooks
+   * (SSH) would look new midway, be redirected and break.
+   */
   | { readonly is: "syn" }
-  /** The same, whatever other flags it carries. */
+  /** The same, regardless of its other flags. */
   | { readonly is: "opens" }
-  /** A listener's answer. */
+  /** A listener's reply. */
   | { readonly is: "synack" }
-  /** A packet in the middle of a connection that conntrack does not know, or not any more. */
+  /** A mid-connection packet without a conntrack entry. */
   | { readonly is: "forgotten" }
-  /** Either of them: what begins a connection or accepts one. */
+  /** A SYN or a SYN-ACK. */
   | { readonly is: "handshake" }
   | { readonly is: "owner"; readonly owner: Owner }
   /** Sent by a socket of another user; packets without a socket (SYN cookies) do not match. */
@@ -35,28 +48,31 @@ export type Match =
   | { readonly is: "to_local" }
   | { readonly is: "to_ports"; readonly ports: readonly PortRange[] }
   | { readonly is: "from_ports"; readonly ports: readonly PortRange[] }
-  /** By conntrack's word, to these ports of loopback. The packet itself may show the port that its caller asked for (agent/redirect/guard/host-firewall.ts). */
+  /**
+   * Conntrack says that the connection is redirected to these loopback ports. The packet itself may
+   * carry the dialled port (agent/redirect/guard/host-firewall.ts).
+   */
   | { readonly is: "led_to"; readonly range: PortRange }
-  /** The destination is; or, with `side`, the sender. */
+  /** The destination is in the set; or the source, with `side`. */
   | { readonly is: "in_set"; readonly set: SetName; readonly side?: "from" }
   | { readonly is: "from_remembered"; readonly set: DynamicSetName }
   | { readonly is: "out_loopback" }
   | { readonly is: "in_loopback" }
   | { readonly is: "not_in_loopback" }
   | { readonly is: "in_interface"; readonly name: string }
-  /** An answer would leave by the interface that it came by. */
+  /** Reverse path filter: a reply would leave by the incoming interface. */
   | { readonly is: "comes_back" }
-  /** Carries exactly this mark, in the bits of `mask`; without one, in all. */
+  /** The mark equals `mark` in the bits of `mask`. The default mask is all bits. */
   | { readonly is: "marked"; readonly mark: number; readonly mask?: number }
   | { readonly is: "connection_marked"; readonly mark: number }
-  /** Of a connection or flow that nobody has answered yet, as conntrack remembers it. */
+  /** Conntrack has seen no reply on this connection or flow. */
   | { readonly is: "new" }
-  /** Answers something that this host sent, as conntrack remembers it. */
+  /** The packet is in conntrack's reply direction. */
   | { readonly is: "reply" }
-  /** Conntrack has seen it by now, and it answers nothing. */
+  /** The packet is tracked, and in conntrack's original direction. */
   | { readonly is: "asks" }
   | { readonly is: "transparent_socket" }
-  /** A socket takes it that is bound to this very address, not to all. */
+  /** The receiving socket is bound to this specific address, not to the wildcard. */
   | { readonly is: "bound_socket" };
 
 export type Verdict =
@@ -64,30 +80,40 @@ export type Verdict =
   | { readonly is: "redirect"; readonly port: number }
   | { readonly is: "call"; readonly chain: ChainName }
   | { readonly is: "mark"; readonly mark: number }
-  /** Conntrack remembers the connection apart from those of other zones; with a direction, its answers as everybody's. */
+  /** Assigns a conntrack zone. With `direction`, replies stay in the default zone. */
   | { readonly is: "zone"; readonly zone: number; readonly direction?: "original" }
-  /** Conntrack keeps the mark. */
+  /** Sets the conntrack mark. */
   | { readonly is: "mark_connection"; readonly mark: number }
-  /** Conntrack keeps the mark that the packet has. */
+  /** Copies the packet's mark to conntrack. */
   | { readonly is: "save_mark" }
-  /** Other programs' rules in the same table are not asked. */
+  /** Skips other programs' rules in the same table. */
   | { readonly is: "accept" }
-  /** Adds the sender's network, or renews it, or takes it away; the next rule follows. */
+  /**
+   * `learn` adds or renews the sender's network, and `forget` removes it. Evaluation continues with
+   * the next rule.
+   */
   | { readonly is: "learn" | "forget"; readonly set: DynamicSetName }
-  /** To a transparent socket on loopback at that port; dropped where there is none. */
+  /**
+   * Passes the packet to a transparent socket on loopback at that port. Drops it if there is none.
+   */
   | { readonly is: "tproxy"; readonly port: number }
-  /** Adds the packet's sender or destination to `callers`, or renews it; the next rule follows. */
+  /**
+   * Adds or renews the packet's source or destination in `callers`. Evaluation continues with the
+   * next rule.
+   */
   | { readonly is: "remember"; readonly side: "from" | "to" }
-  /** It comes from this host's address on the network to which it leaves. */
+  /** Rewrites the source to this host's address on the outgoing network. */
   | { readonly is: "masquerade" }
-  /** No program's nat rules change where it comes from, or where it goes. */
+  /** Prevents other programs' NAT rules from changing the source, or the destination. */
   | { readonly is: "keep_source" | "keep_destination" }
   | { readonly is: "drop" }
   | { readonly is: "reset" }
   | { readonly is: "unreachable" }
-  /** The agent decides, if one runs. */
+  /** Queues the packet for the agent's verdict, if an agent is running. */
   | { readonly is: "hold" }
-  /** Where it goes is in the set `up` for a second. The chain goes on. */
+  /**
+   * Adds the destination to the set `up` for one second. Evaluation continues with the next rule.
+   */
   | { readonly is: "note_up" };
 
 export interface Rule {
@@ -95,7 +121,10 @@ export interface Rule {
   readonly verdict: Verdict;
   /** Shown in the firewall's own listing; letters, digits and plain punctuation only. */
   readonly why: string;
-  /** What its text does not show, and by which it is yet another rule than it was: the cgroup that a path means. */
+  /**
+   * Extra input for the rule's stamp that its text does not contain: the id of the cgroup that a
+   * path refers to.
+   */
   readonly meaning?: string;
 }
 
@@ -142,7 +171,7 @@ export type ChainName =
   | "refuse_udp_out"
   | "refuse_udp_in";
 
-/** The memories that these chains fill. */
+/** The dynamic sets that these chains fill. */
 export function dynamicSetsOf({ chains }: { readonly chains: readonly Chain[] }): {
   readonly set: DynamicSetName;
   readonly seconds: number;
@@ -161,23 +190,28 @@ export const LOOPBACK = { ip: "127.0.0.1", ip6: "::1" } as const;
 
 export interface Chain {
   readonly name: ChainName;
-  /** `first` and `last`: before and behind everything else, which iptables cannot. */
+  /** `first` and `last` run before and after everything else, which iptables cannot do. */
   readonly table: "first" | "raw" | "nat" | "mangle" | "filter" | "last";
-  /** Behind other programs' rules of the same table, which may have changed the packet's mark. With iptables all rules share a chain, so there the
-   *  verdicts see to that. */
+  /**
+   * Runs after other programs' rules of the same table, which may have changed the packet's mark.
+   * With iptables all rules share one chain, so the verdicts achieve that instead.
+   */
   readonly isLate?: boolean;
-  /** Where the kernel enters it; undefined: only called by another chain. */
+  /** The hook at which the kernel enters the chain. Undefined if only other chains call it. */
   readonly entry: { readonly hook: Hook; readonly matches: readonly Match[] } | undefined;
   readonly rules: readonly Rule[];
 }
 
-/** Longer than any flow of datagrams is silent (UdpBounds.flowIdleMs): a later answer would leave the host in plaintext. */
+/**
+ * Longer than a UDP flow's idle timeout (UdpBounds.flowIdleMs), because a later reply would leave
+ * the host in plaintext.
+ */
 export const CALLERS_SECONDS = 180;
 export const CALLERS_MAX = 262_144;
 
 export const hex = (mark: number): string => `0x${mark.toString(16)}`;
 
-/** An IPv4 or an IPv6 range in it ties a rule to one family. */
+/** The family of a rule that matches an address range, otherwise undefined. */
 export function familyOf(rule: Rule): Family | undefined {
   for (const match of rule.matches) {
     if (match.is === "to") return match.cidr.includes(":") ? "ip6" : "ip";

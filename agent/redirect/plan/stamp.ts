@@ -1,5 +1,5 @@
-// Each rule carries a short hash of its own text as a comment, so that "is what the kernel has what we planned" needs no
-// parsing of rules, whose format differs from version to version.
+// Stamps each rule with a short hash of its own text, in a comment. Comparing the kernel with the
+// plan then needs no parsing of rules, whose format differs between versions.
 
 const STAMP = /ironmesh:([0-9a-f]{8})/;
 
@@ -12,7 +12,10 @@ export const stampOf = (text: string): string =>
     .digest("hex")
     .slice(0, 8);
 
-/** A comment for a rule, safe inside double quotes: nothing but letters, digits and plain punctuation. */
+/**
+ * A stamped comment for a rule. It is safe inside double quotes, because it has only letters,
+ * digits and plain punctuation.
+ */
 export const comment = (text: string, why: string): string =>
   `ironmesh:${stampOf(text)} ${why.replace(/[^A-Za-z0-9 .,:/_-]/g, "")}`.slice(0, 120);
 

@@ -1,4 +1,5 @@
-// The redirect of datagrams: local ones to declared UDP ports, and what other hosts send to a workload's.
+// Plans the UDP redirect: local datagrams to declared UDP ports, and other hosts' datagrams to a
+// workload's port.
 
 import { APP_MARK, SESSION_MARK, UDP_MARK, UDP_MASK } from "../../os/sys/marks.ts";
 import { fromContainers, planContainerDatagrams } from "./container-udp.ts";
@@ -9,9 +10,11 @@ import type { Chain, Match, PortRange, Rule, Verdict } from "./rules.ts";
 export const udpPorts = (input: RedirectInput): PortRange[] =>
   rangesOf(input.workloads.flatMap((workload) => workload.udpPorts ?? []));
 
-/** By mark and TPROXY, not by REDIRECT, for the same reason; and because the socket then learns where each datagram was going. The
- *  owner is known only where it is sent, TPROXY works only where it arrives: the mark carries the one to the other.
- *  See docs/decisions/0025-udp.md. */
+/**
+ * Uses a mark and TPROXY rather than REDIRECT, so that no conntrack translation outlives the agent,
+ * and the socket learns each datagram's original destination. The owner is known only on output,
+ * and TPROXY works only on input, so the mark carries the owner across (ADR 25).
+ */
 export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
   const ports = udpPorts(input);
   const toUdpOwner = { is: "call", chain: "udp_owner" } as const;
@@ -32,7 +35,7 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
     why: "virtual IPs and mesh endpoints",
   });
   const mark = (port: number): Verdict => ({ is: "mark", mark: UDP_MARK + port });
-  // A mark does not end the chain: the last rule that matches decides, so the order is the other way round.
+  // Setting a mark does not end the chain. The last matching rule wins, so the order is reversed.
   const owners: Rule[] = [
     { matches: [udp], verdict: mark(input.hostListenerPort), why: "everybody else is the host" },
     ...ownerRules(input, udp, mark).reverse(),
@@ -110,7 +113,10 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
   ];
 }
 
-/** TPROXY changes no address, so a container runtime would still lead them on to the container whose published port that is. */
+/**
+ * Pins the destination of redirected datagrams. TPROXY changes no address, so a container runtime
+ * would still forward them to the container that publishes the port.
+ */
 function planKeepDestination(input: RedirectInput, ports: readonly PortRange[]): Chain[] {
   const why = "published ports";
   const verdict = { is: "keep_destination" } as const;
@@ -134,8 +140,12 @@ function planKeepDestination(input: RedirectInput, ports: readonly PortRange[]):
   ];
 }
 
-/** From containers behind a bridge. With br_netfilter, which Docker loads, the kernel asks the chains of prerouting while the bridge has the packet, then
- *  forgets the socket that TPROXY chose, and asks no chain again. Only one that comes before br_netfilter's own hook can choose it anew. */
+/**
+ * Repeats TPROXY for containers behind a bridge. With br_netfilter, which Docker loads, the
+ * prerouting chains run while the bridge has the packet. The kernel then discards the socket that
+ * TPROXY chose, and runs no chain again. Only a chain before br_netfilter's own hook can choose the
+ * socket again.
+ */
 const planBridged = (
   input: RedirectInput,
   ports: readonly PortRange[],
@@ -143,7 +153,7 @@ const planBridged = (
 ): Chain => ({
   name: "udp_bridged",
   table: "first",
-  // For all other packets conntrack comes later, so they do not match.
+  // Other packets reach conntrack only later, so they do not match.
   entry: { hook: "prerouting", matches: [udp, { is: "not_in_loopback" }, { is: "asks" }] },
   rules: [
     ...ofContainers,
@@ -159,7 +169,10 @@ const planBridged = (
   ],
 });
 
-/** What the agent sends to an app in its caller's name: the answers go to an address and port that are the caller's, and the agent's socket. */
+/**
+ * Records the client's address and port when the agent sends to an app on its behalf. Replies to
+ * that address and port belong to the agent's socket.
+ */
 function callerRules({ agentUid }: RedirectInput): Rule[] {
   const why = "apps as their callers";
   const sent: readonly Match[] = [
@@ -175,8 +188,11 @@ function callerRules({ agentUid }: RedirectInput): Rule[] {
   ];
 }
 
-/** TCP's answers carry the mark by themselves (tcp_fwmark_accept), datagrams do not. These rules come last: the last mark holds. Conntrack must not keep
- *  it: what the agent answers to the caller himself is of the same connection. */
+/**
+ * Marks apps' UDP replies, which unlike TCP replies (tcp_fwmark_accept) get no mark automatically.
+ * These rules come last, because the last mark wins. The mark must not be saved to conntrack,
+ * because the agent's reply to the client belongs to the same connection.
+ */
 function replyRules(ports: readonly PortRange[]): Rule[] {
   const why = "answers to callers";
   const replies: readonly Match[] = [

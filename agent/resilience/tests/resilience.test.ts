@@ -1,3 +1,4 @@
+// Tests load balancing, outlier detection and retry conditions.
 import { describe, expect, test } from "bun:test";
 import { SeededRandom } from "../../base/clock.ts";
 import { SharedSlots } from "../../base/slots.ts";
@@ -98,7 +99,7 @@ describe("balancer", () => {
     expect(idle).toBeCloseTo(0.75, 1);
   });
 
-  test("an endpoint that was tried is not tried again while there is another", () => {
+  test("an endpoint that was tried is not picked again while another is available", () => {
     for (const kind of ["round_robin", "random", "least_request"] as const) {
       const { balancer } = fixture({ balancer: kind, weights: [1, 1, 1] });
       expect(share(balancer, 300, [1])[1]).toBe(0);
@@ -106,7 +107,7 @@ describe("balancer", () => {
     }
   });
 
-  test("ejected endpoints are passed over, and none is left when all are ejected", () => {
+  test("ejected endpoints are skipped, and none is picked when all are ejected", () => {
     const { balancer, eject } = fixture({ weights: [1, 1, 1], outlier: {} });
     eject(0, 1000);
     expect(share(balancer, 300)[0]).toBe(0);
@@ -117,7 +118,7 @@ describe("balancer", () => {
   });
 
   for (const outlier of [undefined, {}])
-    test(`by hash a key keeps its endpoint, and has the next best when that was tried, ${outlier === undefined ? "without" : "with"} ejections`, () => {
+    test(`consistent hash keeps a key on its endpoint, and uses the next best for a retry, ${outlier === undefined ? "without" : "with"} ejections`, () => {
       const options = outlier === undefined ? {} : { outlier };
       const weights = [1, 1, 1];
       const { balancer } = fixture({ balancer: "consistent_hash", weights, ...options });
@@ -130,7 +131,7 @@ describe("balancer", () => {
       }
     });
 
-  test("by hash a key has the next best endpoint while its own is ejected, and then its own again", () => {
+  test("consistent hash moves a key to the next best endpoint only while its own is ejected", () => {
     const outlier = {};
     const { balancer, eject } = fixture({
       balancer: "consistent_hash",
@@ -147,7 +148,7 @@ describe("balancer", () => {
     }
   });
 
-  test("by hash, what has no key goes anywhere", () => {
+  test("consistent hash spreads requests without a key", () => {
     const { balancer } = fixture({ balancer: "consistent_hash", weights: [1, 1] });
     expect(share(balancer, 10_000)[0]).toBeCloseTo(0.5, 1);
   });
@@ -158,7 +159,7 @@ describe("balancer", () => {
     expect(share(balancer, 1000)[0]).toBeGreaterThan(0);
   });
 
-  test("no endpoints at all is NONE", () => {
+  test("a cluster without endpoints gives NONE", () => {
     expect(fixture({ weights: [] }).balancer.pick(0)).toBe(NONE);
   });
 });
@@ -168,7 +169,7 @@ describe("outlier detection", () => {
     for (let n = 0; n < times; n++) f.detector.report(endpoint(i), verdictOf(500), nowMs);
   };
 
-  test("the fifth 5xx in a row ejects, a success before it starts over", () => {
+  test("the fifth consecutive 5xx ejects, and a success resets the count", () => {
     const f = fixture({ weights: [1, 1], outlier: {} });
     fail(f, 0, 4, 0);
     f.detector.report(endpoint(0), "success", 0);
@@ -179,7 +180,7 @@ describe("outlier detection", () => {
     expect(share(f.balancer, 10)[0]).toBe(0);
   });
 
-  test("ejections grow with each, and an interval in rotation forgives one", () => {
+  test("the ejection time grows with each ejection, and shrinks after a healthy interval", () => {
     const f = fixture({ weights: [1, 1], outlier: {} });
     fail(f, 0, 5, 0);
     fail(f, 0, 5, 30_001);
@@ -197,16 +198,19 @@ describe("outlier detection", () => {
     [4, 50, 2],
     [9, 10, 0],
     [10, 10, 1],
-  ])("of %i endpoints, maxEjectionPercent %i lets %i be out at once", (count, percent, out) => {
-    const weights = Array<number>(count).fill(1);
-    const f = fixture({ weights, outlier: { maxEjectionPercent: percent } });
-    for (let i = 0; i < count; i++) fail(f, i, 5, 0);
-    expect(f.ejections.map((e) => e.endpoint.id)).toEqual(
-      weights.slice(0, out).map((_, i) => endpoint(i).id),
-    );
-  });
+  ])(
+    "of %i endpoints, maxEjectionPercent %i allows %i to be ejected at once",
+    (count, percent, out) => {
+      const weights = Array<number>(count).fill(1);
+      const f = fixture({ weights, outlier: { maxEjectionPercent: percent } });
+      for (let i = 0; i < count; i++) fail(f, i, 5, 0);
+      expect(f.ejections.map((e) => e.endpoint.id)).toEqual(
+        weights.slice(0, out).map((_, i) => endpoint(i).id),
+      );
+    },
+  );
 
-  test("gateway errors have a count of their own when it is switched on", () => {
+  test("gateway errors are counted separately if enabled", () => {
     const f = fixture({
       weights: [1, 1],
       outlier: { consecutiveGatewayErrors: 2, consecutive5xx: 0 },
@@ -218,7 +222,7 @@ describe("outlier detection", () => {
     expect(f.ejections).toHaveLength(1);
   });
 
-  test("times survive the wrap of 32 bits", () => {
+  test("ejection times survive 32-bit wraparound", () => {
     const nowMs = 2 ** 31 - 10;
     const untilMs = (nowMs + 30_000) | 0;
     expect(isEjected(untilMs, nowMs)).toBe(true);
@@ -236,7 +240,7 @@ describe("retry policy", () => {
     backoffBaseMs: 25,
   });
 
-  test("Istio's default retries what was never begun and nothing else", () => {
+  test("Istio's default retries only requests that never started", () => {
     const policy = on("connect-failure", "refused-stream", "unavailable", "cancelled");
     expect(retriesFailure(policy, "connect_failure")).toBe(true);
     expect(retriesFailure(policy, "refused")).toBe(true);
@@ -256,7 +260,7 @@ describe("retry policy", () => {
     expect(retriesStatus(on("reset"), 503)).toBe(false);
   });
 
-  test("status codes named in retryOn are retried, whatever they are", () => {
+  test("any status code listed in retryOn is retried", () => {
     const policy = { ...on("retriable-status-codes"), statusCodes: [418] };
     expect(retriesStatus(policy, 418)).toBe(true);
     expect(retriesStatus(policy, 419)).toBe(false);

@@ -1,4 +1,5 @@
-// Gateways of the Gateway API call backends by TLS, as BackendTLSPolicies say: each field changes what a client gets from a real server.
+// Tests BackendTLSPolicy at Gateway API Gateways. Each field changes the result that a client gets
+// from a real server.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type AddressInfo, connect } from "node:net";
 import { createServer, type Server } from "node:tls";
@@ -59,7 +60,10 @@ spec: ${JSON.stringify({ targetRefs: [{ ...TARGET, ...target }], validation: { h
 ---
 `;
 
-/** What a client of the gateway gets: the app's word on how it was called, or a status. `more`: of the Gateway. `declared`: as what the app is. */
+/**
+ * Returns the app's description of the TLS connection, or an error status. `more` adds Gateway
+ * fields. `declared` is the host of the app's ServiceEntry.
+ */
 async function responseFor(yaml: string, more = "", declared = "web.test"): Promise<string> {
   const backend = "{ group: networking.istio.io, kind: Hostname, name: web.test, port: 80 }";
   edge.use(
@@ -76,7 +80,7 @@ const names = (...all: readonly object[]) => ({ ...KNOWN, subjectAltNames: all }
 const uri = (text: string) => ({ type: "URI", uri: text });
 const host = (name: string) => ({ type: "Hostname", hostname: name });
 
-test("a backend is called as its policy says, and nobody gets through where it does not prove who it is", async () => {
+test("a backend is dialled with its policy's TLS settings, and is rejected if verification fails", async () => {
   const cases: readonly (readonly [string, string, string])[] = [
     ["its own certificate", policy(KNOWN), SERVED],
     ["hostname", policy({ ...KNOWN, hostname: "b.example.com" }), "503"],
@@ -117,7 +121,7 @@ test("a backend is called as its policy says, and nobody gets through where it d
   expect(got).toEqual(cases.map(([name, , expected]) => [name, expected]));
 });
 
-test("without a policy for it the backend is called in plaintext", async () => {
+test("a backend without a matching policy is dialled in plaintext", async () => {
   const plain = await responseFor("");
   expect(plain).not.toBe(SERVED);
   for (const target of [{ sectionName: "other" }, { name: "other" }])
@@ -126,7 +130,7 @@ test("without a policy for it the backend is called in plaintext", async () => {
   expect(await responseFor(elsewhere)).toBe(plain);
 });
 
-test("a policy for a wildcard's entry holds for a name below it that has rules of its own", async () => {
+test("a policy for a wildcard entry applies to a name under it that has its own rules", async () => {
   const rule = `
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
@@ -137,7 +141,7 @@ spec: { host: web.test, trafficPolicy: { loadBalancer: { simple: RANDOM } } }
   expect(await responseFor(policy(KNOWN) + rule, "", "'*.test'")).toBe(SERVED);
 });
 
-test("of two policies the first holds, and one for the port goes before one for the service", async () => {
+test("of two policies the first wins, and one for the port overrides one for the service", async () => {
   const wrong = { ...KNOWN, hostname: "b.example.com" };
   expect(await responseFor(policy(KNOWN, { name: "a" }) + policy(wrong, { name: "b" }))).toBe(
     SERVED,
@@ -149,7 +153,7 @@ test("of two policies the first holds, and one for the port goes before one for 
   expect(await responseFor(policy(wrong, { name: "a" }) + exact)).toBe(SERVED);
 });
 
-test("a DestinationRule with `tls` for the service holds in the policy's place", async () => {
+test("a DestinationRule with `tls` overrides the policy", async () => {
   const rule = (trafficPolicy: string): string => `
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
@@ -164,7 +168,7 @@ spec: { host: web.test, trafficPolicy: ${trafficPolicy} }
   );
 });
 
-test("backends are shown the Gateway's certificate, and are not called where it may not use that", async () => {
+test("backends get the Gateway's client certificate, and are not dialled without a grant for it", async () => {
   const ref = (more = "") => `{ clientCertificateRef: { name: own${more} } }`;
   const withCertificate = `${HOSTNAME} DNS:edge.example.com`;
   expect(await responseFor(policy(KNOWN), `, tls: { backend: ${ref()} }`)).toBe(withCertificate);
@@ -183,7 +187,7 @@ spec:
   expect(await responseFor(policy(KNOWN) + grant, crossNamespace)).toBe(withCertificate);
 });
 
-test("connections of a TCPRoute go on by TLS too", async () => {
+test("connections of a TCPRoute use backend TLS too", async () => {
   const backend = "{ group: networking.istio.io, kind: Hostname, name: web.test, port: 80 }";
   const attached = `{ parentRefs: [{ name: public }], rules: [{ backendRefs: [${backend}] }] }`;
   const received = async (yaml: string): Promise<string> => {
@@ -208,7 +212,7 @@ test("connections of a TCPRoute go on by TLS too", async () => {
   expect(await received(policy({ ...KNOWN, hostname: "b.example.com" }))).toBe("closed");
 });
 
-test("every optional field has a case", () => {
+test("every optional field of BackendTLSPolicy has a test case", () => {
   expect(fieldsOf(backendTlsPolicySpec).map((path) => path.join("."))).toEqual([
     "targetRefs.sectionName",
     "validation.caCertificateRefs.group",

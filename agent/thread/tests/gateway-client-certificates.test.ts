@@ -1,4 +1,5 @@
-// Certificates of clients at Gateways of the Gateway API: each field changes what a real client gets.
+// Tests client certificate validation at Gateway API Gateways. Each field changes the result for a
+// real client.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -15,7 +16,7 @@ const NAME = "shop.example.com";
 let edge: RealGateway;
 let app: Server;
 let port: number;
-/** Clients: one of the edge's own authority, one of another, and one without a certificate. */
+/** Ann's certificate is from the gateway's CA, and Eve's from another. A third client has none. */
 let ann: TestLeaf;
 let eve: TestLeaf;
 
@@ -41,14 +42,14 @@ afterAll(() => {
 });
 
 interface Wanted {
-  /** `tls` of the Gateway, and further fields of its listener's. */
+  /** The Gateway's `tls`, and extra fields for its listener's `tls`. */
   readonly tls?: object;
   readonly listener?: object;
   readonly protocol?: "HTTPS" | "TLS";
   readonly more?: string;
 }
 
-/** What Ann gets, then Eve, then a client without a certificate. */
+/** Returns the results for Ann, Eve, and a client without a certificate. */
 async function outcome({ tls, listener, protocol = "HTTPS", more = "" }: Wanted): Promise<string> {
   const own = { certificateRefs: [{ name: "shop" }], ...listener };
   const listeners = JSON.stringify([{ name: "https", port, protocol, tls: own }]);
@@ -69,7 +70,7 @@ const named = (name: string, more: object = {}) => ({
 });
 const NOT_REQUESTED = "bare bare bare";
 
-test("clients are asked for a certificate as `tls.frontend` says, and at a port as `perPort` does", async () => {
+test("client certificates are validated by `tls.frontend`, with `perPort` overrides", async () => {
   const foreign = named("strangers");
   const cases: readonly (readonly [string, Wanted, string])[] = [
     ["nothing", {}, NOT_REQUESTED],
@@ -118,7 +119,7 @@ test("clients are asked for a certificate as `tls.frontend` says, and at a port 
   expect(got).toEqual(cases.map(([name, , expected]) => [name, expected]));
 });
 
-test("`options` ask for certificates and choose ciphers, as Istio reads them", async () => {
+test("Istio's listener `options` request client certificates and select ciphers", async () => {
   const mode = (wanted: string, more: object = {}): Wanted => ({
     listener: { options: { [TERMINATE_MODE]: wanted }, ...more },
   });
@@ -140,12 +141,12 @@ test("`options` ask for certificates and choose ciphers, as Istio reads them", a
   expect([await connectWith(first), await connectWith(second)]).toEqual(["bare", "bare"]);
 });
 
-test("`tls.frontend` holds for HTTPS alone", async () => {
+test("`tls.frontend` applies only to HTTPS", async () => {
   const tls = { frontend: { default: named("clients") } };
   expect(await outcome({ tls, protocol: "TLS" })).toBe(NOT_REQUESTED);
 });
 
-test("authorities of another namespace need a ReferenceGrant: without it the port is closed", async () => {
+test("a CA in another namespace needs a ReferenceGrant, and the port is closed without one", async () => {
   const ref = { kind: "ConfigMap", name: "clients", namespace: "certs" };
   const tls = { frontend: { default: { validation: { caCertificateRefs: [ref] } } } };
   const grant = (kind: string) => `
@@ -162,19 +163,19 @@ spec:
   expect(await outcome({ tls, more: grant("ConfigMap") })).toBe("shown refused refused");
 });
 
-test("of several certificates a client is shown the one for the name that it asks for", async () => {
+test("a client gets the certificate that matches its server name", async () => {
   const names = ["*.example.com", "*.test.example.com", "other.example.com"];
   for (const [i, name] of names.entries()) await edge.addCredential(`c${i}`, name);
   await outcome({ listener: { certificateRefs: names.map((_, i) => ({ name: `c${i}` })) } });
   const served = (host: string) => requestGatewayAt(port, host, { ca: edge.ca.pem });
   for (const host of ["a.example.com", "a.test.example.com", "other.example.com"])
     expect([host, await served(host)]).toEqual([host, "bare"]);
-  expect(await served("a.b.example.com")).toBe("refused"); // no certificate is for it
+  expect(await served("a.b.example.com")).toBe("refused"); // No certificate matches this name.
 });
 
-test("every optional field of `tls.frontend` has a case", () => {
+test("every optional field of `tls.frontend` has a test case", () => {
   const all = fieldsOf(gatewayTls).map((path) => path.join("."));
-  const fields = all.filter((field) => !field.startsWith("backend.")); // backend-tls.test.ts
+  const fields = all.filter((field) => !field.startsWith("backend.")); // Tested in backend-tls.test.ts.
   const validation = ["caCertificateRefs.group", "caCertificateRefs.namespace", "mode"];
   expect(fields.toSorted()).toEqual(
     [

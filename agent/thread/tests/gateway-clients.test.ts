@@ -1,4 +1,4 @@
-// Clients that a gateway asks for a certificate, on real sockets: who may come in, also by a session of an earlier connection.
+// Tests client certificates at an Istio gateway on real sockets, including resumed TLS sessions.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { writeFileSync } from "node:fs";
@@ -108,14 +108,14 @@ async function seenByApp(
   return /told: (.*)/.exec(text)?.[1] ?? "refused";
 }
 
-test("those of the authority come in where a certificate is wanted, and the app learns who they are", async () => {
+test("a client of the trusted CA is admitted, and the app gets its certificate if one was requested", async () => {
   expect(await seenByApp(INNER, ann)).toMatch(/^Hash=[0-9a-f]{64};Cert="-----BEGIN/);
   expect(await seenByApp(OPTIONAL, ann)).toStartWith("Hash=");
   expect(await seenByApp(OPTIONAL)).toBe("nothing");
   expect(await seenByApp(OPEN, ann)).toBe("nothing");
 });
 
-test("those without one, of another authority, or too late do not", async () => {
+test("a client with no certificate, a foreign one or an expired one is rejected", async () => {
   const other = await testCa();
   const wrong = [
     undefined,
@@ -126,21 +126,21 @@ test("those without one, of another authority, or too late do not", async () => 
   for (const leaf of wrong.slice(1)) expect(await seenByApp(OPTIONAL, leaf)).toBe("refused");
 });
 
-test("a certificate that was revoked lets nobody in", async () => {
+test("a revoked certificate is rejected", async () => {
   expect(await seenByApp(INNER, bob)).toStartWith("Hash=");
   expect(await seenByApp(LISTED, bob)).toBe("refused");
-  // Deno reads no such list, so nobody comes in there.
+  // Deno does not support CRLs, so that server admits no client there.
   expect((await seenByApp(LISTED, ann)) === "refused").toBe(!isBun);
 });
 
-test("a name counts only where it stands by itself in the certificate", async () => {
+test("subjectAltNames matches only a whole SAN entry", async () => {
   expect(await seenByApp(NAMED, await testLeaf(edge.ca, [ADMIN]))).toStartWith("Hash=");
   expect(await seenByApp(NAMED, ann)).toBe("refused");
   const forged = await testLeaf(edge.ca, [`http://a, DNS:${ADMIN}, DNS:b`]);
   expect(await seenByApp(NAMED, forged)).toBe("refused");
 });
 
-test("a session proves no more than the connection that it began with", async () => {
+test("a resumed session grants no more than its original connection", async () => {
   for (const maxVersion of ["TLSv1.2", "TLSv1.3"] as const) {
     sessions.length = 0;
     await seenByApp(OPEN, undefined, { maxVersion });
@@ -157,7 +157,7 @@ test("a session proves no more than the connection that it began with", async ()
   expect(edge.bugs).toEqual([]);
 });
 
-test("a session does not outlive the certificate that it began with", async () => {
+test("a session does not outlive its original certificate", async () => {
   const short = await testLeaf(edge.ca, ["spiffe://elsewhere/ann"], 2_000);
   sessions.length = 0;
   const isOver = async (session?: Buffer): Promise<boolean> =>
@@ -169,7 +169,7 @@ test("a session does not outlive the certificate that it began with", async () =
   expect(await isOver(session)).toBe(true);
 });
 
-test("a route tells of a client's certificate and its TLS in fields of its own", async () => {
+test("a route can copy details of the client certificate and TLS session into headers", async () => {
   const leaf = new X509Certificate(ann.certificates[0] ?? "");
   const seen = JSON.parse(await seenByApp(INNER, ann, { maxVersion: "TLSv1.2" }, "/tls"));
   const [session, issuer, serial, sha1, pem, from, until] = seen;
@@ -187,7 +187,7 @@ test("a route tells of a client's certificate and its TLS in fields of its own",
   expect(none.join("")).toBe("");
 });
 
-test("the same of a client that speaks HTTP/2", async () => {
+test("a route can copy TLS details into headers for an HTTP/2 client too", async () => {
   const client = connect(`https://127.0.0.1:${port}`, {
     ...{ servername: INNER, ca: edge.ca.pem, ALPNProtocols: ["h2"] },
     ...{ cert: ann.certificates.join("\n"), key: ann.keyPem },

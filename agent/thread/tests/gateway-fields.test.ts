@@ -1,4 +1,4 @@
-// Each field of a Gateway changes what a real client gets: with it one answer, without it another.
+// Tests that each field of an Istio Gateway changes the result for a real client.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createHash, X509Certificate } from "node:crypto";
 import { createServer, type Server } from "node:http";
@@ -23,7 +23,7 @@ let edge: RealGateway;
 let app: Server;
 let ann: TestLeaf;
 let bob: TestLeaf;
-/** Of an authority that the gateway does not know. */
+/** Issued by a CA that the gateway does not trust. */
 let eve: TestLeaf;
 
 beforeAll(async () => {
@@ -60,7 +60,7 @@ interface ServerFields {
   readonly [field: string]: unknown;
 }
 
-/** Serves one such server. Returns a client of it. */
+/** Starts a gateway with one such server. Returns a client for it. */
 async function serverWith(
   fields: ServerFields,
 ): Promise<(options?: GatewayRequestOptions) => Promise<string>> {
@@ -90,7 +90,10 @@ const SIMPLE = { mode: "SIMPLE", credentialName: "shop" };
 const MUTUAL = { mode: "MUTUAL", credentialName: "shop" };
 const pem = (leaf: TestLeaf) => new X509Certificate(leaf.certificates[0] ?? "");
 
-/** [the field, a server with it, the same without it, who asks, what he gets with it, and without]. */
+/**
+ * The field, a server with it, the same server without it, the client's options, and the results
+ * with and without the field.
+ */
 type Case = readonly [string, ServerFields, ServerFields, GatewayRequestOptions, string, string];
 function cases(): readonly Case[] {
   const files = edge.directory;
@@ -253,19 +256,19 @@ function cases(): readonly Case[] {
   ];
 }
 
-/** They are shown in logs, or have a test of their own (agent/proxy/gateway/gateway.test.ts). */
+/** Fields that only appear in logs, or that agent/proxy/gateway/gateway.test.ts covers. */
 const ELSEWHERE = [
   ...["selector", "servers.name", "servers.port.targetPort"],
-  "servers.defaultEndpoint", // not used
+  "servers.defaultEndpoint", // Not used.
 ];
 
-test("each has a case", () => {
+test("every Gateway field has a test case", () => {
   const tried = [...ELSEWHERE, ...cases().map(([field]) => field)];
   const fields = fieldsOf(gatewaySpec).map((path) => path.join("."));
   expect(fields.filter((field) => !tried.includes(field))).toEqual([]);
 });
 
-test("each changes what a client gets", async () => {
+test("every Gateway field changes the result for a client", async () => {
   for (const [field, having, lacking, options, withIt, without] of cases()) {
     const got = [
       await (await serverWith(having))(options),
@@ -276,7 +279,7 @@ test("each changes what a client gets", async () => {
   expect(edge.bugs).toEqual([]);
 });
 
-test("those whom the terms name come in", async () => {
+test("a client that meets the certificate restrictions is admitted", async () => {
   for (const [field, having] of cases()) {
     if (!/caCrl|caCertCredentialNames|subjectAltNames|verify/.test(field)) continue;
     expect([field, await (await serverWith(having))({ as: ann })]).toEqual([field, "served"]);

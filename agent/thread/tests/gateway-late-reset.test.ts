@@ -1,4 +1,5 @@
-// agent/proxy/connection/tests/late-reset.test.ts, for a client whose TLS a gateway ends.
+// Repeats agent/proxy/connection/tests/late-reset.test.ts for a client whose TLS a gateway
+// terminates.
 import { expect, test } from "bun:test";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
@@ -10,7 +11,10 @@ import { setOption } from "../../os/loop/socket.ts";
 import { SO_RCVBUF, SOL_SOCKET } from "../../os/sys/libc.ts";
 
 const NAME = "shop.example.com";
-/** More than a client that does not read takes, and less than the agent's send buffer. */
+/**
+ * Larger than the receive buffer of a client that does not read, and smaller than the agent's send
+ * buffer.
+ */
 const BODY = "x".repeat(1_000_000);
 
 const resources = (port: number): string => `
@@ -29,13 +33,16 @@ metadata: { name: web }
 spec: { hosts: ["*"], gateways: [public], http: [{ route: [{ destination: { host: web.test } }] }] }
 `;
 
-/** Under load the kernel grows the buffer. If it took the whole answer, the reset would come early, and node:tls drops unread data then. */
+/**
+ * Under load the kernel grows the buffer. If the whole response fitted, the reset would come early,
+ * and node:tls would drop unread data.
+ */
 function fixReceiveBuffer(socket: tls.TLSSocket): void {
   const { fd } = (socket as unknown as { _handle: { fd: number } })._handle;
   expect(setOption(new Loop({ usesUring: false }), fd, SOL_SOCKET, SO_RCVBUF, 131_072)).toBe(0);
 }
 
-test("a broken answer does not discard the pipelined answer before it", async () => {
+test("a broken response does not discard the pipelined response before it", async () => {
   const edge = await RealGateway.start();
   await edge.addCredential("shop", NAME);
   const app = createServer((socket) => {

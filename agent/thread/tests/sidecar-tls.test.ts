@@ -1,4 +1,4 @@
-// A Sidecar's `ingress[].tls`: real clients that speak TLS, and an app that does not.
+// Tests a Sidecar's `ingress[].tls` with real TLS clients and a plaintext app.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -44,7 +44,7 @@ interface Serving {
   readonly side?: "inbound" | "outbound";
 }
 
-/** What a client gets of the port with such `tls`. */
+/** Returns the result for a client of a port with these `tls` settings. */
 async function responseFor(
   tls: object | undefined,
   options: GatewayRequestOptions = {},
@@ -78,26 +78,26 @@ ${rules}`);
   return text;
 }
 
-test("the agent ends its callers' TLS, and the app gets what is within", async () => {
+test("the agent terminates its callers' TLS, and the app gets plaintext", async () => {
   const tls = { mode: "SIMPLE", ...certificate() };
   expect(await responseFor(tls)).toBe("https none");
   expect(await responseFor(tls, { isPlain: true })).toBe("refused");
-  // The app speaks no TLS.
+  // The app does not speak TLS.
   expect(await responseFor(undefined)).toBe("refused");
   expect(await responseFor(tls, {}, { protocol: "TLS" })).toBe("undefined none");
 });
 
-test("programs of the same host have their TLS ended too", async () => {
+test("TLS from programs of the same host is terminated too", async () => {
   const tls = { mode: "SIMPLE", ...certificate() };
   expect(await responseFor(tls, {}, { side: "outbound" })).toBe("https URI");
 });
 
-test("as in Istio it is not used where callers may come by mTLS", async () => {
+test("as in Istio, ingress TLS is not used if callers may use mTLS", async () => {
   const tls = { mode: "SIMPLE", ...certificate() };
   expect(await responseFor(tls, {}, { mode: "PERMISSIVE" })).toBe("refused");
 });
 
-test("MUTUAL: callers must show a certificate, and the app is told which", async () => {
+test("MUTUAL: callers must present a certificate, and the app gets it", async () => {
   const tls = { ...certificate(), caCertificates: edge.caFile };
   expect(await responseFor({ mode: "MUTUAL", ...tls })).toBe("refused");
   expect(await responseFor({ mode: "MUTUAL", ...tls }, { as: ann })).toBe(
@@ -106,7 +106,7 @@ test("MUTUAL: callers must show a certificate, and the app is told which", async
   expect(await responseFor({ mode: "OPTIONAL_MUTUAL", ...tls })).toBe("https none");
 });
 
-test("policies know the name that the caller asked for", async () => {
+test("policies see the caller's server name", async () => {
   const tls = { mode: "SIMPLE", ...certificate() };
   const rules = (name: string): string => `---
 apiVersion: security.istio.io/v1

@@ -1,3 +1,5 @@
+// Tests how `meshctl adopt` reads observed traffic and proposes Workloads and
+// AuthorizationPolicies.
 import { expect, test } from "bun:test";
 import { type Observation, parseObservation } from "../../../agent/api/operator/observation.ts";
 import { readResources } from "../../../agent/api/read-yaml.ts";
@@ -45,7 +47,7 @@ const WEB = seen("web", "10.0.0.1", {
   ],
 });
 
-test("hosts that were seen together name each other's callers, and others go by address", async () => {
+test("clients on observed hosts are allowed by service account, and others by address", async () => {
   const text = writeProposal(propose([DB, WEB]), [DB, WEB]);
   const { resources, problems } = readResources(text, "proposal.yaml");
   expect(problems).toEqual([]);
@@ -80,7 +82,7 @@ test("hosts that were seen together name each other's callers, and others go by 
   expect(text).toContain("#   meshctl grant add db default/postgres");
 });
 
-test("what belongs to the host, to the mesh or to nobody else is left alone, each with its reason", () => {
+test("system, loopback-only, idle and already declared listeners are excluded, each with a reason", () => {
   const { leftAlone } = propose([DB]);
   expect(leftAlone.map(({ what, why }) => `${what}: ${why}`)).toEqual([
     "sshd at TCP 22: it belongs to the host",
@@ -102,7 +104,7 @@ test("one user's programs are one workload, and two users' programs of one name 
   expect(two?.services.map(({ name }) => name)).toEqual(["python3-app2"]);
 });
 
-test("of two programs with one port at two addresses one is described, and the other stays as it is", () => {
+test("of two programs on the same port at different addresses, one is proposed and the other excluded", () => {
   const at = (address: string, uid: number) =>
     listener("shop", 8001, { uid, user: `app${uid}`, addresses: [address] });
   const received = [{ protocol: "tcp" as const, port: 8001, from: "10.0.0.9", count: 2 }];
@@ -137,7 +139,7 @@ spec:
   expect([flagged("b"), flagged("a")]).toEqual([names, names.slice(0, -1)]);
 });
 
-test("a port that root opened belongs to the user who serves it", () => {
+test("a port that root opened is attributed to the user of the worker processes", () => {
   const process = (pid: number, uid: number, name: string) => ({ pid, uid, name, args: [] });
   const row = { protocol: "tcp" as const, address: "::", port: 80, uid: 0, pids: [-1, -2] };
   const names = { of: (uid: number) => ({ user: uid === 33 ? "www-data" : "root" }) };
@@ -145,7 +147,7 @@ test("a port that root opened belongs to the user who serves it", () => {
   expect(gather([row], workers, names)).toMatchObject([{ uid: 33, user: "www-data", port: 80 }]);
 });
 
-test("a file that is no observation is refused with its place", () => {
+test("an invalid observation file is rejected with the field path", () => {
   expect(parseObservation(JSON.stringify(DB)).ok).toBe(true);
   expect(parseObservation("{")).toEqual({ ok: false, error: "is no JSON" });
   const wrong = parseObservation(JSON.stringify({ ...DB, listeners: [{ port: 0 }] }));
@@ -157,19 +159,19 @@ test("a file that is no observation is refused with its place", () => {
 const listing = (...texts: string[]) => readCounters(async () => texts.shift());
 const EMPTY_TALLY = "table inet t {\n\tset in4 {\n\t\tflags dynamic\n\t}\n}\n";
 
-test("sets of nft that hold nothing yet are read as no calls", async () => {
+test("empty nft sets are read as no connections", async () => {
   expect(await listing(EMPTY_TALLY)).toEqual({
     ...{ received: [], opened: [] },
     ...{ openings: [], published: [], ofContainers: [] },
   });
 });
 
-test("a listing that failed is repeated, so the observation is not lost", async () => {
+test("a failed nft listing is retried, so the observation is not lost", async () => {
   expect(await listing("", EMPTY_TALLY)).toMatchObject({ received: [] });
   await expect(listing("", "table inet t {")).rejects.toThrow("cut off after 14 characters");
 });
 
-test("connections that are older than the watch count once, by both their ends", () => {
+test("connections established before the observation count once, as inbound or outbound", () => {
   // 10.0.0.2:5432 and 10.0.0.9:40000; 10.0.0.2:50000 by uid 33 to 10.0.0.3:6379; one that is closing.
   const text = `  sl  local_address rem_address   st
    0: 0200000A:1538 0900000A:9C40 01 00000000:00000000 00:00000000 00000000   106        0 1
@@ -188,7 +190,7 @@ test("connections that are older than the watch count once, by both their ends",
   });
 });
 
-test("an old IPv4 connection to a dual-stack socket is noted by its IPv4 address", () => {
+test("an established IPv4 connection to a dual-stack socket is recorded by its IPv4 address", () => {
   const mapped = "0000000000000000FFFF0000";
   const text = `   0: ${mapped}0200000A:0050 ${mapped}0900000A:9C40 01 00000000:00000000 00:00000000 00000000    33        0 1`;
   expect(establishedIn(text, () => true).received).toMatchObject([{ from: "10.0.0.9", port: 80 }]);
@@ -197,7 +199,7 @@ test("an old IPv4 connection to a dual-stack socket is noted by its IPv4 address
 const portsOf = (...observations: readonly Observation[]) =>
   propose(observations).workloads.flatMap(({ services }) => services.flatMap(({ ports }) => ports));
 
-test("a port is HTTP only if every connection on every host began so", () => {
+test("a port is HTTP only if every connection on every host began with HTTP", () => {
   const at = (host: string, openings: object) =>
     seen(host, `10.0.0.${host.length}`, {
       listeners: [listener("app", 8001, { openings })],
@@ -210,7 +212,7 @@ test("a port is HTTP only if every connection on every host began so", () => {
   ]);
 });
 
-test("root's calls are admitted by address, also where a named user of its host calls too", () => {
+test("root's connections are allowed by address, even if another user of its host also connects", () => {
   const opened = [...WEB.opened, { uid: 0, user: "root", to: "10.0.0.2", port: 5432, count: 1 }];
   const { callers = [] } = portsOf(DB, { ...WEB, opened }).find(({ port }) => port === 5432) ?? {};
   expect(callers.map(({ account, address }) => account ?? address)).toEqual([

@@ -1,4 +1,4 @@
-// Where an agent with these options listens; see docs/operations/ports.md.
+// Lists the ports on which an agent with these options listens. See docs/reference/limits.md, "Ports".
 import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
 import { agentOf, type Facts, filesOf } from "../facts.ts";
 
@@ -6,7 +6,7 @@ export interface AgentPort {
   readonly purpose: string;
   readonly protocol: "tcp" | "udp";
   readonly port: number;
-  /** Loopback: only who listens there or everywhere is in its way. */
+  /** A loopback port conflicts only with listeners on loopback or on all addresses. */
   readonly on: "loopback" | "all";
 }
 
@@ -21,7 +21,7 @@ export function agentPorts(facts: Facts): readonly AgentPort[] {
     ...{ purpose, port, on },
     protocol: "tcp",
   });
-  // The agent has no listener for a workload without a certificate. The group trust reports that.
+  // The agent has no listener for a workload without a certificate. The `trust` group reports that.
   const certificates = filesOf(facts)?.certificates;
   const isCertified = ({ identity }: { readonly identity: string }): boolean =>
     certificates === undefined || certificates.some((one) => one.identity === identity);

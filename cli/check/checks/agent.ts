@@ -1,4 +1,4 @@
-// The agent: whether it runs, what it says of itself, and whether systemd would bring it back.
+// Checks the agent: whether it runs, its reported health, and whether systemd would restart it.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import { type AgentFacts, agentOf, type Facts, hasJoined } from "../facts.ts";
@@ -6,7 +6,7 @@ import type { Unit } from "../reading/units.ts";
 
 const { ok, warning, error, unseen } = findingsFor("agent");
 
-/** A host that joined and runs none. */
+/** Finding id for a host that has joined but runs no agent. */
 export const NO_AGENT = "not-running";
 
 export function checkAgent(facts: Facts): readonly Finding[] {

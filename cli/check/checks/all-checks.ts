@@ -1,4 +1,4 @@
-// All checks, in the order in which they are told.
+// All checks of `meshctl check`, in report order.
 
 import type { Finding } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";

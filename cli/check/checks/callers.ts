@@ -1,4 +1,5 @@
-// Programs that call services of the mesh, and whether the kernel lets the redirect have their calls and knows whose they are.
+// Checks the programs that call mesh services: whether their connections can be redirected, and are
+// attributed to the right workload.
 
 import { addressesOf } from "../../../agent/policy/clusters.ts";
 import { isVirtual } from "../../../agent/policy/match/address-block.ts";

@@ -1,14 +1,15 @@
-// This host's clock against the config server's. Certificates are backdated by five minutes (BACKDATE_MS of agent/pki) and last a day.
+// Checks the clock skew between this host and the config server. Certificates are backdated by five
+// minutes (BACKDATE_MS of agent/pki) and last a day.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
 
 const { ok, warning, error } = findingsFor("clock");
 
-/** What certificates bear. */
+/** The skew that certificates tolerate. */
 export const AHEAD_MAX_MS = 300_000;
 export const OFFSET_WARN_MS = 10_000;
-/** Names as the kernel cuts them. */
+/** Process names, truncated to 15 bytes as in the kernel. */
 const TIME_DAEMONS = [
   "systemd-timesyn",
   "chronyd",

@@ -1,4 +1,5 @@
-// Rules of others that stand before ours and could end a connection's way through NAT: the first that translates it wins.
+// Finds other programs' NAT rules that precede ours and could capture a connection first. The first
+// matching translation wins.
 import type { Firewall, NftChain, SavedChain, SavedTable } from "../reading/firewall.ts";
 
 export interface ConflictingRule {
@@ -8,12 +9,12 @@ export interface ConflictingRule {
 }
 
 const OURS = "IRONMESH_";
-/** Further ones, of the guard, begin with it. */
+/** The guard's tables have this name as a prefix. */
 const OUR_TABLE = "inet ironmesh";
 const HOOKS = ["OUTPUT", "PREROUTING"];
-/** In a chain where the kernel enters, RETURN ends the way too. */
+/** Targets that end NAT traversal. In a built-in chain, RETURN does too. */
 const TERMINAL_TARGETS = ["REDIRECT", "DNAT", "ACCEPT", "TPROXY"];
-/** Where our own chains stand in native tables (agent/redirect/backends/nft.ts). */
+/** Priority of our own chains in native nftables (agent/redirect/backends/nft.ts). */
 const OUR_NAT_PRIORITY = -101;
 const NFT_TERMINAL_VERDICTS = ["redirect", "dnat", "accept"];
 

@@ -1,4 +1,5 @@
-// The kernel's table of connections. Full, it drops new ones of the whole host; each redirected connection takes a place of its own.
+// Checks the fill level of the conntrack table. When it is full, the kernel drops new connections
+// of the whole host. Each redirected connection uses its own entry.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";

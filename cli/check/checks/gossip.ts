@@ -1,4 +1,4 @@
-// The gossip pool, as this host's agent sees it.
+// Checks the gossip pool from this agent's point of view.
 
 import { GOSSIP_PORT } from "../../../agent/api/schema/constants.ts";
 import { SERVER_MEMBER, wrongClockOf } from "../../../agent/api/session/gossip.ts";
@@ -8,7 +8,7 @@ import { agentOf, type Facts } from "../facts.ts";
 
 const { ok, warning } = findingsFor("gossip");
 const NAMED_MAX = 5;
-/** Until then not having been heard means nothing. */
+/** Until this uptime, it is normal to have received nothing from a member. */
 const FIRST_SECONDS = 10;
 
 export function checkGossip(facts: Facts): readonly Finding[] {
@@ -21,7 +21,7 @@ export function checkGossip(facts: Facts): readonly Finding[] {
     `${names.slice(0, NAMED_MAX).join(", ")}${names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : ""}`;
   if (agent.status.uptimeSeconds < FIRST_SECONDS)
     return [ok("pool", `${size} other members; the agent has only just begun to listen`)];
-  // A server in another network may be reached by HTTPS alone.
+  // A server in another network may be reachable only by HTTPS.
   const mayBeCrossNetwork = ({ name }: { readonly name: string }): boolean =>
     name === SERVER_MEMBER && facts.gateways.length > 0;
   const neverSeen = members

@@ -1,4 +1,4 @@
-// The machine: who asks, and what an agent would find to live on.
+// Checks the machine: the current user, architecture, memory, open file limits and disk space.
 
 import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
@@ -6,11 +6,11 @@ import { agentOf } from "../facts.ts";
 
 const { ok, warning, error } = findingsFor("host");
 
-/** An agent with one thread a core takes 60 to 130 MB under load (docs/development/benchmarks.md). */
+/** An agent with one thread per core uses 60 to 130 MB under load (docs/development/benchmarks.md). */
 export const MEMORY_MIN_BYTES = 268_435_456;
-/** Sources, compiled tables, drafts of both. */
+/** Space for the stored sources, the compiled snapshot, and temporary copies of both. */
 export const DISK_MIN_BYTES = 67_108_864;
-/** Each proxied connection takes two. */
+/** Each proxied connection uses two descriptors. */
 export const OPEN_FILES_MIN = 65_536;
 const FILES_SHARE_MAX = 0.9;
 const ARCHITECTURES = ["x64", "arm64"];

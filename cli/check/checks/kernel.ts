@@ -1,4 +1,4 @@
-// The kernel and its settings.
+// Checks the kernel's version, features and sysctls.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";
@@ -9,7 +9,7 @@ const { ok, warning, error, unseen } = findingsFor("kernel");
 
 /** Oldest kernel that the tests have run on (Debian 12). */
 const TESTED = [6, 1] as const;
-/** RHEL 8. From here on the features are probed, because distributions backport them. */
+/** RHEL 8. From this version on, features are probed, because distributions backport them. */
 const OLDEST = [4, 18] as const;
 const PORTS_MIN = 10_000;
 const URING_FORBIDDEN = 2;
@@ -89,7 +89,10 @@ function uring(facts: Facts): readonly Finding[] {
   return [ok("io_uring", io === undefined ? "not forbidden" : "used by the agent")];
 }
 
-/** Programs take outgoing ports of this range at random: one of ours, taken while the agent restarts, keeps it from starting. */
+/**
+ * Checks that the ephemeral port range excludes the agent's ports. A client that takes one during a
+ * restart would prevent the agent from starting.
+ */
 function portRange(facts: Facts): readonly Finding[] {
   const { portRange: range, reservedPorts } = facts.kernel;
   if (range === undefined) return [];
@@ -128,7 +131,10 @@ export const isReserved = (port: number, reserved: string): boolean =>
     .map((part) => part.split("-").map(Number))
     .some(([first = -1, last = first]) => port >= first && port <= last);
 
-/** See applyRedirect: a cookie belongs to no socket, so the guard could not tell whose answer it is. */
+/**
+ * See applyRedirect: a SYN cookie belongs to no socket, so the guard could not identify the sender
+ * of the reply.
+ */
 const cookies = ({ kernel: { synCookies } }: Facts): readonly Finding[] =>
   synCookies === ALWAYS_COOKIES
     ? [
@@ -140,7 +146,7 @@ const cookies = ({ kernel: { synCookies } }: Facts): readonly Finding[] =>
       ]
     : [];
 
-/** `meshctl join` sets them, so they can be off before it. */
+/** `meshctl join` sets these sysctls, so they may be off before it. */
 function callers(facts: Facts): readonly Finding[] {
   const off = facts.kernel.hidesCallers ?? [];
   if (off.length === 0 || !hasJoined(facts) || facts.options.redirect === "none") return [];

@@ -1,4 +1,4 @@
-// What other meshes left on this host, and what a killed Ironmesh did.
+// Checks for rules, processes and namespaces left by other meshes or by a killed Ironmesh.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts, hasJoined } from "../facts.ts";
@@ -7,7 +7,7 @@ import { targetOf } from "./conflicting-rules.ts";
 
 const { ok, warning, error, unseen } = findingsFor("leftovers");
 
-/** Chains that other meshes' own tools make. */
+/** Prefixes of the iptables chains that other meshes create. */
 const TOOLS: readonly { readonly tool: string; readonly prefix: string; readonly undo: string }[] =
   [
     { tool: "Istio", prefix: "ISTIO_", undo: "pilot-agent istio-clean-iptables" },
@@ -17,7 +17,7 @@ const TOOLS: readonly { readonly tool: string; readonly prefix: string; readonly
     { tool: "Linkerd", prefix: "PROXY_INIT_", undo: "" },
   ];
 const OURS = "IRONMESH_";
-/** Their agents, as the kernel cuts names. */
+/** Process names of their agents, truncated to 15 bytes as in the kernel. */
 const PROCESSES: Readonly<Record<string, string>> = {
   "pilot-agent": "Istio",
   "consul-dataplan": "Consul",
@@ -59,7 +59,10 @@ const isEntered = ({ chains: all }: SavedTable, prefix: string): boolean =>
       isBuiltIn && rules.some((rule) => targetOf(rule)?.startsWith(prefix) === true),
   );
 
-/** Rules of ours on a host that is no member: of a demo or an agent that was killed, or of files that were removed by hand. */
+/**
+ * Finds our rules on a host that is not a member. They remain after a killed demo or agent, or
+ * state files removed by hand.
+ */
 function own(facts: Facts): readonly Finding[] {
   const { firewall } = facts;
   if (!firewall.ok || hasJoined(facts) || agentOf(facts) !== undefined) return [];

@@ -1,4 +1,4 @@
-// DNS: the resolvers of this host, and the capture of names of the mesh.
+// Checks DNS: this host's resolvers, and the capture of mesh names.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
@@ -34,7 +34,7 @@ export function checkNames(facts: Facts): readonly Finding[] {
   ];
 }
 
-/** See docs/decisions/0025-udp.md. */
+/** See ADR 25. */
 const inContainers = (facts: Facts): readonly Finding[] =>
   facts.kernel.filtersBridges === true && agentOf(facts)?.status.redirect.backend === "iptables"
     ? [
@@ -46,7 +46,7 @@ const inContainers = (facts: Facts): readonly Finding[] =>
       ]
     : [];
 
-/** Whatever it says: even a refusal is an answer, and came through the capture. */
+/** Any response counts, even a refusal, because it passed through the capture. */
 const externalLookup = (resolver: string, result: LookupResult): Finding =>
   result.is === "answer"
     ? ok("outside", `${resolver} answers`)
@@ -56,8 +56,11 @@ const externalLookup = (resolver: string, result: LookupResult): Finding =>
         `dig @${resolver} . NS # mend it, or take it out of /etc/resolv.conf`,
       );
 
-/** Its options decide: DNSOverTLS=, DNSSEC=yes, and LLMNR= before systemd 252 keep such questions from the agent. Its DNS server on loopback has none of
- *  these limits, since the agent answers in its place. */
+/**
+ * DNSOverTLS=, DNSSEC=yes, and LLMNR= before systemd 252 keep such queries from reaching the agent.
+ * systemd-resolved's stub listener on loopback has none of these limits, because the agent captures
+ * its queries.
+ */
 function byResolved({ name, expected, result }: MeshLookup): Finding {
   if (result.is === "answer" && result.addresses.includes(expected))
     return ok("resolved", `systemd-resolved finds ${name}`);

@@ -1,4 +1,4 @@
-// Gateways by which this host calls those of other networks.
+// Checks the gateways through which this host reaches other networks.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";

@@ -1,5 +1,6 @@
-// Programs of this host that no Workload names, such as health checks to 127.0.0.1: the agent takes them for the host, and policies hold for them too, since a
-// host has many users.
+// Checks whether policies deny local programs that belong to no Workload, such as health checks to
+// 127.0.0.1. They get the host's identity, and policies apply to them too, because a host has many
+// users.
 
 import type { AuthzInput } from "../../../agent/policy/authz/attributes.ts";
 import { ruleMiss } from "../../../agent/policy/authz/clauses.ts";
@@ -19,7 +20,7 @@ export function checkOwnPrograms(facts: Facts): readonly Finding[] {
   );
 }
 
-/** No rule of an ALLOW policy names the host. */
+/** True if the workload has ALLOW policies and none of their rules admits the host. */
 function deniesHost({ ports, authorization: { allow } }: LocalWorkload, identity: string): boolean {
   const caller = { identity, address: "127.0.0.1" };
   const query: AuthzInput = { caller, destination: { port: 0, address: "" }, request: undefined };

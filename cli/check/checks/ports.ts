@@ -1,4 +1,4 @@
-// The agent's ports: in its own hands, free for it, or somebody else's.
+// Checks that each of the agent's ports is either bound by the agent or free.
 
 import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts } from "../facts.ts";
@@ -8,7 +8,7 @@ import { type AgentPort, agentPorts } from "./agent-ports.ts";
 
 const { ok, error, unseen } = findingsFor("ports");
 
-/** systemd keeps listeners for a service that is down (record 9). */
+/** systemd (pid 1) holds the listeners of a service that is down (ADR 9). */
 const INIT = 1;
 
 export function checkPorts(facts: Facts): readonly Finding[] {
@@ -43,7 +43,7 @@ function checkPort(wanted: AgentPort, facts: Facts): readonly Finding[] {
       ),
     ];
   }
-  // Files of other users' processes cannot be looked at; the agent's own are, too, another user's.
+  // Only root can inspect the descriptors of other users' processes, including the agent's.
   if (foreign.pids.length === 0 && !facts.isRoot)
     return facts.agent === undefined
       ? [

@@ -1,4 +1,4 @@
-// The redirect: as planned, and nobody before it.
+// Checks that the redirect rules match the plan, and that no other rules precede them.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { Facts } from "../facts.ts";

@@ -1,4 +1,4 @@
-// The config server, as this host reaches it.
+// Checks that this host can reach and authenticate the config server, and is accepted by it.
 import { isNamePattern } from "../../../agent/api/session/join-token.ts";
 import { AS_ROOT, type Finding, findingsFor } from "../../host/finding.ts";
 import { agentOf, type Facts, filesOf, hasJoined } from "../facts.ts";
@@ -10,7 +10,7 @@ export function checkServer(facts: Facts): readonly Finding[] {
   const { servers } = facts;
   if (servers.length === 0) {
     if (facts.files?.ok === false) return [unseen("reach", "the config server", facts.files.error)];
-    if ((filesOf(facts)?.servers.length ?? 0) > 0) return []; // not asked: see trust
+    if ((filesOf(facts)?.servers.length ?? 0) > 0) return []; // not probed; see the `trust` group
     return [
       hasJoined(facts)
         ? warning("reach", "this host's files name no config server", "meshctl join -")
@@ -75,7 +75,7 @@ function checkOneServer(
           ok("reach", `${url} knows this host as ${self.host}`),
           ...skew(self.serverVersion, facts),
         ];
-      // Without a certificate there is nobody to be known.
+      // Without a certificate, the server cannot identify this host.
       if (filesOf(facts)?.own === undefined || facts.token !== undefined)
         return facts.files?.ok === false
           ? [unseen("accepted", "whether the server takes this host", AS_ROOT)]

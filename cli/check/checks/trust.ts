@@ -1,4 +1,4 @@
-// Whom this host believes, and its own certificates and keys.
+// Checks this host's trusted roots, certificates and key file permissions.
 
 import { type Finding, findingsFor } from "../../host/finding.ts";
 import type { FileMode, HostFiles, StoredCertificate } from "../../host/state.ts";
@@ -8,7 +8,7 @@ const { ok, warning, error, unseen } = findingsFor("trust");
 
 const OTHERS = 0o077;
 const ROOT_WARN_MS = 90 * 86_400_000;
-/** Renewed from half of their life on: with less left than this share of it something keeps them from it. */
+/** Renewal starts at half the lifetime. With less than this share left, renewal is failing. */
 const LATE_SHARE = 0.3;
 const JOIN = "meshctl join - # with a new token: meshctl token create --host HOST";
 

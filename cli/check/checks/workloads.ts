@@ -1,4 +1,5 @@
-// The workloads declared for this host: whether their apps listen where the mesh dials them, and as whom.
+// Checks this host's workloads: whether their apps listen where the agent dials them, and as which
+// user.
 import {
   areContainers,
   type InboundPort,
@@ -31,7 +32,7 @@ export function checkWorkloads(facts: Facts): readonly Finding[] {
 const isBridged = ({ namespace, name }: LocalWorkload, facts: Facts): boolean =>
   agentOf(facts)?.status.redirect.bridged?.includes(`${namespace}/${name}`) === true;
 
-/** The agent guards the host's ports, not those of a container's own address. */
+/** The agent protects the host's ports, not those on a container's own address. */
 function neighbours(facts: Facts): readonly Finding[] {
   const exposed = (agentOf(facts)?.snapshot?.workloads ?? [])
     .filter((workload) => workload.ports.length > 0 && isBridged(workload, facts))
@@ -75,7 +76,7 @@ function checkPort(
   const here = facts.sockets.filter(
     ({ protocol, port }) => protocol === transport && port === appPort,
   );
-  // A container runtime may publish a port by nat alone.
+  // A container runtime may publish a port by NAT alone.
   const hasNetwork = areContainers(workload.selector) || isBridged(workload, facts);
   if (here.length === 0 && isPublished === true && hasNetwork) return [];
   if (here.length === 0)
@@ -100,7 +101,7 @@ function checkPort(
   return reached.flatMap((socket) => owner(workload, title, socket));
 }
 
-/** An agent vouches for callers only where it reads all that they say. */
+/** An agent can assert a client's identity only on ports where it parses all traffic. */
 const undeclared = (
   { namespace, name }: LocalWorkload,
   { appPort, protocol }: InboundPort,
@@ -117,14 +118,14 @@ const undeclared = (
 
 const isLoopback = (address: string): boolean => address.startsWith("127.") || address === "::1";
 
-/** `::` takes IPv4 as well, unless the app says otherwise, which the kernel's table does not show. */
+/** `::` also accepts IPv4 unless the app disables that, which /proc/net does not show. */
 const isReached = (listens: string, dialled: string): boolean =>
   listens === dialled ||
   (isLoopback(listens) && isLoopback(dialled)) ||
   listens === "::" ||
   (listens === "0.0.0.0" && !dialled.includes(":"));
 
-/** Only a uid can be compared: the socket's table holds nothing else. */
+/** Only a uid selector can be compared, because the socket table has nothing else. */
 function owner(
   { selector }: LocalWorkload,
   title: string,

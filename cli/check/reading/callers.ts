@@ -1,4 +1,5 @@
-// Programs of this host whose calls into the mesh fail or count as somebody else's, because of how they were started.
+// Finds local programs whose mesh calls fail or get the wrong identity, because of how they were
+// started.
 
 import { readText } from "../../host/text.ts";
 import { isSystemdHost } from "../../service/system.ts";
@@ -6,17 +7,23 @@ import type { Process } from "./processes.ts";
 import { runProgram } from "./program.ts";
 import { addressOf, holdersOf } from "./sockets.ts";
 
-/** A connected socket that root made and another user's process has: the kernel's owner of the socket stays root. */
+/**
+ * A connected socket that root created and another user's process holds. The kernel still
+ * attributes it to root.
+ */
 export interface RootCall {
   readonly address: string;
   readonly port: number;
   readonly process: Process;
-  /** Around the process. */
+  /** The systemd slices that contain the process. */
   readonly slices: readonly string[];
 }
 
 export interface CallerFacts {
-  /** Running units that may send to others and not to this host itself (IPAddressDeny=, systemd.resource-control(5)). */
+  /**
+   * Running units that may send to other hosts but not to loopback (IPAddressDeny=,
+   * systemd.resource-control(5)).
+   */
   readonly confined: readonly string[];
   readonly rootCalls: readonly RootCall[];
 }
@@ -47,7 +54,10 @@ function readRootCalls(processes: readonly Process[]): readonly RootCall[] {
   });
 }
 
-/** Root's sockets that are connected (01) or about to be (02). Of datagrams that are sent without connect(), the table shows no destination. */
+/**
+ * Matches root's sockets that are connected (01) or connecting (02). The table has no destination
+ * for datagrams sent without connect().
+ */
 function readRow(line: string): readonly { address: string; port: number; inode: string }[] {
   const [, hex = "", port = "", inode = ""] =
     /^ *[0-9]+: \S+ ([0-9A-F]{8}|[0-9A-F]{32}):([0-9A-F]{4}) 0[12] \S+ \S+ \S+ +0 +[0-9]+ ([0-9]+) /.exec(
@@ -68,7 +78,7 @@ async function readConfined(timeoutMs: number): Promise<readonly string[]> {
   return output.code === 0 ? confinedIn(output.stdout) : [];
 }
 
-/** Lists of a unit and of the slices around it hold together. */
+/** The address lists of a unit and of its parent slices apply together. */
 export function confinedIn(text: string): readonly string[] {
   const units = text
     .trim()
@@ -93,6 +103,6 @@ const fieldOf = (line: string): [string, string] => {
 };
 const isAll = (block: string): boolean => block === "0.0.0.0/0";
 const hasLoopback = (block: string): boolean => isAll(block) || block.startsWith("127.");
-/** `a.slice` is around `a-b.slice`, and `-.slice` around all. */
+/** `a.slice` contains `a-b.slice`, and `-.slice` contains all. */
 const containsSlice = (outer: string, slice: string): boolean =>
   outer === "-.slice" || outer === slice || slice.startsWith(outer.replace(/\.slice$/, "-"));

@@ -1,4 +1,4 @@
-// What the host's firewall holds, ours and everybody's: iptables as its save programs print it, and nft's tables. Read only.
+// Reads all of the host's firewall rules, from iptables-save and nft. Changes nothing.
 
 import { type ListedTable, parseListing } from "../../../agent/base/format/nft-listing.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
@@ -8,13 +8,13 @@ import { type Finished, runProgram } from "./program.ts";
 
 export interface SavedChain {
   readonly name: string;
-  /** A place where the kernel enters, such as OUTPUT. */
+  /** True for a built-in chain, such as OUTPUT. */
   readonly isBuiltIn: boolean;
   /** Without `-A CHAIN`. */
   readonly rules: readonly string[];
 }
 export interface SavedTable {
-  /** What edits it: `iptables`, `ip6tables-legacy` and so on. */
+  /** The program that edits it: `iptables`, `ip6tables-legacy` and so on. */
   readonly program: string;
   readonly table: string;
   readonly chains: readonly SavedChain[];
@@ -26,7 +26,10 @@ export interface NftChain {
   readonly hook: string | undefined;
   readonly type: string | undefined;
   readonly priority: number | undefined;
-  /** Verdicts of its rules that end or turn a packet's way, and chains it calls. */
+  /**
+   * Its rules' verdicts that end or redirect a packet's path. `calls` lists the chains that it
+   * jumps to.
+   */
   readonly verdicts: readonly string[];
   readonly calls: readonly string[];
 }
@@ -53,14 +56,17 @@ export async function readFirewall(timeoutMs: number): Promise<Result<Firewall, 
   if (!listed.ok) return err({ why: listed.error, next: "run the check again" });
   return ok({
     nft: listed.value.flatMap(nftChainsOf),
-    // A host without IPv6 may have no ip6tables that works: what it does not tell is not there.
+    // A host without IPv6 may have no working ip6tables, so a failure counts as no rules.
     iptables: saved.flatMap(({ code, stdout }, i) =>
       code === 0 ? parseSaved(programs[i] ?? "", stdout) : [],
     ),
   });
 }
 
-/** Asked for nothing, the legacy program would load its modules and so make tables. Root alone may read the list. */
+/**
+ * Checked first, because running the legacy program would load its modules and create tables. Only
+ * root can read the list.
+ */
 const hasLegacyTables = (): boolean =>
   ["ip_tables_names", "ip6_tables_names"].some(
     (name) => (readText(`/proc/net/${name}`) ?? "") !== "",
@@ -90,7 +96,7 @@ export function parseSaved(program: string, text: string): readonly SavedTable[]
   }));
 }
 
-/** Not `ct status dnat`, which only asks. */
+/** Excludes `ct status dnat`, which is only a match. */
 const VERDICT = /(?<!ct status (?:[!=]+ )?)(?<!\S)(?:redirect|dnat|tproxy|accept|drop)(?![^\s,])/g;
 const CALL = /\b(?:jump|goto) ([^\s,{]+)/g;
 

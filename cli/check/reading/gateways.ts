@@ -1,9 +1,9 @@
-// Gateways of other networks, as this host reaches them.
+// Tests whether this host can connect to the gateways of other networks.
 import { connect } from "node:net";
 import type { GatewayAddress } from "../../../agent/base/net/net.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 
-/** More than these stand for all. */
+/** Only this many gateways are tested, as a sample. */
 const GATEWAYS_MAX = 16;
 
 export interface GatewayFacts extends GatewayAddress {

@@ -1,4 +1,5 @@
-// What /proc and /sys say of the machine and of its kernel. See proc(5), and Documentation/networking/nf_conntrack-sysctl of Linux.
+// Reads facts about the machine and its kernel from /proc and /sys. See proc(5) and Linux's
+// Documentation/networking/nf_conntrack-sysctl.
 import { statfsSync } from "node:fs";
 import { availableParallelism, hostname } from "node:os";
 import { dirname } from "node:path";
@@ -15,13 +16,13 @@ export interface HostFacts {
   readonly cores: number;
   readonly memoryBytes: number | undefined;
   readonly memoryFreeBytes: number | undefined;
-  /** Of the agent's cgroup; undefined: none, or not known. */
+  /** Limit of the agent's cgroup. Undefined if there is none, or it is unknown. */
   readonly memoryLimitBytes: number | undefined;
   /** Open files of the whole machine. */
   readonly files: { readonly open: number; readonly max: number } | undefined;
-  /** Where the agent's state lies, or will lie. */
+  /** Free space on the file system of the state directory, which may not exist yet. */
   readonly diskFreeBytes: number | undefined;
-  /** Network namespaces with a name, as `ip netns` lists them. */
+  /** Named network namespaces, as `ip netns` lists them. */
   readonly namespaces: readonly string[];
 }
 
@@ -29,24 +30,29 @@ export interface KernelFacts {
   readonly release: string;
   readonly isSelinuxEnforcing: boolean;
   readonly hasIpv6: boolean;
-  /** 0: allowed, 1: for a group, 2: for nobody; undefined: this kernel has no such switch. */
+  /**
+   * 0: allowed, 1: allowed for one group, 2: disabled. Undefined if this kernel has no such sysctl.
+   */
   readonly uringDisabled: number | undefined;
   readonly portRange: readonly [first: number, last: number] | undefined;
   /** As written: `15000-15100,15946`. */
   readonly reservedPorts: string;
   readonly synCookies: number | undefined;
-  /** Settings that are off, and without which apps do not see their callers' addresses. */
+  /** Disabled sysctls that apps need in order to see their clients' addresses. */
   readonly hidesCallers?: readonly string[];
-  /** Firewalls see what bridges of containers carry (br_netfilter). */
+  /** True if firewall rules apply to the traffic on container bridges (br_netfilter). */
   readonly filtersBridges?: boolean;
-  /** Undefined: connections are not tracked yet. */
+  /** Undefined if conntrack is not active yet. */
   readonly conntrack: ConntrackFacts | undefined;
 }
 
 export interface ConntrackFacts {
   readonly count: number;
   readonly max: number;
-  /** Packets that were dropped, and connections that were forgotten early, for want of room; since boot, all cores together. */
+  /**
+   * Packets dropped, and entries evicted early, because the table was full. Totals since boot, over
+   * all cores.
+   */
   readonly dropped: number;
   readonly evicted: number;
 }
@@ -71,7 +77,10 @@ export function readHost(stateDir: string, agentPid: number | undefined): HostFa
   };
 }
 
-/** The nearest limit above the process; cgroup v2 only, where a unit's MemoryMax= stands. */
+/**
+ * The nearest limit in the process's cgroup or its ancestors. Only for cgroup v2, where systemd
+ * writes MemoryMax=.
+ */
 function memoryLimitOf(pid: number): number | undefined {
   let path = /^0::(\/.*)$/m.exec(readText(`/proc/${pid}/cgroup`) ?? "")?.[1];
   while (path !== undefined && path !== "/") {
@@ -82,7 +91,7 @@ function memoryLimitOf(pid: number): number | undefined {
   return undefined;
 }
 
-/** Of the nearest directory that is there. */
+/** Free bytes at the nearest existing ancestor of `directory`. */
 function diskFree(directory: string): number | undefined {
   for (let at = directory; ; at = dirname(at)) {
     try {
@@ -115,7 +124,7 @@ export function readKernel(): KernelFacts {
   };
 }
 
-/** As Docker, podman and CNI name their bridges. */
+/** Bridge names of Docker, podman and CNI. */
 const OF_CONTAINERS = /^(docker\d|podman\d|cni|br-[0-9a-f]{12}$)/;
 
 function readConntrack(): ConntrackFacts | undefined {

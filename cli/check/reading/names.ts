@@ -1,4 +1,5 @@
-// DNS as the programs of this host see it: the resolvers of resolv.conf asked by UDP (RFC 1035), through the capture where there is one.
+// Tests DNS as local programs see it: queries the resolvers of resolv.conf by UDP (RFC 1035),
+// through the capture if there is one.
 import { execFile } from "node:child_process";
 import { createSocket } from "node:dgram";
 import { isIP, isIPv6 } from "node:net";
@@ -6,15 +7,17 @@ import type { DecodedPacket } from "dns-packet";
 import { readText } from "../../host/text.ts";
 
 export interface NamesFacts {
-  /** At most three, as glibc takes them. */
+  /** At most three, as in glibc. */
   readonly resolvers: readonly string[];
   /** Why an agent with these options could not capture them. */
   readonly refusal: string | undefined;
-  /** A name of the mesh that was asked for; undefined: none is to be had here. */
+  /** The lookup of a mesh name. Undefined if no such name is available here. */
   readonly mesh: MeshLookup | undefined;
-  /** The same, asked of systemd-resolved without DNS; undefined: no program does that here. */
+  /**
+   * The same lookup through systemd-resolved's NSS module. Undefined if this host does not use it.
+   */
   readonly byResolved: MeshLookup | undefined;
-  /** Whether each resolver answers at all to a question about the outside. */
+  /** Whether each resolver responds at all to a query for an external name. */
   readonly external: readonly { readonly resolver: string; readonly result: LookupResult }[];
 }
 export interface MeshLookup {
@@ -35,10 +38,13 @@ export function readResolvConf(text = readText("/etc/resolv.conf") ?? ""): reado
     .slice(0, 3);
 }
 
-/** The root's own servers: what any resolver can say something about. */
+/** The root zone, for which any resolver can respond. */
 export const EXTERNAL_NAME = ".";
 
-/** As any resolver's client does: a packet may be lost, and those to an agent that died just now are dropped for a second. */
+/**
+ * Retransmit interval. A packet may be lost, and those to an agent that has just died are dropped
+ * for a second.
+ */
 const RETRANSMIT_MS = 300;
 
 export async function queryResolver(
@@ -79,7 +85,7 @@ export async function queryResolver(
   });
 }
 
-/** As programs do that know nothing of DNS (getent(1)). */
+/** Resolves through libc, like ordinary programs (getent(1)). */
 export const queryLibc = (name: string, timeoutMs: number): Promise<LookupResult> =>
   new Promise((resolve) => {
     execFile("getent", ["ahostsv4", name], { timeout: timeoutMs }, (error, stdout) => {
@@ -90,7 +96,7 @@ export const queryLibc = (name: string, timeoutMs: number): Promise<LookupResult
     });
   });
 
-/** Undefined: somebody else's, or no DNS at all. */
+/** Returns undefined for a reply to another query, or data that is not DNS. */
 function parseResponse(
   bytes: Uint8Array,
   id: number,
@@ -103,6 +109,6 @@ function parseResponse(
     const addresses = answers.flatMap((one) => (one.type === "A" ? [one.data] : []));
     return { is: "answer", code, addresses };
   } catch {
-    return undefined; // what is not DNS is not our answer
+    return undefined; // not DNS, so not our response
   }
 }

@@ -1,16 +1,16 @@
-// Who runs on this host. See proc(5); a host that hides processes of others (hidepid) shows root all the same.
+// Lists this host's processes from /proc (proc(5)). With hidepid, only root sees them all.
 import { statSync } from "node:fs";
 import { namesIn, readText } from "../../host/text.ts";
 
 export interface Process {
   readonly pid: number;
   readonly uid: number;
-  /** At most 15 bytes, as the kernel keeps it. */
+  /** At most 15 bytes, as the kernel stores it. */
   readonly name: string;
   readonly args: readonly string[];
 }
 
-/** Beyond it nobody is looked at. */
+/** Further processes are ignored. */
 const PROCESSES_MAX = 50_000;
 
 export function readProcesses(): readonly Process[] {
@@ -21,7 +21,7 @@ export function readProcesses(): readonly Process[] {
   });
 }
 
-/** Undefined: it ended, or is hidden. */
+/** Returns undefined if the process has exited or is hidden. */
 export function readProcess(pid: number): Process | undefined {
   const uid = statSync(`/proc/${pid}`, { throwIfNoEntry: false })?.uid;
   const name = readText(`/proc/${pid}/comm`)?.trim();
@@ -30,7 +30,7 @@ export function readProcess(pid: number): Process | undefined {
   return { pid, uid, name, args: line.split("\0").filter((arg) => arg !== "") };
 }
 
-/** Open files that a process may have. */
+/** The process's soft limit on open files, or undefined if it is unreadable. */
 export function openFilesMaxOf(pid: number): number | undefined {
   const soft = /^Max open files +([0-9]+|unlimited)/m.exec(
     readText(`/proc/${pid}/limits`) ?? "",

@@ -1,8 +1,8 @@
-// A program of the host, run to its end within a deadline; it is never waited for longer.
+// Runs a host program to completion, and kills it at a timeout.
 import { spawn } from "node:child_process";
 
 export interface Finished {
-  /** 127: there is no such program. 124: it was not done in time. */
+  /** 127: program not found. 124: timed out. */
   readonly code: number;
   readonly stdout: string;
   readonly stderr: string;

@@ -1,4 +1,5 @@
-// Against the whole config server on loopback, its clock shifted.
+// Tests how `meshctl check` probes a real config server on loopback, with the server's clock
+// shifted.
 import { afterEach, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -27,7 +28,7 @@ const clockGroup = (server: ServerFacts) =>
     ({ check }) => check === "offset",
   );
 
-/** Its clock and ours differ by this. */
+/** Starts a server whose clock is `ms` ahead of ours. */
 async function serverAhead(ms: number): Promise<Registry> {
   const registry = await startRegistry(
     {
@@ -46,7 +47,7 @@ async function serverAhead(ms: number): Promise<Registry> {
   return registry;
 }
 
-/** While the host's clock was as far off as the server's. */
+/** Joins a host whose clock is `aheadMs` ahead, to match the server's. */
 async function joined(registry: Registry, stateDir: string, aheadMs = 0) {
   const operator = readFileSync(registry.operatorTokenFile, "utf8").trim();
   const request = { host: "vm1", serviceAccounts: [], ttlSeconds: 3_600 };
@@ -63,7 +64,7 @@ async function joined(registry: Registry, stateDir: string, aheadMs = 0) {
   return files.value;
 }
 
-test("a member is known by its certificate, and the server's clock is told to the millisecond", async () => {
+test("the server identifies a member by its certificate and reports its clock in milliseconds", async () => {
   const registry = await serverAhead(60_000);
   const files = await joined(registry, `${directory}/agent`);
   const target = { url: registry.url, roots: files.rootsPem, own: files.own };
@@ -84,7 +85,7 @@ test("a member is known by its certificate, and the server's clock is told to th
   expect(trustFindings.map(({ check }) => check)).toEqual(["modes", "roots", "certificate"]);
 });
 
-test("without a certificate the clock is read from the answer's date", async () => {
+test("without a certificate, the server's clock is read from the Date header", async () => {
   const registry = await serverAhead(0);
   const roots = registry.trustBundle.join("\n");
   const server = await readServer({ url: registry.url, roots, own: undefined }, TIMES);
@@ -96,7 +97,7 @@ test("without a certificate the clock is read from the answer's date", async () 
   expect(clockGroup(server)).toMatchObject([{ level: "ok" }]);
 });
 
-test("a clock that is off by more than certificates bear: measured, or told by the certificate that TLS refuses", async () => {
+test("excessive clock skew is measured, or inferred from the certificate that TLS rejects", async () => {
   const behind = await serverAhead(-600_000);
   const files = await joined(behind, `${directory}/agent-2`, -600_000);
   const { rootsPem: roots, own } = files;
@@ -112,7 +113,7 @@ test("a clock that is off by more than certificates bear: measured, or told by t
   expect(clockGroup(refused)[0]?.found).toMatch(/at least 3[23]\d\d s behind/);
 });
 
-test("another mesh's server gets nothing, and nobody at all is told as that", async () => {
+test("a stopped server is unreachable, and another mesh's server is not trusted", async () => {
   const registry = await serverAhead(0);
   const { rootsPem: roots, own } = await joined(registry, `${directory}/agent-3`);
   const { url } = registry;

@@ -1,26 +1,31 @@
-// One config server, asked as this host would ask it: TLS under the roots it believes, then who the server takes it for. Also tells
-// how far its clock is from ours.
+// Probes one config server as the agent would: verifies TLS against the trusted roots, then
+// requests this host's identity. Also measures the clock skew.
 import type { ApiError, SelfResponse } from "../../../agent/api/session/session.ts";
 import { exchange } from "../../client/exchange.ts";
 import { dialServer, parseServerUrl, ServerNotTrusted } from "../../client/server-connection.ts";
 
 export interface ServerFacts {
   readonly url: string;
-  /** Undefined: it could not be reached. */
   readonly outcome:
     | { readonly is: "unreachable"; readonly why: string }
-    /** Nothing was sent to it. `validFromMs`, `validToMs`: of its certificate, where time is what is wrong. */
+    /**
+     * Verification failed, and nothing was sent. `validMs` is the certificate's validity period, if
+     * time is the problem.
+     */
     | {
         readonly is: "not_trusted";
         readonly why: string;
         readonly validMs: readonly [from: number, to: number] | undefined;
       }
-    /** It is the mesh's server; `refusal`: and does not take this host for a member. */
+    /** The server is authentic. `refusal` is set if it does not accept this host as a member. */
     | {
         readonly is: "answered";
         readonly self: SelfResponse | undefined;
         readonly refusal: string | undefined;
-        /** Its clock minus ours; `withinMs` is how wrong that may be. Undefined: it said nothing of its time. */
+        /**
+         * The server's clock minus ours, with `withinMs` as the uncertainty. Undefined if it sent
+         * no time.
+         */
         readonly clock: { readonly aheadMs: number; readonly withinMs: number } | undefined;
       };
 }
@@ -29,7 +34,7 @@ export interface ServerProbe {
   readonly url: string;
   /** PEM. */
   readonly roots: string;
-  /** Undefined: not a member yet, or its key may not be read. */
+  /** Undefined if this host has not joined, or its key is unreadable. */
   readonly own: { readonly cert: string; readonly key: string } | undefined;
 }
 
@@ -48,7 +53,7 @@ export async function readServer(
     const { status, body, date } = await exchange(socket, request, timeoutMs);
     const halfMs = (nowMs() - begunMs) / 2;
     const value: unknown = JSON.parse(body);
-    const self = status === 200 ? (value as SelfResponse) : undefined; // proven to be our server; agent/api/session/session.ts says the shape
+    const self = status === 200 ? (value as SelfResponse) : undefined; // the server is verified; agent/api/session/session.ts defines the shape
     const { error } = (value ?? {}) as Partial<ApiError>;
     const refusal =
       self === undefined ? `${status}: ${error?.message ?? "no reason given"}` : undefined;
@@ -62,7 +67,7 @@ export async function readServer(
   }
 }
 
-/** A Date header (RFC 9110 6.6.1) has whole seconds, cut off. */
+/** A Date header (RFC 9110 6.6.1) is truncated to whole seconds. */
 function clockOf(
   self: SelfResponse | undefined,
   date: string | undefined,

@@ -1,17 +1,18 @@
-// Who listens where: the kernel's tables of sockets (proc_net(5)), and whose files they are.
+// Lists listening sockets from the kernel's tables (proc_net(5)), with the processes that hold
+// them.
 import { namesIn, numberIn, readLink, readText } from "../../host/text.ts";
 
 export interface Listening {
   readonly protocol: "tcp" | "udp";
-  /** As people write it; `0.0.0.0` and `::` are all of a family. */
+  /** In text form. `0.0.0.0` and `::` are the wildcard addresses. */
   readonly address: string;
   readonly port: number;
   readonly uid: number;
-  /** Processes that have it open; empty: none of those this user may look at. */
+  /** Processes that have it open. Empty if this user can inspect none of them. */
   readonly pids: readonly number[];
 }
 
-/** Files of processes that are looked at in search of sockets. */
+/** Limit on the descriptors examined in the search for sockets. */
 const FILES_MAX = 500_000;
 const TCP_LISTEN = "0A";
 const UDP_UNCONNECTED = "07";
@@ -26,7 +27,7 @@ const TABLES = [
 
 type Row = Omit<Listening, "pids"> & { readonly inode: string };
 
-/** `pids`: who is asked, the likeliest first. */
+/** `pids` are the processes to search, most likely first. */
 export function readListening(pids: readonly number[]): readonly Listening[] {
   const rows = TABLES.flatMap(({ file, protocol, state }) =>
     (readText(file) ?? "").split("\n").flatMap((line) => readRow(line, protocol, state)),
@@ -35,7 +36,10 @@ export function readListening(pids: readonly number[]): readonly Listening[] {
   return rows.map(({ inode, ...row }) => ({ ...row, pids: holders.get(inode) ?? [] }));
 }
 
-/** Processes that listen on a Unix socket, whether they answer or not; none where this user may not look. */
+/**
+ * Processes that listen on a Unix socket, responsive or not. Empty if this user cannot inspect
+ * them.
+ */
 export function listenersAt(path: string, pids: readonly number[]): readonly number[] {
   const inodes = (readText("/proc/net/unix") ?? "").split("\n").flatMap((line) => {
     // Num RefCount Protocol Flags Type St Inode Path
@@ -57,7 +61,9 @@ function readRow(line: string, protocol: "tcp" | "udp", wanted: string): readonl
   return [{ protocol, address, port: Number.parseInt(port, 16), uid: numberIn(uid) ?? 0, inode }];
 }
 
-/** 32-bit words in the machine's order, which is little-endian wherever this runs. */
+/**
+ * Parses 32-bit words in host byte order, which is little-endian on all supported architectures.
+ */
 export function addressOf(hex: string): string {
   const words = (hex.match(/.{8}/g) ?? []).map((word) => (word.match(/../g) ?? []).reverse());
   const bytes = words.flat().map((byte) => Number.parseInt(byte, 16));
@@ -87,7 +93,7 @@ export function holdersOf(
   return holders;
 }
 
-/** Inodes. None: it has none, or this user may not look. */
+/** The process's socket inodes. Empty if it has none, or this user cannot inspect it. */
 const socketsOf = (pid: number, filesMax: number): readonly string[] =>
   namesIn(`/proc/${pid}/fd`)
     .slice(0, filesMax)

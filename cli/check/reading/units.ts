@@ -1,4 +1,4 @@
-// How systemd sees the units of ours that this host has.
+// Reads the state of Ironmesh's systemd units on this host.
 import { existsSync } from "node:fs";
 import { isPackagedFile } from "../../service/packaged.ts";
 import { isSystemdHost } from "../../service/system.ts";
@@ -16,7 +16,7 @@ export interface Unit {
   readonly restarts: number;
 }
 
-/** Undefined: no systemd, or none of our units. */
+/** Resolves to undefined without systemd, or without any unit of ours. */
 export async function readUnits(timeoutMs: number): Promise<readonly Unit[] | undefined> {
   const names = AGENT_FILES.filter(
     ({ path }) => /[^@]\.service$/.test(path) && (existsSync(path) || isPackagedFile(path)),

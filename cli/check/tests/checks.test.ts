@@ -1,3 +1,4 @@
+// Tests each check of `meshctl check` as a pure function of the host's facts.
 import { expect, test } from "bun:test";
 import {
   AGENT,
@@ -20,7 +21,7 @@ const files = healthy.files?.ok === true ? healthy.files.value : undefined;
 const problems = (facts: Facts): readonly Finding[] =>
   findingsOf(facts).filter(({ level }) => level !== "ok");
 
-/** That this change makes one finding, and no other. */
+/** Asserts that the facts give exactly one warning or error, and returns it. */
 function only(facts: Facts): Finding {
   const found = problems(facts);
   expect(found).toHaveLength(1);
@@ -41,24 +42,24 @@ const withFiles = (more: object) =>
     files: { ok: true, value: { ...(files as NonNullable<typeof files>), ...more } },
   });
 
-test("a healthy member, and a host that could join, give no finding but ok", () => {
+test("a healthy member, and a host ready to join, have only ok findings", () => {
   expect(problems(healthy)).toEqual([]);
   expect(problems(bareFacts())).toEqual([]);
   expect(countsOf(findingsOf(healthy)).ok).toBeGreaterThan(20);
 });
 
-test("an agent that does not answer in time is not taken for a stranger on its own ports", () => {
+test("an unresponsive agent is not reported as a port conflict on its own ports", () => {
   const silent = { why: "no answer", next: "systemctl restart ironmesh-agent" };
   const found = only(healthyFacts({ agent: { ok: false, error: silent } }));
   expect(found).toMatchObject({ group: "agent", check: "running", level: "warning" });
-  const gone = only(healthyFacts({ agent: undefined })); // its socket was removed from the disk
+  const gone = only(healthyFacts({ agent: undefined })); // The admin socket was removed from the disk.
   expect(gone).toMatchObject({
     check: "not-running",
     next: expect.stringContaining("systemctl restart ironmesh-agent"),
   });
 });
 
-test("every finding that is not ok says what to do", () => {
+test("every warning and error has a next step", () => {
   const worst = healthyFacts({
     ...{ agent: undefined, isRoot: false, sockets: [], redirect: { ok: false, error: AS_ROOT } },
     firewall: { ok: false, error: AS_ROOT },
@@ -72,7 +73,7 @@ test("every finding that is not ok says what to do", () => {
   for (const { next } of found) expect(next).not.toBeEmpty();
 });
 
-test("the host: memory, its limit, open files, disk, architecture", () => {
+test("host checks: memory, memory limit, open files, disk, architecture", () => {
   expect(only(withHost({ memoryFreeBytes: 1e8 })).level).toBe("warning");
   expect(only(withHost({ memoryLimitBytes: 1e8 })).next).toContain("MemoryMax=256M");
   expect(only(withHost({ diskFreeBytes: 1e6 })).level).toBe("error");
@@ -81,7 +82,7 @@ test("the host: memory, its limit, open files, disk, architecture", () => {
   expect(only(withAgent({ openFilesMax: 1_024 })).found).toContain("512 connections");
 });
 
-test("the kernel: its version, SYN cookies, io_uring, outgoing ports over the agent's", () => {
+test("kernel checks: version, SYN cookies, io_uring, ephemeral ports that overlap the agent's", () => {
   expect(only(withKernel({ release: "3.10.0-1160.el7.x86_64" })).level).toBe("error");
   expect(only(withKernel({ release: "4.18.0-553.el8_10.x86_64" })).level).toBe("warning");
   const gap = { name: "table-owner", found: "no owners", next: "upgrade" };
@@ -101,10 +102,10 @@ test("the kernel: its version, SYN cookies, io_uring, outgoing ports over the ag
   expect(only(healthyFacts({ kernel: hidden })).next).toStartWith(
     "sysctl -w net.ipv4.fwmark_reflect=1",
   );
-  expect(problems(bareFacts({ kernel: hidden }))).toEqual([]); // join sets it
+  expect(problems(bareFacts({ kernel: hidden }))).toEqual([]); // Joining sets it.
 });
 
-test("conntrack: a table that is filling, that is full, that has dropped", () => {
+test("conntrack checks: a table that is filling up, is full, or has dropped packets", () => {
   const conntrack = (count: number, dropped = 0, forgotten = 0) =>
     withKernel({ conntrack: { count, max: 1_000, dropped, evicted: forgotten } });
   expect(only(conntrack(750))).toMatchObject({ check: "table-full", level: "warning" });
@@ -114,7 +115,7 @@ test("conntrack: a table that is filling, that is full, that has dropped", () =>
   expect(problems(withKernel({ conntrack: undefined }))).toEqual([]);
 });
 
-test("a port in another's hands is told with its holder; one that systemd keeps, or on another address, is not", () => {
+test("a port conflict is reported with its owner, unless systemd holds the port or the address differs", () => {
   const nginx = { pid: 77, uid: 33, name: "nginx", args: ["nginx:", "master"] };
   const withListener = (more: object) =>
     bareFacts({
@@ -136,7 +137,7 @@ test("a port in another's hands is told with its holder; one that systemd keeps,
   ).toContain("15946/udp (gossip) is taken by pid 90 (chronyd");
 });
 
-test("beside a running agent: a second listener, and a port it does not listen on", () => {
+test("port checks with a running agent: a second listener, and a missing listener", () => {
   const second = healthyFacts({
     sockets: [...healthy.sockets, listening(15_008, { uid: 33, pids: [90] })],
   });
@@ -145,7 +146,7 @@ test("beside a running agent: a second listener, and a port it does not listen o
   expect(only(lacking)).toMatchObject({ check: "not-listening", group: "ports" });
 });
 
-test("the agent: none, another version, nothing served, a refused version, threads that died, root", () => {
+test("agent checks: not running, version skew, no snapshot, rejected config, replaced threads, root", () => {
   const none = problems(healthyFacts({ agent: undefined, sockets: [] }));
   expect(none[0]).toMatchObject({ check: "not-running", level: "error" });
   const older = problems(withStatus({ agentVersion: "0.9.0" }));
@@ -159,7 +160,7 @@ test("the agent: none, another version, nothing served, a refused version, threa
   expect(only(withAgent({ uid: 0 })).level).toBe("error");
 });
 
-test("units: one that failed, one that does not come back, one that was started again", () => {
+test("unit checks: failed, disabled, restarted", () => {
   const unit = (more: object) =>
     healthyFacts({ units: (healthy.units ?? []).map((one) => ({ ...one, ...more })) });
   expect(only(unit({ active: "failed", result: "exit-code" })).found).toContain("exit-code");
@@ -178,7 +179,7 @@ test("units that run on demand need not be enabled, and are reported when they f
   }
 });
 
-test("the server: away, somebody else, one that does not know the host, another version, no session", () => {
+test("server checks: unreachable, untrusted, host not a member, version skew, no session", () => {
   const refused = { self: undefined, refusal: "401: this host is not a member any more" };
   const clock = { aheadMs: 0, withinMs: 1 };
   expect(only(withServer({ is: "unreachable", why: "ECONNREFUSED" }))).toMatchObject({
@@ -199,7 +200,7 @@ test("the server: away, somebody else, one that does not know the host, another 
   expect(only(withStatus({ server })).found).toContain("ETIMEDOUT");
 });
 
-test("of two servers one that is away is a warning", () => {
+test("one unreachable server out of two is a warning", () => {
   const unreachable = {
     url: "https://10.0.0.6:15010",
     outcome: { is: "unreachable", why: "x" },
@@ -207,7 +208,7 @@ test("of two servers one that is away is a warning", () => {
   expect(only(healthyFacts({ servers: [...healthy.servers, unreachable] })).level).toBe("warning");
 });
 
-test("before joining: the token's server is looked at, and an expired token is told", () => {
+test("before joining, the token's server is checked and an expired token is reported", () => {
   const token = { host: "vm9", expiresAtMs: NOW_MS + HOUR_MS };
   const reachable = {
     url: URL_OF_SERVER,
@@ -223,7 +224,7 @@ test("before joining: the token's server is looked at, and an expired token is t
   expect(only(late).next).toContain("meshctl token create --host vm9");
 });
 
-test("the clock: a little off, more than certificates bear, so much that TLS refuses", () => {
+test("clock checks: small skew, skew beyond the certificates' tolerance, skew that fails TLS", () => {
   const off = (aheadMs: number) =>
     withServer({
       is: "answered",
@@ -247,7 +248,7 @@ test("the clock: a little off, more than certificates bear, so much that TLS ref
   });
 });
 
-test("trust: modes, owners, damaged files, roots, certificates that end, are flawed or lack", () => {
+test("trust checks: modes, owners, damaged files, roots, and expiring, invalid or missing certificates", () => {
   const path = "/var/lib/ironmesh/agent/host.json";
   expect(only(withFiles({ files: [{ path, uid: AGENT.uid, mode: 0o644 }] })).next).toBe(
     `chmod 600 ${path}`,
@@ -273,7 +274,7 @@ test("trust: modes, owners, damaged files, roots, certificates that end, are fla
   );
 });
 
-test("names: no resolver, one that cannot be captured, one that is silent, a name that goes past the agent", () => {
+test("DNS checks: no resolver, an uncapturable one, a silent one, and a name that bypasses the agent", () => {
   const names = (more: Partial<Facts["names"]>) =>
     healthyFacts({ names: { ...healthy.names, ...more } });
   const silence = { is: "silence", why: "no answer within 1200 ms" } as const;
@@ -289,7 +290,7 @@ test("names: no resolver, one that cannot be captured, one that is silent, a nam
   expect(only(names({ byResolved: { ...mesh, result: elsewhere } })).next).toContain("nsswitch");
 });
 
-test("names: containers whose questions the redirect cannot take", () => {
+test("DNS checks: container queries that the iptables redirect cannot capture", () => {
   const kernel = { ...healthy.kernel, filtersBridges: true };
   const { status } = agentFacts();
   const redirect = { ...status.redirect, backend: "iptables" };
@@ -298,13 +299,13 @@ test("names: containers whose questions the redirect cannot take", () => {
   expect(problems(healthyFacts({ kernel }))).toEqual([]);
 });
 
-test("what is wrong with this host as a member is an error that says what to do", () => {
+test("a warning in the agent's status becomes an error with a next step", () => {
   const trouble = { found: "this machine's clock is 600 s behind", next: "set it" };
   const status = { ...agentFacts().status, warnings: [trouble] };
   expect(only(withAgent({ status }))).toMatchObject({ level: "error", ...trouble });
 });
 
-test("gossip: a member never heard, and one that gets no traffic; not in an agent's first seconds", () => {
+test("gossip checks: a member never seen and one that is down, except just after the agent starts", () => {
   const [member] = agentFacts().members.members;
   const pool = (more: object, uptimeSeconds = 3_600) =>
     withAgent({
@@ -321,7 +322,7 @@ test("gossip: a member never heard, and one that gets no traffic; not in an agen
   expect(problems(pool({ status: "unheard" }, 2))).toEqual([]);
 });
 
-test("the redirect: not as planned, not to be had, not wanted; and the trial before joining", () => {
+test("redirect checks: drifted, failed, disabled, and the dry run before joining", () => {
   const redirect = (value: NonNullable<Extract<Facts["redirect"], { ok: true }>>["value"]) =>
     only(healthyFacts({ redirect: { ok: true, value } }));
   expect(redirect({ is: "differences", lines: ["chain out is missing"] })).toMatchObject({
@@ -349,7 +350,7 @@ const natOf = (
 const withRules = (...args: Parameters<typeof natOf>) =>
   healthyFacts({ firewall: { ok: true, value: { iptables: [natOf(...args)], nft: [] } } });
 
-test("a rule before ours that takes connections is told with the command that removes it; after ours, or one that takes nothing, is not", () => {
+test("only an earlier iptables rule that diverts connections is reported, with the command to remove it", () => {
   const docker = "! -d 127.0.0.0/8 -m addrtype --dst-type LOCAL -j DOCKER";
   const dnat = { DOCKER: ["-p tcp -m tcp --dport 8080 -j DNAT --to-destination 172.17.0.2:80"] };
   expect(only(withRules([docker, ours], dnat)).next).toBe(
@@ -361,7 +362,7 @@ test("a rule before ours that takes connections is told with the command that re
   expect(only(withRules(["-p tcp -j RETURN", ours])).check).toBe("order");
 });
 
-test("a native table of others whose NAT comes first is told where ours is native too", () => {
+test("another nft table whose NAT runs before our nft table is reported", () => {
   const chain = { hook: "output", type: "nat", calls: [], verdicts: ["dnat"] };
   const nft = (priority: number, turns: readonly string[] = ["dnat"]) =>
     healthyFacts({
@@ -381,7 +382,7 @@ test("a native table of others whose NAT comes first is told where ours is nativ
   expect(problems(nft(-150, ["drop"]))).toEqual([]);
 });
 
-test("leftovers: other meshes' rules, active or not, their programs, and rules of ours without an agent", () => {
+test("leftover checks: other meshes' rules and programs, and our rules without an agent", () => {
   const active = only(
     withRules([ours, "-p tcp -j ISTIO_OUTPUT"], { ISTIO_OUTPUT: ["-j ISTIO_REDIRECT"] }),
   );
@@ -406,7 +407,7 @@ test("leftovers: other meshes' rules, active or not, their programs, and rules o
   );
 });
 
-test("workloads: an app that is not there, on another address, or of another user", () => {
+test("workload checks: an app that is not listening, is on another address, or runs as another user", () => {
   const app = (more: object | undefined) =>
     healthyFacts({
       sockets: [
@@ -426,7 +427,7 @@ test("workloads: an app that is not there, on another address, or of another use
   });
 });
 
-test("workloads: a port without a protocol, whose app is not told who calls", () => {
+test("workload checks: a port without a declared protocol is a warning", () => {
   const { snapshot } = agentFacts();
   const workloads = (snapshot?.workloads ?? []).map((workload) => ({
     ...workload,
@@ -440,7 +441,7 @@ test("workloads: a port without a protocol, whose app is not told who calls", ()
   });
 });
 
-test("without root what could not be looked at is a warning, and no error", () => {
+test("without root, a check that cannot run is a warning, not an error", () => {
   const facts = bareFacts({
     isRoot: false,
     firewall: { ok: false, error: AS_ROOT },
@@ -456,7 +457,7 @@ test("without root what could not be looked at is a warning, and no error", () =
   expect(problems(unknown).find(({ check }) => check === "holder")?.level).toBe("warning");
 });
 
-test("what admits health checks of this host is told where policies refuse them", () => {
+test("a rule that allows local health checks is suggested where policies deny them", () => {
   const { snapshot } = agentFacts();
   const findingsFor = (principal: string): readonly Finding[] => {
     const rules = [{ from: [{ principals: [principal] }], to: [], when: [] }];
@@ -475,7 +476,7 @@ test("what admits health checks of this host is told where policies refuse them"
   expect(findingsFor(principal)).toEqual([]);
 });
 
-test("callers that cannot reach the agent, or count as root", () => {
+test("client checks: units that cannot reach the agent, and connections made as root", () => {
   const process = { pid: 7, uid: 33, name: "poller", args: [] };
   const call = { address: "240.240.0.1", port: 80, process, slices: ["web.slice"] };
   const withCallers = (callers: Partial<Facts["callers"]>) =>
@@ -492,7 +493,7 @@ test("callers that cannot reach the agent, or count as root", () => {
   expect(problems({ ...withCallers({ rootCalls: [call] }), agent })).toEqual([]);
 });
 
-test("gateways of other networks are named, and those that do not answer", () => {
+test("cross-network gateways are listed, and unresponsive ones are reported", () => {
   const gateway = (address: string, isReachable: boolean) => ({
     address,
     port: 15_443,

@@ -1,3 +1,4 @@
+// Tests that the advice of every finding of `meshctl check` has a VM test or a stated exemption.
 import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { BY_HAND, FAULTS } from "../../../test/vm/support/remedies.ts";
@@ -5,7 +6,10 @@ import { NO_AGENT } from "../checks/agent.ts";
 
 const CHECKS = new URL("../checks/", import.meta.url).pathname;
 
-/** As the sources name them: `GROUP/CHECK` of all that can be a warning or an error. */
+/**
+ * Every finding that can be a warning or an error, as `GROUP/CHECK`, extracted from the source
+ * files.
+ */
 function findings(): readonly string[] {
   const found = readdirSync(CHECKS).flatMap((file) => {
     const source = readFileSync(CHECKS + file, "utf8");
@@ -16,7 +20,7 @@ function findings(): readonly string[] {
   return [...new Set(found)].sort();
 }
 
-test("what each finding advises is carried out by test/vm/remedies.test.ts, or it is said why not", () => {
+test("each finding's advice is run by test/vm/remedies.test.ts or has a stated exemption", () => {
   const known = [...Object.keys(FAULTS), ...Object.keys(BY_HAND)].sort();
   expect(known).toEqual([...findings()]);
 });

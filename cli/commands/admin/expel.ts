@@ -1,3 +1,4 @@
+// Command that removes an unreachable host from the mesh.
 import { isHostName } from "../../../agent/api/session/join-token.ts";
 import { usage } from "../../base/failure.ts";
 import {

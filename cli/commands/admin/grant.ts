@@ -1,3 +1,4 @@
+// Implements `meshctl grant`: lists and changes the service accounts that each host may hold.
 import type { GrantRequest } from "../../../agent/api/operator/operator-api.ts";
 import { isHostName } from "../../../agent/api/session/join-token.ts";
 import { usage } from "../../base/failure.ts";

@@ -1,3 +1,4 @@
+// Implements `meshctl host`: lists, labels and prunes hosts, and waits for the local agent.
 import type { HostView } from "../../../agent/api/operator/operator-api.ts";
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
 import { isHostName } from "../../../agent/api/session/join-token.ts";
@@ -128,7 +129,7 @@ async function pruneHosts(cli: CommandContext, options: Options): Promise<void> 
 async function waitForAgent({ terminal }: CommandContext, options: WaitOptions): Promise<void> {
   const pollsMax = (parseSeconds("--timeout", options.timeout) * 1_000) / WAIT_POLL_MS;
   const admin = new AdminClient(options.admin);
-  // Counts looks instead of reading the clock, because NTP may step it during a first boot.
+  // Counts polls instead of reading the clock, because NTP may step it during a first boot.
   for (let polls = 0; ; polls++) {
     const why = await admin.status().then(whyNotServing, (cause: unknown) => {
       if (cause instanceof CommandFailure) return cause.message;

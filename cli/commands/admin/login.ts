@@ -1,3 +1,5 @@
+// Implements `meshctl login`: verifies the server's CA, authenticates by token or OpenID Connect,
+// and stores a context.
 import { Option } from "commander";
 import { CommandFailure, usage } from "../../base/failure.ts";
 import { readSecret } from "../../base/secret.ts";
@@ -26,7 +28,7 @@ interface LoginOptions {
 interface Target {
   readonly name: string;
   readonly url: URL;
-  /** Resolves to the mesh's root certificate, once it is proven. */
+  /** Resolves to the mesh's verified root certificate. */
   trust(): Promise<string>;
 }
 

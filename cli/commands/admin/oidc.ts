@@ -1,4 +1,5 @@
-// `meshctl oidc`: the OpenID provider at which people log in, and the roles of its groups.
+// Implements `meshctl oidc`: configures the OpenID provider for user logins, and the roles of its
+// groups.
 
 import { readFileSync } from "node:fs";
 import { Option } from "commander";

@@ -1,3 +1,5 @@
+// Implements `meshctl operator`: creates, lists, extends and revokes operators' tokens, and sets
+// their roles.
 import { Option } from "commander";
 import { isOperatorName, type OperatorView } from "../../../agent/api/operator/operator-api.ts";
 import {
@@ -97,7 +99,7 @@ const addRoles: AddCommand = (operator, cli) => {
   examples(command, "meshctl operator roles ann write:shop write:search");
 };
 
-/** For commander: adds one word to the roles before it. */
+/** commander parser for a repeated role argument. */
 export function addRole(text: string, before: readonly Role[] = []): readonly Role[] {
   if (isRole(text)) return [...before, text];
   throw usage(`the role ${JSON.stringify(text)} ${roleProblem(text)}`);

@@ -1,3 +1,4 @@
+// Implements `meshctl server install`: installs and starts the config server as a systemd service.
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Command } from "commander";

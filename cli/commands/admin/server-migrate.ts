@@ -1,3 +1,4 @@
+// Implements `meshctl server migrate`: moves the mesh's state from the embedded store to Consul.
 import { existsSync } from "node:fs";
 import type { Command } from "commander";
 import { type AddCommand, examples } from "../../client/command-context.ts";

@@ -1,3 +1,4 @@
+// Implements `meshctl server`: runs the config server, or validates its options file.
 import { type Command, Option } from "commander";
 import { type AddCommand, examples } from "../../client/command-context.ts";
 import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
@@ -21,7 +22,7 @@ export const addServer: AddCommand = (program, cli) => {
         "validate a configuration file as the start would, then exit",
       ).conflicts("config"),
     )
-    // Options behind the name of a subcommand belong to the subcommand.
+    // Options after the name of a subcommand belong to the subcommand.
     .enablePositionalOptions()
     .action(async ({ checkConfig }: { readonly checkConfig?: string }, own: Command) => {
       const options = await serverOptionsOf(own, programs);

@@ -1,3 +1,4 @@
+// Implements `meshctl token create`: issues a join token for one host or for a scaling group.
 import { Option } from "commander";
 import type { TokenRequest } from "../../../agent/api/operator/operator-api.ts";
 import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
@@ -28,7 +29,7 @@ interface CreateOptions extends OutputOptions, ServerOptions {
   readonly from?: readonly string[];
   readonly serviceAccount: readonly string[];
   readonly label?: Labels;
-  /** Seconds, both. */
+  /** `ttl` and `removeAfter` are in seconds. */
   readonly ttl?: number;
   readonly removeAfter?: number;
   readonly address?: string;
@@ -140,7 +141,10 @@ function forHost({ host, ttl = HOST_TTL_SECONDS }: CreateOptions): Invited {
   return { host, ttlSeconds: ttl };
 }
 
-/** No default for --ttl: a token that ends unnoticed in a launch template breaks the next scale-out. */
+/**
+ * --ttl has no default, because a token that expires unnoticed in a launch template breaks the next
+ * scale-out.
+ */
 function forGroup(
   name: string,
   { names = `${name}-*`, maxHosts, ttl, from }: CreateOptions,

@@ -1,3 +1,4 @@
+// Implements `meshctl token`: lists and revokes join tokens.
 import type { TokenView } from "../../../agent/api/operator/operator-api.ts";
 import { labelsText } from "../../../agent/api/summary.ts";
 import { usage } from "../../base/failure.ts";

@@ -1,3 +1,4 @@
+// Implements `meshctl whoami` and `meshctl logout`.
 import {
   type AddCommand,
   type CommandContext,

@@ -2,7 +2,10 @@ import { usage } from "../../base/failure.ts";
 import type { AddCommand } from "../../client/command-context.ts";
 import { agentHelp, checkAgentConfig, parseAgentOptions } from "../../options/agent-options.ts";
 
-/** main.ts starts `meshctl agent` without loading this; it stands here for --help and completion. */
+/**
+ * main.ts starts `meshctl agent` without loading this. It is registered here for --help and
+ * completion.
+ */
 export const addAgent: AddCommand = (program, { terminal, programs }) => {
   program
     .command("agent")

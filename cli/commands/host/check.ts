@@ -1,3 +1,4 @@
+// Implements `meshctl check`: diagnoses this host and prints each finding with its remedy.
 import { existsSync } from "node:fs";
 import type { Command } from "commander";
 import { EXIT_FAILED } from "../../base/failure.ts";
@@ -87,7 +88,7 @@ async function tokenOf(
   return token;
 }
 
-/** As options of `meshctl agent`. */
+/** Converts the options to arguments of `meshctl agent`. */
 const agentArgsOf = ({ stateDir, adminSocket, config }: CheckOptions): readonly string[] => [
   ...(config === undefined ? [] : ["--config", config]),
   ...(stateDir === undefined ? [] : ["--state-dir", stateDir]),
@@ -105,8 +106,10 @@ async function findingsHere(
   return findingsOf(facts);
 }
 
-/** After joining: only what is not ok, and a line of counts. `agent`: whether one should be running by now. A check that itself
- *  fails takes nothing back of the join. */
+/**
+ * Runs the check after a join, and prints only problems and a summary. `agent` states whether one
+ * should be running by now. A failure of the check itself does not undo the join.
+ */
 export async function printHostProblems(
   cli: Pick<CommandContext, "programs" | "terminal">,
   typed: readonly string[],

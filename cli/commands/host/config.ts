@@ -1,3 +1,4 @@
+// Implements `meshctl config`: shows the compiled configuration that this host's agent is using.
 import { ADMIN_SOCKET, type DnsNameStatus } from "../../../agent/api/session/admin.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
 import { AdminClient } from "../../client/admin-client.ts";
@@ -23,7 +24,7 @@ interface ConfigOptions extends OutputOptions {
 interface View {
   readonly name: string;
   readonly prose: string;
-  /** What programs get. */
+  /** The data for JSON and YAML output. */
   pick(snapshot: Snapshot, names: readonly DnsNameStatus[]): unknown;
   draw(snapshot: Snapshot, names: readonly DnsNameStatus[]): Table;
 }
@@ -82,7 +83,7 @@ async function show(
 ): Promise<void> {
   const admin = new AdminClient(options.admin);
   const snapshot = await admin.snapshot();
-  // An agent of before there were any would not know the question.
+  // Request names only if there are any, because an older agent lacks the endpoint.
   const hasNames = snapshot.endpoints.some(({ lookup }) => lookup !== undefined);
   const names = hasNames ? await admin.names() : [];
   await print(terminal, options.output, view.pick(snapshot, names), () =>
@@ -101,7 +102,7 @@ async function showCertificates(
     rows: certificates.map(({ identity, issuedAtMs, notAfterMs }) => [
       identity,
       notAfterMs > nowMs ? `${shortDuration(notAfterMs - nowMs)} left` : "EXPIRED",
-      // Renewal begins at half of its life, with jitter.
+      // Renewal starts at half the lifetime, with jitter.
       `in about ${shortDuration((issuedAtMs + notAfterMs) / 2 - nowMs)}`,
     ]),
     empty: "no certificates yet",

@@ -1,3 +1,5 @@
+// Implements `meshctl join`: makes this host a member of the mesh, and installs and starts the
+// agent's service.
 import { existsSync } from "node:fs";
 import { Option } from "commander";
 import { isNamePattern, parseJoinToken } from "../../../agent/api/session/join-token.ts";
@@ -31,7 +33,7 @@ interface JoinOptions {
   readonly atBoot?: true;
 }
 
-/** From the start of the service to its first version served. */
+/** Timeout from the start of the service to its first served version. */
 const SERVING_MAX_MS = 15_000;
 
 export const addJoin: AddCommand = (program, cli) => {
@@ -84,7 +86,7 @@ async function join(
   const installs =
     given.service && run !== true && stateDir === STATE_DIR && isSystemdHost() && isRoot();
   if (given.atBoot ?? given.wait) return joinUnattended(cli, arg, given, installs);
-  // The token is good for one use: what can be known against this host is told before.
+  // The token is single-use, so check for obstacles on this host first.
   if (installs) await preflight(cli);
   const token = await readToken(terminal, arg, given.tokenFile);
   if (installs) {
@@ -112,7 +114,10 @@ async function join(
   terminal.err(`next: meshctl agent${where}`);
 }
 
-/** Returns a line for the user. A member does not use a group token again, because it would take a second place in the group. */
+/**
+ * Returns a line for the user. A member does not use a group token again, because it would count
+ * twice against the group's limit.
+ */
 async function useToken(
   { programs }: CommandContext,
   token: string,
@@ -177,7 +182,8 @@ async function preflight({ programs }: CommandContext): Promise<void> {
   if (refusal !== undefined) throw refusal;
   const config = existsSync(AGENT_CONFIG) ? ["--config", AGENT_CONFIG] : [];
   const options = parseAgentOptions(config);
-  // An old kernel is tried first. Its missing features are only warnings, which the check after the join prints.
+  // On an old kernel, dry-run the redirect first. Missing features are only warnings, which the
+  // check after the join prints.
   if (options.redirect !== "none" && (await programs.kernelGaps(options)).length > 0) {
     const dryRun = await programs.tryRedirect(options);
     if (dryRun.is === "fails")
@@ -194,7 +200,7 @@ async function preflight({ programs }: CommandContext): Promise<void> {
     );
 }
 
-/** Up is not yet serving: the first version comes from the server. */
+/** Waits until the running agent serves its first version, which comes from the server. */
 async function untilServing({ terminal }: CommandContext): Promise<string> {
   const untilMs = terminal.nowMs() + SERVING_MAX_MS;
   const config = parseAgentOptions(["--config", AGENT_CONFIG]);

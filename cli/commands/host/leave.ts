@@ -1,3 +1,5 @@
+// Implements `meshctl leave`: stops the agent, removes the redirect, deregisters the host and
+// uninstalls the service.
 import { existsSync } from "node:fs";
 import { CommandFailure } from "../../base/failure.ts";
 import type { Terminal } from "../../base/terminal.ts";
@@ -60,7 +62,10 @@ async function leave(
     terminal.err(`${options.stateDir} stays: it holds the host's old keys; --purge removes it`);
 }
 
-/** After the agent has stopped, so that nobody asks in between; before its keys are gone. */
+/**
+ * Call after the agent has stopped, so that it sends no further request, and before its keys are
+ * removed.
+ */
 async function deregister(terminal: Terminal, stateDir: string): Promise<void> {
   const result = await deregisterHost(stateDir);
   if (result.is === "told") terminal.out(`the config server has forgotten ${result.host}`);

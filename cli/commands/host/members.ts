@@ -1,3 +1,5 @@
+// Implements `meshctl members`: lists the gossip pool as the config server or the local agent sees
+// it.
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
 import {
   type MemberReport,

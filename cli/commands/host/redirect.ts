@@ -1,3 +1,4 @@
+// Implements `meshctl redirect`: plans, applies, compares and removes this host's redirect rules.
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
 import type { AddCommand, CommandContext } from "../../client/command-context.ts";
@@ -41,7 +42,10 @@ export const addRedirect: AddCommand = (program, cli) => {
   }
 };
 
-/** Options that matter here. All others of the agent are accepted too, so that its own words can be pasted. */
+/**
+ * The options that matter here. All other agent options are accepted too, so that the agent's
+ * command line can be pasted.
+ */
 const FINDS_AGENT = ["config", "state-dir"];
 const SHAPES_RULES = [
   ...FINDS_AGENT,

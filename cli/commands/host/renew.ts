@@ -6,7 +6,10 @@ import { type AddCommand, examples } from "../../client/command-context.ts";
 const WITHIN_MS = 15_000;
 const POLL_INTERVAL_MS = 50;
 
-/** New keys and certificates for this host and its workloads, before they are due. */
+/**
+ * `meshctl renew`: renews the keys and certificates of this host and its workloads ahead of
+ * schedule.
+ */
 export const addRenew: AddCommand = (program, { terminal }) => {
   const command = program
     .command("renew")

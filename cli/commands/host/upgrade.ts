@@ -1,3 +1,5 @@
+// Implements `meshctl upgrade`: upgrades or rolls back the local agent in place, or runs a canary
+// upgrade of the fleet.
 import type { Command } from "commander";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { ADMIN_SOCKET, type AgentStatus } from "../../../agent/api/session/admin.ts";
@@ -84,7 +86,10 @@ export const addUpgrade: AddCommand = (program, cli) => {
   );
 };
 
-/** An option that is ignored could upgrade a host that the operator wanted to leave alone. */
+/**
+ * Rejects options of the other mode. Ignoring one could upgrade a host that the operator wanted to
+ * leave alone.
+ */
 function refuseMixed(command: Command, isCanary: boolean): void {
   for (const option of command.options) {
     const name = option.attributeName();

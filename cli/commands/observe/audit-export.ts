@@ -1,4 +1,5 @@
-// `meshctl audit export`: the whole audit, or what is new since the last export, for a SIEM or a spreadsheet.
+// Implements `meshctl audit export`: writes the whole audit log, or the records since the last
+// export, for a SIEM or a spreadsheet.
 import {
   closeSync,
   existsSync,
@@ -94,7 +95,10 @@ function firstCursor({ after, appendTo }: ExportOptions): string | undefined {
   throw usage(`${isSaved ? file : "--after"} holds no cursor (EPOCH.VERSION)`);
 }
 
-/** Reports lost records. Gaps that come from the store's bounds share one warning, because there may be thousands. */
+/**
+ * Reports lost records. Gaps caused by the store's retention limits share one warning, because
+ * there may be thousands.
+ */
 class Gaps {
   readonly #cli: CommandContext;
   readonly #isResumed: boolean;
@@ -111,7 +115,7 @@ class Gaps {
       else this.#report([from, to], "the records", this.#isResumed || from > 1);
   }
 
-  /** A first export begins where the server's records begin, so that gap is no failure. */
+  /** A first export starts at the server's oldest record, so that gap is not a failure. */
   end(): void {
     if (this.#dropped !== undefined) this.#report(this.#dropped, "all records", this.#isResumed);
   }
@@ -137,7 +141,7 @@ function append(file: string, lines: readonly string[], cursor: string): void {
   renameSync(`${file}.cursor.new`, `${file}.cursor`);
 }
 
-/** A crash or a full disk tore the last line. */
+/** True if a crash or a full disk left the last line incomplete. */
 function endsWithinLine(fd: number): boolean {
   const { size } = fstatSync(fd);
   const last = Buffer.alloc(1);
@@ -152,7 +156,10 @@ const csvLine = ({ id, atMs, version, who, what, changes }: Exported): string =>
     .map(csvCell)
     .join(",");
 
-/** RFC 4180. A spreadsheet runs a cell that begins with one of `=+-@`, so such a cell gets a quote first. */
+/**
+ * Quotes a cell (RFC 4180). A spreadsheet evaluates a cell that starts with one of `=+-@`, so such
+ * a cell is prefixed with an apostrophe.
+ */
 const csvCell = (text: string): string =>
   `"${clean(text)
     .replace(/^\s*[=+\-@]/, "'$&")

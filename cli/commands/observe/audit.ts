@@ -15,7 +15,7 @@ import {
 import { print } from "../../output/output.ts";
 import { addAuditExport } from "./audit-export.ts";
 
-/** The server answers no more at once. */
+/** The server's limit per request. */
 const LIMIT_MAX = 1_000;
 
 interface AuditOptions extends OutputOptions, ServerOptions {

@@ -1,3 +1,5 @@
+// Implements `meshctl dashboard`: prints the dashboard's URL, the CA to trust, or the token to log
+// in with.
 import { CommandFailure } from "../../base/failure.ts";
 import {
   type AddCommand,
@@ -61,7 +63,10 @@ async function dashboard(cli: CommandContext, options: DashboardOptions): Promis
   }));
 }
 
-/** The page rejects the session of a person's CLI, which may change the mesh and must stay out of browsers. */
+/**
+ * The dashboard rejects a user's CLI session, which can change the mesh and must stay out of
+ * browsers.
+ */
 async function refuseSession(cli: CommandContext, options: DashboardOptions): Promise<void> {
   const { operator, subjects } = await clientOf(cli, options).login();
   if (subjects === undefined) return;

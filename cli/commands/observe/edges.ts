@@ -1,3 +1,4 @@
+// Implements `meshctl edges`: lists the edges of the service graph with their traffic figures.
 import { EXIT_FAILED } from "../../base/failure.ts";
 import {
   type AddCommand,

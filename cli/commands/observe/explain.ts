@@ -1,3 +1,5 @@
+// Implements `meshctl explain`: shows why a recorded call was denied, or whether a hypothetical
+// call would be allowed.
 import { Option } from "commander";
 import { claimFields, readClaim, readHeader } from "../../../agent/api/operator/explain-parts.ts";
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";

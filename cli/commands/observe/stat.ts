@@ -1,3 +1,4 @@
+// Implements `meshctl stat`: shows request rate, success rate and latency per service.
 import {
   type AddCommand,
   type CommandContext,

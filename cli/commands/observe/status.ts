@@ -1,3 +1,5 @@
+// Implements `meshctl status`: shows all hosts and sources as the config server sees them, or the
+// local agent's status.
 import type {
   HostStatus,
   MeshStatus,

@@ -1,4 +1,5 @@
-// `meshctl tap` and `meshctl logs`: the calls of one service, from all hosts. Calls go to standard output, and notes to standard error.
+// Implements `meshctl tap` and `meshctl logs`: streams the calls of one service from all hosts.
+// Calls go to standard output, and notes to standard error.
 import { type Command, Option } from "commander";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { TAIL_MAX, WATCH_RATE_MAX, type WatchKind } from "../../../agent/api/session/watches.ts";
@@ -176,7 +177,10 @@ async function print(
   }
 }
 
-/** Each value is one word, so a caller or a host cannot forge a column or steer the terminal. */
+/**
+ * Each value is sanitized to one word, so that a client or host cannot forge a column or inject
+ * terminal escapes.
+ */
 function textOf(call: AccessRecord): string {
   const word = (...names: readonly string[]): string => {
     const value = names.map((name) => call[name]).find((one) => one !== undefined && one !== "");

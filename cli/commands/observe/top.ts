@@ -1,5 +1,6 @@
-// `meshctl top`: the edges, again and again. On a terminal the screen is redrawn in place; into a pipe each round is printed once
-// with its time, so that a script can read it.
+// Implements `meshctl top`: a periodically refreshed list of edges. On a terminal the screen is
+// redrawn in place. In a pipe, each round is printed once with its time, so that a script can read
+// it.
 import { usage } from "../../base/failure.ts";
 import {
   type AddCommand,

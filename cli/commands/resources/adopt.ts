@@ -1,3 +1,5 @@
+// Implements `meshctl adopt`: parses the mode (observe, propose, apply, confirm, undo, status) and
+// dispatches to cli/adopt/.
 import { readFileSync } from "node:fs";
 import type { Observation } from "../../../agent/api/operator/observation.ts";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
@@ -27,7 +29,7 @@ interface AdoptOptions extends WatchOptions, ServerOptions, FileOptions {
   readonly shareAccounts?: string;
 }
 
-/** Each mode is an option, and takes these others. */
+/** Each mode is selected by an option, and accepts these other options. */
 const MODES = {
   observe: ["for", "host", "save", "admin", "stateDir"],
   apply: [
@@ -110,7 +112,10 @@ const duration =
     return Math.round(parsed.value);
   };
 
-/** Undefined: print the proposal. `named`: the options on the command line. */
+/**
+ * Returns undefined if no mode is given, which means printing the proposal. `named` lists the
+ * options on the command line.
+ */
 function modeOf(named: readonly string[], files: readonly string[]): Mode | undefined {
   const mode = named.find((key): key is Mode => Object.hasOwn(MODES, key));
   const allowed: readonly string[] = mode === undefined ? ["context"] : [mode, ...MODES[mode]];

@@ -1,3 +1,5 @@
+// Implements `meshctl apply`: validates resource files and stores them atomically on the config
+// server.
 import type { Command } from "commander";
 import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
@@ -25,7 +27,7 @@ type ApplyOptions = ChangeOptions & FileOptions;
 export interface ChangeOptions extends OutputOptions, ServerOptions {
   readonly dryRun?: true;
   readonly force?: true;
-  /** True: with the default bound. */
+  /** Timeout in milliseconds, or true for the default. */
   readonly wait?: number | true;
 }
 

@@ -1,3 +1,4 @@
+// Implements `meshctl delete`: removes resources by name or by file.
 import { titleOf, typeOf } from "../../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";

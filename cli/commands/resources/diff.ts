@@ -1,3 +1,4 @@
+// Implements `meshctl diff`: compares resource files with the stored resources.
 import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { lineDiff } from "../../../agent/base/line-diff.ts";
@@ -47,11 +48,11 @@ async function diff(cli: CommandContext, options: DiffOptions): Promise<void> {
   }
 }
 
-/** Files have no say in when a resource was made. */
+/** Drops creationTimestamp, which files cannot set. */
 const undated = ({ metadata, ...document }: ResourceDocument): ResourceDocument => {
   const { creationTimestamp: _, ...others } = metadata;
   return { ...document, metadata: others };
 };
 
-/** In one order of fields, so that only what means something differs. */
+/** YAML with a canonical field order, so that only meaningful differences show. */
 const sorted = (doc: ResourceDocument): Promise<string> => yamlText(JSON.parse(canonicalJson(doc)));

@@ -1,3 +1,4 @@
+// Implements `meshctl get`: lists stored resources.
 import { KINDS, type Kind, kindOf, typeOf } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { summaryOf } from "../../../agent/api/summary.ts";
@@ -67,7 +68,7 @@ async function get(
       `there is no ${first.split("/")[0]} ${name}${options.namespace ? ` in ${options.namespace}` : ""}`,
       "`meshctl get all` shows what there is",
     );
-  // One by name is printed as itself; several in a form that `apply` takes back.
+  // A single named resource is printed as is, and several in a form that `apply` accepts.
   if (options.output === "yaml") {
     const texts = await Promise.all(resources.map((doc) => yamlText(doc)));
     if (texts.length > 0) cli.terminal.out(texts.join("---\n").trimEnd());
@@ -91,7 +92,7 @@ function filterOf(
     return where;
   }
   const { kind, name } = parseTarget(first, second);
-  // Two groups have a kind of one name, and the server tells both.
+  // Two API groups have a kind of the same name, and the server returns both.
   const wanted = { kind: typeOf(kind).kind, only: kind };
   return { ...wanted, ...where, ...(name === undefined ? {} : { name }) };
 }

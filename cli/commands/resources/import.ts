@@ -1,3 +1,5 @@
+// Implements `meshctl import consul`: translates Consul's config entries and intentions into
+// resources, and lists the losses.
 import { Option } from "commander";
 import { EXIT_FAILED, usage } from "../../base/failure.ts";
 import {

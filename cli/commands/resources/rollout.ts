@@ -1,3 +1,4 @@
+// Implements `meshctl rollout`: shows, pauses, promotes and aborts progressive rollouts.
 import type {
   RolloutAction,
   RolloutView,

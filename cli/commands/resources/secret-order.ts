@@ -1,4 +1,5 @@
-// `meshctl secret order`: the config server gets the certificate itself, and renews it.
+// Implements `meshctl secret order`: the config server obtains a certificate by ACME, and renews
+// it.
 import {
   type CredentialView,
   LETS_ENCRYPT,
@@ -75,7 +76,7 @@ async function order(cli: CommandContext, name: string, options: OrderOptions): 
   }));
 }
 
-/** The server tries again by itself, also when nobody waits. */
+/** Polls until the certificate is issued. The server continues to retry after this gives up. */
 async function awaitCertificate(
   { terminal }: CommandContext,
   client: ServerClient,

@@ -1,3 +1,5 @@
+// Implements `meshctl secret`: creates, lists and deletes the gateway certificates that the config
+// server distributes.
 import type { CredentialView } from "../../../agent/api/session/credentials.ts";
 import { CREDENTIAL_NAME } from "../../../agent/api/session/credentials.ts";
 import { usage } from "../../base/failure.ts";

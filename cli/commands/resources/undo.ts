@@ -1,3 +1,4 @@
+// Implements `meshctl undo`: reverts the resources of one audited change.
 import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
 import { usage } from "../../base/failure.ts";
 import {

@@ -1,3 +1,5 @@
+// Implements `meshctl validate`: checks resource files locally, and optionally against the config
+// server.
 import type { Problem } from "../../../agent/base/result.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
 import {

@@ -59,7 +59,7 @@ test("the audit shows the changed fields, and never a header's value", async () 
   expect(out + (await meshctl("audit", "export")).out).not.toContain("secret-");
 });
 
-test("filters choose by operator, text and time, before the limit counts", async () => {
+test("audit filters select by operator, text and time before the limit applies", async () => {
   const found = async (...words: string[]): Promise<number[]> =>
     JSON.parse((await meshctl("audit", "-o", "json", ...words)).out).map(
       (one: { version: number }) => one.version,
@@ -85,7 +85,7 @@ test("an export resumes at its cursor over several pages, without a repeated or 
   expect([versions.length, new Set(exported().map(({ id }) => id)).size]).toEqual([304, 304]);
 });
 
-test("an export reports dropped versions and fails, and refuses a cursor of another state", async () => {
+test("an export reports dropped versions and fails, and rejects a cursor from another store", async () => {
   await mesh.registry.close();
   await mesh.changeStore(3, (i) =>
     i < 2 ? ["lost"] : Array.from({ length: 10_001 }, () => '=1+1,"\n\u001b'),
@@ -105,7 +105,7 @@ test("an export reports dropped versions and fails, and refuses a cursor of anot
   );
 });
 
-test("versions without records are no gap, and a line that a crash tore swallows no record", async () => {
+test("versions without records are not a gap, and a line truncated by a crash loses no record", async () => {
   await mesh.registry.close();
   await mesh.changeStore(5, (i) => (i === 2 ? ["between"] : []));
   await mesh.restart();

@@ -67,13 +67,13 @@ afterAll(() => {
 });
 const config = (...words: string[]) => meshctl(["config", ...words, "--admin", admin]);
 
-test("an agent without a configuration says so", async () => {
+test("config reports that the agent has no snapshot yet", async () => {
   snapshot = undefined;
   const ran = await config("routes");
   expect(ran).toMatchObject({ exitCode: 1, err: expect.stringContaining("no snapshot yet") });
 });
 
-test("members --agent says how many members of a large pool it does not show", async () => {
+test("members --agent reports how many members of a large pool it omits", async () => {
   const { err } = await meshctl(["members", "--admin", admin]);
   expect(err).toContain("9000 more members are not shown");
 });
@@ -90,7 +90,7 @@ test("services, routes and endpoints are shown as the agent runs them", async ()
   expect(json).toEqual(JSON.parse(JSON.stringify(snapshot.services)));
 });
 
-test("host names of endpoints are shown with their addresses, how old these are and whose word", async () => {
+test("endpoint host names are shown with their addresses, age and resolver", async () => {
   snapshot = golden("service-entry-dns");
   const known = {
     isUsed: true,
@@ -129,7 +129,7 @@ test("host names of endpoints are shown with their addresses, how old these are 
   expect(json.names).toEqual(JSON.parse(JSON.stringify(names)));
 });
 
-test("policies are shown with who may do what", async () => {
+test("config policies shows authorization rules and the mTLS mode", async () => {
   snapshot = golden("authorization");
   const { out } = await config("policies");
   expect(out).toContain("allow from principals");
@@ -165,7 +165,7 @@ test("certificates are shown with the time they have left", async () => {
   );
 });
 
-test("status --agent tells whether the server is heard, and problems by exit code 1", async () => {
+test("status --agent shows the server connection, and exits with 1 on problems", async () => {
   const fine = await meshctl(["status", "--admin", admin]);
   expect(fine.exitCode).toBe(0);
   expect(fine.out).toMatch(/^host +db-1\n/);
@@ -179,7 +179,7 @@ test("status --agent tells whether the server is heard, and problems by exit cod
   });
 });
 
-test("no agent at the socket is told with what to look for", async () => {
+test("a missing admin socket is reported with a hint", async () => {
   const ran = await meshctl(["config", "routes", "--admin", join(directory, "none.sock")]);
   expect(ran).toMatchObject({
     exitCode: 1,

@@ -45,8 +45,8 @@ afterAll(async () => {
   rmSync(directory, { recursive: true });
 });
 
-describe("a call that is refused", () => {
-  test("names policy, rule, clause and the line that admits it, and ends in 1", async () => {
+describe("explain of a denied request", () => {
+  test("names the policy, rule, clause and the line that would allow it, and exits with 1", async () => {
     const { exitCode, out } = await explain("--from", "batch", "--to", "shop");
     expect(exitCode).toBe(1);
     expect(out.split("\n")).toEqual([
@@ -64,7 +64,7 @@ describe("a call that is refused", () => {
     ]);
   });
 
-  test("for scripts the same as JSON", async () => {
+  test("prints the same result as JSON", async () => {
     const words = ["--from", "web", "--to", "shop", "--method", "DELETE", "--path", "/a/1"];
     const { exitCode, out } = await explain(...words, "-o", "json");
     expect(exitCode).toBe(1);
@@ -79,7 +79,7 @@ describe("a call that is refused", () => {
     });
   });
 
-  test("in red where there is colour", async () => {
+  test("prints DENIED in red when colour is enabled", async () => {
     const coloured = await runMeshctl(["explain", "--from", "batch", "--to", "shop"], {
       env,
       isColour: true,
@@ -88,7 +88,7 @@ describe("a call that is refused", () => {
   });
 });
 
-test("a call that is allowed ends in 0 and says by which rule", async () => {
+test("explain of an allowed request exits with 0 and names the rule", async () => {
   for (const from of [
     "web",
     "default/web",
@@ -102,7 +102,7 @@ test("a call that is allowed ends in 0 and says by which rule", async () => {
   }
 });
 
-test("a host speaks for its processes of no workload, and plaintext for nobody", async () => {
+test("--from HOST uses the host's identity, and --from plaintext uses none", async () => {
   const host = await explain("--from", "vm1", "--to", "shop");
   expect(host.out).toContain("asked mesh.test/ns/ironmesh-system/sa/host.vm1");
   expect(host.out).toContain("every process there that no Workload names");
@@ -112,7 +112,7 @@ test("a host speaks for its processes of no workload, and plaintext for nobody",
   expect(plaintext.out).toContain("        ipBlocks:\n          - 10.9.9.9");
 });
 
-test("what has no answer says what would", async () => {
+test("an invalid explain query fails with a suggestion", async () => {
   const cases: [words: string[], exitCode: number, message: string][] = [
     [["--from", "bacth", "--to", "shop"], 1, "did you mean batch?"],
     [["--from", "web", "--to", "shpo"], 1, "did you mean shop?"],
@@ -139,7 +139,7 @@ test("what has no answer says what would", async () => {
   }
 });
 
-test("only operators may ask, and only what is asked is taken", async () => {
+test("the explain API requires an operator and rejects unknown or invalid fields", async () => {
   const body = { from: "web", to: "shop" };
   const { registry } = mesh;
   expect((await apiRequest(registry, "POST", "/v1/explain", body)).status).toBe(401);
@@ -171,7 +171,7 @@ test("workloads of one service with the same policies are shown as one", async (
   expect(both.out.split("\n")[0]).toContain("-> twin/a, twin/b port 9000");
 });
 
-test("a client of TLS is asked about by the server name it wants", async () => {
+test("explain evaluates a TLS client by its SNI", async () => {
   const vault = {
     apiVersion: "ironmesh.dev/v1",
     kind: "Workload",

@@ -1,4 +1,5 @@
-// `meshctl grant` against a real server: the grants of a joined host change without a new join, and joining again takes none away.
+// Tests `meshctl grant` against a real server. A host's grants change without a new join, and
+// joining again removes none.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -24,12 +25,12 @@ afterAll(async () => {
 
 const listGrants = async (): Promise<string> => (await meshctl("grant", "list", "vm1")).out;
 
-test("a token for one more service account takes no other from the host", async () => {
+test("joining with a token for another service account keeps the host's existing grants", async () => {
   await mesh.join("vm1", "10.0.0.1", "cache");
   expect(await listGrants()).toMatch(/^vm1 +default\/cache, default\/shop, default\/web$/m);
 });
 
-test("accounts are added, removed and set; what changes nothing says so", async () => {
+test("grants are added, removed and set, and a no-op is reported as unchanged", async () => {
   const change = async (...words: string[]) => {
     const { out } = await meshctl("grant", ...words, "-o", "json");
     const { serviceAccounts, isChanged } = JSON.parse(out);
@@ -68,7 +69,7 @@ test("an endpoint appears with the grant, and apply names the command that makes
   expect((await meshctl("stat")).out).toMatch(/^late +1 /m);
 });
 
-test("what cannot be granted is refused in words", async () => {
+test("grants for an unknown host, of a reserved account or over the limit are rejected", async () => {
   expect(await meshctl("grant", "add", "vm9", "web")).toMatchObject({
     exitCode: 1,
     err: expect.stringContaining('no host "vm9" has joined'),

@@ -1,4 +1,4 @@
-// `meshctl rollout` against a real server that no agent calls.
+// Tests `meshctl rollout` against a real server without agents.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -28,7 +28,7 @@ afterAll(async () => {
   rmSync(directory, { recursive: true });
 });
 
-test("without a Rollout, status says what to do; a wrong name says which there are", async () => {
+test("rollout status suggests a next step if there is no Rollout, and lists Rollouts for a wrong name", async () => {
   expect((await meshctl("rollout", "status")).out).toContain("no rollouts: apply a Rollout");
   await mesh.apply([rollout("page")]);
   const unknown = await meshctl("rollout", "status", "pages");
@@ -40,7 +40,7 @@ test("without a Rollout, status says what to do; a wrong name says which there a
   expect(steered.err).toContain("meshctl rollout status");
 });
 
-test("an operator pauses, promotes and aborts, and reads where it stands", async () => {
+test("pause, promote and abort change a Rollout's state and report it", async () => {
   const { out } = await meshctl("rollout", "status", "page");
   for (const part of [
     "default/page",
@@ -67,7 +67,7 @@ test("an operator pauses, promotes and aborts, and reads where it stands", async
   expect((await meshctl("get", "rollout", "page")).out).toContain("100 %, done");
 });
 
-test("what `meshctl get -o yaml` prints can be applied again, and changes nothing", async () => {
+test("the output of `meshctl get -o yaml` can be applied again, and changes nothing", async () => {
   const { out } = await meshctl("get", "rollout", "page", "-o", "yaml");
   const file = join(directory, "again.yaml");
   await Bun.write(file, out);

@@ -77,13 +77,13 @@ test.each([
   ["token create --host vm1 --label role=*", "must be a label value"],
   ["token create --host vm1 --remove-after 2s", "at least 10 s"],
   ["join --wait", "--token-file"],
-])("`%s` is refused with `%s`", async (line, said) => {
+])("`%s` is rejected with `%s`", async (line, said) => {
   const { exitCode, err } = await run(line);
   expect(err).toContain(said);
   expect(exitCode).toBeGreaterThan(0);
 });
 
-test("join --wait outlasts a file that is missing, empty, unrendered and half written, and never prints the token", async () => {
+test("join --wait waits while the token file is missing, empty, unrendered or partial, and never prints the token", async () => {
   const write = (text: string) => () => writeFileSync(tokenFile, text, { mode: 0o600 });
   const texts = ["", "{{ token }}", token.slice(0, 150), `${token}\r\n`];
   const { code, said } = await wait("a", ...texts.map(write));
@@ -93,7 +93,7 @@ test("join --wait outlasts a file that is missing, empty, unrendered and half wr
   expect(await server.names()).toEqual([await nameOf("a")]);
 });
 
-test("a member takes no second place; a machine with the same hostname gets another name; a full group makes the next wait", async () => {
+test("a member does not join twice, a duplicate hostname gets another name, and a full group makes the next host wait", async () => {
   expect(await wait("a")).toEqual({ code: 0, said: "" });
   expect((await run(joinLine("a"))).out).toContain("is a member already");
   expect((await run(`${joinLine("b")} --name db-1`)).err).toContain("does not match");
@@ -107,7 +107,8 @@ test("a member takes no second place; a machine with the same hostname gets anot
 
 test("a removed host joins again under its name, also after a crash half way; an expelled one does not", async () => {
   const name = await nameOf("c");
-  // While no agent is connected, this looks like a removal for absence.
+  // While no agent is connected, the removal is indistinguishable from an automatic removal of an
+  // absent host.
   expect((await run(`expel ${name}`)).err).toMatch(/can join again.*token revoke [0-9a-f]{12}/);
   expect(await wait("c")).toMatchObject({ code: 0, said: expect.stringContaining(`as ${name}`) });
   renameSync(join(root, "c"), join(root, "c.joined"));
@@ -119,7 +120,7 @@ test("a removed host joins again under its name, also after a crash half way; an
   expect(await wait("c")).toMatchObject({ code: 1, said: expect.stringContaining("expelled") });
 });
 
-test("the join unit reads no link and no pipe that the agent's user has planted", async () => {
+test("the join unit reads no symlink or FIFO that the agent's user has planted", async () => {
   const [marker, elsewhere] = [join(root, "c/expelled"), join(root, "elsewhere")];
   const membership = async () => (await readMembership(join(root, "c"))).is;
   renameSync(marker, elsewhere);

@@ -1,4 +1,5 @@
-// The filters and sides of `meshctl tap`: from its command line, through a real server, to the calls of two data planes in memory.
+// Tests the filters and directions of `meshctl tap`, from the command line through a real server to
+// two in-memory data planes.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -40,7 +41,7 @@ const app: Parameters<typeof serve>[2] = (end, nth) => {
 serve(planes, 8080, app, "10.0.0.2");
 serve(planes, 80);
 
-/** Each call has a path of its own. */
+/** Sends the test requests. Each has a distinct path. */
 function makeCalls(): void {
   const get = (end: TextEnd, path: string, host = "server"): void => {
     end.send(`GET ${path} HTTP/1.1\r\nhost: ${host}\r\nconnection: close\r\n\r\n`);
@@ -57,7 +58,7 @@ function makeCalls(): void {
   get(self.attach(planes.server.dialOut(to, self)), "/self");
 }
 
-/** Answers the first poll of each watch with what this host sees of `makeCalls`. */
+/** Joins a host that responds to the first poll of each tap with its records of `makeCalls`. */
 async function join(name: string, address: string, account: string, host: Host): Promise<void> {
   await control.joinAs(name, address, { speaks: [SPEAKS_WATCHES] }, account);
   const { clock } = planes;
@@ -127,7 +128,7 @@ test.each([
   ["logs", identity("cleint"), HINT],
   ["tap", identity("client", "cluster.local"), HINT],
   ["tap", identity("quite-another"), ""],
-])("%s --from %s warns of the unknown identity, and goes on", async (command, from, hint) => {
+])("%s --from %s warns of the unknown identity and continues", async (command, from, hint) => {
   const { exitCode, err } = await meshctl(command, "server", "--from", from, "--for", "1ms");
   expect(exitCode).toBe(0);
   expect(err).toContain(`warning: --from: no workload or host has the identity ${from}${hint}\n`);
@@ -155,7 +156,7 @@ test.each([
   },
 );
 
-test("a line of text has both identities, or an address or the service for an end without one", async () => {
+test("a tap line has both identities, or the address or service of an end without one", async () => {
   const lines = [...(await tap("server")), ...(await tap("client"))];
   expect(lines.map((line) => line.replace(/ \d+ms/, "").replace(/9:\d+/, "9:PORT"))).toEqual([
     "server-vm default/client -> default/server GET /ok 200",

@@ -1,4 +1,5 @@
-// `meshctl tap` against a real server: roles, audit, and hosts that are away, old or hostile.
+// Tests `meshctl tap` against a real server: roles, audit, and hosts that are unavailable, old or
+// hostile.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -58,7 +59,7 @@ const post = (operator: string, path: string, body: object) =>
 const operator = async (name: string, ...roles: string[]): Promise<string> =>
   (await mesh.request<OperatorResponse>("POST", "/v1/operators", { name, roles })).body.token;
 
-test("a host can neither steer the terminal, nor speak for another host or workload", async () => {
+test("a host's tap records cannot inject terminal escapes or impersonate another host or workload", async () => {
   const call = { workload: "default/web", method: "GET", response_code: 503, duration: 4 };
   records = [
     { ...call, workload: "default/old" },
@@ -110,7 +111,7 @@ test("the output names the hosts that it does not cover", async () => {
   });
 });
 
-test("a tap shows calls to a port of two services, which the agent counts for the first", async () => {
+test("a tap includes requests to a port shared by two services, which the agent attributes to the first", async () => {
   const ports = (targetPort: number) => [{ port: 80, targetPort, protocol: "HTTP" }];
   const services = Object.entries({ one: 7_001, two: 7_001, other: 7_002 }).map(([name, port]) => ({
     name,
@@ -136,7 +137,7 @@ test("a tap shows calls to a port of two services, which the agent counts for th
   ]);
 });
 
-test("only a tap role of the namespace sees calls, the audit has each watch, and a lost role ends it", async () => {
+test("a tap needs the namespace's tap role, is audited, and ends when the role is removed", async () => {
   const otherOperator = await operator("outsider", "write:default", "tap:other");
   for (const kind of ["tap", "logs"])
     expect((await post(otherOperator, "", { ...START, kind })).status).toBe(403);
@@ -183,6 +184,6 @@ test("only an admin reads the headers of providers, and a reader's copy cannot b
   expect(JSON.stringify(body).match(/write the true value/g)).toHaveLength(3);
 });
 
-test("a log directory inside the state directory is refused", () => {
+test("a log directory inside the state directory is rejected", () => {
   expect(() => parseAgentOptions(["--state-dir", "/s", "--log-dir", "/x/../s"])).toThrow("outside");
 });

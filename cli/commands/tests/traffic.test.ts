@@ -1,4 +1,5 @@
-// `edges`, `stat` and `top` against a real server whose hosts tell of traffic over their sessions.
+// Tests `edges`, `stat` and `top` against a real server whose hosts report traffic over their
+// sessions.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -26,7 +27,7 @@ afterAll(async () => {
   rmSync(directory, { recursive: true });
 });
 
-test("before any traffic the tables say why they are empty", async () => {
+test("before any traffic, edges explains its empty table and stat shows no rates", async () => {
   const edges = await meshctl("edges");
   expect(edges).toMatchObject({
     exitCode: 0,
@@ -36,7 +37,7 @@ test("before any traffic the tables say why they are empty", async () => {
   expect(stat.out).toMatch(/^ledger +1 +v1 +0 +- +- /m);
 });
 
-test("edges shows what fails first, with its reason, and ends in 1", async () => {
+test("edges lists failing edges first, with the reason, and exits with 1", async () => {
   const unreachable = { failed: 60, answers: [{ status: 503, flags: "UF", count: 60 }] };
   const bytes = {
     protocol: "tcp",
@@ -65,13 +66,13 @@ test("edges shows what fails first, with its reason, and ends in 1", async () =>
   ]);
 });
 
-test("a failing edge is red where there is colour, and only there", async () => {
+test("a failing edge is red only when colour is enabled", async () => {
   const coloured = await runMeshctl(["edges"], { env, isColour: true });
   expect(coloured.out).toContain("\x1b[31mshop\x1b[39m");
   expect((await meshctl("edges")).out).not.toContain("\x1b");
 });
 
-test("programs get figures, by service and by workload", async () => {
+test("edges and stat print their figures as JSON and YAML", async () => {
   const graph = JSON.parse(
     (await meshctl("edges", "-o", "json", "--workloads", "-w", "1m")).out,
   ) as GraphView;
@@ -89,14 +90,14 @@ test("programs get figures, by service and by workload", async () => {
   expect((await meshctl("stat", "-o", "yaml")).out).toContain("windowSeconds: 60");
 });
 
-test("stat adds up all callers of a service", async () => {
+test("stat sums all clients of a service", async () => {
   const { out } = await meshctl("stat");
   // 600 requests and 60 connections, of which 60 failed.
   expect(out).toMatch(/^ledger +1 +v1 +2 +10\.0\/s +90\.90 %/m);
   expect(out).toMatch(/^web +1 +v1 +0 +- +- /m);
 });
 
-test("top prints as many rounds as asked, and redraws only on a terminal", async () => {
+test("top prints the requested number of rounds, and redraws only on a terminal", async () => {
   const piped = await meshctl("top", "--rounds", "2", "--every", "1", "-w", "60s");
   expect(piped.out.match(/UTC {3}last 60 s/g)).toHaveLength(2);
   expect(piped.out).not.toContain("\x1b");
@@ -104,7 +105,7 @@ test("top prints as many rounds as asked, and redraws only on a terminal", async
   expect(terminal.out.startsWith("\x1b[H\x1b[J")).toBe(true);
 });
 
-test("a window or a round that makes no sense is refused in words", async () => {
+test("an invalid window or interval is rejected", async () => {
   expect(await meshctl("edges", "-w", "5 minutes")).toMatchObject({
     exitCode: 2,
     err: expect.stringContaining("is no window"),
@@ -116,19 +117,19 @@ test("a window or a round that makes no sense is refused in words", async () => 
   expect(await meshctl("top", "--every", "0")).toMatchObject({ exitCode: 2 });
 });
 
-test("a namespace shows its own edges, also those that leave it", async () => {
+test("edges -n shows only the edges of that namespace", async () => {
   expect((await meshctl("edges", "-n", "default")).out.split("\n")).toHaveLength(4);
   expect((await meshctl("edges", "-n", "nowhere")).out).toContain("no traffic was reported yet");
 });
 
-test("a host that tells of another's workload is refused, counted, and shown to who asks", async () => {
+test("a sample for another host's workload is rejected, counted and reported by edges", async () => {
   mesh.pass(5_000);
   await mesh.report("vm1", [sample("shop", "ledger", { failed: 600 })]);
   const { err } = await meshctl("edges");
   expect(err).toContain("1 samples were refused (not its workload)");
 });
 
-test("an edge on which every call is refused has neither success nor failure, and the command that says why", async () => {
+test("an edge with only denied requests has no success rate, and comes with an explain command", async () => {
   mesh.pass(120_000);
   const refused = { answers: [{ status: 403, flags: "-", count: 600 }] };
   await mesh.steady({ vm1: [sample("web", "shop", refused)] });
@@ -143,7 +144,7 @@ test("an edge on which every call is refused has neither success nor failure, an
   expect(await meshctl(...why.split(" ").slice(1))).toMatchObject({ exitCode: 0 });
 });
 
-test("dashboard tells where the page is and whom to trust there, and the token only when asked", async () => {
+test("dashboard prints the URL and CA hash, and the token only with --token", async () => {
   const { url, caSha256, trustBundle } = mesh.registry;
   const printed = await meshctl("dashboard");
   expect(printed).toMatchObject({ exitCode: 0 });

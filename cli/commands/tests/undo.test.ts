@@ -1,4 +1,5 @@
-// The dashboard's changes against a real server: the tests run the command that it shows, word for word.
+// Tests the dashboard's change history against a real server. The tests run the exact undo command
+// that the dashboard shows.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -93,7 +94,7 @@ test("a diff marks a changed secret, and a stale or foreign command changes noth
   expect((await stored()).resources).toEqual(original);
 });
 
-test("a writer undoes only within its namespace, and the audit never shows the kept resources", async () => {
+test("a writer undoes changes only in its namespace, and the audit never shows the stored resources", async () => {
   const roles = { name: "ci", roles: ["write:shop"] };
   const { token } = (await mesh.request<OperatorResponse>("POST", "/v1/operators", roles)).body;
   expect((await change()).notes.join()).toContain("this change wrote none");
@@ -146,7 +147,7 @@ test("a writer restores a removed secret only by undoing its own recent change",
   mesh.jump(-OWN_SECRETS_MS);
 });
 
-test("a change that is too large to keep says so, and is not undone in part", async () => {
+test("a change that is too large to store is marked as such and cannot be undone", async () => {
   const large = policy("large", {});
   const annotations = { noise: randomBytes(50_000).toString("hex") };
   await mesh.apply([{ ...large, metadata: { ...large.metadata, annotations } }]);

@@ -1,6 +1,6 @@
-// The bookstore's programs as text: they are carried inside the executable and written out where the demo runs, because nothing
-// else is certain on the machine.
-// The bundler hands over the file's text, which the type checker does not know of a .ts file: hence the expected errors.
+// The source text of the bookstore's programs. It is embedded in the executable and written out by
+// the demo, which can rely on nothing else on the machine. The bundler imports each .ts file as
+// text, which the type checker does not support; hence the expected errors.
 
 // @ts-expect-error text, not module
 import details from "./details.ts" with { type: "text" };

@@ -1,4 +1,5 @@
-// What is known about a book; `?wait=50` answers after 25 to 75 ms, as with a busy database.
+// Demo app that serves a book's details. `?wait=50` delays the response by 25 to 75 ms, like a busy
+// database.
 import { createServer } from "node:http";
 
 createServer((request, response) => {

@@ -1,4 +1,4 @@
-// Sends back whatever it hears, for as long as the other side likes.
+// Demo app: a TCP echo server.
 import { createServer } from "node:net";
 
 createServer((socket) => {

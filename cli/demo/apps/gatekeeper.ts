@@ -1,4 +1,5 @@
-// An outside authority: who says `x-key: sesame` may pass. Agents ask it by the client's own request, and take 200 for a yes.
+// Demo app: an external authorization (ext_authz) service that allows requests with `x-key:
+// sesame`. Agents forward the client's request to it, and treat 200 as allowed.
 import { createServer } from "node:http";
 
 createServer((request, response) => {

@@ -1,4 +1,5 @@
-// The shop's front page: asks details and reviews by plain names over plain HTTP, as any program would.
+// Demo app: the shop's front page. It calls details and reviews by plain names over plain HTTP,
+// like any ordinary program.
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 
 const DETAILS = process.env["DETAILS_URL"] ?? "http://details:9080";

@@ -1,4 +1,4 @@
-// How many stars each reviewer gave.
+// Demo app that serves each reviewer's star rating.
 import { createServer } from "node:http";
 
 createServer((request, response) => {

@@ -1,4 +1,5 @@
-// What readers say. Version 1 shows no stars; 2 (black) and 3 (red) ask the ratings service for them.
+// Demo app that serves reviews. Version 1 shows no stars. Versions 2 (black) and 3 (red) get them
+// from the ratings service.
 import { createServer, type IncomingMessage } from "node:http";
 import { hostname } from "node:os";
 

@@ -1,3 +1,4 @@
+// Tests the YAML resources that the demo applies.
 import { expect, test } from "bun:test";
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import { HOSTS, UID } from "../parts/layout.ts";

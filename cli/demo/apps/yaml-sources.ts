@@ -1,4 +1,5 @@
-// The demo's resources as text, carried inside the executable and written out so that a reader can open, change and apply them.
+// The demo's example resources as text. They are embedded in the executable and written out, so
+// that users can edit and apply them.
 import bookstore from "../bookstore.yaml" with { type: "text" };
 import canary5050 from "../examples/canary-50-50.yaml" with { type: "text" };
 import canary9010 from "../examples/canary-90-10.yaml" with { type: "text" };

@@ -1,5 +1,5 @@
-// The five agents and the config server: each starts from the same executable, under its own user, with its own directories and no
-// configuration but what its join token tells.
+// Starts and queries the demo's five agents and config server. Each runs the same executable under
+// its own user and directories, configured only by its join token.
 
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
@@ -31,14 +31,14 @@ import { logPath } from "./run-directory.ts";
 import type { Finished } from "./shell.ts";
 import { until } from "./until.ts";
 
-/** What an agent needs beyond an ordinary user: redirect rules and routes, transparent sockets, ports below 1024. */
+/** Capabilities for redirect rules and routes, transparent sockets, and ports below 1024. */
 const AGENT_CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
 
 export const serverStateOf = (): string => `${RUN_DIRECTORY}/${SERVER_HOST}/server`;
 export const stateOf = (host: DemoHost): string => `${RUN_DIRECTORY}/${host.name}/agent`;
 export const adminSocketOf = (host: DemoHost): string => `${stateOf(host)}/admin.sock`;
 
-/** `more`: options of the moment, asked for at each start. */
+/** `more` returns extra options, and is called at each start. */
 export const serverDaemon = (lab: Lab, more: () => readonly string[]): Daemon =>
   new Daemon(async () => {
     const state = await privateDirectory(serverStateOf(), UID.server);
@@ -59,13 +59,13 @@ export const serverDaemon = (lab: Lab, more: () => readonly string[]): Daemon =>
     });
   });
 
-/** Turns a bare host into a member: the one command the onboarding of a host takes. */
+/** Onboards a host with `meshctl join`. Throws on failure. */
 export async function joinHost(lab: Lab, host: DemoHost, token: string): Promise<void> {
   const { code, stdout, stderr } = await tryToJoin(lab, host, token, "agent");
   if (code !== 0) throw new Error(`meshctl join on ${host.name} failed: ${stderr || stdout}`);
 }
 
-/** The same, into a state directory of that name, and whatever comes of it. */
+/** Like joinHost(), but into the named state directory. Returns the outcome instead of throwing. */
 export async function tryToJoin(
   lab: Lab,
   host: DemoHost,
@@ -77,7 +77,7 @@ export async function tryToJoin(
   return lab.run(namespaceOf(host), command, { uid: UID.agent, input: token });
 }
 
-/** `more`: options of the moment, asked for at each start. */
+/** `more` returns extra options, and is called at each start. */
 export const agentDaemon = (lab: Lab, host: DemoHost, more: () => readonly string[]): Daemon =>
   new Daemon(() =>
     lab.spawn(
@@ -95,7 +95,9 @@ export const agentDaemon = (lab: Lab, host: DemoHost, more: () => readonly strin
     ),
   );
 
-/** What an agent says of itself on its admin socket; undefined while there is nobody to ask. */
+/**
+ * Sends a request to an agent's admin socket. Resolves to the body, or undefined on any failure.
+ */
 async function adminRequest(
   host: DemoHost,
   path: string,
@@ -107,7 +109,7 @@ async function adminRequest(
     const reply = await requestOnce({ path: socket }, { method, path, host: "admin" }, 2_000);
     return reply.status === 200 ? reply.body : undefined;
   } catch {
-    return undefined; // it is starting, or was stopped: the caller asks again or says so
+    return undefined; // it is starting or stopped; the caller retries or reports it
   }
 }
 
@@ -123,7 +125,7 @@ export async function agentCertificates(host: DemoHost): Promise<readonly AgentC
   const body = await adminRequest(host, ADMIN_PATHS.certificates);
   return body === undefined ? [] : (JSON.parse(body) as readonly AgentCertificate[]);
 }
-/** Makes one of its data threads throw or stall. */
+/** Makes one of the agent's data threads throw or stall. */
 export async function injectThreadFault(
   host: DemoHost,
   thread: number,
@@ -147,7 +149,9 @@ export async function isAgentReady(host: DemoHost): Promise<boolean> {
 export const agentMetrics = (host: DemoHost): Promise<string | undefined> =>
   adminRequest(host, ADMIN_PATHS.metrics);
 
-/** Makes the machine's own meshctl an operator of the demo's mesh: the context that every printed command uses. */
+/**
+ * Logs the machine's own meshctl in to the demo's mesh. Every printed command uses that context.
+ */
 export async function logInAsOperator(operator: Operator, port: number): Promise<void> {
   const log = logPath("server");
   const isListening = (): boolean => /^config server /m.test(readFileSync(log, "utf8"));

@@ -1,4 +1,5 @@
-// A real Consul in the demo: one server on the config server's host, reached over loopback as a Consul agent on each host is.
+// Runs a real Consul in the demo: one server on the config server's host, reached over loopback
+// like a local Consul agent.
 import { writeFileSync } from "node:fs";
 import { hostNamed, namespaceOf, RUN_DIRECTORY, SERVER_HOST, UID } from "../parts/layout.ts";
 import { Daemon } from "./daemon.ts";
@@ -8,7 +9,7 @@ import { logPath } from "./run-directory.ts";
 import { until } from "./until.ts";
 
 export const CONSUL_ADDRESS = "http://127.0.0.1:8500";
-/** What the config server is started with. */
+/** The config server's options for this Consul. */
 export const ON_CONSUL = ["--registry", "consul", "--consul-address", CONSUL_ADDRESS];
 const READY_WITHIN_MS = 20_000;
 
@@ -16,11 +17,11 @@ const HOW_TO_GET_ONE =
   "run `bash .ci/consul` in Ironmesh's sources, which fetches Debian's, or install one, and name its file in IRONMESH_CONSUL or put it on the PATH";
 export const NO_CONSUL = `A mesh on Consul needs a Consul, and there is none here: ${HOW_TO_GET_ONE}.`;
 
-/** The file of a Consul on this machine. */
+/** Path of the Consul executable on this machine, if any. */
 export const findConsul = (): string | undefined =>
   process.env["IRONMESH_CONSUL"] || pathOf("consul");
 
-/** Its data outlive it: started again it has what it had. */
+/** Its data directory persists across restarts. */
 export const consulDaemon = (lab: Lab): Daemon =>
   new Daemon(async () => {
     const directory = `${RUN_DIRECTORY}/${SERVER_HOST}/consul`;
@@ -34,7 +35,7 @@ export const consulDaemon = (lab: Lab): Daemon =>
     });
   });
 
-/** It serves once it has a leader, which is itself. */
+/** Waits until Consul has elected itself leader and serves requests. */
 export const untilConsulServes = (lab: Lab): Promise<void> =>
   until("Consul", READY_WITHIN_MS, async () => {
     const command = [CONSUL_IN_HOST, "kv", "get", "-keys", `-http-addr=${CONSUL_ADDRESS}`, ""];
@@ -42,7 +43,7 @@ export const untilConsulServes = (lab: Lab): Promise<void> =>
     return code === 0 && stderr === "";
   });
 
-/** Consul's own command, on its host; its output. */
+/** Runs the consul CLI on its host and returns the output. Throws on failure. */
 export async function runConsul(lab: Lab, ...args: readonly string[]): Promise<string> {
   const command = [CONSUL_IN_HOST, ...args.slice(0, 2), `-http-addr=${CONSUL_ADDRESS}`];
   const done = await lab.run(where(), [...command, ...args.slice(2)], { uid: UID.consul });
@@ -60,7 +61,7 @@ const configOf = (dataDirectory: string) => ({
   bind_addr: "127.0.0.1",
   client_addr: "127.0.0.1",
   ports: { http: 8500, grpc: -1, dns: -1, serf_wan: -1 },
-  // Fast elections, and a service manager's stop is no farewell.
+  // Fast elections. SIGTERM must not make it leave the cluster.
   performance: { raft_multiplier: 1 },
   leave_on_terminate: false,
   disable_update_check: true,

@@ -1,8 +1,8 @@
-// A long-lived process of the mesh as the service manager of its host would hold it: started, stopped, started again when it died.
+// Starts, stops and restarts one long-running demo process, as its host's service manager would.
 import type { ChildProcess } from "node:child_process";
 import { readFileSync } from "node:fs";
 
-/** How long an end that was asked for may take: the longest drain and a little. */
+/** Timeout for a requested stop: slightly more than the longest drain. */
 const ENDS_WITHIN_MS = 15_000;
 const POLL_INTERVAL_MS = 2;
 
@@ -10,7 +10,7 @@ export class Daemon {
   readonly #spawn: () => ChildProcess | Promise<ChildProcess>;
   #pid: number | undefined;
 
-  /** `spawn`: its pid must be the program's own. */
+  /** The pid of the process from `spawn` must be the program's own, not a wrapper's. */
   constructor(spawn: () => ChildProcess | Promise<ChildProcess>) {
     this.#spawn = spawn;
   }
@@ -20,19 +20,22 @@ export class Daemon {
     return this.#pid;
   }
 
-  /** Returns when it was started, by the machine's clock: it serves later. */
+  /** Resolves to the wall-clock time of the start. The process serves later. */
   async start(): Promise<number> {
     const startedAtMs = Date.now();
     this.#pid = (await this.#spawn()).pid;
     return startedAtMs;
   }
 
-  /** It goes on as that process. */
+  /** Tracks a successor process from now on. */
   track(pid: number): void {
     this.#pid = pid;
   }
 
-  /** kill -9, and started again as soon as it is gone, as systemd does with Restart=always. By the machine's clock. */
+  /**
+   * Sends SIGKILL and restarts as soon as the process is gone, like systemd's Restart=always. The
+   * times are wall-clock times.
+   */
   async crash(): Promise<{ readonly killedAtMs: number; readonly goneAtMs: number }> {
     const killedAtMs = await this.stop("SIGKILL");
     const goneAtMs = Date.now();
@@ -44,7 +47,10 @@ export class Daemon {
     if (this.#pid !== undefined) process.kill(this.#pid, signal);
   }
 
-  /** Ends it; it stays away until start(). Resolves, once it is gone, to when it was told, by the machine's clock. */
+  /**
+   * Stops the process until start(). Once it is gone, resolves to the wall-clock time at which the
+   * signal was sent.
+   */
   async stop(signal: "SIGTERM" | "SIGKILL"): Promise<number> {
     const pid = this.#pid;
     if (pid === undefined) throw new Error("it does not run");
@@ -59,7 +65,7 @@ export class Daemon {
   }
 }
 
-/** A zombie runs no more, whenever its parent looks. */
+/** A zombie counts as not running, even before its parent reaps it. */
 export function isRunning(pid: number): boolean {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, "utf8");

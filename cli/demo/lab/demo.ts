@@ -1,4 +1,5 @@
-// The demo from nothing to a page and back to nothing: hosts, config server, agents, bookstore, forwarders.
+// Sets up and tears down the whole demo: hosts, config server, agents, bookstore and port
+// forwarders.
 
 import { cpSync, existsSync, mkdtempSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -30,7 +31,7 @@ import { LOGS, logPath, writeRunDirectory } from "./run-directory.ts";
 import { until } from "./until.ts";
 import { untilWholePage } from "./whole-page.ts";
 
-/** Service accounts each host may hold: what its programs are declared as in bookstore.yaml, and nothing else. */
+/** The service accounts that a host may hold: exactly those of its programs in bookstore.yaml. */
 export const grantOf = (host: DemoHost): readonly string[] =>
   host.programs.map((name) => `default/${name.replace(/-v[0-9]+$/, "")}`);
 
@@ -41,21 +42,24 @@ export class Demo {
   readonly operator: Operator;
   readonly #progress: Progress;
   readonly #forwarders: Forwarder[] = [];
-  /** Whoever lets one die says so here, or it is taken for running. */
+  /** Stop processes only through their Daemon, or they still count as running. */
   readonly server: Daemon;
-  /** What the config server is started with beside where it is. */
+  /** Extra options for the config server's next start. */
   serverOptions: readonly string[] = [];
-  /** The same for agents. */
+  /** Extra options for the agents' next start. */
   agentOptions: readonly string[] = [];
-  /** Keeps the mesh's state, where the demo was made on one. */
+  /** Stores the mesh's state, if the demo runs on Consul. */
   readonly consul: Daemon | undefined;
   /** The config server's port on this machine's 127.0.0.1. */
   serverPort = 0;
   readonly #agents: ReadonlyMap<string, Daemon>;
-  /** Tokens the hosts joined with; each has been used. */
+  /** The hosts' join tokens, all already used. */
   readonly tokens = new Map<string, string>();
 
-  /** `contextsFile`: see Operator. `consul`: the file of a Consul to keep the mesh in. `deno`: what the mesh runs under. */
+  /**
+   * For `contextsFile`, see Operator. `consul` is the path of a Consul executable to store the mesh
+   * in. `deno` runs the mesh under Deno.
+   */
   constructor(
     meshctl: readonly string[],
     progress: Progress,
@@ -86,7 +90,10 @@ export class Demo {
     return agent;
   }
 
-  /** Everything, up to the first page that shows details and reviews. Returns its URL on this machine. */
+  /**
+   * Starts everything, and waits for the first page with details and reviews. Returns its URL on
+   * this machine.
+   */
   async start(onLabUp: () => Promise<void> = () => Promise.resolve()): Promise<string> {
     const log = (text: string): void => {
       if (this.lab.isDown) throw new Error("the demo was interrupted");
@@ -131,17 +138,17 @@ export class Demo {
     log("asking for the first page");
     const { port } = await this.#openPage();
     const url = `http://127.0.0.1:${port}/productpage`;
-    // The apps may still be starting, which is no fault of the mesh.
+    // The apps may still be starting, which is not the mesh's fault.
     await untilWholePage("the first page", url, 15_000);
     return url;
   }
 
-  /** As when the plug is pulled: the cable is dead, then every process ends without a word. */
+  /** Simulates a power loss: the link goes down, then every process is killed. */
   powerOff(host: DemoHost): Promise<void> {
     return this.lab.crash(host);
   }
 
-  /** The host boots: network, programs, and, when these listen, its agent. */
+  /** Boots the host: network, then programs, then its agent once they listen. */
   async powerOn(host: DemoHost): Promise<void> {
     await this.lab.plugIn(host);
     startPrograms(this.lab, host);
@@ -154,7 +161,7 @@ export class Demo {
     await until(`the agent of ${host.name}`, 15_000, () => isAgentReady(host));
   }
 
-  /** Copies the logs to where they outlive the demo. */
+  /** Copies the logs to a directory that outlives the demo. */
   keepLogs(): void {
     const directory = mkdtempSync(join(tmpdir(), "ironmesh-demo-logs-"));
     cpSync(LOGS, directory, { recursive: true });
@@ -164,10 +171,10 @@ export class Demo {
   async stop(): Promise<void> {
     for (const forwarder of this.#forwarders) forwarder.close();
     await this.lab.down();
-    await removeLab(); // what a start under way made meanwhile
+    await removeLab(); // removes anything that a concurrent start created
   }
 
-  /** The config server on this machine's 127.0.0.1, and an operator who is logged in to it. */
+  /** Forwards the config server to this machine's 127.0.0.1, and logs the operator in. */
   async #openServer(): Promise<void> {
     const target = `${addressOf(hostNamed(SERVER_HOST))}:15010`;
     const { port } = await this.#bridge(hostNamed(SERVER_HOST), "server", target, 15010);
@@ -176,7 +183,7 @@ export class Demo {
   }
 
   #openPage(): Promise<Forwarder> {
-    // Not 127.0.0.1: the page is asked for as another host's user would, at the host's own address.
+    // Use the host's own address rather than 127.0.0.1, like a client on another host.
     const { host, port } = inboundTarget(hostOf("productpage"));
     const target = `${host}:${port}`;
     return this.#bridge(hostOf("productpage"), "page", target, HTTP_PORT);

@@ -1,23 +1,24 @@
-// The demo's mesh under Deno (`meshctl demo --runtime deno`): config server and agents run from the bundle that `bun build.ts --runtime deno`
-// makes of the same sources. What is not the mesh (programs, load, the operator's commands) stays with the executable.
+// Runs the demo's mesh under Deno (`meshctl demo --runtime deno`). The config server and agents use
+// the bundle that `bun build.ts --runtime deno` builds from the same sources. The apps, the load
+// and the operator's commands still use the executable.
 import { cpSync, existsSync } from "node:fs";
 import { RUN_DIRECTORY } from "../parts/layout.ts";
 
 export interface DenoMesh {
-  /** The file of a Deno on this machine. */
+  /** Path of the Deno executable on this machine. */
   readonly runtime: string;
   /** The bundle's directory. */
   readonly bundle: string;
 }
 
-/** Where they appear inside every host. */
+/** Paths inside every host. */
 export const DENO_IN_HOST = `${RUN_DIRECTORY}/bin/deno`;
 const BUNDLE_IN_HOST = `${RUN_DIRECTORY}/deno`;
 
 const HOW_TO_GET_ONE =
   "run `IRONMESH_DENO=$(bash .ci/deno)`, `export IRONMESH_DENO` and `bun build.ts --runtime deno` in Ironmesh's sources, and the demo from there";
 
-/** Or what is missing, in words. */
+/** Returns the runtime and bundle, or a message that names the missing part. */
 export function findDeno(): DenoMesh | string {
   const runtime = process.env["IRONMESH_DENO"];
   const bundle = process.env["IRONMESH_DENO_BUNDLE"] ?? "dist/deno";
@@ -31,8 +32,10 @@ export function findDeno(): DenoMesh | string {
 export const copyBundle = ({ bundle }: DenoMesh): void =>
   cpSync(bundle, BUNDLE_IN_HOST, { recursive: true });
 
-/** Nothing that Deno compiles is kept: agents and server have no directory in common that they may write. A directory that is not
- *  there would be made, as root anywhere. */
+/**
+ * Disables Deno's cache, because agents and server share no writable directory. DENO_DIR is not a
+ * missing path, because root would create it.
+ */
 export const DENO_COMMAND: readonly string[] = [
   "env",
   "DENO_DIR=/dev/null",

@@ -1,5 +1,6 @@
-// How the demo starts further processes of itself. The executable is the only thing that is certain on the machine, so it is also
-// the interpreter of the bookstore's scripts (BUN_BE_BUN), and of the demo's own helpers (`meshctl demo part NAME`).
+// How the demo starts more processes of its own executable. Nothing else is guaranteed on the
+// machine, so it also interprets the bookstore's scripts (BUN_BE_BUN) and runs the demo's helpers
+// (`meshctl demo part NAME`).
 
 /** Arguments that start meshctl: the compiled executable alone, or the runtime with the source file. */
 export function meshctlCommand(): readonly string[] {
@@ -7,5 +8,5 @@ export function meshctlCommand(): readonly string[] {
   return script.startsWith("/$bunfs/") ? [process.execPath] : [process.execPath, script];
 }
 
-/** Environment under which the executable runs a script file as a plain runtime would. */
+/** Environment that makes the executable run a script file like a plain runtime. */
 export const SCRIPT_ENVIRONMENT = { BUN_BE_BUN: "1" };

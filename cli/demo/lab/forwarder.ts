@@ -1,4 +1,4 @@
-// The machine's end of the bridge: a port on 127.0.0.1 that leads into a host of the lab (see parts/relay.ts).
+// Forwards a port on this machine's 127.0.0.1 into a demo host. The other end is parts/relay.ts.
 import { type AddressInfo, connect, createServer, type Server } from "node:net";
 import { join } from "../parts/relay.ts";
 
@@ -7,7 +7,7 @@ export interface Forwarder {
   close(): void;
 }
 
-/** Prefers the port asked for, so that URLs look as in every tutorial, and takes any other when it is taken. */
+/** Prefers `preferredPort`, so that URLs match the tutorials. Falls back to any free port. */
 export async function openForwarder(preferredPort: number, path: string): Promise<Forwarder> {
   const server = createServer({ allowHalfOpen: true }, (near) =>
     join(near, connect({ path, allowHalfOpen: true })),

@@ -1,6 +1,7 @@
-// Hosts out of kernel namespaces: each has a network of its own behind one router, a host name, and a view of /etc in which
-// resolv.conf is an ordinary file that names a resolver on the router. The machine's own network is never touched: both ends
-// of every cable are made inside namespaces. All names begin with PREFIX, so whatever a killed demo left can be found and removed.
+// Simulates hosts with kernel namespaces. Each has its own network behind one router, a host name,
+// and a view of /etc whose resolv.conf names a resolver on the router. The machine's own network is
+// untouched, because both ends of every veth are inside namespaces. All names start with PREFIX, so
+// that a killed demo's leftovers can be found and removed.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import {
@@ -29,7 +30,10 @@ import { IS_ROOTLESS } from "../parts/privileges.ts";
 import { copyBundle, DENO_COMMAND, DENO_IN_HOST, type DenoMesh } from "./deno.ts";
 import { run, runOrThrow } from "./shell.ts";
 
-/** Where the executable appears inside every host: its own place may be closed to other users (/root). */
+/**
+ * The executable's path inside every host. Its real location may be inaccessible to other users
+ * (/root).
+ */
 export const EXECUTABLE_IN_HOST = `${RUN_DIRECTORY}/bin/meshctl`;
 export const CONSUL_IN_HOST = `${RUN_DIRECTORY}/bin/consul`;
 
@@ -38,16 +42,16 @@ const TCP_LISTEN = "0A";
 
 export interface ProcessOptions {
   readonly uid: number;
-  /** Capabilities it starts with and hands to its children, as `net_admin`. */
+  /** Ambient capabilities, which its children inherit, such as `net_admin`. */
   readonly capabilities?: readonly string[];
   readonly env?: { readonly [name: string]: string };
-  /** Appended to; default: thrown away unless `stdio` pipes. */
+  /** File to append output to. By default output is discarded, unless `stdio` is `pipe`. */
   readonly log?: string;
   readonly stdio?: "log" | "pipe";
 }
 
 export class Lab {
-  /** Namespace -> the process that keeps its mount and host-name namespaces alive. */
+  /** For each network namespace, the process that keeps its mount and UTS namespaces alive. */
   readonly #holders = new Map<string, ChildProcess>();
   readonly #children = new Set<ChildProcess>();
   readonly #meshctl: readonly string[];
@@ -56,25 +60,27 @@ export class Lab {
   #isUp: Promise<void> = Promise.resolve();
   #isDown = false;
 
-  /** `meshctl`: the command that starts it on this machine; its first word is the file that hosts get to see. `consul`: a file
-   *  that they get to see too. `deno`: what the mesh runs under instead. */
+  /**
+   * `meshctl` is the command that starts it on this machine; its first element is mounted into the
+   * hosts. So is `consul`, an executable's path. `deno` runs the mesh under Deno instead.
+   */
   constructor(meshctl: readonly string[], consul?: string, deno?: DenoMesh) {
     this.#meshctl = meshctl;
     this.#consul = consul;
     this.#deno = deno;
   }
 
-  /** meshctl as the mesh's programs are started inside a host. */
+  /** The command that runs meshctl for the mesh inside a host. */
   meshctl(...args: readonly string[]): readonly string[] {
     return this.#deno === undefined ? this.demoExecutable(...args) : [...DENO_COMMAND, ...args];
   }
 
-  /** The executable that runs the demo, inside a host. */
+  /** The command that runs the demo's own executable inside a host. */
   demoExecutable(...args: readonly string[]): readonly string[] {
     return [EXECUTABLE_IN_HOST, ...this.#meshctl.slice(1), ...args];
   }
 
-  /** Being taken down, or gone: nothing is started in it any more. */
+  /** True once teardown has begun. Nothing can be started any more. */
   get isDown(): boolean {
     return this.#isDown;
   }
@@ -103,7 +109,10 @@ export class Lab {
     copyBundle(this.#deno);
   }
 
-  /** Starts a program inside a host (or ROUTER). Its pid is the program's own: every wrapper replaces itself. */
+  /**
+   * Starts a program inside a host (or ROUTER). The pid is the program's own, because every wrapper
+   * execs.
+   */
   spawn(namespace: string, command: readonly string[], options: ProcessOptions): ChildProcess {
     const log = options.log === undefined ? "ignore" : openSync(options.log, "a", 0o644);
     const piped = options.stdio === "pipe";
@@ -125,7 +134,7 @@ export class Lab {
     return child;
   }
 
-  /** Runs a command inside a host to its end. */
+  /** Runs a command inside a host to completion. */
   run(
     namespace: string,
     command: readonly string[],
@@ -137,7 +146,10 @@ export class Lab {
     );
   }
 
-  /** Cuts a host's cable and kills all it runs. What keeps its namespaces stays, as a machine without power does. */
+  /**
+   * Takes a host's link down and kills its processes. The namespace holder survives, like a machine
+   * without power.
+   */
   async crash(host: DemoHost): Promise<void> {
     const namespace = namespaceOf(host);
     await runOrThrow(["ip", "-n", namespace, "link", "set", "eth0", "down"]);
@@ -148,7 +160,7 @@ export class Lab {
     }
   }
 
-  /** The cable, and what the kernel forgot of its addresses and routes. */
+  /** Brings the link up, and restores the addresses and routes that the kernel dropped. */
   async plugIn(host: DemoHost): Promise<void> {
     const own = namespaceOf(host);
     const lines = [
@@ -161,7 +173,7 @@ export class Lab {
     await runOrThrow(["sh", "-e"], { input: `${lines.join("\n")}\n` });
   }
 
-  /** TCP, either family. */
+  /** Listening TCP ports of both address families. */
   async listeningPorts(host: DemoHost): Promise<readonly number[]> {
     const files = ["/proc/net/tcp", "/proc/net/tcp6"];
     const { stdout } = await this.run(namespaceOf(host), ["cat", ...files], { uid: 0 });
@@ -172,8 +184,10 @@ export class Lab {
     });
   }
 
-  /** Another file lies where the hosts' executable lay: the same program, as a package manager would have replaced it. What runs goes on
-   *  with the old one. */
+  /**
+   * Replaces the hosts' executable by a copy, as a package manager would. Running processes retain
+   * the old file.
+   */
   async replaceExecutable(): Promise<void> {
     const file = `${RUN_DIRECTORY}/bin/meshctl.replaced`;
     await runOrThrow(["cp", "--reflink=auto", this.#meshctl[0] ?? "", file]);
@@ -192,7 +206,7 @@ export class Lab {
 
   async down(): Promise<void> {
     this.#isDown = true;
-    await this.#isUp.catch(() => undefined); // half a lab is removed as a whole one
+    await this.#isUp.catch(() => undefined); // a half-built lab is removed like a complete one
     for (const child of this.#children) child.kill("SIGKILL");
     await removeLab();
   }
@@ -207,7 +221,7 @@ export class Lab {
 
   async #hold(namespace: string): Promise<void> {
     const name = namespace.slice(PREFIX.length);
-    // `ip netns exec` makes the mount namespace and lays /etc/netns/NAME over /etc.
+    // `ip netns exec` creates the mount namespace and overlays /etc/netns/NAME on /etc.
     const script = `hostname ${name}; mount --bind "$1" ${EXECUTABLE_IN_HOST}; [ -z "$2" ] || mount --bind "$2" ${CONSUL_IN_HOST}; [ -z "$3" ] || mount --bind "$3" ${DENO_IN_HOST}; echo ready; exec sleep infinity`;
     const args = ["netns", "exec", namespace, "unshare", "--uts", "sh", "-ec", script, "sh"];
     const files = [this.#meshctl[0], this.#consul, this.#deno?.runtime];
@@ -254,7 +268,7 @@ function networkScript(): string {
     `ip netns add ${ROUTER}`,
     ...HOSTS.map((host) => `ip netns add ${namespaceOf(host)}`),
   ];
-  // Duplicate address detection would lose the first seconds of IPv6; there is nobody to collide with.
+  // Duplicate address detection would delay IPv6 by seconds, and no collision is possible here.
   const settings =
     "[ ! -d /proc/sys/net/ipv6 ] || for f in all default; do echo 0 > /proc/sys/net/ipv6/conf/$f/accept_dad; done";
   const forwarding =
@@ -281,7 +295,7 @@ function networkScript(): string {
   return `${lines.join("\n")}\n`;
 }
 
-/** Removes every namespace, process and file of a demo, whoever made it. Nothing to remove is fine. */
+/** Removes every namespace, process and file of any demo, including an earlier one. Idempotent. */
 export async function removeLab(): Promise<void> {
   if (IS_ROOTLESS) return rmSync(RUN_DIRECTORY, { recursive: true, force: true });
   const left = names("/run/netns").filter((name) => name.startsWith(PREFIX));
@@ -296,7 +310,7 @@ function killIfThere(pid: number): void {
   try {
     process.kill(pid, "SIGKILL");
   } catch {
-    // it ended by itself meanwhile
+    // it has already exited
   }
 }
 
@@ -318,7 +332,7 @@ function names(directory: string): readonly string[] {
   }
 }
 
-/** Gives a directory of the demo to the user whose state it will hold. */
+/** Creates a directory (mode 0700) owned by `uid`, and returns its path. */
 export async function privateDirectory(path: string, uid: number): Promise<string> {
   mkdirSync(path, { recursive: true, mode: 0o700 });
   if (!IS_ROOTLESS) await runOrThrow(["chown", `${uid}:${uid}`, path]);

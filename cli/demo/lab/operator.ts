@@ -1,16 +1,16 @@
-// The demo's operator: does everything through the same commands a person would paste, against the config server inside the lab.
+// Drives the demo's config server through the same meshctl commands that a user would run.
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { type ExampleName, examplePath } from "./run-directory.ts";
 import { type Finished, run } from "./shell.ts";
 
-/** Name of the CLI context that the demo makes. */
+/** Name of the CLI context that the demo creates. */
 export const CONTEXT = "demo";
 
 export class Operator {
   readonly #meshctl: readonly string[];
   readonly #env: { readonly [name: string]: string };
 
-  /** `contextsFile`: undefined leaves the context where the operator's own commands look for it. */
+  /** Without `contextsFile`, the context is stored in the user's default file. */
   constructor(meshctl: readonly string[], contextsFile: string | undefined) {
     this.#meshctl = meshctl;
     this.#env = {
@@ -20,7 +20,7 @@ export class Operator {
     };
   }
 
-  /** The command as a person would paste it. */
+  /** The meshctl command as a user would paste it. */
   commandLine(): string {
     return this.#meshctl.join(" ");
   }
@@ -39,7 +39,10 @@ export class Operator {
     await this.runOrThrow("apply", "-f", examplePath(name));
   }
 
-  /** Also waits until every agent that the file concerns runs it. `reachedMs` counts from the server's answer, `waitedMs` from the start. */
+  /**
+   * Applies the file, and waits until every affected agent runs it. `reachedMs` counts from the
+   * server's response, `waitedMs` from the start.
+   */
   async applyAndWait(name: ExampleName): Promise<{ reachedMs: number; waitedMs: number }> {
     const startedMs = performance.now();
     const { code, stderr } = await this.run("apply", "-f", examplePath(name), "--wait");
@@ -49,7 +52,7 @@ export class Operator {
     return { reachedMs: Number(reachedMs), waitedMs: Math.round(performance.now() - startedMs) };
   }
 
-  /** Whether every host is connected and runs all that concerns it of the newest version. */
+  /** Whether every host is connected and up to date with the latest version. */
   async areAllCurrent(): Promise<boolean> {
     const { version, hosts } = await this.status();
     return hosts.every(({ isConnected, ackedVersion }) => isConnected && ackedVersion === version);

@@ -1,4 +1,5 @@
-// The bookstore's programs and the demo's own helpers, each started inside its host under its own user.
+// Starts the bookstore's programs and the demo's helpers, each inside its host and under its own
+// user.
 
 import type { ChildProcess } from "node:child_process";
 import {
@@ -47,7 +48,7 @@ export function startPrograms(lab: Lab, host: DemoHost): void {
 export const portsOf = (host: DemoHost): readonly number[] =>
   PROGRAMS.filter(({ name }) => host.programs.includes(name)).map(({ port }) => port);
 
-/** `env` is for tests without a mesh, which have to say where everybody is. */
+/** `env` is for tests without a mesh, which must supply the other programs' addresses. */
 export function startProgram(
   lab: Lab,
   program: Program,
@@ -68,7 +69,7 @@ export function startProgram(
   });
 }
 
-/** The outside authority of one step; it runs on no host otherwise. */
+/** Starts the ext_authz service, which only one step uses. */
 export const startGatekeeper = (lab: Lab): ChildProcess =>
   lab.spawn(namespaceOf(hostOf("echo")), [EXECUTABLE_IN_HOST, `${APPS}/gatekeeper.ts`], {
     uid: UID.gatekeeper,
@@ -93,7 +94,7 @@ export function startResolver(lab: Lab): ChildProcess {
   });
 }
 
-/** The visitor's load; its counts come as JSON lines on stdout. */
+/** Starts the visitor's load generator, which prints its counts as JSON lines on stdout. */
 export function startLoad(lab: Lab, rate: number): ChildProcess {
   const config: LoadConfig = {
     page: outboundTarget(hostOf("visitor"), UID.visitor, { host: "productpage", port: HTTP_PORT }),

@@ -1,3 +1,4 @@
+// Tests the demo's progress output.
 import { expect, test } from "bun:test";
 import type { WriteStream } from "node:tty";
 import { Progress } from "./progress.ts";

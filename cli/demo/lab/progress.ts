@@ -1,4 +1,4 @@
-// What the demo says while it works: one line that changes on a terminal, plain lines elsewhere.
+// The demo's progress output: one self-replacing line on a terminal, and plain lines elsewhere.
 import type { WriteStream } from "node:tty";
 import { stripVTControlCharacters } from "node:util";
 import colors from "picocolors";
@@ -14,7 +14,10 @@ export class Progress {
     this.#out = out;
   }
 
-  /** What is being done now. On a terminal it replaces what was said before. Elsewhere a repeated step is written once. */
+  /**
+   * Shows the current activity. On a terminal it replaces the previous line. Elsewhere a repeated
+   * step is written once.
+   */
   step(text: string): void {
     if (this.#isClosed) return;
     if (!this.#out.isTTY) {
@@ -26,7 +29,7 @@ export class Progress {
     this.#hasLine = true;
   }
 
-  /** A state that replaces the last one, for as long as it takes. */
+  /** Shows a status line that replaces the previous one. */
   status(text: string): void {
     if (this.#isClosed) return;
     if (!this.#out.isTTY) return void this.#out.write(`${text}\n`);
@@ -34,7 +37,7 @@ export class Progress {
     this.#hasLine = true;
   }
 
-  /** Something that stays. */
+  /** Prints a permanent line. */
   line(text: string): void {
     if (this.#isClosed) return;
     this.clear();
@@ -46,7 +49,7 @@ export class Progress {
     this.#hasLine = false;
   }
 
-  /** Says no more: what is still under way ends without a word. */
+  /** Suppresses all further output. */
   close(): void {
     this.#isClosed = true;
   }
@@ -54,7 +57,7 @@ export class Progress {
   elapsedMs(): number {
     return performance.now() - this.#startedMs;
   }
-  /** A line that wraps cannot be replaced: one that is too long is cut, and loses its colours. */
+  /** Truncates a long line and strips its colours, because a wrapped line cannot be replaced. */
   #oneLine(text: string): string {
     const plain = stripVTControlCharacters(text);
     const width = (this.#out.columns || 80) - 1;

@@ -1,4 +1,4 @@
-// What the demo needs from the machine, each lack told in one sentence with its remedy.
+// Checks the demo's prerequisites on this machine.
 
 import { accessSync, constants, lstatSync } from "node:fs";
 import { delimiter, join } from "node:path";
@@ -16,7 +16,7 @@ const TOOLS: readonly { readonly name: string; readonly from: string }[] = [
   { name: "mount", from: "mount" },
 ];
 
-/** One sentence for everything that is missing; empty: the demo can run here. */
+/** One sentence with a remedy for each missing prerequisite. Empty if the demo can run. */
 export async function missingRequirements(): Promise<string[]> {
   if (process.platform !== "linux")
     return ["The demo needs Linux: it makes its hosts from network namespaces."];
@@ -52,7 +52,7 @@ export function missingRootlessRequirements(needsConsul: boolean): string[] {
   return missing;
 }
 
-/** `su` and some services leave root without the places where its tools are. */
+/** `su` and some services leave the system directories out of root's PATH. */
 export function addSystemPaths(): void {
   process.env["PATH"] = `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin:/usr/bin:/bin`;
 }

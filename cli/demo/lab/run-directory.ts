@@ -1,5 +1,6 @@
-// What a demo leaves on disk while it runs, all under RUN_DIRECTORY: the programs' scripts, the resources to try, logs, each host's
-// state, and who made it. A second demo refuses to start beside a living one and clears away a dead one.
+// Manages RUN_DIRECTORY, which holds a running demo's scripts, example resources, logs, host state
+// and owner pid. A second demo does not start while one is running, and removes the files of a dead
+// one.
 
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { APP_SOURCES } from "../apps/app-sources.ts";
@@ -10,7 +11,7 @@ import { IS_ROOTLESS } from "../parts/privileges.ts";
 export type { ExampleName } from "../apps/yaml-sources.ts";
 
 const OWNER_FILE = `${RUN_DIRECTORY}/demo.json`;
-/** Where `meshctl demo` keeps what a person may want to open and apply. */
+/** Example resources for users to open and apply. */
 export const EXAMPLES = `${RUN_DIRECTORY}/examples`;
 export const APPS = `${RUN_DIRECTORY}/apps`;
 export const LOGS = `${RUN_DIRECTORY}/logs`;
@@ -19,17 +20,17 @@ export const logPath = (name: string): string => `${LOGS}/${name}.log`;
 
 interface Owner {
   readonly pid: number;
-  /** In clock ticks since boot: a pid alone may have been given to somebody else. */
+  /** Start time in clock ticks since boot, because a pid alone may have been reused. */
   readonly startedAt: string;
 }
 
-/** The process that runs a demo on this machine now, if one does. */
+/** The pid of the demo that is running on this machine, if any. */
 export function runningDemo(): number | undefined {
   try {
     const owner = JSON.parse(readFileSync(OWNER_FILE, "utf8")) as Owner;
     return startedAt(owner.pid) === owner.startedAt ? owner.pid : undefined;
   } catch {
-    return undefined; // no demo, or one that died before it wrote its name: nothing lives
+    return undefined; // no demo, or one that died before it wrote the file
   }
 }
 
@@ -45,7 +46,10 @@ export function writeRunDirectory(): void {
     writeFileSync(`${EXAMPLES}/${file}`, text);
 }
 
-/** Field 22 of /proc/PID/stat; the name before it may hold spaces and ends with the last parenthesis. */
+/**
+ * Field 22 of /proc/PID/stat. The name before it may contain spaces, and ends at the last
+ * parenthesis.
+ */
 function startedAt(pid: number): string {
   const stat = readFileSync(`/proc/${pid}/stat`, "utf8");
   return stat.slice(stat.lastIndexOf(")") + 2).split(" ")[19] ?? "";

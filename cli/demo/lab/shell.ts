@@ -1,4 +1,4 @@
-// Short-lived commands of the system, run to their end.
+// Runs short-lived system commands to completion.
 import { spawn } from "node:child_process";
 
 export interface Finished {
@@ -7,7 +7,7 @@ export interface Finished {
   readonly stderr: string;
 }
 
-/** How much of a command's output is kept. */
+/** Limit on the captured output. */
 const OUTPUT_BYTES_MAX = 8_388_608;
 
 export interface RunOptions {
@@ -16,13 +16,13 @@ export interface RunOptions {
   readonly timeoutMs?: number;
 }
 
-/** Never rejects for a command that failed; only when it could not be started at all. */
+/** Rejects only if the command cannot be started, not if it fails. */
 export function run(command: readonly string[], options: RunOptions = {}): Promise<Finished> {
   const [file = "", ...args] = command;
   const { promise, resolve, reject } = Promise.withResolvers<Finished>();
   const child = spawn(file, args, {
     env: { ...process.env, ...options.env },
-    // A session of its own: Ctrl-C is for the demo alone, which then ends everything in order.
+    // Own session, so that Ctrl-C reaches only the demo, which then shuts down in order.
     detached: true,
     stdio: ["pipe", "pipe", "pipe"],
     timeout: options.timeoutMs ?? 30_000,
@@ -37,12 +37,12 @@ export function run(command: readonly string[], options: RunOptions = {}): Promi
   }
   child.on("error", reject);
   child.on("close", (code) => resolve({ code: code ?? -1, ...output }));
-  child.stdin.on("error", () => undefined); // a command that does not read its input is no fault of ours
+  child.stdin.on("error", () => undefined); // the command need not read its input
   child.stdin.end(options.input ?? "");
   return promise;
 }
 
-/** As run(), but a failure is ours to explain: throws with what the command said. */
+/** Like run(), but returns stdout, and throws with the command's output if it fails. */
 export async function runOrThrow(
   command: readonly string[],
   options: RunOptions = {},

@@ -1,4 +1,4 @@
-// Waiting for what must come, with an end to patience and a word on what was seen last.
+// Polls a condition until it is true. On a timeout, throws an error with the last observed state.
 import { LOGS } from "./run-directory.ts";
 
 export async function until(

@@ -1,8 +1,8 @@
-// The bookstore's page, asked for until nothing is missing on it.
+// Requests the bookstore's page until it is complete.
 import { requestOnce } from "../parts/http-client.ts";
 import { until } from "./until.ts";
 
-/** Returns how many pages before it were not whole. `url`: the page's on this machine. */
+/** Returns the number of incomplete pages before that. `url` is the page's URL on this machine. */
 export async function untilWholePage(
   description: string,
   url: string,

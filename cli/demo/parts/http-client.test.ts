@@ -1,3 +1,4 @@
+// Tests the demo's HTTP/1.1 client: body framing, keep-alive and failure classification.
 import { afterEach, expect, test } from "bun:test";
 import { type AddressInfo, createServer, type Server, type Socket } from "node:net";
 import { HttpConnection, requestOnce, TrafficError } from "./http-client.ts";
@@ -24,7 +25,7 @@ const failureOf = (promise: Promise<unknown>): Promise<string> =>
     (cause: unknown) => (cause instanceof TrafficError ? cause.failure : String(cause)),
   );
 
-test("bodies are read by length, in chunks and to the connection's end", async () => {
+test("bodies are read by Content-Length, chunked, and until close", async () => {
   const responses = [
     "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello",
     "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n",
@@ -36,7 +37,7 @@ test("bodies are read by length, in chunks and to the connection's end", async (
   }
 });
 
-test("a connection is kept for the next question", async () => {
+test("a connection is reused for the next request", async () => {
   let connections = 0;
   const target = await listening((socket) => {
     connections += 1;
@@ -48,7 +49,7 @@ test("a connection is kept for the next question", async () => {
   expect(connections).toBe(1);
 });
 
-test("a connection whose server said close is not used again, though its end has not come yet", async () => {
+test("a connection is unusable after Connection: close, even before the server closes it", async () => {
   const target = await listening((socket) =>
     socket.on("data", () => socket.write("HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")),
   );
@@ -59,7 +60,7 @@ test("a connection whose server said close is not used again, though its end has
   connection.close();
 });
 
-test("every way to get no answer has its name, and nothing is tried twice", async () => {
+test("each kind of failure has its own name, and no request is retried", async () => {
   let connections = 0;
   const counted = (serve: (socket: Socket) => void) =>
     listening((socket) => {

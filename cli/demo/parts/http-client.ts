@@ -1,5 +1,5 @@
-// A plain HTTP/1.1 client that hides nothing: one connection at a time, no pool, no retry, every failure has a name. The load counts
-// with it and the checks measure with it; a comfortable client would quietly repair what they look for.
+// A minimal HTTP/1.1 client without pooling or retries, which classifies every failure. The load
+// and the checks use it, because an ordinary client would mask the failures that they look for.
 import { connect, type Socket } from "node:net";
 
 export interface HttpReply {
@@ -12,7 +12,7 @@ export interface HttpRequest {
   readonly path: string;
   readonly host: string;
   readonly headers?: { readonly [name: string]: string };
-  /** Says `connection: close`. */
+  /** Sends `connection: close`. */
   readonly isLast?: boolean;
 }
 /** Where to dial: an address and port, or a Unix socket. */
@@ -64,7 +64,7 @@ export class HttpConnection {
 
   static open(target: HttpTarget, timeoutMs: number): Promise<HttpConnection> {
     const { promise, resolve, reject } = Promise.withResolvers<HttpConnection>();
-    // Not the object as it came: a job that also has a `path` would be taken for a Unix socket.
+    // Copy the fields, because a job that also has a `path` would be treated as a Unix socket.
     const socket = connect(
       "port" in target ? { host: target.host, port: target.port } : { path: target.path },
     );
@@ -84,12 +84,12 @@ export class HttpConnection {
     return promise;
   }
 
-  /** A server that says close answers nothing more (RFC 9112, 9.6), whether its end has arrived here or not. */
+  /** False after `connection: close` (RFC 9112 9.6), even before the server's FIN arrives. */
   get isUsable(): boolean {
     return !this.#isLast && !this.#hasEnded && this.#failure === undefined;
   }
 
-  /** One request and its whole answer. */
+  /** Sends one request and reads the whole response. Throws a TrafficError on failure. */
   async send(request: HttpRequest): Promise<HttpReply> {
     const fields = Object.entries(request.headers ?? {}).map(
       ([name, value]) => `${name}: ${value}\r\n`,
@@ -155,7 +155,7 @@ export class HttpConnection {
     return chunk;
   }
 
-  /** Waits until `found` gives an index, and gives it. */
+  /** Waits until `found` returns an index, and returns it. */
   async #until(found: () => number, deadline: number): Promise<number> {
     for (;;) {
       const index = found();
@@ -178,7 +178,7 @@ export class HttpConnection {
   }
 }
 
-/** A request on a connection of its own. */
+/** Sends one request on a new connection. */
 export async function requestOnce(
   target: HttpTarget,
   request: HttpRequest,

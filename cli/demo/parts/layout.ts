@@ -1,5 +1,6 @@
-// The machines of the demo, as data: five hosts behind a router, what runs on each and under which uid. Everything the demo
-// makes is derived from here. Namespaces have no link to the machine's own network, so these addresses can collide with nothing.
+// The demo's topology: five hosts behind a router, with their programs and uids. Everything that
+// the demo creates derives from this. The namespaces have no link to the machine's own network, so
+// these addresses cannot collide.
 
 import { existsSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -7,12 +8,12 @@ import { IS_ROOTLESS } from "./privileges.ts";
 
 export interface DemoHost {
   readonly name: string;
-  /** Third part of its IPv4 network and second of its IPv6 network: 10.77.N.0/24, fd77:N::/64. */
+  /** N in its networks 10.77.N.0/24 and fd77:N::/64. */
   readonly network: number;
   readonly programs: readonly ProgramName[];
 }
 
-/** The unmodified programs of the bookstore, and the visitor who makes the load. */
+/** The bookstore's unmodified programs, and the visitor that generates the load. */
 export type ProgramName =
   | "productpage"
   | "details"
@@ -23,7 +24,7 @@ export type ProgramName =
   | "echo"
   | "visitor";
 
-/** Numbers without a name in /etc/passwd, high enough to belong to nobody. */
+/** Uids without an entry in /etc/passwd, high enough to be unused. */
 export const UID = {
   agent: 62000,
   server: 62010,
@@ -37,9 +38,9 @@ export const UID = {
   echo: 62007,
   visitor: 62008,
   gatekeeper: 62009,
-  /** Runs the forwarders and the router's resolver: a process of no workload. */
+  /** Runs the forwarders and the router's resolver, outside any workload. */
   bystander: 62020,
-  /** What nobody declared: another user on a host, who must be nobody else. */
+  /** An undeclared user on a host, which must not get any workload's identity. */
   otherUser: 62030,
 } as const;
 
@@ -55,10 +56,10 @@ export const SERVER_HOST = "east";
 export const HTTP_PORT = 9080;
 export const ECHO_PORT = 9000;
 
-/** Answered by the router's resolver, and served there by a web server that knows nothing of a mesh. */
+/** A name outside the mesh. The router resolves it and serves its web site. */
 export const ORDINARY_NAME = "www.example.test";
 
-/** Given to reviews' host while its agent runs: an address that no snapshot names. */
+/** Added to reviews' host while its agent runs, so no snapshot contains it. */
 export const LATE_ADDRESS = "10.99.0.1";
 
 export const PREFIX = "im-demo-";
@@ -67,7 +68,7 @@ export const RUN_DIRECTORY = IS_ROOTLESS
   ? `${tmpdir()}/ironmesh-demo-${process.getuid?.()}`
   : "/run/ironmesh-demo";
 
-/** A kernel without IPv6 has no such file; then the hosts have IPv4 only. */
+/** A kernel without IPv6 lacks this file. The hosts then have only IPv4. */
 export const hasIpv6 = (): boolean => existsSync("/proc/net/if_inet6");
 export const namespaceOf = (host: DemoHost): string => `${PREFIX}${host.name}`;
 export const addressOf = (host: DemoHost): string =>
@@ -81,7 +82,7 @@ export function hostNamed(name: string): DemoHost {
   if (host === undefined) throw new Error(`the demo has no host ${name}`);
   return host;
 }
-/** The first, of a program that runs on several. */
+/** The first host that runs the program. */
 export function hostOf(program: ProgramName): DemoHost {
   const host = HOSTS.find((one) => one.programs.includes(program));
   if (host === undefined) throw new Error(`no host of the demo runs ${program}`);

@@ -1,5 +1,6 @@
-// The visitor: a gentle, steady load that never retries, so that every reset, timeout and unexpected status of the mesh is seen. Three kinds
-// of traffic at once: a kept-alive connection, fresh connections, and one long-lived TCP echo. Prints its counts as JSON lines.
+// The visitor's load generator. It never retries, so every reset, timeout and unexpected status is
+// counted. It runs three kinds of traffic at once: a keep-alive connection, fresh connections, and
+// one long-lived TCP echo. Prints its counts as JSON lines.
 import { connect } from "node:net";
 import { failureOf, HttpConnection, type HttpReply, TrafficError } from "./http-client.ts";
 
@@ -15,9 +16,9 @@ export interface LoadCounts {
   keptAlive: number;
   fresh: number;
   echoed: number;
-  /** Failure or unexpected status -> how often. */
+  /** Count per failure or unexpected status. */
   readonly failures: { [what: string]: number };
-  /** reviews version -> pages that showed it. */
+  /** Number of pages per version of reviews. */
   readonly versions: { [version: string]: number };
 }
 
@@ -46,7 +47,8 @@ export class Load {
         const reply = await this.#keepAlive.send({ path: "/productpage", host: this.#authority() });
         if (this.#isWhole(reply)) this.counts.keptAlive += 1;
       } finally {
-        // A server may close an idle connection in order; that is not a failure, but it is not usable either.
+        // A server may close an idle connection cleanly. That is not a failure, but the connection
+        // cannot be reused.
         if (!this.#keepAlive.isUsable) this.#keepAlive = undefined;
       }
     });
@@ -76,7 +78,7 @@ export class Load {
     }
   }
 
-  /** One connection for as long as it lasts: line by line, each must come back before the next goes out. */
+  /** Uses one connection until it breaks. Each line must come back before the next is sent. */
   #echoUntilBroken(): Promise<void> {
     const { promise, resolve, reject } = Promise.withResolvers<void>();
     const socket = connect(this.#config.echo);
@@ -110,7 +112,7 @@ export class Load {
     });
   }
 
-  /** `task` at most every `everyMs`; what it throws is counted, never tried again. */
+  /** Runs `task` at most every `everyMs`. Errors are counted and never retried. */
   async #paced(everyMs: number, task: () => Promise<void>): Promise<void> {
     let next = Date.now();
     while (!this.#isStopped) {
@@ -124,7 +126,7 @@ export class Load {
     }
   }
 
-  /** Counts what is wrong with a page, or the version it shows. */
+  /** Counts the page's defect or its version of reviews. Returns true if the page is complete. */
   #isWhole(reply: HttpReply): boolean {
     const version = /id="reviews-version">([^<]+)</.exec(reply.body)?.[1];
     if (reply.status !== 200) this.#failed(`status ${reply.status}`);
@@ -147,7 +149,7 @@ export class Load {
   }
 }
 
-/** What the page says of the call that failed. */
+/** Extracts the failed call's error from the page. */
 const causeIn = (body: string): string => {
   const cause = /Error fetching [^<]*<\/h2><p>([^<]{0,200})/.exec(body)?.[1];
   return cause === undefined ? "" : ` (${cause.trim()})`;
@@ -158,7 +160,7 @@ const pause = (forMs: number): Promise<void> =>
 
 export const REPORT_INTERVAL_MS = 250;
 
-/** As a process of its own inside a host: its counts as JSON lines, until SIGTERM. */
+/** Runs the load as a process inside a host. Prints its counts as JSON lines until SIGTERM. */
 export async function serveLoad(config: LoadConfig): Promise<void> {
   const load = new Load(config);
   const timer = setInterval(() => console.log(JSON.stringify(load.counts)), REPORT_INTERVAL_MS);

@@ -1,10 +1,11 @@
-// The helpers that the demo starts inside its hosts, by name (`meshctl demo part NAME`). Not for people.
+// Dispatches to the helpers that the demo starts inside its hosts (`meshctl demo part NAME`).
+// Internal.
 import type { LoadConfig } from "./load.ts";
 import type { ResolverConfig } from "./resolver.ts";
 
 export type PartName = "resolver" | "relay" | "load";
 
-/** `input` is JSON. Each part is loaded only when it is the one that runs. */
+/** `input` is JSON. Only the selected helper is loaded. */
 export async function servePart(name: string, input: string): Promise<void> {
   const config: unknown = JSON.parse(input);
   switch (name as PartName) {

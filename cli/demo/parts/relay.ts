@@ -1,16 +1,17 @@
-// A bridge into a host: Unix sockets are files and so cross network namespaces. This end runs inside the host, as a user of no
-// workload, and dials what the other end (forwarder.ts, on the machine itself) asks for by the socket it chooses.
+// Forwards Unix socket connections to TCP addresses inside a demo host. Unix sockets are files, so
+// they cross network namespaces. This end runs as a user outside any workload. The other end
+// (forwarder.ts) selects the target by choosing a socket.
 import { rmSync } from "node:fs";
 import { connect, createServer, type Socket } from "node:net";
 
-/** `SOCKET=ADDRESS:PORT` each. */
+/** Each route is `SOCKET=ADDRESS:PORT`. */
 export async function serveRelay(routes: readonly string[]): Promise<void> {
   await Promise.all(routes.map(serveRoute));
   console.log("ready");
   await untilSigterm();
 }
 
-/** A part serves until it is ended. */
+/** Resolves at SIGTERM. */
 export const untilSigterm = (): Promise<void> =>
   new Promise((resolve) => process.once("SIGTERM", () => resolve()));
 
@@ -29,7 +30,7 @@ function serveRoute(route: string): Promise<void> {
   });
 }
 
-/** Bytes both ways, half-close kept; a broken side breaks the other. */
+/** Pipes both directions and preserves half-close. An error on one side destroys the other. */
 export function join(downstream: Socket, upstream: Socket): void {
   for (const [from, to] of [
     [downstream, upstream],

@@ -1,5 +1,5 @@
-// The router's resolver and one ordinary web site: the world outside of the mesh. A host's plain names must go on working, so
-// there has to be one to ask for. Knows ORDINARY_NAME and nothing else.
+// The router's DNS resolver and one ordinary web site, which stand for the world outside the mesh.
+// Checks use them to verify that ordinary names still work. Resolves only ORDINARY_NAME.
 import { createSocket } from "node:dgram";
 import { createServer as createWebServer } from "node:http";
 import { createServer } from "node:net";
@@ -7,9 +7,9 @@ import { type Answer, decode, encode, type Question } from "dns-packet";
 import { ORDINARY_NAME } from "./layout.ts";
 import { untilSigterm } from "./relay.ts";
 
-/** One host's view: the site is at the router's address that faces it. */
+/** For each host, the site is at the router's address on that host's link. */
 export interface ResolverConfig {
-  /** Where to listen, one address a host. */
+  /** Listen addresses, one per host. */
   readonly addresses: readonly string[];
 }
 
@@ -71,6 +71,6 @@ function responseTo(query: Uint8Array, address: string): Buffer | undefined {
       answers,
     });
   } catch {
-    return undefined; // not a query: nobody waits for an answer
+    return undefined; // not a DNS query
   }
 }

@@ -1,5 +1,6 @@
-// Read-only requests to Consul's HTTP API, configured by the variables that the `consul` command reads.
-// https://developer.hashicorp.com/consul/commands#environment-variables. Tokens appear in no message, and redirects are not followed.
+// A read-only client for Consul's HTTP API, configured by the environment variables of the `consul`
+// command (https://developer.hashicorp.com/consul/commands#environment-variables). Tokens appear in
+// no message, and redirects are not followed.
 import { readdirSync } from "node:fs";
 import { request as plainRequest } from "node:http";
 import { type RequestOptions, request as tlsRequest } from "node:https";
@@ -7,7 +8,7 @@ import { join } from "node:path";
 import { CommandFailure, usage } from "../../base/failure.ts";
 import { INPUT_BYTES_MAX, readBounded } from "./input.ts";
 
-/** A server without a leader answers after 7 s. */
+/** A server without a leader responds only after 7 s. */
 const RESPONSE_TIMEOUT_MS = 30_000;
 
 type Environment = Readonly<Record<string, string | undefined>>;
@@ -20,7 +21,7 @@ export interface ConsulResponse {
 }
 
 export class ConsulHttp {
-  /** Holds no secret. */
+  /** Contains no secret, so it is safe to print. */
   readonly address: string;
   readonly hasToken: boolean;
   readonly #isTls: boolean;
@@ -48,7 +49,7 @@ export class ConsulHttp {
     };
   }
 
-  /** Resolves for every status. Rejects with CommandFailure when no whole answer arrives. */
+  /** Resolves for every status. Rejects with a CommandFailure if no complete response arrives. */
   get(path: string): Promise<ConsulResponse> {
     return new Promise((resolve, reject) => {
       const fail = (why: string): void => {

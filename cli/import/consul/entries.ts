@@ -1,4 +1,5 @@
-// Config entries by kind and name. https://developer.hashicorp.com/consul/docs/fundamentals/config-entry
+// Indexes Consul's config entries by kind and name.
+// https://developer.hashicorp.com/consul/docs/fundamentals/config-entry
 import { Fields } from "./fields.ts";
 import type { ConsulInput } from "./input.ts";
 import type { Advice, Loss } from "./losses.ts";
@@ -36,7 +37,7 @@ const TRANSLATED = [
   "inline-certificate",
   "file-system-certificate",
 ] as const;
-/** Consul cannot list its kinds, so the import asks for each of these. */
+/** Consul cannot list its kinds, so the import requests each of these. */
 export const KINDS: readonly string[] = [...TRANSLATED, ...NOT_TRANSLATED.keys()];
 
 /** Consul fills in these names. */
@@ -81,12 +82,14 @@ export class Entries {
     return this.#byKind.get(kind)?.get(name);
   }
 
-  /** Empty means the entry's own. */
+  /**
+   * Whether these are the imported namespace and partition. An empty value means the entry's own.
+   */
   isHere(namespace: string, partition: string): boolean {
     return ["", this.#namespace].includes(namespace) && ["", this.#partition].includes(partition);
   }
 
-  /** Whether a reference means the imported namespace and partition, and no peer. */
+  /** Whether a reference points to the imported namespace and partition, and to no peer. */
   isLocal(reference: Fields): boolean {
     const isHere = this.isHere(reference.text("Namespace"), reference.text("Partition"));
     const others = [reference.text("Peer"), reference.text("SamenessGroup")];
@@ -104,7 +107,7 @@ export class Entries {
     const name = entry.text("Name") || (ONLY_NAMES.get(kind) ?? "");
     entry.origin.entry = `${kind}/${name}`;
     const [namespace, partition] = [entry.text("Namespace"), entry.text("Partition")];
-    // These kinds live in the namespace `default`, and hold for all namespaces.
+    // These kinds live in the namespace `default`, and apply to all namespaces.
     const isGlobal = ["proxy-defaults", "mesh", "jwt-provider"].includes(kind);
     if (!TRANSLATED.some((one) => one === kind))
       entry.lose("", NOT_TRANSLATED.get(kind) ?? UNKNOWN_KIND);

@@ -1,5 +1,6 @@
-// One object of a config entry. It records which fields were read, so that every other field is listed as lost.
-// It accepts Consul's spellings: CamelCase and snake_case, and HCL's blocks, which are lists of objects.
+// Typed access to one object of a config entry. It tracks which fields were read, so that all
+// others are reported as losses. It accepts Consul's spellings: CamelCase, snake_case, and HCL
+// blocks, which are lists of objects.
 
 import { isMapping, type Mapping } from "../../../agent/api/schema/document.ts";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
@@ -15,7 +16,9 @@ export interface Origin {
   readonly losses: Loss[];
 }
 
-/** Getters return Go's zero value for an absent field, and throw CommandFailure for a wrong type. */
+/**
+ * Getters return Go's zero value for an absent field, and throw a CommandFailure for a wrong type.
+ */
 export class Fields {
   readonly origin: Origin;
   readonly #path: string;
@@ -32,7 +35,7 @@ export class Fields {
     }
   }
 
-  /** Whether the field has another value than zero. It does not count as read. */
+  /** Whether the field has a nonzero value. Does not mark it as read. */
   has(name: string): boolean {
     return !isZero(this.#given.get(fieldKey(name))?.[1]);
   }
@@ -61,7 +64,9 @@ export class Fields {
       : this.fail(name, "must be a number from 0");
   }
 
-  /** Go's duration, as text or in nanoseconds. Negative: Consul's way to switch a timeout off. */
+  /**
+   * A Go duration, as text or in nanoseconds. Consul uses a negative value to disable a timeout.
+   */
   durationMs(name: string): number {
     const value = this.take(name) ?? 0;
     if (typeof value === "number") return Math.sign(value) * Math.ceil(Math.abs(value) / 1e6);
@@ -100,18 +105,20 @@ export class Fields {
     return found;
   }
 
-  /** The raw value; the field counts as read. */
+  /** Returns the raw value, and marks the field as read. */
   take(name: string): unknown {
     this.#read.add(fieldKey(name));
     return this.#given.get(fieldKey(name))?.[1] ?? undefined;
   }
 
-  /** For Consul's own bookkeeping. */
+  /** Marks fields as read without using them, such as Consul's bookkeeping. */
   skip(...names: readonly string[]): void {
     for (const name of names) this.take(name);
   }
 
-  /** Lists the field, or with "" this object. The fields below it need no lines of their own. */
+  /**
+   * Reports the field (or this object, for "") as a loss, and marks everything below it as read.
+   */
   lose(name: string, advice: Advice): void {
     this.report(name, advice);
     for (const key of name === "" ? this.#given.keys() : [fieldKey(name)]) {
@@ -120,7 +127,7 @@ export class Fields {
     }
   }
 
-  /** Lists the field, and leaves it open to further reading. */
+  /** Reports a loss for the field, without marking it as read. */
   report(name: string, [effect, reason, next]: Advice): void {
     const { location, entry, losses } = this.origin;
     const where = location === undefined ? {} : { location };
@@ -133,7 +140,7 @@ export class Fields {
     return this.#unread().some((name) => !hasAdvice(name)) || below.some((one) => one.hasUnknown());
   }
 
-  /** Lists all unread fields, here and below. */
+  /** Reports all unread fields as losses, recursively. */
   loseRest(): void {
     for (const name of this.#unread()) this.lose(name, adviceFor(name));
     for (const child of [...this.#children.values()].flat()) child.loseRest();

@@ -1,5 +1,6 @@
-// The data subset of HCL 1, in which `consul config write` takes config entries. It rejects everything else, such as `${...}`.
-// https://github.com/hashicorp/hcl/tree/v1.0.0#syntax. Decision 78 says why this is no library.
+// Parses the data subset of HCL 1, the format of `consul config write`
+// (https://github.com/hashicorp/hcl/tree/v1.0.0#syntax). It rejects everything else, such as
+// `${...}`. ADR 78 explains why no library is used.
 import { isMapping, type Mapping } from "../../../agent/api/schema/document.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
 
@@ -12,9 +13,9 @@ const BOOLEAN = /(?:true|false)(?![\w.-])/y;
 const HEREDOC = /<<-?(\w+)\r?\n([\s\S]*?)^[ \t]*\1\r?$/my;
 
 interface HclError {
-  /** From 1. */
+  /** 1-based. */
   readonly line: number;
-  /** Holds none of the text. */
+  /** Never quotes the input. */
   readonly reason: string;
 }
 
@@ -43,7 +44,7 @@ class Reader {
     return this.#text.slice(0, this.#at).split("\n").length;
   }
 
-  /** At depth 0 it ends with the text, else with `}`. */
+  /** Ends at the end of the text at depth 0, and at `}` otherwise. */
   body(depth: number): Mapping {
     const found = new Map<string, unknown>();
     while (this.#match(depth === 0 ? /$/y : /\}/y) === undefined) {

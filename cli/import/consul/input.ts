@@ -1,4 +1,5 @@
-// The input of an import, and how files become one. cli/import/read-consul.ts makes the same from a running Consul.
+// The input of an import, and its reader for files. cli/import/read-consul.ts builds the same input
+// from a running Consul.
 import { lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { isMapping } from "../../../agent/api/schema/document.ts";
@@ -30,7 +31,10 @@ export interface Registered {
   readonly ports: readonly number[];
   /** It has a sidecar, or is Connect-native. */
   readonly isMeshed: boolean;
-  /** A sidecar's registration has its own public listener, or an Envoy extension that may refuse calls. */
+  /**
+   * A sidecar's registration has its own public listener, or an Envoy extension that may deny
+   * calls.
+   */
   readonly isProtected: boolean;
   readonly upstreams: readonly Upstream[];
 }
@@ -42,14 +46,17 @@ export interface ConsulInput {
   /** The one namespace and partition of Consul Enterprise that is imported. Default: `default`. */
   readonly namespace?: string | undefined;
   readonly partition?: string | undefined;
-  /** Files tell none of the next three. */
+  /** This and the next two fields are unknown when importing from files. */
   readonly datacenter?: string | undefined;
   readonly catalog?: ReadonlyMap<string, Registered>;
   readonly losses?: readonly Loss[];
 }
 
-/** `paths`: files, directories (their .hcl and .json files) and `-`. A file holds one entry, a JSON list of entries,
- *  or an agent's `config_entries.bootstrap`. The losses name skipped files and settings. */
+/**
+ * `paths` are files, directories (their .hcl and .json files) and `-`. A file holds one entry, a
+ * JSON list of entries, or an agent's `config_entries.bootstrap`. The losses name skipped files and
+ * settings.
+ */
 export async function readEntryFiles(
   paths: readonly string[],
   readStdin: () => Promise<string>,
@@ -76,7 +83,8 @@ function filesOf(path: string, losses: Loss[]): string[] {
   const all = readdirSync(path, { recursive: true, encoding: "utf8" })
     .filter((name) => !/(?:^|\/)\./.test(name) && !lstatSync(join(path, name)).isDirectory())
     .sort();
-  // A skipped file could hold a deny. YAML is rejected by name, and other files are listed.
+  // A skipped file could hold a deny. YAML is rejected by name, and other files are reported as
+  // losses.
   const isRead = (name: string): boolean => /\.(?:hcl|json|ya?ml)$/i.test(name);
   const names = all.filter(isRead);
   const [effect, reason, next] = SKIPPED;

@@ -1,5 +1,6 @@
-// The list of what an import could not translate, and the advice for fields of Consul that have no counterpart.
-// A loss names a field by its path and never shows its value, because config entries hold private keys.
+// Losses (everything that an import could not translate), and the advice for Consul fields that
+// have no counterpart. A loss names a field by its path and never shows its value, because config
+// entries contain private keys.
 
 /** Most harmful first. `opens`: a protection is weaker until the operator acts. `refuses`: calls that Consul admitted fail.
  *  `differs`: calls pass, but behave differently. `todo`: the operator must declare something. `unused`: no effect on calls. */
@@ -15,7 +16,7 @@ export interface Loss {
   /** Such as `Routes[0].Destination.IdleTimeout`. Empty: the whole entry. */
   readonly path: string;
   readonly reason: string;
-  /** The operator's next action. */
+  /** The remedy for the operator. */
   readonly next: string;
 }
 
@@ -123,7 +124,7 @@ const BY_KEY = new Map(Object.entries(ADVICE).map(([name, advice]) => [fieldKey(
 
 export const hasAdvice = (name: string): boolean => BY_KEY.has(fieldKey(name));
 
-/** For a field that no translator read. */
+/** The advice for a field that no translator read. */
 export const adviceFor = (name: string): Advice =>
   BY_KEY.get(fieldKey(name)) ?? [
     "differs",
@@ -131,7 +132,7 @@ export const adviceFor = (name: string): Advice =>
     "check its spelling, and look for its counterpart in docs/reference/resources.md",
   ];
 
-/** Most harmful first, then by entry and path; each once. */
+/** Sorts by harm, then by entry and path, and removes duplicates. */
 export function inOrder(losses: readonly Loss[]): readonly Loss[] {
   const keyOf = ({ effect, entry, path, reason }: Loss): string =>
     [EFFECTS.indexOf(effect), entry, path, reason].join("\0");

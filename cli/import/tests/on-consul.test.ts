@@ -16,7 +16,7 @@ import {
 import { testServerPem } from "../../../test/support/security/test-pki.ts";
 import { consulExecutable, TestConsul } from "../../../test/support/server/consul.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full"; // two Consuls cost 5 s of CPU
+const isFull = process.env["IRONMESH_TIER"] === "full"; // Two Consul servers cost 5 s of CPU.
 const RUNS = 150;
 let directory: string;
 const file = (name: string, text: string): string => {
@@ -108,7 +108,7 @@ if (isFull)
   });
 
 if (isFull)
-  test("TLS is verified by Consul's variables, and the token may be in a file", async () => {
+  test("TLS is verified according to Consul's environment variables, and the token may be in a file", async () => {
     const env = {
       CONSUL_HTTP_ADDR: guarded.httpsUrl.replace("https://", ""),
       CONSUL_HTTP_SSL: "true",
@@ -182,7 +182,7 @@ function routesIn({ StartNode, Nodes, Targets }: Chain): string[][] {
 }
 
 if (isFull)
-  test("routes end where Consul's discovery chain does, from its API and from the same files", async () => {
+  test("route targets match Consul's discovery chain, imported from its API or from files", async () => {
     for (const entry of CHAIN) await open.request("PUT", "/v1/config", entry);
     const hcl = file("shop.hcl", SPLITTER);
     const write = [consulExecutable(), "config", "write", `-http-addr=${open.url}`, hcl];
@@ -226,7 +226,7 @@ if (isFull)
   });
 
 if (isFull)
-  test("a sidecar's own listener closes its service, and an upstream in another datacenter is not called local", async () => {
+  test("a sidecar with a custom listener fails closed, and an upstream in another datacenter is listed as a loss", async () => {
     const Upstreams = [{ DestinationName: "db", Datacenter: "far", LocalBindPort: 9192 }];
     const Config = { envoy_public_listener_json: "{}" };
     await open.request("PUT", "/v1/catalog/register", {

@@ -1,4 +1,5 @@
-// Inputs for which an import could admit calls that Consul refuses, or drop a part without a word.
+// Tests inputs for which an import could allow requests that Consul denies, or drop a setting
+// silently.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -38,7 +39,7 @@ test.each([
   ["deny", { PathExact: "/caf%c3%a9" }, get("/caf%C3%A9")],
   ["deny", { PathPrefix: "/a/../admin" }, get("/admin")],
 ])(
-  "the %s of %j is not bypassed, although Envoy sees another request than we do",
+  "the %s of %j is not bypassed where Envoy and Ironmesh see the request differently",
   async (action, http, call) => {
     const { resources, exitCode } = await importEntries(
       permitting(action, http),
@@ -59,7 +60,7 @@ test.each([{ PathRegex: ".*" }, { PathPrefix: "/.well-known/a%20b" }])(
   },
 );
 
-test("protections that do not hold here are listed", async () => {
+test("Consul protections that the import cannot preserve are listed", async () => {
   const guarded = {
     ...toDb({ Name: "web", Action: "allow" }),
     JWT: { Providers: [{ Name: "okta" }] },

@@ -1,4 +1,5 @@
-// Imported resources in the real data path: they route and refuse as the config entries did.
+// Runs imported resources in the real data path. They must route and deny as the Consul config
+// entries did.
 import { expect, test } from "bun:test";
 import { GatewayMesh, readAll } from "../../../test/support/gateway/gateway-mesh.ts";
 import { DecisionHost, resourcesOf } from "../../../test/support/policy/decision-host.ts";
@@ -25,7 +26,10 @@ metadata: { name: ${name}, labels: { app: ${name} } }
 spec: { hosts: [edge], serviceAccount: ${name}, process: { ${process} } }
 ---`;
 
-/** `web` and `batch` call, `door` is a gateway. Each app's service account is its Workload's name. */
+/**
+ * `web` and `batch` are clients, and `door` is a gateway. Each app's service account is its
+ * Workload's name.
+ */
 async function worldOf(entries: readonly object[], defaultPolicy = "deny") {
   const callers = `${caller("web")}${caller("batch")}${caller("door", "agent: true")}\n`;
   const world = new GatewayMesh(callers, ["shop-v1", "shop-v2", "admin"]);
@@ -36,7 +40,7 @@ async function worldOf(entries: readonly object[], defaultPolicy = "deny") {
   return { world, send, lost: imported.lost };
 }
 
-test("a router, a resolver and L7 intentions route and refuse together", async () => {
+test("a router, a resolver and L7 intentions route and deny together", async () => {
   const route = (HTTP: object, Destination: object) => ({ Match: { HTTP }, Destination });
   const { world, send } = await worldOf([
     HTTP,
@@ -80,7 +84,7 @@ test("a router, a resolver and L7 intentions route and refuse together", async (
   expect(world.reached.at(-1)?.text).toMatch(/^PUT \/users HTTP[\s\S]*x-by: router/);
 });
 
-test("a splitter shares requests, and only a route that asks for retries repeats one", async () => {
+test("a splitter splits requests by weight, and only a route with retries retries", async () => {
   const Splits = [{ Weight: 75 }, { Weight: 25, ServiceSubset: "v2" }];
   const Destination = { Service: "admin", RetryOnStatusCodes: [503] };
   const { world, send } = await worldOf(
@@ -146,7 +150,7 @@ test("an ingress gateway serves its hosts as a source of intentions, also under 
   expect(world.response("GET /; host: other.example.com", 8080)).toBe("404");
 });
 
-test("an API gateway prefers the longest path, and closes what a token protected", async () => {
+test("an API gateway prefers the longest path, and fails closed where a JWT was required", async () => {
   const rule = (Value: string, Name: string, Filters = {}) => ({
     ...{ Matches: [{ Path: { Match: "prefix", Value } }], Services: [{ Name }], Filters },
   });

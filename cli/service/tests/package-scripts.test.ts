@@ -1,4 +1,5 @@
-// The packages' scripts in a temporary root, for paths that booted machines do not take. test/vm/packages.test.ts runs the real packages.
+// Runs the package scripts in a temporary root, for code paths that the VM tests do not reach.
+// test/vm/packages.test.ts runs the real packages.
 import { afterAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";

@@ -1,4 +1,5 @@
-// The frame around every view: the mesh's state in one sentence, the navigation, and the router that opens the view of the address.
+// The dashboard's shell: the status bar with a one-sentence health summary, the navigation, and the
+// router that opens the view for the URL.
 import type { GraphView, LiveView } from "../../../agent/api/session/edges.ts";
 import { windowOf } from "./graph/graph-tools.ts";
 import { VIEWS } from "./navigation.ts";
@@ -21,7 +22,10 @@ export class Frame {
   readonly #live: LiveConnection;
   readonly #over = new AbortController();
   readonly #sentence = h("p", { class: "sentence" });
-  /** Speaks only when the mesh's health changes, not with every count in the sentence. */
+  /**
+   * Live region for screen readers. Updated only when the mesh's health changes, not with every
+   * count.
+   */
   readonly #spoken = h("p", { class: "unseen", role: "status" });
   readonly #pulse = h("span", { class: "pulse" });
   readonly #hosts = h("span", { class: "hosts" });
@@ -53,7 +57,7 @@ export class Frame {
     document.addEventListener("visibilitychange", () => this.#showLive(), { signal });
   }
 
-  /** Shows the current address. */
+  /** Opens the view for the current URL. */
   route(): void {
     const { path, params } = currentAddress();
     const kind = VIEWS.find((one) => one.path === path) ?? UNKNOWN_VIEW;
@@ -156,7 +160,7 @@ export class Frame {
     );
   }
 
-  /** Holds the figures of the view still. The sentence in the bar stays live. */
+  /** The button that freezes the view's figures. The summary in the bar stays live. */
   #pause(): HTMLElement {
     const bars = svg("path", { d: "M1 0h3v10H1zM6 0h3v10H6z" });
     const name = "Pause updates";
@@ -191,7 +195,10 @@ export class Frame {
     if (!this.#isPaused) this.#showLive();
   }
 
-  /** The graph's tab names the failure. Other views keep their name, so the history stays readable. */
+  /**
+   * The graph's title names the failure. Other views retain their name, so the browser history
+   * stays readable.
+   */
   #showTitle(): void {
     const { path, title } = this.#open?.kind ?? UNKNOWN_VIEW;
     const plain = `${this.#alarm === undefined ? "" : "✕ "}${title} · Ironmesh`;
@@ -207,7 +214,7 @@ export class Frame {
   }
 }
 
-/** The whole mesh in one sentence: what fails, by name. */
+/** Summarizes the mesh's health in one sentence that names a failing edge. */
 function sentenceOf({ nodes, edges }: GraphView): { text: string; health: string } {
   const name = (id: string): string => {
     const node = nodes.find((one) => one.id === id);

@@ -1,4 +1,5 @@
-// The way in: the mesh's OpenID provider, or an operator's token, sent once; what stays is a cookie that no script can read.
+// The login form: the mesh's OpenID provider, or an operator token. The token is sent once, in
+// exchange for an HttpOnly cookie.
 
 import { providerName, visitProvider } from "./provider-login.ts";
 import { h, setText } from "./ui/dom.ts";
@@ -60,7 +61,7 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
       setText(label, "Or with an operator token");
       button.className = "primary second";
     },
-    () => undefined, // the token's form stays
+    () => undefined, // the token form remains usable
   );
   return h("main", { class: "door" }, form);
 }

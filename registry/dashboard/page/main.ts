@@ -1,4 +1,5 @@
-// The page: a login, then a live view of the mesh. It asks for nothing but what its own server serves.
+// Entry point of the dashboard: a login, then a live view of the mesh. It loads resources only from
+// its own server.
 import { Frame } from "./frame.ts";
 import { loginForm } from "./login.ts";
 import { finishLogin, isForCli, pasteCard, takeCallbackUrl } from "./provider-login.ts";

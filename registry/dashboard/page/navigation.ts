@@ -1,4 +1,4 @@
-// The views, in the order of the navigation. The browser tests visit every one.
+// The dashboard's views, in navigation order. The browser tests visit every one.
 
 import { GRAPH } from "./graph/graph-view.ts";
 import type { ViewKind } from "./ui/view.ts";

@@ -1,9 +1,11 @@
-// Login by OpenID Connect in the page. The tab keeps the login's handle while the browser visits the provider, so an answer that another
-// tab or another person began logs nobody in.
+// OpenID Connect login in the dashboard. The tab stores the login's handle while the browser visits
+// the provider. So a callback for a login that another tab or user started is rejected.
 import { h } from "./ui/dom.ts";
 import { post, type Session } from "./ui/server.ts";
 
-/** As agent/api/operator/oidc.ts has them; the page shares only types with the server. */
+/**
+ * Copied from agent/api/operator/oidc.ts, because the dashboard shares only types with the server.
+ */
 const CALLBACK_PATH = "/dashboard/oidc/callback";
 const CLI_STATE_PREFIX = "cli.";
 const HANDLE_KEY = "ironmesh-login";
@@ -15,7 +17,10 @@ export async function providerName(): Promise<string | undefined> {
   return response.ok ? ((await response.json()) as { readonly name?: string }).name : undefined;
 }
 
-/** Leaves the page for the provider's. Resolves to the server's refusal, if there is one. */
+/**
+ * Navigates to the provider's login page. Resolves with the server's error message, if there is
+ * one.
+ */
 export async function visitProvider(): Promise<string | undefined> {
   const started = await post<{ handle: string; url: string }>("/dashboard/oidc/start", {});
   if (typeof started === "string") return started;
@@ -25,7 +30,10 @@ export async function visitProvider(): Promise<string | undefined> {
   return undefined;
 }
 
-/** Replaces the provider's answer in the address bar by the address from before the login. Undefined: the page was not opened by one. */
+/**
+ * Returns the provider's callback URL and restores the address from before the login. Undefined:
+ * this page load is no callback.
+ */
 export function takeCallbackUrl(): URL | undefined {
   if (location.pathname !== CALLBACK_PATH) return undefined;
   const callbackUrl = new URL(location.href);
@@ -37,7 +45,7 @@ export function takeCallbackUrl(): URL | undefined {
 export const isForCli = (callbackUrl: URL): boolean =>
   callbackUrl.searchParams.get("state")?.startsWith(CLI_STATE_PREFIX) === true;
 
-/** The session, or the refusal. */
+/** Resolves with the session, or with an error message. */
 export function finishLogin(callbackUrl: URL): Promise<Session | string> {
   const handle = sessionStorage.getItem(HANDLE_KEY);
   sessionStorage.removeItem(HANDLE_KEY);
@@ -45,6 +53,7 @@ export function finishLogin(callbackUrl: URL): Promise<Session | string> {
   return post<Session>("/dashboard/oidc/finish", { handle, answer: callbackUrl.href });
 }
 
+/** The page that shows the callback URL for pasting into `meshctl login`. */
 export function pasteCard(callbackUrl: URL): HTMLElement {
   const text = h("input", { id: "answer", readonly: true, value: callbackUrl.href });
   const copy = h("button", { type: "button", class: "primary" }, "Copy");

@@ -1,4 +1,5 @@
-// The search in the bar: a combobox (WAI-ARIA APG) over services, views and whatever the views offer. `/` focuses it.
+// The search box in the bar: a combobox (WAI-ARIA APG) over services, views and the items that
+// views provide. `/` focuses it.
 import { go } from "./ui/address.ts";
 import { h, setText } from "./ui/dom.ts";
 import type { Found } from "./ui/view.ts";
@@ -6,9 +7,9 @@ import type { Found } from "./ui/view.ts";
 const RESULTS_MAX = 8;
 
 export interface SearchDeps {
-  /** What the page knows already. */
+  /** The items that are already loaded. */
   known(): readonly Found[];
-  /** Asks the server for the rest. Called when the field takes the focus. */
+  /** Fetches the remaining items from the server. Called when the field gains focus. */
   load(): Promise<readonly Found[]>;
   onText(text: string): void;
 }

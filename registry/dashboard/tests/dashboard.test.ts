@@ -1,4 +1,5 @@
-// The page's server side over real sockets, without a browser: what is served to whom, who may log in, and who may watch.
+// Tests the dashboard's server side over real sockets, without a browser: static files, login, and
+// access to the live view.
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { request } from "node:https";
 import { WebSocket } from "ws";
@@ -67,8 +68,8 @@ async function loggedIn(): Promise<LoggedIn> {
   return { cookie, csrf: (JSON.parse(response.text) as { csrf: string }).csrf };
 }
 
-describe("what is served", () => {
-  test("the page, its script and its style come from the executable, under a policy that allows nothing else", async () => {
+describe("the dashboard's HTTP server", () => {
+  test("serves the embedded page, script and style with a strict Content-Security-Policy", async () => {
     for (const [path, type, part] of [
       ["/dashboard/", "text/html", '<script type="module" src="/dashboard/page.js">'],
       ["/dashboard/page.js", "text/javascript", "WebSocket"],
@@ -88,7 +89,7 @@ describe("what is served", () => {
     }
   });
 
-  test("the policy names no other host and nothing inline, and the page needs neither", async () => {
+  test("has a policy that allows no other host and nothing inline, and the page needs neither", async () => {
     expect(CONTENT_SECURITY_POLICY).toStartWith("default-src 'none';");
     expect(CONTENT_SECURITY_POLICY).not.toMatch(/unsafe|https?:|\*|data:|blob:/);
     const { text } = await send("GET", "/dashboard/");
@@ -105,7 +106,7 @@ describe("what is served", () => {
     expect(hosts).toEqual([]);
   });
 
-  test("an unchanged file is not sent again", async () => {
+  test("does not resend an unchanged file", async () => {
     const first = await send("GET", "/dashboard/page.js");
     const again = await send("GET", "/dashboard/page.js", {
       "if-none-match": String(first.fields["etag"]),
@@ -113,14 +114,14 @@ describe("what is served", () => {
     expect(again).toMatchObject({ status: 304, text: "" });
   });
 
-  test("the way in is short, and refusals are guarded too", async () => {
+  test("redirects / to the dashboard, and sets the policy on errors too", async () => {
     expect((await send("GET", "/")).fields["location"]).toBe("/dashboard/");
     const { status, fields } = await send("GET", "/dashboard/nothing");
     expect(status).toBe(404);
     expect(fields["content-security-policy"]).toBe(CONTENT_SECURITY_POLICY);
   });
 
-  test("without a session nothing of the mesh is told", async () => {
+  test("reveals nothing about the mesh without a session", async () => {
     for (const path of [
       "/dashboard/session",
       "/dashboard/service?host=web.default.mesh",
@@ -135,7 +136,7 @@ describe("what is served", () => {
 });
 
 describe("logging in", () => {
-  test("an operator's token gives a cookie that no script reads, no other site sends and no plain connection carries", async () => {
+  test("an operator's token gives an HttpOnly, Secure, SameSite=Strict cookie", async () => {
     const response = await logIn(mesh.operatorToken);
     const cookie = response.fields["set-cookie"]?.[0] ?? "";
     expect(cookie).toMatch(/^__Host-ironmesh-session=[A-Za-z0-9_-]{43}; /);
@@ -157,7 +158,7 @@ describe("logging in", () => {
     expect(JSON.parse(text)).toMatchObject({ operator: "admin" });
   });
 
-  test("a wrong token, or none, is refused and gives no cookie", async () => {
+  test("a wrong or empty token is rejected and gives no cookie", async () => {
     for (const token of ["", "wrong", `${mesh.operatorToken}x`, "x".repeat(300)]) {
       const { status, fields } = await logIn(token);
       expect([400, 401]).toContain(status);
@@ -170,13 +171,13 @@ describe("logging in", () => {
     ["another origin", { origin: "https://evil.example" }],
     ["the same host without TLS", { origin: "http://127.0.0.1" }],
     ["an opaque origin", { origin: "null" }],
-  ])("a right token from a page of %s is refused", async (_what, fields) => {
+  ])("a valid token with %s is rejected", async (_what, fields) => {
     const { status, fields: responseFields } = await logIn(mesh.operatorToken, fields);
     expect(status).toBe(403);
     expect(responseFields["set-cookie"]).toBeUndefined();
   });
 
-  test("what a browser says is not of the same origin is refused, whatever its origin field", async () => {
+  test("a Sec-Fetch-Site other than same-origin is rejected, even with the right Origin", async () => {
     expect(
       (await logIn(mesh.operatorToken, { origin, "sec-fetch-site": "same-site" })).status,
     ).toBe(403);
@@ -185,7 +186,7 @@ describe("logging in", () => {
     ).toBe(200);
   });
 
-  test("logging out needs the page's own word, and ends the session", async () => {
+  test("logging out needs the CSRF token and the right Origin, and ends the session", async () => {
     const { cookie, csrf } = await loggedIn();
     expect((await send("POST", "/dashboard/logout", { cookie, origin })).status).toBe(403);
     expect(
@@ -197,7 +198,7 @@ describe("logging in", () => {
     expect((await send("GET", "/dashboard/session", { cookie })).status).toBe(401);
   });
 
-  test("a session that nobody uses ends", async () => {
+  test("an idle session expires", async () => {
     const { cookie } = await loggedIn();
     mesh.pass(SESSION_IDLE_MS - 60_000);
     expect((await send("GET", "/dashboard/session", { cookie })).status).toBe(200);
@@ -205,20 +206,20 @@ describe("logging in", () => {
     expect((await send("GET", "/dashboard/session", { cookie })).status).toBe(401);
   });
 
-  test("a cookie opens nothing of the operators' API", async () => {
+  test("a session cookie gives no access to the operators' API", async () => {
     const { cookie } = await loggedIn();
     expect((await send("GET", "/v1/graph", { cookie, origin })).status).toBe(401);
   });
 });
 
-/** A page's end of the live view: what it was pushed, and how it ended. */
+/** A client of the live view's WebSocket. Records the pushed views and the close code. */
 class Watcher {
   readonly socket: WebSocket;
   readonly views: LiveView[] = [];
   readonly ended: Promise<number>;
   #wake: () => void = () => undefined;
 
-  /** Opens with this message. */
+  /** Sends `first` once the socket is open. */
   constructor(first: object, fields: Record<string, string>) {
     const { url, trustBundle } = mesh.registry;
     this.socket = new WebSocket(`${url.replace("https", "wss")}/dashboard/live`, {
@@ -260,7 +261,7 @@ describe("watching", () => {
     );
   };
 
-  test("the graph is pushed, and again when traffic is told or the window changes", async () => {
+  test("the graph is pushed at first, after traffic reports, and when the window changes", async () => {
     const watcher = watch();
     const first = await watcher.until(() => true);
     expect(first.mesh).toMatchObject({ hosts: 2, connected: 2 });
@@ -291,13 +292,13 @@ describe("watching", () => {
     ["without the page's own word", () => watch({ csrf: "" })],
     ["with the word of another session", () => watch({ csrf: "x".repeat(43) })],
     ["for a window that is none", () => watch({ window: "5" })],
-  ])("is refused %s", async (_what, open) => {
+  ])("is denied %s", async (_what, open) => {
     const watcher = open();
     await watcher.ended;
     expect(watcher.views).toEqual([]);
   });
 
-  test("a resting page gets fewer pushes, and the next one as soon as it wakes", async () => {
+  test("an idle page gets fewer pushes, and resumes when it becomes active", async () => {
     const { cookie, csrf } = session;
     const resting = new Watcher({ csrf, window: 60, resting: true }, { cookie, origin });
     await resting.until(() => true);
@@ -335,7 +336,7 @@ describe("watching", () => {
   });
 
   test.each(["nonsense", '{"window":1}', '{"window":"60"}', "null"])(
-    "ends at nonsense: %s",
+    "ends on an invalid message: %s",
     async (text) => {
       const watcher = watch();
       await watcher.until(() => true);
@@ -344,7 +345,7 @@ describe("watching", () => {
     },
   );
 
-  test("an agent's path stays an agent's: a page cannot open a session of a host", async () => {
+  test("a dashboard cookie cannot open an agent's session", async () => {
     const { url, trustBundle } = mesh.registry;
     const socket = new WebSocket(`${url.replace("https", "wss")}/v1/session`, {
       ca: [...trustBundle],
@@ -356,7 +357,7 @@ describe("watching", () => {
 });
 
 describe("a service", () => {
-  test("shows where it runs, what shapes and guards it, and who last changed that", async () => {
+  test("shows its endpoints, its routes and policies, and their last changes", async () => {
     const rule = (kind: string, group: string, name: string, spec: object) => ({
       apiVersion: `${group}/v1`,
       kind,
@@ -404,7 +405,7 @@ describe("a service", () => {
     );
   });
 
-  test("that refuses a caller says why, as `meshctl explain` does", async () => {
+  test("that denies a client explains why, as `meshctl explain` does", async () => {
     const { cookie } = await loggedIn();
     const why = (query: string) => send("GET", `/dashboard/explain?${query}`, { cookie });
     const explained = await why("from=web.default.mesh&to=shop.default.mesh");
@@ -415,7 +416,7 @@ describe("a service", () => {
     expect(await why("from=web&to=nobody")).toMatchObject({ status: 404 });
   });
 
-  test("that is not there is not found", async () => {
+  test("that does not exist gives 404", async () => {
     const { cookie } = await loggedIn();
     expect(
       (await send("GET", "/dashboard/service?host=ghost.default.mesh", { cookie })).status,

@@ -32,7 +32,7 @@ afterAll(() => mesh.close());
 const resource = async (kind: string, name: string, namespace = "default") =>
   (await view<ResourcePage>(`resource?${new URLSearchParams({ kind, namespace, name })}`)).body;
 
-test("every route needs a session, and no answer may be cached", async () => {
+test("every view needs a session, and no response may be cached", async () => {
   const anonymous = await openViews(mesh.registry, "no token");
   const paths = mesh.registry.routes.flatMap((route) => route.split("/dashboard/views/")[1] ?? []);
   expect(paths.length).toBeGreaterThan(8);
@@ -61,7 +61,7 @@ test("hosts show their reports and traffic, and an old agent's figures are absen
   expect(host.problems).toContain("the agent reports: <img src=x onerror=alert(1)>\\u202egnp");
 });
 
-test("pages share one report of each agent until it is old", async () => {
+test("views share each agent's cached report until it is stale", async () => {
   const connections = async () =>
     (await view<HostPage>("host?name=vm1")).body.host.report?.openConnections;
   mesh.pass(REPORT_FRESH_MS);
@@ -72,7 +72,7 @@ test("pages share one report of each agent until it is old", async () => {
   expect(await connections()).toBe(99);
 });
 
-test("certificates come by expiry, judged by their lifetime, and only within each host's grant", async () => {
+test("certificates are sorted by expiry, rated by their lifetime, and limited to each host's grant", async () => {
   const { body, text } = await view<CertificatesPage>("certificates");
   const times = body.certificates.map(({ notAfterMs }) => notAfterMs);
   expect(times).toEqual(times.toSorted((a, b) => a - b));
@@ -91,7 +91,7 @@ test("certificates come by expiry, judged by their lifetime, and only within eac
   expect(text).not.toContain("BEGIN");
 });
 
-test("a host that went away keeps its certificate and loses its figures", async () => {
+test("a disconnected host keeps its certificate and loses its figures", async () => {
   mesh.agent("vm1").socket.terminate();
   const read = async () => (await view<HostPage>("host?name=vm1")).body;
   await eventually("vm1 is away", async () => (await read()).host.session === "away");
@@ -100,7 +100,7 @@ test("a host that went away keeps its certificate and loses its figures", async 
   expect(certificates.map(({ kind }) => kind)).toEqual(["host"]);
 });
 
-test("policies and routes name their effect, their author and what they match", async () => {
+test("policies and routes show their effect, their author and their matches", async () => {
   for (const host of ["vm2", "vm3"]) mesh.agent(host).socket.terminate();
   const of = (
     apiVersion: string,
@@ -161,7 +161,7 @@ test("policies and routes name their effect, their author and what they match", 
   ]);
 });
 
-test("the form's answer is that of the API, and its command is safe for a shell", async () => {
+test("the explain form gives the API's result, and its command is quoted for a shell", async () => {
   const query = "from=cart&to=orders&method=POST&path=/b'$(id)&header=x-a%3D1&claim=sub%3Dal";
   const page = (await view<ExplainPage>(`explain?${query}`)).body;
   const request = {

@@ -1,10 +1,10 @@
-// The agents' reports about themselves. The server asks for them when a view needs them, shares them among all open pages, and forgets
-// them a minute after the last request.
+// Caches the agents' status reports. The server requests them when a view needs them, shares them
+// among all open dashboards, and drops them a minute after the last read.
 import type { HostReport } from "../../../agent/api/session/host-report.ts";
 import type { Clock, Timer, Timers } from "../../../agent/base/clock.ts";
 import { err, type Result } from "../../../agent/base/result.ts";
 
-/** The server asks no agent more often. */
+/** Minimum interval between two requests to one agent. */
 export const REPORT_FRESH_MS = 10_000;
 const FORGET_MS = 60_000;
 
@@ -28,7 +28,7 @@ interface ReportsDeps {
 
 export class AgentReports {
   readonly #deps: ReportsDeps;
-  /** By session, so that a new session never shows the report of an earlier one. */
+  /** By session, so that a new session never gets the report of an earlier one. */
   readonly #cache = new Map<Reporter, CachedReport>();
   #forget: Timer | undefined;
 
@@ -36,7 +36,10 @@ export class AgentReports {
     this.#deps = deps;
   }
 
-  /** The reports of all connected hosts by name, or that of one host. `withinMs`: do not wait longer for an agent. */
+  /**
+   * The reports of all connected hosts by name, or only of host `only`. `withinMs` limits the wait
+   * for an agent.
+   */
   async read(only?: string, withinMs?: number): Promise<ReadonlyMap<string, Reported>> {
     const { hub, clock, timers } = this.#deps;
     const nowMs = clock.nowMs();

@@ -1,5 +1,5 @@
-// All certificates that this server can know of, by expiry. It reads its own and the gateways' from their text, and believes each agent
-// about the certificates of that agent's grant.
+// Lists all certificates known to this server, by expiry. It parses its own and the gateways'
+// certificates. It trusts an agent's report only for the identities in that host's grant.
 import { X509Certificate } from "node:crypto";
 import type {
   CertificateRow,
@@ -21,7 +21,7 @@ import { meshReports } from "./host-share.ts";
 const OVERDUE_SHARE = 0.3;
 /** A new root needs every host to join again, so the warning comes early. */
 const ROOT_SOON_MS = 180 * 86_400_000;
-/** Certificates of hosts and workloads in one answer. */
+/** Limit on host and workload certificates in one response. */
 const LEAVES_MAX = 10_000;
 
 export interface CertificatesDeps extends Pick<CredentialRoutesDeps, "store" | "secrets"> {
@@ -30,7 +30,7 @@ export interface CertificatesDeps extends Pick<CredentialRoutesDeps, "store" | "
   readonly reports: AgentReports;
   readonly others: OtherServers;
   readonly clock: Clock;
-  /** The certificate that this server presents now. */
+  /** The certificate that this server currently presents. */
   serverCertificate(): { readonly name: string; readonly notAfterMs: number };
 }
 
@@ -72,7 +72,10 @@ export async function certificatesPage(deps: CertificatesDeps): Promise<Certific
   };
 }
 
-/** The certificates that the host reports in use. Without a report: the last one that this server issued to the host or saw it present. */
+/**
+ * The certificates that the host reports as in use. Without a report: the last one that this server
+ * issued to the host or saw it present.
+ */
 export function certificatesOfHost(
   host: HostRecord,
   reported: Reported | undefined,

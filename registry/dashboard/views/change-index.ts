@@ -1,17 +1,21 @@
-// The audit's sentences by version, in memory. The first view reads the whole audit, and later ones only the newer versions, because
-// the whole audit takes about 65 requests to Consul, and more if it has long records.
+// In-memory index of the audit log's lines by version. The first read loads the whole log, and
+// later reads only the newer versions. A full read takes about 65 requests to Consul, and more with
+// long records.
 import type { ChangeRow } from "../../../agent/api/operator/page-views.ts";
 import { isRoutine } from "../../store/routine-records.ts";
 import { type AuditRecord, type Store, StoreUnavailable } from "../../store/store.ts";
 
-/** Of operators, and as many of hosts and sources, so that churn evicts no operator's change. */
+/**
+ * Limit on operators' lines. Hosts and sources have a separate limit of the same size, so that
+ * churn evicts no operator's change.
+ */
 const LINES_MAX = 10_000;
 const LINE_CHARS_MAX = 400;
 /** After more new versions than this, one read of the whole audit is cheaper. */
 const STEP_VERSIONS_MAX = 500;
 
 export interface IndexedChange extends Omit<ChangeRow, "lineCount"> {
-  /** No operator made it. */
+  /** True if the change was not made by an operator. */
   readonly isRoutine: boolean;
 }
 
@@ -32,10 +36,13 @@ export class ChangeIndex {
     this.#store = store;
   }
 
-  /** While the store is away it returns the changes that it has, with a `problem`. */
+  /**
+   * Updates and returns the index. While the store is unavailable, it returns the cached changes
+   * with a `problem`.
+   */
   async read(): Promise<ChangeList> {
     const updated = this.#serial.then(() => this.#update());
-    this.#serial = updated.catch(() => undefined); // Its caller gets the error.
+    this.#serial = updated.catch(() => undefined); // The caller gets the error.
     try {
       await updated;
       return { changes: this.#changes };
@@ -77,7 +84,7 @@ function changesOf(records: readonly AuditRecord[]): IndexedChange[] {
 
 const ROW_LINES_MAX = 3;
 
-/** `first`: the lines to show, of which the row has the first few. */
+/** The table row for a change. It has the first few of the lines in `first`. */
 export const changeRow = (change: IndexedChange, first = change.lines): ChangeRow => ({
   ...{ version: change.version, who: change.who, atMs: change.atMs },
   lines: first.slice(0, ROW_LINES_MAX),

@@ -1,4 +1,5 @@
-// Recent changes for the dashboard: the audit by version, and one version with its diffs and the command that undoes it.
+// Builds the dashboard's data on recent changes: the audit log by version, and one version with its
+// diffs and undo command.
 import type {
   ChangePage,
   ChangesPage,
@@ -21,9 +22,12 @@ import { type ChangeIndex, changeRow } from "./change-index.ts";
 import { comparableText } from "./resource-text.ts";
 
 const PAGE_CHANGES = 50;
-/** Diffs of one change, and other lines of its audit. */
+/** Limit on the diffs, and on the other audit lines, listed for one change. */
 const LISTED_MAX = 50;
-/** Bounds the time for the diffs of one change. Later resources show the audit's fields. */
+/**
+ * Bounds the time spent diffing one change. Further resources show the audit's field changes
+ * instead.
+ */
 const DIFFED_CHARS_MAX = 200_000;
 const DIFF_LINES_MAX = 500;
 const DIFF_LINE_CHARS_MAX = 1_000;
@@ -36,11 +40,11 @@ export interface ChangesDeps {
 }
 
 export interface ChangesQuery {
-  /** Part of a line or of the author's name, in any case. */
+  /** Case-insensitive substring of a line or of the author's name. */
   readonly text: string;
-  /** Only older versions. Pages by version do not shift when new changes arrive. */
+  /** List only older versions. Paging by version stays stable when new changes arrive. */
   readonly before: number;
-  /** Also the changes of hosts, sources and the server. */
+  /** Include the changes made by hosts, sources and the server. */
   readonly isAll: boolean;
 }
 
@@ -66,7 +70,7 @@ export async function changesPage(
   };
 }
 
-/** Undefined: the audit has no such version. Rejects if the store is away. */
+/** Undefined: the audit log has no such version. Rejects if the store is unavailable. */
 export async function changePage(
   version: number,
   deps: ChangesDeps,
@@ -90,7 +94,7 @@ export async function changePage(
   };
 }
 
-/** As editLines() begins them. */
+/** Matches the start of a line from editLines(). */
 const RESOURCE_LINE = /^(?:apply|delete) (?=[A-Z])/;
 
 function diffOf({ before, after, subject }: Edit): ResourceDiff {
@@ -133,7 +137,7 @@ function undoOf(change: RecordedChange, state: MeshState): Pick<ChangePage, "und
     .map(([verb, count]) => `${verb} ${count} ${count === 1 ? "resource" : "resources"}`);
   const notes = [
     `It ${effects.join(" and ")}, and changes nothing else. Add \`--dry-run\` to check it first.`,
-    // Asked for no operator, because the note is the same for every reader.
+    // Evaluated for no particular operator, because the note is the same for every reader.
     ...(revealsSecrets(change, "", Number.POSITIVE_INFINITY) ? [NEEDS_ADMIN] : []),
     ...(pending.some(({ before }) => before?.kind === "Rollout")
       ? ["A restored Rollout starts again at its first step."]

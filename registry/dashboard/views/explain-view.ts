@@ -1,4 +1,5 @@
-// The form of `explain`: its query has the names of the CLI's options, and its answer comes from the code of POST /v1/explain.
+// Server side of the `explain` form. The query uses the CLI's option names, and the result comes
+// from the code behind POST /v1/explain.
 
 import {
   claimFields,
@@ -44,7 +45,7 @@ export function parseExplainQuery(query: URLSearchParams): Result<unknown, strin
   });
 }
 
-/** `query`: one that questionOf() has accepted. */
+/** Builds the view's data. `query` must have passed parseExplainQuery(). */
 export function explainPage(
   { version, results, notes }: ExplainResponse,
   query: URLSearchParams,
@@ -66,7 +67,10 @@ export function explainPage(
   return { version, verdicts, notes, command: ["meshctl explain", ...args].join(" ") };
 }
 
-/** For a POSIX shell. Control characters become spaces, because a link from a stranger must not steer the terminal. */
+/**
+ * Quotes an argument for a POSIX shell. Control characters become spaces, so that an untrusted link
+ * cannot inject terminal escapes.
+ */
 const quoted = (arg: string): string =>
   /^[\w@%+:,./-][\w@%+=:,./-]*$/.test(arg)
     ? arg

@@ -1,4 +1,5 @@
-// One server's share of the hosts, as it travels to another server: what only the server with a host's session knows (record 94).
+// Exchanges host status between config servers. Each server contributes the facts that only the
+// server with a host's session has (ADR 94).
 import * as z from "zod";
 import { err, ok } from "../../../agent/base/result.ts";
 import { hostStatuses, type OperatorRoutesDeps } from "../../http/routes/operators.ts";
@@ -30,7 +31,7 @@ const sharedHost = z.strictObject({
     copies: z.array(seenAt).max(16).optional(),
     restless: seenAt.optional(),
   }),
-  /** A text says why there is no report. */
+  /** A string is the reason why there is no report. */
   report: z.union([hostReport, z.string().max(ERROR_CHARS_MAX)]),
 });
 const hostShare = z.strictObject({
@@ -42,13 +43,16 @@ export const hostsQuery = z.strictObject({ only: hostName.optional() });
 export type SharedStatus = z.infer<typeof sharedHost>["status"];
 
 export interface MeshReports {
-  /** Of the hosts that are connected to this server or to one that answered. */
+  /** The reports of hosts connected to this server, or to another server that responded. */
   readonly reports: ReadonlyMap<string, Reported>;
   readonly remote: ReadonlyMap<string, z.infer<typeof sharedHost>>;
   readonly missing: readonly string[];
 }
 
-/** A host may have two sessions for some seconds after a move. This server's own counts, or else the newest. */
+/**
+ * Collects host reports from all servers. A host may have two sessions for a few seconds after a
+ * move. Then this server's own wins, or else the newest.
+ */
 export async function meshReports(
   deps: { readonly reports: Pick<AgentReports, "read">; readonly others: OtherServers },
   only?: string,

@@ -1,4 +1,5 @@
-// Hosts for the dashboard: the facts of `meshctl status` and `meshctl host list`, each agent's own report, and its traffic.
+// Builds the dashboard's host data: the facts of `meshctl status` and `meshctl host list`, each
+// agent's own report, and its traffic.
 
 import type { HostStatus } from "../../../agent/api/operator/operator-api.ts";
 import type {
@@ -23,7 +24,7 @@ import type { Reported } from "./agent-reports.ts";
 import { type CertificatesDeps, certificatesOfHost } from "./certificates-view.ts";
 import { type MeshReports, meshReports, type SharedStatus } from "./host-share.ts";
 
-/** The list has only a host's worst problem, cut to this length. */
+/** The list shows only a host's worst problem, truncated to this length. */
 const LISTED_CHARS_MAX = 200;
 
 export interface HostsDeps
@@ -76,7 +77,7 @@ async function rowsOf(
   { reports, remote, calls }: Collected,
   deps: HostsDeps,
 ): Promise<HostRow[]> {
-  // While Consul is away, those hosts count as not connected.
+  // While Consul is unavailable, those hosts count as not connected.
   const elsewhere = new Set(deps.hub.hasPeers ? await deps.seenByOthers().catch(() => []) : []);
   const statuses = hostStatuses({ epoch: state.epoch, hosts }, deps);
   const since = new Map(deps.hub.statuses().map((one) => [one.host, one.since]));
@@ -101,7 +102,10 @@ async function rowsOf(
   });
 }
 
-/** The session's facts come from the other server. This server may still remember an earlier session, whose facts are dropped. */
+/**
+ * Takes the session's facts from the other server. Any facts that this server has from an earlier
+ * session are dropped.
+ */
 function withShared(status: HostStatus, shared: SharedStatus | undefined): HostStatus {
   if (shared === undefined) return status;
   const { nack: _, ...own } = status;

@@ -1,4 +1,5 @@
-// Policies and routes for the dashboard: their text, their author and the parts of the mesh that they apply to.
+// Builds the dashboard's data on policies and routes: their YAML, their author, and the parts of
+// the mesh that they apply to.
 import type {
   Author,
   PoliciesPage,
@@ -35,7 +36,7 @@ interface Matched {
   /** Null: the resource is no policy or route. */
   readonly rows: WeakMap<ResourceDocument, PolicyRow | null>;
 }
-/** Computed once for each version that a page asks about, and dropped with that version. */
+/** Cache per config version, computed on first use and dropped with that version. */
 const MATCHED = new WeakMap<MeshIndex, Matched>();
 
 export function matchedOf(facts = EMPTY_MESH_INDEX): Matched {
@@ -77,7 +78,7 @@ function rowOf(document: ResourceDocument, reach: Reach | undefined): PolicyRow 
   };
 }
 
-/** Undefined: the resource is neither stored nor in the audit. */
+/** Undefined: the resource is neither stored nor in the audit log. */
 export async function resourcePage(
   { kind, namespace, name }: ResourceName,
   deps: PoliciesDeps,
@@ -117,7 +118,10 @@ export async function resourcePage(
   return { ...history, stored };
 }
 
-/** A resource's author made the version that last wrote it. The server rewrites a Rollout at each step, so its last apply counts. */
+/**
+ * A resource's author is the author of the version that last wrote it. For a Rollout, which the
+ * server rewrites at each step, the last apply counts.
+ */
 function authors(
   changes: readonly IndexedChange[],
 ): (stored: StoredResource) => Author | undefined {

@@ -1,4 +1,5 @@
-// A recording as one operator may see it. Each call needs the role that `meshctl tap` needs for it.
+// Filters a recording for one operator. Each recorded request requires the same role as `meshctl
+// tap` would.
 
 import { mayTap, type Role, tapperOf } from "../../../agent/api/operator/roles.ts";
 import { TRACE_URL, traceUrlOf } from "../../../agent/api/schema/trace-url.ts";
@@ -60,7 +61,7 @@ export function recordingPage(
   return {
     ...summaryOf(recording, viewing.atMs),
     atMs: viewing.atMs,
-    // A host that moved gave its calls to two servers.
+    // Deduplicate: a host that moved has sent its requests to two servers.
     calls: withoutEchoes([
       ...new Map(calls.map((call) => [`${call.reporter} ${call.id}`, call])).values(),
     ])
@@ -71,7 +72,10 @@ export function recordingPage(
   };
 }
 
-/** Of a call without flags. For an answer of the agent, it is Envoy's details. */
+/**
+ * Describes the origin of a response without flags. For a local reply, this is the Envoy-style
+ * details string.
+ */
 function responseOrigin(
   { details }: Pick<FailedCallView, "details">,
   reporter: string,
@@ -80,13 +84,13 @@ function responseOrigin(
   return reporter === "source" ? "the called end's answer" : "the app's own answer";
 }
 
-/** `*`: a program of no workload. */
+/** The namespace of the reporting side. `*`: a process of no workload. */
 function ownNamespaceOf({ facts }: Witness): string {
   const { workload, namespace } = facts.reporter === "source" ? facts.source : facts.destination;
   return workload === UNKNOWN ? "*" : namespace;
 }
 
-/** As `tap WORKLOAD`, or at a caller's host as `tap SERVICE --callers`. */
+/** The same check as `tap WORKLOAD`, or on a client's host as `tap SERVICE --callers`. */
 function maySee(witness: Witness, { roles, latest, mesh }: Viewing): boolean {
   const { reporter, service: target } = witness.facts;
   if (mayTap(roles, ownNamespaceOf(witness))) return true;
@@ -96,7 +100,10 @@ function maySee(witness: Witness, { roles, latest, mesh }: Viewing): boolean {
   return plan.ok && plan.value.namespaces.every((one) => mayTap(roles, one));
 }
 
-/** Both ends record a call. The caller's record is left out if it only passed on the called end's answer. */
+/**
+ * Both ends record a request. The client's record is dropped if it only relayed the upstream's
+ * response.
+ */
 function withoutEchoes(calls: readonly FailedCallView[]): FailedCallView[] {
   const keyOf = ({ requestId, method, path, status }: FailedCallView): string =>
     JSON.stringify([requestId, method, path, status]);

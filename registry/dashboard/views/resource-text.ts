@@ -1,4 +1,4 @@
-// Resources as the dashboard shows them: YAML without secrets, and their effect in words.
+// Renders resources for the dashboard: YAML without secrets, and a sentence about their effect.
 import { stringify } from "yaml";
 import { canonicalJson, readAuthorizationPolicy } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
@@ -25,7 +25,10 @@ export function resourceText(document: ResourceDocument) {
   return { yaml: yamlOf(redacted), hasHiddenValues };
 }
 
-/** With sorted fields, so that a diff shows only real differences. Hidden values that differ from `earlier` are marked. */
+/**
+ * YAML with sorted fields, so that a diff shows only real differences. Redacted values that differ
+ * from `earlier` are marked.
+ */
 export function comparableText(document?: ResourceDocument, earlier?: ResourceDocument): string {
   if (document === undefined) return "";
   return yamlOf(JSON.parse(canonicalJson(withoutSecrets(written(document), earlier))));

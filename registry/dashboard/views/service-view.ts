@@ -1,4 +1,5 @@
-// One service as the page shows it: where it runs, what shapes and guards its traffic, and who last changed any of that.
+// Builds the dashboard's data for one service: its endpoints, the routes and policies that apply to
+// it, and their recent changes.
 
 import {
   readAuthorizationPolicy,
@@ -68,7 +69,10 @@ function endpointsOf(
   });
 }
 
-/** Rules by the host they name, policies by the workloads they select; both as agents read them. */
+/**
+ * Returns a predicate for the resources that apply to a service. As on agents, rules match by host,
+ * and policies by the workloads they select.
+ */
 function concerning(
   { host }: CatalogService,
   facts: MeshIndex,
@@ -112,7 +116,7 @@ function concerning(
       }
       case "PeerAuthentication": {
         const { matchLabels } = readPeerAuthentication(document).selector ?? {};
-        // Agents ignore one with a selector in the root namespace.
+        // Agents ignore a PeerAuthentication with a selector in the root namespace.
         return selects(namespace, matchLabels ?? {}) && (!matchLabels || reaches(document));
       }
       default:
@@ -121,7 +125,10 @@ function concerning(
   };
 }
 
-/** What is deleted concerns nothing any more: a rule of the service's own name is still told. */
+/**
+ * Recent changes to the resources that apply. A deleted resource cannot be matched, so rules with
+ * the service's name are always included.
+ */
 function changesOf(
   { name, namespace }: CatalogService,
   concerned: readonly ResourceDocument[],

@@ -1,4 +1,4 @@
-// Operators: made, listed, revoked.
+// API routes that create, list, extend and revoke operators, and set their roles.
 import { Hono } from "hono";
 import * as z from "zod";
 import {
@@ -42,9 +42,9 @@ export interface AccessRoutesDeps {
   readonly mesh: Mesh;
   readonly issuer: Issuer;
   readonly clock: Clock;
-  /** https URLs that tokens carry. */
+  /** The https URLs to put in join tokens. */
   servers(): readonly string[];
-  /** An operator's token ended: what is open by it is to end now. */
+  /** Called when an operator's token is revoked, so that its open sessions end at once. */
   accessEnded(): void;
 }
 

@@ -1,4 +1,5 @@
-// `meshctl adopt` over HTTPS. Hosts send observations and report on steps; operators read the proposal, and start, confirm and undo steps.
+// API routes for `meshctl adopt`. Hosts send observations and report on steps. Operators read the
+// proposal, and start, confirm and undo steps.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import {
@@ -76,7 +77,7 @@ const stepBody: z.ZodType<StepRequest> = z
     error: "must be at most half of withinMs",
   });
 
-/** Notes reach operators' terminals and the audit. */
+/** Sanitized, because notes reach operators' terminals and the audit log. */
 const note = z
   .string()
   .max(NOTE_CHARS_MAX)
@@ -92,7 +93,7 @@ const reportBody: z.ZodType<StepReport> = z.object({
 });
 const decisionBody = z.strictObject({ action: z.enum(["confirm", "undo"]) });
 
-/** A host is admitted by its certificate. */
+/** The routes for hosts, which authenticate by client certificate. */
 export function hostAdoptionRoutes(deps: HostDeps) {
   return new Hono<{ Bindings: Bindings }>()
     .post(STEP_REPORT_PATH, bounded(REPORT_BYTES_MAX), async (c) => {

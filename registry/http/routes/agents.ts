@@ -1,4 +1,5 @@
-// What hosts ask over HTTPS: to join, once, with a token; and certificates, again and again, with the identity they got.
+// API routes for hosts: join once with a token, then renew certificates and send reports with the
+// resulting identity.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
@@ -42,7 +43,7 @@ import type { Bindings, Peer } from "../peer.ts";
 import { senderOfReport } from "../report-sender.ts";
 import { leave } from "./leave.ts";
 
-/** Identities of one host that are asked for at once. */
+/** Limit on the identities that a host requests at once. */
 export const CSRS_PER_REQUEST_MAX = 64;
 
 export interface AgentRoutesDeps extends ReturningLimits, JoinCheckDeps {
@@ -54,11 +55,11 @@ export interface AgentRoutesDeps extends ReturningLimits, JoinCheckDeps {
   readonly clock: Clock;
   readonly timers: Timers;
   readonly limits: Limits;
-  /** Another server of this mesh has a session of the host. */
+  /** Whether another server has a session with the host. */
   isElsewhere(host: string): Promise<boolean>;
-  /** Of this server's machine. */
+  /** The addresses of this server's machine. */
   hostAddresses(): readonly string[];
-  /** Of this server's program. */
+  /** This server's build version. */
   readonly version: string;
 }
 
@@ -160,7 +161,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
     });
 }
 
-/** Reads what a host says about itself. Refuses it unless it comes from that host's machine. */
+/** Reads a host's report about itself. Rejects it unless it comes from that host's machine. */
 async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
   c: Context<{ Bindings: Bindings }>,
   deps: AgentRoutesDeps,
@@ -176,7 +177,7 @@ async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
     ...deps,
     cloneDetector: deps.hub.cloneDetector,
   });
-  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store); // Again: see readHostsBody().
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store); // Check again: see readHostsBody().
   if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
   if (sender === "copy") return err(refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW));
   if (sender === "unproven") return err(refuse(c, 503, "unknown_address", UNPROVEN));
@@ -200,7 +201,8 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     observedAddress: remoteAddress,
     requestSha256: hashOfSecret(csr),
   };
-  // A signature costs a thousand times what a look costs, and strangers may ask for it.
+  // Check the token first: signing costs a thousand times more than a lookup, and this route is
+  // unauthenticated.
   const good = await checkJoin(use, deps);
   if (!good.ok) return refuseJoin(c, good.error, host);
   const { token } = good.value;
@@ -222,7 +224,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   const groupWaitMs =
     group === undefined ? 0 : deps.limits.groupJoin(group.tokenId, token.group?.hostsMax);
   if (groupWaitMs > 0) return tooSoon(c, groupWaitMs, "too many hosts joined with this token");
-  // Before the token is used: a request that cannot be signed must not cost it.
+  // Sign before redeeming the token, so that a bad CSR does not consume it.
   const memberSinceMs = memberSince(use.atMs);
   const issued = await issuer.issue(csr, {
     name: host,
@@ -231,11 +233,11 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     group,
   });
   if (!issued.ok) return refuse(c, 403, issued.error, CSR_REFUSALS[issued.error], RETRY_JOIN);
-  const joined = await deps.joins.add(use, token.createdBy); // which decides: others may have used it meanwhile
+  const joined = await deps.joins.add(use, token.createdBy); // authoritative: others may have used the token meanwhile
   if (!joined.ok) return refuseJoin(c, joined.error, host);
-  if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a repeat
+  if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a retried join
   hub.noteCertificate(host, issued.value.notAfterMs);
-  hub.cloneDetector.forget(host); // whoever had this name on a copy of the machine has it by right now
+  hub.cloneDetector.forget(host); // a machine that was a clone of this host now owns the name
   return c.json({
     host: joined.value.name,
     trustDomain: issuer.trustDomain,
@@ -244,7 +246,10 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   } satisfies JoinResponse);
 }
 
-/** A report that lost the race against other servers was not stored. After a 503 the agent sends it again. */
+/**
+ * A report that lost the race against other servers was not stored. A 503 makes the agent resend
+ * it.
+ */
 const unlessLost = (c: Context, stored: Result<unknown, Refusal>, body: object): Response =>
   !stored.ok && stored.error.code === "conflict"
     ? refuse(c, 503, "conflict", "other servers kept changing the mesh: try again")
@@ -261,7 +266,7 @@ async function readHostsBody<T>(
   return host.ok ? body : err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
 }
 
-/** Answers whether the sender can go on with its certificate or has to join again. Changes nothing. */
+/** Reports whether the sender can continue with its certificate or must rejoin. Changes nothing. */
 async function membershipResponse(
   c: Context<{ Bindings: Bindings }>,
   deps: AgentRoutesDeps,
@@ -273,7 +278,7 @@ async function membershipResponse(
     return c.json(body);
   };
   if (peer.is === "expired") {
-    const waitMs = deps.limits.expiredCheck(remoteAddress); // Any stranger can show an expired certificate.
+    const waitMs = deps.limits.expiredCheck(remoteAddress); // Any client can present an expired certificate.
     if (waitMs > 0) return tooSoon(c, waitMs, "too many expired certificates from here");
     const found = await returningHost(peer, deps);
     return respond(!found.ok && found.error.is === "refused" ? found.error.why : undefined);
@@ -285,13 +290,13 @@ async function membershipResponse(
   return respond(isCopy ? A_COPY : undefined);
 }
 
-/** Its own certificate alone: with that it asks for the others as every host does. */
+/** Renews only the host's own certificate. With that, the host requests the others as usual. */
 async function issueToReturning(
   c: Context<{ Bindings: Bindings }>,
   deps: AgentRoutesDeps,
   peer: Extract<Peer, { is: "expired" }>,
 ): Promise<Response> {
-  const body = await readBody(c, certificateBody); // First: see readHostsBody().
+  const body = await readBody(c, certificateBody); // Read the body first: see readHostsBody().
   const found = await returningHost(peer, deps);
   if (!found.ok)
     return found.error.is === "too_soon"
@@ -312,10 +317,10 @@ async function issueToReturning(
     return refuse(c, 403, "own_certificate_first", "this host's own certificate has expired", {
       next: "ask for that one alone, then for the others",
     });
-  // Operators can see it in the audit, because a copy of this host's disk comes back like this, too.
+  // Audited, because a clone of this host's disk would return the same way.
   const back = recordHostReturn(host.name, issuedAtMs, whereText(remoteAddress));
   const changed = await deps.mesh.changeHosts(`host/${host.name}`, back);
-  if (!changed.ok) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // expelled meanwhile
+  if (!changed.ok) return refuse(c, 401, "not_a_host", NOT_A_MEMBER, NEW_TOKEN); // removed meanwhile
   const { identity, certificates } = issued.value;
   const trustBundle = deps.issuer.trustBundle;
   return c.json({
@@ -324,7 +329,10 @@ async function issueToReturning(
   } satisfies CertificateResponse);
 }
 
-/** Where a machine answers as this host now, if it is another than asks: a token must not take its place. */
+/**
+ * The address at which another machine is running as this host, if any. A join token must not
+ * displace it.
+ */
 async function addressOfOtherMachine(
   { hub, isElsewhere }: AgentRoutesDeps,
   candidate: Candidate,
@@ -336,7 +344,7 @@ async function addressOfOtherMachine(
   if (here !== undefined)
     return here.at === candidate.remoteAddress ? undefined : whereText(here.at);
   if (areAddressesPinned !== false) return undefined;
-  const isThere = await isElsewhere(candidate.host).catch(() => false); // with Consul away no host can join anyway
+  const isThere = await isElsewhere(candidate.host).catch(() => false); // no host can join anyway while Consul is unavailable
   return isThere ? addresses[0] : undefined;
 }
 
@@ -346,7 +354,7 @@ const whereText = (address: string | undefined): string =>
 const clockText = (aheadMs: number): string =>
   `this host's clock is ${Math.round(Math.abs(aheadMs) / 60_000)} min ${aheadMs > 0 ? "ahead of" : "behind"} the config server's, so its certificates would not be valid`;
 
-/** All or none. */
+/** Issues all requested certificates or none. */
 async function issueAll(
   c: Context,
   { issuer, hub }: AgentRoutesDeps,

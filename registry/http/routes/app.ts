@@ -1,4 +1,5 @@
-// The server's HTTP face: no sockets, no files, no clock of its own; registry.ts hands it requests and who sent them.
+// Assembles the server's HTTP API. It has no sockets, files or clock of its own; registry.ts passes
+// in each request with its peer.
 import { Hono } from "hono";
 import { matchedRoutes } from "hono/route";
 import type { Log } from "../../../agent/base/log.ts";
@@ -14,24 +15,27 @@ import { type OperatorRoutesDeps, operatorRoutes } from "./operators.ts";
 export type AppDeps = AgentRoutesDeps &
   OperatorRoutesDeps & {
     readonly log: Log;
-    /** This server reaches its store. */
+    /** Whether this server can reach its store. */
     isReady(): boolean;
-    /** `route`: `METHOD /path` as it is declared, or `none`. */
+    /** Called after each response. `route` is the declared `METHOD /path`, or `none`. */
     onResponse?(route: string, status: number): void;
   };
 
-/** For load balancers, by GET, and for the other servers, by POST. */
+/** Readiness check: GET for load balancers, POST for the other servers. */
 export const READY_PATH = "/healthz/ready";
 
-/** Agents' routes come first: they are let in by certificate or join token, all others by an operator's token. */
+/**
+ * Agents' routes come first, and authenticate by certificate or join token. The operator routes
+ * require an operator's token.
+ */
 export function createApp(deps: AppDeps) {
   const app = new Hono<{ Bindings: Bindings }>();
   app.onError((cause, c) => {
     if (cause instanceof StoreUnavailable) {
-      deps.log.warn("a request needs the store, which is away", { path: c.req.path });
+      deps.log.warn("request failed: the store is unavailable", { path: c.req.path });
       return refuse(c, 503, "store_unavailable", cause.message, { next: cause.next });
     }
-    deps.log.error("a request failed: this is a bug", {
+    deps.log.error("internal error while handling a request", {
       path: c.req.path,
       cause: cause instanceof Error ? (cause.stack ?? cause.message) : "not an Error",
     });
@@ -46,7 +50,7 @@ export function createApp(deps: AppDeps) {
     deps.onResponse?.(route === undefined ? "none" : `${route.method} ${route.path}`, c.res.status);
     if (!deps.log.isDebug) return;
     const { peer, remoteAddress } = c.env;
-    deps.log.debug("request answered", {
+    deps.log.debug("request handled", {
       ...{ method: c.req.method, path: c.req.path.slice(0, 200), status: c.res.status },
       ms: Math.round(deps.clock.nowMs() - startMs),
       address: remoteAddress,

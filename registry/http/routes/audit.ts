@@ -1,4 +1,5 @@
-// The audit for operators: the newest records by a filter, and an export that resumes at a cursor and reports gaps.
+// API routes for the audit log: the newest records that match a filter, and an export that resumes
+// at a cursor and reports gaps.
 import { Hono } from "hono";
 import {
   AUDIT_CURSOR,
@@ -45,7 +46,10 @@ export function auditRoutes({ store }: { readonly store: Store }) {
     });
 }
 
-/** A version that the store has not kept was dropped, or damaged there. */
+/**
+ * Builds an export page. Versions that the store lacks were dropped or damaged, and are listed as
+ * missing.
+ */
 function pageOf(
   { records: found, ranges: kept, isLast, wholeFrom }: AuditSpan,
   after: number,
@@ -62,7 +66,7 @@ function pageOf(
     missing.push([last + 1, now.version]);
     last = now.version;
   }
-  // The time keeps ids apart when a restored store counts the same versions again.
+  // The time makes ids unique even when a restored store reuses version numbers.
   const records = [...versions.values()].flatMap((some) =>
     some.map((one, i) => ({ id: `${one.version}-${i}-${one.atMs}`, ...one })),
   );

@@ -1,4 +1,5 @@
-// Certificates of gateways: given by operators or ordered by ACME, listed without their keys, deleted. push/ sends them on.
+// API routes for gateway certificates: upload, order by ACME, list (without keys) and delete. push/
+// distributes them to hosts.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { isHttpProtocol } from "../../../agent/api/networking/gateway.ts";
@@ -35,7 +36,7 @@ export interface CredentialRoutesDeps {
 
 const part = z.string().max(CREDENTIAL_PART_CHARS_MAX).optional();
 const credentialBody = z.strictObject({ certificate: part, key: part, authorities: part });
-/** A name that some authority can look up. */
+/** A DNS name that an ACME server can resolve. */
 const host = z
   .string()
   .regex(/^(?=.{4,253}$)(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]*[a-z0-9]$/, {
@@ -113,7 +114,7 @@ interface By {
   readonly atMs: number;
 }
 
-/** The stored form of a credential. */
+/** The names of all stored secrets that belong to a credential. */
 const allOf = (name: string, secrets: readonly SealedSecret[]): string[] =>
   secrets
     .map((one) => one.name)
@@ -122,7 +123,9 @@ const allOf = (name: string, secrets: readonly SealedSecret[]): string[] =>
         one === secretOf(name) || one === orderOf(name) || one.startsWith(challengeOf(name, "")),
     );
 
-/** By a certificate that operators replace, or by an order. True: there was none. */
+/**
+ * Replaces a credential with an uploaded certificate or an ACME order. True: the credential is new.
+ */
 async function replace(
   { mesh }: CredentialRoutesDeps,
   name: string,
@@ -135,7 +138,7 @@ async function replace(
     isNew = before.length === 0;
     if (isNew && secrets.filter((one) => !isLoginSecret(one)).length >= CREDENTIALS_MAX)
       return err("too_many");
-    // A certificate goes on until the ordered one is there.
+    // An existing certificate stays in use until the ordered one arrives.
     const removeSecrets = before.filter((one) => one !== secretOf(name));
     const what = [`${isNew ? "create" : "replace"} secret ${name}`];
     return ok({ ...NOTHING, removeSecrets, putSecrets: [secret], what, ...by });

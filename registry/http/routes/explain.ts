@@ -1,4 +1,4 @@
-// Why a call is refused, or would be, for operators.
+// API routes that explain why a request was denied, or would be.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { mayTap, tapperOf } from "../../../agent/api/operator/roles.ts";
@@ -71,7 +71,10 @@ export function explainRoutes(deps: ExplainRoutesDeps) {
 const WITHOUT_ROLE =
   "ask an admin for the role. `meshctl explain --from CALLER --to CALLED` tests a call without it";
 
-/** A decision is a single call, and ids are counted, so a reader could list them. It needs the role and the audit record of a tap. */
+/**
+ * A decision describes one request, and its ids are sequential, so a reader could enumerate them.
+ * So it requires the tap role and an audit record.
+ */
 async function showDecision(
   c: Context<OperatorEnv>,
   deps: ExplainRoutesDeps,
@@ -91,7 +94,10 @@ async function showDecision(
   return refusal ?? c.json(found.value satisfies DecisionResponse);
 }
 
-/** For the dashboard's graph: only who calls whom, as a URL names them. */
+/**
+ * Explains an edge of the dashboard's graph. The query string names only the client and the
+ * destination.
+ */
 export function explainEdge(c: Context, deps: ExplainDeps): Response {
   const result = explainBody(c, deps, c.req.query());
   if (!result.ok) return result.error;
@@ -102,7 +108,10 @@ export function explainEdge(c: Context, deps: ExplainDeps): Response {
   return c.json({ ...result.value, results } satisfies ExplainResponse);
 }
 
-/** Checks `body` as POST /v1/explain does, and answers it. The message of a malformed field begins with the field's name. */
+/**
+ * Validates and evaluates `body` as POST /v1/explain does. The message for a malformed field starts
+ * with the field's name.
+ */
 export function explainBody(c: Context, deps: ExplainDeps, body: unknown): ExplainOutcome {
   const query = querySchema.safeParse(body);
   if (query.success) return evaluate(c, deps, query.data);

@@ -1,4 +1,4 @@
-// Which service accounts joined hosts may hold: listed, and changed without a new join.
+// API routes that list and change the service accounts granted to joined hosts, without a new join.
 import { Hono } from "hono";
 import * as z from "zod";
 import type {

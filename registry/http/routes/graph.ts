@@ -1,4 +1,4 @@
-// Who calls whom, for operators: a window of the edge history as nodes and edges.
+// API route for the traffic graph: a time window of the edge history as nodes and edges.
 import { Hono } from "hono";
 import {
   EDGE_REPORT_INTERVAL_MS,
@@ -25,7 +25,7 @@ export interface GraphDeps {
   readonly clock: Clock;
 }
 
-/** Of all servers. `connected`: the hosts with a session at one of them. */
+/** The graph over all servers. `connected` counts the hosts with a session on any of them. */
 export async function graphNow(
   { hub, traffic, clock }: Omit<GraphDeps, "edges">,
   windowSeconds: number,

@@ -1,4 +1,5 @@
-// Warnings in `meshctl status` about scaling groups. Each names a condition that otherwise shows only at the next scale-out.
+// Warnings in `meshctl status` about scaling groups. Each names a condition that would otherwise
+// surface only at the next scale-out.
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import { isUsable } from "../../auth/operator-access.ts";
@@ -7,7 +8,10 @@ import { clashesIn } from "../../model/selected-hosts.ts";
 import type { HostRecord, MeshState, TokenRecord } from "../../store/store.ts";
 import { sizeOfGroup } from "./tokens.ts";
 
-/** A group is reported this long before its last token ends, but only in the last quarter of that token's life. */
+/**
+ * Warn this long before a group's last token expires, but only in the last quarter of that token's
+ * lifetime.
+ */
 const WARNED_BEFORE_MS = 14 * 86_400_000;
 
 export function groupWarnings(

@@ -1,4 +1,5 @@
-// Labels and removal times of hosts. Only operators reach these routes: no request of a host can change either.
+// API routes for hosts' labels and removal times. They are for operators only, so a host cannot
+// change either.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type {

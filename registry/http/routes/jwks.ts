@@ -1,5 +1,5 @@
-// Keys of token issuers for hosts that cannot reach them. Only URLs that a RequestAuthentication of the mesh leads to are asked: no host can
-// make the server fetch anything else.
+// Fetches JWT issuers' keys (JWKS) for hosts that cannot reach the issuer. Only URLs from a
+// RequestAuthentication are fetched, so a host cannot make the server request anything else (SSRF).
 import { Hono } from "hono";
 import * as z from "zod";
 import { readRequestAuthentication } from "../../../agent/api/resource.ts";
@@ -22,9 +22,9 @@ interface IssuerKeysDeps {
 
 type Fetched = Promise<Result<readonly PublicKey[], string>>;
 
-/** Shorter than hosts wait for an answer. */
+/** Shorter than the hosts' own timeout. */
 const TIMEOUT_MS = 8_000;
-/** Hosts that ask within this share one answer. Longer, and a new key would be known that much later. */
+/** Requests within this time share one fetch. A longer time would delay new keys by as much. */
 const CACHE_MS = 2_000;
 
 const keysBody = z.object({ url: z.string().max(2_400) });

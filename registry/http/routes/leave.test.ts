@@ -1,4 +1,5 @@
-// Requests to leave, for a host with a stated address. Two servers run their real routes and seats on one record and on virtual time.
+// Tests leave requests for a host with a pinned address. Two servers run their real routes and
+// clone detectors on one record, in virtual time.
 import { beforeEach, expect, test } from "bun:test";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
 import type { ApiError } from "../../../agent/api/session/session.ts";
@@ -19,7 +20,7 @@ const HOST: HostRecord = {
 };
 let record: HostRecord | undefined;
 let holders: Map<Server, Holder>;
-/** Servers that list a session of the host in Consul. Undefined: Consul is away. */
+/** Servers that list a session of the host in Consul. Undefined: Consul is unavailable. */
 let listed: Set<Server> | undefined;
 let clock: VirtualClock;
 
@@ -38,7 +39,7 @@ function stop(server: Server, lateMs = 1_000): void {
   clock.after(lateMs, () => listed?.delete(server));
 }
 
-/** Returns `left`, or the code of the refusal. */
+/** Returns `left`, or the error code. */
 async function leave(server: Server, remoteAddress: string | undefined): Promise<string> {
   const clones = new CloneDetector({
     ...{ clock, log: SILENT_LOG, addressOf: () => PINNED },
@@ -73,7 +74,7 @@ async function leave(server: Server, remoteAddress: string | undefined): Promise
 }
 
 test.each([PINNED, TRANSLATED])(
-  "a copy removes its original, which calls from %s, at neither server",
+  "a clone cannot remove its original, which connects from %s, at either server",
   async (original) => {
     connect("a", original);
     connect("b", COPY);
@@ -83,14 +84,14 @@ test.each([PINNED, TRANSLATED])(
   },
 );
 
-test("a copy does not remove an original that moves to this server during the wait", async () => {
+test("a clone does not remove an original that moves to this server during the wait", async () => {
   connect("a", PINNED);
   stop("a");
   clock.after(500, () => connect("b", PINNED));
   expect(await leave("b", COPY)).toBe("serves_elsewhere");
 });
 
-test("a request that waited does not remove a new host of that name", async () => {
+test("a leave request that waited does not remove a new host of that name", async () => {
   connect("a", TRANSLATED);
   stop("a");
   clock.after(500, () => {
@@ -99,7 +100,7 @@ test("a request that waited does not remove a new host of that name", async () =
   expect(await leave("b", TRANSLATED)).toBe("not_a_host");
 });
 
-test("a copy does not remove its original while the list of sessions cannot be read", async () => {
+test("a clone does not remove its original while the list of sessions cannot be read", async () => {
   listed = undefined;
   expect(await leave("b", COPY)).toBe("store_unavailable");
 });
@@ -128,7 +129,7 @@ test("the host leaves at its own server, when that is slow to unlist the session
   expect(await leave("a", TRANSLATED)).toBe("left");
 });
 
-test("the host leaves from a stored address, while its copy has a session at another server", async () => {
+test("the host leaves from a stored address, while its clone has a session at another server", async () => {
   connect("b", COPY);
   expect(await leave("a", SECOND)).toBe("left");
 });

@@ -1,4 +1,5 @@
-// A host's request to leave the mesh. A copy of its machine has the same certificate, and must not remove the original (record 43).
+// Handles a host's request to leave the mesh. A clone of its machine has the same certificate, and
+// must not remove the original (ADR 43).
 import type { Context } from "hono";
 import type { LeaveResponse } from "../../../agent/api/session/session.ts";
 import type { Timers } from "../../../agent/base/clock.ts";
@@ -11,7 +12,10 @@ import { refuse } from "../errors.ts";
 import { hostOf, NOT_A_MEMBER } from "../host-of.ts";
 import type { Bindings } from "../peer.ts";
 
-/** Servers publish their sessions every second, so an ended one is usually unlisted after this time. `meshctl leave` waits 5 s for its answer. */
+/**
+ * Servers publish their sessions every second, so an ended one is usually unlisted after this time.
+ * `meshctl leave` waits 5 s for the response.
+ */
 export const SESSION_UNLISTED_MS = 2_500;
 
 interface LeaveDeps {
@@ -20,11 +24,11 @@ interface LeaveDeps {
   readonly hub: Hub;
   readonly issuer: Issuer;
   readonly timers: Timers;
-  /** Another server of this mesh has a session of the host. Rejects when the store is away. */
+  /** Whether another server has a session with the host. Rejects if the store is unavailable. */
   isElsewhere(host: string): Promise<boolean>;
 }
 
-/** Removes the sender's host, unless the sender may be a copy of it. */
+/** Removes the sender's host, unless the sender may be a clone of it. */
 export async function leave(
   c: Context<{ Bindings: Bindings }>,
   deps: LeaveDeps,
@@ -39,7 +43,8 @@ export async function leave(
     return refuse(c, 409, "serves_elsewhere", `${name} serves at ${servesAt}, not here`, {
       next: `run \`meshctl leave\` there, or let an operator run \`meshctl expel ${name}\``,
     });
-  // A host need not call from its stated address. But it stops its agent before it leaves, so a session that lasts is another machine's.
+  // A host need not connect from its pinned address. But it stops its agent before leaving, so a
+  // session that persists is another machine's.
   if (areAddressesPinned && remoteAddress !== undefined && !addresses.includes(remoteAddress)) {
     const isElsewhere = await deps.isElsewhere(name).catch(() => undefined);
     if (isElsewhere === undefined)
@@ -48,7 +53,7 @@ export async function leave(
       return refuse(c, 409, "session_elsewhere", `another server has a session of ${name}`);
     if (isElsewhere) {
       await new Promise<void>((resolve) => deps.timers.after(SESSION_UNLISTED_MS, resolve));
-      return leave(c, deps, true); // All checks again: the session may have moved here, or the name to a new host.
+      return leave(c, deps, true); // Repeat all checks: the session may have moved here, or the name to a new host.
     }
   }
   const removed = await deps.mesh.removeHost(name, `host/${name}`);
@@ -58,7 +63,10 @@ export async function leave(
     : refuse(c, 409, removed.error.code, "others change the mesh all the time: try again");
 }
 
-/** Where the host's agent is, if not where this request comes from: a copy of a machine must not take its original out of the mesh. */
+/**
+ * The address of the host's agent, if this request comes from elsewhere. A clone must not remove
+ * its original from the mesh.
+ */
 async function servesElsewhere(
   { hub, isElsewhere }: LeaveDeps,
   candidate: Candidate,
@@ -68,6 +76,6 @@ async function servesElsewhere(
   const [stored = candidate.remoteAddress] = record?.addresses ?? [];
   if (here !== undefined || stored === candidate.remoteAddress) return here;
   if (record?.areAddressesPinned === true) return undefined; // leave() checks these.
-  // With Consul away nothing can be removed anyway, and that is told in its place.
+  // While Consul is unavailable the removal fails anyway, with its own error.
   return (await isElsewhere(candidate.host).catch(() => false)) ? stored : undefined;
 }

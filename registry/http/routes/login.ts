@@ -1,4 +1,5 @@
-// The two steps of a CLI's login by OpenID Connect. They need no token, and each makes the server call the provider, so both have a budget.
+// The two steps of the CLI's OpenID Connect login. Both are rate limited, because they need no
+// token and make the server call the provider.
 import { type Context, Hono } from "hono";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";

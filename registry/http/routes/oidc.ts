@@ -1,4 +1,4 @@
-// The OpenID provider, its bindings and people's sessions, as admins manage them.
+// Admin API routes for the OpenID provider, its role bindings and user sessions.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import {
@@ -199,7 +199,7 @@ async function sessionsOf({
   };
 }
 
-/** Also revokes the person's unused join tokens, which outlive sessions. */
+/** Ends a user's sessions. Also revokes the user's unused join tokens, which outlive sessions. */
 async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Response> {
   const { store, mesh, userSessions, clock } = deps;
   const name = c.req.param("operator") ?? "";

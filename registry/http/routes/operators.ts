@@ -1,4 +1,5 @@
-// What operators ask: every route here needs an operator's token.
+// Assembles the operator API, and implements its resource and status routes. Every route here
+// requires an operator's token.
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
@@ -68,7 +69,7 @@ export interface OperatorRoutesDeps
     RolloutRoutesDeps {
   /** The gossip pool as this server sees it. */
   members(): readonly MemberReport[];
-  /** Where a host that keeps changing its address was seen last. */
+  /** The last seen address of a host whose address is flapping. */
   restless(host: string): SeenAt | undefined;
   sources(state: MeshState): readonly SourceStatus[];
   readonly others: OtherServers;
@@ -95,7 +96,10 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", rolloutRoutes(deps));
 }
 
-/** A writer's change must stay within the role. An admin's change must leave the writers' resources within theirs. */
+/**
+ * The edit check for these roles. A writer's change must stay within its role. An admin's change
+ * must leave writers' resources within theirs.
+ */
 async function checkFor(
   roles: readonly Role[],
   { store, userSessions }: OperatorRoutesDeps,
@@ -123,7 +127,7 @@ async function applyAs(
   const isDryRun = c.req.query("dryRun") === "1";
   const isForced = c.req.query("force") === "1";
   const [who, roles] = [c.get("operator"), c.get("roles")];
-  // A reader's dry run is a diff: a warning about each resource would only be noise.
+  // A reader's dry run is only a diff, so a role warning for each resource would be noise.
   const isUnchecked = isAdmin(roles)
     ? isForced
     : isDryRun && writableNamespaces(roles).length === 0;

@@ -1,4 +1,4 @@
-// Rollouts, for operators: how they stand, and to pause, promote or abort one.
+// API routes that list Rollouts, and pause, promote or abort one.
 import { Hono } from "hono";
 import * as z from "zod";
 import {

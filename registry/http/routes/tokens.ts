@@ -1,4 +1,4 @@
-// Join tokens, for one host or for a group: created, listed, revoked.
+// API routes that create, list and revoke join tokens, for one host or for a group.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type {
@@ -17,7 +17,7 @@ import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
 import type { AccessRoutesDeps } from "./access.ts";
 import { hostLabels, removeAfterSeconds } from "./hosts.ts";
 
-/** As many as the gossip pool and the hub hold. */
+/** The capacity of the gossip pool and the hub. */
 const GROUP_HOSTS_MAX = 10_000;
 const FROM_BLOCKS_MAX = 32;
 
@@ -86,7 +86,7 @@ function createdLine({ host, group, serviceAccounts, secretSha256 }: TokenRecord
   return `create ${token}${serviceAccounts.length === 0 ? "" : ` with ${serviceAccounts.join(", ")}`}`;
 }
 
-/** Revokes first and expels second, so that no host joins in between. */
+/** Revokes the token before removing its hosts, so that no host joins in between. */
 async function revoke(
   c: Context<OperatorEnv>,
   id: string,

@@ -1,4 +1,5 @@
-// Relays an operator's upgrade orders to agents (record 74). The server keeps no state of an upgrade: each agent keeps its own deadline.
+// Relays an operator's upgrade orders to agents (ADR 74). The server stores no upgrade state; each
+// agent tracks its own deadline.
 import { Hono } from "hono";
 import * as z from "zod";
 import { isHostName } from "../../../agent/api/session/join-token.ts";
@@ -23,9 +24,9 @@ export interface UpgradeRoutesDeps extends GraphDeps {
   readonly mesh: Mesh;
 }
 
-/** Holds an order for each of SESSIONS_MAX hosts. */
+/** Large enough for an order for each of SESSIONS_MAX hosts. */
 const BODY_BYTES_MAX = 4_194_304;
-/** Hosts that one line of the audit names. */
+/** Limit on the hosts named in one audit line. */
 const AUDITED_HOSTS_MAX = 20;
 
 const host = z.string().refine(isHostName, "must be a host name");

@@ -1,5 +1,6 @@
-// `meshctl tap` and `meshctl logs` (agent/api/session/watches.ts, record 90). The server keeps no state of a watch.
-// A ticket proves that the audit has the watch. The operator's token and roles are checked again at each poll.
+// API routes for `meshctl tap` and `meshctl logs` (agent/api/session/watches.ts, ADR 90). The
+// server stores no state for a tap. A sealed ticket proves that the tap was audited. The operator's
+// token and roles are rechecked at each poll.
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import { mayTap, tapperOf } from "../../../agent/api/operator/roles.ts";
@@ -37,10 +38,10 @@ export interface WatchRoutesDeps {
   otherServers(): WatchResponse["servers"];
 }
 
-/** So the audit has a record for each hour of a watch. */
+/** Ticket lifetime, which ensures an audit record for each hour of a tap. */
 export const TICKET_MS = 3_600_000;
 const BODY_BYTES_MAX = 16_384;
-/** Of the lines of all hosts in one answer. Each host gets an equal share. */
+/** Limit on the lines of all hosts in one response. Each host gets an equal share. */
 const RESPONSE_CHARS_MAX = 8_388_608;
 
 const ascii = z.string().regex(/^[!-~]{1,256}$/, "must be 1 to 256 printable ASCII characters");
@@ -73,7 +74,7 @@ interface Ticket {
   readonly untilMs: number;
 }
 
-/** A ticket opens only for the operator that it was sealed for. */
+/** Binds a ticket to its operator, so that no other operator can use it. */
 const sealOf = (c: Context<OperatorEnv>): string => `watch of ${c.get("operator")}`;
 
 export function watchRoutes(deps: WatchRoutesDeps) {
@@ -155,7 +156,10 @@ function auditLine(target: string, request: WatchRequest): string {
   return `${kind === "tap" ? "tap" : "read logs of"} ${target} (${side}) for up to an hour: ${JSON.stringify(options)}`;
 }
 
-/** The host's name comes from its session. Its records are its own word, so they count only for the workloads that it was asked about. */
+/**
+ * Polls one host. Its name comes from its session. Its records are unverified, so only those of the
+ * requested workloads are accepted.
+ */
 async function pollHost(hub: Hub, host: string, watch: Watch): Promise<HostCalls> {
   const response = await hub.watch(host, watch);
   if (response?.ok !== true) return { host, error: response?.error };

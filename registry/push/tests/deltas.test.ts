@@ -1,4 +1,4 @@
-// What a change costs on the wire, and when a host counts as current.
+// Tests how many bytes a change sends to agents, and when a host counts as current.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { fullTierTest } from "../../../test/support/base/full-tier.ts";
@@ -65,7 +65,7 @@ test("a first version is compressed, and a small change is a small delta under o
   const [delta = "", , , flat = ""] = drainBytes();
   expect(delta.length).toBeLessThan(1_000);
   expect(flat.length).toBeGreaterThan(600 * 64);
-  expect(world.signatures).toBe(2); // one for all deltas, one for the flat manifest
+  expect(world.signatures).toBe(2); // One for all deltas, and one for the flat manifest.
   expect(acked()).toEqual(allCurrent());
 });
 
@@ -94,7 +94,7 @@ test("a host gets a version when its own grants change", async () => {
   expect(updatedHosts()).toEqual(["b"]);
 });
 
-test("a host that refused is not current through a change that does not concern it", async () => {
+test("a host that sent a NACK does not become current through a change that does not concern it", async () => {
   const [a] = agents as [PushedAgent];
   const good = world.hub.latest?.position.version;
   a.isRefusing = true;
@@ -137,14 +137,14 @@ test("reports of several hosts share one version, and an unknown host fails alon
   });
 });
 
-test("two Workloads with the same processes are refused on the last of many hosts", async () => {
+test("two Workloads with the same processes are rejected, even on the last of many hosts", async () => {
   const many = Array.from({ length: 40 }, (_, i) => `far-${i}`);
   await apply(...many.map((host, i) => workload(`shop/own-${i}`, [host], 2000 + i)));
   const refused = await world.apply([workload("shop/wide", many, 2039)]);
   expect(JSON.stringify(refused)).toContain("too, on host far-39");
 });
 
-test("a rule is refused when a later change makes it apply, and it is wrong", async () => {
+test("a change is rejected if it activates an invalid stored rule", async () => {
   const tls = [{ match: [{ sniHosts: ["web"] }], route: [{ destination: { host: "vault" } }] }];
   await apply(
     documentOf("networking.istio.io/v1/VirtualService", "shop/x", { hosts: ["vault"], tls }),
@@ -154,7 +154,7 @@ test("a rule is refused when a later change makes it apply, and it is wrong", as
   expect(JSON.stringify(refused)).toContain("within none of this resource's hosts");
 });
 
-test("a rule is told that another has its host, also where that host is no service", async () => {
+test("a rule gets a warning that another rule has its host, even if that host is not a service", async () => {
   const http = [{ route: [{ destination: { host: "web" } }] }];
   const rule = (ref: string, more: object) =>
     documentOf("networking.istio.io/v1/VirtualService", ref, {

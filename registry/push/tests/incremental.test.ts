@@ -1,5 +1,6 @@
-// The incremental path against a server that starts from nothing, after each of many random changes.
-// INCREMENTAL_SEEDS sets the number of seeds, and SEED the first. A seed takes about 3 CPU-seconds in the full tier.
+// Compares the incremental path with a freshly started server, after each of many random changes.
+// INCREMENTAL_SEEDS sets the number of seeds, and SEED the first. A seed takes about 3 CPU-seconds
+// in the full tier.
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -45,7 +46,7 @@ class Dice {
 
 const API = "gateway.networking.k8s.io/v1";
 
-/** Gateways of both APIs, their routes, routes for callers in the mesh, and Sidecars. */
+/** Gateways of both APIs, their routes, routes for clients in the mesh, and Sidecars. */
 function randomGatewayDocument({ pick, some }: Dice) {
   const [space, app] = [pick(...SPACES), pick(...APPS)];
   const ref = `${space}/${pick(...APPS, "other")}`;
@@ -182,7 +183,7 @@ function randomDocument(dice: Dice) {
   );
 }
 
-/** A new server over a copy of the state, so that no cache knows any object. */
+/** A new server over a deep copy of the state, so that every cache starts empty. */
 async function freshServer(world: PushedMesh): Promise<PushedMesh> {
   const state = structuredClone(await world.store.state());
   const store = { state: async () => state, onForeignWrite: () => () => {} };
@@ -198,7 +199,7 @@ const verdictOf = (outcome: Outcome) => ({
   problems: (outcome.ok ? outcome.value.warnings : outcome.error.problems).map(problemKey).sort(),
 });
 
-/** Returns whether the change was refused. */
+/** Makes one random change. Returns whether it was rejected. */
 async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promise<boolean> {
   const { pick, some } = dice;
   const { mesh } = world;
@@ -235,7 +236,10 @@ async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promis
   return false;
 }
 
-/** One host for each outlook finds the same problems as all hosts, and needs no fewer counters. */
+/**
+ * A dry compile for one host of each equivalence class finds the same problems as for all hosts,
+ * and needs no fewer counters.
+ */
 async function compareHostClasses({ mesh, hub, clock, store }: PushedMesh): Promise<void> {
   const deps = { catalog: new EmbeddedCatalog(), forms: hub.capabilities, clock };
   const made = new Candidates(mesh.settings, deps).make(await store.state());
@@ -262,7 +266,7 @@ function compareUnits(world: PushedMesh, oracle: PushedMesh, agents: readonly Pu
 }
 
 for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++)
-  test(`verdicts, units and agents' versions equal those of a server that starts from nothing (seed ${seed})`, async () => {
+  test(`verdicts, config units and agents' versions equal those of a freshly started server (seed ${seed})`, async () => {
     const dice = new Dice(seed);
     const directory = mkdtempSync(`${tmpdir()}/ironmesh-incremental-`);
     const config = { path: `${directory}/state.db`, epoch: 1 };

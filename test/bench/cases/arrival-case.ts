@@ -1,5 +1,6 @@
-// What a host without an agent is served that dials an app of the mesh by short connections: the agent in front of the app has the redirect and a socket in
-// the caller's name to pay for. And whether one caller runs out of ports.
+// Measures short connections from a host without an agent to an app in the mesh. The app's agent
+// pays for the redirect and for a socket with the client's source address. Also checks whether a
+// single client runs out of ports.
 
 import {
   addHost,
@@ -19,7 +20,7 @@ import { CLOSING, inTurns, newRows } from "./connection-cases.ts";
 import type { Pace } from "./load-cases.ts";
 
 const PORT = 8035;
-/** change-case.ts has those before it. */
+/** change-case.ts uses the lower host numbers. */
 const EXTRA_HOST = 50;
 const CALLS_PER_SECOND = 1_000;
 const SECONDS = 120;
@@ -51,7 +52,7 @@ export async function arrivalCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
   return [...rows.filter(({ measure }) => measure !== "% resumed"), oneCaller(host)];
 }
 
-/** From one address, for longer than any socket stays in TIME_WAIT. */
+/** Opens connections from one address, for longer than a socket stays in TIME_WAIT. */
 function oneCaller(host: string): Row {
   const said = runToEnd(
     host,

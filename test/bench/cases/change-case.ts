@@ -1,5 +1,6 @@
-// How soon a change of configuration is in force everywhere: 20 agents, each on a host of its own, and one config server. All share
-// this machine's cores, so each agent's part (verify, compile, serve, write to disk) waits for the others'.
+// Measures how soon a configuration change is in effect on 20 agents, each on its own host, with
+// one config server. All share this machine's cores, so the agents' work (verify, compile, serve,
+// write to disk) competes.
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { ADMIN_PATHS, type AgentStatus } from "../../../agent/api/session/admin.ts";
@@ -10,9 +11,12 @@ import { ask, ENVIRONMENT, join, startAgent } from "../mesh.ts";
 import type { Row } from "../table.ts";
 
 const AGENTS = 20;
-/** An agent that has just started still compiles its own code, for longer than a second of CPU: twenty at once fill the machine. */
+/**
+ * A new agent JIT-compiles its code for more than a second of CPU, and twenty at once saturate the
+ * machine.
+ */
 const SETTLE_MS = 40_000;
-/** Of the mesh under load: a and b. */
+/** The agents that already run, on hosts a and b. */
 const THERE_ALREADY = 2;
 
 export async function changeCase(rounds: number): Promise<Row[]> {

@@ -1,5 +1,6 @@
-// What short and small TCP costs: a new mTLS connection between two hosts for every request; the same in plaintext by one proxy; and request
-// and response on connections that stay, relayed as bytes.
+// Measures short and small TCP connections: a new mTLS connection between two hosts for each
+// request, and the same in plaintext through one proxy. Also measures small requests relayed over
+// persistent connections.
 import { connect } from "node:net";
 import { cpuMicros } from "../cpu.ts";
 import { addressOf } from "../hosts.ts";
@@ -14,8 +15,10 @@ const PATH = "/100";
 const NEW = "new mTLS connections, pair";
 const MANY_THREADS = 4;
 
-/** Opaque TCP: each of the client's connections is a TLS connection between the proxies. Whether it was resumed is the accepting proxy's
- *  own count, so no row says of handshakes what they were not. */
+/**
+ * With opaque TCP, each client connection is one TLS connection between the proxies. The accepting
+ * proxy's own counters verify whether the handshakes were full or resumed.
+ */
 export async function newConnectionsCase(mesh: Mesh, peers: Peers, pace: Pace): Promise<Row[]> {
   const ours = (): Ends => ({
     ...{ name: "ironmesh", address: mesh.backend, port: OPAQUE_PORT },
@@ -25,7 +28,7 @@ export async function newConnectionsCase(mesh: Mesh, peers: Peers, pace: Pace): 
     ...{ name: "haproxy", address: addressOf("a"), port },
     ...{ pids: peers.haproxyFull, handshakes: haproxyHandshakes },
   });
-  // Brief is Deno, which resumes nothing (record 28).
+  // A brief pace means Deno, which has no session resumption (ADR 28).
   if (pace.isBrief !== true) await restart(mesh, "a", { more: ["--tls-resumption", "never"] });
   const full = await inTurns([ours(), haproxy(NEW_PORT.full)], pace, CLOSING);
   for (const one of full) expectShare(one.resumed, 0, 0.01);
@@ -75,7 +78,7 @@ function expectShare(share: number, least: number, most: number): void {
     throw new Error(`${share} of the handshakes were resumed, not ${least} to ${most}`);
 }
 
-/** Of the proxy that accepts, since it began. */
+/** Handshake counts of the accepting proxy since its start. */
 interface Handshakes {
   readonly all: number;
   readonly resumed: number;
@@ -87,7 +90,10 @@ async function ourHandshakes(): Promise<Handshakes> {
   return { all, resumed };
 }
 
-/** HAProxy's management guide, 9.1: a line of names and a line for each frontend. */
+/**
+ * Parses `show stat` (HAProxy's management guide, 9.1): a line of field names, then a line for each
+ * frontend.
+ */
 async function haproxyHandshakes(): Promise<Handshakes> {
   const [names = "", ...lines] = (await told("show stat\n")).trim().split("\n");
   const values = lines.find((line) => line.startsWith("f,FRONTEND,"))?.split(",") ?? [];
@@ -97,7 +103,7 @@ async function haproxyHandshakes(): Promise<Handshakes> {
     return Number(values[at]);
   };
   const resumed = field("ssl_reused_sess");
-  return { all: field("ssl_sess") + resumed, resumed }; // it counts a handshake as one or the other
+  return { all: field("ssl_sess") + resumed, resumed }; // HAProxy counts a handshake as either full or resumed.
 }
 
 function told(command: string): Promise<string> {
@@ -137,9 +143,9 @@ export async function smallTcpCase(mesh: Mesh, peers: Peers, pace: Pace): Promis
   ];
 }
 
-/** Who takes part; with `handshakes`, those of its pair are counted. */
+/** A contender. With `handshakes`, its pair's handshakes are counted. */
 interface Ends extends Contender {
-  /** Where its clients run; without one, in a. */
+  /** The host of its clients. Default a. */
   readonly host?: string;
   readonly handshakes?: () => Promise<Handshakes>;
 }
@@ -148,11 +154,14 @@ interface Cost {
   readonly cpu: number;
   readonly perSecond: number;
   readonly p99Ms: number;
-  /** Of the handshakes; NaN: they were not counted. */
+  /** The resumed share of the handshakes. NaN if they were not counted. */
   readonly resumed: number;
 }
 
-/** The median of each over the rounds, with a request of wrk for each of CONNECTIONS at a time. */
+/**
+ * Loads the contenders alternately with wrk, over CONNECTIONS connections. Returns each one's
+ * medians over the rounds.
+ */
 export async function inTurns(
   contenders: readonly Ends[],
   { rounds, seconds }: Pace,

@@ -1,5 +1,6 @@
-// TCP between two hosts under mTLS, ours against Consul's built-in proxy: a Consul server of one member, in b, whose CA signs both proxies;
-// `consul connect proxy` at each end, as its documentation runs them.
+// Compares TCP over mTLS between two hosts with Consul's built-in proxy. A single Consul server on
+// b signs both proxies' certificates. `consul connect proxy` runs at each end, as in Consul's
+// documentation.
 
 import { consulExecutable } from "../../support/server/consul.ts";
 import {
@@ -20,10 +21,10 @@ import { bulkRows, type Contender, type Pace } from "./load-cases.ts";
 
 const API_PORT = 8500;
 const IPERF_UID = 62_305;
-/** Declared to the mesh; that of the peer is the second. */
+/** The first port is declared to the mesh. Consul's proxy uses the second. */
 const IPERF = [9005, 9015] as const;
 const ROUNDS_MAX = 5;
-/** Where each service is dialled in a, and where its proxy listens in b. */
+/** For each service: the port that clients dial on a, and the port of its proxy on b. */
 const SERVICES = [
   { name: "small", at: 8051, tls: 8053, port: PEER_BACKEND_PORT },
   { name: "bulk", at: 8052, tls: 8054, port: IPERF[1] },
@@ -82,7 +83,7 @@ function smallRows([ours, peer]: Awaited<ReturnType<typeof inTurns>>): Row[] {
   return [row("CPU us/request", "cpu"), row("per second", "perSecond")];
 }
 
-/** Process ids: of the pair for each service, and of all. */
+/** Process ids: the proxy pair of each service, and all processes. */
 interface Consul {
   readonly small: readonly number[];
   readonly bulk: readonly number[];
@@ -133,7 +134,7 @@ const serverConfig = (b: string) => ({
     },
     {
       ...{ name: `${name}-out`, id: `${name}-out`, kind: "connect-proxy" },
-      ...{ address: addressOf("a"), port: at + 10 }, // its inbound side, which nobody dials
+      ...{ address: addressOf("a"), port: at + 10 }, // Its inbound port, which is unused.
       proxy: {
         destination_service_name: `${name}-client`,
         ...{ destination_service_id: `${name}-client` },
@@ -146,7 +147,10 @@ const serverConfig = (b: string) => ({
   ]),
 });
 
-/** What ours speaks, so that the same work is compared: TLS 1.3, and a certificate of P-256 (whose signatures are over SHA-256). */
+/**
+ * Checks for TLS 1.3 and an ECDSA certificate (P-256 with SHA-256), as in Ironmesh, so that the
+ * same work is compared.
+ */
 function speaksTls13(address: string): boolean {
   const script = `openssl s_client -brief -connect ${address} </dev/null 2>&1 || true`;
   const said = runToEnd("a", ["sh", "-c", script], { core: LOAD_CORE, uid: CLIENT_UID });

@@ -1,5 +1,6 @@
-// Datagrams there and back: what a proxy carries a second, and what each costs it. nginx's stream module does the same without identity,
-// policy or figures; sealed between two hosts only we do.
+// Measures UDP round trips: datagrams a second, and CPU for each. nginx's stream module does the
+// same without identity, policy or metrics. Only Ironmesh is measured with encryption between two
+// hosts.
 import { mkdirSync } from "node:fs";
 import { cpuMicros } from "../cpu.ts";
 import {
@@ -19,13 +20,13 @@ import { program } from "../programs.ts";
 import type { Row } from "../table.ts";
 import type { Contender, Pace } from "./load-cases.ts";
 
-/** Declared to the mesh, and the same echo for the peer. */
+/** The echo server's ports. The first is declared to the mesh, and nginx uses the second. */
 const ECHO_PORTS = [9005, 9015] as const;
 const NGINX_PORT = 8051;
 const SERVER_UID = 62_304;
-/** Where Debian's libnginx-mod-stream puts it. */
+/** The path in Debian's libnginx-mod-stream. */
 const STREAM_MODULE = "/usr/lib/nginx/modules/ngx_stream_module.so";
-/** Of all that was asked: more lost, and the figures are of something else. */
+/** The tolerated loss. With more loss the figures are not meaningful. */
 const LOST_SHARE_MAX = 0.01;
 
 const RESOURCES = `
@@ -99,7 +100,7 @@ export async function datagramCase(mesh: Mesh, pace: Pace): Promise<Row[]> {
       const { answered, lost } = ask(who, pace.seconds);
       if (lost > answered * LOST_SHARE_MAX)
         throw new Error(`datagrams by ${who.name}: ${lost} lost, ${answered} answered`);
-      const carried = 2 * answered; // question and answer
+      const carried = 2 * answered; // Counts both the request and the reply.
       const cpu = (cpuMicros(who.pids) - before) / carried;
       if (round >= 0) found[i]?.push({ cpu, perSecond: carried / pace.seconds });
     });

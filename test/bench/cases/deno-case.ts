@@ -1,5 +1,6 @@
-// Some of the cases again with the whole mesh under Deno: config server, agents and commands run from the bundle of
-// `bun test/bench/build.ts --runtime deno`. Brief, since the whole benchmark waits for it (about 3 minutes).
+// Repeats some cases with the whole mesh under Deno. Config server, agents and commands run from
+// the Deno bundle (`bun build.ts --runtime deno`). The cases are brief, because the whole benchmark
+// waits for them (about 3 minutes).
 import { rmSync } from "node:fs";
 import { makeLauncher } from "../../deno/launcher.ts";
 import { AGENT_UID, type Mesh, SERVER_UID } from "../mesh.ts";
@@ -12,7 +13,7 @@ import { bulkCase, hopCase, type Pace, pairCase } from "./load-cases.ts";
 
 export const DENO_PACE: Pace = { rounds: 3, seconds: 1, isBrief: true };
 
-/** What is idle is measured before anything was loaded. */
+/** The idle case comes first, before any load. */
 const CASES: readonly ((mesh: Mesh, peers: Peers) => Promise<Row[]> | Row[])[] = [
   (mesh) => idleOnceCase(mesh),
   (mesh, peers) => hopCase(mesh, peers, DENO_PACE),
@@ -24,7 +25,7 @@ const CASES: readonly ((mesh: Mesh, peers: Peers) => Promise<Row[]> | Row[])[] =
   (mesh) => startCase(mesh, DENO_PACE.rounds),
 ];
 
-/** `lab`: two hosts anew, with this `meshctl`. */
+/** `lab` creates two new hosts that use the given `meshctl`. */
 export async function underDeno(
   lab: (meshctl: string) => Promise<{ readonly mesh: Mesh; readonly peers: Peers }>,
 ): Promise<Row[]> {

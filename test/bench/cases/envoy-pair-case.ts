@@ -1,4 +1,4 @@
-// Two agents with mTLS between them, telemetry on, against two Envoys (IRONMESH_ENVOY, from `.ci/envoy`).
+// Compares two agents, with mTLS and telemetry, with two Envoys (IRONMESH_ENVOY, from `.ci/envoy`).
 import { startEnvoy } from "../envoy.ts";
 import { addressOf, answers, until } from "../hosts.ts";
 import type { Mesh } from "../mesh.ts";

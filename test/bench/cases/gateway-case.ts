@@ -1,5 +1,6 @@
-// A gateway at the edge: HTTPS from clients, mTLS to the host of the app. HAProxy does the same work, and Envoy where `.ci/envoy` put it
-// (IRONMESH_ENVOY). Only the proxy at the edge is counted; behind the peers stands the accepting end of HAProxy's pair.
+// Measures an ingress gateway: HTTPS from clients, and mTLS to the app's host. HAProxy does the
+// same work, and so does Envoy if IRONMESH_ENVOY (from `.ci/envoy`) is set. Only the gateway's CPU
+// counts. The peers forward to the accepting end of the HAProxy pair.
 import { chownSync, copyFileSync, mkdirSync } from "node:fs";
 import { startEnvoy } from "../envoy.ts";
 import { addressOf, answers, DIRECTORY, PROXY_CORE, start, until } from "../hosts.ts";
@@ -47,7 +48,7 @@ spec:
   http: [{ route: [{ destination: { host: backend, port: { number: ${BACKEND_PORT} } } }] }]
 `;
 
-/** The certificate that all show. */
+/** Installs the server certificate that all contenders present. */
 function keepCredential(): void {
   const places = [`${DIRECTORY}/state-a/credentials`, `${DIRECTORY}/state-a/credentials/bench`];
   for (const place of places) {
@@ -98,7 +99,7 @@ function startEdgeEnvoy(program: string): number {
   });
 }
 
-/** Makes host a an edge. */
+/** Makes host a a gateway. */
 export async function declareEdge(mesh: Mesh): Promise<Contender> {
   keepCredential();
   meshctl("grant", "add", "a", "default/edge");

@@ -1,5 +1,6 @@
-// HTTP/2 and gRPC, 100 streams at once on each of 1 and 8 connections. What is asked is held against one hop in plaintext, HTTP/2 on
-// both sides of the proxy: no cost of TLS hides what the protocol costs. An mTLS pair is told beside it.
+// Measures HTTP/2 and gRPC with 100 concurrent streams on each of 1 and 8 connections. The targets
+// apply to one plaintext hop with HTTP/2 on both sides, so that TLS does not hide the protocol's
+// cost. An mTLS pair is reported without targets.
 import { writeFileSync } from "node:fs";
 import { addressOf, DIRECTORY, LOAD_CORE, runToEnd, until } from "../hosts.ts";
 import {
@@ -110,7 +111,7 @@ const byH2load = (what: string, path: string, connections: number, body?: string
     }),
 });
 
-/** The file of one message with its prefix: not compressed, and its length. */
+/** Writes a file with one gRPC message and its prefix: the uncompressed flag and the length. */
 function writeMessage(): string {
   const file = `${DIRECTORY}/message`;
   writeFileSync(file, Uint8Array.of(0, 0, 0, 0, MESSAGE_BYTES, ...new Uint8Array(MESSAGE_BYTES)));
@@ -119,14 +120,14 @@ function writeMessage(): string {
 
 const answersPage = (who: Contender): boolean => /^HTTP\/2 200/.test(curl(who, "/100", []));
 
-/** With its trailers, so that what is measured is calls that succeed. */
+/** Checks the trailers too, so that only successful calls are measured. */
 function answersCall(who: Contender, body: string): boolean {
   const posted = ["--data-binary", `@${body}`, ...CALL_HEADERS.flatMap((header) => ["-H", header])];
   const heads = curl(who, CALL, posted);
   return /^HTTP\/2 200/.test(heads) && /^grpc-status: 0/m.test(heads);
 }
 
-/** The heads of an answer; empty: there was none. */
+/** Returns the response's headers and trailers, or an empty string if the request failed. */
 function curl({ address, port }: Contender, path: string, more: readonly string[]): string {
   const command = [
     "curl",
@@ -145,6 +146,6 @@ function curl({ address, port }: Contender, path: string, more: readonly string[
       uid: CLIENT_UID,
     });
   } catch {
-    return ""; // it does not listen yet
+    return ""; // The proxy is not listening yet.
   }
 }

@@ -1,4 +1,5 @@
-// The cases without load: what an agent weighs, alone and with idle connections, and how soon it serves.
+// The cases without load: an agent's memory and CPU when idle, the memory of idle connections, and
+// start-up time.
 import type { ChildProcess } from "node:child_process";
 import { once } from "node:events";
 import { chmodSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -12,17 +13,20 @@ import { BACKEND_PORT, OPAQUE_PORT } from "../peers.ts";
 import type { Row } from "../table.ts";
 
 const CONNECTIONS = 5_000;
-/** An idle thread collects 2 s after its last event, an agent gives clean pages back 5 s after its start. */
+/**
+ * An idle thread collects garbage 2 s after its last event. An agent releases clean pages 5 s after
+ * its start.
+ */
 const SETTLE_MS = 9_000;
 
-/** A younger agent still compiles what its timers run. */
+/** A younger agent is still JIT-compiling its periodic tasks. */
 const IDLE_AGE_S = 60;
 const IDLE_WINDOW_S = 20;
 
 const wait = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 const settle = (): Promise<void> => wait(SETTLE_MS);
 
-/** A client program of ours in host a, with the log it writes. */
+/** Starts one of our client programs on host a. `output` reads its log. */
 function startClient(
   name: string,
   ...args: readonly string[]
@@ -34,7 +38,7 @@ function startClient(
   return { child, said: () => readFileSync(log, "latin1") };
 }
 
-/** Of an agent with one data thread that was just started. */
+/** The memory of a newly started agent with one data thread. */
 export async function idleOnceCase(mesh: Mesh): Promise<Row[]> {
   await settle();
   return memoryRows("1 data thread", memoryOf(mesh.agents.b));
@@ -54,7 +58,10 @@ function memoryRows(threads: string, found?: Memory, old?: Memory): Row[] {
   ];
 }
 
-/** As a host's administrator finds it: the default number of threads, nothing to do. `old`: of another executable, beside it. */
+/**
+ * Measures an idle agent with the default number of threads. `old` is an older executable's mesh,
+ * measured at the same time.
+ */
 export async function idleCase(mesh: Mesh, old?: Mesh): Promise<Row[]> {
   const meshes = old === undefined ? [mesh] : [mesh, old];
   for (const each of meshes) await restart(each, "b", { workers: 0, core: BOTH_CORES });
@@ -123,11 +130,14 @@ async function heldMemory(
   return held;
 }
 
-/** The agent was killed, its rules stand, callers are refused: how long after its exec is the first of them served? */
+/**
+ * Measures the time from exec to the first served request, after the agent was killed. Meanwhile
+ * its rules stay and clients are refused.
+ */
 export async function startCase(mesh: Mesh, rounds: number): Promise<Row[]> {
   const took: number[] = [];
   for (let round = 0; round < rounds; round++) took.push(await startOnce(mesh));
-  pin(mesh.agents.a, PROXY_CORE); // as every other case expects it
+  pin(mesh.agents.a, PROXY_CORE); // Restores the pinning that the other cases expect.
   const name = "exec to first request served, snapshot on disk";
   return [{ name, measure: "ms", ours: median(took), must: 150, goal: 50 }];
 }

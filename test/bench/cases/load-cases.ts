@@ -1,4 +1,5 @@
-// The cases under load: ours and each peer take turns, round after round, so that whatever else the machine does meets all alike.
+// The cases under load. Ironmesh and each peer run alternately in every round, so that background
+// load affects all alike.
 
 import { cpuMicros } from "../cpu.ts";
 import { addressOf } from "../hosts.ts";
@@ -10,7 +11,7 @@ import type { Row } from "../table.ts";
 export interface Pace {
   readonly rounds: number;
   readonly seconds: number;
-  /** One peer, fewer sizes and connections: for what is measured a second time, under another runtime. */
+  /** Uses one peer, and fewer sizes and connections. For the repetition under another runtime. */
   readonly isBrief?: boolean;
 }
 
@@ -19,13 +20,13 @@ export interface Contender {
   readonly address: string;
   readonly port: number;
   readonly pids: readonly number[];
-  /** Where callers are; default: a. */
+  /** The host of the clients. Default a. */
   readonly host?: string;
 }
 
-/** Agents of another executable. */
+/** The contender name of an older executable's agents. */
 const OLD = "old";
-/** Two runs of the same executable differ by less. */
+/** Targets against the older executable. Two runs of the same executable differ by less. */
 const OLD_ASKED = { must: 1.05, goal: 1 };
 
 interface HttpRound extends LoadResult {
@@ -35,7 +36,7 @@ interface HttpRound extends LoadResult {
 }
 
 const CONNECTIONS = 64;
-/** A pair of haproxies that is asked for 800 streams at once dials as many connections, with a handshake each. */
+/** A HAProxy pair under 800 concurrent streams dials as many connections, with a handshake each. */
 const WARM_UP_SECONDS = 3;
 const SIZES = [
   ["100 B", "/100"],
@@ -109,7 +110,10 @@ interface Asked {
 }
 const TAIL = { must: 1 };
 
-/** The first contender is ours; CPU is compared with the cheapest of the others, the tail with the first of them. */
+/**
+ * The first contender is Ironmesh. CPU is compared with the cheapest peer, and tail latency with
+ * the first peer.
+ */
 export function httpRows(
   what: LoadCase,
   contenders: readonly Contender[],
@@ -175,7 +179,7 @@ function httpRound(what: LoadCase, who: Contender, seconds: number): HttpRound {
   const before = cpuMicros(who.pids);
   const load = what.load(who, seconds);
   const cpu = (cpuMicros(who.pids) - before) / load.requests;
-  // A figure is one of requests that were answered, or of nothing.
+  // A figure is valid only if all requests succeeded.
   if (load.errors !== undefined) throw new Error(`${what.name}, ${who.name}: ${load.errors}`);
   const memory = who.pids.map(memoryOf);
   const sum = (key: "rss" | "anonymous"): number => memory.reduce((all, one) => all + one[key], 0);
@@ -190,7 +194,7 @@ export function bulkCase(mesh: Mesh, peers: Peers, pace: Pace): Row[] {
   return bulkRows("TCP relay bulk, plaintext", contenders, pace, { must: 1.1, goal: 1.2 });
 }
 
-/** To iperf3 behind each of two, the first of which is ours. */
+/** Measures iperf3 throughput through two contenders, of which the first is Ironmesh. */
 export function bulkRows(
   name: string,
   contenders: readonly [Contender, Contender],

@@ -1,5 +1,6 @@
-// What a request costs where services live, at 10 to 1,000 requests a second: agents as a service manager starts them (a data thread a core),
-// against a pair of haproxies and, with `--old`, against a pair of agents of another executable. Warm agents, and such that just started.
+// Measures the cost of a request at typical rates of 10 to 1,000 a second, for warm and for newly
+// started agents. Agents run with their default of one data thread a core. They are compared with a
+// HAProxy pair and, with `--old`, with an older executable.
 import { availableParallelism } from "node:os";
 import { PROXY_CORE, pin } from "../hosts.ts";
 import { type Mesh, restart } from "../mesh.ts";
@@ -26,7 +27,7 @@ interface Asked {
 interface RateCase extends Rate {
   readonly haproxy: Asked;
   readonly old?: Asked;
-  /** Of what p90 and p99 add, against haproxy's. */
+  /** Targets for the added p90 and p99 latency, relative to HAProxy's. */
   readonly tail?: Asked;
 }
 
@@ -39,18 +40,21 @@ const MANY: RateCase = {
   ...{ perSecond: 1_000, connections: 16 },
   ...{ haproxy: { must: 1, goal: 0.8 }, tail: { must: 1, goal: 0.7 } },
 };
-/** The fewest last: what agents do besides serving counts most there, and it settles with their age. */
+/**
+ * The lowest rate comes last. An agent's background work weighs most there, and it settles as the
+ * agent ages.
+ */
 export const RATE_CASES = { rates1000: MANY, rates100: SOME, rates10: FEW };
 
-/** A round says something with so many requests. */
+/** The fewest requests that make a round meaningful. */
 const REQUESTS_MIN = 50;
 const YOUNG_REQUESTS = 12_000;
-/** Without another executable there is nothing to compare with: these are enough to tell. */
+/** Without an older executable there is no comparison, so fewer rounds suffice. */
 const YOUNG_ROUNDS_ALONE = 3;
 
 interface Contenders {
   readonly mesh: Mesh;
-  /** Of another executable. */
+  /** The mesh of an older executable. */
   readonly old: Mesh | undefined;
   readonly peers: Peers;
 }
@@ -120,7 +124,9 @@ function rowsOf(rate: RateCase, cores: number, found: Found): Row[] {
   return rows;
 }
 
-/** The first requests of agents that have just started: what compiling adds. */
+/**
+ * Measures the first requests of newly started agents, which include the cost of JIT compilation.
+ */
 export async function youngCase(mesh: Mesh, old: Mesh | undefined, pace: Pace): Promise<Row[]> {
   const rows: Row[] = [];
   const meshes = old === undefined ? [mesh] : [mesh, old];

@@ -1,5 +1,6 @@
-// What a packet costs a host that refuses it: the guard of a declared port, with the redirect emptied, against a port that nobody listens on, on a host
-// without any rules. The way up to the receiving host's kernel is measured with packets for another machine, and taken off.
+// Measures the cost of a refused packet. It compares the guard of a declared port, with the
+// redirect flushed, with a closed port on a host without rules. The cost of reaching the receiver's
+// kernel is measured with packets for another machine, and subtracted.
 import { execFileSync } from "node:child_process";
 import { chownSync, mkdirSync } from "node:fs";
 import { hostRunner } from "../../../agent/os/process/exec.ts";
@@ -11,11 +12,11 @@ import { median } from "../measure.ts";
 import { program } from "../programs.ts";
 import type { Row } from "../table.ts";
 
-/** Each at the end of a cable of its own. */
+/** The subnet of each receiver, which has its own veth pair. */
 const HOSTS = { none: "10.78.90", plain: "10.78.91", guarded: "10.78.92" } as const;
 type Receiver = keyof typeof HOSTS;
 const RECEIVERS = Object.keys(HOSTS) as Receiver[];
-/** Whose answers end at the sender's network card: nobody there has this one. */
+/** A MAC address that no interface has, so packets to it end at the other end's network card. */
 const ELSEWHERE = "02:00:00:00:00:99";
 const FROM = "10.78.93.1";
 
@@ -44,7 +45,10 @@ function nanosTo(receiver: Receiver, seconds: number): number {
 const runner = hostRunner(["ip", "netns", "exec", "im-bench-guarded"]);
 const place = { path: `${DIRECTORY}/guard/guard`, uid: AGENT_UID };
 
-/** A port is declared, and somebody has emptied the chains that redirect. */
+/**
+ * Applies the rules for a declared port, then flushes the redirect chains, so that only the guard
+ * remains.
+ */
 async function guardHost(name: (typeof BACKENDS)[number]["name"]): Promise<void> {
   const backend = BACKENDS.find((one) => one.name === name) ?? BACKENDS[0];
   const applied = await applyGuarded(planned(backend), undefined, place, runner);

@@ -1,5 +1,5 @@
-// The cost of a request by the size of the mesh: the same load with the services of this benchmark, and with 5,000 more, 1,000 policies
-// and 2,000 routes at the gateway.
+// Measures how the mesh's size affects the cost of a request. It runs the same load before and
+// after adding 5,000 services, 1,000 policies and 2,000 gateway routes.
 
 import { cpuMicros } from "../cpu.ts";
 import { median, wrk } from "../measure.ts";
@@ -49,7 +49,7 @@ function costs(url: string, pids: readonly number[], { rounds, seconds }: Pace):
   return found;
 }
 
-/** Each as an operator declares a service beside the mesh. */
+/** One ServiceEntry for each external service. */
 const services = (): string[] =>
   Array.from(
     { length: SERVICES },
@@ -64,7 +64,10 @@ spec:
 `,
   );
 
-/** In the backend's own namespace, so that its agent has all of them; each for some other workload of it. */
+/**
+ * Policies in the backend's namespace, so that its agent receives all of them. Each selects another
+ * workload.
+ */
 const policies = (): string[] =>
   Array.from(
     { length: POLICIES },
@@ -80,7 +83,10 @@ spec:
 `,
   );
 
-/** At the gateway of gateway-case.ts, beside the one that takes all: each path to a service of its own. */
+/**
+ * Routes at the gateway of gateway-case.ts, in addition to its catch-all route. Each path leads to
+ * its own service.
+ */
 const routes = (): string[] =>
   Array.from(
     { length: ROUTES },

@@ -1,5 +1,5 @@
-// A warm pair at a steady 1,000 requests a second, as a service that is busy but not overrun: what it adds to each request, what CPU and
-// memory it takes; and what memory many large bodies at once take at most.
+// Measures a warm pair at a steady 1,000 requests a second: added latency, CPU and memory. Also
+// measures peak memory with many concurrent large bodies.
 import { readFileSync, writeFileSync } from "node:fs";
 import { memoryOf, wrk } from "../measure.ts";
 import { CLIENT_UID, type Mesh } from "../mesh.ts";
@@ -62,10 +62,10 @@ export async function steadyCase(mesh: Mesh, peers: Peers, pace: Pace): Promise<
   ];
 }
 
-/** MiB, of the agent that took more. */
+/** The higher peak RSS of the two agents, in MiB. */
 function peakMemory(mesh: Mesh, seconds: number): number {
   const pids = [mesh.agents.a, mesh.agents.b];
-  for (const pid of pids) writeFileSync(`/proc/${pid}/clear_refs`, "5"); // proc(5): the peak is counted anew
+  for (const pid of pids) writeFileSync(`/proc/${pid}/clear_refs`, "5"); // Resets the peak RSS (proc(5)).
   const url = `http://${mesh.backend}:${BACKEND_PORT}/64k`;
   const load = wrk("a", CLIENT_UID, url, { connections: LARGE_CONNECTIONS, seconds });
   if (load.errors !== undefined) throw new Error(`bodies of 64 KB: ${load.errors}`);

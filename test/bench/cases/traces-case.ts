@@ -1,5 +1,6 @@
-// What tracing costs a pair of agents, with the export, against the executable from before (`--old`): off, at 1 % and at 100 %.
-// Requests come without a trace, so the first agent decides. Our agents also log errors. With `--rounds 5 --seconds 2` the case takes 110 s.
+// Measures the cost of tracing and its export in a pair of agents, against an older executable
+// (`--old`): off, at 1 % and at 100 %. Requests carry no trace context, so the first agent samples.
+// The new agents also log errors. With `--rounds 5 --seconds 2` the case takes 110 s.
 import { once } from "node:events";
 import { setTimeout } from "node:timers/promises";
 import { cpuMicros } from "../cpu.ts";
@@ -10,7 +11,7 @@ import { BACKEND_PORT } from "../peers.ts";
 import type { Row } from "../table.ts";
 import type { Pace } from "./load-cases.ts";
 
-/** Reads each batch whole, as a collector does, and does nothing with it. */
+/** A stub collector, which reads each batch whole and discards it. */
 const RECEIVER =
   "Bun.serve({ port: 4318, fetch: (call) => call.arrayBuffer().then(() => new Response()) })";
 const BROWSER_HEADERS = ["-H", "accept: */*", "-H", "user-agent: bench/1"];
@@ -80,8 +81,11 @@ export async function tracesCase(mesh: Mesh, pace: Pace, old?: Mesh): Promise<Ro
   return rows;
 }
 
-/** Loads the meshes at the same time, and returns each one's CPU microseconds a request.
- *  A shared machine's speed drifts by a third within a minute. Turns of seconds hid differences of 3 %; the scheduler's turns last milliseconds. */
+/**
+ * Loads the meshes at the same time, and returns each one's CPU microseconds a request. A shared
+ * machine's speed drifts by a third within a minute. Alternating runs of seconds hid differences of
+ * 3 %; the scheduler alternates within milliseconds.
+ */
 const together = (meshes: readonly Mesh[], seconds: number): Promise<number[]> =>
   Promise.all(
     meshes.map(async (mesh) => {
@@ -96,6 +100,6 @@ const together = (meshes: readonly Mesh[], seconds: number): Promise<number[]> =
     }),
   );
 
-/** Requests and exported spans of the called agent. */
+/** Requests and exported spans of the destination's agent. */
 const countsOf = ({ site }: Mesh): Promise<number[]> =>
   countersOf(site.b, "istio_requests_total", "ironmesh_otlp_sent_total");

@@ -15,7 +15,10 @@ const LARGE = 5_000;
 const CALLED = 20;
 const CHANGES = 10;
 const [AGENT_UID, CLIENT_UID] = [62_300, 62_302];
-/** An agent collects up to 15 s after a version, and then compiles its periodic tasks again. */
+/**
+ * An agent collects garbage up to 15 s after a version, and then JIT-compiles its periodic tasks
+ * again.
+ */
 const SETTLE_MS = 45_000;
 const REST_MS = 30_000;
 
@@ -87,7 +90,7 @@ async function measure(contender: Contender, services: number, port: number): Pr
           await change(turn);
           await agent.serves(next);
         }
-        await Bun.sleep(2_000); // the redirect and the disk follow
+        await Bun.sleep(2_000); // The redirect and the disk are updated after the version is served.
       };
       return (await agent.cpuMsOf(changes)) / CHANGES;
     };
@@ -99,7 +102,7 @@ async function measure(contender: Contender, services: number, port: number): Pr
   }
 }
 
-/** Both directions of its machine's cable. */
+/** Packets received and sent on the machine's interface. */
 function packetsOf(pid: number): number {
   const counters = countersOfCable(pid);
   return (counters[1] ?? 0) + (counters[9] ?? 0);
@@ -131,12 +134,12 @@ const route = (seconds: number): object => ({
   },
 });
 
-/** On a machine of its own, as the agent's user. */
+/** Starts an agent on its own machine, as the agent's user. */
 function startAgent(executable: string, token: string) {
   const { namespace } = addMachine();
   const directory = mkdtempSync("/tmp/ironmesh-bench-agent-");
   const [program, socket] = [`${directory}/meshctl`, `${directory}/admin.sock`];
-  copyFileSync(executable, program); // its own place may be closed to other users
+  copyFileSync(executable, program); // Other users may be unable to read its original directory.
   chmodSync(program, 0o755);
   chownSync(directory, AGENT_UID, AGENT_UID);
   const capabilities = "+net_admin,+net_raw,+net_bind_service";
@@ -160,7 +163,7 @@ function startAgent(executable: string, token: string) {
       for (const untilMs = performance.now() + 300_000; performance.now() < untilMs; ) {
         const status = await fetch(`http://agent${ADMIN_PATHS.status}`, { unix: socket }).then(
           (reply) => reply.json() as Promise<AgentStatus>,
-          () => undefined, // it is starting
+          () => undefined, // The agent is still starting.
         );
         const { version = 0, redirect } = status ?? {};
         if (version >= least && redirect?.isApplied === true) return version;

@@ -1,9 +1,10 @@
-// The app of a host with a real agent: `calling-app.js NAME PORT GAP_MS`. It answers with its name.
-// A line on standard input starts its calls to `web` and `pool`. At the end of the input it prints a Calls and keeps serving.
+// The app of a host with a real agent: `calling-app.js NAME PORT GAP_MS`. It responds with its
+// name. A line on standard input starts its calls to `web` and `pool`. At the end of the input it
+// prints a Calls and keeps serving.
 export interface Calls {
   readonly count: number;
   readonly failures: readonly string[];
-  /** All bodies that each service answered with, and the last one. */
+  /** The distinct response bodies of each service, and the last one. */
   readonly answers: Readonly<Record<"web" | "pool", { all: string[]; last: string }>>;
 }
 

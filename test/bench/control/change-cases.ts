@@ -1,4 +1,5 @@
-// What changes cost a server: one route, one endpoint, one host, and a roll-out of many hosts. The executables take turns.
+// Measures the server's cost of changes: one route, one endpoint, one host, and a roll-out of many
+// hosts. The executables run alternately.
 import type { Credentials } from "../../support/server/config-server-client.ts";
 import { median } from "../measure.ts";
 import { PROBED, route, type Sizes } from "./documents.ts";
@@ -10,7 +11,7 @@ import { askAsHost, inLanes, join, type PreparedMesh } from "./prepared-mesh.ts"
 export type Results<T> = Partial<Record<Contender["name"], T>>;
 export type Fleets = ReadonlyMap<Contender["name"], Fleet>;
 
-/** Hosts of a roll-out that join and load their first version at the same time. */
+/** How many hosts of a roll-out join and load their first version at the same time. */
 const ROLLOUT_AT_ONCE = 10;
 const JOIN_TRIES_MAX = 6;
 /** No more hosts start after this time. The executable's figures are then lower bounds. */

@@ -12,7 +12,10 @@ export interface ConsulServers {
   stop(): Promise<void>;
 }
 
-/** `embedded`: a state directory whose mesh moves to Consul. It stays as it is. */
+/**
+ * `embedded` is a state directory whose mesh is migrated to Consul. The migration uses a copy of
+ * it.
+ */
 export async function startConsulServers(
   { meshctl, directory }: Contender,
   embedded: { readonly stateDir: string },

@@ -73,7 +73,7 @@ const policy = (service: number): ResourceDocument =>
     rules: [{ from: [{ source: { namespaces: [teamOf(service), teamOf(service + 1)] } }] }],
   });
 
-/** `number`: both its uid and the port of its app. */
+/** `number` is both the workload's uid and its app's port. */
 function workload(name: string, team: number, number: number, more: object): ResourceDocument {
   const made = document("ironmesh.dev/v1", "Workload", name, team, {
     ...{ serviceAccount: "app", process: { uid: number }, ...more },
@@ -90,7 +90,7 @@ const document = (
   spec: object,
 ): ResourceDocument => ({ apiVersion, kind, metadata: { name, namespace: teamOf(team) }, spec });
 
-/** The host's `web` calls that of ten other teams. */
+/** A traffic report in which the host's `web` calls the `web` of ten other teams. */
 export function edgeReportOf(host: number): EdgeReport {
   const endOf = (team: number) => ({
     workload: "web",

@@ -3,7 +3,7 @@ import { execFileSync } from "node:child_process";
 import { existsSync, mkdirSync, rmSync, symlinkSync } from "node:fs";
 import { resolve } from "node:path";
 
-/** The last commit before deltas (issue 27). */
+/** The last commit before delta pushes. */
 export const BEFORE = "8c43fd41";
 
 /** The command for `source`: an executable, a script such as cli/main.ts, or a git revision. A revision is built once, into .cache/. */
@@ -17,7 +17,7 @@ export function buildNow(): string {
   return "dist/meshctl";
 }
 
-/** It is built with the packages that are installed now. */
+/** Builds a revision with the packages that are installed now. */
 function buildRevision(revision: string): string {
   const commit = commitOf(revision);
   const outfile = resolve(`.cache/meshctl-${commit}`);

@@ -49,7 +49,7 @@ const shown = (value: number | undefined): string =>
 const fraction = (value: number | undefined): string =>
   value === undefined || value >= 0.5 ? shown(value) : `1/${shown(1 / value)}`;
 
-/** The page's section with these figures, which is its last; empty if it has none. */
+/** The control plane's section, which is the last of the page. Empty if the page has none. */
 export function controlSectionOf(page: string): string {
   const at = page.indexOf(`\n${SECTION_TITLE}\n`);
   return at < 0 ? "" : page.slice(at);

@@ -1,4 +1,4 @@
-// A server with its stand-ins, and how one event in it is measured.
+// A config server with its stand-in agents, and the measurement of one event.
 import { setTimeout } from "node:timers/promises";
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import type { Credentials } from "../../support/server/config-server-client.ts";
@@ -12,16 +12,19 @@ import { StandIn } from "./stand-in.ts";
 export interface Contender {
   readonly name: "before" | "now";
   readonly meshctl: readonly string[];
-  /** For its state directories. */
+  /** The parent of its state directories. */
   readonly directory: string;
 }
 
 export interface Cost extends Usage {
-  /** From the start of the event; 0 if no host got a version. */
+  /** Measured from the start of the event. 0 if no host got a version. */
   readonly ackP99Ms: number;
 }
 
-/** An event is over after this long without a message. A server gathers changes of members for up to 1 ms a host. */
+/**
+ * An event is over after this long without a message. A server batches member changes for up to 1
+ * ms a host.
+ */
 const quietMs = (hosts: number): number => 500 + Math.min(2_000, hosts);
 const CURRENT_MAX_MS = 600_000;
 const CONNECTS_AT_ONCE = 20;
@@ -42,7 +45,7 @@ export class Fleet {
     return Fleet.connect(await server.start(), mesh);
   }
 
-  /** The same with a server that runs already. */
+  /** Like `start`, with a server that is already running. */
   static async connect(server: Server, mesh: PreparedMesh): Promise<Fleet> {
     const fleet = new Fleet(server, mesh);
     await inLanes(mesh.hosts.length, CONNECTS_AT_ONCE, async (i) => {
@@ -52,7 +55,7 @@ export class Fleet {
     return fleet;
   }
 
-  /** Resolves at its first version. */
+  /** Connects a stand-in. Resolves at its first version. */
   async add(index: number, credentials: Credentials): Promise<StandIn> {
     const standIn = new StandIn(index, credentials, this.server);
     this.standIns.add(standIn);
@@ -65,7 +68,7 @@ export class Fleet {
     this.standIns.delete(standIn);
   }
 
-  /** What the server uses from the start of `event` until all hosts are current. */
+  /** The server's resource usage from the start of `event` until all hosts are current. */
   async measure(event: () => Promise<unknown>): Promise<Cost> {
     const [before, startMs] = [this.server.usage, performance.now()];
     await event();
@@ -75,7 +78,10 @@ export class Fleet {
     return { ...used, ackP99Ms: sorted.length === 0 ? 0 : share(sorted, 0.99) };
   }
 
-  /** Waits until the server is quiet and shows all hosts as current. Returns its usage before that last question. */
+  /**
+   * Waits until the server is quiet and shows all hosts as current. Returns its usage before that
+   * last status request.
+   */
   async settle(): Promise<Usage> {
     const untilMs = performance.now() + CURRENT_MAX_MS;
     while (performance.now() < untilMs) {

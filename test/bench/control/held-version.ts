@@ -1,5 +1,6 @@
-// The version that a stand-in holds. Messages stay unread until a hello needs the list of hashes, because reading them costs more than
-// sending them. A stand-in checks no signature and compiles nothing.
+// The configuration version that a stand-in holds. Messages stay unparsed until a hello needs the
+// list of hashes, because parsing them costs more than sending them. A stand-in checks no signature
+// and compiles nothing.
 import {
   applyPieces,
   type DeltaMessage,

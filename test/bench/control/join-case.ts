@@ -1,4 +1,5 @@
-// Hosts join at 100 a second, as many as the mesh has already. Each becomes an endpoint, while the server serves its agents.
+// Measures bulk joins: as many hosts as the mesh already has join at 100 a second. Each becomes an
+// endpoint, while the server serves its agents.
 import { TRUST_DOMAIN_DEFAULT } from "../../../registry/main.ts";
 import { joinInBulk, joinRequests } from "../bulk-joins.ts";
 import { TEAMS, teamOf } from "./documents.ts";
@@ -9,7 +10,7 @@ import type { PreparedMesh } from "./prepared-mesh.ts";
 import { usedSince } from "./server.ts";
 
 const JOINS_PER_SECOND = 100;
-/** The last join is answered this long after it was due, at most. */
+/** The longest allowed delay between the last join's due time and its response. */
 const LAG_MAX_MS = 1_000;
 
 export async function bulkJoins(contender: Contender, mesh: PreparedMesh): Promise<Figure[]> {

@@ -1,5 +1,6 @@
-// A WebSocket client (RFC 6455) over mTLS for stand-ins. The runtime's own cannot choose its source address, and decodes every message:
-// a thousand of those would take more CPU than the server under measurement. This one trusts its server, and hands over bytes.
+// A minimal WebSocket client (RFC 6455) over mTLS for stand-ins. The runtime's client cannot choose
+// its source address, and decodes every message. A thousand of those would take more CPU than the
+// server under measurement. This client does not validate frames, and delivers raw bytes.
 import { randomBytes } from "node:crypto";
 import { connect, type SecureContext, type TLSSocket } from "node:tls";
 import { ADDRESSES_HEADER } from "../../../agent/api/session/session.ts";
@@ -7,18 +8,21 @@ import { SESSION_PATH } from "../../../agent/control/session/websocket-transport
 
 export interface SocketEvents {
   onOpen(): void;
-  /** Any bytes came. */
+  /** Called whenever bytes arrive. */
   onHeard(): void;
-  /** A whole message, in the pieces that it came in. */
+  /** A whole message, in the pieces in which it arrived. */
   onMessage(pieces: readonly Buffer[]): void;
-  /** Not after close(). */
+  /** Not called after close(). */
   onClose(reason: string): void;
 }
 
 const OPCODE = { text: 1, close: 8, ping: 9, pong: 10 } as const;
 const FINAL = 0x80;
 const MASKED = 0x80;
-/** These short lengths announce a longer field. Only its last four bytes are read. */
+/**
+ * The size of the extended length field that each of these lengths announces. Only its last four
+ * bytes are read.
+ */
 const LENGTH_BYTES: Readonly<Record<number, number>> = { 126: 2, 127: 8 };
 
 export class LightWebSocket {
@@ -26,7 +30,7 @@ export class LightWebSocket {
   readonly #events: SocketEvents;
   #isOpen = false;
   #isClosed = false;
-  /** The start of the HTTP answer or of a frame's header. */
+  /** An incomplete HTTP response or frame header. */
   #rest: Buffer = Buffer.alloc(0);
   #frame: { readonly first: number; readonly pieces: Buffer[]; left: number } | undefined;
   #message: Buffer[] = [];
@@ -93,7 +97,7 @@ export class LightWebSocket {
     this.#rest = bytes;
   }
 
-  /** Returns the bytes that it used, as #readFrame does. */
+  /** Reads the handshake response. Returns the number of bytes consumed, as #readFrame does. */
   #readAnswer(bytes: Buffer): number {
     const end = bytes.indexOf("\r\n\r\n");
     if (end < 0) return 0;

@@ -1,4 +1,5 @@
-// `npm run bench:control`: what the control plane costs with many hosts, beside an older executable. USAGE lists the options.
+// `npm run bench:control` measures the control plane with many hosts, compared with an older
+// executable. USAGE lists the options.
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { cpus, loadavg, tmpdir } from "node:os";
 import { basename, resolve } from "node:path";
@@ -15,7 +16,7 @@ import { atRest, failover, restart, restartFigures } from "./outage-cases.ts";
 import { prepareMesh } from "./prepared-mesh.ts";
 import { traffic } from "./traffic-case.ts";
 
-/** With their headings in the page. */
+/** The cases, with their headings in docs/development/benchmarks.md. */
 const TITLES = {
   change: "A small change",
   host: "One host joins or leaves",

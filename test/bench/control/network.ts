@@ -1,5 +1,6 @@
-// The benchmark's network. The benchmark runs in namespaces of its own (network, mounts, pids), so nothing outlives it and runs never meet.
-// Stand-ins have addresses in the benchmark's namespace. Each server has its own namespace, with one cable to them and one to Consul.
+// The benchmark's network. The benchmark runs in its own namespaces (network, mounts, pids), so
+// nothing outlives it and runs do not interfere. Stand-ins have addresses in the benchmark's
+// namespace. Each server has its own namespace, with one veth pair to them and one to Consul.
 import { execFileSync, spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 
@@ -32,7 +33,10 @@ export interface Machine {
 
 let machines = 0;
 
-/** In the new namespace `eth0` leads to the other hosts. A server also has `eth1`, which leads to Consul. */
+/**
+ * Adds a network namespace whose `eth0` connects to the other hosts. A server also has `eth1`,
+ * which connects to Consul.
+ */
 export function addMachine(isServer = false): Machine {
   const n = machines++;
   const namespace = `machine-${n}`;
@@ -48,7 +52,10 @@ export function addMachine(isServer = false): Machine {
   return { namespace, address: `10.81.${n}.2` };
 }
 
-/** The numbers of `eth0` in the namespace of that process, as in proc_pid_net(5): eight for receiving, then eight for sending. */
+/**
+ * The counters of `eth0` in that process's namespace, as in proc_pid_net(5): eight for receiving,
+ * then eight for sending.
+ */
 export function countersOfCable(pid: number): readonly number[] {
   const line = /eth0:(.*)/.exec(readFileSync(`/proc/${pid}/net/dev`, "latin1"))?.[1] ?? "";
   return line.trim().split(/\s+/).map(Number);
@@ -58,7 +65,10 @@ export function countersOfCable(pid: number): readonly number[] {
 export const cutFromConsul = ({ namespace }: Machine): void =>
   shell(`ip link set ${namespace.replace("machine", "eth1")} down`);
 
-/** Gives all machines a resolv.conf that does not depend on this machine's. Nothing answers there. */
+/**
+ * Gives all machines a resolv.conf that does not depend on this machine's. No resolver runs at its
+ * address.
+ */
 export function ownResolver(directory: string): void {
   shell(`
     echo nameserver 10.80.255.1 > ${directory}/resolv.conf; chmod 644 ${directory}/resolv.conf

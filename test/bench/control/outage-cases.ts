@@ -1,4 +1,5 @@
-// Servers at rest, restarted and lost, with stand-ins that behave as agents do. Record 86 explains the bounds.
+// Measures servers at rest, restarted and lost, with stand-ins that behave as agents do. ADR 86
+// explains the bounds.
 import { setTimeout } from "node:timers/promises";
 import type { ApplyResponse } from "../../../agent/api/operator/operator-api.ts";
 import { both, type Fleets, type Results } from "./change-cases.ts";
@@ -77,8 +78,11 @@ export function restartFigures(results: Results<Awaited<ReturnType<typeof restar
   ];
 }
 
-/** Three servers over one Consul. All agents sit on the first, which is killed.
- *  Then the fullest one freezes, and last the fullest one loses Consul. Each returns before the next is lost. */
+/**
+ * Measures failover among three servers over one Consul. All agents start on the first, which is
+ * killed. Then the server with the most agents freezes, and finally the one with the most agents
+ * loses Consul. Each server returns before the next fails.
+ */
 export async function failover(contender: Contender, mesh: PreparedMesh): Promise<Figure[]> {
   const { servers, stop } = await startConsulServers(contender, mesh);
   const [first] = servers;
@@ -146,7 +150,7 @@ const recoveryFigures = (
 
 let revisions = 1_000;
 
-/** To be made just before the server is lost. */
+/** Tracks one outage. Create it just before the server fails. */
 class Outage {
   readonly #standIns: readonly StandIn[];
   readonly #moving: number;
@@ -156,14 +160,17 @@ class Outage {
 
   constructor({ standIns }: Fleet, lost: Server) {
     this.#standIns = [...standIns];
-    // Reading the hashes is work that a real agent has done long before.
+    // Parses the hashes now, because a real agent has done that long before.
     for (const one of standIns) void one.held.hashes;
     for (const one of standIns) one.goLive();
     this.#moving = this.#standIns.filter(({ url }) => url === lost.url).length;
     this.#sinceMs = performance.now();
   }
 
-  /** Changes a route, and waits until all agents have it. Operators keep asking the survivors meanwhile. */
+  /**
+   * Changes a route, and waits until all agents have it. Meanwhile operators keep sending requests
+   * to the survivors.
+   */
   async recover(survivors: readonly Server[], startMs: number) {
     const done = new AbortController();
     const asking = survivors.map((server) => this.#keepAsking(server, done.signal));
@@ -189,7 +196,10 @@ class Outage {
     };
   }
 
-  /** A server in a stampede resets requests. Each counts as failed. Infinity: none succeeded in time. */
+  /**
+   * Returns the new version, or Infinity if no apply succeeded in time. An overloaded server resets
+   * requests, and each reset counts as failed.
+   */
   async #changeRoute(server: Server, startMs: number): Promise<number> {
     const documents = [route(0, revisions++)];
     while (performance.now() - startMs < RECOVERY_MAX_MS) {

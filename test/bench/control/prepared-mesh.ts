@@ -1,5 +1,6 @@
-// A server's state directory with a whole mesh in it, made once and copied for each server. Hosts really join, but before any resource is
-// applied and any session is open: then a join is cheap for every executable.
+// A server's state directory with a whole mesh, created once and copied for each server. Hosts
+// really join, but before any resource or session exists, so that a join is cheap for every
+// executable.
 import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { Agent } from "node:https";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
@@ -16,9 +17,12 @@ export interface PreparedMesh {
   readonly sizes: Sizes;
   readonly stateDir: string;
   readonly atMs: number;
-  /** Of each team's group token, by the team's name. Also of a token for each host that has not joined: Workloads reserve their names. */
+  /**
+   * The secret of each team's group token, by team name. Each unjoined host also has its own token,
+   * because Workloads reserve those names.
+   */
   readonly secrets: Readonly<Record<string, string>>;
-  /** Of the hosts that have joined, by their number. */
+  /** Credentials of the joined hosts, by host number. */
   readonly hosts: readonly Credentials[];
 }
 
@@ -92,7 +96,9 @@ export async function join(
   return { cert: certificates.join(""), key: keyPem };
 }
 
-/** One request on a new connection from that host's address. Rejects unless the answer is 200. */
+/**
+ * Sends one request on a new connection from that host's address. Rejects unless the status is 200.
+ */
 export async function askAsHost<T>(
   server: Server,
   index: number,
@@ -105,7 +111,7 @@ export async function askAsHost<T>(
   throw new Error(`${hostName(index)}: ${method} ${path}: ${JSON.stringify(answer.body)}`);
 }
 
-/** Runs `task` for 0 to `count` - 1, at most `lanes` at once. */
+/** Runs `task` for 0 to `count` - 1, at most `concurrency` at once. */
 export async function inLanes(
   count: number,
   lanes: number,

@@ -35,7 +35,7 @@ export class RealHost {
   readonly #programs: Programs;
   readonly #app: ChildProcessByStdio<Writable, Readable, null>;
 
-  /** `gapMs`: between two rounds of its app's calls. */
+  /** `gapMs` is the pause between two rounds of its app's calls. */
   constructor(name: string, programs: Programs, gapMs: number) {
     this.name = name;
     this.#programs = programs;
@@ -52,14 +52,15 @@ export class RealHost {
     });
   }
 
-  /** Joins, and starts the agent. Resolves when the agent says that it is ready. */
+  /** Joins, and starts the agent. Resolves when the agent reports that it is ready. */
   async start(token: string): Promise<void> {
-    // A start needs a second of CPU. With the share of one among 60 agents that would take a minute.
+    // A start needs a second of CPU. With the CPU share of one of 60 agents, that would take a
+    // minute.
     const meshctl = [...withNice(-10), ...enter(this.#namespace, AGENT), this.#programs.meshctl];
     const state = ["--state-dir", this.#stateDir];
     const join = [...meshctl, "join", "-", "--no-check", "--name", this.name, ...state];
     const options = { input: token, timeoutMs: 120_000 };
-    // The first-boot unit tries again too.
+    // The first-boot unit also retries.
     while (this.failedJoins < JOIN_RETRIES_MAX && (await run(join, options)).code !== 0)
       this.failedJoins++;
     if (this.failedJoins === JOIN_RETRIES_MAX) await runOrThrow(join, options);
@@ -108,7 +109,10 @@ export class RealHost {
     return lines.filter((line) => line !== "" && !/\binfo\b/i.test(line.slice(0, 80)));
   }
 
-  /** All callers have agents, so such a line is wrong. */
+  /**
+   * Whether the agent logged a plaintext connection. That is a fault, because all clients have
+   * agents.
+   */
   get sawPlaintext(): boolean {
     return readFileSync(`${this.#stateDir}.log`, "utf8").includes("reset plaintext connections");
   }

@@ -1,4 +1,4 @@
-// One config server under measurement: its process, what it has used so far, and its operator API.
+// One config server under measurement: its process, its resource usage and its operator API.
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { closeSync, existsSync, openSync, readFileSync } from "node:fs";
@@ -11,7 +11,10 @@ import { apiRequest } from "../../support/server/config-server-client.ts";
 import { cpuMicros } from "../cpu.ts";
 import { addMachine, countersOfCable, type Machine } from "./network.ts";
 
-/** Totals since the start. `bytes`: both directions of the cable to the agents, with the headers of TLS, TCP and IP. */
+/**
+ * Totals since the start. `bytes` counts both directions of the link to the agents, including TLS,
+ * TCP and IP headers.
+ */
 export interface Usage {
   readonly cpuMs: number;
   readonly bytes: number;
@@ -28,7 +31,7 @@ export class Server {
   readonly #agent = new Agent({ keepAlive: true });
   #child: ChildProcess | undefined;
 
-  /** `meshctl`: the executable, or a runtime and a script. `words`: further options. */
+  /** `meshctl` is the executable, or a runtime and a script. `args` are further options. */
   constructor(meshctl: readonly string[], stateDir: string, words: readonly string[] = []) {
     const { namespace, address } = this.machine;
     this.url = `https://${address}:${SERVER_PORT}`;
@@ -83,7 +86,10 @@ export class Server {
     return Number(new RegExp(`${field}:\\s+(\\d+)`).exec(this.#proc("status"))?.[1]) * 1.024e-3;
   }
 
-  /** Rejects unless the answer is 200. `isFresh`: on a new connection, as each `meshctl` command makes one. */
+  /**
+   * Sends an operator's request. Rejects unless the status is 200. `isFresh` uses a new connection,
+   * as each `meshctl` command does.
+   */
   async operate<T>(method: string, path: string, body?: unknown, isFresh = false): Promise<T> {
     const operator = this.#read("operator-token").trim();
     const as = isFresh ? { operator } : { operator, agent: this.#agent };

@@ -110,7 +110,8 @@ export class StandIn {
     this.#tickTimer = setTimeout(() => {
       this.#tick(count + 1, PING_INTERVAL_MS);
       if (this.url === undefined) return;
-      // As in the agent, time in which this process could not listen is not the server's silence.
+      // As in the agent, time in which this process was stalled does not count as the server's
+      // silence.
       this.#heardAtMs += performance.now() - dueMs;
       if (performance.now() - this.#heardAtMs >= SILENCE_MAX_MS) return this.#fail("silent");
       this.#socket?.ping();
@@ -119,7 +120,7 @@ export class StandIn {
     }, afterMs);
   }
 
-  /** Servers ignore the words of `speaks` that they do not know. */
+  /** Servers ignore announced features that they do not support. */
   #hello(): object {
     const { hashes, position, isFlat } = this.held;
     const deltas = isFlat ? [SPEAKS_DELTAS] : [SPEAKS_DELTAS, SPEAKS_CHUNKS];

@@ -19,16 +19,19 @@ import { Server } from "./server.ts";
 
 const CHANGES_PER_SECOND = 100;
 const POOL_SIZE = 100;
-/** A change moves an endpoint to the next of these addresses. All of them answer. */
+/** A change moves an endpoint to the next of this many addresses. All of them respond. */
 const POOL_ADDRESSES = 60_000;
-/** Of all hosts together. With 480, two cores had no time left to start the last of 60 agents. */
+/** The total of all hosts. With 480, two cores had no time left to start the last of 60 agents. */
 const REQUESTS_PER_SECOND = 60;
 const STARTS_AT_ONCE = 6;
-/** The changes go on for this long after the last host has started. */
+/** The changes continue for this long after the last host has started. */
 const CHURN_AFTER_MS = 20_000;
 const CURRENT_MAX_MS = 30_000;
 
-/** Without a probe a host is an endpoint from its join on, and callers retry past it. Their retries are few, so hosts then start one by one. */
+/**
+ * Without a probe, a host is an endpoint as soon as it joins, and clients retry on other hosts.
+ * They have few retries, so hosts then start one by one.
+ */
 export async function traffic(
   contender: Contender,
   count: number,
@@ -85,7 +88,10 @@ export async function traffic(
   return figures;
 }
 
-/** Servers and operators have machines of their own. Here each would otherwise get the CPU share of one agent. The servers inherit the priority. */
+/**
+ * In production, servers and operators have their own machines. Here each would otherwise get the
+ * CPU share of one agent. The servers inherit the priority.
+ */
 function raisePriority(): void {
   try {
     setPriority(-20);
@@ -108,7 +114,7 @@ async function figuresOf(
   const refusals = hosts.flatMap(({ troubles }) =>
     troubles.filter((line) => line.includes('"response_code"')),
   );
-  // Last, because a test's report shows only the end.
+  // The failures are printed last, because a test's report shows only the end.
   for (const lines of [refusals, changes.failures, failures])
     for (const line of lines.slice(0, 20)) console.error(line);
   const called = (service: "web" | "pool") => new Set(calls.flatMap((c) => c.answers[service].all));
@@ -128,12 +134,12 @@ async function figuresOf(
   return rows.map(([measure, now, must]) => ({ name, measure, now, ...(must === 0 && { must }) }));
 }
 
-/** Sends the changes that are due to two servers in turn, without waiting for the other's answer: their commits race. */
+/** Sends the due changes to two servers concurrently, so that their commits race. */
 class Churn {
   readonly #startMs = performance.now();
   readonly #lanes: Promise<void>[];
   readonly #failures: string[] = [];
-  /** By endpoint. */
+  /** The current address of each endpoint. */
   readonly #addresses = new Map<number, string>();
   #count = 0;
   #version = 0;
@@ -153,7 +159,7 @@ class Churn {
     };
   }
 
-  /** Each lane has endpoints of its own, so the order of two lanes' commits does not matter. */
+  /** Each writer has its own endpoints, so the order of two writers' commits does not matter. */
   async #run(server: Server, lane: number, lanes: number): Promise<void> {
     let next = POOL_SIZE + lane;
     while (!this.#isStopped) {
@@ -219,7 +225,7 @@ async function declare({ meshctl, directory }: Contender, hasProbe: boolean) {
   return { stateDir };
 }
 
-/** A group token from a server that has learned of all the others. */
+/** A group token from a server that has discovered all the others. */
 function tokenForAll(server: Server, serverCount: number): Promise<string> {
   return eventually("a token that names all servers", async () => {
     await setTimeout(500);

@@ -1,5 +1,5 @@
-// The data path of one agent without a kernel, for measuring what our own code costs: streams that take everything at once, and time
-// that stands still.
+// One agent's data path without a kernel, for measuring the cost of our own code. Streams accept
+// every write at once, and time stands still.
 
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../../agent/base/log.ts";
@@ -31,7 +31,7 @@ const STAGE_AT = 524_288;
 const arena = new Uint8Array(1 << 20);
 
 const tasks: (() => void)[] = [];
-/** What waits for the end of the loop's turn. */
+/** Runs the tasks that wait for the end of the loop iteration. */
 function runSoon(): void {
   while (tasks.length > 0) for (const task of tasks.splice(0)) task();
 }
@@ -63,7 +63,7 @@ export class TakingStream implements Stream {
   reset(): void {
     throw new Error("a connection was refused");
   }
-  /** One event, and the end of its turn. */
+  /** Delivers one data event, and ends its loop iteration. */
   receive(bytes: Uint8Array): void {
     arena.set(bytes, RECEIVE_AT);
     this.handler.onData(this, arena, RECEIVE_AT, RECEIVE_AT + bytes.length);
@@ -83,7 +83,10 @@ const fail = (error: unknown): never => {
   throw error;
 };
 
-/** `onDial`: its stream opens at the end of the turn. `sharesConnections`: streams of HTTP between agents do, as the agent's. */
+/**
+ * Creates a data plane. A stream from `onDial` opens at the end of the loop iteration.
+ * `sharesConnections` multiplexes HTTP streams between agents, as the real agent does.
+ */
 export function planeOf(
   host: string,
   changes: Parameters<typeof snapshot>[1],
@@ -144,7 +147,7 @@ export function planeOf(
   return plane;
 }
 
-/** Nanoseconds of CPU that each of `count` takes, once it is compiled. */
+/** CPU nanoseconds for each of the `count` operations of `run`, after JIT warm-up. */
 export function nanosOf(run: () => void, count: number): string {
   const found: number[] = [];
   for (let round = 0; round < 12; round++) {

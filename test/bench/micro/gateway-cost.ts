@@ -1,5 +1,5 @@
-// What our own code costs a request of HTTP/2 at a gateway, without the kernel and TLS. `bun test/bench/micro/gateway-cost.ts`: nanoseconds a request;
-// --cpu-prof shows where they go.
+// Measures our own code's cost of an HTTP/2 request at a gateway, without kernel and TLS. `bun
+// test/bench/micro/gateway-cost.ts` prints nanoseconds a request; --cpu-prof shows where they go.
 import { nanosOf } from "./cost-proxy.ts";
 import { edgeTurns, REQUESTS_A_TURN } from "./gateway-driver.ts";
 

@@ -1,5 +1,5 @@
-// A gateway between clients of HTTP/2 and the agent of the app's host, without a kernel and without TLS: a hundred streams at once on each of eight
-// connections, turn after turn.
+// Drives a gateway between HTTP/2 clients and the agent of the app's host, without kernel and TLS.
+// Each batch has a hundred concurrent streams on each of eight connections.
 import { bytesOf } from "../../../agent/base/bytes.ts";
 import type { StreamHandler } from "../../../agent/base/net/net.ts";
 import { FLAG, FRAME, PREFACE } from "../../../agent/protocol/http2/frames/frame.ts";
@@ -62,10 +62,10 @@ const CONTENT = "x".repeat(100);
 const ANSWER = bytesOf(
   `HTTP/1.1 200 OK\r\nserver: nginx/1.22.1\r\ndate: Tue, 24 Nov 2026 15:15:21 GMT\r\ncontent-type: text/plain\r\ncontent-length: ${CONTENT.length}\r\n\r\n${CONTENT}`,
 );
-/** What one event shows at most. */
+/** The most bytes that one event delivers. */
 const EVENT_BYTES = 60_000;
 
-/** One end as its peer: what was written to it since. */
+/** The proxy's peer on one connection. Collects the bytes written to it. */
 class End {
   readonly bytes = new Uint8Array(1 << 20);
   length = 0;
@@ -79,7 +79,9 @@ class End {
   }
 }
 
-/** Answers all requests that came to the app's host by this connection. Returns how many. */
+/**
+ * Responds to all requests that reached the app's host on this connection. Returns their number.
+ */
 function answerAll(end: End, out: Uint8Array): number {
   const frame: Frame = { length: 0, kind: STREAM_FRAME.data, stream: 0 };
   let count = 0;
@@ -99,7 +101,10 @@ function answerAll(end: End, out: Uint8Array): number {
   return count;
 }
 
-/** Asks REQUESTS_A_TURN requests and has them answered, on the connections of the turns before. */
+/**
+ * Returns a function that runs one batch of REQUESTS_PER_BATCH requests and responses. Batches
+ * reuse the connections.
+ */
 export function edgeTurns(): () => void {
   const hosts = { edge: "10.0.0.1", apps: "10.0.0.2" };
   const { snapshot } = compileFor("edge", hosts, readAll(RESOURCES));

@@ -1,5 +1,7 @@
-// What our own code costs a request of HTTP/2, without the kernel: a client of HTTP/2, an agent in plaintext, an app of HTTP/2, a hundred
-// streams at once. `bun test/bench/micro/http2-cost.ts [pages|calls]`: nanoseconds a request; --cpu-prof shows where they go.
+// Measures our own code's cost of an HTTP/2 request, without the kernel. It runs an HTTP/2 client,
+// a plaintext agent and an HTTP/2 app, with a hundred concurrent streams. `bun
+// test/bench/micro/http2-cost.ts [pages|calls]` prints nanoseconds a request; --cpu-prof shows
+// where they go.
 import { nanosOf } from "./cost-proxy.ts";
 import { STREAMS, turnsOf } from "./http2-driver.ts";
 

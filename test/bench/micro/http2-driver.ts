@@ -1,4 +1,5 @@
-// An agent in plaintext between a client of HTTP/2 and an app of HTTP/2, without a kernel: a hundred streams at once, turn after turn.
+// Drives a plaintext agent between an HTTP/2 client and an HTTP/2 app, without a kernel. Each batch
+// has a hundred concurrent streams.
 
 import { bytesOf, concat } from "../../../agent/base/bytes.ts";
 import type { StreamHandler } from "../../../agent/base/net/net.ts";
@@ -9,7 +10,7 @@ import { IGNORED, planeOf, TakingStream } from "./cost-proxy.ts";
 
 export const STREAMS = 100;
 
-/** One end as its peer: what was written to it since. */
+/** The proxy's peer on one connection. Collects the bytes written to it. */
 class End {
   readonly stream: TakingStream;
   readonly bytes = new Uint8Array(1 << 20);
@@ -38,7 +39,10 @@ const askedBy = (isCalls: boolean): Fields => [
 ];
 const END = FLAG.endStream;
 
-/** As nginx says it: each field enters the table again, RFC 7541 6.2.1. `:status` is 8 of the static table. */
+/**
+ * A response head as nginx encodes it: each field enters the dynamic table again (RFC 7541 6.2.1).
+ * `:status` is index 8 of the static table.
+ */
 const PAGE_HEAD = concat([
   Uint8Array.of(0x88),
   indexed(54, "nginx/1.22.1"),
@@ -67,7 +71,7 @@ interface Message {
   readonly at: readonly number[];
 }
 
-/** Frames of one message; where they name their stream. */
+/** The frames of one message, with the offsets of their stream ids. */
 function template(frames: readonly Uint8Array[]): Message {
   const at: number[] = [];
   let length = 0;
@@ -77,7 +81,7 @@ function template(frames: readonly Uint8Array[]): Message {
   }
   return { bytes: new Uint8Array(Buffer.concat(frames)), at };
 }
-/** Each of them for one of those streams. */
+/** One copy of the message for each of the streams. */
 function forAll({ bytes, at }: Message, streams: readonly number[]): Uint8Array {
   const all = new Uint8Array(bytes.length * streams.length);
   const view = new DataView(all.buffer);
@@ -88,7 +92,10 @@ function forAll({ bytes, at }: Message, streams: readonly number[]): Uint8Array 
   return all;
 }
 
-/** Streams whose end lies in what was written; and how much content. */
+/**
+ * Consumes the written bytes. Returns the ids of the streams that ended, and the number of DATA
+ * bytes.
+ */
 function endsIn(end: End): { ids: number[]; content: number } {
   const ids: number[] = [];
   let content = 0;
@@ -125,7 +132,10 @@ function messages(isCalls: boolean): { readonly question: Message; readonly answ
   };
 }
 
-/** Asks STREAMS requests and has them answered, on the connections of the turns before. */
+/**
+ * Returns a function that runs one batch of STREAMS requests and responses. Batches reuse the
+ * connections.
+ */
 export function turnsOf(isCalls: boolean): () => void {
   const { question, answer } = messages(isCalls);
   const apps: End[] = [];

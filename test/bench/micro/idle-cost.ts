@@ -1,6 +1,7 @@
-// What an idle plain connection costs one data thread: the real data path on real sockets, and a client in a process of its own that
-// asks once on each connection and then says nothing. `bun test/bench/micro/idle-cost.ts [CONNECTIONS]`: bytes a connection, of all
-// anonymous memory and of the live heap, once the thread is warm.
+// Measures one data thread's memory for an idle plaintext connection, with the real data path on
+// real sockets. A client in its own process sends one request on each connection and then stays
+// silent. `bun test/bench/micro/idle-cost.ts [CONNECTIONS]` prints anonymous memory and live heap
+// in bytes a connection, once the thread is warm.
 
 import { heapStats } from "bun:jsc";
 import { type ChildProcess, spawn } from "node:child_process";
@@ -13,9 +14,12 @@ import { realPlane } from "../../support/mesh/real-proxy.ts";
 import { memoryOf } from "../measure.ts";
 
 const CONNECTIONS = Number(process.argv[2] ?? 5_000);
-/** Fewer first: what the code itself takes until it is warm is not the connections'. */
+/**
+ * A smaller run comes first, so that the memory of JIT warm-up is not attributed to the
+ * connections.
+ */
 const WARM_UP = 1_000;
-/** An idle loop collects 2 s after its last event. */
+/** An idle loop collects garbage 2 s after its last event. */
 const SETTLE_MS = 4_000;
 const ANSWER = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const APP = `require("node:net").createServer((socket) => {

@@ -1,5 +1,6 @@
-// What our own code costs a request, without the kernel: the real data path over streams that take everything at once.
-// `bun test/bench/micro/script-cost.ts`: nanoseconds a request, for the caller's agent in plaintext and for the server's agent.
+// Measures our own code's cost of a request without the kernel: the real data path over streams
+// that accept every write at once. `bun test/bench/micro/script-cost.ts` prints nanoseconds a
+// request, for the client's agent in plaintext and for the server's agent.
 
 import { MESH_ALPN_HTTP } from "../../../agent/api/session/mesh-wire.ts";
 import type { MeshPeer, StreamHandler } from "../../../agent/base/net/net.ts";
@@ -26,7 +27,7 @@ const RESPONSE = bytesOf(
   `HTTP/1.1 200 OK\r\nServer: nginx/1.22.1\r\nDate: Tue, 24 Nov 2026 15:15:21 GMT\r\nContent-Type: text/plain\r\nContent-Length: 100\r\nConnection: keep-alive\r\n\r\n${"x".repeat(100)}`,
 );
 
-/** Who was written to last. */
+/** The stream that was written to last. */
 let asked: TakingStream | undefined;
 const taking = (handler: StreamHandler, mesh?: MeshPeer): TakingStream =>
   new TakingStream(handler, mesh, (stream) => {
@@ -61,7 +62,7 @@ const server = planeOf("server", { workloads: [serverWorkload()] }, (handler) =>
 const peer = { identity: CLIENT_ID, serverName: SERVER_NAME, alpn: MESH_ALPN_HTTP };
 measure("server's agent, behind mTLS", TRACED, (stream) => server.acceptMesh(stream), peer);
 
-// An end user, whose token is known after the first request. Its length is what Keycloak's are.
+// An end user's JWT, which is cached after the first request. Its length is typical of Keycloak's.
 const json = (value: object): string => Buffer.from(JSON.stringify(value)).toString("base64url");
 const issuer = "https://id.test/realms/mesh";
 const claims = {

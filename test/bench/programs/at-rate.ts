@@ -1,4 +1,5 @@
-// Requests at a steady rate, as services see them: evenly spread, by a few callers that keep their connections.
+// Generates requests at a steady rate, as services receive them: evenly spread, from a few clients
+// with persistent connections.
 
 import type { Pace } from "../cases/load-cases.ts";
 import { ageSeconds, cpuMicros, cpuMicrosOf } from "../cpu.ts";
@@ -13,10 +14,10 @@ export interface Rate {
 }
 
 export interface Target {
-  /** Callers are on this host. */
+  /** The host of the clients. */
   readonly host: string;
   readonly url: string;
-  /** CPU microseconds so far of what is measured. */
+  /** CPU microseconds that the measured processes have used so far. */
   cpuMicros(): number;
 }
 
@@ -28,7 +29,7 @@ export const haproxyPair = ({ haproxyPair }: Peers): Target => ({
   ...{ host: "a", url: `http://${addressOf("a")}:${PAIR_PORT}/1k` },
   cpuMicros: () => cpuMicros(haproxyPair),
 });
-/** With whatever else runs as the agents' user. */
+/** The CPU time includes every process of the agents' user. */
 export const agentPair = ({ site, backend }: Mesh): Target => ({
   ...{ host: site.a, url: `http://${backend}:${BACKEND_PORT}/1k` },
   cpuMicros: () => cpuMicrosOf(site.a, AGENT_UID) + cpuMicrosOf(site.b, AGENT_UID),
@@ -39,11 +40,11 @@ export interface RateRound {
   readonly p99Ms: number;
   /** CPU microseconds a request. */
   readonly cpu: number;
-  /** CPU time by the clock: of one core. */
+  /** CPU time divided by wall time, in cores. */
   readonly vcpu: number;
 }
 
-/** Throws when a request was refused, or when there were too few. */
+/** Runs one round. Throws if a request failed, or if too few completed. */
 export function atRate({ host, url, cpuMicros }: Target, rate: Rate, seconds: number): RateRound {
   const { perSecond, connections } = rate;
   const [before, startedMs] = [cpuMicros(), performance.now()];
@@ -86,10 +87,13 @@ export function mediansOf(rounds: readonly RateRound[]): RateRound {
 
 const FULL_SPEED = { connections: 64, seconds: 3 };
 const WARM_REQUESTS = 60_000;
-/** Until then an agent compiles what its timers run, whatever else it does. */
+/** Until this age an agent is still JIT-compiling its periodic tasks, regardless of load. */
 export const WARM_AGE_S = 45;
 
-/** Resolves when these agents have compiled what they need: each pair has served WARM_REQUESTS at full speed, and is WARM_AGE_S old. */
+/**
+ * Resolves when JIT warm-up is over: each pair has served WARM_REQUESTS at full speed, and is
+ * WARM_AGE_S old.
+ */
 export async function warm(meshes: readonly Mesh[]): Promise<void> {
   for (const { host, url } of meshes.map(agentPair)) {
     for (let served = 0; served < WARM_REQUESTS; ) {

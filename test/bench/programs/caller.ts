@@ -1,5 +1,7 @@
-// A client of the benchmark, run inside a host: one request on a connection of its own, so many times a second, whatever became of the ones before.
-//   bun caller.ts ADDRESS PORT PER_SECOND SECONDS     says "answered N failed N p99 MS", and why the first failed
+// An open-loop benchmark client, run inside a host. It sends each request on a new connection at a
+// fixed rate, regardless of earlier results.
+//   bun caller.ts ADDRESS PORT PER_SECOND SECONDS
+// Prints "answered N failed N p99 MS", and the first failure's reason.
 import { connect } from "node:net";
 
 const [address = "", port = "", perSecond = "", seconds = ""] = process.argv.slice(2);

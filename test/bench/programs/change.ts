@@ -1,5 +1,6 @@
-// A client of the benchmark, run inside host b: applies changes of one resource, one after the other, and says how long each took from
-// the request to the last agent's ack. `bun change.ts AGENTS ROUNDS`; needs the operator's context in the environment.
+// A benchmark client, run inside host b: `bun change.ts AGENTS ROUNDS`. It applies successive
+// changes of one resource, and prints each one's time from the request to the last agent's ACK. It
+// needs the operator's context in the environment.
 import { setTimeout } from "node:timers/promises";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { chooseContext } from "../../../cli/client/contexts.ts";
@@ -7,7 +8,9 @@ import { ServerClient } from "../../../cli/client/server-client.ts";
 
 const POLL_MS = 20;
 const GIVES_UP_MS = 20_000;
-/** Between two changes: the agents write the last one to disk and are idle again. */
+/**
+ * The pause between two changes, in which the agents write the last one to disk and become idle.
+ */
 const REST_MS = 1_000;
 
 const [agents, rounds] = process.argv.slice(2).map(Number) as [number, number];

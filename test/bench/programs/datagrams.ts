@@ -1,16 +1,17 @@
-// The two ends of the benchmark's datagrams, which must cost less than the proxies between them: many datagrams a system call
-// (recvmmsg(2), sendmmsg(2)).
-//   bun datagrams.ts echo PORT...                 sends back what comes
-//   bun datagrams.ts ask ADDRESS PORT SECONDS     FLOWS sockets, each with WINDOW datagrams of BYTES on their way; says "answered N lost N"
+// The benchmark's UDP client and echo server. They must cost less than the proxies between them, so
+// each system call handles many datagrams (recvmmsg(2), sendmmsg(2)).
+//   bun datagrams.ts echo PORT...               echoes each datagram
+//   bun datagrams.ts ask ADDRESS PORT SECONDS   prints "answered N lost N"
+// The client has FLOWS sockets, each with WINDOW datagrams of BYTES in flight.
 import { dlopen, FFIType, ptr } from "bun:ffi";
 
 const FLOWS = 16;
 const WINDOW = 16;
 const BYTES = 100;
-/** Read at once by the echo; of at most so many bytes each. */
+/** The echo server reads this many datagrams at once, each of at most BATCH_BYTES. */
 const BATCH = 64;
 const BATCH_BYTES = 2_048;
-/** A flow that was answered nothing for so long has lost what it sent. */
+/** After this long without a reply, a flow's pending datagrams count as lost. */
 const LOST_MS = 1_000;
 
 const { i32, u32, u64 } = FFIType;
@@ -76,12 +77,12 @@ class Batch {
     return libc.recvmmsg(fd, ptr(this.#headers), this.count, flags, 0);
   }
 
-  /** The first `count` of them, with their names. */
+  /** Sends the first `count` datagrams, each to its stored address. */
   send(fd: number, count: number): number {
     return libc.sendmmsg(fd, ptr(this.#headers), count, 0);
   }
 
-  /** What was received is what is sent. */
+  /** Sets each datagram's send length to its received length. */
   trim(count: number): void {
     for (let i = 0; i < count; i++) {
       const length = this.#view.getUint32(i * HEADER_BYTES + LENGTH_AT, true);
@@ -89,7 +90,7 @@ class Batch {
     }
   }
 
-  /** Ready to receive again. */
+  /** Resets the lengths for the next receive. */
   widen(count: number): void {
     for (let i = 0; i < count; i++) {
       this.#vectors.setUint32(i * VECTOR_BYTES + 8, this.bytesMax, true);
@@ -138,7 +139,7 @@ function echo(ports: readonly number[]): never {
     fds.forEach((fd, i) => {
       if (!isReady(polled, i)) return;
       const count = batch.receive(fd, MSG_WAITFORONE | MSG_DONTWAIT);
-      if (count <= 0) return; // an ICMP error of an earlier answer
+      if (count <= 0) return; // An ICMP error for an earlier reply.
       batch.trim(count);
       batch.send(fd, count);
       batch.widen(count);
@@ -149,8 +150,8 @@ function echo(ports: readonly number[]): never {
 function ask(address: string, port: number, seconds: number): void {
   const fds = Array.from({ length: FLOWS }, () => opened("connect", address, port));
   const polled = pollOf(fds);
-  // Those of one call go through the kernel together (UDP_SEGMENT, udp(7)) as far as whoever receives them: sent one by one they would cost
-  // this end as much as a proxy.
+  // With UDP_SEGMENT (udp(7)), the datagrams of one call pass the kernel together up to their
+  // receiver. Sent one by one, they would cost this client as much as a proxy.
   const questions = new Uint8Array(WINDOW * BYTES).fill(120);
   const segment = new Int32Array([BYTES]);
   for (const fd of fds) libc.setsockopt(fd, SOL_UDP, UDP_SEGMENT, ptr(segment), 4);

@@ -1,6 +1,7 @@
-// The benchmark's gRPC server, run beside the proxies: `bun grpc-server.ts PORT...` answers each unary call, whatever its path, with one message of 100 bytes and
-// status OK. It must cost less than the proxies before it, so it reads frames and not fields: what it says never depends on them, and its
-// answer is made once. RFC 9113; "gRPC over HTTP/2" for the form of request and answer.
+// The benchmark's gRPC server: `bun grpc-server.ts PORT...`. It responds to each unary call on any
+// path with one message of 100 bytes and status OK. It must cost less than the proxies, so it
+// parses frames but no header fields, and encodes its response once. RFC 9113; "gRPC over HTTP/2"
+// for the form of request and response.
 import type { Socket } from "bun";
 
 const PREFACE_BYTES = 24;
@@ -12,7 +13,7 @@ const ACK = 1;
 const END_HEADERS = 4;
 const WINDOW_AT_FIRST = 65_535;
 const MESSAGE_BYTES = 100;
-/** What may wait for a peer that reads nothing. */
+/** The most bytes that may queue for a peer that does not read. */
 const UNSENT_BYTES_MAX = 1 << 20;
 
 function frame(kind: number, flags: number, stream: number, payload: Uint8Array): Uint8Array {
@@ -32,7 +33,7 @@ const word = (value: number): Uint8Array =>
 // RFC 7541: `:status: 200` is index 8, `content-type` is 31; literals that are not indexed.
 const HEAD = Uint8Array.of(0x88, 0x0f, 31 - 15, ...text("application/grpc"));
 const MESSAGE = Uint8Array.of(
-  0, // not compressed
+  0, // Not compressed.
   ...word(MESSAGE_BYTES),
   ...new Uint8Array(MESSAGE_BYTES).fill(120),
 );
@@ -43,7 +44,7 @@ const FRAMES = [
   frame(KIND.headers, END_HEADERS | END_STREAM, 0, TRAILERS),
 ];
 const ANSWER = new Uint8Array(Buffer.concat(FRAMES));
-/** Where the answer names its stream. */
+/** The offsets of the stream id in the response's frames. */
 const STREAM_AT = FRAMES.map(
   (_, i) => FRAMES.slice(0, i).reduce((sum, { length }) => sum + length, 0) + 5,
 );
@@ -54,11 +55,11 @@ class Connection {
   readonly #socket: Socket<Connection>;
   #kept: Uint8Array = NOTHING;
   #unsent: Uint8Array = NOTHING;
-  /** Gathered while what came is read, so that one write answers it all. */
+  /** Frames collected during one read, so that one write sends them all. */
   #out: Uint8Array[] = [];
   #hasPreface = false;
   #window = WINDOW_AT_FIRST;
-  /** Received, and not yet given back. */
+  /** Received bytes whose flow-control credit is not yet returned. */
   #received = 0;
   readonly #waiting: number[] = [];
 
@@ -82,7 +83,7 @@ class Connection {
       this.#take(bytes, at, next);
       at = next;
     }
-    this.#kept = new Uint8Array(bytes.subarray(at)); // its place is the runtime's
+    this.#kept = new Uint8Array(bytes.subarray(at)); // Copies, because the runtime owns the buffer.
     this.#giveBack();
     this.flush();
   }
@@ -93,7 +94,7 @@ class Connection {
     const flags = view.getUint8(4);
     const stream = view.getUint32(5);
     if (kind === KIND.headers) {
-      // A call has a message, so its head is not its end.
+      // A call has a message, so its HEADERS frame cannot end the stream.
       if ((flags & END_STREAM) !== 0 || (flags & END_HEADERS) === 0)
         throw new Error("a call without a message, or a head in pieces");
     } else if (kind === KIND.data) {
@@ -125,7 +126,7 @@ class Connection {
     this.#out.push(answer);
   }
 
-  /** Streams are short, so only the connection's window needs more. */
+  /** Returns flow-control credit. Streams are short, so only the connection's window needs it. */
   #giveBack(): void {
     if (this.#received < WINDOW_AT_FIRST / 2) return;
     this.#out.push(frame(KIND.window, 0, 0, word(this.#received)));

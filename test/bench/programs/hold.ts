@@ -1,5 +1,6 @@
-// A client of the benchmark, run inside host a: opens connections, sends one request on each, and keeps them, silent, until it is
-// killed. `bun hold.ts ADDRESS PORT COUNT`; says "holding COUNT" when all were answered.
+// A benchmark client, run inside host a: `bun hold.ts ADDRESS PORT COUNT`. It opens connections,
+// sends one request on each, and keeps them idle until it is killed. It prints "holding COUNT" when
+// all responses have arrived.
 import { connect } from "node:net";
 
 const [address = "", port = "", count = ""] = process.argv.slice(2);

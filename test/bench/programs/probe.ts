@@ -1,5 +1,5 @@
-// A client of the benchmark, run inside host a: tries until a request is answered with 200, each refusal at once again, and says at
-// what time of the wall clock (ms) that was. `bun probe.ts ADDRESS PORT`; says "trying" first.
+// A benchmark client, run inside host a: `bun probe.ts ADDRESS PORT`. It prints "trying", and
+// retries a request at once until it gets 200. It then prints the wall-clock time in milliseconds.
 import { connect } from "node:net";
 
 const [address = "", port = ""] = process.argv.slice(2);

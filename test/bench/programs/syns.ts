@@ -1,9 +1,9 @@
-// Sends the first packets of connections, many a system call (sendmmsg(2)), and says how long one takes: on one core that holds the whole way of the
-// packet, also through the receiving host's kernel.
-//   bun syns.ts FROM TO PORT SECONDS     says "sent N ns N"
+// Sends TCP SYNs in batches (sendmmsg(2)), and prints the time for each. On one core that time
+// covers the packet's whole path, including the receiving host's kernel.
+//   bun syns.ts FROM TO PORT SECONDS     prints "sent N ns N"
 import { dlopen, FFIType, ptr } from "bun:ffi";
 
-/** So many callers' ports, as a flood has. */
+/** Many source ports, as in a SYN flood. */
 const PORTS = 16_384;
 const FIRST_PORT = 32_768;
 const BATCH = 64;
@@ -34,7 +34,7 @@ const sockaddr = (address: string): Uint8Array => {
   return bytes;
 };
 
-/** RFC 9293, 3.1: with the sum over the addresses too. */
+/** Writes a SYN header. Its checksum covers the pseudo-header with the addresses (RFC 9293 3.1). */
 function writeSyn(view: DataView, at: number, words: readonly number[], ports: [number, number]) {
   view.setUint16(at, ports[0]);
   view.setUint16(at + 2, ports[1]);
@@ -70,7 +70,7 @@ const startMs = performance.now();
 const endMs = startMs + Number(seconds) * 1_000;
 while (performance.now() < endMs) {
   const count = libc.sendmmsg(fd, ptr(headers, (sent % PORTS) * HEADER_BYTES), BATCH, 0);
-  // A batch that is cut short would shift the next one's place.
+  // A short batch would shift the offset of the next one.
   if (count !== BATCH) throw new Error(`sent ${count} of ${BATCH}`);
   sent += count;
 }

@@ -1,4 +1,5 @@
-// RFC 9112 9, connections: persistence, pipelining, closing, half-close; what is for one hop stays on it (RFC 9110 7.6.1).
+// Tests HTTP/1.1 connection management: persistence, pipelining, closing and half-close (RFC 9112
+// 9), and hop-by-hop fields (RFC 9110 7.6.1).
 import { describe, expect, test } from "bun:test";
 import { readNaively, valuesOf } from "../../support/http/naive-http1.ts";
 import {
@@ -18,7 +19,7 @@ const get = (fields: string, version = "1.1"): string =>
 const CLOSING = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok";
 
 describe("RFC 9112 9.3: persistence", () => {
-  test("9.3 HTTP/1.1 lives on, on both hops", () => {
+  test("9.3 HTTP/1.1 connections persist on both hops", () => {
     const hop = new Hop(respondEach(OK));
     for (let i = 0; i < 5; i++) hop.send(GET);
     expect(hop.client.text).toBe(OK.repeat(5));
@@ -26,21 +27,21 @@ describe("RFC 9112 9.3: persistence", () => {
   });
 
   test.each(["close", "Close", "x, close", "close, keep-alive", "keep-alive, close"])(
-    "9.6 after a request with Connection: %s comes one answer, which says so, and the end",
+    "9.6 a request with Connection: %s gets one response with Connection: close, then EOF",
     (options) => {
       for (const travel of TRAVELS) {
         const hop = new Hop(respondEach(OK), { travel });
         hop.send(get(`connection: ${options}\r\n`) + GET);
         expect(hop.client.text).toBe(CLOSING);
         expect([hop.isOver, hop.wasCut]).toEqual([true, false]);
-        // The request behind it is not carried out.
+        // The pipelined request behind it is not forwarded.
         expect(hop.seen.split("GET ")).toHaveLength(2);
         expect(hop.apps[0]?.hasEnded).toBe(false);
       }
     },
   );
 
-  test("9.3 no connection with a client of HTTP/1.0 lives on, whatever it says", () => {
+  test("9.3 an HTTP/1.0 client's connection is closed, even with keep-alive", () => {
     const hop = new Hop(respondEach(OK));
     hop.send(get("connection: keep-alive\r\n", "1.0"));
     expect(hop.client.text).toBe(CLOSING);
@@ -51,7 +52,7 @@ describe("RFC 9112 9.3: persistence", () => {
     ["9.6 says close", "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok"],
     ["9.3 speaks HTTP/1.0", "HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok"],
   ])(
-    "an app that %s is asked nothing more there; the client's connection lives on",
+    "an upstream connection is not reused if the app %s, but the client's connection persists",
     (_rule, response) => {
       const hop = new Hop(respondEach(response));
       hop.send(GET).send(GET);
@@ -61,7 +62,7 @@ describe("RFC 9112 9.3: persistence", () => {
     },
   );
 
-  test("9.3 a request that is answered before its body was read costs its connection, so that the body is no request", () => {
+  test("9.3 a response before the request body is read closes the connection, so the body is not parsed as a request", () => {
     for (const way of WAYS) {
       const hop = new Hop((end) => (end.text.endsWith("\r\n\r\n") ? OK : undefined), { way });
       hop.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n");
@@ -74,7 +75,7 @@ describe("RFC 9112 9.3: persistence", () => {
     }
   });
 
-  test("9.3 a request that the agent answers itself before its body came closes too", () => {
+  test("9.3 a local reply before the request body arrives closes the connection", () => {
     const hop = new Hop(respondEach(OK));
     hop.mesh.swapClient({ services: [] });
     hop.mesh.swapClient({ outboundPolicy: "registry_only", services: [] });
@@ -85,8 +86,11 @@ describe("RFC 9112 9.3: persistence", () => {
   });
 });
 
-describe("RFC 9112 9.3.1: a kept connection that dies under a request", () => {
-  /** Answers once on its first connection, and resets it at the next request; answers on others. */
+describe("RFC 9112 9.3.1: a reused connection that is reset during a request", () => {
+  /**
+   * Responds once on its first connection and resets it at the next request. Responds normally on
+   * later connections.
+   */
   const resetsOnReuse: Responder = (end, nth) => {
     const forwarded = end.text.split("HTTP/1.1\r\n").length - 1;
     if (nth > 0 || forwarded < 2) return OK;
@@ -95,7 +99,7 @@ describe("RFC 9112 9.3.1: a kept connection that dies under a request", () => {
   };
 
   test.each(["GET", "HEAD", "OPTIONS", "PUT", "DELETE"])(
-    "%s goes out again, once, on a new one",
+    "%s is retried once on a new connection",
     (method) => {
       for (const way of WAYS) {
         const hop = new Hop(resetsOnReuse, { way });
@@ -107,19 +111,22 @@ describe("RFC 9112 9.3.1: a kept connection that dies under a request", () => {
     },
   );
 
-  test.each(["POST", "PATCH", "X-ANY"])("%s does not: it may have been carried out", (method) => {
-    for (const way of WAYS) {
-      const hop = new Hop(resetsOnReuse, { way });
-      hop.send(GET).send(`${method} /again HTTP/1.1\r\nhost: a\r\n\r\n`);
-      expect(hop.statuses).toEqual([200, 503]);
-      expect(hop.apps).toHaveLength(1);
-      hop.expectNothingLeft();
-    }
-  });
+  test.each(["POST", "PATCH", "X-ANY"])(
+    "%s is not retried, because it may have been processed",
+    (method) => {
+      for (const way of WAYS) {
+        const hop = new Hop(resetsOnReuse, { way });
+        hop.send(GET).send(`${method} /again HTTP/1.1\r\nhost: a\r\n\r\n`);
+        expect(hop.statuses).toEqual([200, 503]);
+        expect(hop.apps).toHaveLength(1);
+        hop.expectNothingLeft();
+      }
+    },
+  );
 });
 
 describe("RFC 9112 9.3.2: pipelining", () => {
-  test("requests are carried out and answered in the order they came in, however slow the first", () => {
+  test("pipelined requests get their responses in order", () => {
     for (const way of WAYS) {
       for (const travel of TRAVELS) {
         const hop = new Hop(undefined, { way, travel });
@@ -137,14 +144,14 @@ describe("RFC 9112 9.3.2: pipelining", () => {
     }
   });
 
-  test("a bad request behind good ones is refused after they are answered", () => {
+  test("a malformed pipelined request is rejected after the earlier ones are answered", () => {
     const hop = new Hop(respondEach(OK));
     hop.send(`${GET}${GET}GET / HTTP/1.1\r\n\r\n`);
     expect(hop.statuses).toEqual([200, 200, 400]);
     expect(hop.isOver).toBe(true);
   });
 
-  test("9.4 many clients at once do not see each other's answers", () => {
+  test("9.4 concurrent clients each get their own response", () => {
     const hop = new Hop((end) => {
       const paths = Array.from(end.take().matchAll(/GET \/([0-9]+) /g), ([, n]) => n);
       return paths.length === 0
@@ -163,7 +170,7 @@ describe("RFC 9112 9.3.2: pipelining", () => {
 });
 
 describe("RFC 9112 9.6 and 9.8: half-close", () => {
-  test("a client that ends its direction after whole requests gets all its answers, then the end", () => {
+  test("a client that half-closes after complete requests gets all responses, then EOF", () => {
     for (const way of WAYS) {
       const hop = new Hop(respondEach(OK), { way });
       hop.client.send(GET + GET);
@@ -175,7 +182,7 @@ describe("RFC 9112 9.6 and 9.8: half-close", () => {
     }
   });
 
-  test("a client that ends in the middle of a head is not answered", () => {
+  test("a client that half-closes in the middle of a head gets no response", () => {
     const hop = new Hop(respondEach(OK));
     hop.client.send("GET / HTT");
     hop.client.end();
@@ -185,7 +192,7 @@ describe("RFC 9112 9.6 and 9.8: half-close", () => {
     hop.expectNothingLeft();
   });
 
-  test("an app that ends its direction after its answer is not asked again", () => {
+  test("a connection that the app half-closes after its response is not reused", () => {
     const hop = new Hop((end) => {
       end.send(OK);
       end.end();
@@ -197,7 +204,7 @@ describe("RFC 9112 9.6 and 9.8: half-close", () => {
     hop.expectNothingLeft();
   });
 
-  test("an app that answers early and ends while the request's body still comes: the answer arrives whole", () => {
+  test("an early response arrives complete when the app half-closes during the request body", () => {
     const hop = new Hop((end) => {
       if (!end.text.endsWith("\r\n\r\n")) return undefined;
       end.send(
@@ -214,34 +221,37 @@ describe("RFC 9112 9.6 and 9.8: half-close", () => {
   });
 });
 
-describe("RFC 9110 7.6.1: fields for one hop", () => {
+describe("RFC 9110 7.6.1: hop-by-hop fields", () => {
   const HOP = ["Keep-Alive: timeout=5", "Proxy-Connection: keep-alive", "TE: gzip", "Upgrade: x"];
 
-  test.each(WAYS)("of a request stay on it, with those that Connection names (%s)", (way) => {
-    const fields = [
-      "Connection: X-One, close, x-two",
-      "x-one: 1",
-      "X-Two: 2",
-      "X-ONE: 3",
-      ...HOP,
-      "X-Kept: 1",
-    ];
-    const read = readNaively(expectPassed(get(`${fields.join("\r\n")}\r\n`), { way }), "request");
-    const names = read?.fields.map(([name]) => name) ?? [];
-    expect(names).toContain("x-kept");
-    for (const gone of [
-      "connection",
-      "x-one",
-      "x-two",
-      "keep-alive",
-      "proxy-connection",
-      "te",
-      "upgrade",
-    ])
-      expect(names).not.toContain(gone);
-  });
+  test.each(WAYS)(
+    "hop-by-hop fields and those named in Connection are removed from a request (%s)",
+    (way) => {
+      const fields = [
+        "Connection: X-One, close, x-two",
+        "x-one: 1",
+        "X-Two: 2",
+        "X-ONE: 3",
+        ...HOP,
+        "X-Kept: 1",
+      ];
+      const read = readNaively(expectPassed(get(`${fields.join("\r\n")}\r\n`), { way }), "request");
+      const names = read?.fields.map(([name]) => name) ?? [];
+      expect(names).toContain("x-kept");
+      for (const gone of [
+        "connection",
+        "x-one",
+        "x-two",
+        "keep-alive",
+        "proxy-connection",
+        "te",
+        "upgrade",
+      ])
+        expect(names).not.toContain(gone);
+    },
+  );
 
-  test("of a response stay on it, with those that Connection names", () => {
+  test("hop-by-hop fields and those named in Connection are removed from a response", () => {
     const fields = [
       "Connection: x-one",
       "X-One: 1",
@@ -257,7 +267,7 @@ describe("RFC 9110 7.6.1: fields for one hop", () => {
     expect(hop.client.text).toBe("HTTP/1.1 200 OK\r\nX-Kept: 1\r\ncontent-length: 0\r\n\r\n");
   });
 
-  test("of a 1xx stay on it too", () => {
+  test("hop-by-hop fields are removed from a 1xx response", () => {
     for (const travel of TRAVELS) {
       const hop = new Hop(
         respondEach(
@@ -271,7 +281,7 @@ describe("RFC 9110 7.6.1: fields for one hop", () => {
   });
 
   test.each(["host", "content-length", "transfer-encoding", "Host, close"])(
-    "Connection may not name %s, on which the message's meaning rests",
+    "a Connection field that names the essential field %s is rejected",
     (name) => {
       expectRefused(
         `POST / HTTP/1.1\r\nhost: a\r\nconnection: ${name}\r\ncontent-length: 3\r\n\r\nabc`,
@@ -281,13 +291,13 @@ describe("RFC 9110 7.6.1: fields for one hop", () => {
   );
 
   test.each(["a b", "\x22close\x22", "a;b", "close/1"])(
-    "Connection: %s is no list of tokens",
+    "Connection: %s is rejected, because it is not a token list",
     (value) => {
       expectRefused(get(`connection: ${value}\r\n`), 400);
     },
   );
 
-  test("Connection cannot take the identity field from the app: it is set behind it", () => {
+  test("naming x-forwarded-client-cert in Connection does not remove the agent's value", () => {
     const mesh = {
       identity: "spiffe://mesh/ns/default/sa/client",
       serverName: "8080.server.server.default.ironmesh",
@@ -304,14 +314,14 @@ describe("RFC 9110 7.6.1: fields for one hop", () => {
     expect(hop.seen).not.toContain("evil");
   });
 
-  test.each(WAYS)("an identity field in disguise is kept from the app (%s)", (way) => {
+  test.each(WAYS)("alternative spellings of x-forwarded-client-cert are stripped (%s)", (way) => {
     const names = ["X-Forwarded-Client-Cert", "x_forwarded_client_cert", "X-Forwarded_Client-Cert"];
     const fields = names.map((name) => `${name}: URI=spiffe://evil\r\n`).join("");
     expect(expectPassed(get(`${fields}x_other: 1\r\n`), { way })).not.toContain("evil");
     expect(expectPassed(get(`${fields}x_other: 1\r\n`), { way })).toContain("x_other: 1\r\n");
   });
 
-  test("7.4 TE: trailers goes on, named in Connection; codings in TE do not", () => {
+  test("7.4 TE: trailers is forwarded and named in Connection; a TE with codings is dropped", () => {
     const forwarded = (te: string) =>
       readNaively(expectPassed(get(`te: ${te}\r\nconnection: te\r\n`)), "request");
     const trailers = forwarded("trailers");

@@ -1,4 +1,5 @@
-// What a peer may not make grow or last: RFC 9112 2.2, 3, 5 and RFC 9110 5.4 leave the limits to the server; docs/reference/limits.md names ours.
+// Tests HTTP/1.1 size limits and timeouts. RFC 9112 2.2, 3, 5 and RFC 9110 5.4 leave the limits to
+// the server; docs/reference/limits.md lists ours.
 import { describe, expect, test } from "bun:test";
 import { app, responding, sendRequest } from "../../support/http/http-conversation.ts";
 import {
@@ -16,14 +17,14 @@ const HEAD_BYTES = 60 * KIB;
 const fields = (count: number): string =>
   Array.from({ length: count }, (_, i) => `x-${i}: 1\r\n`).join("");
 
-/** A head of exactly so many bytes. */
+/** Builds a head of exactly `bytes` bytes. */
 function headOf(bytes: number, line: string): string {
   const frame = `${line}\r\nhost: a\r\ncontent-length: 0\r\nx: \r\n\r\n`;
   return frame.replace("x: ", `x: ${"v".repeat(bytes - frame.length)}`);
 }
 
 describe("limits of a head", () => {
-  test("60 KiB pass, in either direction", () => {
+  test("a head of 60 KiB passes in both directions", () => {
     for (const way of WAYS) {
       const hop = new Hop(respondEach(headOf(HEAD_BYTES, "HTTP/1.1 200 OK")), { way });
       hop.send(headOf(HEAD_BYTES, "GET / HTTP/1.1"));
@@ -33,7 +34,7 @@ describe("limits of a head", () => {
     }
   });
 
-  test("what passes one agent passes its peer too, with the fields that agents add", () => {
+  test("a head at the limit passes both agents, despite the fields that they add", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
@@ -48,7 +49,7 @@ describe("limits of a head", () => {
     }
   });
 
-  test("a byte more is 431 of a request, 502 of an answer", () => {
+  test("a head one byte over the limit gives 431 for a request and 502 for a response", () => {
     const hop = new Hop(respondEach(OK));
     hop.send(headOf(HEAD_BYTES + 1, "GET / HTTP/1.1"));
     expect(hop.statuses).toEqual([431]);
@@ -58,13 +59,13 @@ describe("limits of a head", () => {
     expect(oversizedResponse.statuses).toEqual([502]);
   });
 
-  test("a target that fills the head is 414", () => {
+  test("a request target that fills the head gives 414", () => {
     const hop = new Hop(respondEach(OK));
     hop.send(`GET /${"a".repeat(HEAD_BYTES)} HTTP/1.1\r\nhost: a\r\n\r\n`);
     expect(hop.statuses).toEqual([414]);
   });
 
-  test("100 fields pass, 101 are 431 of a request and 502 of an answer", () => {
+  test("100 fields pass; 101 give 431 for a request and 502 for a response", () => {
     const hop = new Hop(respondEach(OK));
     hop.send(`GET / HTTP/1.1\r\nhost: a\r\n${fields(99)}\r\n`);
     expect(hop.statuses).toEqual([200]);
@@ -72,7 +73,7 @@ describe("limits of a head", () => {
     expectDistrusted(`HTTP/1.1 200 OK\r\ncontent-length: 0\r\n${fields(100)}\r\n`);
   });
 
-  test("how many fields is settable, up and down", () => {
+  test("headersMax raises or lowers the field limit", () => {
     for (const [headersMax, sent, status] of [
       [300, 299, 200],
       [300, 300, 431],
@@ -95,7 +96,7 @@ describe("limits of a head", () => {
     expect(oversizedResponse.statuses).toEqual([200]);
   });
 
-  test("32 options of Connection pass, more are refused: each costs a walk over all fields", () => {
+  test("32 Connection options pass and 33 are rejected, because each costs a scan of all fields", () => {
     const options = (count: number) => Array.from({ length: count }, (_, i) => `o${i}`).join(",");
     const hop = new Hop(respondEach(OK));
     hop.send(`GET / HTTP/1.1\r\nhost: a\r\nconnection: ${options(32)}\r\n\r\n`);
@@ -111,7 +112,7 @@ describe("deadlines", () => {
   const MINUTE = { bodyTimeoutMs: 60_000 };
   const DAY_MS = 86_400_000;
 
-  test("a head that trickles is 408 after headerTimeoutMs, counted from its first byte", () => {
+  test("a slow head gives 408 after headerTimeoutMs, counted from its first byte", () => {
     for (const way of WAYS) {
       const hop = new Hop(respondEach(OK), { way, config: { headerTimeoutMs: 5_000 } });
       hop.send("GET / HTTP/1.1\r\n");
@@ -124,7 +125,7 @@ describe("deadlines", () => {
     }
   });
 
-  test("a connection that asks nothing has no such deadline", () => {
+  test("headerTimeoutMs does not apply to an idle connection", () => {
     const hop = new Hop(respondEach(OK));
     hop.pass(60_000).send("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
     expect(hop.statuses).toEqual([200]);
@@ -134,7 +135,7 @@ describe("deadlines", () => {
     ["of a given length", LENGTH, "x"],
     ["in chunks", CHUNKED, "3\r\nab"],
   ])(
-    "a body %s that stops is 408 after bodyTimeoutMs, and the app's connection is cut",
+    "a stalled body %s gives 408 after bodyTimeoutMs, and the upstream connection is reset",
     (_kind, head, start) => {
       for (const way of WAYS) {
         const hop = new Hop(() => undefined, { way, accessLog: "on", config: MINUTE });
@@ -157,7 +158,7 @@ describe("deadlines", () => {
     },
   );
 
-  test("a body of a given length that trickles below 1 KiB a window is 408 too", () => {
+  test("a Content-Length body below 1 KiB per timeout window gives 408", () => {
     const hop = new Hop(() => undefined, { config: MINUTE });
     hop.send(LENGTH);
     for (let i = 0; i < 13; i++) hop.send("x".repeat(50)).pass(4_800);
@@ -165,7 +166,7 @@ describe("deadlines", () => {
     hop.expectNothingLeft();
   });
 
-  test("one that keeps above it, or ends, passes, however long it takes", () => {
+  test("a slow Content-Length body above the minimum rate passes", () => {
     const hop = new Hop((end) => (end.text.endsWith("end") ? OK : undefined), { config: MINUTE });
     hop.send(`${POST}content-length: 20003\r\n\r\n`);
     for (let i = 0; i < 20; i++) hop.send("x".repeat(1_000)).pass(40_000);
@@ -174,7 +175,7 @@ describe("deadlines", () => {
     hop.expectNothingLeft();
   });
 
-  test("a slow stream of chunks passes: a byte a window is enough", () => {
+  test("a slow chunked body passes with one byte per timeout window", () => {
     const hop = new Hop((end) => (end.text.endsWith("\r\n0\r\n\r\n") ? OK : undefined), {
       config: MINUTE,
     });
@@ -185,7 +186,7 @@ describe("deadlines", () => {
     hop.expectNothingLeft();
   });
 
-  test("a client that waits for 100 (Continue) is not blamed for it; once it was told, its time runs", () => {
+  test("with Expect: 100-continue, the body timeout starts only after the 100 response", () => {
     const hop = new Hop(() => undefined, { config: { bodyTimeoutMs: 10_000 } });
     hop.send(`${POST}expect: 100-continue\r\ncontent-length: 4\r\n\r\n`).pass(100_000);
     expect(hop.statuses).toEqual([]);
@@ -196,7 +197,7 @@ describe("deadlines", () => {
     hop.expectNothingLeft();
   });
 
-  test("an upstream that does not read is not the client's fault, and its time runs again when it does", () => {
+  test("the body timeout is suspended while the upstream does not read", () => {
     const hop = new Hop(() => undefined, { config: { bodyTimeoutMs: 10_000 } });
     hop.send(`${POST}content-length: 1000000\r\n\r\n`);
     hop.apps[0]?.stream?.pause();
@@ -210,7 +211,7 @@ describe("deadlines", () => {
     hop.expectNothingLeft();
   });
 
-  test("once the app has begun to answer the body may take its time", () => {
+  test("the body timeout stops once the response has started", () => {
     const hop = new Hop(() => undefined, { config: { bodyTimeoutMs: 10_000 } });
     hop.send(CHUNKED).respond("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n");
     hop.pass(100_000).send("1\r\na\r\n0\r\n\r\n").respond("0\r\n\r\n");
@@ -220,7 +221,7 @@ describe("deadlines", () => {
     hop.expectNothingLeft();
   });
 
-  test("streamIdleTimeoutMs holds for a body too, and for an answer that does not come", () => {
+  test("streamIdleTimeoutMs applies to a stalled body and to a missing response", () => {
     for (const text of [LENGTH, "GET / HTTP/1.1\r\nhost: a\r\n\r\n"]) {
       const hop = new Hop(() => undefined, { config: { streamIdleTimeoutMs: 300_000 } });
       hop.send(text).pass(290_000);
@@ -231,7 +232,7 @@ describe("deadlines", () => {
     }
   });
 
-  test("by default neither is cut, however long it is silent", () => {
+  test("by default neither a stalled body nor a stalled response times out", () => {
     for (const way of [...WAYS, "mesh"] as const) {
       const hop = new Hop(() => undefined, { way });
       hop.send(`${POST}content-length: 100\r\n\r\nx`).pass(DAY_MS).send("x".repeat(99));

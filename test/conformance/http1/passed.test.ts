@@ -1,4 +1,5 @@
-// What RFC 9112 allows passes, however it travels, and leaves as the RFC wants it: sections 2 to 7, both directions.
+// Tests that messages valid under RFC 9112 sections 2 to 7 are forwarded correctly, in both
+// directions, however their bytes are split.
 import { describe, expect, test } from "bun:test";
 import {
   dechunkNaively,
@@ -19,7 +20,10 @@ function seenOf(text: string, way: (typeof WAYS)[number] = "outbound") {
   return read;
 }
 
-/** What the client gets for GET, as text. */
+/**
+ * The text that the client receives when the app sends the given response. It must be the same
+ * however the bytes are split.
+ */
 function gotOf(response: string, request = GET): string {
   const texts = TRAVELS.map((travel) => {
     const hop = new Hop(respondEach(response), { travel });
@@ -32,17 +36,17 @@ function gotOf(response: string, request = GET): string {
 }
 
 describe("RFC 9112 2 and 3: requests", () => {
-  test("2.2 one empty line before a request is ignored, and does not go on", () => {
+  test("2.2 one empty line before a request is dropped", () => {
     for (const way of WAYS) expect(seenOf(`\r\n${GET}`, way).line[0]).toBe("GET");
   });
 
-  test("2.2 octets beyond ASCII in a value pass as they are", () => {
+  test("2.2 non-ASCII octets in a field value pass unchanged", () => {
     expect(valuesOf(seenOf("GET / HTTP/1.1\r\nhost: a\r\nx: \xe4\xff\r\n\r\n"), "x")).toEqual([
       "\xe4\xff",
     ]);
   });
 
-  test("2.3 what came as HTTP/1.0 leaves as HTTP/1.1, the agent's own version", () => {
+  test("2.3 an HTTP/1.0 request is forwarded as HTTP/1.1", () => {
     const seen = seenOf("GET / HTTP/1.0\r\nhost: a\r\n\r\n");
     expect(seen.line[2]).toBe("HTTP/1.1");
   });
@@ -54,7 +58,7 @@ describe("RFC 9112 2 and 3: requests", () => {
       "check_http -I",
     ],
     ["POST / HTTP/1.0\r\nContent-Length: 2\r\n\r\nhi", "a form"],
-  ])("2.3, 3.2 %j (%s) has no Host and gets none: it leaves as HTTP/1.0", (text) => {
+  ])("2.3, 3.2 %j (%s) is forwarded as HTTP/1.0, without a Host", (text) => {
     for (const way of [...WAYS, "mesh"] as const) {
       const hop = new Hop(respondEach(OK), { way });
       hop.send(text);
@@ -68,14 +72,15 @@ describe("RFC 9112 2 and 3: requests", () => {
         true,
         true,
       ]);
-      // An app may close behind HTTP/1.0 without having said so.
+      // An app may close after an HTTP/1.0 request without announcing it, so the connection is not
+      // reused.
       hop.send(GET, hop.dial());
       expect(hop.apps).toHaveLength(2);
       hop.expectNothingLeft();
     }
   });
 
-  test("RFC 1945 5: a GET without version, F5's default check, is answered by content alone, and by nothing if there is none", () => {
+  test("RFC 1945 5: a GET without a version (F5's default check) gets only the body, or nothing for an invalid response", () => {
     const chunked = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n";
     for (const way of [...WAYS, "mesh"] as const)
       for (const [response, got] of [
@@ -84,7 +89,7 @@ describe("RFC 9112 2 and 3: requests", () => {
         ["HTTP/1.0 404 No\r\n\r\nnot here", "not here"],
         ["nonsense\r\n\r\n", ""],
       ] as const) {
-        if (way === "mesh" && got === "") continue; // the called agent's word is an answer to the caller's
+        if (way === "mesh" && got === "") continue; // the client's agent treats the inbound agent's local reply as a normal response
         const hop = new Hop(respondEach(response), { way, travel: "pieces" });
         hop.send("GET /a/../b\r\n\r\n");
         if (response.startsWith("HTTP/1.0")) hop.apps[0]?.stream?.endWrite();
@@ -105,7 +110,7 @@ describe("RFC 9112 2 and 3: requests", () => {
       expect(seenOf(get("/a?q=gr\xc3\xbcn"), way).line[1]).toBe("/a?q=gr\xc3\xbcn");
   });
 
-  test("3.1 a method that nobody registered passes", () => {
+  test("3.1 an unregistered method passes", () => {
     expect(seenOf("PURGE-ALL / HTTP/1.1\r\nhost: a\r\n\r\n").line[0]).toBe("PURGE-ALL");
   });
 
@@ -118,7 +123,7 @@ describe("RFC 9112 2 and 3: requests", () => {
     ["HTTP://A/x", "/x"],
     ["http://a", "/"],
     ["http://a?y", "/?y"],
-  ])("3.2.2 absolute-form %s is understood and leaves as %s", (target, path) => {
+  ])("3.2.2 absolute-form %s is forwarded as %s", (target, path) => {
     for (const way of WAYS) expect(seenOf(get(target), way).line[1]).toBe(path);
   });
 
@@ -146,17 +151,17 @@ describe("RFC 9112 2 and 3: requests", () => {
 });
 
 describe("RFC 9112 4 and 5: responses and fields", () => {
-  test("2.3 an answer in HTTP/1.0 leaves as HTTP/1.1", () => {
+  test("2.3 an HTTP/1.0 response is forwarded as HTTP/1.1", () => {
     expect(gotOf("HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok")).toStartWith(
       "HTTP/1.1 200 OK\r\n",
     );
   });
 
-  test("4 a status without a reason, and one that nobody registered, pass", () => {
+  test("4 an unregistered status without a reason phrase passes", () => {
     expect(gotOf("HTTP/1.1 299 \r\ncontent-length: 0\r\n\r\n")).toStartWith("HTTP/1.1 299 \r\n");
   });
 
-  test("5.1 blanks around a value are no part of it", () => {
+  test("5.1 whitespace around a field value is not part of the value", () => {
     const seen = seenOf("GET / HTTP/1.1\r\nHost:\t a \r\nX:  1\t\r\nY:\r\n\r\n");
     expect([valuesOf(seen, "host"), valuesOf(seen, "x"), valuesOf(seen, "y")]).toEqual([
       ["a"],
@@ -173,7 +178,7 @@ describe("RFC 9112 4 and 5: responses and fields", () => {
 });
 
 describe("RFC 9112 6: bodies", () => {
-  test("6.2 a length delimits a request's body; the next request begins behind it", () => {
+  test("6.2 Content-Length delimits a request body, and the next request starts after it", () => {
     for (const way of WAYS) {
       for (const travel of TRAVELS) {
         const hop = new Hop((end) => (end.text.includes("abc") ? end.take() && OK : undefined), {
@@ -190,7 +195,7 @@ describe("RFC 9112 6: bodies", () => {
     }
   });
 
-  test("6.3 a request without a length has no body, whatever its method", () => {
+  test("6.3 a request without a length has no body, regardless of its method", () => {
     const hop = new Hop(respondEach(OK));
     hop.send("POST / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(3));
     expect(hop.statuses).toEqual([200, 200, 200]);
@@ -210,7 +215,7 @@ describe("RFC 9112 6: bodies", () => {
       "HTTP/1.1 304 Not Modified\r\ntransfer-encoding: chunked\r\n\r\n",
     ],
   ])(
-    "6.3 an answer delimited by %s passes as it is, and the connection lives on",
+    "6.3 a response delimited by %s passes unchanged, and the connection persists",
     (_kind, response) => {
       expect(gotOf(response, GET + GET)).toBe(response + response);
     },
@@ -220,13 +225,13 @@ describe("RFC 9112 6: bodies", () => {
     ["a length", "content-length: 43\r\n"],
     ["a coding", "transfer-encoding: chunked\r\n"],
     ["neither", ""],
-  ])("6.3 an answer to HEAD ends with its head, with %s", (_kind, field) => {
+  ])("6.3 a response to HEAD ends after its head, with %s", (_kind, field) => {
     const response = `HTTP/1.1 200 OK\r\n${field}x: 1\r\n\r\n`;
     const request = "HEAD / HTTP/1.1\r\nhost: a\r\n\r\n";
     expect(gotOf(response, request + request)).toBe(response + response);
   });
 
-  test("6.3 an answer without a length runs until the app ends, and so does the client's connection", () => {
+  test("6.3 a response without a length ends when the app closes, which also closes the client's connection", () => {
     for (const travel of TRAVELS) {
       const hop = new Hop(respondEach("HTTP/1.1 200 OK\r\n\r\nall "), { travel });
       hop.send(GET);
@@ -239,7 +244,7 @@ describe("RFC 9112 6: bodies", () => {
     }
   });
 
-  test("6.3 of such an answer a reset is no end: the client's connection is cut", () => {
+  test("6.3 a reset during a close-delimited response resets the client's connection", () => {
     const hop = new Hop(respondEach("HTTP/1.1 200 OK\r\n\r\nall "));
     hop.send(GET);
     hop.apps[0]?.stream?.reset();
@@ -263,7 +268,7 @@ describe("RFC 9112 7: chunks", () => {
       `${`100;sig=${"f".repeat(64)}\r\n${"a".repeat(256)}\r\n`.repeat(300)}0\r\n\r\n`,
     ],
     ["trailers", "2\r\nok\r\n0\r\nX-Sum: 1\r\nx-sum:\t2 \r\n\r\n"],
-  ])("7.1 %s pass byte by byte the same, both ways", (_kind, body) => {
+  ])("7.1 chunked bodies with %s pass unchanged in both directions", (_kind, body) => {
     const response = `HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${body}`;
     for (const travel of TRAVELS.filter((one) => one !== "bytes" || body.length < 5_000)) {
       const hop = new Hop((end) => (end.text.endsWith(`\r\n\r\n${body}`) ? response : undefined), {
@@ -276,7 +281,7 @@ describe("RFC 9112 7: chunks", () => {
     }
   });
 
-  test("6.1 a client of HTTP/1.0 gets the content of chunks without their framing, and then the end", () => {
+  test("6.1 an HTTP/1.0 client gets a chunked response decoded, then EOF", () => {
     for (const travel of TRAVELS) {
       const response =
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n6;x=y\r\nhello,\r\n6\r\n world\r\n0\r\nx-sum: 1\r\n\r\n";
@@ -287,10 +292,10 @@ describe("RFC 9112 7: chunks", () => {
     }
   });
 
-  test("7.1 a chunk size that fits no 32 bits is counted exactly", () => {
+  test("7.1 a chunk size above 32 bits is not truncated", () => {
     const hop = new Hop(() => undefined);
     hop.send(`${CHUNKED}100000003\r\nabc\r\n0\r\n\r\n`);
-    // 4 GiB are to come: what looks like the end is data.
+    // The chunk is 4 GiB long, so the apparent last chunk is data.
     expect(hop.isOver).toBe(false);
     expect(dechunkNaively(hop.seen.split("\r\n\r\n").slice(1).join("\r\n\r\n"))).toBeUndefined();
     hop.expectNothingLeft();

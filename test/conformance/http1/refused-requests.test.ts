@@ -1,5 +1,6 @@
-// What RFC 9112 makes of bad requests, against the agent's data plane, as a client's way out and as a stranger's way in, whole, in
-// pieces and byte by byte: one answer, the connection ends, nothing behind the flaw is read as a request, and the app sees nothing.
+// Tests that the data plane rejects requests that are invalid under RFC 9112: outbound and inbound,
+// sent whole, in pieces and byte by byte. The client gets one response and the connection closes.
+// No bytes after the error are parsed as a request, and the app receives nothing.
 import { describe, expect, test } from "bun:test";
 import { expectRefused, Hop, OK, SMUGGLED, TRAVELS, WAYS } from "../../support/http/one-hop.ts";
 import { CHUNKS, FIELDS, FRAMING, HOST, MESSAGE, REQUEST_LINE } from "./requests.ts";
@@ -10,7 +11,7 @@ describe.each([
   ["3.2 Host", HOST],
   ["5 Field syntax", FIELDS],
   ["6 Message body", FRAMING],
-] as const)("RFC 9112 %s: refused before the app sees it", (_section, table) => {
+] as const)("RFC 9112 %s: rejected before reaching the app", (_section, table) => {
   test.each(table as readonly (readonly [string, number, string])[])(
     "%s",
     (_rule, status, text) => {
@@ -19,10 +20,10 @@ describe.each([
   );
 });
 
-/** What the app must not have: the body's end. */
+/** Matches a complete chunked body, which the app must never receive. */
 const wholeMessage = /\r\n\r\n(?:.*\r\n)*?0\r\n(?:.*\r\n)*?\r\n/;
 
-describe("RFC 9112 7 Transfer codings: refused in the middle of the message", () => {
+describe("RFC 9112 7 Transfer codings: rejected in the middle of the message", () => {
   test.each(CHUNKS)("%s", (_rule, status, text) => {
     for (const way of WAYS) {
       for (const travel of TRAVELS) {
@@ -36,7 +37,7 @@ describe("RFC 9112 7 Transfer codings: refused in the middle of the message", ()
         expect(hop.isOver).toBe(true);
         expect(hop.seen).not.toContain("/smuggled");
         expect(hop.seen).not.toMatch(wholeMessage);
-        // Cut, so that the app does not take the piece it has for a whole one.
+        // A reset prevents the app from mistaking the partial body for a complete one.
         for (const app of hop.apps)
           expect(app.closed).toEqual({ is: "failed", code: "ECONNRESET" });
         hop.expectNothingLeft();
@@ -44,7 +45,7 @@ describe("RFC 9112 7 Transfer codings: refused in the middle of the message", ()
     }
   });
 
-  test("8 a body that turns out bad when the answer has begun cuts the connection: nothing is put into that answer", () => {
+  test("8 a malformed request body after the response has started resets the connection without adding to that response", () => {
     const early = "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nbegun";
     const hop = new Hop((end) => (end.text.endsWith("\r\n\r\n") ? early : undefined), {
       accessLog: "on",
@@ -57,7 +58,7 @@ describe("RFC 9112 7 Transfer codings: refused in the middle of the message", ()
     hop.expectNothingLeft();
   });
 
-  test("8 a request that is refused in its body is recorded once", () => {
+  test("8 a request rejected for its body is logged and counted once", () => {
     const hop = new Hop(() => undefined, { accessLog: "on" });
     hop.send("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n");
     hop.send("x\r\n");
@@ -69,7 +70,7 @@ describe("RFC 9112 7 Transfer codings: refused in the middle of the message", ()
     expect(hop.mesh.client.count("istio_requests_total")).toBe(1);
   });
 
-  test("8 a body cut short by its client reaches nobody as a whole one", () => {
+  test("8 a body truncated by the client resets the upstream connection", () => {
     for (const body of [
       "content-length: 5\r\n\r\nabc",
       "transfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n",

@@ -1,5 +1,6 @@
-// What an app or upstream answers is held to the same grammar. Nothing of a bad head reaches the client: 502, the connection to the
-// app is closed and serves nobody else (RFC 9112 6.3). A body that turns out bad cuts the client's connection at that place.
+// Tests that upstream responses are validated as strictly as requests. A malformed head gives a
+// 502, and the upstream connection is closed instead of reused (RFC 9112 6.3). A malformed body
+// resets the client's connection at the point of the error.
 import { describe, expect, test } from "bun:test";
 import {
   expectDistrusted,
@@ -13,12 +14,12 @@ import { CHUNKS, HEADS, INCOMPLETE } from "./responses.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
-describe("RFC 9112 2 to 6: a bad head is a 502", () => {
+describe("RFC 9112 2 to 6: a malformed response head gives 502", () => {
   test.each(HEADS)("%s", (_rule, text) => {
     expectDistrusted(text);
   });
 
-  test("of a head that is refused the record says whose fault it was", () => {
+  test("a rejected response head is logged with the flag UPE", () => {
     const hop = new Hop(respondEach("HTTP/1.1 200 OK\nx: 1\r\n\r\n"), { accessLog: "on" });
     hop.send(GET);
     const records = hop.mesh.client.records();
@@ -27,13 +28,14 @@ describe("RFC 9112 2 to 6: a bad head is a 502", () => {
   });
 });
 
-describe("RFC 9112 7: a bad body is cut where it turns bad", () => {
+describe("RFC 9112 7: a malformed response body is aborted at the error", () => {
   test.each(CHUNKS)("%s", (_rule, text) => {
     for (const way of WAYS) {
       for (const travel of TRAVELS) {
         const hop = new Hop(respondEach(text), { way, travel });
         hop.send(GET).pass(10_000);
-        // Seen in one piece it is a 502, later it is a cut: never an answer that looks whole.
+        // The result is a 502 if the error arrives with the head, and a reset if it arrives later.
+        // The response never looks complete.
         const isRefused = hop.statuses.join() === "502";
         expect({ way, travel, isRefused, cut: hop.wasCut }).toEqual({
           way,
@@ -49,8 +51,8 @@ describe("RFC 9112 7: a bad body is cut where it turns bad", () => {
   });
 });
 
-describe("RFC 9112 6.3 and 8: an answer cut short", () => {
-  test.each(INCOMPLETE)("%s: the client's connection is cut, not ended", (_rule, text) => {
+describe("RFC 9112 6.3 and 8: truncated responses", () => {
+  test.each(INCOMPLETE)("%s: the client's connection is reset", (_rule, text) => {
     for (const way of WAYS) {
       const hop = new Hop(
         (end) => {
@@ -68,7 +70,7 @@ describe("RFC 9112 6.3 and 8: an answer cut short", () => {
     }
   });
 
-  test("8 a head cut short is a 503, and nothing of it passes", () => {
+  test("8 a truncated response head gives 503", () => {
     const hop = new Hop((end) => {
       end.send("HTTP/1.1 200 OK\r\ncontent-length: 2\r\nx: ");
       end.end();
@@ -80,7 +82,7 @@ describe("RFC 9112 6.3 and 8: an answer cut short", () => {
   });
 });
 
-describe("RFC 9112 6.3 and 9.2: whose answer it is", () => {
+describe("RFC 9112 6.3 and 9.2: unsolicited responses", () => {
   const POISON = "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\npwn";
 
   test.each([
@@ -88,7 +90,7 @@ describe("RFC 9112 6.3 and 9.2: whose answer it is", () => {
     ["chunks", "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"],
     ["nothing (204)", "HTTP/1.1 204 No Content\r\n\r\n"],
     ["nothing (304 with a length)", "HTTP/1.1 304 Not Modified\r\ncontent-length: 43\r\n\r\n"],
-  ])("6.3 what follows an answer delimited by %s is nobody's", (_kind, response) => {
+  ])("6.3 bytes after a response delimited by %s are discarded", (_kind, response) => {
     for (const way of WAYS) {
       for (const travel of TRAVELS) {
         const hop = new Hop(
@@ -108,9 +110,10 @@ describe("RFC 9112 6.3 and 9.2: whose answer it is", () => {
     }
   });
 
-  test("6.3 what has arrived behind an answer is nobody's, though no event has shown it yet", () => {
+  test("6.3 bytes after a response are discarded even if they have not been read yet", () => {
     const head = "HTTP/1.1 200 OK\r\ncontent-length: 16000\r\nx: \r\n\r\n";
-    // As much as is read at a time, so that the poison comes with the next read; the next request is already here.
+    // The response fills exactly one read, so the poison arrives with the next read. The next
+    // request is already waiting.
     const fill = "x".repeat(16_384 - 16_000 - head.length);
     const response = head.replace("x: ", `x: ${fill}`) + "a".repeat(16_000);
     const hop = new Hop((end, nth) => respondEach(nth === 0 ? response + POISON : OK)(end, nth));
@@ -120,7 +123,7 @@ describe("RFC 9112 6.3 and 9.2: whose answer it is", () => {
     hop.expectNothingLeft();
   });
 
-  test("6.3 what follows the head of an answer to HEAD is nobody's", () => {
+  test("6.3 a body after a response to HEAD is discarded", () => {
     for (const travel of TRAVELS) {
       const hop = new Hop((end, nth) => respondEach(nth === 0 ? OK : OK)(end, nth), { travel });
       hop.send("HEAD / HTTP/1.1\r\nhost: a\r\n\r\n");
@@ -132,7 +135,7 @@ describe("RFC 9112 6.3 and 9.2: whose answer it is", () => {
     }
   });
 
-  test("9.2 what an app says on an idle connection is no answer, and the connection is closed", () => {
+  test("9.2 data from the app on an idle connection is discarded, and the connection is closed", () => {
     for (const way of WAYS) {
       const hop = new Hop((end, nth) => respondEach(OK)(end, nth), { way });
       hop.send(GET);

@@ -1,5 +1,5 @@
-// Requests that RFC 9112 (sections 2 to 7) makes invalid or this proxy refuses beyond it (docs/decisions/0023), one line each: the
-// section and what is wrong, the status, the bytes.
+// Test cases: requests that are invalid under RFC 9112 (sections 2 to 7) or under this proxy's
+// stricter rules (ADR 23). Each has the section and defect, the expected status, and the bytes.
 
 export type InvalidRequest = readonly [rule: string, status: number, text: string];
 
@@ -237,7 +237,10 @@ export const FRAMING: readonly InvalidRequest[] = [
   ],
 ];
 
-/** Of these the head is fine, so that the app may have seen it: what matters is that the body goes no further than its flaw. */
+/**
+ * These have a valid head, which the app may already have received. The body must not be forwarded
+ * past its defect.
+ */
 export const CHUNKS: readonly InvalidRequest[] = [
   ["7.1 a size that is no number", 400, chunked("x\r\n")],
   ["7.1 an empty size", 400, chunked("\r\nabc\r\n0\r\n\r\n")],

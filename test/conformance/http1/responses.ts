@@ -1,11 +1,12 @@
-// Answers of an app or upstream that RFC 9112 makes invalid, one line each: the section and what is wrong, the bytes.
+// Test cases: upstream responses that are invalid under RFC 9112. Each has the section and defect,
+// and the bytes.
 
 export type InvalidResponse = readonly [rule: string, text: string];
 
 const head = (fields: string, line = "HTTP/1.1 200 OK"): string => `${line}\r\n${fields}\r\n`;
 const chunked = (body: string): string => head("Transfer-Encoding: chunked\r\n") + body;
 
-/** Nothing of these may reach the client. */
+/** No part of these responses may reach the client. */
 export const HEADS: readonly InvalidResponse[] = [
   ["2.2 a bare LF ends the status line", "HTTP/1.1 200 OK\nContent-Length: 0\r\n\r\n"],
   ["2.2 a bare LF ends a field line", head("X: 1\nContent-Length: 0\r\n")],
@@ -82,7 +83,10 @@ export const HEADS: readonly InvalidResponse[] = [
   ],
 ];
 
-/** Here the head may be out before the flaw is seen: then the client's connection is cut. */
+/**
+ * The head may already be forwarded when the defect is found. In that case the client's connection
+ * is reset.
+ */
 export const CHUNKS: readonly InvalidResponse[] = [
   ["7.1 a size that is no number", chunked("x\r\n")],
   ["7.1 a signed size", chunked("+3\r\nabc\r\n0\r\n\r\n")],
@@ -99,7 +103,7 @@ export const CHUNKS: readonly InvalidResponse[] = [
   ["6.5.1 (9110) Set-Cookie as a trailer", chunked("0\r\nSet-Cookie: a=b\r\n\r\n")],
 ];
 
-/** Cut short by the app, which then ends its direction. */
+/** Truncated by the app, which then half-closes. */
 export const INCOMPLETE: readonly InvalidResponse[] = [
   ["6.3 fewer octets than Content-Length says", `${head("Content-Length: 10\r\n")}abc`],
   ["8 chunks without the last one", chunked("3\r\nabc\r\n")],

@@ -1,5 +1,6 @@
-// What RFC 9110 asks of who stands between: interim responses (15.2), expectations (10.1.1), another protocol (7.8), and a target that
-// is forwarded as policy saw it (Istio's pathNormalization BASE).
+// Tests RFC 9110's rules for intermediaries: interim responses (15.2), Expect (10.1.1) and Upgrade
+// (7.8). Also tests that the forwarded target is the normalized one that policy evaluated (Istio's
+// pathNormalization BASE).
 import { describe, expect, test } from "bun:test";
 import type { Authorization } from "../../../agent/policy/authorization-rules.ts";
 import { INTERIM_BYTES_MAX, INTERIM_MAX } from "../../../agent/protocol/http1/interim.ts";
@@ -20,7 +21,7 @@ const PUT = "PUT / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length
 
 describe("RFC 9110 15.2: interim responses", () => {
   test.each(["100 Continue", "102 Processing", "103 Early Hints", "199 "])(
-    "%s passes, and the answer behind it",
+    "%s is forwarded, followed by the final response",
     (line) => {
       for (const way of WAYS) {
         for (const travel of TRAVELS) {
@@ -34,13 +35,13 @@ describe("RFC 9110 15.2: interim responses", () => {
     },
   );
 
-  test("a client of HTTP/1.0 gets none", () => {
+  test("an HTTP/1.0 client gets no interim responses", () => {
     const hop = new Hop(respondEach(`${CONTINUE}HTTP/1.1 103 Hints\r\n\r\n${OK}`));
     hop.send("GET / HTTP/1.0\r\nhost: a\r\n\r\n");
     expect(hop.statuses).toEqual([200]);
   });
 
-  test("an interim response alone is no answer: 503 when the app ends", () => {
+  test("an app that closes after only an interim response gives 503", () => {
     const hop = new Hop((end) => {
       end.send("HTTP/1.1 103 Hints\r\n\r\n");
       end.end();
@@ -56,7 +57,7 @@ describe("RFC 9110 15.2: interim responses", () => {
     INTERIM.replace("\r\n\r\n", `\r\nx: ${"y".repeat(bytes)}\r\n\r\n`);
 
   test.each(WAYS)(
-    "as many as one request may get, and the next one may get them anew (%s)",
+    "the maximum number of interim responses passes, and the limit is per request (%s)",
     (way) => {
       const hop = new Hop(respondEach(INTERIM.repeat(INTERIM_MAX) + OK), { way });
       for (let requests = 1; requests < 3; requests++) {
@@ -69,27 +70,30 @@ describe("RFC 9110 15.2: interim responses", () => {
     },
   );
 
-  test.each(WAYS)("one more is 502, and its app's connection serves nobody else (%s)", (way) => {
-    for (const travel of ["whole", "pieces"] as const) {
-      for (const [text, passed] of [
-        [INTERIM.repeat(INTERIM_MAX + 1), INTERIM_MAX],
-        [long(50_000).repeat(3), Math.floor(INTERIM_BYTES_MAX / 50_100)],
-      ] as const) {
-        const hop = new Hop((end, nth) => respondEach(nth === 0 ? text + OK : OK)(end, nth), {
-          way,
-          travel,
-        });
-        hop.send(GET);
-        expect(hop.statuses).toEqual([...new Array(passed).fill(102), 502]);
-        expect(hop.apps[0]?.closed !== undefined || hop.apps[0]?.hasEnded).toBe(true);
-        hop.send(GET, hop.dial());
-        expect(hop.apps).toHaveLength(2);
-        hop.expectNothingLeft();
+  test.each(WAYS)(
+    "too many interim responses give 502, and the upstream connection is not reused (%s)",
+    (way) => {
+      for (const travel of ["whole", "pieces"] as const) {
+        for (const [text, passed] of [
+          [INTERIM.repeat(INTERIM_MAX + 1), INTERIM_MAX],
+          [long(50_000).repeat(3), Math.floor(INTERIM_BYTES_MAX / 50_100)],
+        ] as const) {
+          const hop = new Hop((end, nth) => respondEach(nth === 0 ? text + OK : OK)(end, nth), {
+            way,
+            travel,
+          });
+          hop.send(GET);
+          expect(hop.statuses).toEqual([...new Array(passed).fill(102), 502]);
+          expect(hop.apps[0]?.closed !== undefined || hop.apps[0]?.hasEnded).toBe(true);
+          hop.send(GET, hop.dial());
+          expect(hop.apps).toHaveLength(2);
+          hop.expectNothingLeft();
+        }
       }
-    }
-  });
+    },
+  );
 
-  test("without end, to a client of HTTP/1.0, which gets none of them: 502", () => {
+  test("too many interim responses give 502 also for an HTTP/1.0 client", () => {
     const hop = new Hop(respondEach(INTERIM.repeat(INTERIM_MAX + 1)));
     hop.send("GET / HTTP/1.0\r\nhost: a\r\n\r\n");
     expect(hop.statuses).toEqual([502]);
@@ -97,7 +101,7 @@ describe("RFC 9110 15.2: interim responses", () => {
 });
 
 describe("RFC 9110 10.1.1: Expect", () => {
-  test("100-continue goes to the app, its 100 to the client, then the body, then the answer", () => {
+  test("Expect: 100-continue, the 100, the body and the response are forwarded in order", () => {
     for (const way of WAYS) {
       const hop = new Hop((end) => (end.text.endsWith("\r\n\r\nbody") ? OK : undefined), { way });
       hop.send(PUT);
@@ -111,7 +115,7 @@ describe("RFC 9110 10.1.1: Expect", () => {
     }
   });
 
-  test("a final answer in place of 100 closes: a body that may still come is no request", () => {
+  test("a final response instead of 100 closes the connection, so a late body is not parsed as a request", () => {
     const hop = new Hop((end) =>
       end.text.endsWith("\r\n\r\n") ? "HTTP/1.1 417 No\r\ncontent-length: 0\r\n\r\n" : undefined,
     );
@@ -129,14 +133,14 @@ describe("RFC 9110 10.1.1: Expect", () => {
     expect(hop.client.text).toBe(CONTINUE + OK);
   });
 
-  test("of HTTP/1.0 the expectation is ignored, and does not go on", () => {
+  test("Expect is dropped from an HTTP/1.0 request", () => {
     const hop = new Hop(respondEach(OK));
     hop.send("PUT / HTTP/1.0\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 4\r\n\r\nbody");
     expect(hop.statuses).toEqual([200]);
     expect(hop.seen).not.toContain("expect");
   });
 
-  test("another expectation is the app's to judge", () => {
+  test("an unknown expectation is forwarded to the app", () => {
     const hop = new Hop(respondEach(OK));
     hop.send("GET / HTTP/1.1\r\nhost: a\r\nexpect: more\r\n\r\n");
     expect(hop.seen).toContain("expect: more\r\n");
@@ -148,7 +152,7 @@ const upgradeRequest = (upgrade: string, connection = "upgrade"): string =>
 const switching = (upgrade: string): string =>
   `HTTP/1.1 101 Switching Protocols\r\nupgrade: ${upgrade}\r\nconnection: upgrade\r\n\r\n`;
 
-describe("RFC 9110 7.8: another protocol on the connection", () => {
+describe("RFC 9110 7.8: Upgrade", () => {
   test.each(["websocket", "WebSocket", "a/1, websocket"])(
     "Upgrade: %s and its 101 make a tunnel",
     (offer) => {
@@ -159,7 +163,7 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
         );
         hop.send(upgradeRequest(offer));
         expect(hop.client.take()).toBe(`${switching("websocket")}hi`);
-        // No HTTP any more: these bytes are whatever the two agreed on.
+        // The connection is now a tunnel, so these bytes are not parsed as HTTP.
         hop.send("\0\r\n\xff");
         expect(hop.seen).toEndWith("\0\r\n\xff");
         hop.expectNothingLeft();
@@ -168,7 +172,7 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
   );
 
   test.each(["h2c", "H2C", "h2", "HTTP/2.0", "http", "websocket, h2c", "h2c, websocket"])(
-    "Upgrade: %s is kept from the app: behind it requests would pass that no policy has seen",
+    "Upgrade: %s is stripped, because requests in the tunnel would bypass policy",
     (offer) => {
       for (const way of WAYS) {
         const hop = new Hop(respondEach(OK), { way });
@@ -185,7 +189,7 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
     },
   );
 
-  test("without Connection: upgrade the offer stays on its hop", () => {
+  test("Upgrade without Connection: upgrade is not forwarded", () => {
     const hop = new Hop(respondEach(OK));
     hop.send("GET / HTTP/1.1\r\nhost: a\r\nupgrade: websocket\r\n\r\n");
     expect(hop.seen).not.toContain("upgrade");
@@ -198,7 +202,7 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
     },
   );
 
-  test("a 101 before the request is whole is a 502: its rest would be read as the new protocol", () => {
+  test("a 101 before the request is complete gives 502, because the rest would be read as the new protocol", () => {
     const hop = new Hop((end) =>
       end.text.endsWith("\r\n\r\n") ? switching("websocket") : undefined,
     );
@@ -209,23 +213,26 @@ describe("RFC 9110 7.8: another protocol on the connection", () => {
     hop.expectNothingLeft();
   });
 
-  test("a request behind an offer that was declined is a request like any other", () => {
+  test("a request pipelined after a declined upgrade is handled normally", () => {
     const hop = new Hop(respondEach(OK));
     hop.send(upgradeRequest("websocket") + GET);
     expect(hop.client.text).toBe(OK + OK);
     hop.expectNothingLeft();
   });
 
-  test.each([" ", ",", "a b", "a;b"])("Upgrade: %p is no list of protocols", (value) => {
-    expectRefused(upgradeRequest(value), 400);
-  });
+  test.each([" ", ",", "a b", "a;b"])(
+    "Upgrade: %p is rejected, because it is not a protocol list",
+    (value) => {
+      expectRefused(upgradeRequest(value), 400);
+    },
+  );
 
-  test("two fields Upgrade are refused", () => {
+  test("two Upgrade fields are rejected", () => {
     expectRefused(upgradeRequest("a").replace("upgrade: a", "upgrade: a\r\nupgrade: b"), 400);
   });
 });
 
-describe("the target is normalised before policy looks at it, and forwarded as it was seen", () => {
+describe("the target is normalized before authorization and forwarded in that form", () => {
   const authorization: Authorization = {
     deny: [
       {
@@ -255,7 +262,7 @@ describe("the target is normalised before policy looks at it, and forwarded as i
     ["/a/b/..", "/a/"],
     ["/admin;x", "/admin;x"],
     ["/ADMIN", "/ADMIN"],
-  ])("%s is %s", (target, normalized) => {
+  ])("%s becomes %s", (target, normalized) => {
     for (const way of WAYS) {
       for (const travel of TRAVELS) {
         const hop = new Hop(respondEach(OK), { way, travel });

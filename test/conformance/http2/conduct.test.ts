@@ -1,5 +1,6 @@
-// What RFC 9113 asks of us in answer to what a peer may say: acknowledgements (6.5.3, 6.7), windows kept to and given back (5.2, 6.9), an app's
-// limit of streams (5.1.2), and silence where an answer would be one too many (5.4.2).
+// Tests how the agent must react to a peer's frames under RFC 9113: acknowledgements (6.5.3, 6.7),
+// flow control (5.2, 6.9), an app's stream limit (5.1.2), and no RST_STREAM in reply to RST_STREAM
+// (5.4.2).
 import { describe, expect, test } from "bun:test";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
@@ -8,7 +9,10 @@ import { ClientHop, okFrames, ServerHop } from "../../support/http/http2-hop.ts"
 const zeros = (count: number): Uint8Array => new Uint8Array(count);
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
-/** Frames that an end gets from here on, as `kind flags stream payload`, the payload in hexadecimal. */
+/**
+ * Collects the frames of one kind that `end` receives from now on, as `flags stream payload`, with
+ * the payload in hexadecimal.
+ */
 function watched(end: Http2End, kind: number): string[] {
   const frames: string[] = [];
   const before = end.onData.bind(end);
@@ -27,14 +31,14 @@ function watched(end: Http2End, kind: number): string[] {
   return frames;
 }
 
-/** Octets of content that came on a stream since. */
+/** The number of DATA bytes received on a stream since the last take(). */
 const content = (end: Http2End, id: number): number =>
   end
     .take()
     .filter((line) => line.startsWith(`DATA ${id} `))
     .reduce((sum, line) => sum + line.replace(/ END$/, "").length - `DATA ${id} `.length, 0);
 
-/** Settings of one frame, in order. */
+/** Encodes the payload of one SETTINGS frame, keeping the order. */
 const settings = (...pairs: readonly (readonly [number, number])[]): Uint8Array => {
   const payload = zeros(6 * pairs.length);
   const view = new DataView(payload.buffer);
@@ -46,7 +50,7 @@ const settings = (...pairs: readonly (readonly [number, number])[]): Uint8Array 
 };
 
 describe("acknowledgements", () => {
-  test("6.5.3 each SETTINGS once, in order, and an acknowledgement never", () => {
+  test("6.5.3 each SETTINGS frame is acknowledged once and in order, and an ACK is not", () => {
     const hop = new ServerHop();
     const { client } = hop;
     client.setting(SETTING.headerTableSize, 100);
@@ -62,7 +66,7 @@ describe("acknowledgements", () => {
     expect(app.app().take()).toEqual(["SETTINGS ACK"]);
   });
 
-  test("6.5.3 the values of one frame hold in their order: the last one stays", () => {
+  test("6.5.3 the last value of a setting in a frame wins", () => {
     const hop = new ServerHop({ response: false });
     const { client } = hop;
     client.isPolite = false;
@@ -75,7 +79,7 @@ describe("acknowledgements", () => {
     expect(content(client, 1)).toBe(7);
   });
 
-  test("6.7 a PING is answered by the same octets, and an answer is not", () => {
+  test("6.7 a PING is acknowledged with the same payload, and an ACK is not", () => {
     const payload = Uint8Array.of(1, 2, 3, 4, 0, 255, 254, 253);
     const hop = new ServerHop();
     const pongs = watched(hop.client, FRAME.ping);
@@ -91,7 +95,7 @@ describe("acknowledgements", () => {
     expect(toApp).toEqual([`1 0 ${payload.toHex()}`]);
   });
 
-  test("5.4.2 RST_STREAM is not answered by one, whatever became of its stream", () => {
+  test("5.4.2 RST_STREAM is never answered with RST_STREAM, in any stream state", () => {
     const hop = new ServerHop().begin(3);
     hop.expectServing(5);
     hop.client.word(FRAME.windowUpdate, 3, 0);
@@ -106,8 +110,8 @@ describe("acknowledgements", () => {
   });
 });
 
-describe("windows of others", () => {
-  /** An answer of 100,000 octets is under way to a client that gives no credit by itself. */
+describe("the peer's flow-control windows", () => {
+  /** Starts a response of 100,000 bytes to a client that sends no WINDOW_UPDATE automatically. */
   const startResponse = (window: number): ServerHop => {
     const hop = new ServerHop({ response: false });
     hop.client.isPolite = false;
@@ -118,7 +122,7 @@ describe("windows of others", () => {
     return hop.pass();
   };
 
-  test("6.9.2 a window that settings make smaller may be below nothing, and is waited for", () => {
+  test("6.9.2 SETTINGS can make a stream window negative, and sending waits until it is positive", () => {
     const hop = startResponse(1_000);
     const { client } = hop;
     expect(content(client, 1)).toBe(1_000);
@@ -145,7 +149,7 @@ describe("windows of others", () => {
     expect(content(hop.client, 1)).toBe(10);
   });
 
-  test("6.9.1, 6.9.2 an app's windows are kept to as well", () => {
+  test("6.9.1, 6.9.2 the agent respects an app's windows", () => {
     const hop = new ClientHop().request();
     const app = hop.app();
     app.headers(1, [[":status", "204"]]);
@@ -167,7 +171,7 @@ describe("windows of others", () => {
     expect(content(app, 3)).toBe(700);
   });
 
-  test("4.2 no frame of ours is longer than every peer takes, whatever this one allows", () => {
+  test("4.2 the agent's DATA frames stay within 16,384 bytes even if the peer allows more", () => {
     const hop = new ServerHop({ response: false });
     hop.client.setting(SETTING.maxFrameSize, 2 ** 24 - 1);
     hop.client.setting(SETTING.initialWindowSize, 2 ** 31 - 1);
@@ -182,7 +186,7 @@ describe("windows of others", () => {
     expect(Math.max(...lengths)).toBeLessThanOrEqual(16_384);
   });
 
-  test("5.1.2 an app gets no more streams than it allows at a time, also when it allows less", () => {
+  test("5.1.2 the agent respects an app's MAX_CONCURRENT_STREAMS, also when it is lowered", () => {
     const hop = new ClientHop().request();
     const app = hop.app();
     app.setting(SETTING.maxConcurrentStreams, 2);
@@ -211,10 +215,10 @@ describe("windows of others", () => {
   });
 });
 
-describe("our windows", () => {
-  test("6.9 what comes for a stream that we reset counts, and is given back", () => {
+describe("the agent's flow-control windows", () => {
+  test("6.9 DATA on a stream that the agent reset is credited back to the connection window", () => {
     const hop = new ServerHop().begin();
-    hop.client.word(FRAME.windowUpdate, 1, 0); // we reset it
+    hop.client.word(FRAME.windowUpdate, 1, 0); // makes the agent reset the stream
     hop.pass();
     const before = hop.client.credit.get(0) ?? 0;
     for (let sent = 0; sent < 3_000_000; sent += 16_000) {
@@ -226,7 +230,7 @@ describe("our windows", () => {
     hop.expectServing(3);
   });
 
-  test("6.1, 6.9 padding counts, and is given back", () => {
+  test("6.1, 6.9 padding counts against the window and is credited back", () => {
     const hop = new ServerHop().begin();
     const payload = zeros(257);
     payload[0] = 255;
@@ -244,7 +248,7 @@ describe("our windows", () => {
 });
 
 describe("ends", () => {
-  test("8.1 fields of an app in the middle that do not end the stream", () => {
+  test("8.1 trailers from an app without END_STREAM are a stream error", () => {
     const hop = new ClientHop().request();
     hop.app().headers(1, [[":status", "200"]], false);
     hop.app().data(1, "abc");
@@ -256,7 +260,7 @@ describe("ends", () => {
     hop.expectServing(0, 3);
   });
 
-  test("5.4.3 an app's connection that ends in the middle of an answer: no client takes the piece for the whole", () => {
+  test("5.4.3 an app connection that ends mid-response resets the client", () => {
     for (const end of ["end", "reset", "goaway"] as const) {
       const hop = new ClientHop().request();
       hop.app().headers(1, [[":status", "200"]], false);
@@ -272,7 +276,7 @@ describe("ends", () => {
     }
   });
 
-  test("6.8 what an app says of a stream that it gave up by GOAWAY is nobody's: it was asked elsewhere", () => {
+  test("6.8 a response on a stream above GOAWAY's last id is ignored, and the request is retried", () => {
     const hop = new ClientHop().request();
     const first = hop.client;
     hop.client = hop.dial();

@@ -1,5 +1,6 @@
-// Connection errors of RFC 9113 (5.4.1), by a hostile client to the agent as a server and by a hostile app to the agent as a client: GOAWAY
-// with the right code, the connection closes, nobody takes a piece for the whole, and the next connection is served.
+// Tests connection errors (RFC 9113 5.4.1) caused by a hostile client and by a hostile app. The
+// agent sends GOAWAY with the right code and closes the connection. No partial message looks
+// complete, and the next connection is served.
 import { describe, expect, test } from "bun:test";
 import { CODE, FLAG, FRAME, PREFACE, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { frameOf, GET_FIELDS, Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
@@ -28,7 +29,7 @@ describe.each([
   });
 });
 
-/** SETTINGS frames and PREFACE by hand. */
+/** Hand-built frames for the preface tests. */
 const settings = frameOf(FRAME.settings, 0, 0);
 const ping = frameOf(FRAME.ping, 0, 0, new Uint8Array(8));
 const ack = frameOf(FRAME.settings, FLAG.ack, 0);
@@ -38,13 +39,13 @@ describe("RFC 9113 3.4: the preface", () => {
     ["a preface and no SETTINGS", [PREFACE, ping]],
     ["a preface and an acknowledgement", [PREFACE, ack]],
     ["a preface that ends wrong", [PREFACE.slice(0, 20), new Uint8Array(4), settings]],
-  ])("of a client: %s", (what, pieces) => {
+  ])("an invalid client preface closes the connection: %s", (what, pieces) => {
     for (const options of EACH) {
       const client = new Http2End("client", true);
       const hop = new ServerHop(options, client);
       for (const piece of pieces) client.end.send(piece);
       hop.pass(3_000);
-      // What is no preface is a request of HTTP/1.1 in a version that nobody speaks.
+      // A malformed preface is treated as an HTTP/1.1 request with an unsupported version.
       if (!what.includes("wrong"))
         expect(client.take()).toContain(`GOAWAY 0 ${CODE.protocolError}`);
       expect(client.isClosed).toBe(true);
@@ -53,10 +54,10 @@ describe("RFC 9113 3.4: the preface", () => {
     }
   });
 
-  test("of a server: a frame that is not SETTINGS", () => {
+  test("a server whose first frame is not SETTINGS gets PROTOCOL_ERROR", () => {
     const hop = new ClientHop({}, () => {
       const app = new Http2End("server", true);
-      app.isPolite = false; // an answer to our settings would be the first frame
+      app.isPolite = false; // otherwise the ACK of our SETTINGS would be the first frame
       return app;
     }).request();
     hop.app().frame(FRAME.ping, 0, 0, new Uint8Array(8));
@@ -66,7 +67,7 @@ describe("RFC 9113 3.4: the preface", () => {
     hop.expectNoAppResponse();
   });
 
-  test("of a server that speaks HTTP/1.1 after all", () => {
+  test("the connection to a server that responds in HTTP/1.1 is closed", () => {
     const hop = new ClientHop({}, () => new Http2End("server", true)).request();
     hop.app().end.send("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok");
     hop.pass();
@@ -75,15 +76,15 @@ describe("RFC 9113 3.4: the preface", () => {
   });
 });
 
-describe("connection errors of one role", () => {
-  test("5.1.1 a stream that was passed over cannot be opened", () => {
+describe("connection errors specific to the client or server role", () => {
+  test("5.1.1 a skipped stream id cannot be opened", () => {
     const hop = new ServerHop({ response: false });
     hop.client.headers(9, GET_FIELDS);
     hop.client.headers(5, GET_FIELDS);
     hop.expectOver(CODE.protocolError);
   });
 
-  test("5.1 closed: HEADERS and DATA of a stream that both ended", () => {
+  test("5.1 HEADERS or DATA from a client on a closed stream is STREAM_CLOSED", () => {
     for (const send of [
       (end: Http2End) => end.headers(1, GET_FIELDS),
       (end: Http2End) => end.data(1, "more"),
@@ -95,7 +96,7 @@ describe("connection errors of one role", () => {
     }
   });
 
-  test("5.1 closed: HEADERS and DATA of an app on a stream that both ended", () => {
+  test("5.1 HEADERS or DATA from an app on a closed stream is STREAM_CLOSED", () => {
     for (const send of [
       (end: Http2End) => end.headers(1, [[":status", "200"]]),
       (end: Http2End) => end.data(1, "more"),
@@ -111,21 +112,21 @@ describe("connection errors of one role", () => {
     }
   });
 
-  test("5.1.1 an app that answers what it was not asked", () => {
+  test("5.1.1 a response on an idle stream is PROTOCOL_ERROR", () => {
     const hop = new ClientHop().request();
     hop.app().headers(3, [[":status", "200"]]);
     hop.expectOver(CODE.protocolError);
   });
 
-  test("6.5.2 a server that would be pushed to", () => {
+  test("6.5.2 ENABLE_PUSH=1 from a server is PROTOCOL_ERROR", () => {
     const hop = new ClientHop().request();
     hop.app().setting(SETTING.enablePush, 1);
     hop.expectOver(CODE.protocolError);
   });
 
-  test("6.9.1 more than the connection's window", () => {
+  test("6.9.1 exceeding the connection window is FLOW_CONTROL_ERROR", () => {
     const hop = new ServerHop({ response: false });
-    hop.mesh.fabric.silent.add("10.0.0.2:8080"); // nobody takes it from us
+    hop.mesh.fabric.silent.add("10.0.0.2:8080"); // the upstream is unresponsive, so the data stays buffered
     const { client } = hop;
     // Each stream keeps to its own window.
     for (let id = 1; id < 100 && !client.isClosed; id += 2) {
@@ -140,7 +141,7 @@ describe("connection errors of one role", () => {
     expect(hop.client.isClosed).toBe(true);
   });
 
-  test("6.8 GOAWAY names the last stream that was looked at", () => {
+  test("6.8 GOAWAY names the last processed stream", () => {
     const hop = new ServerHop();
     hop.expectServing(1);
     hop.expectServing(7);
@@ -150,7 +151,7 @@ describe("connection errors of one role", () => {
     hop.expectNothingLeft();
   });
 
-  test("5.4.1 what was answered before the mistake is sent before GOAWAY", () => {
+  test("5.4.1 a response completed before the error is not sent after GOAWAY", () => {
     const hop = new ServerHop({ response: false });
     hop.client.headers(1, GET_FIELDS);
     hop.pass();

@@ -1,5 +1,6 @@
-// Frames that end a connection whoever sends them, one line each: the section of RFC 9113 and what is wrong, the code, how it is said.
-// Stream 1 is under way. `id`: of a stream that never was.
+// Test cases: frames that are a connection error from either side. Each has the RFC 9113 section
+// and defect, the error code, and a function that sends it. Stream 1 is open, and `NEVER` is the id
+// of an idle stream.
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { blockOf, GET_FIELDS, type Http2End } from "../../support/http/http2-end.ts";
 

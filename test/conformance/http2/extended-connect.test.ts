@@ -1,4 +1,4 @@
-// RFC 8441, WebSocket over HTTP/2, by section and in both roles: what a client may ask of the agent, what the agent asks of an app.
+// Tests WebSocket over HTTP/2 (RFC 8441) by section, with the agent as server and as client.
 import { describe, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
@@ -27,14 +27,14 @@ const switching = (accept: string): string =>
   `HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: ${accept}\r\nSec-WebSocket-Protocol: chat\r\n\r\n`;
 const OPENED = "HEADERS 1 :status=200 sec-websocket-protocol=chat";
 
-/** A client has asked the agent for a WebSocket on stream 1. */
+/** Returns a hop whose client has requested a WebSocket on stream 1. */
 function requested(options: ConstructorParameters<typeof ServerHop>[0] = {}): ServerHop {
   const hop = new ServerHop({ ...options, response: false });
   hop.client.headers(1, WEBSOCKET, false);
   return hop.pass();
 }
 
-/** And the app has opened it. */
+/** Returns a hop whose app has accepted that WebSocket. */
 function opened(options?: Parameters<typeof requested>[0]): ServerHop {
   const hop = requested(options);
   hop.apps[0]?.send(switching(acceptOf(keyIn(hop.seen))));
@@ -52,7 +52,10 @@ const offering = (): Http2End => {
   end.setting(SETTING.enableConnectProtocol, 1);
   return end;
 };
-/** Somebody has asked for a WebSocket in HTTP/1.1, of an app that offers them. */
+/**
+ * Returns a hop whose HTTP/1.1 client has requested a WebSocket from an HTTP/2 app that supports
+ * extended CONNECT.
+ */
 const requestedOfApp = (splits = false): ClientHop => {
   const hop = new ClientHop({ splits }, offering);
   hop.client.send(GET_WEBSOCKET);
@@ -74,8 +77,8 @@ function openedByApp(splits = false): ClientHop {
   return hop;
 }
 
-describe("3, the setting", () => {
-  test("clients are told that they may, in the first settings", () => {
+describe("RFC 8441 3: SETTINGS_ENABLE_CONNECT_PROTOCOL", () => {
+  test("the agent's first SETTINGS frame enables extended CONNECT", () => {
     const hop = new ServerHop();
     const end = new Http2End("client");
     const settings: number[][] = [];
@@ -95,22 +98,22 @@ describe("3, the setting", () => {
     ["another value than 0 or 1", [2]],
     ["0 after 1: what was offered is not taken back", [1, 0]],
   ];
-  test.each(WRONG)("%s, by a client", (_rule, values) => {
+  test.each(WRONG)("PROTOCOL_ERROR if a client sets %s", (_rule, values) => {
     const hop = new ServerHop();
     for (const value of values) hop.client.setting(SETTING.enableConnectProtocol, value);
     hop.expectOver(CODE.protocolError);
   });
 
-  test.each(WRONG)("%s, by an app", (_rule, values) => {
+  test.each(WRONG)("PROTOCOL_ERROR if an app sets %s", (_rule, values) => {
     const hop = new ClientHop().request();
     for (const value of values) hop.app().setting(SETTING.enableConnectProtocol, value);
     hop.expectOver(CODE.protocolError);
   });
 
-  test("an app is asked only once it has said that it may be", () => {
+  test("the agent sends extended CONNECT only after the app has enabled it", () => {
     const hop = new ClientHop({}, () => {
       const end = new Http2End("server", true);
-      end.isPolite = false; // not an answer to our settings before its own
+      end.isPolite = false; // no ACK of our SETTINGS before the app's own SETTINGS
       return end;
     });
     hop.client.send(GET_WEBSOCKET);
@@ -121,7 +124,7 @@ describe("3, the setting", () => {
     expect(headsIn(hop)[0]).toStartWith("HEADERS 1 :method=CONNECT :protocol=websocket");
   });
 
-  test("an app that never offered it is not asked: 501, by the agent, and the app is as well as before", () => {
+  test("a WebSocket to an app without extended CONNECT gets a local 501, and the connection stays usable", () => {
     const hop = new ClientHop();
     hop.client.send(GET_WEBSOCKET);
     hop.pass();
@@ -134,7 +137,7 @@ describe("3, the setting", () => {
   });
 });
 
-describe("4, the extended CONNECT method", () => {
+describe("RFC 8441 4: the extended CONNECT method", () => {
   test.each([
     ["`:protocol` with another method than CONNECT", [[":protocol", "websocket"], ...GET_FIELDS]],
     ["without :scheme", without(":scheme")],
@@ -158,7 +161,7 @@ describe("4, the extended CONNECT method", () => {
   });
 
   test.each(["connect-udp", "connect-ip", "webtransport", "x"])(
-    "another protocol is answered 501 and counted: %s",
+    "the unsupported protocol %s gets 501 and is counted",
     (protocol) => {
       const hop = new ServerHop();
       hop.client.headers(1, connectFields(protocol), false);
@@ -170,7 +173,7 @@ describe("4, the extended CONNECT method", () => {
     },
   );
 
-  test("CONNECT without a protocol is refused as it was", () => {
+  test("CONNECT without :protocol gets 400", () => {
     const hop = new ServerHop();
     hop.client.headers(1, [
       [":method", "CONNECT"],
@@ -181,7 +184,7 @@ describe("4, the extended CONNECT method", () => {
     expect(hop.seen).toBe("");
   });
 
-  test("the authority says whom the request is for, and is nobody that is dialled", () => {
+  test(":authority becomes the Host and does not choose the upstream address", () => {
     const hop = new ServerHop({ response: false });
     const fields = WEBSOCKET.map((field) =>
       field[0] === ":authority" ? ([":authority", "10.9.9.9:22"] as const) : field,
@@ -192,8 +195,8 @@ describe("4, the extended CONNECT method", () => {
   });
 });
 
-describe("5, WebSocket of a client", () => {
-  test("an app of HTTP/1.1 is asked by RFC 6455, with a key of ours and the client's own offer", () => {
+describe("RFC 8441 5: WebSocket from an HTTP/2 client", () => {
+  test("an HTTP/1.1 app gets an RFC 6455 handshake with the agent's key and the client's fields", () => {
     for (const options of EACH) {
       const hop = requested(options);
       const [head = ""] = hop.seen.split("\r\n\r\n");
@@ -207,7 +210,7 @@ describe("5, WebSocket of a client", () => {
     }
   });
 
-  test("each has a key of its own, and one that a client sends goes nowhere", () => {
+  test("each handshake gets a new key, and a client's key is dropped", () => {
     const keys = [1, 2].map(() => {
       const hop = new ServerHop({ response: false });
       hop.client.headers(1, [...WEBSOCKET, ["sec-websocket-key", "client"]], false);
@@ -218,7 +221,7 @@ describe("5, WebSocket of a client", () => {
     expect(keys[0]).not.toBe(keys[1]);
   });
 
-  test("the app's 101 is a 200 without what was for HTTP/1.1, and bytes go both ways as they are", () => {
+  test("the app's 101 becomes a 200 without HTTP/1.1 fields, and bytes pass unchanged both ways", () => {
     for (const options of EACH) {
       const hop = opened(options);
       hop.client.data(1, "\x01\x00GET / HTTP/1.1\r\n\r\n");
@@ -249,20 +252,17 @@ describe("5, WebSocket of a client", () => {
       () => "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok",
     ],
     ["a 204", () => "HTTP/1.1 204 X\r\n\r\n"],
-  ])(
-    "an app's answer that no client of HTTP/1.1 would take for a WebSocket is a 502: %s",
-    (_how, response) => {
-      for (const options of EACH) {
-        const hop = requested(options);
-        hop.apps[0]?.send(response(keyIn(hop.seen)));
-        hop.pass();
-        expect(hop.client.take()[0]).toStartWith("HEADERS 1 :status=502 ");
-        hop.expectNothingLeft();
-      }
-    },
-  );
+  ])("an invalid handshake response from the app gives 502: %s", (_how, response) => {
+    for (const options of EACH) {
+      const hop = requested(options);
+      hop.apps[0]?.send(response(keyIn(hop.seen)));
+      hop.pass();
+      expect(hop.client.take()[0]).toStartWith("HEADERS 1 :status=502 ");
+      hop.expectNothingLeft();
+    }
+  });
 
-  test("a refusal of the app's is its answer, and what the client said in the tunnel is nobody's", () => {
+  test("the app's rejection is forwarded, and early tunnel data from the client is discarded", () => {
     for (const options of EACH) {
       const hop = requested(options);
       hop.client.data(1, "GET /smuggled HTTP/1.1\r\nhost: server\r\n\r\n");
@@ -275,7 +275,7 @@ describe("5, WebSocket of a client", () => {
         `RST 1 ${CODE.noError}`,
       ]);
       expect(hop.seen).not.toContain("smuggled");
-      // The lane takes the next stream.
+      // The virtual connection is reused for the next stream.
       hop.client.headers(3, GET_FIELDS);
       hop.pass();
       expect(hop.seen).toContain("GET /a?b=c HTTP/1.1\r\nhost: server\r\nx-request-id");
@@ -283,7 +283,7 @@ describe("5, WebSocket of a client", () => {
     }
   });
 
-  test("what the client says before the answer comes to the app behind its 101, an end too", () => {
+  test("early data and END_STREAM from the client reach the app after its 101", () => {
     for (const options of EACH) {
       const hop = requested(options);
       hop.client.data(1, "early ");
@@ -305,7 +305,7 @@ describe("5, WebSocket of a client", () => {
     }
   });
 
-  test("END_STREAM with the request is a client that has nothing to say", () => {
+  test("END_STREAM on the request half-closes the tunnel", () => {
     const hop = new ServerHop({ response: false });
     hop.client.headers(1, WEBSOCKET, true);
     hop.pass();
@@ -319,7 +319,7 @@ describe("5, WebSocket of a client", () => {
     hop.expectNothingLeft();
   });
 
-  test("END_STREAM is an orderly end of one direction, each way, and the other goes on", () => {
+  test("END_STREAM half-closes either direction, and the other stays open", () => {
     for (const options of EACH) {
       const first = opened(options);
       first.client.data(1, "last", true);
@@ -349,7 +349,7 @@ describe("5, WebSocket of a client", () => {
     }
   });
 
-  test("RST_STREAM is a reset, each way, with CANCEL from us", () => {
+  test("a reset propagates in both directions, as CANCEL towards the client", () => {
     for (const options of EACH) {
       const hop = opened(options);
       hop.client.word(FRAME.rstStream, 1, CODE.cancel);
@@ -365,7 +365,7 @@ describe("5, WebSocket of a client", () => {
     }
   });
 
-  test("a reset while the app thinks about it, and the end of the connection, are resets to the app", () => {
+  test("a stream or connection reset, during or after the handshake, resets the app's connection", () => {
     for (const send of [
       (hop: ServerHop) => hop.client.word(FRAME.rstStream, 1, CODE.cancel),
       (hop: ServerHop) => hop.client.end.stream?.reset(),
@@ -381,7 +381,7 @@ describe("5, WebSocket of a client", () => {
     }
   });
 
-  test("8.5 of RFC 9113: fields in a tunnel are a stream error", () => {
+  test("RFC 9113 8.5: HEADERS in a tunnel is a stream error", () => {
     const hop = opened();
     hop.client.headers(1, [["x-end", "1"]]);
     hop.pass();
@@ -390,7 +390,7 @@ describe("5, WebSocket of a client", () => {
     expect(hop.refused("fields_in_tunnel")).toBe(1);
   });
 
-  test("much goes both ways within the windows, and what is not read stays with its sender", () => {
+  test("a tunnel carries bulk data, and applies backpressure when the app does not read", () => {
     const big = "x".repeat(300_000);
     for (const options of EACH) {
       const hop = opened(options);
@@ -410,7 +410,7 @@ describe("5, WebSocket of a client", () => {
     }
   });
 
-  test("other streams of the connection are served beside it", () => {
+  test("other streams of the connection are served alongside a WebSocket request", () => {
     const hop = new ServerHop();
     hop.client.headers(1, WEBSOCKET, false);
     hop.pass();
@@ -419,8 +419,8 @@ describe("5, WebSocket of a client", () => {
   });
 });
 
-describe("5, WebSocket to an app of HTTP/2", () => {
-  test("is asked for by CONNECT without the handshake of HTTP/1.1, and its client gets the 101 that it can check", () => {
+describe("RFC 8441 5: WebSocket to an HTTP/2 app", () => {
+  test("the app gets an extended CONNECT without HTTP/1.1 handshake fields, and the client gets a valid 101", () => {
     for (const splits of [false, true]) {
       const hop = requestedOfApp(splits);
       const [head = ""] = headsIn(hop);
@@ -444,7 +444,7 @@ describe("5, WebSocket to an app of HTTP/2", () => {
     }
   });
 
-  test("bytes go both ways, each direction ends by itself", () => {
+  test("bytes pass both ways, and each direction closes independently", () => {
     for (const splits of [false, true]) {
       const hop = openedByApp(splits);
       hop.app().data(1, "hello");
@@ -463,7 +463,7 @@ describe("5, WebSocket to an app of HTTP/2", () => {
     }
   });
 
-  test("resets are resets", () => {
+  test("a reset propagates in both directions", () => {
     const hop = openedByApp();
     hop.app().word(FRAME.rstStream, 1, CODE.cancel);
     hop.pass();
@@ -481,7 +481,7 @@ describe("5, WebSocket to an app of HTTP/2", () => {
     for (const one of [hop, ended, other]) one.expectNothingLeft();
   });
 
-  test("a refusal of the app's is its answer, and our direction ends", () => {
+  test("the app's rejection is forwarded, and the agent ends its side of the stream", () => {
     const hop = requestedOfApp();
     hop.app().take();
     hop.app().headers(1, [[":status", "403"]], false);
@@ -501,7 +501,7 @@ describe("5, WebSocket to an app of HTTP/2", () => {
       GET_WEBSOCKET.replace("\r\n\r\n", "\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"),
     ],
     ["another method", GET_WEBSOCKET.replace("GET", "POST")],
-  ])("%s: 400, and the app is not asked", (_rule, text) => {
+  ])("a handshake with %s gets 400 and is not forwarded", (_rule, text) => {
     const hop = new ClientHop({}, offering);
     hop.client.send(text);
     hop.pass();
@@ -510,7 +510,7 @@ describe("5, WebSocket to an app of HTTP/2", () => {
     expect(hop.refused("no_websocket")).toBe(1);
   });
 
-  test("an Upgrade to something else is not passed on, and its client sees that nothing was switched", () => {
+  test("an Upgrade to another protocol is forwarded as a plain GET", () => {
     const hop = new ClientHop({}, offering);
     hop.client.send(GET_WEBSOCKET.replace("upgrade: websocket", "upgrade: echo"));
     hop.pass();

@@ -1,4 +1,5 @@
-// Messages whose fields make them malformed, RFC 9113 8.1.1 to 8.5, one line each: the section and what is wrong, the fields.
+// Test cases: messages that are malformed because of their fields (RFC 9113 8.1.1 to 8.5). Each has
+// the section and defect, and the fields.
 import type { Fields } from "../../support/http/http2-end.ts";
 
 export type Malformed = readonly [rule: string, fields: Fields];
@@ -11,7 +12,7 @@ const get = (...more: Fields): Fields => [METHOD, SCHEME, PATH, AUTHORITY, ...mo
 const path = (value: string): Fields => [METHOD, SCHEME, [":path", value], AUTHORITY];
 const ok = (...more: Fields): Fields => [[":status", "200"], ...more];
 
-/** The same in requests and responses. */
+/** Cases that apply to both requests and responses. */
 const REGULAR: readonly (readonly [rule: string, name: string, value: string])[] = [
   ["8.2 a name in upper case", "X-A", "1"],
   ["8.2 one letter of a name in upper case", "x-aB", "1"],
@@ -120,7 +121,7 @@ export const RESPONSES: readonly Malformed[] = [
   ["8.1.1 two lengths", ok(["content-length", "0"], ["content-length", "0"])],
 ];
 
-/** Behind content, in either direction. */
+/** Malformed trailers, in either direction. */
 export const TRAILERS: readonly Malformed[] = [
   ...REGULAR.filter(([rule]) => /^8\.[23]/.test(rule)).map(
     ([rule, name, value]) => [rule, [[name, value]]] as const,

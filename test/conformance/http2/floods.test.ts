@@ -1,5 +1,6 @@
-// What a peer may make us do for nothing (RFC 9113 10.5): each flood ends its connection with ENHANCE_YOUR_CALM, counted by its name, and holds
-// nothing afterwards. And conduct that only looks like one passes.
+// Tests HTTP/2 denial-of-service protection (RFC 9113 10.5). Each flood ends its connection with
+// ENHANCE_YOUR_CALM, is counted under its reason, and leaks nothing. Legitimate traffic that
+// resembles a flood passes.
 import { describe, expect, test } from "bun:test";
 import { INTERIM_BYTES_MAX, INTERIM_MAX } from "../../../agent/protocol/http1/interim.ts";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
@@ -9,7 +10,7 @@ import { ClientHop, okFrames, ServerHop } from "../../support/http/http2-hop.ts"
 const get = blockOf(GET_FIELDS);
 const MORE = 12_000;
 
-/** Ended, for that reason, once. */
+/** Expects one GOAWAY with ENHANCE_YOUR_CALM, a closed connection, and one count under `reason`. */
 function expectCalmed(hop: ServerHop | ClientHop, end: Http2End, reason: string): void {
   hop.pass(3_000);
   const ends = end.take().filter((line) => line.startsWith("GOAWAY"));
@@ -18,7 +19,7 @@ function expectCalmed(hop: ServerHop | ClientHop, end: Http2End, reason: string)
   expect(hop.refused(reason)).toBe(1);
 }
 
-describe("floods of a client", () => {
+describe("a client's flood ends with ENHANCE_YOUR_CALM", () => {
   const calmed = (reason: string, send: (end: Http2End, hop: ServerHop) => void): void => {
     for (const way of ["outbound", "gateway"] as const) {
       const hop = new ServerHop({ response: false, way });
@@ -48,7 +49,7 @@ describe("floods of a client", () => {
       "PRIORITY of another length",
       (end: Http2End, id: number) => end.frame(FRAME.priority, 0, id, new Uint8Array(4)),
     ],
-  ])("made you reset (CVE-2025-8671): %s", (_how, send) =>
+  ])("MadeYouReset (CVE-2025-8671): %s", (_how, send) =>
     calmed("made_you_reset", (client) => {
       for (let id = 1; id < 2_400; id += 2) {
         client.headers(id, GET_FIELDS);
@@ -57,7 +58,7 @@ describe("floods of a client", () => {
     }),
   );
 
-  test("made you reset: malformed requests, and lists that are too long", () => {
+  test("MadeYouReset: malformed requests and oversized field lists", () => {
     calmed("made_you_reset", (client) => {
       for (let id = 1; id < 2_400; id += 2) client.headers(id, [...GET_FIELDS, ["X", "1"]]);
     });
@@ -84,14 +85,14 @@ describe("floods of a client", () => {
     }),
   );
 
-  test("late_frames: for streams that are over", () =>
+  test("late_frames: frames for closed streams", () =>
     calmed("late_frames", (client) => {
       client.headers(1, GET_FIELDS);
-      client.word(FRAME.windowUpdate, 1, 0); // we reset it
+      client.word(FRAME.windowUpdate, 1, 0); // makes the agent reset the stream
       for (let i = 0; i < MORE; i++) client.data(1, "x");
     }));
 
-  test("CONTINUATION without end (CVE-2024-27316): empty, and full of fields", () => {
+  test("CONTINUATION flood (CVE-2024-27316), with empty and with full frames", () => {
     calmed("continuations", (client) => {
       client.frame(FRAME.headers, 0, 1);
       for (let i = 0; i < 17; i++) client.frame(FRAME.continuation, 0, 1);
@@ -103,11 +104,11 @@ describe("floods of a client", () => {
     });
   });
 
-  test("HPACK bombs: one octet that means a whole table, and a name that is copied into it again and again", () => {
+  test("HPACK bombs: repeated references to a large entry, and repeated insertion of a large name", () => {
     const entry = [0x40, 3, 120, 45, 97, 0x7f, 0xa1, 0x1e, ...new Array<number>(4_000).fill(97)];
     for (const bomb of [
       new Array<number>(12_000).fill(0x80 | 62),
-      // The name at 62 with an empty value, which takes its place.
+      // Inserts the name at index 62 with an empty value, which becomes the new entry 62.
       new Array<number[]>(6_000).fill([0x40 | 62, 0]).flat(),
       new Array<number>(12_000).fill(0x80 | 16),
     ])
@@ -129,7 +130,7 @@ describe("floods of a client", () => {
       });
   });
 
-  test("slow reads: credit by the octet", () => {
+  test("slow read: window updates of one byte each", () => {
     const hop = new ServerHop({ response: false });
     const { client } = hop;
     client.isPolite = false;
@@ -146,21 +147,21 @@ describe("floods of a client", () => {
     hop.expectNothingLeft();
   });
 
-  test("slow reads: a client that makes us answer and reads nothing is cut at what may wait for it", () => {
+  test("slow read: a client that triggers replies but never reads is closed at the buffer limit", () => {
     const hop = new ServerHop({ response: false });
     const { client } = hop;
     client.end.stream?.pause();
     for (let i = 0; i < 40; i++) {
       client.headers(2 * i + 1, GET_FIELDS);
       for (let k = 0; k < 1_000 && i < 30; k++) client.frame(FRAME.ping, 0, 0, new Uint8Array(8));
-      hop.pass(1_000); // each second allows a thousand
+      hop.pass(1_000); // the PING limit is 1,000 per second
     }
     hop.pass(3_000);
     expect(hop.refused("slow_read")).toBe(1);
     expect(hop.host.plane.openConnections).toBe(0);
   });
 
-  test("slow heads: a preface, settings, a frame or a block that does not come to its end", () => {
+  test("slow head: an incomplete frame header, frame or header block", () => {
     for (const send of [
       (end: Http2End) => end.end.send(Uint8Array.of(0, 0)),
       (end: Http2End) => end.frame(FRAME.headers, 0, 1, get),
@@ -175,7 +176,7 @@ describe("floods of a client", () => {
   });
 });
 
-describe("floods of an app", () => {
+describe("an app's flood ends with ENHANCE_YOUR_CALM", () => {
   test.each([
     ["settings_flood", (end: Http2End) => end.frame(FRAME.settings, 0, 0)],
     ["ping_flood", (end: Http2End) => end.frame(FRAME.ping, 0, 0, new Uint8Array(8))],
@@ -196,7 +197,7 @@ describe("floods of an app", () => {
     hop.expectServing(1, 1);
   });
 
-  test("CONTINUATION without end, and an HPACK bomb", () => {
+  test("CONTINUATION flood and HPACK bomb", () => {
     const endless = new ClientHop().request();
     endless.app().frame(FRAME.headers, 0, 1);
     for (let i = 0; i < 17; i++) endless.app().frame(FRAME.continuation, 0, 1);
@@ -216,7 +217,7 @@ describe("floods of an app", () => {
     expect(hop.client.closed?.is).toBe("failed");
   });
 
-  test("made you reset: an app whose answers are all malformed", () => {
+  test("MadeYouReset: an app whose responses are all malformed", () => {
     const hop = new ClientHop();
     const clients = Array.from({ length: 90 }, () => hop.dial());
     let id = 1;
@@ -236,13 +237,13 @@ describe("floods of an app", () => {
     expectCalmed(hop, hop.app(), "made_you_reset");
   });
 
-  test("slow reads: an app that makes us answer and reads nothing is cut at what may wait for it", () => {
+  test("slow read: an app that triggers replies but never reads is closed at the buffer limit", () => {
     const hop = new ClientHop().request();
     const app = hop.app();
     app.end.stream?.pause();
     for (let i = 0; i < 40; i++) {
       for (let k = 0; k < 1_000; k++) app.frame(FRAME.ping, 0, 0, new Uint8Array(8));
-      hop.pass(1_000); // each second allows a thousand
+      hop.pass(1_000); // the PING limit is 1,000 per second
     }
     hop.pass(3_000);
     expect(hop.refused("slow_read")).toBe(1);
@@ -265,7 +266,7 @@ describe("floods of an app", () => {
     hop.pass();
   };
 
-  test("interim responses: as many as one request may get, one more, and more bytes of them", () => {
+  test("interim responses pass up to the limit, and too many or too large ones reset the stream", () => {
     const most = new ClientHop().request();
     interim(most, INTERIM_MAX);
     most.app().headers(1, [[":status", "204"]]);
@@ -284,7 +285,7 @@ describe("floods of an app", () => {
     }
   });
 
-  test("interim responses to a client that does not read: no more are held for it than it may get", () => {
+  test("the limit on interim responses also applies while the client does not read", () => {
     const hop = new ClientHop({ config: { streamIdleTimeoutMs: 5_000 } });
     hop.client.stream?.pause();
     hop.request();
@@ -295,8 +296,8 @@ describe("floods of an app", () => {
   });
 });
 
-describe("what only looks like a flood", () => {
-  test("a long download whose client gives credit for every frame", () => {
+describe("legitimate traffic that resembles a flood", () => {
+  test("a long download with a WINDOW_UPDATE for every frame passes", () => {
     const hop = new ServerHop({ response: false });
     hop.client.headers(1, GET_FIELDS);
     hop.pass();
@@ -316,7 +317,7 @@ describe("what only looks like a flood", () => {
     expect(hop.client.isClosed).toBe(false);
   });
 
-  test("a thousand requests after one another, each cancelled when half of its answer is there, in ten seconds", () => {
+  test("1,000 cancelled requests in ten seconds do not close the connection", () => {
     const hop = new ServerHop({ response: false });
     for (let i = 0; i < 1_000; i++) {
       const id = 2 * i + 1;
@@ -328,7 +329,7 @@ describe("what only looks like a flood", () => {
     expect(hop.client.isClosed).toBe(false);
   });
 
-  test("fields that are too many or too long are 431, and the connection serves on", () => {
+  test("an oversized field list gives 431, and the connection stays usable", () => {
     const hop = new ServerHop();
     hop.client.headers(1, [...GET_FIELDS, ["x", "y".repeat(15_000)], ["z", "y".repeat(1_000)]]);
     for (let i = 0; i < 1; i++) hop.pass();

@@ -1,5 +1,6 @@
-// RFC 7541 against the data plane, both roles: what is no header block is COMPRESSION_ERROR and ends the connection (RFC 9113 4.3), since the tables
-// of both ends would differ from there on. And what a block may be: read as it was meant.
+// Tests HPACK (RFC 7541) in the data plane, as server and as client. An invalid header block is a
+// COMPRESSION_ERROR that ends the connection (RFC 9113 4.3), because the two dynamic tables would
+// diverge. Valid blocks are decoded correctly.
 import { describe, expect, test } from "bun:test";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { blockOf, GET_FIELDS } from "../../support/http/http2-end.ts";
@@ -9,7 +10,7 @@ const get = blockOf(GET_FIELDS);
 const hex = (text: string): number[] =>
   (text.replace(/\s/g, "").match(/../g) ?? []).map((pair) => Number.parseInt(pair, 16));
 
-/** Behind a whole and good list of fields, or (size updates) before it. */
+/** Each is placed after a valid field list or, for size updates, before it. */
 const INVALID: readonly (readonly [rule: string, block: string, position: "before" | "behind"])[] =
   [
     ["2.3.3 an index beyond the static table, with no dynamic one", "be", "behind"],
@@ -38,12 +39,12 @@ const INVALID: readonly (readonly [rule: string, block: string, position: "befor
     ["6.1 an index of 0", "80", "behind"],
   ];
 
-describe("RFC 7541: what is no header block", () => {
+describe("RFC 7541: an invalid header block is COMPRESSION_ERROR", () => {
   test.each(INVALID)("%s, by a client", (_rule, block, position) => {
     const bad = hex(block);
     const whole = Uint8Array.from(position === "before" ? [...bad, ...get] : [...get, ...bad]);
     for (const options of EACH) {
-      // Its last octet in the same frame, and in the next.
+      // Sends the last byte once in the same frame and once in a CONTINUATION.
       for (const split of [whole.length, whole.length - 1]) {
         const hop = new ServerHop(options);
         const flags = FLAG.endStream | (split === whole.length ? FLAG.endHeaders : 0);
@@ -66,7 +67,7 @@ describe("RFC 7541: what is no header block", () => {
     hop.expectOver(CODE.compressionError);
   });
 
-  test("3.2 also where the fields are nobody's: of a stream that we reset, and in trailers", () => {
+  test("3.2 in trailers, also on a stream that the agent has reset", () => {
     for (const resets of [true, false]) {
       const hop = new ServerHop().begin();
       if (resets) hop.client.word(FRAME.windowUpdate, 1, 0);
@@ -76,9 +77,9 @@ describe("RFC 7541: what is no header block", () => {
     }
   });
 
-  test("5.2 a string that is longer than any list, and ends wrong", () => {
+  test("5.2 an oversized block that ends with invalid Huffman padding", () => {
     const hop = new ServerHop();
-    // 61 KB of fields, then a Huffman string of 70 KB, whose padding is no padding.
+    // 61 KB of fields, then a Huffman string with invalid padding.
     const long = [...hex("40 01 61 7f 81 df 03"), ...new Array<number>(61_440).fill(97)];
     const bad = [...hex("40 01 62 ff a1 1e"), ...new Array<number>(4_000).fill(0x18), 0];
     const block = Uint8Array.from([...get, ...long, ...bad]);
@@ -94,11 +95,11 @@ describe("RFC 7541: what is no header block", () => {
   });
 });
 
-describe("RFC 7541: what a block may be", () => {
+describe("RFC 7541: valid header blocks", () => {
   const send = (hop: ServerHop, id: number, block: readonly number[]): void =>
     hop.client.frame(FRAME.headers, FLAG.endHeaders | FLAG.endStream, id, Uint8Array.from(block));
 
-  test("2.3.2, 4.4 fields of one stream are in the table of the next, oldest out first", () => {
+  test("2.3.2, 4.4 dynamic table entries carry over to later streams, newest first", () => {
     for (const options of EACH) {
       const hop = new ServerHop(options);
       send(hop, 1, [...get, ...hex("40 03 782d61 01 31")]); // x-a: 1, at 62
@@ -112,7 +113,7 @@ describe("RFC 7541: what a block may be", () => {
     }
   });
 
-  test("4.3 two size updates may begin a block: to nothing and back empties the table", () => {
+  test("4.3 two size updates, to 0 and back, empty the dynamic table", () => {
     const hop = new ServerHop();
     send(hop, 1, [...get, ...hex("40 03 782d61 01 31")]);
     hop.pass();
@@ -124,7 +125,7 @@ describe("RFC 7541: what a block may be", () => {
     hop.expectOver(CODE.compressionError);
   });
 
-  test("4.4 a name of the table may be that of an entry which its own entry drives out", () => {
+  test("4.4 a new entry may reuse the name of the entry that it evicts", () => {
     const hop = new ServerHop();
     const name = `x-${"n".repeat(1_998)}`;
     const long = (text: string): number[] => [0x7f, 0xd1, 0x0e, ...Buffer.from(text)]; // 2,000 octets
@@ -135,11 +136,11 @@ describe("RFC 7541: what a block may be", () => {
     expect(hop.seen.match(new RegExp(`${name}: v{2000}\r\n`, "g"))).toHaveLength(1);
     expect(hop.seen.match(new RegExp(`${name}: w{2000}\r\n`, "g"))).toHaveLength(2);
     hop.client.take();
-    send(hop, 7, [...get, 0x80 | 63]); // the first is gone
+    send(hop, 7, [...get, 0x80 | 63]); // the first entry was evicted
     hop.expectOver(CODE.compressionError);
   });
 
-  test("4.4 an entry larger than the table empties it, and is a field all the same", () => {
+  test("4.4 an entry larger than the table empties it and is still delivered", () => {
     const hop = new ServerHop();
     const long = [
       ...hex("40 03 782d6c 7f 81 3f"),
@@ -154,7 +155,7 @@ describe("RFC 7541: what a block may be", () => {
     hop.expectOver(CODE.compressionError);
   });
 
-  test("C.4, 5.2 Huffman, in names and values, with padding of none to seven bits", () => {
+  test("C.4, 5.2 Huffman-coded names and values are decoded", () => {
     const hop = new ServerHop();
     // custom-key: custom-value
     send(hop, 1, [...get, ...hex("40 88 25a849e95ba97d7f 89 25a849e95bb8e8b4bf")]);
@@ -164,7 +165,7 @@ describe("RFC 7541: what a block may be", () => {
     expect(hop.seen).toContain("a: \r\n");
   });
 
-  test("6.2.3 a field is a field, whatever its sender says of indexing", () => {
+  test("6.2.3 literals without indexing and never-indexed literals are delivered but not indexed", () => {
     const hop = new ServerHop();
     send(hop, 1, [...get, ...hex("00 03 782d61 01 31"), ...hex("10 03 782d62 01 32")]);
     hop.pass();
@@ -174,8 +175,8 @@ describe("RFC 7541: what a block may be", () => {
   });
 });
 
-describe("RFC 7541 4.2, RFC 9113 4.3.1: what we encode", () => {
-  /** The blocks that a client gets, as they come. */
+describe("RFC 7541 4.2, RFC 9113 4.3.1: the agent's encoder", () => {
+  /** Collects the header blocks that the client receives. */
   function blocksOf(hop: ServerHop): number[][] {
     const blocks: number[][] = [];
     const before = hop.client.onData.bind(hop.client);
@@ -190,7 +191,7 @@ describe("RFC 7541 4.2, RFC 9113 4.3.1: what we encode", () => {
     return blocks;
   }
 
-  test("our table is empty, and we say so in the first block and behind each change of what is allowed", () => {
+  test("a table size update to 0 starts the first block, and the first block after HEADER_TABLE_SIZE changes", () => {
     const hop = new ServerHop();
     const blocks = blocksOf(hop);
     hop.expectServing(1);
@@ -203,11 +204,11 @@ describe("RFC 7541 4.2, RFC 9113 4.3.1: what we encode", () => {
     expect(blocks.map((block) => block[0] === 0x20)).toEqual([true, false, true, false]);
   });
 
-  test("7.1.3 no field of an app is indexed: a literal that is never indexed, or an entry of the static table", () => {
+  test("7.1.3 response fields are encoded as never-indexed literals or static table entries", () => {
     const hop = new ServerHop();
     const blocks = blocksOf(hop);
     hop.expectServing(1);
-    // The update, :status 200, then content-length (28) by its name.
+    // The size update, :status 200, then content-length with its name indexed (28).
     expect(blocks[0]?.slice(0, 4)).toEqual([0x20, 0x88, 0x1f, 28 - 15]);
   });
 });

@@ -1,5 +1,5 @@
-// Malformed messages of RFC 9113 8.1.1: the stream is reset with PROTOCOL_ERROR, the app or the client sees nothing of them, and the connection
-// serves the next.
+// Tests malformed HTTP/2 messages (RFC 9113 8.1.1). The stream is reset with PROTOCOL_ERROR, the
+// message is not forwarded, and the connection stays usable.
 import { describe, expect, test } from "bun:test";
 import { CODE } from "../../../agent/protocol/http2/frames/frame.ts";
 import { GET_FIELDS } from "../../support/http/http2-end.ts";
@@ -43,19 +43,22 @@ describe("requests", () => {
     ["8.3.1 * for another method than OPTIONS", ":path", "*"],
     ["8.3.1 an encoded NUL in the path", ":path", "/%00"],
     ["8.3.1 an octet beyond ASCII in the path", ":path", "/\xe4"],
-  ])("well-formed, and answered 400 as in HTTP/1.1: %s", (_rule, name, value) => {
-    const hop = new ServerHop();
-    hop.client.headers(
-      1,
-      GET_FIELDS.map((field) => (field[0] === name ? [name, value] : field)),
-    );
-    hop.pass();
-    expect(hop.client.take()[0]).toMatch(/^HEADERS 1 :status=400 /);
-    expect(hop.seen).toBe("");
-    hop.expectServing(3);
-  });
+  ])(
+    "a well-formed but unacceptable request gets 400, as in HTTP/1.1: %s",
+    (_rule, name, value) => {
+      const hop = new ServerHop();
+      hop.client.headers(
+        1,
+        GET_FIELDS.map((field) => (field[0] === name ? [name, value] : field)),
+      );
+      hop.pass();
+      expect(hop.client.take()[0]).toMatch(/^HEADERS 1 :status=400 /);
+      expect(hop.seen).toBe("");
+      hop.expectServing(3);
+    },
+  );
 
-  test("8.3.1 a host that is the authority goes on once, one alone is the authority", () => {
+  test("8.3.1 a host field, alone or equal to :authority, is forwarded once", () => {
     for (const fields of [
       [...GET_FIELDS, ["host", "server"]],
       [...GET_FIELDS.slice(0, 3), ["host", "server"]],
@@ -114,7 +117,7 @@ describe("responses", () => {
     expect(hop.client.text.split("\r\n\r\n")[1]?.length ?? 0).toBeLessThan(3);
   });
 
-  test("8.1 DATA before the head, and content where there is none", () => {
+  test("8.1 DATA before the head, or in a response without a body, resets the stream", () => {
     const early = new ClientHop().request();
     early.app().data(1, "abc");
     early.pass();
@@ -143,7 +146,7 @@ describe("responses", () => {
     expect(head.client.text).not.toContain("abc");
   });
 
-  test("8.1.1 the length of a response to HEAD, and of a 304, is that of another", () => {
+  test("8.1.1 a response to HEAD and a 304 may have a content-length without a body", () => {
     for (const [method, status] of [
       ["HEAD", "200"],
       ["GET", "304"],

@@ -1,5 +1,5 @@
-// Stream errors of RFC 9113 (5.4.2): that stream is reset with the right code, and the connection serves the next. And what a peer may do:
-// the connection bears it.
+// Tests stream errors (RFC 9113 5.4.2): the stream is reset with the right code, and the connection
+// stays usable. Also tests unusual but legal peer behaviour, which must be tolerated.
 import { describe, expect, test } from "bun:test";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { blockOf, GET_FIELDS, type Http2End, POST_FIELDS } from "../../support/http/http2-end.ts";
@@ -11,7 +11,7 @@ const each = (ids: readonly number[], send: (id: number) => void): void => {
 const zeros = (count: number): Uint8Array => new Uint8Array(count);
 const WITH_LENGTH = [...POST_FIELDS, ["content-length", "3"]] as const;
 
-/** Said of stream 1, which the client has not ended and nobody has answered. */
+/** Errors on stream 1, which is open and has no response yet. */
 const OF_OPEN = [
   ["6.3 PRIORITY of 4 octets", CODE.frameSizeError, (e) => e.frame(FRAME.priority, 0, 1, zeros(4))],
   ["6.3 PRIORITY of 6 octets", CODE.frameSizeError, (e) => e.frame(FRAME.priority, 0, 1, zeros(6))],
@@ -28,7 +28,7 @@ const OF_OPEN = [
   ],
 ] as const satisfies readonly (readonly [string, number, (end: Http2End) => void])[];
 
-describe("stream errors by anybody", () => {
+describe("stream errors by a client or an app", () => {
   test.each(OF_OPEN)("%s, by a client", (_rule, code, send) => {
     for (const options of EACH) {
       const hop = new ServerHop({ ...options }).begin();
@@ -54,7 +54,7 @@ describe("stream errors by anybody", () => {
 });
 
 describe("stream errors by a client", () => {
-  test("5.1 half-closed (remote): DATA and HEADERS behind the end are STREAM_CLOSED", () => {
+  test("5.1 half-closed (remote): DATA and HEADERS after END_STREAM are STREAM_CLOSED", () => {
     for (const send of [
       (end: Http2End) => end.data(1, "more"),
       (end: Http2End) => end.headers(1, [["x-late", "1"]]),
@@ -70,7 +70,7 @@ describe("stream errors by a client", () => {
     }
   });
 
-  test("5.1.2 more streams than we allow are refused, so that they may be asked again", () => {
+  test("5.1.2 streams above the limit get REFUSED_STREAM, so that they can be retried", () => {
     const hop = new ServerHop({ response: false });
     for (let id = 1; id <= 505; id += 2) hop.client.headers(id, GET_FIELDS);
     hop.pass();
@@ -83,15 +83,15 @@ describe("stream errors by a client", () => {
   });
 
   test.each([0, 255])(
-    "6.9.1 more than the stream's window, %d octets of padding included",
+    "6.9.1 exceeding the stream window, with %d bytes of padding, is FLOW_CONTROL_ERROR",
     (padding) => {
       const hop = new ServerHop({ response: false });
-      hop.mesh.fabric.silent.add("10.0.0.2:8080"); // so that nothing is read on
+      hop.mesh.fabric.silent.add("10.0.0.2:8080"); // so that the body is not consumed
       hop.client.headers(1, POST_FIELDS, false);
       const payload = new Uint8Array(16_384);
       payload[0] = padding;
       const flags = padding > 0 ? FLAG.padded : 0;
-      // Until no credit comes any more, and one frame beyond.
+      // Sends until the window is exhausted, plus one more frame.
       for (let sent = 0, allowed = 65_535; sent <= allowed && sent < 1_000_000; ) {
         hop.client.frame(FRAME.data, flags, 1, payload);
         sent += payload.length;
@@ -104,7 +104,7 @@ describe("stream errors by a client", () => {
     },
   );
 
-  test("8.1 HEADERS in the middle that do not end the stream", () => {
+  test("8.1 trailers without END_STREAM are PROTOCOL_ERROR", () => {
     const hop = new ServerHop().begin();
     hop.client.headers(1, [["x-late", "1"]], false);
     hop.pass();
@@ -130,7 +130,7 @@ describe("stream errors by a client", () => {
         end.headers(1, []);
       },
     ],
-  ])("8.1.1 content that is not as long as its content-length says: %s", (_how, send) => {
+  ])("8.1.1 a body that does not match its content-length is PROTOCOL_ERROR: %s", (_how, send) => {
     for (const splits of [false, true]) {
       const hop = new ServerHop({ splits }).begin(1, WITH_LENGTH);
       send(hop.client);
@@ -141,7 +141,7 @@ describe("stream errors by a client", () => {
     }
   });
 
-  test("8.1.1 a length that is announced with a stream which ends at once", () => {
+  test("8.1.1 a non-zero content-length with END_STREAM on HEADERS is PROTOCOL_ERROR", () => {
     const hop = new ServerHop();
     hop.client.headers(1, WITH_LENGTH);
     hop.pass();
@@ -150,7 +150,7 @@ describe("stream errors by a client", () => {
   });
 });
 
-describe("what a client may do", () => {
+describe("legal client behaviour is tolerated", () => {
   const tolerated: readonly (readonly [string, (end: Http2End) => void])[] = [
     ["4.1 flags without meaning", (e) => e.frame(FRAME.ping, 0xfe, 0, zeros(8))],
     [
@@ -210,7 +210,7 @@ describe("what a client may do", () => {
     }
   });
 
-  test("6.1 padding is nobody's content, and an empty DATA ends a stream", () => {
+  test("6.1 padding is not forwarded as content, and an empty DATA frame can end a stream", () => {
     for (const options of EACH) {
       const hop = new ServerHop(options).begin();
       hop.client.frame(FRAME.data, FLAG.padded, 1, Uint8Array.of(3, 104, 105, 0, 0, 0));
@@ -222,13 +222,13 @@ describe("what a client may do", () => {
     }
   });
 
-  test("5.1 closed: what was on its way to a stream that we reset is borne, and its fields are decoded", () => {
+  test("5.1 frames in flight to a stream that the agent reset are ignored, but their HPACK updates apply", () => {
     const hop = new ServerHop().begin();
     hop.client.word(FRAME.windowUpdate, 1, 0);
     hop.pass();
     hop.client.take();
     hop.client.data(1, "late");
-    // Into the table, 62, from a block that is nobody's.
+    // A discarded block that inserts entry 62 into the dynamic table.
     const insert = Uint8Array.of(0x40, 3, 120, 45, 97, 3, 111, 110, 101);
     hop.client.frame(FRAME.headers, FLAG.endHeaders | FLAG.endStream, 1, insert);
     hop.client.word(FRAME.rstStream, 1, CODE.cancel);
@@ -239,7 +239,7 @@ describe("what a client may do", () => {
     expect(hop.seen).toContain("x-a: one\r\n");
   });
 
-  test("6.8 a client that goes away is answered what it asked, and the connection closes", () => {
+  test("6.8 after a client's GOAWAY its requests are answered, then the connection closes", () => {
     const hop = new ServerHop({ response: false });
     hop.client.headers(1, GET_FIELDS);
     hop.client.frame(FRAME.goaway, 0, 0, zeros(40));
@@ -252,7 +252,7 @@ describe("what a client may do", () => {
     hop.expectNothingLeft();
   });
 
-  test("6.8 what is asked after GOAWAY was answered is not looked at, and costs the others nothing", () => {
+  test("6.8 streams opened after the agent's GOAWAY are ignored, and earlier ones complete", () => {
     const hop = new ServerHop({ response: false });
     hop.client.headers(1, GET_FIELDS);
     hop.pass();
@@ -272,10 +272,10 @@ describe("what a client may do", () => {
   });
 });
 
-describe("what an app may do", () => {
+describe("legal app behaviour is tolerated", () => {
   const OK = [[":status", "200"]] as const;
 
-  test("8.1 answer before it has the whole request, and ask for no more of it", () => {
+  test("8.1 an early response followed by RST_STREAM(NO_ERROR) is delivered", () => {
     const hop = new ClientHop().request(
       "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nabc",
     );
@@ -288,7 +288,7 @@ describe("what an app may do", () => {
     hop.expectServing(0, 3);
   });
 
-  test("8.1 interim responses before the final one; 101 is none of them", () => {
+  test("8.1 interim responses are forwarded, but a 101 resets the stream", () => {
     const hop = new ClientHop().request();
     hop.app().headers(
       1,
@@ -328,7 +328,7 @@ describe("what an app may do", () => {
     hop.expectServing(0, 3);
   });
 
-  test("6.8 go away: streams it named are finished, others asked again elsewhere", () => {
+  test("6.8 after an app's GOAWAY, open streams finish and new requests use a new connection", () => {
     const hop = new ClientHop().request();
     const payload = zeros(8);
     payload[3] = 1;
@@ -346,7 +346,7 @@ describe("what an app may do", () => {
 
   const POST = "POST /p HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nabc";
   const lastStream = (id: number): Uint8Array => Uint8Array.of(0, 0, 0, id, 0, 0, 0, 0);
-  /** What the app is asked on that stream of its nth connection. */
+  /** Whether the app received the POST body on stream `id` of its nth connection. */
   const receivedPost = (hop: ClientHop, id: number, nth = 0): boolean =>
     hop
       .app(nth)
@@ -360,7 +360,7 @@ describe("what an app may do", () => {
     hop.expectNothingLeft();
   };
 
-  test("8.7 REFUSED_STREAM: not processed, so it is asked again whatever its method", () => {
+  test("8.7 a request that gets REFUSED_STREAM is retried, even a POST", () => {
     for (const splits of [false, true]) {
       const hop = new ClientHop({ splits }).request(POST);
       hop.app().word(FRAME.rstStream, 1, CODE.refusedStream);
@@ -370,7 +370,7 @@ describe("what an app may do", () => {
     }
   });
 
-  test("8.7 REFUSED_STREAM without end: two more times, and then the client is told", () => {
+  test("8.7 repeated REFUSED_STREAM is retried twice, then gives 503", () => {
     const hop = new ClientHop().request(POST);
     for (const id of [1, 3, 5]) {
       hop.app().word(FRAME.rstStream, id, CODE.refusedStream);
@@ -382,7 +382,7 @@ describe("what an app may do", () => {
     hop.expectServing(0, 7);
   });
 
-  test("8.7 another reset says nothing of what was done: what may not be sent twice is not", () => {
+  test("8.7 a POST is not retried after any other reset code", () => {
     for (const code of [CODE.cancel, CODE.internalError, CODE.noError]) {
       const hop = new ClientHop().request(POST);
       hop.app().word(FRAME.rstStream, 1, code);
@@ -393,7 +393,7 @@ describe("what an app may do", () => {
     }
   });
 
-  test("8.7 REFUSED_STREAM behind the beginning of an answer is a lie, and believed no more than one", () => {
+  test("8.7 REFUSED_STREAM after the response has started is not retried", () => {
     for (const begun of ["103", "200"]) {
       const hop = new ClientHop().request(POST);
       hop.app().headers(1, [[":status", begun]], false);
@@ -405,7 +405,7 @@ describe("what an app may do", () => {
     }
   });
 
-  test("6.8, 8.7: a stream above the last of GOAWAY is asked again on another connection, whatever its method", () => {
+  test("6.8, 8.7: a POST above GOAWAY's last stream id is retried on a new connection", () => {
     const hop = new ClientHop().request();
     const first = hop.client;
     hop.client = hop.dial();
@@ -419,7 +419,7 @@ describe("what an app may do", () => {
     expectCreated(hop, 1, 1);
   });
 
-  test("6.8, 8.7: a stream that GOAWAY names may have been processed, and is not asked twice", () => {
+  test("6.8, 8.7: a POST that GOAWAY covers is not retried, because it may have been processed", () => {
     const hop = new ClientHop().request(POST);
     hop.app().frame(FRAME.goaway, 0, 0, lastStream(1));
     hop.app().end.stream?.close();
@@ -428,11 +428,11 @@ describe("what an app may do", () => {
     expect(hop.statuses).toEqual([503]);
   });
 
-  test("6.8, 8.7: what waited on a connection that goes away has not left, and is asked on another", () => {
+  test("6.8, 8.7: after GOAWAY, a request is sent on a new connection instead of an idle virtual one", () => {
     const hop = new ClientHop();
-    hop.expectServing(0, 1); // its lane lies idle
+    hop.expectServing(0, 1); // leaves an idle virtual connection
     hop.client = hop.dial();
-    hop.request(); // another keeps the connection
+    hop.request(); // an open stream keeps the connection alive
     hop.app().frame(FRAME.goaway, 0, 0, lastStream(3));
     hop.pass();
     hop.client = hop.dial();
@@ -444,7 +444,7 @@ describe("what an app may do", () => {
     expect(hop.statuses).toEqual([201]);
   });
 
-  test("5.1.2, 8.7: what waited for a stream is asked elsewhere when the connection ends", () => {
+  test("5.1.2, 8.7: a request queued for a stream moves to a new connection when the old one ends", () => {
     const hop = new ClientHop().request();
     hop.app().setting(SETTING.maxConcurrentStreams, 1);
     hop.pass();

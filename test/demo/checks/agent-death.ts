@@ -1,5 +1,6 @@
-// Step 9: an agent dies in the middle of traffic. What it carries is back within a second, what it never carried does not notice, and
-// nothing of ours crosses the wire in plaintext while nobody encrypts it. Then one of its threads throws, and one stalls.
+// Step 9: kills an agent under load. Its traffic recovers within a second, undeclared traffic is
+// unaffected, and no mesh traffic goes out in plaintext meanwhile. Then one of its threads throws,
+// and one stalls.
 
 import {
   agentSnapshot,
@@ -34,12 +35,12 @@ import {
 import { Watch } from "./watch.ts";
 
 const BACK_WITHIN_MS = 1_000;
-/** A stall is noticed after 2 s; the replacement loads its code. */
+/** A stall is detected after 2 s, and the replacement must load its code. */
 const REPLACED_WITHIN_MS = { throw: 1_000, stall: 4_000 };
 const GIVES_UP_MS = 15_000;
 const RATE = 20;
 const web = hostOf("productpage");
-/** Of web, and nobody declared it. */
+/** A port on host web that no Workload declares. */
 const UNDECLARED_PORT = 8022;
 const APP_PORTS = [HTTP_PORT, 9081, ECHO_PORT];
 
@@ -56,7 +57,9 @@ export const agentDeath: Step = {
   },
 };
 
-/** Traffic that the agent on web carries: to its declared ports, and from its host to virtual IPs. */
+/**
+ * Traffic that the agent on web proxies: to its declared ports, and from its host to virtual IPs.
+ */
 async function watchCarried(context: CheckContext) {
   const snapshot = await agentSnapshot(web);
   const vipOf = (service: string): string =>
@@ -70,7 +73,7 @@ async function watchCarried(context: CheckContext) {
   };
 }
 
-/** Traffic that it never sees. */
+/** Traffic that bypasses the agent. */
 async function watchUndeclared(context: CheckContext) {
   const out = { host: gatewayOf(web), port: 80, path: "/" };
   const into = { host: addressOf(web), port: UNDECLARED_PORT, path: "/health" };
@@ -129,10 +132,13 @@ async function killUnderLoad(context: CheckContext): Promise<string> {
   }
 }
 
-/** What the bookstore's answers and any HTTP message would show. */
+/** Strings that would be visible in plaintext bookstore responses or HTTP messages. */
 const READABLE = ["Shakespeare", "Reviewer1", "HTTP/1.1", "productpage is healthy"];
 
-/** No byte to or from a declared app port, and no readable word anywhere but in what is none of ours. Returns how much was seen. */
+/**
+ * Asserts that no payload goes to or from a declared app port, and that only undeclared traffic is
+ * readable. Returns the bytes inspected.
+ */
 function assertNoPlaintext(flows: readonly Flow[]): number {
   let bytes = 0;
   for (const { from, to, payload } of flows) {
@@ -151,8 +157,10 @@ function assertNoPlaintext(flows: readonly Flow[]): number {
   return bytes;
 }
 
-/** A thread that throws, and one whose loop stands still: both are replaced in the same process, and who connects meanwhile gets an
- *  answer or a refusal. */
+/**
+ * Makes one thread throw and one stall. Both must be replaced in the same process, and no client
+ * may hang meanwhile.
+ */
 async function injectThreadFaults(context: CheckContext): Promise<string> {
   const figures: string[] = [];
   const pid = (await agentStatus(web))?.pid;

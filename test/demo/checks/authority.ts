@@ -1,4 +1,5 @@
-// Step 15: an outside authority decides. While it is dead nobody passes, and nobody waits for long; once it is back, so are its answers.
+// Step 15: external authorization (ext_authz). While the service is down, every request is denied
+// quickly. Once it is back, its decisions apply again.
 import type { ChildProcess } from "node:child_process";
 import { startGatekeeper } from "../../../cli/demo/lab/programs.ts";
 import { until } from "../../../cli/demo/lab/until.ts";

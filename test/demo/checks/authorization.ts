@@ -1,5 +1,6 @@
-// Step 5: who somebody is, is what the kernel says his user is; nobody else can be him. Only productpage may GET reviews: not another user
-// beside it, not a user on reviews' own host, not who dials a workload's listener, not who hangs up fast.
+// Step 5: identity comes from the kernel's uid and cannot be borrowed. Only productpage may GET
+// reviews. The step tries another user on its host, a user on reviews' own host, dialling a
+// workload's listener, and closing at once.
 import { agentMetrics, agentSnapshot } from "../../../cli/demo/lab/agents.ts";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import {
@@ -67,7 +68,7 @@ export async function productpageMayOnlyGet(context: CheckContext): Promise<void
   );
 }
 
-/** Returns how many ways were tried, and the id of the last refusal. */
+/** Returns the number of paths tried, and the decision id of the last denial. */
 async function otherUsersAreDenied(
   context: CheckContext,
 ): Promise<{ readonly ways: number; readonly decision: string }> {
@@ -106,7 +107,10 @@ async function otherUsersAreDenied(
   return { ways: ways.length, decision };
 }
 
-/** The command that a person would paste; it must name the policy, the clause, and the line that admits. */
+/**
+ * Runs `meshctl explain` as a user would. It must name the policy, the clause, and the line that
+ * would allow the call.
+ */
 export async function refusalIsExplained(context: CheckContext, decision: string): Promise<string> {
   context.log("why the last of them was refused");
   const { operator } = context.demo;
@@ -119,7 +123,10 @@ export async function refusalIsExplained(context: CheckContext, decision: string
   return `\`${operator.commandLine()} explain ${decision}\` says why`;
 }
 
-/** Virtual addresses are local to every host: one that means no service must not lead to who listens there. */
+/**
+ * Virtual IPs are local on every host. One that belongs to no service must not reach a local
+ * listener.
+ */
 async function virtualAddressesLeadNowhere(context: CheckContext): Promise<void> {
   context.log("virtual addresses of no service");
   const addresses = [UNUSED_VIP, ...(hasIpv6() ? [UNUSED_VIP6] : [])];
@@ -136,7 +143,10 @@ async function virtualAddressesLeadNowhere(context: CheckContext): Promise<void>
 const UNUSED_VIP = "240.240.200.200";
 const UNUSED_VIP6 = "2001:2::c8c8";
 
-/** Dials every workload's outbound listener directly, from everywhere. Returns how many dials there were. */
+/**
+ * Dials a workload's outbound listener directly, from several hosts and addresses. Returns the
+ * number of dials.
+ */
 async function listenersAreCut(context: CheckContext): Promise<number> {
   context.log("dialling a workload's listener");
   const snapshot = await agentSnapshot(web);
@@ -220,13 +230,13 @@ async function hangUpsBorrowNoIdentity(context: CheckContext): Promise<string> {
   return `${HANG_UPS} hang-ups of a stranger in ${(tookMs / 1000).toFixed(1)} s, 0 of ${own} counted as another's`;
 }
 
-/** A process of no workload is the host itself, or nobody. */
+/** A process outside any workload has the host's identity, or none. */
 const isHostOrUnknown = (principal: string): boolean =>
   principal === "unknown" || principal.endsWith(`/sa/host.${web.name}`);
 
 const COUNTED = ["istio_requests_total", "istio_tcp_connections_opened_total"];
 
-/** Requests and connections that all agents saw, by who they say had made them. */
+/** Requests and connections that all agents counted, by source principal. */
 async function countsByPrincipal(): Promise<Map<string, number>> {
   const counts = new Map<string, number>();
   for (const host of HOSTS) {
@@ -239,7 +249,7 @@ async function countsByPrincipal(): Promise<Map<string, number>> {
   return counts;
 }
 
-/** Once nothing is counted any more: a connection is counted when it ends. */
+/** Waits until the counts stop changing, because a connection is counted when it ends. */
 async function untilSettled(): Promise<Map<string, number>> {
   for (let last = -1; ; ) {
     const counts = await countsByPrincipal();

@@ -1,4 +1,5 @@
-// Step 3: Istio's own YAML moves traffic. Shares over 2,000 pages each, the header exactly, and every agent within a second.
+// Step 3: traffic shifting with Istio's own YAML. Checks weights over 2,000 pages each, exact
+// header routing, and that every agent applies a change within a second.
 
 import type { ExampleName } from "../../../cli/demo/lab/run-directory.ts";
 import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
@@ -31,14 +32,17 @@ export const canary: Step = {
     try {
       return await underLoad(context, () => shiftTraffic(context));
     } finally {
-      // Also after a failure: later steps are about other things.
+      // Clean up even after a failure, so that later steps are unaffected.
       for (const kind of ["virtualservice", "destinationrule"])
         await operator.run("delete", kind, "reviews");
     }
   },
 };
 
-/** Two cores have five agents, a server and nine programs that all started seconds ago; the load is one more. */
+/**
+ * Warm-up time. Two cores run five agents, a server and nine programs that all started seconds ago,
+ * plus the load.
+ */
 const LOAD_STARTS_MS = 1_500;
 
 async function shiftTraffic(context: CheckContext): Promise<string> {
@@ -69,14 +73,16 @@ async function shiftTraffic(context: CheckContext): Promise<string> {
   return figures.join("; ");
 }
 
-/** Applies and waits until all agents run it. Counted from when the command is back with the server's word: how long a program takes
- *  to start, and to check a file before it asks anybody, is not the mesh's doing. */
+/**
+ * Applies a file and waits until all agents run it. The limit counts from the server's response,
+ * because the CLI's startup and local validation are not the mesh's latency.
+ */
 export async function applyEverywhere(context: CheckContext, file: ExampleName): Promise<number> {
   const { demo, log } = context;
   log(`applying ${file}`);
   const { reachedMs, waitedMs } = await demo.operator.applyAndWait(file);
   assertWithin(context, `${file} to reach all agents`, reachedMs, REACHES_ALL_WITHIN_MS);
-  // And who sits before the terminal waits no longer than that either, twice over.
+  // The user's total wait may be at most twice the limit.
   assertWithin(
     context,
     `${file}, the command's own time included,`,
@@ -86,7 +92,10 @@ export async function applyEverywhere(context: CheckContext, file: ExampleName):
   return waitedMs;
 }
 
-/** Which version of reviews each page showed. A page without any, or any failure, is a fault. */
+/**
+ * Counts the pages by the version of reviews that they show. A page without reviews, or any
+ * failure, fails the step.
+ */
 async function pages(
   context: CheckContext,
   times: number,

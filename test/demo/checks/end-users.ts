@@ -1,4 +1,5 @@
-// Step 14: who has a token that the issuer signed is let in. Without one, or with a changed one, nobody is.
+// Step 14: JWT authentication. A request with a validly signed token is allowed. One without a
+// token, or with a tampered one, is denied.
 
 import { YAML_SOURCES } from "../../../cli/demo/apps/yaml-sources.ts";
 import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";

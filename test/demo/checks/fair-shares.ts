@@ -1,4 +1,5 @@
-// Step 13: an app that answers 4 requests at once, and a caller that wants 200. The others notice next to nothing.
+// Step 13: fair concurrency limits. An app handles 4 requests at once, and one client sends 200.
+// The other clients are barely affected.
 import { HTTP_PORT, hostOf, UID } from "../../../cli/demo/parts/layout.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
@@ -14,7 +15,7 @@ import {
 const DETAILS = { host: "details", port: HTTP_PORT };
 const PATH = "/details/0?wait=50";
 const MODEST = { times: 60, connections: 2 };
-/** All of details' capacity, 50 times over. */
+/** 50 times the capacity of details. */
 const GREEDY = { times: 600, connections: 200, timeoutMs: 60_000 };
 
 const web = hostOf("productpage");
@@ -37,7 +38,7 @@ export const fairShares: Step = {
   },
 };
 
-/** Its p99 in milliseconds. It loses no request. */
+/** Resolves to productpage's p99 in milliseconds. Asserts that no request fails. */
 async function productpageP99(context: CheckContext, when: string): Promise<number> {
   context.log(`productpage asks details ${when}`);
   const job = requests(DETAILS, PATH, MODEST);

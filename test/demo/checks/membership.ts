@@ -1,4 +1,4 @@
-// Step 1: every host became a member by its token alone, and nobody becomes more than his token says.
+// Step 1: every host joined with only its token, and none can obtain more than its token grants.
 
 import { hostIdentity, parseSpiffeId } from "../../../agent/api/schema/spiffe.ts";
 import { parseJoinToken, writeJoinToken } from "../../../agent/api/session/join-token.ts";
@@ -49,7 +49,10 @@ async function allAreCurrent({ demo: { operator } }: CheckContext): Promise<numb
   return (await operator.status()).version;
 }
 
-/** The host's own and one for each service account it was granted and uses. Returns how many. */
+/**
+ * Expects the host's own certificate, and one for each service account that it was granted and
+ * uses. Returns their number.
+ */
 async function hasItsCertificates(host: DemoHost): Promise<number> {
   const certificates = await agentCertificates(host);
   const trustDomain = (await agentSnapshot(host))?.trustDomain ?? "";
@@ -98,7 +101,7 @@ async function wrongCaIsRefused({ demo, log }: CheckContext): Promise<string> {
   return "a wrong CA hash";
 }
 
-/** Host stock, with its own key and certificate, asks to be productpage. */
+/** Host stock, with its own key and certificate, requests productpage's identity. */
 async function foreignIdentityIsRefused({ demo, log }: CheckContext): Promise<string> {
   log("a certificate for somebody else");
   const host = hostNamed("stock");

@@ -1,4 +1,5 @@
-// Step 12: the story's first five steps with the mesh's state in a real Consul, and then without that Consul.
+// Step 12: repeats the first five steps with the mesh's state in a real Consul, then tests a Consul
+// outage.
 import type { Endpoint } from "../../../agent/policy/clusters.ts";
 import { agentSnapshot, agentStatus } from "../../../cli/demo/lab/agents.ts";
 import { runConsul, untilConsulServes } from "../../../cli/demo/lab/consul.ts";
@@ -28,13 +29,16 @@ import {
 import { underLoad } from "./under-load.ts";
 import { wire } from "./wire.ts";
 
-/** Registered in Consul, and nowhere in the mesh: the router's web site. */
+/** A service registered only in Consul: the router's web site. */
 const FOUND = "library";
-/** Another name for details, in Consul alone. */
+/** Another name for details, registered only in Consul. */
 const ALIAS = "shelf";
 const MESHED = ["productpage", "details", "reviews", "ratings", "echo"];
 const TIMES = 20;
-/** Figures may be so many times those of the embedded store: each change is Consul's to commit, and its server is one more process. */
+/**
+ * Extra slack factor over the embedded store: Consul must commit each change, and its server is one
+ * more process.
+ */
 const CONSUL_COSTS = 2;
 const web = hostOf("productpage");
 
@@ -59,7 +63,10 @@ export const onConsul: Step = {
   },
 };
 
-/** What is in Consul is called by name from the mesh, what the mesh runs is found in Consul. */
+/**
+ * Checks both directions: the mesh can call Consul's services by name, and the mesh's services
+ * appear in Consul.
+ */
 async function oneCatalog(context: CheckContext): Promise<string> {
   const { demo, log } = context;
   log("a service that only Consul knows");
@@ -84,7 +91,7 @@ async function oneCatalog(context: CheckContext): Promise<string> {
   return `a service registered in Consul called by name after ${knownMs} ms, a workload found there dialled by mesh, ${MESHED.length} of the mesh's found there`;
 }
 
-/** The first endpoint of the service, once web's agent has one. */
+/** Waits until web's agent has an endpoint of the service, and returns the first one. */
 async function untilKnown(service: string): Promise<Endpoint> {
   let found: Endpoint | undefined;
   await until(`${service} on web`, 10_000, async () => {

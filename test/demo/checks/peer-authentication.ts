@@ -1,4 +1,5 @@
-// Step 4: who has no agent and so cannot prove who he is: refused under STRICT, let in under PERMISSIVE. The router is such a client.
+// Step 4: a client without an agent, and so without an identity, is denied under STRICT and allowed
+// under PERMISSIVE. The router is that client.
 import { inboundTarget } from "../../../cli/demo/lab/rootless.ts";
 import { HTTP_PORT, hostOf, ROUTER, UID } from "../../../cli/demo/parts/layout.ts";
 import type { MeasureResult } from "../parts/measure.ts";
@@ -50,7 +51,7 @@ async function switchModes(context: CheckContext): Promise<string> {
   return `STRICT ${refusals} of ${TIMES} refused (in force after ${strictMs} ms), PERMISSIVE ${TIMES} of ${TIMES} answered (after ${permissiveMs} ms)`;
 }
 
-/** A connection each, so that each is decided anew. */
+/** Uses a new connection per request, so that each is decided separately. */
 async function requestInPlaintext(context: CheckContext): Promise<MeasureResult["outcomes"]> {
   const to = inboundTarget(hostOf("details"));
   const job = requests(to, "/details/0", { times: TIMES, isFresh: true });

@@ -1,5 +1,6 @@
-// Step 6: one of two hosts that serve ratings dies. Three ways: its power is gone (cable out, then every process killed), its agent
-// is frozen, its packets get out no more. Each time every other agent finds out by gossip, and nobody who asks notices.
+// Step 6: one of the two hosts that serve ratings fails in three ways: power loss (link down, all
+// processes killed), a frozen agent, and dropped outbound packets. Each time, all other agents
+// detect it by gossip and clients see no error.
 
 import type { MembersResponse } from "../../../agent/api/session/gossip.ts";
 import { agentMembers } from "../../../cli/demo/lab/agents.ts";
@@ -26,15 +27,18 @@ import {
 import { underLoad } from "./under-load.ts";
 import { RECONNECTS_WITHIN_MS } from "./without-server.ts";
 
-/** Serves ratings as stock does, and one of three versions of reviews. */
+/** Serves ratings, as host stock does, and one of the three versions of reviews. */
 const VICTIM = hostNamed("south");
-/** What the power loss must keep to; the goal is 1 s in the middle, 2 s at most. */
+/** Limit on the detection time. The goal is a median of 1 s and a maximum of 2 s. */
 const WINDOW_MAX_MS = 4_000;
 const FINDS_WITHIN_MS = 20_000;
 const TIMES = 100;
-/** Each look costs every agent a request: more often, and the looking is what they are busy with. */
+/** Each poll costs every agent a request. Faster polling would become their main load. */
 const POLL_MS = 50;
-/** What began inside the window ends in this time, well or not: the longest timeout of the bookstore's own programs. */
+/**
+ * Time for requests that began inside the window to end: the longest timeout of the bookstore's
+ * programs.
+ */
 const UNDER_WAY_MS = 3_000;
 
 export const powerLoss: Step = {
@@ -111,7 +115,10 @@ async function cutOneWay(context: CheckContext): Promise<number> {
   }
 }
 
-/** From just before `strike` to when the last of the other agents sends nothing there any more. */
+/**
+ * Milliseconds from just before `strike` until the last of the other agents stops sending traffic
+ * to the victim.
+ */
 async function windowOf(
   context: CheckContext,
   strike: () => Promise<unknown> | undefined,
@@ -123,7 +130,7 @@ async function windowOf(
   return foundMs - startedMs;
 }
 
-/** Resolves, with the moment, when all other agents agree on whether traffic should go to the victim. */
+/** Resolves to the time at which all other agents agree on the victim's state. */
 async function untilSeen(isDown: boolean): Promise<number> {
   const others = HOSTS.filter((host) => host !== VICTIM);
   const deadlineMs = performance.now() + FINDS_WITHIN_MS;
@@ -154,7 +161,7 @@ function victimStateIn(view: MembersResponse | undefined): string {
     : `${member.status}, ${member.isDown ? "down" : "up"}`;
 }
 
-/** Straight to the service with two endpoints, of which one is left. */
+/** Calls ratings directly. One of its two endpoints is left. */
 async function ratings(context: CheckContext): Promise<string> {
   const to = { host: "ratings", port: HTTP_PORT };
   const job = requests(to, "/ratings/0", { times: TIMES, isFresh: true, timeoutMs: 2_000 });

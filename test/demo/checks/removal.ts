@@ -1,6 +1,6 @@
-// Step 11: what came goes. `meshctl redirect remove` leaves no rule, set or route of ours, and an app that was behind it answers as it
-// did before there was a mesh; an agent that starts again puts it back. `meshctl leave --purge` takes files and processes
-// too, and the config server forgets the host.
+// Step 11: clean removal. `meshctl redirect remove` leaves no rule, set or route of ours, and the
+// app responds as it did without the mesh. A restarted agent restores the redirect. `meshctl leave
+// --purge` also removes files and processes, and deregisters the host.
 import { existsSync, statSync } from "node:fs";
 import { adminSocketOf, isAgentReady, stateOf } from "../../../cli/demo/lab/agents.ts";
 import { pathOf } from "../../../cli/demo/lab/requirements.ts";
@@ -65,7 +65,10 @@ export const removal: Step = {
   },
 };
 
-/** A host shares its files with this machine: units of an agent that lives here would be taken for the demo's. */
+/**
+ * Skipped if this machine has its own agent. Demo hosts share its file system, so `leave` would
+ * remove that agent's units.
+ */
 async function leave(context: CheckContext): Promise<string> {
   if (isPackaged() || AGENT_FILES.some(({ path }) => existsSync(path)))
     return "leave not tried, since this machine has an agent of its own";
@@ -95,7 +98,7 @@ async function agentsOn(): Promise<readonly string[]> {
     );
 }
 
-/** On south, as its root. */
+/** Runs meshctl as root on south. */
 async function meshctl({ demo: { lab } }: CheckContext, ...args: readonly string[]): Promise<void> {
   const pathFlags = ["--state-dir", stateOf(south), "--admin-socket", adminSocketOf(south)];
   const command = lab.meshctl(...args, ...pathFlags);
@@ -103,7 +106,7 @@ async function meshctl({ demo: { lab } }: CheckContext, ...args: readonly string
   assertThat(code === 0, () => `meshctl ${args.join(" ")}: ${stderr || stdout}`);
 }
 
-/** A client without an agent, at the app's own address. */
+/** Sends requests from a client without an agent to the app's own address. */
 async function requestInPlaintext(
   context: CheckContext,
 ): Promise<{ readonly [outcome: string]: number }> {
@@ -124,10 +127,13 @@ const LISTINGS = [
   "ip -4 rule",
   "ip -6 rule",
 ];
-/** Chains, sets and tables by our names; routes by our protocol number and our ranges; a rule for any table that is not the kernel's. */
+/**
+ * Matches chains, sets and tables by our names, routes by our protocol number and ranges, and rules
+ * for any table that is not built in.
+ */
 const OURS = /ironmesh|proto 143\b|\b240\.240\.|\b2001:2::|lookup (?!local\b|main\b|default\b)\S+/i;
 
-/** Every line in the kernel of that host that is ours. */
+/** Lists all of our rules, sets and routes in that host's kernel. */
 async function leftOn({ demo: { lab } }: CheckContext, host: DemoHost): Promise<readonly string[]> {
   const found: string[] = [];
   for (const listing of LISTINGS) {

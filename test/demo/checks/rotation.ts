@@ -1,5 +1,6 @@
-// Step 8: certificates that live 15 seconds, the config server's own included, are replaced three times while pages are asked for. By
-// then the first ones have long expired: whatever still depended on one would show.
+// Step 8: certificates with a lifetime of 15 s, including the config server's, rotate three times
+// under load. The first ones have long expired by then, so any remaining dependency on one would
+// fail.
 import { connect } from "node:tls";
 import { adminSocketOf, agentCertificates } from "../../../cli/demo/lab/agents.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
@@ -10,7 +11,7 @@ import { untilConnected } from "./without-server.ts";
 
 const LIFETIME_S = 15;
 const ROTATIONS = 3;
-/** Three times six tenths of a life, and room for a machine that is slow. */
+/** Three times 60% of a lifetime, plus a margin for a slow machine. */
 const WITHIN_MS = 60_000;
 const SETTLES_WITHIN_MS = 20_000;
 
@@ -30,7 +31,9 @@ export const rotation: Step = {
   },
 };
 
-/** With this lifetime; returns once every host has certificates of it. */
+/**
+ * Restarts the server with these options, and returns once every host has renewed its certificates.
+ */
 async function restartServer(
   { demo, log }: CheckContext,
   options: readonly string[],
@@ -55,7 +58,7 @@ interface Seen {
   readonly notAfterMs: number;
 }
 
-/** All that the agents hold now; `key`: whose on which host. */
+/** All certificates that the agents have now. `key` is the host and identity. */
 async function certificates(): Promise<readonly Seen[]> {
   const all = await Promise.all(HOSTS.map(agentCertificates));
   return all.flatMap((ofHost, i) =>
@@ -95,7 +98,10 @@ async function rotate({ demo, log }: CheckContext): Promise<string> {
   return `${seen.size} certificates replaced ${ROTATIONS} times or more in ${seconds} s`;
 }
 
-/** Of the certificate that a new connection to the config server is shown; nothing is sent on it. */
+/**
+ * The serial number of the certificate that the config server presents to a new connection. Nothing
+ * is sent.
+ */
 function serverSerial(port: number): Promise<string> {
   return new Promise((resolve, reject) => {
     const socket = connect({ port, host: "127.0.0.1", rejectUnauthorized: false }, () => {

@@ -58,7 +58,7 @@ const SKIPPED: ReadonlyMap<number, string> = new Map(
     : [],
 );
 
-/** A demo of its own, after the others. */
+/** Steps that need a demo of their own, run after the others. */
 const APART: readonly Step[] = [onConsul];
 
 export const needsConsul = (parts: readonly number[]): boolean =>
@@ -71,7 +71,7 @@ export interface CheckOptions {
   readonly effort: Effort;
 }
 
-/** The process's exit code. */
+/** Resolves to the exit code. */
 export async function runChecks(
   makeDemo: MakeDemo,
   progress: Progress,
@@ -94,7 +94,7 @@ export async function runChecks(
     const demo = makeDemo(registry);
     failed += await runSteps(demo, progress, { steps: together, slack, effort });
     if (demo.lab.isDown) return 1; // interrupted
-    // Both have the same addresses and names.
+    // Both demos use the same addresses and names.
     if (apart.length > 0) await demo.stop();
   }
   if (apart.length > 0)
@@ -116,7 +116,7 @@ interface Run {
   readonly effort: Effort;
 }
 
-/** How many do not hold. */
+/** Resolves to the number of failed steps. */
 async function runSteps(demo: Demo, progress: Progress, run: Run): Promise<number> {
   const { steps, slack, effort } = run;
   const isCaptured = !IS_ROOTLESS && steps.some(({ number }) => NEEDS_CAPTURE.includes(number));

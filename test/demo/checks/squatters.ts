@@ -1,5 +1,6 @@
-// While an agent is dead another user tries to take its ports. The guard's process keeps them where the host has nft; where not, the agent's callers must
-// still never reach him.
+// Port squatting check: while an agent is dead, another user tries to bind its ports. On hosts with
+// nft, the guard's process holds them. Elsewhere, the agent's clients must still never reach the
+// squatter.
 
 import { agentSnapshot, isAgentReady } from "../../../cli/demo/lab/agents.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
@@ -62,7 +63,10 @@ export async function squatOnPorts(context: CheckContext): Promise<string> {
   return `another user got ${bound} of ${squatter.count} ports of a dead agent, and 0 of ${ways.length * TIMES} connections`;
 }
 
-/** Where callers' bytes would arrive: the listeners of this workload and of everybody, inbound and mesh. */
+/**
+ * The ports on which clients' traffic would arrive: the workload's and the host's outbound
+ * listeners, inbound and mesh.
+ */
 function portsOf(outboundPort: number): SquatConfig["listen"] {
   const families = hasIpv6() ? (["127.0.0.1", "::1"] as const) : (["127.0.0.1"] as const);
   return [
@@ -85,7 +89,7 @@ async function call(
     times: TIMES,
     connections: TIMES,
     isFresh: true,
-    // The guard swallows his handshakes, so that nobody refuses: who dials him waits.
+    // The guard drops the squatter's handshakes, so clients time out instead of being refused.
     timeoutMs: 1_000,
   });
   return (await measure(context, where, uid, job)).outcomes;

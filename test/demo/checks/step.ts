@@ -1,4 +1,4 @@
-// What a step of the check has to work with, and how it says that something does not hold.
+// The interface of a step of `meshctl demo --check`, with its assertion and measurement helpers.
 
 import type { Demo } from "../../../cli/demo/lab/demo.ts";
 import { outboundTarget } from "../../../cli/demo/lab/rootless.ts";
@@ -7,11 +7,11 @@ import type { Capture } from "../capture.ts";
 import { helperCommand } from "../helpers.ts";
 import type { MeasureJob, MeasureResult } from "../parts/measure.ts";
 
-/** How much some steps do; a person who waits wants less than a night's run. */
+/** How much work some steps do. An interactive run needs less than a nightly one. */
 export interface Effort {
-  /** How often step 6 takes a host's power. */
+  /** Number of power losses in step 6. */
   readonly powerLosses: number;
-  /** How long step 12 leaves its Consul dead. */
+  /** Duration of the Consul outage in step 12. */
   readonly consulOutageSeconds: number;
 }
 
@@ -19,29 +19,29 @@ export interface CheckContext {
   readonly demo: Demo;
   /** The page's URL on this machine. */
   readonly url: string;
-  /** Runs since before the first process of the mesh, when step 2 is to be run. */
+  /** Packet capture, started before the mesh's first process if step 2 is selected. */
   readonly capture: Capture | undefined;
-  /** How many times its limit a figure may be: 1, or more on a machine that others use too. */
+  /** Factor by which a measurement may exceed its limit: 1, or more on a shared machine. */
   readonly slack: number;
   readonly effort: Effort;
-  /** What is being measured now, for a person who watches. */
+  /** Prints a progress message. */
   log(text: string): void;
 }
 
 export interface Step {
   readonly number: number;
-  /** What holds when it is ok. */
+  /** The statement that the step verifies. */
   readonly claim: string;
-  /** Resolves to the measured figures; rejects with what does not hold. */
+  /** Resolves to the measurements. Rejects with the failed assertion. */
   run(context: CheckContext): Promise<string>;
 }
 
-/** Throws what was seen in place of what has to be. */
+/** Throws an Error with the message from `otherwise` if the condition is false. */
 export function assertThat(condition: boolean, otherwise: () => string): void {
   if (!condition) throw new Error(otherwise());
 }
 
-/** Throws when a time is over its limit, slack included. Returns it as text. */
+/** Throws if a time exceeds its limit, slack included. Returns the time as text. */
 export function assertWithin(
   { slack }: CheckContext,
   what: string,
@@ -76,7 +76,7 @@ export async function measure(
 
 type Requests = Extract<MeasureJob, { is: "requests" }>;
 
-/** GETs of a path, one by one on one connection, unless told otherwise. */
+/** Builds a job of GET requests. By default they are sequential, on one connection. */
 export const requests = (
   to: { readonly host: string; readonly port: number },
   path: string,

@@ -1,4 +1,4 @@
-// Some steps run while the visitor's load goes on: what they change must not cost anybody a request.
+// Runs a step under the visitor's load, and asserts that no request fails.
 import { createInterface } from "node:readline";
 import { startLoad } from "../../../cli/demo/lab/programs.ts";
 import { until } from "../../../cli/demo/lab/until.ts";
@@ -7,8 +7,10 @@ import { assertThat, type CheckContext, formatOutcomes } from "./step.ts";
 
 const RATE = 40;
 
-/** Runs `work` under load. Its figures, and what the load counted; throws if anything failed. What failed before `work` calls
- *  `forgive` is told, and not held against it. */
+/**
+ * Runs `work` under load, and returns its measurements with the load's counts. Throws if any
+ * request failed. Failures before `work` calls `excuseFailures` are reported but tolerated.
+ */
 export async function underLoad(
   { demo }: CheckContext,
   work: (excuseFailures: () => void) => Promise<string>,

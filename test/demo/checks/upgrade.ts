@@ -1,5 +1,5 @@
-// Step 10: every agent is upgraded in place, one after the other, while pages are asked for: a new file, a new process, and nobody
-// notices. The old processes answer what they hold and end.
+// Step 10: upgrades every agent in place, one at a time, under load. No request may fail. The old
+// processes finish their connections and exit.
 import { statSync } from "node:fs";
 import { adminSocketOf, agentStatus, isAgentReady } from "../../../cli/demo/lab/agents.ts";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
@@ -10,17 +10,25 @@ import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from
 import { underLoad } from "./under-load.ts";
 import { Watch } from "./watch.ts";
 
-/** Long enough for five upgrades and the load's end; times slack. The echo's one connection moves to the new processes. */
+/**
+ * Long enough for five upgrades and the end of the load; multiplied by the slack. The echo's
+ * connection moves to the new processes.
+ */
 const DRAIN_LIMIT_S = 15;
 const GIVES_UP_MS = 15_000;
-/** The load goes on for as long after the last upgrade: a client learns that its idle connection ends when it uses it once more. */
+/**
+ * The load continues this long after the last upgrade, because a client notices that its idle
+ * connection is closing only when it reuses it.
+ */
 const USED_ONCE_MORE_MS = 2_000;
 const METRICS = { host: "127.0.0.1", port: 15020, path: "/healthz/ready" };
 const web = hostOf("productpage");
 
-/** While the agents were down (here, and in step 9), names of the mesh were none to the host's own resolver. A program's runtime may
- *  remember that: the bookstore's gives it to one more who asks, where nobody had waited for it. That is over before the load begins:
- *  this step is about upgrades. */
+/**
+ * Flushes stale negative DNS results before the load starts. While the agents were down (here and
+ * in step 9), mesh names did not resolve. The bookstore's runtime may cache such a result that no
+ * caller awaited, and return it once more.
+ */
 async function flushStaleDns(url: string): Promise<string> {
   const missed = await untilWholePage("a whole page", url, GIVES_UP_MS);
   assertThat(missed <= 1, () => `${missed} pages were not whole once all agents were ready`);
@@ -50,7 +58,7 @@ export const upgrade: Step = {
       );
     const figures = await underLoad(context, () => upgradeAll(context, old)).catch(
       async (cause) => {
-        await areGone().catch(() => {}); // what failed here is no failure of the next step
+        await areGone().catch(() => {}); // so that this failure does not affect the next step
         throw cause;
       },
     );
@@ -62,7 +70,7 @@ export const upgrade: Step = {
   },
 };
 
-/** Fills `old` with the processes that are being left. */
+/** Appends the old processes' pids to `old`. */
 async function upgradeAll(context: CheckContext, old: number[]): Promise<string> {
   const metrics = await Watch.start(context, web, UID.bystander, METRICS);
   const admin = new AdminPoller(web);
@@ -91,7 +99,7 @@ async function upgradeAll(context: CheckContext, old: number[]): Promise<string>
   return `${old.length} agents upgraded, the slowest in ${Math.round(Math.max(...tookMs))} ms; meanwhile ${requestCount} health checks and ${admin.requestCount} questions to the admin socket, 0 failed`;
 }
 
-/** Returns the process that is left behind. */
+/** Returns the old process's pid. */
 async function upgradeOne({ demo }: CheckContext, host: DemoHost): Promise<number> {
   const before = await agentStatus(host);
   const command = demo.lab.meshctl("upgrade", "--admin", adminSocketOf(host));
@@ -105,7 +113,8 @@ async function upgradeOne({ demo }: CheckContext, host: DemoHost): Promise<numbe
     fileOf(after.pid) !== fileOf(before.pid),
     () => `${host.name} runs the old file in its new process`,
   );
-  // A new session brings the server's number, also after changes that did not concern the host.
+  // A new session reports the server's version number, even after changes that did not affect the
+  // host.
   const { version: newest } = await demo.operator.status();
   assertThat(
     [before.version, newest].includes(after.version) && after.redirect.isApplied,
@@ -116,13 +125,13 @@ async function upgradeOne({ demo }: CheckContext, host: DemoHost): Promise<numbe
   return before.pid;
 }
 
-/** Which file a process runs. */
+/** Device and inode of a process's executable. */
 function fileOf(pid: number): string {
   const { dev, ino } = statSync(`/proc/${pid}/exe`);
   return `${dev} ${ino}`;
 }
 
-/** Asks an agent's admin socket again and again. */
+/** Polls an agent's admin socket and counts failures. */
 class AdminPoller {
   requestCount = 0;
   failed = 0;

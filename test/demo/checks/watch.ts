@@ -1,4 +1,5 @@
-// A watch inside a host while something happens to it: what was seen, and how long nothing came.
+// Sends periodic requests from inside a host during a fault, and records each outcome with its
+// times.
 
 import { createInterface } from "node:readline";
 import { until } from "../../../cli/demo/lab/until.ts";
@@ -8,11 +9,11 @@ import type { Attempt, WatchConfig } from "../parts/watch.ts";
 import type { CheckContext } from "./step.ts";
 
 const EVERY_MS = 50;
-/** Far beyond what anything here may take: who waits so long was left hanging. */
+/** Far above any expected duration. A request that reaches it has hung. */
 const TIMEOUT_MS = 5_000;
 
 export class Watch {
-  /** In order of their ends. */
+  /** In order of completion. */
   readonly attempts: Attempt[] = [];
   readonly #stop: () => Promise<void>;
 
@@ -20,7 +21,7 @@ export class Watch {
     this.#stop = stop;
   }
 
-  /** GETs as that user; resolves once the first attempt has ended. */
+  /** Starts sending GETs as that user. Resolves once the first attempt has ended. */
   static async start(
     { demo: { lab } }: CheckContext,
     where: DemoHost | typeof ROUTER,
@@ -44,18 +45,21 @@ export class Watch {
     return watch;
   }
 
-  /** No more attempts begin; resolves when the last has ended. */
+  /** Stops new attempts. Resolves when the last one has ended. */
   stop(): Promise<void> {
     return this.#stop();
   }
 
-  /** When the first attempt that began at `sinceMs` or later came back with this; the machine's clock. */
+  /**
+   * The earliest end time (wall clock) of an attempt with this outcome that began at or after
+   * `sinceMs`.
+   */
   firstAt(outcome: string, sinceMs: number): number | undefined {
     const found = this.attempts.filter(([began, , how]) => began >= sinceMs && how === outcome);
     return found.length === 0 ? undefined : Math.min(...found.map(([, ended]) => ended));
   }
 
-  /** Waits for that. */
+  /** Waits until firstAt() has a result. */
   async untilSeen(outcome: string, sinceMs: number, withinMs: number): Promise<number> {
     let at: number | undefined;
     await until(
@@ -70,7 +74,7 @@ export class Watch {
     return at ?? 0;
   }
 
-  /** How many attempts ended how. */
+  /** Number of attempts per outcome. */
   get outcomes(): { readonly [outcome: string]: number } {
     const counts: { [outcome: string]: number } = {};
     for (const [, , how] of this.attempts) counts[how] = (counts[how] ?? 0) + 1;

@@ -1,5 +1,5 @@
-// Step 2: pages come, and between the hosts there is TLS 1.3, sealed gossip, and nothing else. The capture began before the first
-// agent did.
+// Step 2: pages load, and the wire between hosts carries only TLS 1.3 and encrypted gossip. The
+// capture starts before the first agent.
 
 import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
 import { SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
@@ -23,9 +23,9 @@ import {
 } from "./step.ts";
 
 const PAGES = 50;
-/** Travels in a header from host to host, and as a line to the echo: nobody on the wire may read it. */
+/** Sent in a header and as a line to the echo. It must not be readable on the wire. */
 const MARKER = "nobody-between-the-hosts-reads-this";
-/** What an HTTP message or the bookstore's answers would show. */
+/** Strings that would be visible in plaintext HTTP messages or bookstore responses. */
 const READABLE = [MARKER, "HTTP/1.1", "Shakespeare", "Reviewer1", "end-user"];
 const TLS13 = 0x0304;
 
@@ -68,7 +68,10 @@ export const wire: Step = {
   },
 };
 
-/** The host's own resolver, its resolv.conf untouched, answers plain names; the agent answers the mesh's. */
+/**
+ * The host's own resolver still resolves ordinary names, with resolv.conf untouched, and the agent
+ * resolves mesh names.
+ */
 async function namesWork(context: CheckContext): Promise<string> {
   const { demo, log } = context;
   log("names of the mesh and of the world");
@@ -89,7 +92,10 @@ const isGossip = ({ from, to }: Flow): boolean =>
     (port) => from.endsWith(`:${port}`) || to.endsWith(`:${port}`),
   );
 
-/** One frame: its length, then version 1 of the sealed letter (agent/membership/keyring.ts). */
+/**
+ * Matches one frame: its length, then version 1 of the encrypted gossip packet
+ * (agent/membership/keyring.ts).
+ */
 const isSealed = (payload: Buffer): boolean =>
   payload.length > 5 && payload.readUInt32BE(0) === payload.length - 4 && payload[4] === 1;
 

@@ -1,5 +1,6 @@
-// Step 7: the config server is no part of a request. With it gone traffic, mTLS and policy go on, and an agent that is started again
-// serves what its disk holds; once it is back a change reaches everybody as fast as ever.
+// Step 7: the config server is not on the request path. Without it, traffic, mTLS and policy
+// continue, and a restarted agent serves from disk. Once it is back, changes propagate as fast as
+// before.
 
 import { agentSnapshot, agentStatus } from "../../../cli/demo/lab/agents.ts";
 import { inboundTarget, outboundTarget } from "../../../cli/demo/lab/rootless.ts";
@@ -22,7 +23,7 @@ import { Watch } from "./watch.ts";
 
 const TIMES = 20;
 const RESTART_MS = 500;
-/** The longest back-off of an agent that looks for its server, and a connection. */
+/** An agent's longest reconnect backoff, plus time to connect. */
 export const RECONNECTS_WITHIN_MS = 15_000;
 const REVIEWS = { host: "reviews", port: HTTP_PORT };
 const PATH = "/reviews/0";
@@ -77,7 +78,7 @@ async function policyGoesOn(context: CheckContext): Promise<string> {
   return `server away: ${TIMES} of ${TIMES} answered, a stranger's ${TIMES} got 403, ${cut} plaintext dials refused`;
 }
 
-/** From the moment its process is started to the first answer through it. */
+/** Measures from the start of the agent's process to the first response through it. */
 async function restartFromDisk(context: CheckContext): Promise<string> {
   const { demo, log } = context;
   log("an agent is started again without it");
@@ -102,7 +103,7 @@ async function restartFromDisk(context: CheckContext): Promise<string> {
   return `an agent started again served from disk after ${served}`;
 }
 
-/** Every agent, or none of them. */
+/** Waits until all agents are connected, or all are disconnected. */
 export const untilConnected = (isConnected: boolean): Promise<void> =>
   until(`every agent ${isConnected ? "connected" : "alone"}`, RECONNECTS_WITHIN_MS, async () => {
     const all = await Promise.all(HOSTS.map(agentStatus));

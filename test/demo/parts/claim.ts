@@ -1,5 +1,6 @@
-// A host that lies: with its own key and certificate, over its own mTLS, it asks the config server for a certificate of somebody it may
-// not be. Prints what it was answered. Runs as the agent's user on the agent's state, as an intruder on that host could.
+// Simulates a compromised host: over its own mTLS, it requests a certificate for an identity that
+// it was not granted, and prints the response. It runs as the agent's user with the agent's state,
+// as an intruder could.
 import { createSign, generateKeyPairSync } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { request } from "node:https";
@@ -13,7 +14,7 @@ export interface ClaimJob {
 }
 export interface ClaimResult {
   readonly status: number;
-  /** The error's code; empty when the claim was granted. */
+  /** The error code, or empty if the certificate was issued. */
   readonly code: string;
 }
 
@@ -42,7 +43,7 @@ export async function serveClaim({ stateDir, identity }: ClaimJob): Promise<void
   console.log(JSON.stringify(result));
 }
 
-/** PKCS#10 (RFC 2986) with a SPIFFE ID as its only name, under a key of its own. */
+/** Builds a PKCS#10 request (RFC 2986) with a new key and a SPIFFE ID as its only name. */
 function csrFor(identity: string): string {
   const { publicKey, privateKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
   const uri = der(0x86, Buffer.from(identity)); // GeneralName, [6]
@@ -94,7 +95,7 @@ function post(
         method: "POST",
         agent: false,
         minVersion: "TLSv1.3",
-        // The server is known by its SPIFFE ID; the chain is verified all the same.
+        // The server has a SPIFFE ID instead of a host name. The chain is still verified.
         checkServerIdentity: () => undefined,
         headers: { "content-type": "application/json", "content-length": Buffer.byteLength(text) },
       },

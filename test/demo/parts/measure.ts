@@ -1,5 +1,5 @@
-// What the checks run inside a host under some user: many requests, counted, or many connections that say something and hang up.
-// Reads a JSON job, prints a JSON result.
+// The traffic generator that the checks run inside a host as a given user: counted requests, or
+// connections that send and close at once. Reads a JSON job, and prints a JSON result.
 import { connect } from "node:net";
 import { failureOf, HttpConnection, type HttpReply } from "../../../cli/demo/parts/http-client.ts";
 
@@ -14,13 +14,13 @@ export type MeasureJob =
       readonly headers: { readonly [name: string]: string };
       readonly times: number;
       readonly connections: number;
-      /** A connection for each request. */
+      /** Uses a new connection for each request. */
       readonly isFresh?: boolean;
       /** A regular expression whose first group is counted in the bodies. */
       readonly countGroup?: string;
       readonly timeoutMs: number;
     }
-  /** Connects, sends, closes, does not listen for an answer. */
+  /** Connects, sends and closes without reading a response. */
   | {
       readonly is: "hang-up";
       readonly host: string;
@@ -29,25 +29,25 @@ export type MeasureJob =
       readonly times: number;
       readonly atOnce: number;
     }
-  /** One connection: sends, then tells what comes back until it ends. */
+  /** One connection: sends, then reports everything received until it closes. */
   | {
       readonly is: "talk";
       readonly host: string;
       readonly port: number;
       readonly text: string;
-      /** Says that nothing more follows, and listens on. */
+      /** Half-closes after sending, and continues to read. */
       readonly isHalfClosed?: boolean;
       readonly timeoutMs: number;
     };
 
 export interface MeasureResult {
-  /** What happened -> how often: a status as `200`, or a failure's name. */
+  /** Count per outcome: a status such as `200`, or a failure's name. */
   readonly outcomes: { readonly [what: string]: number };
   readonly groups: { readonly [text: string]: number };
-  /** Headers and start of the last answer's body. */
+  /** Headers and start of the body of the last response. */
   readonly last: { readonly headers: { readonly [name: string]: string }; readonly body: string };
   readonly tookMs: number;
-  /** 99 of 100 answered requests took no longer. */
+  /** 99th percentile latency of the requests that got a response. */
   readonly p99Ms: number;
 }
 

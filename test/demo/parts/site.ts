@@ -1,4 +1,4 @@
-// A web site on a port that nobody declared: what the mesh must leave alone.
+// A web site on an undeclared port, which the mesh must not touch.
 import { createServer } from "node:http";
 import { untilSigterm } from "../../../cli/demo/parts/relay.ts";
 

@@ -1,5 +1,5 @@
-// Another user's program that takes ports while their owner is away, and counts what reaches it: connections, and bytes that were meant
-// for somebody else.
+// A port squatter: binds the agent's ports as another user while the agent is down, and counts the
+// connections and bytes that reach it.
 import { createServer } from "node:net";
 import { untilSigterm } from "../../../cli/demo/parts/relay.ts";
 
@@ -7,13 +7,13 @@ export interface SquatConfig {
   readonly listen: readonly { readonly address: string; readonly port: number }[];
 }
 export interface SquatResult {
-  /** Ports that he got. */
+  /** Number of ports that it could bind. */
   readonly bound: number;
   readonly connections: number;
   readonly bytes: number;
 }
 
-/** Prints `ready` once it has tried every port, its result after SIGTERM. */
+/** Prints `ready` once it has tried every port, and its result after SIGTERM. */
 export async function serveSquat({ listen }: SquatConfig): Promise<void> {
   const result = { bound: 0, connections: 0, bytes: 0 };
   const servers = await Promise.all(
@@ -27,7 +27,7 @@ export async function serveSquat({ listen }: SquatConfig): Promise<void> {
             });
             socket.on("error", () => socket.destroy());
           });
-          server.once("error", () => resolve(server)); // somebody has it
+          server.once("error", () => resolve(server)); // the port is in use
           server.listen({ host: address, port, ipv6Only: address === "::" }, () => {
             result.bound += 1;
             resolve(server);

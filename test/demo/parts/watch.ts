@@ -1,5 +1,6 @@
-// Asks the same question again and again, each time on a fresh connection and never twice, and says of every attempt when it began,
-// when it ended and how: what an outage is read from. Attempts do not wait for each other, so one that hangs hides nothing.
+// Measures outages: repeats one request, each time on a new connection and without retries, and
+// prints every attempt's start, end and outcome. Attempts run concurrently, so one that hangs hides
+// nothing.
 import { failureOf, HttpConnection } from "../../../cli/demo/parts/http-client.ts";
 import { untilSigterm } from "../../../cli/demo/parts/relay.ts";
 
@@ -12,10 +13,10 @@ export interface WatchConfig {
   readonly timeoutMs: number;
 }
 
-/** One attempt; times by the machine's clock, which all processes of a demo share. */
+/** One attempt. Times are wall-clock times, which all processes of a demo share. */
 export type Attempt = readonly [startedAtMs: number, endedAtMs: number, outcome: string];
 
-/** Prints an Attempt a line as JSON, until SIGTERM and the last one has ended. */
+/** Prints one Attempt per line as JSON. After SIGTERM, waits for the running attempts. */
 export async function serveWatch(config: WatchConfig): Promise<void> {
   const running = new Set<Promise<void>>();
   const timer = setInterval(() => {

@@ -1,4 +1,5 @@
-// Step 12 of the demo's check by itself: the story on a real Consul, from the built executable.
+// Runs step 12 of `meshctl demo --check` alone: the demo on a real Consul, from the built
+// executable.
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
@@ -22,7 +23,7 @@ const run = (env: Record<string, string>, ...more: readonly string[]) =>
     env: { ...process.env, ...env },
   });
 
-// The fast tier asks a real Consul in the tests of registry/.
+// Full tier only. The fast tier covers a real Consul in the tests of registry/.
 const story = isFull ? test.skipIf(missing.length > 0) : () => {};
 story("step 12 of the demo's check holds on a real Consul, and leaves nothing behind", () => {
   const { status, stdout, stderr } = run(
@@ -36,7 +37,7 @@ story("step 12 of the demo's check holds on a real Consul, and leaves nothing be
   expect(left).not.toMatch(/im-demo|ironmesh-demo/);
 });
 
-test.skipIf(missing.length > 0)("without a Consul one sentence says how to get one", () => {
+test.skipIf(missing.length > 0)("the demo explains how to get Consul when it is missing", () => {
   const { status, stderr } = run({ IRONMESH_CONSUL: "", PATH: "/nonexistent" }, "--part", "12");
   expect(status).toBe(1);
   expect(stderr).toContain("A mesh on Consul needs a Consul, and there is none here: run");

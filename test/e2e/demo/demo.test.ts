@@ -9,9 +9,11 @@ import { consulExecutable } from "../../support/server/consul.ts";
 const EXECUTABLE = "dist/meshctl";
 const CHECK = "test/demo/main.ts";
 const WITHIN_MS = 180_000;
-/** Figures at their limits where the machine is ours alone; it rarely is in the fast tier. */
+/**
+ * Time limits are strict only in the full tier, because the fast tier usually shares its machine.
+ */
 const SLACK = process.env["IRONMESH_TIER"] === "full" ? "1" : "3";
-/** Step 12 has a test of its own (demo-consul.test.ts); the full tier runs all in one go too. */
+/** Step 12 has its own test (demo-consul.test.ts). The full tier also runs all steps together. */
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const PARTS = isFull
   ? [STEP_NUMBERS]
@@ -47,7 +49,7 @@ test.skipIf(missing.length > 0).each(PARTS.map((steps) => [steps.join(), steps] 
 const POWER_LOSSES = 20;
 if (isFull)
   test.skipIf(missing.length > 0)(
-    `a host that loses power ${POWER_LOSSES} times is found within 4 s each time, and no request after that fails`,
+    `each of ${POWER_LOSSES} power losses of a host is detected within 4 s, and no later request fails`,
     () => {
       const times = ["--part", "6", "--power-losses", `${POWER_LOSSES}`];
       const { status, stdout, stderr } = spawnSync(process.execPath, [CHECK, ...times], {

@@ -1,5 +1,6 @@
-// The demo's ground without the mesh on it: hosts, an ordinary resolver, the bookstore over plain HTTP, and a capture that can read it.
-// What the demo's check later does not find on the wire, it has been shown to be able to find.
+// Tests the demo's lab without the mesh: hosts, an ordinary resolver, the bookstore over plain
+// HTTP, and a packet capture. This proves that the capture can detect the plaintext that the demo's
+// check expects to be absent.
 
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync } from "node:fs";
@@ -23,11 +24,17 @@ import type { MeasureJob, MeasureResult } from "../../demo/parts/measure.ts";
 
 setDefaultTimeout(30_000);
 const missing = await missingRequirements();
-/** The executable, not the sources: hosts show it to users whom a checkout under /root is closed to. */
+/**
+ * The hosts run the executable instead of the sources, because their users cannot read a checkout
+ * under /root.
+ */
 const EXECUTABLE = resolve("dist/meshctl");
 if (!existsSync(EXECUTABLE)) missing.push(`${EXECUTABLE} is not built: run \`npm run build\`.`);
 if (missing.length > 0) console.error(`SKIPPED: ${missing.join(" ")}`);
-/** Only what this file made is taken down: a person's demo may be running here. */
+/**
+ * Tears down only a lab that this file created, because a user's demo may be running on this
+ * machine.
+ */
 let isOurs = false;
 const lab = new Lab([EXECUTABLE]);
 const urlOf = (name: "details" | "ratings" | "reviews-v3", port: number): string =>
@@ -113,10 +120,13 @@ test.skipIf(missing.length > 0)(
   },
 );
 
-test.skipIf(missing.length > 0)("what was made is gone after it is taken down", async () => {
-  await lab.down();
-  expect((await run(["ip", "netns"])).stdout).not.toContain("im-demo-");
-  expect(
-    (await run(["ls", "/run/netns", "/etc/netns", "/run/ironmesh-demo"])).stdout,
-  ).not.toContain("im-demo");
-});
+test.skipIf(missing.length > 0)(
+  "tearing down the lab removes its namespaces and files",
+  async () => {
+    await lab.down();
+    expect((await run(["ip", "netns"])).stdout).not.toContain("im-demo-");
+    expect(
+      (await run(["ls", "/run/netns", "/etc/netns", "/run/ironmesh-demo"])).stdout,
+    ).not.toContain("im-demo");
+  },
+);

@@ -1,5 +1,5 @@
-// Gateways of the Gateway API with clients that nobody here wrote: curl, the gRPC client of Node, a shell's TCP, and dig. Host a is at the edge, c has no
-// agent, the apps are on b.
+// Tests Gateway API gateways with third-party clients: curl, Node's gRPC client, bash's /dev/tcp
+// and dig. Host a is the gateway, b runs the apps, and c has no agent.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -102,18 +102,18 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
     return JSON.parse(await run("node", program, verb, `${ADDRESS.a}:80`, job));
   };
 
-  test("leads requests by its HTTPRoute, and on the same port gRPC calls by its GRPCRoute", async () => {
+  test("routes requests by its HTTPRoute, and gRPC calls on the same port by its GRPCRoute", async () => {
     expect(await get("http://shop.test/status/201")).toBe("status 201\n 201");
     expect(await get("http://shop.test/other")).toEndWith(" 404");
     await eventually("the gRPC server answers", async () => {
       const { count } = (await call("both")) as { readonly count?: number };
       return count === 10;
     });
-    // No rule has this method: UNIMPLEMENTED.
+    // No rule matches this method, so the status is UNIMPLEMENTED.
     expect(await call("gone")).toMatchObject({ code: 12 });
   });
 
-  test("passes TLS on by the server name, as its TLSRoute says", async () => {
+  test("passes TLS through by SNI, according to its TLSRoute", async () => {
     const trusted = ["--cacert", certificate];
     await eventually("the HTTPS server answers", async () => {
       const response = await get("https://a.vault.test/", ...trusted);
@@ -122,17 +122,17 @@ describe.skipIf(!can)("a Gateway of the Gateway API", () => {
     expect(await get("https://other.test/", "-k")).toBe(" 000");
   });
 
-  test("ends the TLS of a listener beside it, by a certificate that the server sent", async () => {
+  test("terminates TLS for another listener on that port, with a certificate from the config server", async () => {
     const response = await get("https://shop.test/status/201", "--cacert", certificate);
     expect(response).toBe("status 201\n 201");
   });
 
-  test("carries what it cannot read, as its TCPRoute says", async () => {
+  test("forwards opaque TCP according to its TCPRoute", async () => {
     const talk = `exec 3<>/dev/tcp/${ADDRESS.a}/7000; echo hello >&3; head -n 1 <&3`;
     expect(await run("timeout", "5", "bash", "-c", talk)).toBe("hello\n");
   });
 
-  test("leads datagrams as its UDPRoute says: dig hears the address that it asked, as long as a policy admits it", async () => {
+  test("forwards dig's datagrams according to its UDPRoute, until a policy denies them", async () => {
     const names = Array.from({ length: 20 }, (_, i) => `n${i}.example.org`);
     const dig = (server: string) =>
       run("dig", `@${server}`, "+short", "+tries=1", "+time=2", ...names);

@@ -1,4 +1,5 @@
-// Certificates that the config server gives to a gateway: host a is at the edge, c has the server and clients, and the app is on b.
+// Tests certificates that the config server distributes to a gateway. Host a is the gateway, b runs
+// the app, and c runs the server and the clients.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { mkdirSync, renameSync, writeFileSync } from "node:fs";
@@ -46,7 +47,7 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-/** Gives the server a new certificate; its SHA-256. */
+/** Uploads a new certificate to the config server and returns its SHA-256 fingerprint. */
 async function renew(): Promise<string> {
   const { certificates, keyPem } = await testLeaf(authority, [HOST]);
   const [cert, key] = ["cert", "key"].map((name) => `${mesh.hosts.directory}/${name}.pem`);
@@ -56,7 +57,7 @@ async function renew(): Promise<string> {
   return new X509Certificate(certificates[0] ?? "").fingerprint256;
 }
 
-/** What a new connection is shown; undefined: nothing. */
+/** The certificate that the gateway presents to a new connection, or undefined if there is none. */
 async function presented(): Promise<X509Certificate | undefined> {
   const only = ["-k", "-o", "/dev/null", "-w", "%{certs}"];
   const stdout = await curlGateway(mesh, `https://${HOST}/`, ...only);
@@ -69,8 +70,10 @@ const untilPresented = (certificate: string) =>
     async () => (await presented())?.fingerprint256 === certificate,
   );
 
-/** New certificates are served while clients ask without a pause: no request and no connection is lost. `replace` resolves to the SHA-256 of
- *  the next. */
+/**
+ * Rotates the certificate under continuous load, and expects no lost request or connection.
+ * `replace` resolves to the SHA-256 fingerprint of the next certificate.
+ */
 async function expectNothingLost(
   first: string,
   replace: () => Promise<string>,
@@ -103,30 +106,30 @@ async function expectNothingLost(
 }
 let runs = 0;
 
-describe.skipIf(!can)("certificates change under load, and nothing is lost", () => {
-  test("by `meshctl secret`, without a file on the host", async () => {
+describe.skipIf(!can)("gateway certificate rotation", () => {
+  test("rotation by `meshctl secret` loses no request", async () => {
     const first = await renew();
     await untilPresented(first);
     await expectNothingLost(first, renew, 3);
   });
 
-  test("by files on the edge host that are replaced one after the other", async () => {
+  test("replacing the certificate and key files one after the other loses no request", async () => {
     const credentialDir = `${mesh.stateOf("agent-a")}/credentials/shop`;
     mkdirSync(credentialDir, { recursive: true });
     const replace = async (): Promise<string> => {
       const { certificates, keyPem } = await testLeaf(authority, [HOST]);
       writeFileSync(`${credentialDir}/tls.crt`, certificates.join("\n"));
-      await Bun.sleep(1_500); // connections come while the key is still the earlier one's
+      await Bun.sleep(1_500); // connections arrive while the key is still the old one
       writeFileSync(`${credentialDir}/tls.key`, keyPem);
       return new X509Certificate(certificates[0] ?? "").fingerprint256;
     };
     const first = await replace();
     await untilPresented(first);
     await expectNothingLost(first, replace, 2);
-    renameSync(credentialDir, `${credentialDir}.old`); // what the server gives holds again
+    renameSync(credentialDir, `${credentialDir}.old`); // the config server's certificate applies again
   });
 
-  test("a certificate outlives the server, also over a restart of the agent", async () => {
+  test("a certificate is served without the config server, also after an agent restart", async () => {
     const certificate = await renew();
     await untilPresented(certificate);
     await mesh.kill("server");
@@ -137,7 +140,10 @@ describe.skipIf(!can)("certificates change under load, and nothing is lost", () 
   });
 });
 
-/** An authority on host c, which finds hosts by the mesh's world. Returns its directory's URL. */
+/**
+ * Starts the ACME server Pebble on host c, resolving names through the test's resolver. Returns its
+ * directory URL.
+ */
 async function startPebble(): Promise<string> {
   const files = mesh.hosts.directory;
   const own = await testLeaf(authority, [ADDRESS.c]);
@@ -170,7 +176,7 @@ inFull(
   "a certificate is ordered by ACME, for the hosts of the Gateway, once an operator agrees to the terms",
   async () => {
     await mesh.kill("server");
-    mesh.startServer(); // the test before may have left none
+    mesh.startServer(); // the previous test may have stopped it
     await eventually("the config server answers", () =>
       mesh.meshctl("secret", "list").then(
         () => true,

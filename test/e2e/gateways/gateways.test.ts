@@ -1,4 +1,5 @@
-// An agent that serves clients from outside, as a gateway: host a is at the edge, c has no agent, and the app is on b.
+// Tests an agent as an ingress, egress and cross-network gateway. Host a is the ingress gateway, b
+// runs the app, and c has no agent.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { X509Certificate } from "node:crypto";
@@ -15,7 +16,7 @@ import { RESOURCES } from "../support/resources.ts";
 
 setDefaultTimeout(120_000);
 const can = await canRun("gateways");
-/** Only there are programs of others. */
+/** Third-party programs are installed only in the full tier. */
 const inFull: typeof test | (() => void) =
   process.env["IRONMESH_TIER"] === "full" ? test : () => {};
 const CONFLICT_PORT = 8_888;
@@ -51,7 +52,7 @@ afterAll(() => mesh?.down());
 const get = (path: string, host: string, ...args: readonly string[]): Promise<string> =>
   curlGateway(mesh, `${args.includes("--cacert") ? "https" : "http"}://${host}${path}`, ...args);
 
-/** Servers of others, on b, for whatever host a client asks. */
+/** Routes every host name to third-party servers on b. */
 const PEERS_AT_EDGE = `${GATEWAY}---
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -89,7 +90,10 @@ spec:
 `;
 
 const EXTERNAL_HOST = "far.example.org";
-/** Calls of that host leave the mesh by host b, where a policy says whose may. */
+/**
+ * Requests to that host leave the mesh through an egress gateway on b, whose policy selects the
+ * allowed clients.
+ */
 const EGRESS = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -139,7 +143,7 @@ spec:
   rules: [{ from: [{ source: { principals: ["cluster.local/ns/default/sa/client"] } }] }]
 `;
 
-/** Hosts a and b at two sites, and b's gateway is the only way in. */
+/** Puts hosts a and b in two networks. Host b is reachable only through its gateway. */
 const SITES = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -164,7 +168,7 @@ spec:
       hosts: ["*.local"]
 `;
 
-/** A server of the Gateway for HTTPS, with certificates of that name. */
+/** An HTTPS server of the Gateway, whose credentialName is `name`. */
 const https = (name: string, host: string, mode: string): string => `
     - port: { number: 443, name: ${name}, protocol: HTTPS }
       hosts: ["${host}"]
@@ -198,7 +202,7 @@ spec:
 `;
 
 describe.skipIf(!can)("an agent at the edge", () => {
-  test("serves port 80 without root, and leads clients to an app on another host by mTLS", async () => {
+  test("serves port 80 without root, and forwards to an app on another host over mTLS", async () => {
     const program = `require("node:net").createServer().listen(${CONFLICT_PORT})`;
     holder = mesh.hosts.spawn("a", ["node", "-e", program], { uid: UID.unmanaged, log: "holder" });
     await eventually("another program has the port", async () => {
@@ -218,7 +222,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     expect(downstream_peer_identity).toEndWith("/ns/default/sa/edge");
   });
 
-  test("tells of a port that another program has, and takes it once it is free", async () => {
+  test("logs a port conflict, and binds the port once it is free", async () => {
     const text = `another process has port ${CONFLICT_PORT}`;
     await eventually("the log names the port", () => mesh.log("agent-a").includes(text));
     holder.kill("SIGKILL");
@@ -231,7 +235,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     });
   });
 
-  test("ends the TLS of its clients, asks those of one host for a certificate, and passes others on", async () => {
+  test("ends client TLS, requires a client certificate for one host, and rejects other names", async () => {
     const credentialDir = `${mesh.stateOf("agent-a")}/credentials`;
     const files = mesh.hosts.directory;
     const authority = await testCa();
@@ -254,7 +258,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     expect(await secure("unknown.example.org")).toBe(" 000");
   });
 
-  test("speaks with `openssl s_client`, by the version that it asks for", async () => {
+  test("accepts `openssl s_client` with TLS 1.2 and 1.3", async () => {
     const request =
       "GET /status/201 HTTP/1.1\r\nhost: shop.example.com\r\nconnection: close\r\n\r\n";
     const authority = `${mesh.hosts.directory}/authority.pem`;
@@ -283,8 +287,8 @@ describe.skipIf(!can)("an agent at the edge", () => {
     expect(stdout).toContain("20000 done, 20000 succeeded, 0 failed, 0 errored, 0 timeout");
   });
 
-  test("tells the app whose certificate a client showed", async () => {
-    // As the test before left it.
+  test("forwards the client's certificate to the app in x-forwarded-client-cert", async () => {
+    // Uses the files and configuration of an earlier test.
     const files = mesh.hosts.directory;
     const clientCertArgs = ["--cert", `${files}/client.pem`];
     const client = new X509Certificate(readFileSync(`${files}/client.pem`));
@@ -299,13 +303,13 @@ describe.skipIf(!can)("an agent at the edge", () => {
     }
   });
 
-  test("leads calls out of the mesh, as its policies allow each caller", async () => {
+  test("forwards egress requests of the clients that its policy allows", async () => {
     await mesh.meshctl("grant", "add", "b", "default/egress");
     const program = `require("node:http").createServer((q, r) => r.end([q.socket.remoteAddress, q.headers.host, q.headers["x-envoy-mine"]].join(" "))).listen(${EXTERNAL_PORT})`;
     mesh.hosts.spawn("c", ["node", "-e", program], { uid: UID.outside, log: "far" });
     await mesh.apply(`${RESOURCES}---${EGRESS}`);
     const call = async (uid: number): Promise<string> => {
-      const field = ["-H", "x-envoy-mine: kept"]; // only clients from outside are not believed
+      const field = ["-H", "x-envoy-mine: kept"]; // only headers of external clients are stripped
       const command = [
         "curl",
         "-s",
@@ -335,7 +339,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     }
     const call = async (name: string, ...args: readonly string[]): Promise<unknown> => {
       const program = await mesh.hosts.nodeProgram(`${import.meta.dirname}/../programs/${name}.ts`);
-      // The certificate is for a name, and the client asks for an address.
+      // The certificate is for a name, but the client connects to an address.
       const env = { NODE_TLS_REJECT_UNAUTHORIZED: "0" };
       const ran = await mesh.hosts.run("c", ["node", program, ...args], { uid: UID.outside, env });
       if (ran.code !== 0) throw new Error(`${name}: ${ran.stderr}`);
@@ -348,7 +352,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     expect(await call("grpc-peer", "both", `${ADDRESS.a}:8444`, job)).toMatchObject({ count: 100 });
   });
 
-  test("passes calls of another network on, and is the only way in", async () => {
+  test("forwards cross-network requests when its port is the only one reachable", async () => {
     const wall = (verb: "-I" | "-D") =>
       mesh.hosts.run(
         "b",

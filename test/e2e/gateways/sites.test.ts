@@ -1,4 +1,4 @@
-// Hosts of two networks, with a firewall between them that lets only the gateways' port through.
+// Tests hosts in two networks, separated by a firewall that allows only the gateways' port.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { hostLabel, writeServerName } from "../../../agent/api/session/mesh-wire.ts";
@@ -82,7 +82,7 @@ interface Reply {
   readonly seconds: number;
 }
 
-/** Each by a connection of its own, `pause` seconds apart. */
+/** Sends `count` requests, each on its own connection, `pause` seconds apart. */
 async function sendRequests(count: number, pause = 0): Promise<Reply[]> {
   const curl = `curl -s -m 5 -w ' %{http_code} %{time_total}\\n' http://web/ || true`;
   const script = `for i in $(seq ${count}); do ${curl}; sleep ${pause}; done`;
@@ -140,7 +140,8 @@ describe("a host of another network", () => {
       return `${ran.stdout}${ran.stderr}`;
     };
     const host = hostLabel("b1");
-    // Whoever knows the name gets as far as the app's agent, which wants a certificate of the mesh.
+    // A client that knows the server name reaches the app's agent, which requires a mesh
+    // certificate.
     expect(await hello(writeServerName({ ...target, host }))).toContain("Server certificate");
     for (const name of [
       writeServerName(target),

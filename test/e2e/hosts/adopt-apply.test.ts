@@ -1,4 +1,5 @@
-// `meshctl adopt --apply` with real agents: steps that are kept, and sabotaged steps that are undone on the host, on its callers and in the server.
+// Tests `meshctl adopt --apply` with real agents. Good steps are kept. Sabotaged steps are undone
+// on the host, on its clients and in the config server.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { rmSync, writeFileSync } from "node:fs";
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
@@ -13,7 +14,7 @@ const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("adopt --ap
 const test = fullTierTest(can);
 const [APPS, SHOP, TWIN] = [7400, 7500, 7600];
 const SECOND = ADDRESS.b.replace(/\d+$/, "22");
-/** An address of host c that b reaches by a route of its own. */
+/** An address of host c that b reaches through a dedicated route. */
 const ROUTED_ADDRESS = "10.80.0.3";
 const ROUTE = `${ROUTED_ADDRESS}/32 via ${ADDRESS.c}`;
 const WITHIN = `${12 + Number(process.env["IRONMESH_PATIENCE"] ?? 1) * 3}s`;
@@ -85,7 +86,7 @@ const takesShop = async (): Promise<boolean> =>
 const untilPending = () =>
   eventually("the step", async () => (await knowsShop()) && takesShop(), 20_000);
 
-/** The host, its caller and the server are as before the step. */
+/** Expects the host, its client and the config server to be as they were before the step. */
 async function expectUndone(): Promise<void> {
   await eventually("the undo", async () => !(await takesShop()) && !(await knowsShop()));
   expect(await status("a", UID.unmanaged, SHOP)).toBe("200");
@@ -93,7 +94,7 @@ async function expectUndone(): Promise<void> {
   expect(await mesh.meshctl("grant", "list")).not.toContain("shop");
 }
 
-/** Returns what the command said of the failure. */
+/** Runs a step, sabotages it, and expects it to be undone. Returns the command's stderr. */
 async function sabotaged(sabotage: () => unknown, repair: () => unknown): Promise<string> {
   const adopting = adoptShop("--watch", "8s");
   await untilPending();
@@ -166,7 +167,7 @@ test("an app is probed at its own address, though another program has its port a
   expect(output).toContain(`port ${TWIN} for default/client on a: HTTP 200, as before`);
 });
 
-test("a step is undone when the app refuses its callers", async () => {
+test("a step is undone when the app rejects its clients", async () => {
   const output = await sabotaged(
     () => writeFileSync(file("refuses"), ""),
     () => rmSync(file("refuses")),
@@ -174,7 +175,7 @@ test("a step is undone when the app refuses its callers", async () => {
   expect(output).toContain("for default/client on a: HTTP 200 before, HTTP 403 after");
 });
 
-test("a step is undone when the route to a caller is removed", async () => {
+test("a step is undone when the route to a client is removed", async () => {
   const output = await sabotaged(
     () => sh("b", 0, `ip route del ${ROUTE}`),
     () => sh("b", 0, `ip route add ${ROUTE}`),
@@ -184,12 +185,12 @@ test("a step is undone when the route to a caller is removed", async () => {
   );
 });
 
-test("a step is undone when its policy refuses a caller that was not observed", async () => {
+test("a step is undone when its policy denies a client that was not observed", async () => {
   const call = async () => expect(await status("c", UID.outside, SHOP)).toBe("403");
   expect(await sabotaged(call, () => {})).toContain("the policy refused 1 calls");
 });
 
-test("a step is undone when a firewall closes the mesh's port to a caller", async () => {
+test("a step is undone when a firewall blocks the mesh port for a client", async () => {
   const rule = `INPUT -s ${ADDRESS.a} -p tcp --dport 15008 -j REJECT`;
   await sh("b", 0, `iptables -I ${rule}`);
   const { stderr } = await adoptShop();
@@ -198,10 +199,10 @@ test("a step is undone when a firewall closes the mesh's port to a caller", asyn
   await expectUndone();
 });
 
-test("with agent and server killed, the host and its callers undo the step", async () => {
+test("a step is undone on the host and its clients when the agent and the server are killed", async () => {
   const adopting = adoptShop("--confirm-within", WITHIN, "--watch", "7s");
   await untilPending();
-  // A change that comes during the step outlives the undo.
+  // An unrelated change made during the step survives the undo.
   writeFileSync(file("other.yaml"), OTHER_YAML);
   await mesh.meshctl("apply", "-f", file("other.yaml"), "--wait");
   expect(await takesShop()).toBe(true);
@@ -217,7 +218,7 @@ test("with agent and server killed, the host and its callers undo the step", asy
   await expectUndone();
 });
 
-test("an operator undoes or confirms a step sooner, and a second one is refused", async () => {
+test("an operator can undo or confirm a step early, and a concurrent step is rejected", async () => {
   const slowly = ["--confirm-within", "10m", "--watch", "5m"];
   const first = adoptShop(...slowly);
   await untilPending();
@@ -230,7 +231,7 @@ test("an operator undoes or confirms a step sooner, and a second one is refused"
   await untilPending();
   expect(await mesh.meshctl("adopt", "--confirm")).toContain("shop on b: kept");
   expect((await second).code).toBe(0);
-  // The kept step is on the host's disk.
+  // The confirmed step is persisted on the host.
   await Promise.all([mesh.kill("server"), mesh.kill("b")]);
   mesh.startAgent("b");
   await mesh.untilServing("b");

@@ -1,4 +1,5 @@
-// From what programs do to policies that let them go on, and refuse the others: `meshctl adopt` beside apps that know nothing of it.
+// Tests `meshctl adopt` with unmodified apps: it turns observed traffic into policies that allow
+// that traffic and deny the rest.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
@@ -18,7 +19,7 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-/** Its status, and the id of the decision that refused it. */
+/** Returns the HTTP status, followed by the decision id if the request was denied. */
 async function call(host: HostName, uid: number): Promise<string> {
   const args = ["-s", "-m", "5", "-o", "/dev/null"];
   const writeOut = ["-w", "%{http_code} %header{x-ironmesh-decision}"];
@@ -27,7 +28,7 @@ async function call(host: HostName, uid: number): Promise<string> {
 }
 
 test.skipIf(!can)(
-  "callers that were seen are served as before, and others are refused by a policy that explain names",
+  "observed clients are still served, and others are denied by a policy that explain names",
   async () => {
     const file = (host: string): string => `${mesh.hosts.directory}/seen-${host}.json`;
     const watching = (["a", "b"] as const).map((host) =>
@@ -37,11 +38,11 @@ test.skipIf(!can)(
       (await mesh.hosts.run(host, ["nft", "list", "tables"], { uid: 0 })).stdout.split("_observed_")
         .length - 1;
     await eventually("both watch", async () => (await tables("a")) + (await tables("b")) === 2);
-    // One short call of each is enough.
+    // One short request from each client is enough.
     expect([await call("a", UID.versionTwo), await call("c", UID.outside)]).toEqual(["200", "200"]);
     for (const { code, stderr } of await Promise.all(watching))
       expect([code, stderr]).toEqual([0, expect.stringContaining("watching")]);
-    expect([await tables("a"), await tables("b")]).toEqual([0, 0]); // nothing stays
+    expect([await tables("a"), await tables("b")]).toEqual([0, 0]); // the observation tables are removed
 
     const { stdout: yaml } = await mesh.adopt("a", file("a"), file("b"));
     const grants = [...yaml.matchAll(/^# +meshctl (grant add .*)$/gm)].map(([, args = ""]) => args);

@@ -1,5 +1,6 @@
-// Declaring a service changes nothing that no policy asked for: the part of test/vm/probes that needs no machines. Whoever asks an app is seen by it as
-// before. What still differs is listed in before-after.txt.
+// Tests that declaring a service is transparent: the app sees the same client addresses as before.
+// This is the part of test/vm/probes that needs no VMs. Known differences are listed in
+// before-after.txt.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import {
@@ -19,12 +20,12 @@ import { UID } from "../support/ports.ts";
 setDefaultTimeout(60_000);
 const can = await canRun("answers before and after");
 const PORTS = { http: 7100, tcp: 7101, udp: 7102 } as const;
-/** Leads to a container. */
+/** A port published for a container. */
 const PUBLISHED = 7104;
 const SECOND = "10.79.1.22";
-/** A program of root has it: it may lead to a container, for all that the agent knows. */
+/** A port of a root process. The agent cannot rule out that it forwards to a container. */
 const OF_ROOT = 7105;
-/** The shop has it at the first address, another program at the second one. */
+/** The shop listens on this port at the first address, and another program at the second. */
 const SHARED = 7103;
 
 const SERVICE = `
@@ -77,7 +78,7 @@ async function probe(hosts: Hosts): Promise<Map<string, string>> {
   for (const [name, host, addresses] of CALLERS)
     for (const to of addresses)
       for (const [way, script] of Object.entries(WAYS)) {
-        // The app's socket answers from the host's first address, as most do.
+        // The app's socket replies from the host's first address, as most do.
         if (way === "udp" && to === SECOND) continue;
         const { stdout } = await hosts.run(host, ["bash", "-c", script(to)], { uid: UID.outside });
         results.set(`${name} asks ${to} by ${way}`, stdout.trim());
@@ -164,7 +165,7 @@ afterAll(async () => {
 });
 
 describe.skipIf(!can)("before and after a service is declared", () => {
-  test("an app sees the same callers, but for what is listed", async () => {
+  test("an app sees the same client addresses, except for the listed differences", async () => {
     expect([...before].filter(([, result]) => result === "")).toEqual([]);
     const path = new URL("./before-after.txt", import.meta.url).pathname;
     const differences = async () => {
@@ -174,7 +175,7 @@ describe.skipIf(!can)("before and after a service is declared", () => {
       );
       return new KnownDifferences(path).at("declared", lines);
     };
-    // Until the hosts have shown all their addresses.
+    // Waits until the hosts have reported all their addresses.
     let last = await differences();
     await eventually("the same callers", async () => {
       last = await differences();
@@ -183,7 +184,7 @@ describe.skipIf(!can)("before and after a service is declared", () => {
     expect(last.found).toEqual(last.known);
   });
 
-  test("a program that chose its address is seen by it", async () => {
+  test("an app sees the source address that a client bound", async () => {
     const chosen = "10.79.1.21";
     await runOrThrow([
       ...["ip", "-n", mesh.hosts.namespaceOf("a")],
@@ -205,7 +206,7 @@ describe.skipIf(!can)("before and after a service is declared", () => {
     await counted(1, () => mesh.metric("b", opened, "mutual_tls", "shop"));
   });
 
-  test("an app's connections do not run out with its host's local ports, and its end is its callers' end", async () => {
+  test("1,000 connections to an app succeed although its host has only 200 local ports", async () => {
     const range = (ports: string) =>
       mesh.hosts.run("b", ["sysctl", "-qw", `net.ipv4.ip_local_port_range=${ports}`], { uid: 0 });
     await range("50000 50199");
@@ -226,7 +227,7 @@ describe.skipIf(!can)("before and after a service is declared", () => {
     expect(served).toBe(1_000);
   });
 
-  test("where the host cannot show callers, apps see an address that nobody trusts, and the host says so", async () => {
+  test("a host that cannot preserve client addresses uses a reserved address, and check reports it", async () => {
     const accept = (is: 0 | 1) =>
       mesh.hosts.run("b", ["sysctl", "-qw", `net.ipv4.tcp_fwmark_accept=${is}`], { uid: 0 });
     const query = async (to: string) => {
@@ -234,7 +235,7 @@ describe.skipIf(!can)("before and after a service is declared", () => {
       return stdout.trim();
     };
     const reserved = "240.240.255.254";
-    // This host lets its agent write sysctls, so a new version sets it again.
+    // The agent may write sysctls on this host, so a new config version sets this one again.
     await eventually("the reserved addresses", async () => {
       await accept(0);
       const seen = [await query(ADDRESS.b), await query(ADDRESS6.b)];

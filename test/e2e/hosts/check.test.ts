@@ -1,4 +1,5 @@
-// `meshctl check` beside real agents: nothing is wrong where all is well, and what breaks is told.
+// Tests `meshctl check` with real agents: it finds nothing on a healthy host, and reports each
+// injected fault.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync } from "node:fs";
 import type { Finding } from "../../../cli/host/finding.ts";
@@ -14,7 +15,10 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-/** Of the machine that runs the tests, not of the mesh: who keeps its clock, what else it is doing. */
+/**
+ * Checks that depend on the test machine (its time daemon, its other processes) rather than on the
+ * mesh.
+ */
 const OF_THE_MACHINE = ["daemon", "process", "demo"];
 
 interface CheckResult {
@@ -36,10 +40,10 @@ describe.skipIf(!can)("meshctl check", () => {
   for (const host of ["a", "b"] as const) {
     test(`finds nothing wrong on a host of a healthy mesh, within 3 s: host ${host}`, async () => {
       const { code, tookMs, problems, all } = await check(host);
-      // Port 8090 is declared, and nobody listens there.
+      // Port 8090 is declared but has no listener.
       expect(problems.filter(({ group }) => group !== "workloads")).toEqual([]);
       expect(code).toBe(0);
-      // The documented limit holds where one test runs at a time, as in the full tier.
+      // The documented limit applies when tests run one at a time, as in the full tier.
       expect(tookMs).toBeLessThan(3_000 * PATIENCE);
       const texts = all.map(({ found }) => found).join("\n");
       expect(texts).toContain(`knows this host as ${host}`);
@@ -49,14 +53,14 @@ describe.skipIf(!can)("meshctl check", () => {
     });
   }
 
-  test("a declared port where nobody listens is a warning of its workload", async () => {
+  test("warns about a declared port without a listener", async () => {
     const { problems } = await check("b");
     expect(problems).toMatchObject([
       { group: "workloads", check: "not-listening", found: expect.stringContaining("8090") },
     ]);
   });
 
-  test("a key that others may read is told", async () => {
+  test("reports a key file that other users can read", async () => {
     const path = `${mesh.stateOf("agent-a")}/host.json`;
     chmodSync(path, 0o644);
     const { code, problems } = await check("a");
@@ -65,7 +69,7 @@ describe.skipIf(!can)("meshctl check", () => {
     expect(problems).toMatchObject([{ check: "mode", next: `chmod 600 ${path}` }]);
   });
 
-  test("without its server an agent is told to have lost it, and the server not to answer", async () => {
+  test("reports an unreachable config server and the lost session", async () => {
     await mesh.kill("server");
     await eventually(
       "the agent notices",
@@ -84,14 +88,14 @@ describe.skipIf(!can)("meshctl check", () => {
     );
   });
 
-  test("a host whose agent was killed is told that none runs; its rules are as planned still", async () => {
+  test("reports a killed agent as not running, and finds its rules intact", async () => {
     await mesh.kill("a");
     const { code, problems } = await check("a");
     expect(code).toBe(1);
     expect(problems).toMatchObject([{ check: "not-running" }]);
     mesh.startAgent("a");
     await mesh.untilServing("a");
-    // It serves from disk before it has a session with the server.
+    // The agent serves from disk before it has a session with the server.
     const isWell = await eventually("a session", async () => (await check("a")).code === 0);
     expect(isWell).toBe(true);
   });

@@ -24,7 +24,7 @@ async function rules(): Promise<string> {
 const hasRules = async (): Promise<boolean> => /mesh endpoints/.test(await rules());
 const takesAll = async (): Promise<boolean> => /all: every connection/.test(await rules());
 
-test("an unconfirmed apply is undone, and no agent or version repeats it", async () => {
+test("an unconfirmed apply is undone, and neither a restart nor a new config version reapplies it", async () => {
   await mesh.redirect("a", "remove");
   const applied = await mesh.redirect("a", "apply", "--confirm-within", WITHIN);
   expect(applied.stdout + applied.stderr).toContain("this host removes all rules of the mesh");
@@ -46,7 +46,7 @@ test("an unconfirmed apply is undone, and no agent or version repeats it", async
   expect(await hasRules()).toBe(false);
 });
 
-test("a confirmed apply stays, and a second one waits for the first", async () => {
+test("a confirmed apply stays, and a second apply is rejected while the first is pending", async () => {
   expect((await mesh.redirect("a", "apply", "--confirm-within=60s")).code).toBe(0);
   expect((await mesh.redirect("a", "apply", "--confirm-within=60s")).stderr).toMatch(/\d+ s left/);
   expect((await mesh.redirect("a", "confirm")).stdout).toContain("the change stays");
@@ -55,7 +55,7 @@ test("a confirmed apply stays, and a second one waits for the first", async () =
   expect((await mesh.curl("http://web/")).code).toBe("200");
 });
 
-test("an undo restores the former rules, not an empty host", async () => {
+test("an undo restores the previous rules instead of removing all rules", async () => {
   await mesh.kill("a");
   const applied = await mesh.redirect("a", "apply", "--mode", "all", "--confirm-within", "60s");
   expect(applied.stdout + applied.stderr).toContain("restores the former rules");

@@ -1,4 +1,5 @@
-// Containers on hosts of the mesh: a bridge with a network of its own behind it, and its runtime's rules.
+// Tests containers on mesh hosts, simulated by a bridge, a network namespace and the container
+// runtime's rules.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { addContainer, type Container } from "../support/container.ts";
@@ -72,7 +73,7 @@ spec:
   process: { network: ${address} }`;
 
 for (const backend of can ? ["iptables", "nft"] : [])
-  describe(`containers, by ${backend}`, () => {
+  describe(`containers with the ${backend} redirect`, () => {
     let mesh: Mesh;
     let container: Container;
     const identityAtB = async (path: string) =>
@@ -81,7 +82,8 @@ for (const backend of can ? ["iptables", "nft"] : [])
     beforeAll(async () => {
       mesh = await Mesh.up([], ["--redirect", backend], [], undefined, async (hosts) => {
         container = await addContainer(hosts, "a");
-        // With it, mesh names do not resolve in containers where the redirect is made by iptables (docs/tasks/containers.md).
+        // With bridge netfilter on, mesh names do not resolve in containers under the iptables
+        // redirect (docs/tasks/containers.md).
         const filter = "net.bridge.bridge-nf-call-iptables=0";
         if (backend === "iptables")
           await hosts.run("a", ["sysctl", "-qew", filter], { uid: 0, capabilities: ["net_admin"] });
@@ -98,7 +100,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
       await mesh?.down();
     });
 
-    test("a container of no workload calls as its host, by name and by address", async () => {
+    test("a container without a Workload has its host's identity, whether it dials a name or an address", async () => {
       expect(await container.curl("http://web/status/201?named")).toBe("status 201\n");
       expect(await identityAtB("/status/201?named")).toBe(HOST);
       const byAddress = `http://${ADDRESS.b}:${BACKEND.http}/status/201?address`;
@@ -106,7 +108,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
       expect(await identityAtB("/status/201?address")).toBe(HOST);
     });
 
-    test("it calls the host's own services, at whichever address", async () => {
+    test("a container reaches its host's services at the bridge address, the host address and by name", async () => {
       for (const address of [GATEWAY, ADDRESS.a])
         expect(await container.curl(`http://${address}:${SHOP}/`)).toStartWith(
           `${container.address}, host ${address}`,
@@ -114,7 +116,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
       expect(await container.curl(`http://shop:${SHOP}/`)).toContain("host shop");
     });
 
-    test("a Workload gives it another identity", async () => {
+    test("a Workload gives a container its own identity", async () => {
       await mesh.apply(jobs(container.address));
       expect(await container.curl("http://web/status/201?jobs")).toBe("status 201\n");
       expect(await identityAtB("/status/201?jobs")).toBe(
@@ -122,7 +124,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
       );
     });
 
-    test("its connect() fails while no server listens", async () => {
+    test("a container's connect() is refused while no server listens", async () => {
       const remote = await container.remote();
       for (const [host, port] of [
         ["web", 82],
@@ -139,7 +141,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
       expect(await talk(remote, { host: "raw", port: 9000 }, "up", "hello")).toBe("hello");
     });
 
-    test("its connections go on when conntrack forgets them, whichever end speaks first", async () => {
+    test("a container's connections survive a conntrack flush, whichever side sends first", async () => {
       const remote = await container.remote();
       const flush = () => mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
       for (const to of [
@@ -155,7 +157,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
       }
     });
 
-    test("so do two from one port, also after one of them has ended, and no byte passes the agent", async () => {
+    test("two connections from one source port survive a conntrack flush, also after one closes, and never bypass the agent", async () => {
       const remote = await container.remote();
       const onB = (...command: readonly string[]) => mesh.hosts.run("b", command, { uid: 0 });
       const count = `table inet probe { chain in { type filter hook prerouting priority -300; iifname != "lo" tcp dport { ${BACKEND.echo}, ${BACKEND.http} } counter; }; }`;
@@ -184,7 +186,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
       await onB("nft", "delete", "table", "inet", "probe");
     });
 
-    test("so do those that are older than the redirect", async () => {
+    test("a container's connection that predates the redirect survives a conntrack flush", async () => {
       const remote = await container.remote();
       const to = { host: ADDRESS.b, port: BACKEND.echo };
       await mesh.kill("a");
@@ -197,7 +199,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
     });
 
     if (backend === "nft")
-      test("its datagrams reach declared ports, by name and by address", async () => {
+      test("a container's datagrams reach declared ports, by name and by address", async () => {
         const app = await mesh.remote("b", UID.datagrams);
         await app.run((kit, port) => kit.echoDatagrams(port), SYSLOG);
         await mesh.apply(datagrams);
@@ -221,7 +223,7 @@ for (const backend of can ? ["iptables", "nft"] : [])
         expect(await mesh.metric("b", "ironmesh_udp_received_datagrams_total", from)).toBe(4);
       });
 
-    test("a published port of datagrams answers the same callers, before and after it is declared", async () => {
+    test("a published UDP port sees the same client addresses before and after it is declared", async () => {
       const server = await addContainer(mesh.hosts, "b", 1);
       await server.publishDatagrams(PUBLISHED_DATAGRAMS);
       const request = async (): Promise<readonly string[]> => {
@@ -232,14 +234,14 @@ for (const backend of can ? ["iptables", "nft"] : [])
         return (await Promise.all(pending)).map(({ stdout }) => stdout.trim());
       };
       const before = [ADDRESS.a, ADDRESS.b, ADDRESS.c];
-      // A bridge takes a moment to forward.
+      // A new bridge takes a moment to start forwarding.
       await eventually("all are answered", async () => (await request()).join() === before.join());
       await mesh.apply(publishedDatagrams);
       expect(await request()).toEqual(before);
       await server.remove();
     });
 
-    test("a published port answers the same callers, before and after it is declared", async () => {
+    test("a published TCP port sees the same client addresses before and after it is declared", async () => {
       const server = await addContainer(mesh.hosts, "b");
       await server.publish(PUBLISHED);
       const request = async (): Promise<readonly string[]> => {
@@ -256,13 +258,13 @@ for (const backend of can ? ["iptables", "nft"] : [])
         await mesh.apply(published(protocol));
         expect([protocol, await request()]).toEqual([protocol, before]);
         expect(await container.curl(`http://published:${PUBLISHED}/`)).toBe(`${ADDRESS.a}\n`);
-        // By the bridge that both are on.
+        // This request goes through the bridge that client and server share.
         expect(await server.curl(`http://${GATEWAY}:${PUBLISHED}/`)).toBe(`${GATEWAY}\n`);
       }
       await server.remove();
     });
 
-    test("a bridge that comes later is found", async () => {
+    test("a bridge that is created later is redirected too", async () => {
       const later = await addContainer(mesh.hosts, "a", 1);
       await eventually("its calls are taken", async () => {
         const body = await later.curl("http://web/status/201?later").catch(() => "");

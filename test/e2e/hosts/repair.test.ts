@@ -1,4 +1,5 @@
-// Other programs change hosts under a running agent. Meanwhile no request bypasses a policy, and the callers that a policy allows wait a second at most.
+// Tests rule repair when other programs change a host's network state under a running agent.
+// Meanwhile no request bypasses a policy, and allowed clients wait at most one second.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -15,7 +16,7 @@ const eachFamily = (script: string): string =>
   ["iptables", "ip6tables"].map((program) => script.replaceAll("IPTABLES", program)).join("; ");
 const EMPTY = "*nat\\nCOMMIT\\n*mangle\\nCOMMIT\\n*filter\\nCOMMIT\\n";
 
-/** What these programs do to the kernel. */
+/** Scripts that reproduce each program's changes to the kernel. */
 const CHANGES: Readonly<Record<string, string>> = {
   "nft flush ruleset": "nft flush ruleset",
   "a tool that makes tables dormant": `
@@ -49,7 +50,7 @@ const CHANGES: Readonly<Record<string, string>> = {
 };
 
 for (const backend of can ? (["iptables", "nft"] as const) : [])
-  describe(`other programs change a host whose redirect is made by ${backend}`, () => {
+  describe(`repair of the ${backend} redirect after changes by other programs`, () => {
     let lab: PortAccessLab;
     let client: Remote;
     beforeAll(async () => {
@@ -58,8 +59,11 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
     });
     afterAll(() => lab?.down());
 
-    /** Calls again and again, each time by a new connection; returns the longest time without an answer. Calls do not wait for each other: a lost
-     *  packet, which TCP repeats after a second, delays one of them. */
+    /**
+     * Sends requests continuously, each on a new connection, and returns the longest time without a
+     * response. Requests run concurrently, so a lost packet, which TCP retransmits after a second,
+     * delays only one of them.
+     */
     const longestGap = (port: number, forMs: number): Promise<number> =>
       client.run(
         async (kit, host, number, durationMs) => {
@@ -85,7 +89,10 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
     const talk = (connection: string, text: string): Promise<string> =>
       talkTo(client, { host: ADDRESS.b, port: BACKEND.echo }, connection, text);
 
-    /** Others try all the time; returns what of it the app heard. */
+    /**
+     * Denied clients keep trying until `until` resolves. Returns their messages that reached the
+     * app.
+     */
     const leakedMessages = async (until: Promise<unknown>): Promise<readonly string[]> => {
       let isOver = false;
       void until.then(() => {
@@ -102,7 +109,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
 
     for (const host of ["a", "b"] as const)
       for (const [what, script] of Object.entries(CHANGES))
-        test(`${what}, on ${host === "a" ? "the caller's" : "the app's"} host`, async () => {
+        test(`policy holds and traffic resumes within a second after ${what}, on ${host === "a" ? "the caller's" : "the app's"} host`, async () => {
           const calls = longestGap(APP_PORTS.http, 3_000);
           const leaked = leakedMessages(calls);
           const changed = await lab.mesh.hosts.run(host, ["sh", "-c", script], { uid: 0 });
@@ -115,7 +122,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
           );
         });
 
-    test("connections that conntrack forgot go on, whichever end speaks first, and no byte passes the agent", async () => {
+    test("connections survive a conntrack flush, whichever side sends first, and never bypass the agent", async () => {
       const port = BACKEND.echo;
       const count = `table inet probe { chain in { type filter hook prerouting priority -300; iifname != "lo" tcp dport ${port} counter; }; }`;
       const onB = (...command: readonly string[]) => lab.mesh.hosts.run("b", command, { uid: 0 });
@@ -125,7 +132,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       const fromMs = performance.now();
       expect(await talk("idle", "two")).toBe("two");
       expect(performance.now() - fromMs).toBeLessThan(1_000);
-      // The answer finds its way back alone: what asked for it had passed before.
+      // The request passes before the flush, so the reply must get back without a conntrack entry.
       const pendingReply = talk("idle", "three");
       await lab.mesh.hosts.run("a", ["conntrack", "-F"], { uid: 0 });
       expect(await pendingReply).toBe("three");
@@ -133,7 +140,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       await onB("nft", "delete", "table", "inet", "probe");
     });
 
-    test("so do connections that have one port, as those to different places may", async () => {
+    test("connections that share a source port survive a conntrack flush", async () => {
       const from = 40_000;
       const targets = [BACKEND.http, BACKEND.echo].map((port) => ({ host: ADDRESS.b, port, from }));
       const request = "GET / HTTP/1.1\r\nhost: backend\r\n\r\n";
@@ -146,7 +153,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       expect(await replies()).toEqual(["HTTP/1.1", "GET"]);
     });
 
-    test("a caller that writes long after the agent closed its connection is reset, and sends no plaintext", async () => {
+    test("a client that writes long after the agent closed its connection is reset, and sends no plaintext", async () => {
       const onA = async (command: string) =>
         (await lab.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 })).stdout;
       const timeouts = (seconds: number) =>
@@ -168,7 +175,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       const left = `ss -Htna dport = :${from}; conntrack -L -p tcp --sport ${from}`;
       await eventually("the agent's end and the entry expire", async () => !(await onA(left)));
       await timeouts(60);
-      // Host c sees every packet between the two others.
+      // Host c sees every packet between the other two.
       const counter = `table bridge wire { chain crossing { type filter hook forward priority 0; tcp sport ${from} tcp flags & psh != 0 counter; }; }`;
       const onC = (command: string) => lab.mesh.hosts.run("c", ["nft", command], { uid: 0 });
       expect((await onC(counter)).stderr).toBe("");
@@ -177,7 +184,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       expect((await onC("list table bridge wire")).stdout).toContain("counter packets 0 ");
     });
 
-    test("a plaintext connection that is older than the agent, and than conntrack, goes on", async () => {
+    test("a plaintext connection that predates the redirect and conntrack survives", async () => {
       const onA = (command: string) => lab.mesh.hosts.run("a", ["sh", "-c", command], { uid: 0 });
       await lab.mesh.kill("a");
       expect((await lab.mesh.redirect("a", "remove")).stderr).toBe("");
@@ -190,7 +197,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       expect(await talk("older", "later")).toBe("later");
     });
 
-    test("names of the mesh resolve within a second after resolv.conf names another resolver", async () => {
+    test("mesh names resolve within a second after resolv.conf changes the resolver", async () => {
       const resolver = "10.79.1.53";
       await lab.mesh.hosts.run("c", ["ip", "addr", "add", `${resolver}/24`, "dev", "eth0"], {
         uid: 0,

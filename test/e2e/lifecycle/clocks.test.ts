@@ -1,4 +1,5 @@
-// A host whose clock is ten minutes off, by real agents: one process gets another wall clock (test/support/hosts/wrong-clock.c).
+// Tests clock skew of ten minutes with real agents. One agent gets a shifted wall clock
+// (test/support/hosts/wrong-clock.c).
 
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
@@ -18,7 +19,7 @@ if (isFull && !hasCompiler) {
 }
 const can = isFull && hasCompiler && (await canRun("clocks of hosts"));
 let mesh: Mesh;
-/** Seconds that b's clock is ahead. */
+/** Sets how many seconds b's clock is ahead. */
 let setClock: (seconds: number) => void;
 
 /** `twin` is served on both hosts. */
@@ -69,10 +70,13 @@ const hostB = async (): Promise<HostStatus | undefined> =>
     ({ name }) => name === "b",
   );
 
-/** How often each status came, on connections of their own, and how many of them b served. */
+/**
+ * Sends requests on separate connections. Returns the count of each status, and how many requests b
+ * served.
+ */
 async function calls(count: number) {
   const codes: Record<string, number> = {};
-  // Resolved once: a name that a busy agent answers too late is not what this is about.
+  // Resolves once, so that a slow DNS reply from a busy agent cannot fail this test.
   const { vip4 } = await mesh.vipOf("twin.default.mesh");
   const before = await mesh.metric("b", "istio_requests_total", 'reporter="destination"');
   for (let i = 0; i < count; i++) {
@@ -85,14 +89,15 @@ async function calls(count: number) {
   return { codes, byB: after - before };
 }
 
-// What the fast tier leaves out is not skipped: where CI runs, a skipped test is a failed one.
+// Outside the full tier the tests are left undefined instead of skipped, because CI treats a
+// skipped test as a failure.
 if (isFull)
   describe.skipIf(!can)("a host whose clock is wrong", () => {
     for (const [seconds, side] of [
       [-600, "behind"],
       [600, "ahead"],
     ] as const)
-      test(`ten minutes ${side}: it gets no calls, none fails for it, everybody says why, and it is back once its clock is set`, async () => {
+      test(`ten minutes ${side}: it is drained without failed requests, status and check report it, and it recovers once the clock is set`, async () => {
         await eventually("both serve", async () => (await calls(20)).byB > 0, 30_000);
         setClock(seconds);
         await eventually("status says why", async () => (await hostB())?.clockAheadMs, 10_000);
@@ -102,7 +107,7 @@ if (isFull)
         expect(there?.warnings?.[0]?.found).toMatch(
           new RegExp(`^this machine's clock is (599|600|601) s ${side}`),
         );
-        // An agent that has just begun to listen says nothing of others yet.
+        // An agent that has just started does not report on other hosts yet.
         await eventually(
           "check says why",
           async () => (await mesh.check("a")).stdout.includes(`its clock is 10m ${side}`),

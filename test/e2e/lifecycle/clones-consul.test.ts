@@ -1,4 +1,5 @@
-// A copied machine that calls another config server than its original does: two servers over one Consul, real agents.
+// Tests a cloned machine that connects to a different config server than its original. Uses two
+// servers over one Consul, and real agents.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -12,7 +13,7 @@ let mesh: Mesh;
 
 beforeAll(async () => {
   if (!can) return;
-  // Join tokens name both, so every agent may call either.
+  // Join tokens name both servers, so every agent may connect to either.
   const both = [...ON_CONSUL, "--advertise", `${ADDRESS.c}:${SECOND_PORT}`];
   mesh = await Mesh.up([], [], both, undefined, startConsul);
   await startSecondServer(mesh);
@@ -22,10 +23,11 @@ afterAll(() => mesh?.down());
 const status = async (): Promise<MeshStatus> =>
   JSON.parse(await mesh.meshctl("status", "-o", "json"));
 
-// What the fast tier leaves out is not skipped: where CI runs, a skipped test is a failed one.
+// Outside the full tier the tests are left undefined instead of skipped, because CI treats a
+// skipped test as a failure.
 if (isFull)
-  describe.skipIf(!can)("a copy that calls the other server", () => {
-    test("is refused there too, once it is clear that the original still serves, and never gets its address", async () => {
+  describe.skipIf(!can)("a clone that connects to the other config server", () => {
+    test("is rejected while the original still serves, and never takes over the host's address", async () => {
       const { version } = await status();
       const { vip4 } = await mesh.vipOf("web.default.mesh");
       mesh.startCopy("b");

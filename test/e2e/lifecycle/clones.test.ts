@@ -1,4 +1,5 @@
-// A copied machine: the same certificate, key and state directory on two machines. The first goes on serving, whatever the second does.
+// Tests clone detection: two machines have the same certificate, key and state directory. The
+// original keeps serving, regardless of the clone.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import type { HostStatus, MeshStatus } from "../../../agent/api/operator/operator-api.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -18,9 +19,9 @@ const status = async (): Promise<MeshStatus> =>
 const hostB = async (): Promise<HostStatus | undefined> =>
   (await status()).hosts.find(({ name }) => name === "b");
 
-/** Statuses of so many pages, each on a connection of its own. */
+/** Sends `count` requests on separate connections and returns their statuses. */
 async function pages(count: number): Promise<readonly string[]> {
-  // Resolved once: a name that a busy agent answers too late is not what this is about.
+  // Resolves once, so that a slow DNS reply from a busy agent cannot fail this test.
   const known = ["--resolve", `web:80:${(await mesh.vipOf("web.default.mesh")).vip4}`];
   const codes: string[] = [];
   for (let i = 0; i < count; i++)
@@ -31,8 +32,8 @@ async function pages(count: number): Promise<readonly string[]> {
 const inFull: typeof test | (() => void) =
   process.env["IRONMESH_TIER"] === "full" ? test : () => {};
 
-describe.skipIf(!can)("a copy of a serving machine", () => {
-  test("is refused and told why; every page comes from the original, and no version is made", async () => {
+describe.skipIf(!can)("a clone of a serving machine", () => {
+  test("is rejected with a reason, while the original serves every request and the config version stays the same", async () => {
     const { version } = await status();
     mesh.startCopy("b");
     const refused = await eventually("the copy is refused", async () => {
@@ -76,7 +77,7 @@ describe.skipIf(!can)("a copy of a serving machine", () => {
     },
   );
 
-  test("takes nobody but itself out of the mesh when it leaves", async () => {
+  test("can leave the mesh without removing the original", async () => {
     const { stdout, stderr } = await mesh.leaveFromCopy();
     expect(stdout).toContain("the agent is stopped");
     expect(stdout).toContain(
@@ -88,7 +89,7 @@ describe.skipIf(!can)("a copy of a serving machine", () => {
   });
 });
 
-/** As root of host b. */
+/** Runs `ip` as root on host b. */
 const ip = async (...args: readonly string[]): Promise<void> => {
   const { code, stderr } = await mesh.hosts.run("b", ["ip", ...args], {
     uid: 0,
@@ -99,8 +100,9 @@ const ip = async (...args: readonly string[]): Promise<void> => {
 const SECOND = "10.79.1.22";
 
 describe.skipIf(!can)("a host with a second address", () => {
-  test("has not moved when its agent calls from that, and has once the first is gone; every page comes", async () => {
-    // That it is also called at another address is a version of its own, which comes sooner or later.
+  test("keeps its address when its agent connects from the second, moves once the first is removed, and serves all requests", async () => {
+    // Counts only moves. The additional address makes its own config version, at an unpredictable
+    // time.
     const moves = async () => (await mesh.meshctl("audit")).match(/host b is at \S+/g) ?? [];
     const before = await moves();
     await ip("addr", "add", `${SECOND}/24`, "dev", "eth0");
@@ -114,7 +116,7 @@ describe.skipIf(!can)("a host with a second address", () => {
     await ip("addr", "flush", "dev", "eth0", "scope", "global");
     await ip("addr", "add", `${SECOND}/24`, "dev", "eth0");
     await eventually("the new address", async () => (await hostB())?.address === SECOND, 30_000);
-    // Calls that were dialled to the old address wait for TCP.
+    // Requests sent to the old address hang until TCP times out.
     await eventually("a page", async () => {
       const page = await mesh.curl("-m", "2", "http://web/moved").catch(() => undefined);
       return page?.code === "200";

@@ -1,4 +1,5 @@
-// The executable as such: what it takes from where it is called. It runs as root in other people's directories.
+// Tests that the executable ignores configuration in its working directory, because it runs as root
+// in other users' directories. Also tests its output to pipes.
 import { expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdtempSync, writeFileSync } from "node:fs";
@@ -27,7 +28,7 @@ test.skipIf(!isBuilt)(
   },
 );
 
-test.skipIf(!isBuilt)("what it prints reaches a reader that is slower than a pipe is long", () => {
+test.skipIf(!isBuilt)("output larger than the pipe buffer reaches a slow reader completely", () => {
   const cwd = mkdtempSync(join(tmpdir(), "ironmesh-pipe-"));
   const wrong =
     'apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: { name: "?" }\n';
@@ -39,5 +40,5 @@ test.skipIf(!isBuilt)("what it prints reaches a reader that is slower than a pip
   const { status } = spawnSync("sh", ["-c", script.replace("(sleep 1; cat)", "head -c 10")], {
     cwd,
   });
-  expect(status).toBe(0); // and a reader that leaves early holds nobody up
+  expect(status).toBe(0); // a reader that exits early does not block the command
 });

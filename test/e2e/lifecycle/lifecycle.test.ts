@@ -1,5 +1,5 @@
-// What lives through what: sessions through the redirect's coming and going, names through an agent's death, traffic through the
-// config server's.
+// Tests that sessions survive applying and removing the redirect, DNS survives an agent crash, and
+// traffic survives a config server outage.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
@@ -24,7 +24,7 @@ afterAll(() => mesh?.down());
 const query = (name: string, socket?: string): Promise<string> =>
   client.run((kit, server, n, s) => kit.query(server, n, s, 300), ADDRESS.c, name, socket);
 
-/** Keeps a session open and says one line on it; what comes back within a second. */
+/** Sends one line on an open session, and returns the reply that arrives within a second. */
 const send = (remote: Remote, session: string, line: string): Promise<string> =>
   remote.run(
     (kit, name, text) =>
@@ -42,7 +42,7 @@ const send = (remote: Remote, session: string, line: string): Promise<string> =>
     line,
   );
 
-describe.skipIf(!can)("a live session to an undeclared port, as SSH is", () => {
+describe.skipIf(!can)("an open session to an undeclared port, such as SSH", () => {
   test("survives redirect apply, mode all, and remove, in both directions", async () => {
     const [there, here] = [await mesh.remote("c", 0), await mesh.remote("a", 0)];
     for (const remote of [there, here]) {
@@ -78,14 +78,14 @@ describe.skipIf(!can)("a live session to an undeclared port, as SSH is", () => {
         );
     }
     const { vip4 } = await mesh.vipOf("web.default.mesh");
-    // The agent renews DNS capture every 300 ms, and finds its set made anew.
+    // The agent renews DNS capture every 300 ms, and then refills the recreated set.
     await eventually("names again", async () => (await query("web")) === vip4, 3_000);
     expect((await mesh.curl("http://web/after-all-that")).code).toBe("200");
   });
 });
 
 describe.skipIf(!can)("names", () => {
-  test("of the mesh and ordinary ones resolve; through an agent's death too, on a new socket and on one in use throughout", async () => {
+  test("ordinary names resolve within 2 s of an agent crash, on new and reused sockets, and mesh names return with the agent", async () => {
     const { vip4 } = await mesh.vipOf("web.default.mesh");
     expect(await query("web", "old")).toBe(vip4);
     expect(await query("www.example.org", "old")).toBe("192.0.2.53");
@@ -114,12 +114,12 @@ describe.skipIf(!can)("names", () => {
 });
 
 describe.skipIf(!can)("without a config server", () => {
-  test("traffic goes on, an agent comes back from disk with its redirect, and a change arrives once the server is back", async () => {
+  test("traffic continues, an agent restarts from disk, and a change arrives once the server is back", async () => {
     await eventually("connected", async () => (await mesh.status("a"))?.server.isConnected);
     await mesh.kill("server");
     expect((await mesh.curl("http://web/no-server")).code).toBe("200");
     await mesh.kill("b");
-    // Its rules stand while it is away: nobody reaches the app past it.
+    // The rules stay while the agent is down, so no client can bypass it.
     const bare = { host: ADDRESS.b, port: BACKEND.http, send: "GET / HTTP/1.0\r\n\r\n" };
     const past = await (await mesh.remote("c", UID.outside)).run((kit, o) => kit.converse(o), bare);
     expect(past.text).toBe("");

@@ -22,7 +22,7 @@ async function bench(options: string) {
 }
 
 test(
-  "agents that joined one server return after its restart, and spread over the others when it dies, freezes or loses Consul",
+  "agents reconnect after a server restart, and fail over when it dies, freezes or loses Consul",
   async () => {
     const { of, log } = await bench("--only restart,failover --agents 40 --services 60");
     expect(of("agents left behind"), log).toEqual([0, 0, 0, 0]);
@@ -42,7 +42,8 @@ test(
     expect(of("hosts that took a connection for plaintext"), log).toEqual([0]);
     expect(of("hosts that served no request"), log).toEqual([0]);
     expect(of("hosts that called a removed endpoint at the end"), log).toEqual([0]);
-    // The pool begins with 100, so more show that the changes reached the traffic.
+    // The pool starts with 100 endpoints, so a higher count shows that the changes reached the
+    // traffic.
     expect(of("changed endpoints that served requests")[0]).toBeGreaterThan(200);
   },
   TIMEOUT_MS,

@@ -1,5 +1,6 @@
-// TCP connections of every path live through upgrades while bytes flow, and the old processes end without waiting for them.
-// Restarts and kills need systemd: test/vm/sessions.test.ts.
+// Tests that TCP connections on every path survive upgrades while bytes flow, and that the old
+// processes exit without waiting for them. Restarts and kills need systemd: see
+// test/vm/sessions.test.ts.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync, writeFileSync } from "node:fs";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
@@ -34,7 +35,7 @@ async function upgrade(host: Member): Promise<number> {
 }
 
 test.skipIf(!can)(
-  "between agents, on one host, from a caller without an agent and to a server without one",
+  "connections survive upgrades: between agents, on one host, and from and to hosts without an agent",
   async () => {
     const { vip4 } = await mesh.vipOf("raw.default.mesh");
     const stop = `${mesh.hosts.directory}/stop`;

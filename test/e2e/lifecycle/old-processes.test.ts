@@ -1,5 +1,6 @@
-// Connections through upgrades (record 80): relays of gateways and containers move, and all other streams stay in old processes.
-// The tests build on each other. IRONMESH_HOLD_SECONDS=960 holds the streams beyond the 15 minutes of earlier versions.
+// Tests connections across upgrades (ADR 80). Relays of gateways and containers move to the new
+// process, and all other streams stay in old processes. The tests build on each other.
+// IRONMESH_HOLD_SECONDS=960 holds the streams beyond the 15-minute limit of earlier versions.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { chmodSync, copyFileSync, readdirSync, readlinkSync, renameSync } from "node:fs";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
@@ -110,7 +111,10 @@ async function hold(on: HostName | "container", ...streams: readonly HeldStream[
   return holder;
 }
 
-/** As a package does: the file that agents run from is deleted. */
+/**
+ * Replaces the executable as a package manager does, which deletes the file that the agents run
+ * from.
+ */
 function install(executable: string): void {
   const path = mesh.executable;
   if (path === undefined) throw new Error("this needs dist/meshctl: run `npm run build`");
@@ -119,7 +123,7 @@ function install(executable: string): void {
   renameSync(`${path}.new`, path);
 }
 
-/** Returns the process that was replaced. */
+/** Returns the pid of the replaced process. */
 async function upgrade(host: Member): Promise<number> {
   const { pid } = await mesh.untilServing(host);
   const { code, stderr } = await mesh.upgrade(host);
@@ -162,7 +166,7 @@ test("connections through a gateway and of a container move to the new processes
   for (const holder of moving) await holder.end();
 });
 
-test("streams that cannot move live through upgrades in one old process a host", async () => {
+test("streams that cannot move survive repeated upgrades, in one old process per host", async () => {
   const { b: host, a: edge } = ADDRESS;
   const hbone = { kind: "hbone", host, port: BACKEND.echo, key: mesh.clientKey() } as const;
   lasting = [
@@ -187,7 +191,7 @@ test("streams that cannot move live through upgrades in one old process a host",
   expect((await mesh.check("a")).stdout).toContain(`pid ${first[0]} (`);
 });
 
-test("the serving agent counts the bytes of old streams, and their places under maxConnections", async () => {
+test("the serving agent counts old streams in its byte metrics and towards maxConnections", async () => {
   const bytes = () => mesh.metric("b", "istio_tcp_received_bytes_total", 'sa/client"');
   const before = await bytes();
   await eventually("the tunnel's bytes are counted", async () => (await bytes()) > before);
@@ -195,14 +199,14 @@ test("the serving agent counts the bytes of old streams, and their places under 
   await expect(mesh.curl("-m", "1", "http://limited/")).rejects.toThrow("timed out");
 });
 
-test("a new policy cuts a revoked caller in an old process, and no other stream", async () => {
+test("a new policy closes a denied client's stream in an old process, and no other stream", async () => {
   await mesh.apply(DENY_CLIENT);
   await eventually("the tunnel is cut", () => tunnel.failures.length > 0);
   for (const holder of lasting) await holder.expectAlive();
   await mesh.meshctl("delete", "authorizationpolicy", "revoked");
 });
 
-test("clients with streams block no upgrade, and an operator can end an old process", async () => {
+test("open streams do not block an upgrade, and an operator can stop an old process", async () => {
   later = await hold("a", { name: "later", kind: "http", host: "web", port: 80 });
   const loops = loopsOf((await mesh.untilServing("a")).pid);
   second = await upgrade("a");
@@ -220,7 +224,7 @@ test("clients with streams block no upgrade, and an operator can end an old proc
   expect(lost).toBe(1);
 });
 
-test("the streams end in order, and so do the old processes, whose places are free again", async () => {
+test("old processes exit when their streams end, which frees their share of maxConnections", async () => {
   for (const holder of lasting) await holder.end();
   await eventually("the gRPC status", () => lasting[0]?.log().includes("grpc status 0\n"));
   await untilEnded(...first);
@@ -232,7 +236,7 @@ test("the streams end in order, and so do the old processes, whose places are fr
   }
 });
 
-test("a connection with an older executable stays, and old processes stop with the serving agent", async () => {
+test("a connection to an older agent version survives upgrades, and old processes stop with the serving agent", async () => {
   const current = `${mesh.hosts.directory}/meshctl-current`;
   copyFileSync(mesh.executable ?? "", current);
   const { pid } = await mesh.untilServing("b");

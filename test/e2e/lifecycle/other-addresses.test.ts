@@ -1,5 +1,6 @@
-// A host has more addresses than the one the mesh knows first: IPv6 beside IPv4, a second one on its card. Whoever calls it there is carried by the mesh too,
-// and nothing of it crosses the network in plaintext. A host cannot take an address that is not its own.
+// Tests a host's additional addresses: IPv6 next to IPv4, and a second address on its interface.
+// Traffic to them also goes through the mesh, never in plaintext. A host cannot claim an address
+// that is not its own.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -9,7 +10,7 @@ import { BACKEND } from "../support/ports.ts";
 setDefaultTimeout(60_000);
 const can = await canRun("a host's other addresses");
 const SECOND = "10.79.1.22";
-/** As every host with containers has it; it means each of them. */
+/** Every host with containers has this address, so it identifies none of them. */
 const BRIDGE = "172.17.0.1";
 
 let mesh: Mesh;
@@ -36,7 +37,7 @@ const callerSeen = async (address: string): Promise<string> => {
 };
 
 describe.skipIf(!can)("a host's other addresses", () => {
-  test("are the mesh's too, once the host has called the server from them", async () => {
+  test("are routed through the mesh once the host has connected to the server from them", async () => {
     expect(await callerSeen(ADDRESS.b)).toBe("client");
     for (const address of [`[${ADDRESS6.b}]`, SECOND])
       await eventually(
@@ -46,7 +47,7 @@ describe.skipIf(!can)("a host's other addresses", () => {
       );
   });
 
-  test("a container bridge's is none of them: a program that calls it means its own host", async () => {
+  test("exclude a container bridge's address, which stays local to the client's host", async () => {
     await expect(mesh.curl("-m", "2", `http://${BRIDGE}:${BACKEND.http}/`)).rejects.toThrow(
       "connect",
     );

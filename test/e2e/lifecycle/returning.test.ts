@@ -1,5 +1,5 @@
-// Who may be a host again: one that was off until its certificates had expired (they live for ten seconds here), and no other machine
-// that has a token for a host that answers.
+// Tests rejoining. A host that was off until its certificates expired (after ten seconds here) may
+// return. Another machine may not use a token to replace a host that is online.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
@@ -16,8 +16,8 @@ beforeAll(async () => {
 afterAll(() => mesh?.down());
 
 if (isFull)
-  describe.skipIf(!can)("another machine with a token for a host that answers", () => {
-    test("is told where that is, and its token stays good", async () => {
+  describe.skipIf(!can)("another machine with a token for a host that is online", () => {
+    test("is rejected with the host's address, and its token stays unused", async () => {
       const refused = await mesh.joinAs("b");
       expect(refused.stderr).toContain(`b is a member and answers at ${ADDRESS.b}`);
       expect(refused.stderr).toContain("the token was not used");
@@ -26,7 +26,7 @@ if (isFull)
   });
 
 if (isFull)
-  describe.skipIf(!can)("a host that was off for longer than its certificates live", () => {
+  describe.skipIf(!can)("a host that was off until its certificates expired", () => {
     test("serves again within seconds, with no new token", async () => {
       expect((await mesh.curl("http://web/before")).code).toBe("200");
       await mesh.kill("b");

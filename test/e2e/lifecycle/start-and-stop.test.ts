@@ -1,4 +1,5 @@
-// How an agent begins and ends: a taken port is told in one sentence, and a stop ends what is under way before it ends the agent.
+// Tests agent startup and shutdown. A port conflict is reported in one error line, and a stop
+// drains in-flight requests before the agent exits.
 import {
   afterAll,
   afterEach,
@@ -42,7 +43,9 @@ const listen = (remote: Remote, port: number, address: string): Promise<void> =>
 const releasePort = (remote: Remote): Promise<void> =>
   remote.run(async (kit) => void kit.sockets.get("taken")?.destroy());
 
-/** A request whose body comes back as it is sent; returns when its first part came back. */
+/**
+ * Starts a request whose body is echoed as it is sent. Resolves when the first part has come back.
+ */
 const begin = (client: Remote, address: string): Promise<string> =>
   client.run(
     (kit, host) =>
@@ -57,7 +60,7 @@ const begin = (client: Remote, address: string): Promise<string> =>
       }),
     address,
   );
-/** Sends the rest; what came then, until the connection ended. */
+/** Sends the rest of the body. Returns the text received until the connection closes. */
 const finish = (client: Remote): Promise<string> =>
   client.run(
     (kit) =>
@@ -72,16 +75,16 @@ const finish = (client: Remote): Promise<string> =>
       }),
   );
 
-describe.skipIf(!can)("an agent that is told to stop", () => {
+describe.skipIf(!can)("an agent that receives SIGTERM", () => {
   let stoppedHost: Member = "a";
-  // Also when it did not end as it should: the next test has both agents.
+  // Restarts the agent even after a failure, because the next test needs both agents.
   afterEach(async () => {
     await mesh.kill(stoppedHost);
     mesh.startAgent(stoppedHost);
     await mesh.untilServing(stoppedHost);
   });
   for (const host of ["a", "b"] as const satisfies readonly Member[]) {
-    test(`accepts no more, lets the request under way end, and ends with code 0: host ${host}`, async () => {
+    test(`stops accepting, finishes the in-flight request, and exits with code 0: host ${host}`, async () => {
       const client = await mesh.remote("a", UID.client);
       const here = await mesh.remote(host, 0);
       stoppedHost = host;
@@ -108,10 +111,11 @@ describe.skipIf(!can)("an agent that is told to stop", () => {
   }
 });
 
-describe.skipIf(!can)("an agent that finds one of its ports taken", () => {
+describe.skipIf(!can)("an agent with a port conflict", () => {
   beforeAll(async () => {
     await mesh.kill("b");
-    // Nobody else gets these ports while the guard's process runs: see test/e2e/security/local-attacker.test.ts.
+    // No other process can bind these ports while the guard's process runs. See
+    // test/e2e/security/local-attacker.test.ts.
     await mesh.redirect("b", "remove");
   });
   const ports = [
@@ -120,7 +124,7 @@ describe.skipIf(!can)("an agent that finds one of its ports taken", () => {
     ["the mesh port", MESH_PORT, "0.0.0.0"],
   ] as const;
   for (const [what, port, address] of ports) {
-    test(`ends with code 1 and a sentence that names it: ${what}`, async () => {
+    test(`exits with code 1 and one error line that names the port: ${what}`, async () => {
       const other = await mesh.remote("b", 0);
       await listen(other, port, address);
       const before = mesh.log("agent-b").length;

@@ -1,4 +1,5 @@
-// One data thread serves until it is busy, then more do, and these end again: meanwhile no connection, request or datagram is lost.
+// Tests data thread scaling: threads are added under load and stopped when idle, without losing a
+// connection, request or datagram.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { availableParallelism } from "node:os";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
@@ -15,7 +16,7 @@ let mesh: Mesh;
 let client: Remote;
 let app: Remote;
 let vip: string;
-/** Agents that no child of ours is. */
+/** Pids of upgraded agents, which are not children of this process. */
 const successors: number[] = [];
 
 beforeAll(async () => {
@@ -49,7 +50,10 @@ const threads = async (host: Member): Promise<number> => (await mesh.status(host
 const untilThreads = (host: Member, count: number): Promise<unknown> =>
   eventually(`${count} threads on ${host}`, async () => (await threads(host)) === count, 20_000);
 
-/** Connections that stay, each asking again and again, and new ones beside them, until kit.texts says so; what came back wrong. */
+/**
+ * Sends requests on persistent and on new connections until `stopTraffic` is called. Returns counts
+ * and the wrong responses.
+ */
 const converse = (ports: readonly number[]) =>
   client.run(
     async (kit, host, kept) => {
@@ -57,7 +61,7 @@ const converse = (ports: readonly number[]) =>
       const wrong: string[] = [];
       let responses = 0;
       let closingResponses = 0;
-      /** Whether the connection goes on. */
+      /** Sends one request. Resolves to whether the connection can be reused. */
       const request = (socket: import("node:net").Socket, tag: string): Promise<boolean> =>
         new Promise((resolve) => {
           let received = "";
@@ -86,7 +90,7 @@ const converse = (ports: readonly number[]) =>
         let socket = kit.connect(port, host);
         for (let i = 0; kit.texts.length === 0; i++) {
           if (!(await request(socket, `${name} ${i}`))) socket = kit.connect(port, host);
-          await kit.sleep(i % 10 === 0 ? 1_500 : 100); // now and then longer than a protocol is waited for
+          await kit.sleep(i % 10 === 0 ? 1_500 : 100); // sometimes longer than the protocol detection timeout
         }
         socket.destroy();
       };
@@ -106,7 +110,7 @@ const converse = (ports: readonly number[]) =>
 const stopTraffic = () => client.run((kit) => void kit.texts.push("enough"));
 
 describe.skipIf(!can)("data threads", () => {
-  test("come when one is busy and end when all is quiet, without a request, connection or datagram lost", async () => {
+  test("are added under load and stopped when idle, without losing a request, connection or datagram", async () => {
     for (const host of HOSTS) expect([host, await threads(host)]).toEqual([host, 1]);
     const raw = { host: (await mesh.vipOf("raw.default.mesh")).vip4, port: 9000 };
     expect(await talk(client, raw, "opaque", "before")).toBe("before");
@@ -127,18 +131,18 @@ describe.skipIf(!can)("data threads", () => {
     expect([wrong, closingResponses]).toEqual([[], 0]);
     expect(responses).toBeGreaterThan(100);
     expect(echoed.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
-    // The app sees one caller: its flow stayed where it was.
+    // The app sees one source, so the UDP flow stayed on its thread.
     const sources = await app.run((kit) => [...kit.counts.keys()]);
     expect(sources).toHaveLength(1);
     expect(await talk(client, raw, "opaque", "after")).toBe("after");
     for (const host of HOSTS) expect(mesh.log(`agent-${host}`)).not.toContain('"level":"error"');
   });
 
-  test("stay for as long as a connection that they cannot pass on", async () => {
+  test("keep running while they hold a connection that cannot be handed over", async () => {
     const raw = { host: (await mesh.vipOf("raw.default.mesh")).vip4, port: 9000 };
     await mesh.loadThread("a", 0);
     await untilThreads("a", 2);
-    // The kernel spreads them.
+    // The kernel spreads these connections over the threads.
     const names = Array.from({ length: 16 }, (_, i) => `long ${i}`);
     for (const name of names) expect(await talk(client, raw, name, name)).toBe(name);
     await Bun.sleep(4_000);
@@ -151,7 +155,7 @@ describe.skipIf(!can)("data threads", () => {
     await untilThreads("a", 1);
   });
 
-  test("leave their listeners to the first one of a process that takes over", async () => {
+  test("hand their listeners to the first thread of an upgraded process", async () => {
     const outcome = converse(Array(8).fill(80));
     for (const host of HOSTS) {
       await mesh.loadThread(host, 0);

@@ -1,5 +1,5 @@
-// An upgrade in place: what is under way ends where it began, what comes goes to the new process, and a new file that is none changes
-// nothing.
+// Tests in-place upgrades. In-flight requests finish in the old process, and new connections go to
+// the new one. A broken new executable changes nothing.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, copyFileSync, renameSync, writeFileSync } from "node:fs";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
@@ -12,7 +12,7 @@ setDefaultTimeout(120_000);
 const can = await canRun("upgrades in place");
 let mesh: Mesh;
 let client: Remote;
-/** Of agents that no child of ours is. */
+/** Pids of upgraded agents, which are not children of this process. */
 const pids: number[] = [];
 
 beforeAll(async () => {
@@ -27,7 +27,10 @@ afterAll(async () => {
 
 const pidOf = async (host: Member): Promise<number> => (await mesh.untilServing(host)).pid;
 
-/** Sends text on a connection of that name, opened when there is none; what comes back until it holds `awaited`, or the end. */
+/**
+ * Sends text on the named connection, and opens it if needed. Returns the text received until
+ * `awaited` appears or the connection ends.
+ */
 const send = (name: string, to: string, text: string, awaited: string): Promise<string> =>
   client.run(
     (kit, socketName, host, payload, end) =>
@@ -55,7 +58,7 @@ const GET = "GET /kept HTTP/1.1\r\nhost: web\r\n\r\n";
 
 describe.skipIf(!can)("an agent that is upgraded in place", () => {
   for (const host of ["a", "b"] as const satisfies readonly Member[]) {
-    test(`ends what is under way, answers once more who was idle, and leaves with its last connection: host ${host}`, async () => {
+    test(`finishes in-flight requests and serves one more request on an idle connection: host ${host}`, async () => {
       const { vip4 } = await mesh.vipOf("web.default.mesh");
       await eventually("a request", async () => (await mesh.curl("http://web/up")).code === "200");
       const before = await pidOf(host);
@@ -77,7 +80,7 @@ describe.skipIf(!can)("an agent that is upgraded in place", () => {
     });
   }
 
-  test("goes on untouched when the new file does not serve, and says why", async () => {
+  test("keeps serving when the new executable fails to start, and reports why", async () => {
     const path = mesh.executable;
     if (path === undefined) throw new Error("this needs dist/meshctl: run `npm run build`");
     const good = `${path}.good`;

@@ -67,7 +67,7 @@ test("real agents report their redirect, load and certificates to their own serv
   ).toEqual(["a client valid", "b backend valid"]);
 });
 
-test("a server without agents shows the other server's hosts, traffic, recordings and refusals", async () => {
+test("a server without agents shows the other server's hosts, traffic, recordings and denials", async () => {
   const second = await viewsAt(SECOND_PORT);
   await eventually(
     "the hosts' reports",
@@ -101,7 +101,7 @@ spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/closed] } }] }] }`)
   expect(hosts[0]?.calls?.outbound).toBeGreaterThan(0);
 });
 
-test("the command that one server shows undoes a change through the other, and calls pass again", async () => {
+test("the undo command shown by one server works through the other, and requests pass again", async () => {
   const status = async (): Promise<string> =>
     (
       await mesh.hosts.run("a", ["curl", "-so/dev/null", "-w%{http_code}", "http://web/"], {

@@ -1,4 +1,5 @@
-// Access logs, `meshctl tap` and `meshctl logs` with real agents, whose sessions are at two config servers over one Consul.
+// Tests access logs, `meshctl tap` and `meshctl logs` with real agents and two config servers over
+// one Consul.
 
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { execFileSync } from "node:child_process";
@@ -28,7 +29,10 @@ afterAll(async () => {
   rmSync(logDir, { recursive: true });
 });
 
-/** Runs the command while a client repeats these requests. Returns its calls and notes. */
+/**
+ * Runs the command while a client repeats these requests. Returns its exit code, stderr and the
+ * reported requests.
+ */
 async function watch(args: string, ...urls: readonly string[]) {
   let isOver = false;
   const ran = mesh.operate(...args.split(" "), "-o", "json", "--for", "60s").finally(() => {
@@ -49,7 +53,10 @@ async function watch(args: string, ...urls: readonly string[]) {
   };
 }
 
-/** The OpenTelemetry Collector on c. It receives gRPC, and passes what it understood to port 4318 as JSON. */
+/**
+ * Starts the OpenTelemetry Collector on c. It receives gRPC and forwards the decoded data to port
+ * 4318 as JSON.
+ */
 async function startCollector(): Promise<void> {
   const { hosts } = mesh;
   const built = execFileSync("bash", [".ci/collector"], { encoding: "utf8" }).trim();
@@ -65,7 +72,7 @@ service: { pipelines: { logs: { receivers: [otlp], exporters: [otlp_http] } } }`
   );
 }
 
-test("a tap through one server covers an agent whose session is at the other", async () => {
+test("a tap through one server covers an agent connected to the other", async () => {
   const second = `https://${ADDRESS.c}:${SECOND_PORT}`;
   const state = mesh.stateOf("server");
   const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
@@ -95,12 +102,12 @@ test("a tap through one server covers an agent whose session is at the other", a
   expect(calls).toMatchObject([call, call]);
 });
 
-test("a tap of a service without agents shows its callers' calls that reach no endpoint", async () => {
+test("a tap of a service without agents shows client requests that reach no endpoint", async () => {
   const { calls } = await watch("tap empty.test --failed --count 1", "http://empty.test/x");
   expect(calls).toMatchObject([{ host: "a", response_code: 503, response_flags: "UH" }]);
 });
 
-test("a Telemetry sends slow calls to a file and to a collector, and `meshctl logs` shows them", async () => {
+test("a Telemetry logs slow requests to a file and to a collector, and `meshctl logs` shows them", async () => {
   expect((await watch("logs web")).stderr).toContain("b: the access log is off");
   const receiver = await mesh.remote("c", UID.outside);
   await receiver.run(async (kit, file) => {
@@ -150,7 +157,7 @@ spec:
   expect(calls.map(({ path }) => path)).toEqual(["/slow/2100", "/slow/2200"]);
 });
 
-test("debug lines tell the way of a request, and the level can change while the agent runs", async () => {
+test("debug logs trace a request, and the log level can change at run time", async () => {
   const unix = `${mesh.stateOf("agent-a")}/admin.sock`;
   expect(mesh.log("agent-a")).not.toContain('"level":"debug"');
   expect((await fetch("http://agent/log-level?level=debug", { unix, method: "PUT" })).ok).toBe(

@@ -1,5 +1,6 @@
-// Debian's Prometheus (.ci/prometheus) runs on host c with the configuration of docs/monitoring/. It finds the agents by http_sd,
-// and scrapes a by mTLS and b in plaintext.
+// Tests metrics, dashboards and alerts with Debian's Prometheus (.ci/prometheus), which runs on
+// host c with the configuration of docs/monitoring/. It discovers the agents by http_sd, and
+// scrapes a over mTLS and b in plaintext.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import {
@@ -85,7 +86,10 @@ const serverMetrics = async (): Promise<string> => {
   ).stdout;
 };
 
-/** The documented file with this lab's places. Its job of agents is there twice: as it stands for b, and with its mTLS lines for a. */
+/**
+ * The documented configuration with this lab's addresses and paths. The agents' job appears twice:
+ * unchanged for b, and with its mTLS lines enabled for a.
+ */
 function configuration(): string {
   const text = readFileSync(`${OURS}/prometheus.yml`, "utf8")
     .replaceAll("mesh.example.com", ADDRESS.c)
@@ -101,7 +105,10 @@ function configuration(): string {
 }
 
 let round = 0;
-/** HTTP, bytes on a TCP connection that stays open, and a change of the configuration. */
+/**
+ * Generates HTTP requests, bytes on a persistent TCP connection and a config change, then waits for
+ * the next scrape.
+ */
 async function generateActivity(): Promise<void> {
   for (const path of ["size/2000", "status/503"]) await mesh.curl(`http://web/${path}`);
   expect(await talk(client, { host: "raw", port: 9000 }, "kept", "hello")).toBe("hello");
@@ -154,7 +161,7 @@ afterAll(async () => {
 });
 
 timed(can, "Prometheus", () => {
-  test("every series that Istio's dashboards read is there, with its labels", async () => {
+  test("every series that Istio's dashboards read exists, with its labels", async () => {
     await until("irate(container_cpu_usage_seconds_total[1m])");
     for (const selector of ISTIO_SERIES) expect(await query(selector), selector).not.toEqual([]);
   });
@@ -194,7 +201,7 @@ timed(can, "Prometheus", () => {
     }
   });
 
-  test("the called agent names a workload without services by its service account", async () => {
+  test("the destination agent labels a workload without services by its service account", async () => {
     const samples = await query('count by (source_workload) (istio_requests_total{instance="b"})');
     expect(samples.map(({ metric }) => metric["source_workload"])).toEqual(["client"]);
   });
@@ -227,7 +234,7 @@ timed(can, "Prometheus", () => {
     expect(await query('ALERTS{alertstate="firing"}')).toEqual([]);
   });
 
-  test("promtool reports nothing for /metrics, and only Istio's milliseconds for Istio's path", async () => {
+  test("promtool accepts /metrics, and flags only Istio's milliseconds on /stats/prometheus", async () => {
     const lint = (text: string) => promtool(text, "check", "metrics");
     const url = `http://${ADDRESS.b}:15020`;
     const istio = await curl("--compressed", `${url}/stats/prometheus`);
@@ -243,7 +250,7 @@ timed(can, "Prometheus", () => {
       expect(lint(text)).toEqual({ status: 0, output: "" });
   });
 
-  test("by mTLS only the named account reads metrics, and health needs no certificate", async () => {
+  test("over mTLS only the configured scraper can read metrics, and readiness needs no certificate", async () => {
     const identity = JSON.parse(
       readFileSync(`${mesh.stateOf("agent-b")}/identities/default@backend.json`, "utf8"),
     );
@@ -257,7 +264,7 @@ timed(can, "Prometheus", () => {
     expect((await curl(`http://${ADDRESS.a}:15020/metrics`)).stdout).toBe("");
   });
 
-  test("scraping by mTLS goes on after both certificates were renewed and the agent was upgraded", async () => {
+  test("scraping over mTLS continues after certificate renewal and an agent upgrade", async () => {
     const served = async () => (await curlA(ADMIN_PATHS.ready, "-w", "%{certs}")).stdout;
     const written = () => readFileSync(`${certs}/cert-and-key.pem`, "utf8");
     const [servedBefore, writtenBefore] = [await served(), written()];
@@ -276,7 +283,7 @@ timed(can, "Prometheus", () => {
     expect((await mesh.status("a"))?.warnings).toEqual([]);
   });
 
-  test("a Telemetry changes the scrape, and the OpenTelemetry Collector gets the same counts in all three forms", async () => {
+  test("a Telemetry changes the scrape, and the OpenTelemetry Collector gets the same counts over gRPC, protobuf and JSON", async () => {
     await startCollector();
     for (const form of Object.keys(FORMS)) {
       await mesh.apply(exportBy(form));
@@ -332,7 +339,7 @@ timed(can, "our dashboards", () => {
       return (await legendsOf(file, title, query)).includes(legend);
     });
 
-  test("a share has a soft maximum, because Grafana draws a line of zeros on an axis up to 10000%", () => {
+  test("percentage panels have a soft maximum, because Grafana otherwise scales zeros to 10000%", () => {
     const unscaled = [SERVICES, FLEET]
       .flatMap((file) => readDashboard(file).panels)
       .filter(({ fieldConfig }) => fieldConfig?.defaults.unit === "percentunit")
@@ -340,7 +347,7 @@ timed(can, "our dashboards", () => {
     expect(unscaled.map(({ title }) => title)).toEqual([]);
   });
 
-  test("the panel of encryption shows a plaintext caller that has no agent", async () => {
+  test("the encryption panel shows a plaintext client without an agent", async () => {
     await untilDrawn(
       SERVICES,
       "Requests and connections by encryption",
@@ -360,7 +367,7 @@ spec: { action: DENY, rules: [{ to: [{ operation: { ports: ["${BACKEND.banner}"]
     await untilDrawn(FLEET, "Handshakes and refusals", "TCP connection denied", call);
   });
 
-  test("the alert on TCP connections sees a member that this policy denies", async () => {
+  test("the TCP connection alert triggers when a policy denies a mesh client", async () => {
     const alert =
       'ALERTS{alertname="IronmeshConnectionsFailing", destination_service="raw.default.mesh"}';
     expect(await query(alert)).toEqual([]);
@@ -421,7 +428,10 @@ spec:
         - tagOverrides: { source_principal: { operation: REMOVE }, form: { value: "'${form}'" } }
 `;
 
-/** The collector runs on c, and forwards what it understood as JSON to a server in the test's process there. */
+/**
+ * Starts the collector on c. It forwards the decoded data as JSON to a test server on the same
+ * host.
+ */
 async function startCollector(): Promise<void> {
   await mesh.world.run(() => {
     const latest = new Map<string, unknown>();

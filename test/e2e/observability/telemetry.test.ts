@@ -80,7 +80,10 @@ spec:
       overrides: [{ tagOverrides: { via: { value: "'via-${name}'" } } }]
 `);
 
-/** The collector runs on c, and passes what it understood to a receiver that appends it to the file of its signal. */
+/**
+ * Starts the collector on c. It forwards the decoded data to a receiver that appends it to one file
+ * per signal.
+ */
 async function startCollector(): Promise<void> {
   const ca = await testCa();
   const leaf = await testLeaf(ca, ["otel.test"]);
@@ -164,7 +167,7 @@ test("`meshctl logs -f` follows the service on two hosts", async () => {
   expect([...seen].sort()).toEqual(["a /on-a", "b /on-b"]);
 });
 
-test("the upstream's local address in the caller's log is the remote address in the called agent's", async () => {
+test("the upstream local address in the source agent's log is the remote address in the destination agent's", async () => {
   await mesh.curl("http://web/ends");
   await mesh.hosts.run("a", ["curl", "-s", "-m", "1", "telnet://raw:9010"], { uid: UID.client });
   const column = (start: string, at: number): string[] =>

@@ -123,7 +123,7 @@ async function startApps(): Promise<void> {
 }
 
 const JAEGER = "http://127.0.0.1:16686/api";
-/** Once Jaeger has `count` spans of the trace. */
+/** Waits until Jaeger has `count` spans of the trace, and returns them. */
 const traceOf = (id: string, count: number): Promise<SeenSpan[]> =>
   eventually(
     `${count} spans of the trace ${id}`,
@@ -166,7 +166,7 @@ if (can)
 afterAll(() => mesh?.down());
 
 timed(can, "traces", () => {
-  test("one trace leads from the browser's request to the database, and its times nest", async () => {
+  test("one trace spans from the browser's request to the database, and its span times nest", async () => {
     const quiet = ["--disable-gpu", "--disable-background-networking", "--no-proxy-server"];
     const profile = `--user-data-dir=${mesh.hosts.directory}/chromium`;
     const browser = [CHROMIUM, "--headless", "--no-sandbox", ...quiet, profile, "--dump-dom"];
@@ -193,7 +193,7 @@ timed(can, "traces", () => {
     ]);
     expect(chain[0]?.tags["user_agent.original"]).toContain("Chrome");
     const starts = chain.map((span) => BigInt(span.startTimeUnixNano));
-    // An app ends its server span after it has answered, so it may outlast the agent's.
+    // An app ends its server span after it has responded, so that span may outlast the agent's.
     const ends = chain
       .filter(({ name }) => !name.startsWith("GET /"))
       .map((span) => BigInt(span.endTimeUnixNano));
@@ -225,7 +225,7 @@ timed(can, "traces", () => {
       expect(await mesh.metric(host, "ironmesh_otlp_dropped_total")).toBe(0);
   });
 
-  test("spans that the collector refuses are counted, and the log says why", async () => {
+  test("spans that the collector rejects are counted, and the reason is logged", async () => {
     await exportBy("wrong");
     await call("/refused");
     const lost = () => mesh.metric("b", "ironmesh_otlp_dropped_total", 'reason="refused"');
@@ -233,7 +233,7 @@ timed(can, "traces", () => {
     await eventually("the warning", () => mesh.log("agent-b").includes("HTTP status 404"));
   });
 
-  test("while the collector is dead requests pass, and their spans arrive when it is back", async () => {
+  test("requests pass while the collector is down, and their spans arrive when it is back", async () => {
     await exportBy("grpc");
     collector.kill("SIGKILL");
     await once(collector, "exit");
@@ -245,7 +245,7 @@ timed(can, "traces", () => {
     expect(await traceOf(id, 2)).toHaveLength(2);
   });
 
-  test("an agent that stops sends its last spans", async () => {
+  test("a stopping agent flushes its last spans", async () => {
     await mesh.kill("b");
     const agent = mesh.startAgent("b");
     await mesh.untilServing("b");

@@ -1,5 +1,6 @@
-// Imported L7 intentions against the real enforcement: a Consul with service-intentions configures an Envoy sidecar,
-// and callers with Consul's certificates send requests to it. Consul's intention check cannot judge requests.
+// Compares imported L7 intentions with Consul's real enforcement. A Consul with service-intentions
+// configures an Envoy sidecar, and clients with Consul's certificates send requests to it. Consul's
+// own intention check cannot evaluate HTTP requests.
 import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -37,7 +38,9 @@ async function until(what: string, holds: () => Promise<boolean>): Promise<void>
   }
 }
 
-/** Sends the calls on one connection, as that service, and returns their statuses. */
+/**
+ * Sends the requests on one connection with the identity of `source`, and returns their statuses.
+ */
 async function statusesOf(
   consul: TestConsul,
   port: number,
@@ -119,13 +122,14 @@ const SHADOWED: [object[], object[]] = [
 ];
 
 test.each(isFull ? ["allow", "deny"] : [])(
-  "with the default %s, imported policies admit no request that Consul's sidecar refuses, and the same ones unless a loss is listed",
+  "with the default %s, imported policies never allow more than Consul's sidecar, and match it unless a loss is reported",
   async (verdict) => {
     const { consul, env, port, start, stop } = await startSidecar(verdict === "deny");
     const seen = { admitted: 0, refused: 0, exact: 0 };
     let round = 0;
     const compare = async ([own, wide]: [object[], object[]]): Promise<void> => {
-      // The sidecar has this round's intentions once it admits this round's marker and no other path.
+      // The sidecar has this round's intentions once it allows this round's marker path and no
+      // other.
       const path = `/round/${round++}`;
       const Permissions = [
         { Action: "allow", HTTP: { PathExact: path } },

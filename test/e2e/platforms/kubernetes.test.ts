@@ -1,5 +1,5 @@
-// A real Kubernetes API server with RBAC and etcd on host c. No kubelet or controller runs: the test writes the EndpointSlices, and a
-// program on c stands for the pods.
+// Tests the Kubernetes source against a real API server with RBAC and etcd on host c. No kubelet or
+// controller runs: the test writes the EndpointSlices, and programs on c stand in for the pods.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
@@ -117,7 +117,7 @@ suite("Kubernetes services", () => {
     files.remove();
   });
 
-  test("are not read from a server that the CA does not vouch for, nor with a wrong token", async () => {
+  test("are not read from an API server with an untrusted certificate, or with a wrong token", async () => {
     files.write(
       "ca.pem",
       JSON.parse(readFileSync(`${mesh.stateOf("server")}/local-access.json`, "utf8")).caPem,
@@ -127,7 +127,7 @@ suite("Kubernetes services", () => {
     await untilText("answered 401", () => mesh.meshctl("status"));
   });
 
-  test("are called from a VM by their cluster name, with the documented rights of a service account", async () => {
+  test("are reachable from a VM by their cluster name, with the documented RBAC rules", async () => {
     const apiPaths: Record<string, string> = {
       ServiceAccount: "/api/v1/namespaces/default/serviceaccounts",
       Secret: "/api/v1/namespaces/default/secrets",
@@ -154,7 +154,7 @@ suite("Kubernetes services", () => {
     });
   });
 
-  test("follow their slices", async () => {
+  test("follow changes of their EndpointSlices", async () => {
     await request("PUT", `${SLICES}/api-8081`, sliceOf(8081, false));
     await untilText("503", () => asClient(mesh, API));
     await request("POST", SLICES, sliceOf(8082));
@@ -165,7 +165,7 @@ suite("Kubernetes services", () => {
     await untilText("200 8081", () => asClient(mesh, API));
   });
 
-  test("stay while the API server is away, also across a restart of the config server", async () => {
+  test("stay while the API server is down, also across a restart of the config server", async () => {
     apiServer.kill("SIGKILL");
     await untilText("AWAY", () => mesh.meshctl("status"));
     await mesh.kill("server");

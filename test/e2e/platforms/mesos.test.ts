@@ -1,5 +1,6 @@
-// Mesos tasks with real agents, real cgroups and both redirect back ends. The master is a stand-in (test/support/server/mesos-master.ts), and
-// this test starts each task in the cgroup that Mesos' containerizer would make. All tasks have the uid of the workload `client`.
+// Tests Mesos tasks with real agents, real cgroups and both redirect backends. The master is a fake
+// (test/support/server/mesos-master.ts). The test starts each task in the cgroup that Mesos'
+// containerizer would create. All tasks have the uid of the workload `client`.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { mkdirSync } from "node:fs";
@@ -91,7 +92,10 @@ suite("Mesos tasks", () => {
     files.remove();
   });
 
-  /** `classId`: in a cgroup of version 1, as the isolator `cgroups/net_cls` makes it. `isSilent`: the master does not report it. */
+  /**
+   * Starts a task. With `classId` it runs in a cgroup v1, as the `cgroups/net_cls` isolator creates
+   * it. With `isSilent` the master does not report it.
+   */
   function launch(
     id: string,
     host: Member,
@@ -141,12 +145,12 @@ suite("Mesos tasks", () => {
   const plainCall = (port: number) =>
     mesh.hosts.run("c", ["curl", "-sm5", `${ADDRESS.b}:${port}`], { uid: UID.outside });
 
-  test("are plaintext endpoints under their discovery name, with no resource at all", async () => {
+  test("are plaintext endpoints under their discovery name, without any resource", async () => {
     launch("api.1", "b", 31_001);
     await untilText("200 api.1 called by undefined", () => asClient(mesh, "http://api-prod/"));
   });
 
-  test("get no identity on a host that the operator has not granted it", async () => {
+  test("get no identity on a host that lacks the grant", async () => {
     launch("front.1", "a", 31_002);
     await mesh.apply(
       rule("api") +
@@ -158,19 +162,19 @@ suite("Mesos tasks", () => {
     expect(await asClient(mesh, "http://api/")).toStartWith("503");
   });
 
-  test("call and are called over mTLS, each as the identity of its cgroup", async () => {
+  test("send and receive requests over mTLS, each with the identity of its cgroup", async () => {
     await mesh.meshctl("grant", "add", "a", "default/front");
     await mesh.meshctl("grant", "add", "b", "default/api");
     await untilText("200 api.1 called by front", () => callFrom("front.1", "api"));
     await untilText("200 front.1 called by api", () => callFrom("api.1", "front"));
     await untilText("403", () => asClient(mesh, "http://api/"));
-    // As the executor's health check does.
+    // The executor's health check connects the same way.
     expect(await callFrom("front.1", "127.0.0.1:31002")).toBe("200 front.1 called by front");
     const plain = await plainCall(31_001);
     expect([plain.stdout, plain.code === 0]).toEqual(["", false]);
   });
 
-  test("of another framework get neither the identity nor the calls, whatever their name", async () => {
+  test("of another framework get neither the identity nor the traffic, regardless of their name", async () => {
     launch("front.2", "a", 31_003, {
       principal: "intruder",
       labels: { "ironmesh.service": "api", app: "front" },
@@ -181,7 +185,7 @@ suite("Mesos tasks", () => {
     await end("front.2");
   });
 
-  test("that the master has not reported yet are the Workload of the cgroup above theirs", async () => {
+  test("get the identity of the parent cgroup's Workload until the master reports them", async () => {
     await mesh.meshctl("grant", "add", "a", "default/unknown");
     await mesh.apply(`{ apiVersion: ironmesh.dev/v1, kind: Workload, metadata: { name: unknown },
       spec: { hosts: [a], serviceAccount: unknown, process: { cgroups: [${ROOT}] } } }`);
@@ -194,7 +198,7 @@ suite("Mesos tasks", () => {
     await end("front.3");
   });
 
-  test("are guarded from their first moment if the agent heard of them while they were staged", async () => {
+  test("reject plaintext from the start if they were reported while staging", async () => {
     const task = { id: "api.5", name: "api.prod", agent: ADDRESS.b, ports: [{ number: 31_008 }] };
     master.put({ ...task, state: "TASK_STAGING" });
     await untilText("31008", async () => (await mesh.redirect("b", "plan")).stdout);
@@ -208,7 +212,7 @@ suite("Mesos tasks", () => {
     await end("api.5");
   });
 
-  test("are open until the agent hears of them, which then resets their plaintext connections", async () => {
+  test("accept plaintext until they are reported, and then those connections are reset", async () => {
     const task = launch("api.6", "b", 31_009, { isSilent: true });
     await untilText("api.6 called by undefined", async () => (await plainCall(31_009)).stdout);
     const hold = `const socket = require("net").connect(31009, "${ADDRESS.b}", () => console.log("open"));
@@ -221,7 +225,7 @@ suite("Mesos tasks", () => {
     await end("api.6");
   });
 
-  test("count under their TaskWorkload's name, so a new task adds no series", async () => {
+  test("are counted under their TaskWorkload's name, so a new task adds no series", async () => {
     const requests = (host: Member, ...labels: string[]) =>
       mesh.metric(host, "istio_requests_total", ...labels);
     for (const host of ["a", "b"] as const) {
@@ -232,10 +236,10 @@ suite("Mesos tasks", () => {
         (await requests(host, '_workload="api-')) + (await requests(host, '_workload="front-')),
       ).toBe(0);
     }
-    // The caller's agent may still list the task that the last test killed.
+    // The client's agent may still list the task that the previous test killed.
     await untilText("called by front", () => callFrom("front.1", "api"));
-    // The server accepts the hosts' reports under these names.
-    // The command exits with 1 for a minute after the refusals of earlier tests.
+    // The server accepts the hosts' reports under these names. The command exits with 1 for a
+    // minute after the denials of earlier tests.
     const edges = async () => (await mesh.operate("edges", "--workloads")).stdout;
     await untilText(
       "true",
@@ -243,7 +247,7 @@ suite("Mesos tasks", () => {
     );
   });
 
-  test("in a CNI network call as their identity, which does not pass on with their address", async () => {
+  test("in a CNI network have their own identity, which a task that reuses the address does not inherit", async () => {
     const { vip4 } = await mesh.vipOf("api");
     const inCni = async (id: string, more: object = {}) => {
       const task = { id, name: "front.prod", agent: ADDRESS.a, ...more };
@@ -289,7 +293,7 @@ suite("Mesos tasks", () => {
     await end("front.6");
   });
 
-  test("are replaced by tasks in cgroups of version 1, which have their identity by net_cls", async () => {
+  test("in cgroups v1 get their identity by net_cls", async () => {
     launch("api.2", "b", 31_005, { classId: 0x12_0001 });
     launch("front.4", "a", 31_006, { classId: 0x12_0002 });
     for (const id of ["api.1", "front.1"]) await end(id);
@@ -297,31 +301,31 @@ suite("Mesos tasks", () => {
     await untilText("200 front.4 called by api", () => callFrom("api.2", "front"));
   });
 
-  test("get no calls while they are unhealthy, and can still call", async () => {
+  test("receive no requests while unhealthy, but can still send them", async () => {
     const task = master.tasks.get("api.2") as TestTask;
     master.put({ ...task, healthy: false });
     await untilText("503", () => callFrom("front.4", "api"));
     expect(await callFrom("api.2", "front")).toBe("200 front.4 called by api");
-    // As the executor's health check does.
+    // The executor's health check connects the same way.
     expect(await callFrom("api.2", "127.0.0.1:31005")).toBe("200 api.2 called by api");
     master.put({ ...task, healthy: true });
     await untilText("200", () => callFrom("front.4", "api"));
   });
 
-  test("keep their identities while the master is away, through restarts of the server and an agent", async () => {
+  test("keep their identities while the master is down, across server and agent restarts", async () => {
     master.isFrozen = true;
     master.drop();
     await mesh.kill("server");
     mesh.startServer();
     await untilText("AWAY", () => mesh.meshctl("status"));
-    await mesh.apply(rule("later")); // a new version, made from the stored state
+    await mesh.apply(rule("later")); // creates a new config version from the stored state
     expect(await callFrom("front.4", "api")).toBe("200 api.2 called by front");
     await mesh.kill("a");
     mesh.startAgent("a");
     await untilText("200 api.2 called by front", () => callFrom("front.4", "api"));
   });
 
-  test("do not pass their identity on when Mesos reuses a class id while the master is away", async () => {
+  test("do not pass on their identity when Mesos reuses a class id while the master is down", async () => {
     await end("front.4");
     launch("other.1", "a", 31_007, { classId: 0x12_0002, isSilent: true });
     await untilText("403", () => callFrom("other.1", "api"));

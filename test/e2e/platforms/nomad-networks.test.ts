@@ -1,4 +1,5 @@
-// Every form of a Nomad task, with a real Nomad, Docker and CNI plugins. Host b has cgroups v2 and Docker. Host a has cgroups v1.
+// Tests every driver and network mode of a Nomad task, with a real Nomad, Docker and CNI plugins.
+// Host b has cgroups v2 and Docker. Host a has cgroups v1.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, realpathSync } from "node:fs";
@@ -99,12 +100,18 @@ const DOCKER_ENV = {
     .stdout.toString()
     .trim(),
 };
-/** As ironmesh-containers.socket does it: a helper for each connection, as root without capabilities. */
+/**
+ * Mimics ironmesh-containers.socket: starts one helper per connection, as root without
+ * capabilities.
+ */
 const HELPER = `require("net").createServer((socket) => require("child_process")
   .spawn("setpriv", ["--bounding-set=-all", process.argv[1], "containers"], { stdio: [socket, socket, "inherit"] }))
   .listen({ path: "/run/ironmesh-containers.sock", writableAll: true });`;
 
-/** From now on all programs of a member share its mounts, as on a machine. /proc hides other users' processes, as ProtectProc does. */
+/**
+ * Makes all later programs of a host share one mount namespace, as on a real machine. /proc hides
+ * other users' processes, as with ProtectProc.
+ */
 async function shareMounts(hosts: Hosts): Promise<void> {
   const cgroups = {
     a: "mount -t tmpfs none /sys/fs/cgroup; mkdir /sys/fs/cgroup/freezer; mount -t cgroup -o freezer none /sys/fs/cgroup/freezer",
@@ -124,7 +131,7 @@ async function shareMounts(hosts: Hosts): Promise<void> {
 }
 
 suite("Nomad tasks", () => {
-  /** Nomad moves its executors there when a task ends; systemd makes it on a real host. */
+  /** Nomad moves its executors here when a task ends. On a real host systemd creates it. */
   const initScope = `${cgroupRoot()}/init.scope`;
   const madeByTest = [initScope, "/opt/containerd"].filter((path) => !existsSync(path));
   let files: ServerFiles;
@@ -194,14 +201,14 @@ suite("Nomad tasks", () => {
   });
 
   test.each(NAMES.filter((name) => name !== "v1-host"))(
-    "%s calls as its own identity, on its host and beyond",
+    "%s sends requests with its own identity, to its own host and to another",
     async (name) => {
       await untilCalls(name, "docker-cni");
       await untilCalls(name, "v1-host");
     },
   );
 
-  test("in the host's network on cgroups v1 have no identity, and the agent names only them", async () => {
+  test("in the host network on cgroups v1 have no identity, and the agent reports only those", async () => {
     expect(await asClient(mesh, "http://v1-host/call/docker-host")).toStartWith("200 403");
     expect(await statusOf("a")).toMatchObject({
       missing: [expect.stringMatching(/default\/v1-host-.*calls as its host or user \(cgroups v1/)],
@@ -210,8 +217,9 @@ suite("Nomad tasks", () => {
     expect(await statusOf("b")).toMatchObject({ missing: [], conflicts: [] });
   });
 
-  test("refuse plaintext at their host ports, and `check` names what a bridge leaves open", async () => {
-    // Members reach a new task before its host has changed the rules. The acknowledgement comes after that.
+  test("reject plaintext at their host ports, and `check` reports the unprotected bridge addresses", async () => {
+    // Mesh hosts can reach a new task before its host has updated the rules. The config
+    // acknowledgement follows that update.
     await untilText("true", async () => {
       const { version, hosts } = JSON.parse(
         await mesh.meshctl("status", "-o", "json"),
@@ -233,7 +241,7 @@ suite("Nomad tasks", () => {
     expect(planned.stdout + planned.stderr).toContain("as planned");
   });
 
-  test("lend no identity to root, or to a container that Nomad did not start", async () => {
+  test("do not share their identity with root, or with a container that Nomad did not start", async () => {
     const call = `require("http").get("http://docker-host", (answer) => console.log(answer.statusCode) || process.exit())`;
     for (const network of ["host", "bridge"]) {
       const run = `docker run --rm --network ${network} -v ${NODE}:/node:ro --entrypoint /node ${IMAGE}`;

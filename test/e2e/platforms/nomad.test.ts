@@ -1,4 +1,5 @@
-// A real Nomad with ACLs on host b: it starts the allocations, makes their cgroups and runs their checks.
+// Tests the Nomad source against a real Nomad with ACLs on host b. Nomad starts the allocations,
+// creates their cgroups and runs their checks.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { spawnSync } from "node:child_process";
@@ -35,10 +36,10 @@ client {
 }
 consul { auto_advertise = false server_auto_join = false client_auto_join = false }
 plugin "raw_exec" { config { enabled = true } }`;
-/** As docs/tasks/platforms.md has it. */
+/** The ACL policy from docs/tasks/platforms.md. */
 const POLICY = 'namespace "default" { capabilities = ["read-job"] }\nnode { policy = "read" }';
 
-/** Nomad's client checks as its host. */
+/** Allows Nomad's health checks, which have the host's identity. */
 const CHECKS = `---
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
@@ -69,7 +70,7 @@ function jobOf(name: string, hasCheck: boolean) {
 }
 
 suite("Nomad allocations", () => {
-  /** Nomad moves its executors there when a task ends; systemd makes it on a real host. */
+  /** Nomad moves its executors here when a task ends. On a real host systemd creates it. */
   const initScope = `${cgroupRoot()}/init.scope`;
   const hadInitScope = existsSync(initScope);
   let files: ServerFiles;
@@ -121,7 +122,7 @@ suite("Nomad allocations", () => {
     files.remove();
   });
 
-  test("are not read with a wrong token, and are as soon as the token's file is right", async () => {
+  test("are not read with a wrong token, and are read once the token file is corrected", async () => {
     await untilText("answered 403", () => mesh.meshctl("status"));
     await request("POST", "/v1/acl/policy/mesh", { Name: "mesh", Rules: POLICY });
     const made = await request("POST", "/v1/acl/token", { Type: "client", Policies: ["mesh"] });
@@ -137,7 +138,7 @@ suite("Nomad allocations", () => {
     expect(await sourceOf(mesh)).toMatchObject({ type: "nomad", state: "following", tasks: 2 });
   });
 
-  test("call and are called over mTLS, each as the identity of its cgroup", async () => {
+  test("send and receive requests over mTLS, each with the identity of its cgroup", async () => {
     await mesh.meshctl("grant", "add", "b", "default/api", "default/front");
     await mesh.apply(
       nomadRule("api") +
@@ -152,15 +153,15 @@ suite("Nomad allocations", () => {
     expect(await at("api", "/call/api")).toStartWith("403");
   });
 
-  test("get no calls while Nomad's check fails", async () => {
+  test("receive no requests while Nomad's check fails", async () => {
     await at("front", "/break");
     await untilText("503", () => asClient(mesh, "http://front/"));
     await at("front", "/mend");
     await untilText("200", () => asClient(mesh, "http://front/"));
   });
 
-  test("stay as they are while Nomad is away, also across a restart of the server", async () => {
-    // The verdict of a check that failed a moment ago may still be on its way.
+  test("stay unchanged while Nomad is down, also across a restart of the server", async () => {
+    // The result of a check that failed a moment ago may still be in flight.
     let fine = 0;
     await untilText("steady", async () => {
       fine = (await asClient(mesh, "http://front/")).startsWith("200") ? fine + 1 : 0;
@@ -170,7 +171,7 @@ suite("Nomad allocations", () => {
     await mesh.kill("server");
     mesh.startServer();
     await untilText("STARTING", () => mesh.meshctl("status"));
-    await mesh.apply(nomadRule("later")); // a new version, made from the stored state
+    await mesh.apply(nomadRule("later")); // creates a new config version from the stored state
     expect(await asClient(mesh, "http://front/call/api")).toBe("200 200 api called by front");
     nomad.kill("SIGCONT");
     await untilText("following", () => mesh.meshctl("status"));

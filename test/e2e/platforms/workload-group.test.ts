@@ -1,4 +1,5 @@
-// A host that joins with a group's service account serves what picks the group's labels, while its probe says that the app is ready.
+// Tests WorkloadGroup. A host that holds the group's service account becomes an endpoint of the
+// services that select the group's labels, while its readiness probe passes.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
@@ -7,7 +8,7 @@ import { UID } from "../support/ports.ts";
 setDefaultTimeout(120_000);
 const can = await canRun("workload groups");
 const PORT = 8_950;
-/** Says who called. `/break` and `/mend` change what the health page answers. */
+/** Responds with the client's identity. `/break` and `/mend` switch the health check off and on. */
 const APP = `let isFine = true;
 require("http").createServer(({ url, headers }, response) => {
   if (url === "/break" || url === "/mend") isFine = url === "/mend";
@@ -56,7 +57,7 @@ const untilStatus = (what: string) =>
   eventually(what, async () => (await request()).startsWith(what));
 
 describe.skipIf(!can)("a WorkloadGroup", () => {
-  test("has a host as member from when that may hold its account, and its app is ready", async () => {
+  test("includes a host once it is granted the service account and its app is ready", async () => {
     expect(await request()).toBe("503");
     await mesh.meshctl("grant", "add", "b", "default/vm");
     await untilStatus("200");
@@ -64,7 +65,7 @@ describe.skipIf(!can)("a WorkloadGroup", () => {
     expect(await request()).toContain("/ns/default/sa/client");
   });
 
-  test("gets no calls while the probe fails", async () => {
+  test("receives no requests while the probe fails", async () => {
     const onHost = (path: string) =>
       mesh.hosts.run("b", ["curl", "-s", `http://127.0.0.1:${PORT}${path}`], { uid: UID.agent });
     await onHost("/break");
@@ -73,7 +74,7 @@ describe.skipIf(!can)("a WorkloadGroup", () => {
     await untilStatus("200");
   });
 
-  test("may ask a program, which has none of the agent's privileges", async () => {
+  test("can use an exec probe, which runs without the agent's capabilities", async () => {
     const probing = (script: string): string =>
       GROUP.replace(
         /probe:.*/,
@@ -89,7 +90,7 @@ describe.skipIf(!can)("a WorkloadGroup", () => {
     await untilStatus("200");
   });
 
-  test("is who its hosts' other programs call as", async () => {
+  test("gives its identity to the other programs of its hosts", async () => {
     const { vip4 } = await mesh.vipOf("web");
     const url = `http://${vip4}/as-the-group`;
     await mesh.hosts.run("b", ["curl", "-s", "-H", "host: web", url], { uid: UID.unmanaged });

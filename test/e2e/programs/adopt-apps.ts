@@ -1,5 +1,6 @@
-// Apps that know nothing of the mesh, each of one protocol. `adopt-apps.mjs PORT [KEY CERTIFICATE]`; without a key only HTTP is served.
-// HTTP answers 403 to other hosts while the file of $REFUSES exists. It listens on $BIND, or on all addresses.
+// Mesh-unaware apps, one per protocol: `adopt-apps.mjs PORT [KEY CERTIFICATE]`. Without a key, only
+// HTTP is served. HTTP responds 403 to other hosts while the file $REFUSES exists. It listens on
+// $BIND, or on all addresses.
 import { createSocket } from "node:dgram";
 import { existsSync, readFileSync } from "node:fs";
 import { createServer as createHttp } from "node:http";

@@ -1,11 +1,11 @@
-// The app behind the mesh: knows nothing of it. HTTP on 8080, TCP servers beside it.
+// The mesh-unaware backend app: an HTTP server on port 8080, and several TCP servers.
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { createServer as createTcpServer, type Socket } from "node:net";
 import { BACKEND } from "../support/ports.ts";
 
 const PIECE = Buffer.alloc(65_536, "0123456789abcdef");
 
-/** As much as was asked for, as fast as it is taken. */
+/** Writes `bytes` bytes, as fast as the client reads them. */
 function download(response: ServerResponse, bytes: number): void {
   let left = bytes;
   const push = (): void => {
@@ -35,7 +35,7 @@ function handle(request: IncomingMessage, response: ServerResponse): void {
     case "slow":
       return void setTimeout(() => response.end("slow\n"), Number(argument));
     case "early":
-      // Answered while the request is still coming in.
+      // Responds while the request is still arriving.
       response.writeHead(413, { connection: "close" });
       return void response.end("too much\n");
     case "count": {
@@ -50,7 +50,7 @@ function handle(request: IncomingMessage, response: ServerResponse): void {
       request.on("error", () => {});
       return void request.pipe(response);
     case "mirror": {
-      // The same, once the request is whole.
+      // Like `echo`, but only after the request is complete.
       response.setHeader("x-tag", String(request.headers["x-tag"] ?? ""));
       const parts: Buffer[] = [];
       request.on("error", () => {});
@@ -70,7 +70,7 @@ function handle(request: IncomingMessage, response: ServerResponse): void {
 }
 
 const web = createServer(handle);
-// As Apache and nginx do: by default Node does not answer who has ended his direction.
+// Behaves like Apache and nginx. By default Node does not respond to a client that has half-closed.
 Object.assign(web, { httpAllowHalfOpen: true });
 web.on("upgrade", (request: IncomingMessage, socket: Socket, head: Buffer) => {
   socket.write(
@@ -95,7 +95,8 @@ serve(BACKEND.banner, (socket) => {
   socket.on("data", (bytes) => socket.write(`250 ${bytes.toString().trim()}\r\n`));
   socket.on("end", () => socket.end("221 bye\r\n"));
 });
-// Tells how much came before the other end was done, and only then: who loses a half-close waits for ever.
+// Replies with the byte count only after the client's half-close, so a lost half-close makes the
+// client hang.
 serve(BACKEND.counter, (socket) => {
   let count = 0;
   socket.on("data", (bytes) => {

@@ -1,4 +1,5 @@
-// Says whom it sees calling, by HTTP, TCP and UDP, and which headers of a trace it got.
+// An app that replies with the client's address over HTTP, TCP and UDP. Over HTTP it also reports
+// the Host and whether a trace header arrived.
 import { createSocket } from "node:dgram";
 import { createServer } from "node:http";
 import { createServer as createTcpServer } from "node:net";

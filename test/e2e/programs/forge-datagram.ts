@@ -1,4 +1,5 @@
-// Sends one datagram as if another host had: `forge-datagram.ts '{"from": .., "to": .., "hex": ".."}'`, as root.
+// Sends one datagram with a spoofed source. Run as root: `forge-datagram.ts '{"from": .., "to": ..,
+// "hex": ".."}'`.
 import type { OriginalDestination } from "../../../agent/base/net/net.ts";
 import { Loop } from "../../../agent/os/loop/loop.ts";
 import { RawSockets } from "../../../agent/os/udp/raw-sender.ts";

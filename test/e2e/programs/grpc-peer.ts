@@ -1,8 +1,9 @@
-// A gRPC server and its caller, @grpc/grpc-js on Node: `grpc-peer serve PORT`, `grpc-peer call HOST:PORT JOB` with a job of JSON, whose outcome it prints.
+// A gRPC server and client, with @grpc/grpc-js on Node. `grpc-peer serve PORT` starts the server.
+// `grpc-peer VERB HOST:PORT JOB` runs a JSON job and prints its outcome.
 import * as grpc from "@grpc/grpc-js";
 
 export interface CallJob {
-  /** Messages, and bytes of each. */
+  /** The number of messages. `bytes` is the size of each. */
   readonly count: number;
   readonly bytes: number;
 }
@@ -33,7 +34,7 @@ const DEFINITION = {
 };
 const UNLIMITED = { "grpc.max_receive_message_length": -1 };
 
-/** Writes as fast as the other end takes it. */
+/** Writes as fast as the peer reads. */
 function writeAll(
   call: grpc.ServerWritableStream<Buffer, Buffer> | grpc.ClientWritableStream<Buffer>,
   job: CallJob,
@@ -54,7 +55,7 @@ function writeAll(
 }
 
 function serve(port: string): void {
-  /** A call may hear it twice. */
+  /** The cancelled calls. A set, because a call may emit the event twice. */
   const gone = new Set<unknown>();
   const server = new grpc.Server(UNLIMITED);
   server.addService(DEFINITION, {

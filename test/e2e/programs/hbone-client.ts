@@ -1,5 +1,6 @@
-// HBONE as Istio's ztunnel speaks it, by peers that nobody here wrote: node:http2 over node:tls with a certificate of the mesh's CA, TLS 1.3,
-// ALPN `h2` and no SNI. `hbone-client.mjs JOB`: one CONNECT; prints what came of it.
+// An independent HBONE client that behaves like Istio's ztunnel: node:http2 over node:tls, with a
+// certificate of the mesh's CA, TLS 1.3, ALPN `h2` and no SNI. `hbone-client.mjs JOB` sends one
+// CONNECT and prints the outcome.
 import { connect as connectHttp2 } from "node:http2";
 import { connect } from "node:tls";
 
@@ -8,27 +9,30 @@ export interface HboneJob {
   readonly authority: string;
   readonly certificates: readonly string[];
   readonly keyPem: string;
-  /** Absent: none is sent. */
+  /** The SNI. None is sent by default. */
   readonly servername?: string;
-  /** Said in the tunnel before its direction ends, `times` over. */
+  /** Sent through the tunnel `times` times, followed by a half-close. */
   readonly send: string;
   readonly times?: number;
-  /** Absent: bytes as they are. Otherwise the same is the body of POSTs in HTTP/2, on one connection in the tunnel, whose answers echo it. */
+  /**
+   * If set, the payload is sent as the body of HTTP/2 POSTs to this path, on one connection inside
+   * the tunnel. The responses must echo it.
+   */
   readonly path?: string;
 }
 
 export interface HboneOutcome {
-  /** SPIFFE ID of who answered. */
+  /** The server's SPIFFE ID. */
   readonly peer: string;
   readonly status: number;
   readonly bytes: number;
-  /** The last of what came. */
+  /** The last bytes received. */
   readonly tail: string;
   readonly error: string;
 }
 
 const TAIL_CHARS = 20_000;
-/** At once. */
+/** The number of concurrent POSTs. */
 const POSTS = 20;
 
 const job = JSON.parse(process.argv[2] ?? "{}") as HboneJob;
@@ -44,7 +48,7 @@ const socket = connect({
   cert: job.certificates.join("\n"),
   ALPNProtocols: ["h2"],
   minVersion: "TLSv1.3",
-  rejectUnauthorized: false, // SPIFFE certificates have no host names; the ID is compared by who reads the outcome
+  rejectUnauthorized: false, // SPIFFE certificates have no host names, so the test compares the ID in the outcome
   ...(job.servername === undefined ? {} : { servername: job.servername }),
 });
 socket.on("secureConnect", () => {
@@ -71,7 +75,7 @@ function record(piece: Buffer): void {
   outcome.tail = (outcome.tail + piece.toString("latin1")).slice(-TAIL_CHARS);
 }
 
-/** `tail` tells the answers: status, and whether they echo the whole body. */
+/** Sets `tail` to each response's status and whether it echoed the whole body. */
 async function postAll(path: string): Promise<void> {
   const inner = connectHttp2("http://web", { createConnection: () => stream });
   inner.on("error", (error) => done(error.message));

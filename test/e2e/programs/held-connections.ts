@@ -1,5 +1,6 @@
-// A client of an echo server for test/e2e/lifecycle/moved-connections.test.ts. It holds quiet connections and streams up to 13 MB/s through each of the others, and checks
-// every byte. It prints `ready`, goes on until the file `stop` exists, and prints its outcome as JSON. Runs under Node.
+// An echo client for test/e2e/lifecycle/moved-connections.test.ts, run under Node. It holds idle
+// connections, streams up to 13 MB/s through each busy one, and checks every byte. It prints
+// `ready`, runs until the file `stop` exists, and prints its outcome as JSON.
 import { createHash, randomBytes } from "node:crypto";
 import { existsSync } from "node:fs";
 import { connect, type Socket } from "node:net";
@@ -12,7 +13,7 @@ export interface HoldJob {
   readonly stop: string;
 }
 
-/** A prime, so that a block that is lost or doubled cannot look like the next one. */
+/** The size is prime, so that a lost or duplicated block cannot look like the next one. */
 const BLOCK = randomBytes(65_521);
 const job = JSON.parse(process.argv[2] ?? "") as HoldJob;
 const failures: string[] = [];

@@ -1,6 +1,7 @@
-// A client that holds streams of several kinds to echo servers, under Node: `held-streams.mjs JOB`. Each stream sends a numbered message twice a second
-// and checks its echo. The client prints `NAME echo` for each, and `NAME cut: REASON` if the stream breaks. No stream is opened twice.
-// Once the file `stop` exists each stream ends in order, and the client prints `NAME ended`.
+// A client that holds streams of several kinds to echo servers, under Node: `held-streams.mjs JOB`.
+// Each stream sends a numbered message twice a second and checks its echo. The client prints `NAME
+// echo` for each, and `NAME cut: REASON` if the stream breaks. Streams are never reopened. Once the
+// file `stop` exists, each stream closes cleanly and the client prints `NAME ended`.
 import { existsSync } from "node:fs";
 import { request } from "node:http";
 import { connect as connectHttp2 } from "node:http2";
@@ -81,7 +82,7 @@ function openTunnel({ host, port, key }: HeldStream) {
   const session = connectHttp2(`https://${host}:15008`, {
     createConnection: () => connectTls(tls),
   });
-  session.on("error", () => {}); // its stream reports it
+  session.on("error", () => {}); // the stream reports the error
   const fields = { ":method": "CONNECT", ":authority": `${host}:${port}` };
   return session.request(fields, { endStream: false });
 }

@@ -1,5 +1,6 @@
-// Clients of an HTTPS port that never stop: two keep their connection, one has HTTP/2, two begin a new connection for each request. Ends by
-// SIGTERM. Prints each certificate when it is first shown, and what the clients got as its last line. Runs under Node.
+// Continuous HTTPS load, run under Node until SIGTERM: two keep-alive clients, one HTTP/2 client,
+// and two clients with a new connection per request. Prints each server certificate when it first
+// appears, and the outcome as the last line.
 import { connect } from "node:http2";
 import { Agent, get } from "node:https";
 import { connect as connectTls, type TLSSocket } from "node:tls";
@@ -8,14 +9,14 @@ export interface ClientsJob {
   readonly address: string;
   readonly host: string;
   readonly path: string;
-  /** PEM; of several authorities, one after the other. */
+  /** The trusted CA certificates, as concatenated PEM. */
   readonly authority: string;
 }
 export interface ClientsOutcome {
   readonly succeeded: number;
-  /** Requests that failed, and connections that were closed on a client that keeps its own. */
+  /** Failed requests, and persistent connections that the server closed. */
   readonly lost: readonly string[];
-  /** SHA-256 of the certificates that connections were shown, as they were first seen. */
+  /** SHA-256 fingerprints of the server's certificates, in order of first appearance. */
   readonly certificates: readonly string[];
 }
 

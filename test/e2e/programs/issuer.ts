@@ -1,4 +1,4 @@
-// A program: an issuer of tokens on loopback. PORT NAME-OF-ITS-KEY
+// Runs a token issuer on loopback. Arguments: the port, and the name of its key.
 import { issuerKey, startIssuer } from "../../support/security/oidc-issuer.ts";
 
 const [port = "", name = ""] = process.argv.slice(2);

@@ -1,4 +1,5 @@
-// Greets whoever connects, and tells of each connection in its log. Arguments: the port, and where it listens if not at all addresses.
+// A TCP server that greets each client and logs each connection. Arguments: the port, and
+// optionally the listen address.
 import { createServer } from "node:net";
 
 const [port, host = "::"] = process.argv.slice(2);

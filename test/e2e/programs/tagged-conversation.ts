@@ -1,6 +1,7 @@
-// A client whose every byte says whose it is: opens many connections, pipelines requests with bodies of its own letter pattern on
-// each, resets some in the middle, and looks at every byte that comes back. Every other connection is answered while it still sends
-// (/echo), the rest once a request is whole (/mirror). Runs on host a under Node.
+// A client that detects bytes leaking between requests. It opens many connections, pipelines
+// requests whose bodies repeat a unique tag, resets some connections midway, and checks every byte
+// received. Half of the connections get responses while still sending (/echo), the others after
+// each complete request (/mirror). Runs on host a under Node.
 import { connect } from "node:net";
 
 export interface TaggedJob {
@@ -8,27 +9,30 @@ export interface TaggedJob {
   readonly port: number;
   readonly connections: number;
   readonly atOnce: number;
-  /** On each connection, pipelined. */
+  /** Pipelined requests per connection. */
   readonly requests: number;
   readonly seed: number;
 }
 export interface Outcome {
-  /** Answered to the last byte. */
+  /** Connections that received every response. */
   readonly whole: number;
-  /** Reset by us, as planned. */
+  /** Connections that the client reset on purpose. */
   readonly reset: number;
-  /** Ended in order after an answer that said so: it began before its request was whole (as Envoy does). How many is a matter of
-   *  timing; none of those that are answered once they are whole may. */
+  /**
+   * Connections closed cleanly after `Connection: close`, because the response began before its
+   * request was complete (as in Envoy). The count depends on timing. /mirror connections must never
+   * end this way.
+   */
   readonly announced: number;
-  /** Ended otherwise. */
+  /** Connections that ended in any other way. */
   readonly broken: number;
-  /** How the first few of those ended. */
+  /** How the first few broken connections ended. */
   readonly breaks: readonly string[];
-  /** What was somebody else's, the first few. */
+  /** The first few responses that contained another request's data. */
   readonly foreign: readonly string[];
 }
 
-/** Mulberry32: the same seed, the same conversations. */
+/** The Mulberry32 generator, so that a seed reproduces a run. */
 function randomFrom(seed: number): () => number {
   let state = seed;
   return () => {
@@ -51,11 +55,14 @@ function requestOf(path: string, tag: string, body: string, isChunked: boolean):
   return `${head}transfer-encoding: chunked\r\n\r\n${coded}0\r\n\r\n`;
 }
 
-/** The body of the answer that begins the text, and what follows it; undefined: more is to come. */
+/**
+ * The first response in a text, and the text after it. `readResponse` returns undefined while the
+ * response is incomplete.
+ */
 interface ParsedResponse {
   readonly tag: string;
   readonly body: string;
-  /** It says that the connection ends with it. */
+  /** The response has `Connection: close`. */
   readonly isLast: boolean;
   readonly rest: string;
 }
@@ -87,7 +94,7 @@ interface Wanted {
   readonly tag: string;
   readonly body: string;
 }
-/** Takes whole answers from the text and compares each with what its request wanted. */
+/** Consumes the complete responses in the text, and compares each with the expected one. */
 function takeResponses(
   text: string,
   wanted: Wanted[],
@@ -148,7 +155,7 @@ export async function converseTagged(job: TaggedJob): Promise<Outcome> {
       socket.on("close", () =>
         isEarly && isLast && text === "" ? over("announced") : broke("closed"),
       );
-      // In pieces that end anywhere.
+      // Writes in pieces of random size.
       const push = (): void => {
         if (socket.destroyed || at >= sent.length) return;
         const size = 1 + Math.floor(random() * 40_000);

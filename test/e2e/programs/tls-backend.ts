@@ -1,5 +1,5 @@
-// An HTTPS server that knows nothing of the mesh: `PORT WORD CERTIFICATE KEY`. /size/N answers N bytes, everything else its word and
-// whom the client asked for.
+// A mesh-unaware HTTPS server: `PORT WORD CERTIFICATE KEY`. /size/N returns N bytes. Every other
+// path returns WORD and the client's SNI.
 import { readFileSync } from "node:fs";
 import { createServer } from "node:https";
 import type { TLSSocket } from "node:tls";

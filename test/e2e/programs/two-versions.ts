@@ -1,16 +1,17 @@
-// A version of an app, and a client of several. Each is a process of its own that knows nothing of the mesh:
-//   two-versions.mjs serve VERSION PORT                   answers with its version; `PUT /behaviour` changes how
-//   two-versions.mjs ask ADDRESS PORT COUNT AT_ONCE HOST   prints an AskedVersions
+// One version of an app, and a client that counts responses by version. Each is a separate,
+// mesh-unaware process:
+//   two-versions.mjs serve VERSION PORT                    responds with its version; `PUT /behaviour` sets errors and latency
+//   two-versions.mjs ask ADDRESS PORT COUNT AT_ONCE HOST   prints a VersionCounts
 import { Agent, createServer, request } from "node:http";
 
 export interface Behaviour {
-  /** Of 100 requests. */
+  /** The percentage of requests that fail. */
   readonly failing: number;
   readonly ms: number;
 }
 
 export interface VersionCounts {
-  /** By version; "" answers that came from none. */
+  /** Response counts by version. The key "" counts responses that came from no version. */
   readonly responses: { readonly [version: string]: number };
   readonly failures: number;
 }

@@ -1,13 +1,13 @@
-// A WebSocket server and client, `ws` on Node: `ws-peer serve PORT` echoes and serves an empty page beside it, `ws-peer call URL` opens several at once
-// and prints what became of them.
+// A WebSocket server and client, with `ws` on Node. `ws-peer serve PORT` echoes messages and serves
+// an empty page. `ws-peer call URL` opens several sockets concurrently and prints their outcomes.
 import { createServer } from "node:http";
 import { WebSocket, WebSocketServer } from "ws";
 
 export interface ChatOutcome {
   readonly protocol: string;
-  /** Extensions that both agreed to. */
+  /** The negotiated extensions. */
   readonly extensions: string;
-  /** Messages that came back as they were sent. */
+  /** The number of messages echoed unchanged. */
   readonly same: number;
   readonly pongs: number;
   readonly code: number;
@@ -45,7 +45,7 @@ function chat(url: string, perMessageDeflate: boolean): Promise<ChatOutcome> {
     socket.on("open", () => {
       for (const message of sent) {
         socket.ping();
-        // In frames of their own: the first half, an empty one, the rest.
+        // Sends three fragments: the first half, an empty one, and the rest.
         const half = Math.floor(message.length / 2);
         socket.send(message.slice(0, half), { fin: false });
         socket.send("", { fin: false });

@@ -1,4 +1,5 @@
-// End users through real agents: tokens of a real issuer that only the config server can reach, a rotation of its keys, and its absence.
+// Tests JWT authentication with real agents and a real issuer that only the config server can
+// reach. Covers key rotation and an issuer outage.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -34,7 +35,7 @@ spec:
 let mesh: Mesh;
 let issuer: ChildProcess;
 
-/** On host c, for whom is there: the agents on a and b cannot reach it. */
+/** Starts the issuer on loopback of host c, where the agents on a and b cannot reach it. */
 async function startIssuer(key: string): Promise<void> {
   const program = await mesh.hosts.nodeProgram(
     new URL("../programs/issuer.ts", import.meta.url).pathname,
@@ -51,7 +52,7 @@ async function stopIssuer(): Promise<void> {
   await ended;
 }
 
-/** As a program gets one (RFC 6749 4.4). */
+/** Gets a token by the client credentials grant (RFC 6749 4.4). */
 async function token(audience = "orders"): Promise<string> {
   const form = ["grant_type=client_credentials", "scope=read", `resource=urn:${audience}`];
   const curl = ["curl", "-s", "-u", "web:a-secret-of-a-test-client", `${ISSUER}/token`];
@@ -75,8 +76,8 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-describe.skipIf(!can)("end users", () => {
-  test("are who their tokens say; the app is told, and does not get the token", async () => {
+describe.skipIf(!can)("JWT authentication", () => {
+  test("validates tokens, and gives the app a claim header instead of the token", async () => {
     const good = await token();
     const { code, body } = await call("/users", good);
     expect(code).toBe("200");
@@ -87,7 +88,7 @@ describe.skipIf(!can)("end users", () => {
     expect(await codeOf(await token("cart"))).toBe("403");
   });
 
-  test("stay so while their issuer is away, over a restart of the agent, and change with its keys", async () => {
+  test("survives an issuer outage and an agent restart, and follows a key rotation", async () => {
     const old = await token();
     expect(await codeOf(old)).toBe("200");
     await stopIssuer();

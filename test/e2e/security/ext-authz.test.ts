@@ -1,5 +1,6 @@
-// Policies of action CUSTOM with an authority that nobody here wrote: the one that Istio's own tests ask (.ci/authority). It allows what has
-// `x-ext-authz: allow`; by gRPC also callers whose service account is the one that it was started with.
+// Tests CUSTOM policies with the ext_authz server from Istio's own tests (.ci/authority). It allows
+// requests with `x-ext-authz: allow`. Over gRPC it also allows the service account that it was
+// started with.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
@@ -7,7 +8,7 @@ import { PEERS, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
 setDefaultTimeout(60_000);
-const isFull = process.env["IRONMESH_TIER"] === "full"; // it is built by Go
+const isFull = process.env["IRONMESH_TIER"] === "full"; // the ext_authz server is built with Go
 const can = isFull && (await canRun("outside authorities"));
 
 const provider = (name: string, form: string, port: number, more: string): string =>
@@ -69,18 +70,18 @@ afterAll(() => mesh?.down());
 timed(can, "Istio's authority", () => {
   const get = (path: string, ...options: string[]) => mesh.curl(`http://web${path}`, ...options);
 
-  test("who it allows passes, with what it adds", async () => {
+  test("a request that ext_authz allows passes with the added headers", async () => {
     const allow = ["-H", "x-ext-authz: allow"];
     expect(await get("/http/a", ...allow)).toMatchObject({ code: "200" });
     expect((await get("/http/a", ...allow)).body).toContain('"x-ext-authz-check-result":"allowed"');
     const byGrpc = await get("/grpc/a", ...allow);
     expect(byGrpc).toMatchObject({ code: "200" });
-    // It says what it saw: who called, by mTLS, and what was asked.
+    // The provider echoes the check request, which includes the client's mTLS identity.
     expect(byGrpc.body).toMatch(/x-ext-authz-check-received.*\/ns\/default\/sa\/client/);
     expect(byGrpc.body).toContain('"x-ext-authz-additional-header-override":"grpc-');
   });
 
-  test("it sees the body where it wants to, and the app gets it too", async () => {
+  test("ext_authz receives the body up to maxRequestBytes, and the app still gets it", async () => {
     const send = (body: string) => get("/http/a", "-H", "x-ext-authz: allow", "--data", body);
     const { code, body } = await send("to both");
     expect(code).toBe("200");
@@ -89,7 +90,7 @@ timed(can, "Istio's authority", () => {
     expect(await send("x".repeat(100_000))).toMatchObject({ code: "413" });
   });
 
-  test("who it denies gets its words", async () => {
+  test("a request that ext_authz denies gets the provider's response body", async () => {
     for (const path of ["/http/a", "/grpc/a", "/open/a"]) {
       const { code, body } = await get(path);
       expect([path, code, body]).toEqual([
@@ -101,7 +102,7 @@ timed(can, "Istio's authority", () => {
     expect((await get("/else")).code).toBe("200");
   });
 
-  test("while it is dead, requests are refused, or pass where it fails open", async () => {
+  test("while ext_authz is down, requests are denied unless failOpen is set", async () => {
     stop();
     await eventually("its end", async () => (await get("/grpc/a")).code === "503");
     expect([(await get("/http/a")).code, (await get("/open/a")).code]).toEqual(["403", "200"]);

@@ -1,5 +1,5 @@
-// The wall behind the redirect, with real agents: a host whose firewall was emptied still refuses plaintext to what it declared, whether
-// its agent runs or not.
+// Tests the guard rules with real agents. A host whose firewall was flushed still rejects plaintext
+// to its declared ports, whether or not its agent runs.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -29,7 +29,7 @@ const emptyFirewall = async (): Promise<void> => {
   await onB("nft", "flush", "ruleset");
   for (const program of ["iptables", "ip6tables"]) await onB(program, "-t", "nat", "-F");
 };
-/** What a host without an agent gets of the app on b. */
+/** The response that a host without an agent gets from the app on b. */
 const getPlain = async (host: string): Promise<string> => {
   const job = {
     host,
@@ -43,7 +43,7 @@ const refused = async (): Promise<number> => {
   return [...counters.matchAll(/packets (\d+)/g)].reduce((sum, [, n]) => sum + Number(n), 0);
 };
 
-/** Processes on b that hold its guard. */
+/** The pids of the processes on b that own its guard table. */
 const holders = async (): Promise<number[]> => {
   const reads =
     'for p in $(ip netns pids "$1"); do readlink "/proc/$p/fd/0" | grep -q "/guard$" && echo "$p"; done; true';
@@ -52,10 +52,10 @@ const holders = async (): Promise<number[]> => {
 };
 
 describe.skipIf(!can)("a host that boots", () => {
-  test("refuses plaintext before its first agent starts, and keeps one holder from then on", async () => {
+  test("rejects plaintext before its first agent starts, and keeps one guard process from then on", async () => {
     await mesh.kill("b");
     expect((await mesh.redirect("b", "remove")).stderr).toBe("");
-    expect(await getPlain(ADDRESS.b)).toContain("200"); // nothing of ours is there
+    expect(await getPlain(ADDRESS.b)).toContain("200"); // no mesh rules are installed
     expect((await mesh.redirect("b", "apply", "--boot")).stderr).toBe("");
     const guardPids = await holders();
     expect(guardPids).toHaveLength(1);
@@ -68,16 +68,16 @@ describe.skipIf(!can)("a host that boots", () => {
     expect((await mesh.upgrade("b")).stderr).toBe("");
     expect(await getPlain(ADDRESS.b)).toContain("200");
     expect(await holders()).toEqual(guardPids);
-    // One that `mesh` knows, for the tests that follow.
+    // Replaces the upgraded agent with one that `mesh` tracks, for the following tests.
     const successor = (await mesh.status("b"))?.pid ?? 0;
     process.kill(successor, "SIGKILL");
-    // Its sockets are free once it is gone.
+    // Its sockets are free once the process is gone.
     await eventually("its end", async () => !existsSync(`/proc/${successor}`));
     mesh.startAgent("b");
     await mesh.untilServing("b");
   });
 
-  test("refuses plaintext also with the unit of 0.1.0, which may only read the state directory", async () => {
+  test("rejects plaintext also with the 0.1.0 unit, whose state directory is read-only", async () => {
     await mesh.kill("b");
     expect((await mesh.redirect("b", "remove")).stderr).toBe("");
     const state = mesh.stateOf("agent-b");
@@ -93,8 +93,8 @@ describe.skipIf(!can)("a host that boots", () => {
   });
 });
 
-describe.skipIf(!can)("a host whose firewall was emptied", () => {
-  test("refuses plaintext while its agent is dead, and serves again once the agent is back", async () => {
+describe.skipIf(!can)("a host whose firewall was flushed", () => {
+  test("rejects plaintext while its agent is dead, and serves again once the agent is back", async () => {
     expect(await getPlain(ADDRESS.b)).toContain("200");
     await mesh.kill("b");
     await emptyFirewall();
@@ -108,7 +108,7 @@ describe.skipIf(!can)("a host whose firewall was emptied", () => {
     expect((await mesh.redirect("b", "status")).stdout).toContain("as planned");
   });
 
-  test("is mended by its agent, which is not ready meanwhile, and the log says who was refused", async () => {
+  test("is repaired by its agent, which is not ready meanwhile and logs the rejected clients", async () => {
     await eventually("an agent that is not ready", async () => {
       await emptyFirewall();
       for (let i = 0; i < 20; i++) if (!(await mesh.isReady("b"))) return true;
@@ -120,18 +120,18 @@ describe.skipIf(!can)("a host whose firewall was emptied", () => {
       /another program changed the redirect rules.*"changed":\["/,
     );
     expect((await mesh.redirect("b", "status")).stdout).toContain("as planned");
-    // The ones that came while no agent ran, in the test before.
+    // These connections arrived in the previous test, while no agent ran.
     await eventually("the refusals", () =>
       /refused plaintext connections.*10\.79\.1\.3 to port 8080/.test(mesh.log("agent-b")),
     );
     expect((await mesh.status("b"))?.redirect.refused).toBeGreaterThan(1);
   });
 
-  test("whose guard lost its holder gets another one", async () => {
+  test("gets a new guard process when the old one is killed", async () => {
     const [holder = 0, ...others] = await holders();
     expect([holder > 1, others]).toEqual([true, []]);
     process.kill(holder, "SIGKILL");
-    // Its agent may be comparing the rules at that moment, and then logs no reason.
+    // The agent may be comparing the rules at that moment, in which case it logs no reason.
     await eventually("another holder", async () => (await holders()).some((one) => one !== holder));
     await eventually("the guard", async () =>
       (await onB("nft", "list", "tables")).includes("inet ironmesh_guard\n"),
@@ -185,7 +185,8 @@ describe.skipIf(!can)("a port that is OPEN while the agent is down", () => {
     const readGreeting = async (remote: Remote): Promise<string> =>
       (await remote.run((kit, one) => kit.converse(one), { host: ADDRESS.b, port: OPEN_PORT }))
         .text;
-    // The app sees the same callers either way; only an agent counts them. Undefined: somebody was refused.
+    // The app sees the same addresses either way, so only the agent's counter shows the path.
+    // Returns undefined if a client was rejected.
     const isCounted = async (): Promise<boolean | undefined> => {
       const count = () => mesh.metric("b", "istio_tcp_connections_opened_total", "open");
       const before = await count();
@@ -200,7 +201,7 @@ describe.skipIf(!can)("a port that is OPEN while the agent is down", () => {
       const seen = [await readGreeting(outside), await readGreeting(localUser)];
       return seen.join() === `from ${ADDRESS.c},from ${ADDRESS.b}`;
     });
-    expect(await getPlain(ADDRESS.b)).toBe(""); // all other ports
+    expect(await getPlain(ADDRESS.b)).toBe(""); // all other ports stay closed
     mesh.startAgent("b");
     await mesh.untilServing("b");
     expect(await isCounted()).toBe(true);
@@ -248,7 +249,7 @@ describe.skipIf(!can)("plaintext connections that are open when their port is de
       text,
     );
 
-  test("live on and are named while PERMISSIVE, and are reset by STRICT", async () => {
+  test("stay open and are reported under PERMISSIVE, and are reset under STRICT", async () => {
     const app = await mesh.remote("b", UID.secureOne);
     await app.run(async (kit, port) => {
       const server = kit.createServer((socket) => {

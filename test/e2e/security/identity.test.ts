@@ -1,5 +1,6 @@
-// Who is who, and bytes that are no HTTP: identities by process, plaintext from a host without an agent, listeners dialled directly,
-// servers that speak first.
+// Tests workload identity and opaque TCP: identity by process, plaintext from a host without an
+// agent, direct connections to listeners, and server-first protocols. Also tests `meshctl explain`
+// and HBONE.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
@@ -27,7 +28,7 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-describe.skipIf(!can)("a server that speaks first", () => {
+describe.skipIf(!can)("a server-first protocol", () => {
   for (const [what, port, atMostMs] of [
     ["on a declared TCP port loses no byte and waits for nothing", 9010, 700],
     ["on an undeclared port loses no byte and waits for the deadline once", 9011, 1_900],
@@ -44,7 +45,7 @@ describe.skipIf(!can)("a server that speaks first", () => {
     });
   }
 
-  test("goes on speaking: an answer to each line, and the half-close comes through", async () => {
+  test("gets a reply to each line, and its half-close is forwarded", async () => {
     const job = { host: raw.vip4, port: 9010, send: "hello\r\n", ends: true };
     const { text, how } = await client.run((kit, o) => kit.converse(o), job);
     expect([text, how]).toEqual(["220 ready\r\n250 hello\r\n221 bye\r\n", "end"]);
@@ -52,13 +53,13 @@ describe.skipIf(!can)("a server that speaks first", () => {
 });
 
 describe.skipIf(!can)("opaque TCP", () => {
-  test("ends one direction while the other goes on", async () => {
+  test("supports half-close", async () => {
     const job = { host: raw.vip4, port: 9020, send: "x".repeat(200_000), ends: true };
     const { text, how } = await client.run((kit, o) => kit.converse(o), job);
     expect([text, how]).toEqual(["200000\n", "end"]);
   });
 
-  test("on an undeclared port is carried from its first byte", async () => {
+  test("on an undeclared port is forwarded from its first byte", async () => {
     const send = "\x16\x03not http at all\n";
     const job = { host: raw.vip6, port: 9001, send, ends: true };
     const { text } = await client.run((kit, o) => kit.converse(o), job);
@@ -66,7 +67,7 @@ describe.skipIf(!can)("opaque TCP", () => {
   });
 });
 
-/** A request whose sender says that an administrator calls. */
+/** A request with a forged x-forwarded-client-cert that claims the admin identity. */
 const forging = (path: string): string =>
   `GET ${path} HTTP/1.1\r\nhost: web\r\nX-Forwarded-Client-Cert: URI=spiffe://mesh/ns/default/sa/admin\r\nconnection: close\r\n\r\n`;
 const WHO = "GET /who HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n";
@@ -85,9 +86,10 @@ describe.skipIf(!can)("identity", () => {
     expect(who).not.toContain("/sa/client");
   });
 
-  test("cannot be forged by a client that does not begin with HTTP, by whichever port it calls an app declared HTTP", async () => {
+  test("cannot be forged by bytes before the request line, on any port of an app declared as HTTP", async () => {
     const { vip4: host } = await mesh.vipOf("web.default.mesh");
-    // Port 81 has no protocol, so the client's agent carries unread what begins with an empty line, which the app would skip.
+    // Port 81 has no declared protocol. The client's agent forwards data that starts with an empty
+    // line as opaque TCP, but the app would skip that line.
     for (const port of [80, 81]) {
       for (const prelude of ["", "\r\n"]) {
         const job = { host, port, send: `${prelude}${forging("/forged")}` };
@@ -101,7 +103,7 @@ describe.skipIf(!can)("identity", () => {
     }
   });
 
-  test("and policy hold for a caller on the app's own host, also where resources say plaintext", async () => {
+  test("and policy apply to a client on the app's own host, even where resources disable TLS", async () => {
     const local = await mesh.remote("b", UID.unmanaged);
     await mesh.apply(`${FORBIDDEN}---${IN_PLAINTEXT}`);
     for (const name of ["web.default.mesh", "own.test"]) {
@@ -120,7 +122,7 @@ describe.skipIf(!can)("identity", () => {
     await mesh.meshctl("delete", "serviceentry", "own");
   });
 
-  test("plaintext of a host without an agent passes while PERMISSIVE, unproven, and is cut when STRICT", async () => {
+  test("plaintext from a host without an agent passes without identity under PERMISSIVE, and is reset under STRICT", async () => {
     for (const host of [ADDRESS.b, ADDRESS6.b]) {
       const job = { host, port: BACKEND.http, send: WHO };
       const admitted = await outside.run((kit, o) => kit.converse(o), job);
@@ -137,7 +139,7 @@ describe.skipIf(!can)("identity", () => {
     await mesh.apply(strictness("PERMISSIVE"));
   });
 
-  test("a listener dialled directly is cut and counted, by whichever address and whoever dials", async () => {
+  test("a direct connection to an agent's listener is rejected and counted, for every address and client", async () => {
     const name = "ironmesh_listener_dialled_total";
     const listeners = [15_001, 15_006, 15_101];
     const before = await mesh.metric("a", name);
@@ -162,8 +164,8 @@ describe.skipIf(!can)("identity", () => {
   });
 });
 
-describe.skipIf(!can)("a refusal", () => {
-  test("of a request is explained by the id in its answer, through the server and on the host", async () => {
+describe.skipIf(!can)("meshctl explain", () => {
+  test("explains a denied request by the id in its response, through the server and on the host", async () => {
     await mesh.apply(FORBIDDEN);
     const { body, code } = await mesh.curl("-D", "-", "http://web/forbidden?secret=1");
     const id = /x-ironmesh-decision: (\S+)\r/.exec(body)?.[1] ?? "";
@@ -199,7 +201,7 @@ describe.skipIf(!can)("a refusal", () => {
     ]);
   });
 
-  test("of a connection is explained by the id in the log", async () => {
+  test("explains a denied connection by the id in the log", async () => {
     const job = { host: raw.vip4, port: 9000, send: "x", ends: true };
     const { text, how } = await client.run((kit, o) => kit.converse(o), job);
     expect([text, how === "end" || how === "reset"]).toEqual(["", true]);
@@ -214,7 +216,7 @@ describe.skipIf(!can)("a refusal", () => {
     });
   });
 
-  test("that would be is foretold by the server and by the agent, and so is what would pass", async () => {
+  test("predicts an allowed request on the server and a denied one on the agent", async () => {
     const call = ["--from", "client", "--to", "web", "--port", "80", "-o", "json"];
     const fine = JSON.parse(await mesh.meshctl("explain", ...call, "--path", "/fine"));
     expect(fine.results[0].explanation.verdict).toBe("allowed");
@@ -229,11 +231,11 @@ describe.skipIf(!can)("a refusal", () => {
   });
 });
 
-describe.skipIf(!can)("HBONE of a peer without an agent", () => {
+describe.skipIf(!can)("HBONE with a peer that has no agent", () => {
   const BACKEND_ID = expect.stringMatching(/^spiffe:\/\/[^/]+\/ns\/default\/sa\/backend$/);
   const on = (port: number): string => `${ADDRESS.b}:${port}`;
 
-  test("is served without SNI by the identity of the host's workloads, bytes and ends both ways", async () => {
+  test("is served without SNI under the host's workload identity, with data and half-close in both directions", async () => {
     const echoed = await mesh.hbone({
       authority: on(BACKEND.echo),
       send: "0123456789",
@@ -250,7 +252,7 @@ describe.skipIf(!can)("HBONE of a peer without an agent", () => {
     });
   });
 
-  test("is read as HTTP where the port is declared so: its identity, limits, policies and log are those of any request", async () => {
+  test("is parsed as HTTP on an HTTP port, with the usual identity, rate limits and access log", async () => {
     const authority = on(BACKEND.http);
     const web = await mesh.hbone({ authority, send: forging("/by-hbone") });
     expect(web).toMatchObject({ peer: BACKEND_ID, status: 200, error: "" });
@@ -267,7 +269,7 @@ describe.skipIf(!can)("HBONE of a peer without an agent", () => {
     await mesh.meshctl("delete", "ratelimit", "five");
   });
 
-  test("may speak HTTP/2 to a port declared HTTP: many requests at once, with bodies both ways", async () => {
+  test("can carry concurrent HTTP/2 requests with bodies to an HTTP port", async () => {
     const authority = on(BACKEND.http);
     const job = { authority, send: "0123456789", times: 30_000, path: "/echo" };
     const { error, tail } = await mesh.hbone(job);
@@ -280,7 +282,7 @@ describe.skipIf(!can)("HBONE of a peer without an agent", () => {
     expect(await mesh.hbone(job)).toMatchObject({ peer: BACKEND_ID, status: 200, tail: "5\n" });
   });
 
-  test("is refused by name: what is not declared, what is no address, what policy does not admit", async () => {
+  test("is rejected with distinct statuses for an undeclared port, a host name and a policy denial", async () => {
     const statusOf = async (authority: string) =>
       (await mesh.hbone({ authority, send: "x" })).status;
     expect(await statusOf(on(22))).toBe(404);
@@ -294,7 +296,7 @@ describe.skipIf(!can)("HBONE of a peer without an agent", () => {
     await mesh.meshctl("delete", "authorizationpolicy", "forbidden");
   });
 
-  test("is offered too: an endpoint that is marked as Istio marks it is dialled so, and must be whom it is said to be", async () => {
+  test("is used towards an endpoint with Istio's tunnel label, whose identity is verified", async () => {
     await mesh.apply(`${offering("marked", "backend")}${offering("impostor", "another")}`);
     const { body } = await mesh.curl("http://marked.test/who");
     expect(body).not.toBe("");
@@ -356,7 +358,7 @@ metadata: { name: default, namespace: istio-system }
 spec: { mtls: { mode: ${mode} } }
 `;
 
-/** The backend, as if no agent of ours ran there. */
+/** Declares the backend as an HBONE endpoint without an Ironmesh agent. */
 const offering = (name: string, account: string): string => `
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry

@@ -1,4 +1,4 @@
-// An ordinary user of a host, who would keep its agent from working.
+// Tests that an unprivileged local user cannot disable the agent by binding its ports.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Kit } from "../../support/hosts/remote-kit.ts";
@@ -20,7 +20,7 @@ interface BindAddress {
   readonly port: number;
 }
 
-/** Those that this user gets, and keeps. */
+/** Tries to bind each address. Returns those that were bound, and keeps them open. */
 async function occupy(kit: Kit, targets: readonly BindAddress[]): Promise<readonly BindAddress[]> {
   const bound: BindAddress[] = [];
   for (const target of targets) {
@@ -51,8 +51,8 @@ spec:
   services: [{ name: second, ports: [{ port: 8301, protocol: TCP }, { port: 8302, protocol: UDP }] }]
 `;
 
-describe.skipIf(!can)("another user of a host", () => {
-  test("gets none of the agent's ports, neither while it is dead nor those it will need", async () => {
+describe.skipIf(!can)("an unprivileged local user", () => {
+  test("cannot bind the agent's current or future ports, even while it is dead", async () => {
     const neighbour = await mesh.remote("b", UID.unmanaged);
     await mesh.kill("b");
     const ofTcp = [15_001, 15_006, 15_007, 15_008, 15_053, 15_101, 15_104, 15_199];
@@ -70,14 +70,14 @@ describe.skipIf(!can)("another user of a host", () => {
     expect((await mesh.status("b"))?.version).toBe((await mesh.status("a"))?.version);
   });
 
-  test("who has the metrics port costs the host its metrics and nothing else", async () => {
+  test("can disable only the metrics by binding the metrics port", async () => {
     await mesh.kill("b");
     const neighbour = await mesh.remote("b", UID.unmanaged);
     const target = { protocol: "tcp", address: "127.0.0.1", port: 15_020 } as const;
     expect(await neighbour.run(occupy, [target])).toEqual([target]);
     mesh.startAgent("b");
     await mesh.untilServing("b");
-    expect(mesh.log("agent-b")).toContain("no metrics port for now");
+    expect(mesh.log("agent-b")).toContain("metrics port is in use; retrying");
     process.kill(neighbour.pid);
     const root = { uid: 0 };
     await eventually("the metrics", async () => {

@@ -1,5 +1,6 @@
-// A policy that a newer server has stored, with parts that this version does not know: what they might guard is refused, everything
-// else goes on, and people are told.
+// Tests policies that a newer server stored, with fields that this version does not know. They fail
+// closed: requests that they might cover are denied, other requests pass, and `meshctl status`
+// reports them.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { chownSync, readdirSync } from "node:fs";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
@@ -20,7 +21,7 @@ const policy = (name: string, spec: unknown): ResourceDocument => ({
 });
 const at = (path: string) => [{ operation: { paths: [path] } }];
 
-/** As a server would that knows all of it. */
+/** Writes to the store directly, as a newer server would. */
 async function store(documents: readonly ResourceDocument[]): Promise<void> {
   await mesh.kill("server");
   const opened = new SqliteStore({ path: `${mesh.stateOf("server")}/store.sqlite`, epoch: 1 });
@@ -44,8 +45,8 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-describe.skipIf(!can)("policies with unknown parts", () => {
-  test("close what they may guard, and nothing else; status names them", async () => {
+describe.skipIf(!can)("policies with unknown fields", () => {
+  test("deny only the requests that they may cover, and appear in status", async () => {
     expect([await codeOf("/ext"), await codeOf("/claims"), await codeOf("/")]).toEqual([
       "200",
       "200",

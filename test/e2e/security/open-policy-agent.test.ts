@@ -1,4 +1,5 @@
-// Policies of action CUSTOM that Open Policy Agent decides, by rules as its users write them (open-policy-agent.rego).
+// Tests CUSTOM policies with Open Policy Agent as the ext_authz provider, using typical rules
+// (open-policy-agent.rego).
 
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
@@ -8,10 +9,10 @@ import { PEERS, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
 setDefaultTimeout(60_000);
-const isFull = process.env["IRONMESH_TIER"] === "full"; // it is built by Go
+const isFull = process.env["IRONMESH_TIER"] === "full"; // OPA is built with Go
 const can = isFull && (await canRun("Open Policy Agent"));
 
-/** Each has a policy for the paths below its name. */
+/** Each provider has a policy for the paths below its name. */
 const PROVIDERS = {
   text: "includeRequestBodyInCheck: { maxRequestBytes: 64, allowPartialMessage: true }",
   bytes: "includeRequestBodyInCheck: { maxRequestBytes: 64, packAsBytes: true }",
@@ -52,7 +53,7 @@ spec:
 let mesh: Mesh;
 let agent: ChildProcess;
 
-/** With its own server for people where nobody looks for it. */
+/** Starts OPA, with its own HTTP API on an unused loopback port. */
 async function startAgent(name: string): Promise<void> {
   const { publicDir: files } = mesh.hosts;
   const rules = files.copy(new URL("./open-policy-agent.rego", import.meta.url).pathname, "p.rego");
@@ -80,10 +81,10 @@ timed(can, "Open Policy Agent", () => {
   const JSON_BODY = ["-H", "content-type: application/json", "--data"];
   const get = (path: string, ...options: string[]) => mesh.curl(`http://web${path}`, ...options);
 
-  test("who it allows passes, with the headers that it adds and without those that it removes", async () => {
+  test("a request that OPA allows passes with OPA's header additions and removals", async () => {
     const { code, body } = await get("/text/people?lang=en", "-i", ...KEY, "-H", "x-user: root");
     expect([code, body]).toEqual(["200", expect.stringContaining('"x-user":"client"')]);
-    expect(body).toContain('"x-team":"last"'); // as Envoy has it: one replaces the other
+    expect(body).toContain('"x-team":"last"'); // the later value replaces the earlier, as in Envoy
     expect(body).not.toContain("sesame");
     expect(body).toContain('"url":"/text/people?by=opa"');
     // OPA sends the headers of one object in any order.
@@ -91,7 +92,7 @@ timed(can, "Open Policy Agent", () => {
     expect(body).toMatch(/^x-version: v3\r$/m);
   });
 
-  test("who it denies gets its status, headers and words", async () => {
+  test("a request that OPA denies gets OPA's status, headers and body", async () => {
     const { code, body } = await get("/text/people?lang=en", "-i");
     expect(code).toBe("401");
     expect(body).toMatch(/^www-authenticate: Opa\r$/m);
@@ -102,18 +103,18 @@ timed(can, "Open Policy Agent", () => {
     expect((await get("/else")).code).toBe("200");
   });
 
-  test("it reads the body as a value, and knows one that is cut", async () => {
+  test("OPA can parse the request body, and detects a truncated one", async () => {
     for (const name of ["text", "bytes"]) {
       const pay = (body: string) => get(`/${name}/people`, ...KEY, ...JSON_BODY, body);
       expect([name, (await pay('{"salary":999}')).code]).toEqual([name, "200"]);
       expect([name, (await pay('{"salary":1000}')).code]).toEqual([name, "403"]);
       const long = await pay(`{"salary":1,"name":"${"x".repeat(64)}"}`);
       expect([name, long.code]).toEqual([name, "413"]);
-      expect(long.body === "it is cut\n").toBe(name === "text"); // the other is asked about whole bodies only
+      expect(long.body === "it is cut\n").toBe(name === "text"); // the other provider receives only complete bodies
     }
   });
 
-  test("while it is dead, requests are refused, or pass where it fails open; then it decides again", async () => {
+  test("while OPA is down, requests are denied unless failOpen is set, and checks resume when it returns", async () => {
     const codes = async () => [(await get("/text/a")).code, (await get("/open/a")).code];
     expect(await codes()).toEqual(["401", "401"]);
     agent.kill("SIGKILL");

@@ -1,4 +1,5 @@
-// A Sidecar of captureMode NONE, with real agents: the client's programs find a service at a port of their own host, and nobody else does.
+// Tests a Sidecar with captureMode NONE, with real agents. Only the selected workload's programs
+// reach the service at a local port.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import { Mesh } from "../support/mesh.ts";
@@ -31,7 +32,7 @@ describe.skipIf(!can)("captureMode NONE", () => {
     return stdout === "200";
   };
 
-  test("leads the workload's own programs to the service, as long as the Sidecar says so", async () => {
+  test("serves the service on a local port, only to the workload and only while the Sidecar has that mode", async () => {
     expect(await isServed(UID.client)).toBe(false);
     await mesh.apply(sidecar("NONE"));
     await eventually("the client is served", () => isServed(UID.client));

@@ -1,6 +1,8 @@
-// The wall under random change: for WALL_SECONDS (default 10; the full tier 300) rules change, agents are killed, upgraded and started
-// again, chains are emptied, and every kind of caller keeps dialling. Afterwards the app must have heard only whom policy allows, and a
-// capture between the hosts must hold no word in plaintext. A failure prints its seed: run it again with WALL_SEED.
+// Chaos test of access control on declared ports. For WALL_SECONDS (default 10; 300 in the full
+// tier) rules change, agents are killed and restarted, and chains are flushed, while every kind of
+// client keeps connecting. Afterwards only allowed clients may have reached the app, and a capture
+// between the hosts must contain no marker in plaintext. A failure prints its seed; rerun it with
+// WALL_SEED.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { readFileSync } from "node:fs";
@@ -26,7 +28,7 @@ beforeAll(async () => {
 });
 afterAll(() => lab?.down());
 
-/** Mulberry32. */
+/** The Mulberry32 random number generator. */
 function randomFrom(seed: number): (below: number) => number {
   let state = seed;
   return (below) => {
@@ -37,7 +39,7 @@ function randomFrom(seed: number): (below: number) => number {
   };
 }
 
-/** Every packet between hosts a and b, as it crosses host c. */
+/** Captures every packet between hosts a and b as it crosses host c. */
 class Wire {
   readonly #child: ChildProcess;
   readonly #file: string;
@@ -66,7 +68,7 @@ const untilGuardedBy = (table: string): Promise<boolean> =>
     },
   );
 
-/** What disturbs the app's host, and once the callers'. Each is something that happens to hosts. */
+/** Realistic faults. All hit the app's host, except the last one, which hits the clients' host. */
 const events: Readonly<Record<string, () => Promise<unknown>>> = {
   "a port is declared": () => lab.mesh.apply(EXTRA),
   "a port is withdrawn": () =>
@@ -83,7 +85,8 @@ const events: Readonly<Record<string, () => Promise<unknown>>> = {
   "iptables' nat chains are emptied": () => lab.rootOfB("iptables -t nat -F; ip6tables -t nat -F"),
   "the ruleset is flushed": () => lab.rootOfB("nft flush ruleset"),
   "the redirect is applied again": () => lab.mesh.redirect("b", "apply"),
-  // With a copy beside it, and time to start another one: who is root and removes both has removed the guard (docs/security.md).
+  // Waits for the guard's copy before the kill, and for a new guard process after it. Removing both
+  // as root removes the guard (docs/security.md).
   "the guard's holder is killed": async () => {
     await untilGuardedBy("inet ironmesh_guard_copy");
     await lab.rootOfB(
@@ -95,7 +98,7 @@ const events: Readonly<Record<string, () => Promise<unknown>>> = {
     lab.mesh.hosts.run("a", ["nft", "flush", "ruleset"], { uid: 0 }),
 };
 
-describe.skipIf(!can)("under random change", () => {
+describe.skipIf(!can)("port access under random faults", () => {
   test("only the allowed workload reaches the app, and nothing crosses the wire in plaintext", async () => {
     const random = randomFrom(SEED);
     const wire = new Wire(lab.mesh.hosts.directory, lab.mesh.hosts.namespaceOf("c"));
@@ -136,7 +139,8 @@ describe.skipIf(!can)("under random change", () => {
     const declared = PORT_KINDS.filter((kind) => kind !== "undeclared").join("|");
     const readable = packets.match(new RegExp(`word-[a-z]+-(?:${declared})-\\d+`, "g")) ?? [];
     expect([story, readable.length, readable.slice(0, 20)]).toEqual([story, 0, []]);
-    // The test itself must have seen traffic: words to the undeclared port cross in plaintext, and the client was served.
+    // Checks that the test saw traffic: markers to the undeclared port cross in plaintext, and the
+    // allowed client was served.
     expect(packets).toMatch(/word-(?:client|guest)-undeclared-/);
     expect(served.get("client")).toBeGreaterThan(10);
   });

@@ -1,5 +1,5 @@
-// The wall around declared ports: every kind of caller, times every kind of port, times every moment of an agent's life, as the first
-// table of docs/security.md promises. Undeclared ports answer everybody at every moment.
+// Tests access to declared ports for every kind of client, kind of port and agent state, as the
+// first table of docs/security.md promises. Undeclared ports always serve every client.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -18,7 +18,10 @@ const can = await canRun("the wall");
 type Outcome = "served" | "refused";
 type Promises = Readonly<Record<string, Readonly<Record<Caller, Outcome>>>>;
 
-/** What brings host b to the moment of that column. In the table's order: each begins where the last one ended. */
+/**
+ * Brings host b into the state of each table column. The order matters, because each starts from
+ * the previous state.
+ */
 const MOMENTS: Readonly<Record<string, (lab: PortAccessLab) => Promise<unknown>>> = {
   serving: (lab) => lab.mesh.untilServing("b"),
   "rules changing": (lab) => lab.mesh.untilServing("b"),
@@ -39,7 +42,7 @@ const MOMENTS: Readonly<Record<string, (lab: PortAccessLab) => Promise<unknown>>
   },
 };
 
-/** What goes on while callers try, where a moment is a change. */
+/** For transitional states: the change that runs while the clients connect. */
 const CHANGES: Readonly<Record<string, (lab: PortAccessLab) => Promise<unknown>>> = {
   "rules changing": async ({ mesh }) => {
     for (let i = 0; i < 2; i++) {
@@ -51,7 +54,7 @@ const CHANGES: Readonly<Record<string, (lab: PortAccessLab) => Promise<unknown>>
     expect(await mesh.upgrade("b")).toMatchObject({ code: 0, stderr: "" }),
 };
 
-/** Column -> caller -> outcome, of the first table of docs/security.md. */
+/** Parses the first table of docs/security.md into column -> client -> outcome. */
 function readPromises(): Promises {
   const text = readFileSync(new URL("../../../docs/security.md", import.meta.url), "utf8");
   const rows = text
@@ -77,7 +80,10 @@ function readPromises(): Promises {
   return Object.fromEntries(columns);
 }
 
-/** Callers try beside each other, each every port by every address. What came through that may not, and what did not that should. */
+/**
+ * All clients concurrently try every port at every address. Returns the attempts that wrongly
+ * reached the app or wrongly got no reply.
+ */
 async function flawsOf(lab: PortAccessLab, promised: Readonly<Record<Caller, Outcome>>) {
   const isOpen = ({ caller, port }: Attempt): boolean =>
     port === "undeclared" || promised[caller] === "served";
@@ -98,14 +104,14 @@ async function flawsOf(lab: PortAccessLab, promised: Readonly<Record<Caller, Out
 
 const promises = readPromises();
 
-test("the table names every moment that can be tried, and no other", () => {
+test("the table in docs/security.md has exactly the tested states", () => {
   expect(Object.keys(promises)).toEqual(Object.keys(MOMENTS));
 });
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 
 for (const backend of isFull ? (["iptables", "nft"] as const) : (["iptables"] as const))
-  describe.skipIf(!can)(`the wall by ${backend}`, () => {
+  describe.skipIf(!can)(`port access with the ${backend} redirect`, () => {
     let lab: PortAccessLab;
     beforeAll(async () => {
       lab = await PortAccessLab.up(backend);
@@ -113,7 +119,7 @@ for (const backend of isFull ? (["iptables", "nft"] as const) : (["iptables"] as
     afterAll(() => lab?.down());
 
     for (const [moment, promised] of Object.entries(promises))
-      test(`${moment}: each caller is served or refused as promised`, async () => {
+      test(`${moment}: each client is served or rejected as documented`, async () => {
         await MOMENTS[moment]?.(lab);
         let isChanging = CHANGES[moment] !== undefined;
         const changed = CHANGES[moment]?.(lab).finally(() => {

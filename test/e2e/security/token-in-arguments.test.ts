@@ -1,4 +1,5 @@
-// A join token among the arguments of the real executable, as another user of the host sees it in /proc.
+// Tests that a join token passed as an argument to the real executable does not stay visible to
+// other users in /proc.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -14,7 +15,10 @@ if (!isBuilt) console.error("SKIPPED: dist/meshctl is not built: run `npm run bu
 
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-argv-"));
 const callers: Socket[] = [];
-/** Takes connections and never answers, so that whoever joins is still at it while the test looks. */
+/**
+ * Accepts connections and never responds, so that the command is still running while the test reads
+ * /proc.
+ */
 const silent = createServer((socket) => {
   socket.on("error", () => undefined);
   callers.push(socket);
@@ -45,28 +49,25 @@ const seen = (child: ChildProcess, file: "cmdline" | "environ"): string =>
 test.skipIf(!isBuilt).each([
   ["join", ["join", "TOKEN", "--no-service", "--state-dir", stateDir], ["join", "-"]],
   ["check", ["check", "--token=TOKEN", "--state-dir", stateDir], ["check", "--token=-"]],
-])(
-  "%s with a token among its arguments goes on without it there, and warns",
-  async (_, args, after) => {
-    const given = args.map((word) => word.replace("TOKEN", token));
-    const child = spawn(EXECUTABLE, given, { stdio: ["ignore", "pipe", "pipe"] });
-    let stderr = "";
-    child.stderr.on("data", (text) => {
-      stderr += String(text);
-    });
-    const ended = new Promise((done) => child.once("exit", done));
-    const before = callers.length;
-    try {
-      await eventually("a connection by that token", async () => callers.length > before);
-      expect(seen(child, "cmdline")).not.toContain(token);
-      expect(seen(child, "cmdline").split("\0").slice(1, 3)).toEqual(after);
-      expect(seen(child, "environ")).not.toContain(token);
-      await eventually("the warning", async () => stderr.includes("next time:"));
-      expect(stderr).toContain("every user of this host can read");
-      expect(stderr).not.toContain(token);
-    } finally {
-      child.kill("SIGKILL");
-      await ended;
-    }
-  },
-);
+])("%s removes a token from its command line, continues, and warns", async (_, args, after) => {
+  const given = args.map((word) => word.replace("TOKEN", token));
+  const child = spawn(EXECUTABLE, given, { stdio: ["ignore", "pipe", "pipe"] });
+  let stderr = "";
+  child.stderr.on("data", (text) => {
+    stderr += String(text);
+  });
+  const ended = new Promise((done) => child.once("exit", done));
+  const before = callers.length;
+  try {
+    await eventually("a connection by that token", async () => callers.length > before);
+    expect(seen(child, "cmdline")).not.toContain(token);
+    expect(seen(child, "cmdline").split("\0").slice(1, 3)).toEqual(after);
+    expect(seen(child, "environ")).not.toContain(token);
+    await eventually("the warning", async () => stderr.includes("next time:"));
+    expect(stderr).toContain("every user of this host can read");
+    expect(stderr).not.toContain(token);
+  } finally {
+    child.kill("SIGKILL");
+    await ended;
+  }
+});

@@ -1,4 +1,4 @@
-// What a container runtime makes of a host's network, without the runtime.
+// Simulates a container's network (bridge, veth pair, NAT rules) without a container runtime.
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { ADDRESS, type HostName, type Hosts } from "../../support/hosts/hosts.ts";
@@ -6,19 +6,22 @@ import type { Remote } from "../../support/hosts/remote.ts";
 
 export interface Container {
   readonly address: string;
-  /** A program in it that answers on port 80 with its caller's address, and the host's port that leads there, as Docker's own rules have it. */
+  /**
+   * Starts an HTTP server on the container's port 80 that replies with the client's address.
+   * Publishes it at the host's `port` with Docker's DNAT rules.
+   */
   publish(port: number): Promise<void>;
-  /** The same for datagrams, which it answers with themselves. */
+  /** The same for UDP: the server replies to each datagram with its sender's address. */
   publishDatagrams(port: number): Promise<void>;
-  /** A process in it, as root. */
+  /** Starts a root process in the container. */
   remote(): Promise<Remote>;
   exec(...command: readonly string[]): Promise<string>;
-  /** The body of the answer. */
+  /** Returns the response body. */
   curl(...args: readonly string[]): Promise<string>;
   remove(): Promise<void>;
 }
 
-/** `network`: which of the host's container networks; each has one container. */
+/** `network` selects one of the host's container networks. Each has one container. */
 export async function addContainer(hosts: Hosts, on: HostName, network = 0): Promise<Container> {
   const host = hosts.namespaceOf(on);
   const namespace = `${host}-box${network === 0 ? "" : network}`;
@@ -77,7 +80,7 @@ export async function addContainer(hosts: Hosts, on: HostName, network = 0): Pro
   };
 }
 
-/** Answers each datagram with its sender's address. */
+/** Replies to each datagram with its sender's address. */
 const serveUdpAddressEcho = (
   kit: import("../../support/hosts/remote-kit.ts").Kit,
   port: number,

@@ -1,6 +1,9 @@
 import { eventually } from "../../support/hosts/hosts.ts";
 
-/** A count once it is at least so high. A thread announces a new series a moment after the event that began it. */
+/**
+ * Waits until a count reaches `least`, and returns it. A thread publishes a new metric series
+ * slightly after its first event.
+ */
 export const counted = (least: number, count: () => Promise<number>): Promise<number> =>
   eventually(`a count of ${least}`, async () => {
     const now = await count();

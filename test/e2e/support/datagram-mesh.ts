@@ -1,4 +1,5 @@
-// A mesh (mesh.ts) with services of UDP on host b, called from a: what the tests of datagrams share.
+// Shared fixture of the UDP tests: a mesh (mesh.ts) with UDP services on host b and clients on host
+// a.
 import { ADDRESS, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import type { DatagramsOptions } from "../../support/hosts/remote-kit.ts";
@@ -17,7 +18,10 @@ export type Replies = (number | string)[];
 
 export class DatagramMesh {
   readonly mesh: Mesh;
-  /** On a, of a workload and of none; on b, of none; the app; on a host without an agent. */
+  /**
+   * `client` is a workload on a, `stranger` and `neighbour` are processes without a workload on a
+   * and b, `app` is the server, and `outside` is on a host without an agent.
+   */
   readonly client: Remote;
   readonly stranger: Remote;
   readonly neighbour: Remote;
@@ -37,7 +41,7 @@ export class DatagramMesh {
     this.names = parts.names;
   }
 
-  /** `addresses`: of services on a and b, if not IPv4. */
+  /** `addresses` overrides the default IPv4 service addresses of a and b. */
   static async up(
     backend: "iptables" | "nft",
     addresses?: Readonly<Record<Member, string>>,
@@ -59,7 +63,7 @@ export class DatagramMesh {
   send(remote: Remote, options: DatagramsOptions): Promise<Replies> {
     return remote.run((kit, o) => kit.datagrams(o), options);
   }
-  /** Of the service `logs`: one datagram of 64 bytes, where nothing else is said. */
+  /** Sends to the service `logs`. The default is one datagram of 64 bytes. */
   sendToLogs(remote: Remote, options: Partial<DatagramsOptions> = {}): Promise<Replies> {
     return this.send(remote, { host: this.logs.vip4, port: 514, sizes: [64], ...options });
   }
@@ -69,7 +73,7 @@ export class DatagramMesh {
     return eventually("an answer", async () => (await sendToLogs()).length === 1, 20_000);
   }
 
-  /** How many datagrams came to the app, by where from. */
+  /** The number of datagrams that the app received, by source. */
   seenByApp(): Promise<[string, number][]> {
     return this.app.run((kit) => [...kit.counts]);
   }
@@ -95,7 +99,10 @@ export class DatagramMesh {
       .filter(({ protocol }) => protocol === "UDP");
   }
 
-  /** The access line of a flow of so many datagrams to that cluster; the error shows which ended instead. */
+  /**
+   * Waits for the access record of a flow to `cluster` with `received` datagrams. On timeout the
+   * error lists the last flows.
+   */
   async endedFlow(host: Member, received: number, cluster: RegExp): Promise<FlowLine> {
     const isIt = (flow: FlowLine): boolean =>
       flow.datagrams_received === received && cluster.test(flow.upstream_cluster ?? "");
@@ -107,7 +114,10 @@ export class DatagramMesh {
     }
   }
 
-  /** All UDP that passes host c, which is the switch, while `work` is done and until `isWhole`: tcpdump's lines, with hexadecimal bytes. */
+  /**
+   * Captures all UDP that crosses host c, the switch, during `work` and until `isWhole` holds.
+   * Returns tcpdump's output with hex dumps.
+   */
   async wireDuring(work: () => Promise<void>, isWhole: (wire: string) => boolean): Promise<string> {
     const args = ["tcpdump", "-i", "any", "-n", "-x", "-U", "--immediate-mode", "udp"];
     const log = `wire-${++this.#taps}`;
@@ -120,7 +130,7 @@ export class DatagramMesh {
   }
   #taps = 0;
 
-  /** From host c, as if from another. */
+  /** Sends a datagram with a spoofed source from host c. */
   async forge(forged: Forged): Promise<void> {
     const { publicDir: files } = this.mesh.hosts;
     const program = await files.program(

@@ -1,6 +1,9 @@
 import type { Remote } from "../../support/hosts/remote.ts";
 
-/** Says a word on a connection of that name, which stays, and returns the answer. `from`: its own port. */
+/**
+ * Sends text on the named persistent connection, opened on first use. Returns the reply, an error
+ * message, or "silence" after 3 s. `from` is the local port.
+ */
 export const talk = (
   remote: Remote,
   to: { readonly host: string; readonly port: number; readonly from?: number },

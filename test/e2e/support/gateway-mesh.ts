@@ -17,7 +17,10 @@ export async function gatewayMesh(): Promise<Mesh> {
   return mesh;
 }
 
-/** What curl prints for that URL at the edge, whatever its host: the body, a space and the status. `words`: further options. */
+/**
+ * Runs curl from host c against the gateway, regardless of the URL's host. Returns the body, a
+ * space and the status. `args` are further curl options.
+ */
 export async function curlGateway(
   mesh: Mesh,
   url: string,

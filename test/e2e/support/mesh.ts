@@ -1,5 +1,6 @@
-// A mesh of two hosts with real agents from the executable, a config server on host c, an app on b and a client on a: what the tests
-// of this directory share. Nothing is configured by hand but what a join token tells.
+// Shared fixture of the end-to-end tests: two hosts with real agents from the executable, a config
+// server on host c, an app on b and a client on a. The agents are configured only by their join
+// tokens.
 import { type ChildProcess, spawnSync } from "node:child_process";
 import {
   chownSync,
@@ -48,7 +49,7 @@ export class Mesh {
   readonly #serverArgs: readonly string[];
   readonly #addresses: Addresses | undefined;
   #server: ChildProcess | undefined;
-  /** Answers names on c, as root. */
+  /** The DNS resolver on c, running as root. */
   #world: Remote | undefined;
 
   private constructor(
@@ -61,14 +62,17 @@ export class Mesh {
     this.#addresses = addresses;
     this.#agentArgs = agentArgs;
     this.#serverArgs = serverArgs;
-    // Its own place may be closed to other users.
+    // Copies the executable, because other users may be unable to read its directory.
     this.#meshctl = existsSync(EXECUTABLE)
       ? [hosts.publicDir.copy(EXECUTABLE, "meshctl")]
       : [hosts.publicDir.runtime, resolve("cli/main.ts")];
   }
 
-  /** Further options of the agent on a, of both, and of the server; where services of a and b are reached, if not at IPv4; what the hosts
-   *  need before the server starts. */
+  /**
+   * Starts the mesh. `onA`, `onBoth` and `onServer` are extra arguments for the agent on a, both
+   * agents and the server. `addresses` overrides the IPv4 service addresses. `prepare` runs before
+   * the server starts.
+   */
   static async up(
     onA: readonly string[] = [],
     onBoth: readonly string[] = [],
@@ -146,7 +150,10 @@ export class Mesh {
     return child;
   }
 
-  /** Another machine, c, with what the member's disk holds, as a copied template has it; its agent runs. Its log is `copy`. */
+  /**
+   * Starts a clone of a host on c: an agent with a copy of its state directory, as from a VM
+   * template. Its log is named `copy`.
+   */
   startCopy(of: Member): void {
     const directory = this.stateOf("copy");
     cpSync(this.stateOf(`agent-${of}`), directory, {
@@ -155,12 +162,12 @@ export class Mesh {
     });
     spawnSync("chown", ["-R", `${UID.agent}:${UID.agent}`, directory]);
     const files = ["--state-dir", directory, "--admin-socket", `${directory}/admin.sock`];
-    // Host c is the others' resolver and switch: its own traffic is left alone.
+    // Host c is the resolver and switch of the other hosts, so its traffic is not redirected.
     const command = [...this.#meshctl, "agent", ...files, "--workers", "1", "--redirect", "none"];
     this.hosts.spawn("c", command, { uid: UID.agent, capabilities: CAPABILITIES, log: "copy" });
   }
 
-  /** `meshctl leave` there. */
+  /** Runs `meshctl leave` on the clone. */
   leaveFromCopy() {
     const directory = this.stateOf("copy");
     const files = ["--state-dir", directory, "--admin-socket", `${directory}/admin.sock`];
@@ -168,7 +175,7 @@ export class Mesh {
     return this.hosts.run("c", command, { uid: 0, capabilities: CAPABILITIES });
   }
 
-  /** `meshctl join` on another machine, c, with a token for that member. */
+  /** Runs `meshctl join` on another machine, c, with a token for that host. */
   async joinAs(of: Member) {
     const output = await this.meshctl("token", "create", "--host", of);
     const directory = this.#directoryFor("intruder", UID.agent);
@@ -176,7 +183,7 @@ export class Mesh {
     return this.hosts.run("c", command, { uid: UID.agent, input: output });
   }
 
-  /** `meshctl status --agent` there. */
+  /** Runs `meshctl status` against the clone's agent. */
   statusOfCopy() {
     const command = [...this.#meshctl, "status", "--admin", `${this.stateOf("copy")}/admin.sock`];
     return this.hosts.run("c", command, { uid: UID.agent });
@@ -191,7 +198,7 @@ export class Mesh {
     return ended;
   }
 
-  /** Resolves when the agent has a snapshot, and its redirect stands. */
+  /** Resolves when the agent has a snapshot and its redirect is applied. */
   async untilServing(host: Member): Promise<AgentStatus> {
     let seen: AgentStatus | undefined;
     try {
@@ -215,7 +222,7 @@ export class Mesh {
     return stdout;
   }
 
-  /** An operator's command that may fail, and may take minutes. */
+  /** Runs an operator's command, which may take minutes. Does not throw on a non-zero exit code. */
   operate(...args: readonly string[]) {
     const env = { IRONMESH_CONFIG: `${this.hosts.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
     return this.hosts.run("c", [...this.#meshctl, ...args], { uid: 0, env }, 240_000);
@@ -227,20 +234,22 @@ export class Mesh {
     return this.#world;
   }
 
-  /** As `meshctl config endpoints` shows them there. */
+  /** The output of `meshctl config endpoints` on that host. */
   async endpointsAt(host: Member): Promise<string> {
     const command = [...this.#meshctl, "config", "endpoints", "--admin", this.#socketOf(host)];
     return (await this.hosts.run(host, command, { uid: UID.agent })).stdout;
   }
 
-  /** On that host, as its root would, with the options its agent runs with. */
+  /** Runs `meshctl redirect` on that host, with the agent's user, capabilities and paths. */
   redirect(host: Member, verb: string, ...args: readonly string[]) {
     const command = [...this.#meshctl, "redirect", verb, ...this.#filesOf(host), ...args];
     return this.hosts.run(host, command, { uid: UID.agent, capabilities: CAPABILITIES });
   }
 
-  /** As that host's root, told only where its agent is. On a busy machine a probe runs out of time, and the command asks to be run again.
-   *  The result is that of the last run, with its time in `tookMs`. */
+  /**
+   * Runs `meshctl check` as root on that host, with only the agent's paths as options. Retries if a
+   * probe times out on a busy machine. Returns the last run, with its duration in `tookMs`.
+   */
   async check(host: Member) {
     const command = [...this.#meshctl, "check", "-o", "json", ...this.#filesOf(host)];
     for (let runs = 1; ; runs++) {
@@ -265,18 +274,21 @@ export class Mesh {
     return this.hosts.run(host, command, { uid: UID.agent });
   }
 
-  /** The file that agents were started from; undefined: they run from source. */
+  /** The executable that the agents were started from, or undefined if they run from source. */
   get executable(): string | undefined {
     return this.#meshctl.length === 1 ? this.#meshctl[0] : undefined;
   }
 
-  /** As the agent's own user; by that file, or the one agents run. */
+  /**
+   * Runs `meshctl upgrade` as the agent's user. `by` is the executable to run, by default that of
+   * the agents.
+   */
   upgrade(host: Member, by = this.#meshctl[0] ?? "") {
     const command = [by, ...this.#meshctl.slice(1), "upgrade", "--admin", this.#socketOf(host)];
     return this.hosts.run(host, command, { uid: UID.agent }, 60_000);
   }
 
-  /** Returns when every connected agent runs it. */
+  /** Resolves when every connected agent has applied the configuration. */
   async apply(yaml: string): Promise<void> {
     writeFileSync(`${this.hosts.directory}/resources.yaml`, yaml);
     await this.meshctl("apply", "-f", `${this.hosts.directory}/resources.yaml`, "--wait");
@@ -286,7 +298,10 @@ export class Mesh {
     return this.hosts.remote(host, uid);
   }
 
-  /** What a request from host a comes back with: its body and, on a line of its own, status code and time. */
+  /**
+   * Runs curl as the client on host a. Returns the body, status code and duration. Throws if curl
+   * fails.
+   */
   async curl(...args: readonly string[]): Promise<{ body: string; code: string; seconds: number }> {
     const out = ["-s", "-S", "-m", "20", "-w", "\n%{http_code} %{time_total}"];
     const limitMs = args.includes("-m")
@@ -299,7 +314,7 @@ export class Mesh {
     return { body: ran.stdout.slice(0, at), code, seconds: Number(seconds) };
   }
 
-  /** See test/e2e/programs/tagged-conversation.ts; as the client, in a process of its own. */
+  /** Runs test/e2e/programs/tagged-conversation.ts as the client, in its own process. */
   async taggedConversations(job: TaggedJob): Promise<Outcome> {
     const source = new URL("../programs/tagged-conversation.ts", import.meta.url).pathname;
     const command = ["node", await this.hosts.nodeProgram(source), JSON.stringify(job)];
@@ -313,7 +328,10 @@ export class Mesh {
     return JSON.parse(stdout) as Outcome;
   }
 
-  /** See test/e2e/programs/hbone-client.ts: from host c, which has no agent, with what the agent on a keeps as the client's own. */
+  /**
+   * Runs test/e2e/programs/hbone-client.ts on host c, which has no agent, with the client
+   * workload's certificate.
+   */
   async hbone(job: Omit<HboneJob, "host" | "certificates" | "keyPem">) {
     const source = new URL("../programs/hbone-client.ts", import.meta.url).pathname;
     const whole: HboneJob = { host: ADDRESS.b, ...this.clientKey(), ...job };
@@ -323,7 +341,10 @@ export class Mesh {
     return JSON.parse(stdout) as HboneOutcome;
   }
 
-  /** What the agent on a keeps as the client's own, as a hostile root there could read it. */
+  /**
+   * The client workload's certificate and key, read from the state directory on a as a hostile root
+   * could.
+   */
   clientKey(): { readonly certificates: readonly string[]; readonly keyPem: string } {
     const path = `${this.stateOf("agent-a")}/identities/default@client.json`;
     const { certificates, keyPem } = JSON.parse(readFileSync(path, "utf8"));
@@ -367,7 +388,7 @@ export class Mesh {
     );
   }
 
-  /** The agent's access records of refusals. */
+  /** The agent's access records of denials. */
   refusalsOf(host: Member): readonly AccessLine[] {
     return this.log(`agent-${host}`)
       .split("\n")
@@ -386,14 +407,14 @@ export class Mesh {
     return readdirSync(`/proc/${this.#agents.get(host)?.pid}/fd`).length;
   }
 
-  /** Makes a data thread work for two seconds as if it had much to do; agents need `--test-faults`. */
+  /** Loads a data thread artificially for two seconds. The agent needs `--test-faults`. */
   async loadThread(host: Member, thread: number): Promise<void> {
     const path = `http://agent${ADMIN_PATHS.fault}?thread=${thread}&kind=toil`;
     const reply = await fetch(path, { unix: this.#socketOf(host), method: "PUT" });
     if (!reply.ok) throw new Error(`toil on ${host}: ${await reply.text()}`);
   }
 
-  /** So that a long test does not fill the disk. */
+  /** Limits the access log to errors, so that a long test does not fill the disk. */
   async logErrorsOnly(host: Member): Promise<void> {
     const path = `http://agent${ADMIN_PATHS.accessLog}?mode=errors`;
     const reply = await fetch(path, { unix: this.#socketOf(host), method: "PUT" });
@@ -429,7 +450,7 @@ export class Mesh {
       const reply = await fetch(`http://agent${path}`, { unix: this.#socketOf(host) });
       return reply.ok ? ((await reply.json()) as T) : undefined;
     } catch {
-      return undefined; // it is starting
+      return undefined; // the agent is still starting
     }
   }
 }

@@ -15,7 +15,7 @@ interface Ran {
 export class PeerMesh {
   readonly mesh: Mesh;
   readonly programs: PeerPrograms;
-  /** Of PostgreSQL. */
+  /** The path of PostgreSQL's certificate. */
   readonly certificate: string;
 
   private constructor(mesh: Mesh, programs: PeerPrograms) {
@@ -44,7 +44,10 @@ export class PeerMesh {
     return this.mesh.down();
   }
 
-  /** As the client on a: a shell's words, with the peers' programs on its path. */
+  /**
+   * Runs a shell script as the client on a, with the third-party programs on its PATH. Throws if it
+   * fails.
+   */
   async sh(script: string, timeoutMs = 120_000): Promise<string> {
     const { code, stdout, stderr } = await this.try(`set -e; ${script}`, timeoutMs);
     if (code !== 0) throw new Error(`${script}: ended with ${code}: ${stderr}${stdout}`);
@@ -56,7 +59,10 @@ export class PeerMesh {
     const env = { ...this.programs.env, HOME: home };
     return this.mesh.hosts.run("a", args, { uid: UID.client, env }, timeoutMs);
   }
-  /** Goes on until it ends by itself or with the lab; what it says is `mesh.log(log)`. */
+  /**
+   * Runs a script in the background until it exits or the mesh is stopped. Its output is
+   * `mesh.log(log)`.
+   */
   spawn(script: string, log: string) {
     const as = { uid: UID.client, env: this.programs.env, log };
     return this.mesh.hosts.spawn("a", ["bash", "-c", script], as);
@@ -85,7 +91,7 @@ export class PeerMesh {
     );
     if (code !== 0) throw new Error(`${script} ended with ${code}: ${stderr}${stdout}`);
   }
-  /** Resolves when it listens. */
+  /** Starts a server and resolves when it listens. */
   async #serve(
     host: HostName,
     uid: number,
@@ -173,7 +179,8 @@ export class PeerMesh {
       uid,
       `mariadb-install-db ${all.join(" ")} --datadir=${at}/b --auth-root-authentication-method=normal --skip-test-db; cp -a ${at}/b ${at}/c`,
     );
-    // Anybody of the lab, and none of the rights that let one in when all places are taken.
+    // The user may connect from any host. It lacks the privileges that would let it exceed
+    // max_connections.
     this.#file(
       `${at}/init.sql`,
       uid,
@@ -252,7 +259,7 @@ Subsystem sftp internal-sftp
   }
 }
 
-/** A service whose port says what it speaks, and one whose port does not. */
+/** A Workload with two services: one with a declared protocol, and one without. */
 export const peerWorkload = (
   name: string,
   uid: number,
@@ -282,5 +289,5 @@ const WORKLOADS = [
   peerWorkload("shell", UID.sshd, 22, PEERS.sshd, "TCP"),
 ].join("");
 
-/** A server on a host without an agent, which no resource knows. */
+/** The address of servers on a host without an agent, which no resource mentions. */
 export const UNREGISTERED_HOST = ADDRESS.c;

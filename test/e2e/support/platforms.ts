@@ -1,4 +1,5 @@
-// What the tests of platforms share: a mesh whose server follows a sources file, and an app for tasks.
+// Shared helpers of the platform tests (Mesos, Nomad, Kubernetes): a sources file for the server,
+// and an app for tasks.
 import { describe } from "bun:test";
 import { chmodSync, chownSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -8,7 +9,7 @@ import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
-/** The directory of `.ci/platforms`; undefined: not the full tier. */
+/** The directory of `.ci/platforms`. Undefined outside the full tier. */
 export const PLATFORMS = process.env["IRONMESH_PLATFORMS"];
 /** Where `.ci/containers` unpacks Docker and the CNI plugins. */
 export const CONTAINERS = resolve(".cache/containers");
@@ -19,8 +20,10 @@ export const describeInFull = async (
 ): Promise<(name: string, tests: () => void) => void> =>
   PLATFORMS === undefined ? () => undefined : describe.skipIf(!(await canRun(suite)));
 
-/** Answers with its name and its caller's identity. `/call/HOST` answers with the status and body of a call to that host. `/break` and
- *  `/mend` change what `/health` answers. */
+/**
+ * Responds with its name and the client's identity. `/call/HOST` returns the status and body of a
+ * request to that host. `/break` and `/mend` switch `/health` off and on.
+ */
 export const TASK_APP = `const http = require("http");
 const { NAME, PORT = process.env.NOMAD_PORT_http } = process.env;
 let isFine = true;
@@ -35,7 +38,9 @@ http.createServer(({ url, headers }, response) => {
   }).on("error", (error) => response.end(error.code));
 }).listen(Number(PORT), "0.0.0.0");`;
 
-/** The job of that name has that account and service. */
+/**
+ * A TaskWorkload that gives the Nomad job `name` a service account and a service of the same name.
+ */
 export const nomadRule = (name: string): string => `
 ---
 apiVersion: ironmesh.dev/v1
@@ -47,7 +52,7 @@ spec:
   serviceAccount: ${name}
   services: [{ name: ${name}, ports: [{ port: 80, protocol: HTTP, taskPort: http }] }]`;
 
-/** STRICT for the workloads with that `app` label, and only these accounts may call them. */
+/** Makes the workloads with that `app` label STRICT, and allows only these service accounts. */
 export const onlyCallers = (app: string, ...accounts: readonly string[]): string => `
 ---
 apiVersion: security.istio.io/v1
@@ -71,7 +76,7 @@ export class ServerFiles {
     chmodSync(this.directory, 0o755);
   }
 
-  /** Returns its path. */
+  /** Writes a file and returns its path. */
   write(name: string, content: string | object): string {
     const path = `${this.directory}/${name}`;
     writeFileSync(path, typeof content === "string" ? content : JSON.stringify(content), {
@@ -86,7 +91,7 @@ export class ServerFiles {
   }
 }
 
-/** Repeats `look` until its text contains `wanted`. A failure shows the last text. */
+/** Repeats `poll` until its text contains `wanted`. On timeout the error shows the last text. */
 export async function untilText(wanted: string, poll: () => Promise<string>, withinMs = 20_000) {
   let last = "";
   const isThere = async (): Promise<boolean> => {
@@ -99,7 +104,7 @@ export async function untilText(wanted: string, poll: () => Promise<string>, wit
   });
 }
 
-/** `STATUS BODY` of a call by the workload `client` of host a. */
+/** Sends a request as the workload `client` on host a. Returns `STATUS BODY`. */
 export async function asClient(mesh: Mesh, url: string): Promise<string> {
   const { code, body } = await mesh.curl(url);
   return `${code} ${body}`;

@@ -1,12 +1,16 @@
-// Who may try to reach an app on host b, and by which port: what the tests of the wall share. The app records every word that reaches
-// it, so a test can say exactly which attempts came through.
+// Shared fixture of the port access tests: every kind of client, and an app on host b with every
+// kind of port. Each attempt sends a unique marker and the app records it, so a test knows exactly
+// which attempts came through.
 import { type Finished, runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { ADDRESS, ADDRESS6, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
-/** Ports of the app on b, by what is declared of them. `undeclared` stands for SSH: the mesh never touches it. */
+/**
+ * The app's ports on b, by declared protocol. `undeclared` stands for SSH, which the mesh never
+ * touches.
+ */
 export const APP_PORTS = {
   http: 8201,
   tcp: 8202,
@@ -17,7 +21,7 @@ export const APP_PORTS = {
 export type PortKind = keyof typeof APP_PORTS;
 export const PORT_KINDS = Object.keys(APP_PORTS) as readonly PortKind[];
 
-/** A container's network on b: a namespace behind a virtual cable, routed by b. */
+/** A container's network on b: a namespace behind a veth pair, routed by b. */
 const BOX = { host: "10.80.0.1", address: "10.80.0.2", host6: "fd80::1", address6: "fd80::2" };
 
 const CALLERS = {
@@ -33,7 +37,7 @@ export const CALLER_KINDS = Object.keys(CALLERS) as readonly Caller[];
 export interface Attempt {
   readonly caller: Caller;
   readonly port: PortKind;
-  /** Address that is dialled. */
+  /** The destination address. */
   readonly to: string;
   readonly marker: string;
 }
@@ -75,7 +79,8 @@ export class PortAccessLab {
         to: ADDRESS6.b,
         marker: "word-client-http-0.",
       } as const;
-      // Few tries: conntrack keeps each refused one for 10 s, and a later call from the same port may miss the redirect.
+      // Retries slowly, because conntrack keeps each rejected attempt for 10 s, and a later
+      // connection from the same port may miss the redirect.
       const isKnown = async () => (await lab.try(first)) || Bun.sleep(1_000).then(() => false);
       await eventually("host a knows the other address of b", isKnown, 20_000);
       await lab.takeReceived();
@@ -92,7 +97,7 @@ export class PortAccessLab {
     await this.mesh.down();
   }
 
-  /** Every address by which this caller can try the port. */
+  /** Every address at which this client can try to reach the app. */
   addressesFor(caller: Caller): readonly string[] {
     switch (caller) {
       case "container":
@@ -113,11 +118,15 @@ export class PortAccessLab {
       .map((to) => ({ caller, port, to, marker: `word-${caller}-${port}-${++this.#last}.` }));
   }
 
-  /** Says the attempt's word; true if the app answered it. `isPromised`: an answer must come, however slow this machine is. */
+  /**
+   * Sends the attempt's marker, and returns whether the app replied. With `isPromised` a reply is
+   * expected, so the timeouts allow for a slow machine.
+   */
   async try({ caller, port, to, marker }: Attempt, isPromised = false): Promise<boolean> {
     const number = APP_PORTS[port];
     if (port === "udp") {
-      // Clients send again what may have got lost, as while a host's rules are mended.
+      // Retransmits like a real client, because datagrams can be lost while a host's rules are
+      // repaired.
       for (let left = isPromised ? 5 : 1; left > 0; left--) {
         const job = [to, number, marker, isPromised ? 1_000 : 400] as const;
         if (await this.#callers[caller].run((kit, ...to) => kit.ask(...to), ...job)) return true;
@@ -131,12 +140,12 @@ export class PortAccessLab {
     return how === "enough";
   }
 
-  /** Every word that has reached the app since it was asked last. */
+  /** Returns and clears the markers that the app has received. */
   takeReceived(): Promise<readonly string[]> {
     return this.#app.run((kit) => kit.texts.splice(0));
   }
 
-  /** A program of b's root, such as `iptables -t nat -F`. */
+  /** Runs a command as root on b, such as `iptables -t nat -F`. */
   rootOfB(command: string): Promise<Finished> {
     return this.mesh.hosts.run("b", ["sh", "-c", command], { uid: 0 });
   }
@@ -165,7 +174,7 @@ async function addVethPair(mesh: Mesh): Promise<void> {
   await runOrThrow(["sh", "-e"], { input: script });
 }
 
-/** Runs on b: answers on every port, and keeps the words. */
+/** Runs on b: serves every port and records the markers. */
 function serve(
   kit: import("../../support/hosts/remote-kit.ts").Kit,
   ports: { readonly [kind: string]: number },
@@ -224,7 +233,7 @@ spec:
     - from: [{ source: { principals: ["cluster.local/ns/default/sa/client"] } }]
 `;
 
-/** Another workload on b, by which its rules change. */
+/** An extra workload on b. Applying or deleting it changes that host's rules. */
 export const EXTRA = `
 apiVersion: ironmesh.dev/v1
 kind: Workload

@@ -1,12 +1,15 @@
-// Where the app listens.
+// The backend app's ports.
 export const BACKEND = { http: 8080, echo: 9000, banner: 9010, counter: 9020 } as const;
-/** UDP: echoes, answers names, echoes undeclared. */
+/** UDP ports: an echo server, a DNS server, and an undeclared echo server. */
 export const DATAGRAMS = { echo: 5140, names: 53, undeclared: 5999 } as const;
-/** HTTPS that apps on b terminate themselves, two versions of one service; and one on c, outside of the mesh. */
+/**
+ * HTTPS ports of apps that terminate TLS themselves: two versions of one service on b, and one
+ * server outside the mesh on c.
+ */
 export const SECURE = { one: 9443, two: 9444, outside: 9445 } as const;
 /** Two versions of one app, on b. */
 export const VERSIONS = { one: 8301, two: 8302 } as const;
-/** Servers that nobody here wrote, on b and, without an agent, on c. */
+/** Ports of third-party servers, on b and, without an agent, on c. */
 export const PEERS = {
   postgres: 5432,
   redis: 6379,
@@ -15,19 +18,22 @@ export const PEERS = {
   sshd: 2222,
   grpc: 50_051,
   chat: 8_100,
-  /** An outside authority, in its two forms; on host a. */
+  /** An ext_authz provider on host a, for HTTP and for gRPC. */
   extAuthzHttp: 8_200,
   extAuthzGrpc: 8_201,
 } as const;
-/** Declared, and nobody listens there. */
+/** A declared port without a listener. */
 export const CLOSED_PORT = 8090;
-/** On host c, without an agent: answers, answers 500, and nobody. */
+/**
+ * Ports on host c, which has no agent: one responds normally, one responds 500, and one has no
+ * listener.
+ */
 export const OUTSIDE = { fine: 7001, failing: 7002, closed: 7003 } as const;
 export const UID = {
   agent: 62_400,
   backend: 62_401,
   client: 62_402,
-  /** A process of no workload. */
+  /** A process without a workload. */
   unmanaged: 62_403,
   outside: 62_404,
   /** Serves datagrams on b. */

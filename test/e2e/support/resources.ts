@@ -1,4 +1,4 @@
-// What the mesh of these tests is told.
+// The resources that every end-to-end mesh starts with.
 import { ADDRESS } from "../../support/hosts/hosts.ts";
 import { BACKEND, CLOSED_PORT, OUTSIDE, UID } from "./ports.ts";
 

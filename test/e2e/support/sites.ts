@@ -1,5 +1,6 @@
-// Two sites, each a network of its own, and a router between them that lets through what a careful operator would: from site A to site B port 15443 of
-// its two gateways, at public addresses. The config server is on the router, and takes HTTPS alone. Agents, apps and kernel are real.
+// A fixture of two sites in separate networks, with real agents, apps and kernel. The router
+// between them allows only port 15443, from site A to the public addresses of site B's two
+// gateways. The config server runs on the router and is reachable only over HTTPS.
 import { type ChildProcess, spawn } from "node:child_process";
 import {
   chmodSync,
@@ -25,7 +26,7 @@ import {
 } from "../../support/hosts/hosts.ts";
 import { UID } from "./ports.ts";
 
-/** A caller; gateways; hosts with the app. */
+/** `a` runs the client, `g1` and `g2` are gateways, and `b1` and `b2` run the app. */
 export type SiteHost = "a" | "g1" | "g2" | "b1" | "b2";
 export const SITE_HOSTS: readonly SiteHost[] = ["a", "g1", "g2", "b1", "b2"];
 export const SITE_ADDRESS: Readonly<Record<SiteHost, string>> = {
@@ -48,7 +49,7 @@ export class Sites {
     ? [this.#files.copy(EXECUTABLE, "meshctl")]
     : [this.#files.runtime, resolve("cli/main.ts")];
 
-  /** `accounts`: that each host may hold. */
+  /** `accounts` is the service account granted to each host. */
   static async up(resources: string, accounts: Readonly<Record<SiteHost, string>>): Promise<Sites> {
     removeLeftovers();
     const sites = new Sites();
@@ -97,14 +98,16 @@ export class Sites {
     return this.run(host, [...this.#meshctl, ...args, "--admin", socket], { uid: UID.agent });
   }
 
-  /** Returns the process that was replaced. */
+  /** Returns the pid of the replaced process. */
   async upgrade(host: SiteHost): Promise<number> {
     const { code, stdout, stderr } = await this.#agent(host, "upgrade");
     if (code !== 0) throw new Error(`meshctl upgrade on ${host}: ${stderr}`);
     return Number(/pid (\d+)/.exec(stdout)?.[1]);
   }
 
-  /** From now on a successor starts so late that gossip would give its host up. */
+  /**
+   * Delays the start of every later agent process, so long that gossip would declare its host dead.
+   */
   delayAgents(): void {
     const [path = ""] = this.#meshctl;
     if (this.#meshctl.length > 1) throw new Error("this needs dist/meshctl: run `npm run build`");
@@ -118,7 +121,7 @@ export class Sites {
     return this.#files.directory;
   }
 
-  /** As `meshctl config endpoints` shows them there. */
+  /** The output of `meshctl config endpoints` on that host. */
   async endpointsAt(host: SiteHost): Promise<string> {
     return (await this.#agent(host, "config", "endpoints")).stdout;
   }
@@ -133,7 +136,7 @@ export class Sites {
     return ran.stdout;
   }
 
-  /** Returns when every connected agent runs it. */
+  /** Resolves when every connected agent has applied the configuration. */
   async apply(yaml: string): Promise<void> {
     const file = `${this.#files.directory}/resources.yaml`;
     writeFileSync(file, yaml);
@@ -163,7 +166,7 @@ export class Sites {
     return existsSync(path) ? readFileSync(path, "utf8") : "";
   }
 
-  /** Pulls the host's cable, or plugs it in again: nobody hears of it but by silence. */
+  /** Disconnects or reconnects the host's link. Its peers see only packet loss. */
   async cable(host: SiteHost, is: "in" | "out"): Promise<void> {
     const link = ["ip", "-n", this.#namespaceOf("r"), "link", "set", `to-${host}`];
     await runOrThrow([...link, ...(is === "in" ? ["master", siteOf(host)] : ["nomaster"])]);

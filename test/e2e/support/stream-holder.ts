@@ -1,4 +1,4 @@
-// The test's side of test/e2e/programs/held-streams.ts.
+// Controls and checks a process of test/e2e/programs/held-streams.ts.
 import { expect } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { eventually } from "../../support/hosts/hosts.ts";
@@ -10,7 +10,10 @@ export class StreamHolder {
   readonly #job: StreamsJob;
   readonly log: () => string;
 
-  /** `stop`: a path that does not exist yet. `log`: the output of the process that gets `job` as its argument. */
+  /**
+   * `stop` is a path that does not exist yet. `log` returns the output of the process that was
+   * started with `job` as its argument.
+   */
   constructor(streams: readonly HeldStream[], stop: string, log: () => string) {
     this.#job = { streams, stop };
     this.log = log;
@@ -20,7 +23,7 @@ export class StreamHolder {
     return JSON.stringify(this.#job);
   }
 
-  /** Lines about cut streams and failed calls. */
+  /** The log lines about broken streams and failed calls. */
   get failures(): readonly string[] {
     return this.log().match(/^.* (cut|call failed): .*$/gm) ?? [];
   }
@@ -37,7 +40,7 @@ export class StreamHolder {
     expect(this.failures).toEqual([]);
   }
 
-  /** Ends all streams in order. */
+  /** Closes all streams cleanly. */
   async end(): Promise<void> {
     writeFileSync(this.#job.stop, "");
     for (const { name } of this.#job.streams)

@@ -1,7 +1,7 @@
-// Groups of tests that say how long they took: those with programs that nobody here wrote.
+// A `describe` that logs its duration, for tests with third-party programs.
 import { afterAll, beforeAll, describe } from "bun:test";
 
-/** Nothing where they `can` not run. */
+/** Registers no tests if `can` is false. */
 export function timed(can: boolean, name: string, tests: () => void): void {
   if (!can) return;
   describe(name, () => {

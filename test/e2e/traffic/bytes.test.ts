@@ -1,5 +1,5 @@
-// Whose bytes, how many of them, and what carrying them costs: large bodies in constant memory, and a thousand conversations at once
-// of which none may see another's. The agents poison every buffer they give back.
+// Tests data integrity and memory use: large bodies pass in constant memory, and no bytes leak
+// between 1,000 interleaved connections. The agents poison every buffer that they free.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { canRun } from "../../support/hosts/hosts.ts";
 import type { Outcome } from "../programs/tagged-conversation.ts";
@@ -10,8 +10,10 @@ setDefaultTimeout(600_000);
 const suite = "bytes end to end";
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const LARGE_BYTES = isFull ? 1_000_000_000 : 64_000_000;
-/** What one large body may add to an agent's resident memory: what the runtime's TLS allocated and has not yet collected (measured:
- *  27 to 37 MB after 64 MB, 39 to 63 MB after 1 GB), and not the body. */
+/**
+ * The RSS growth allowed for one large body. It covers uncollected allocations of the runtime's TLS
+ * (measured: 27 to 37 MB after 64 MB, 39 to 63 MB after 1 GB), but not the body.
+ */
 const GROWTH_BYTES_MAX = isFull ? 120_000_000 : 60_000_000;
 
 describe.skipIf(!(await canRun(suite)))(suite, () => {
@@ -24,7 +26,7 @@ describe.skipIf(!(await canRun(suite)))(suite, () => {
   });
   afterAll(() => mesh.down());
 
-  /** Peak of each agent's resident memory while something runs, over what it was before. */
+  /** Each agent's peak RSS growth during `work`. */
   async function growthDuring(work: () => Promise<unknown>): Promise<{ a: number; b: number }> {
     const before = { a: mesh.rssOf("a"), b: mesh.rssOf("b") };
     const peak = { ...before };
@@ -71,7 +73,7 @@ describe.skipIf(!(await canRun(suite)))(suite, () => {
     }
   });
 
-  test("of 1,000 interleaved connections with tagged bodies, pipelining and resets over 4 workers none sees another's byte", async () => {
+  test("no bytes leak between 1,000 interleaved connections with pipelining and resets on 4 workers", async () => {
     const outcome: Outcome = await mesh.taggedConversations({
       host: vip.vip4,
       port: 80,
@@ -82,7 +84,8 @@ describe.skipIf(!(await canRun(suite)))(suite, () => {
     });
     console.log(JSON.stringify(outcome));
     expect(outcome.foreign).toEqual([]);
-    // Half are answered once they are whole, and of those a quarter is reset by the client: 375.
+    // Half of the connections use /mirror, and the client resets a quarter of those, which leaves
+    // about 375.
     expect(outcome.whole).toBeGreaterThan(300);
     expect(outcome.breaks).toEqual([]);
     expect(outcome.whole + outcome.reset + outcome.announced).toBe(1_000);

@@ -1,4 +1,5 @@
-// A server that is down looks down: connect() fails when and as it does without a mesh. See docs/decisions/0050-connect-fails-as-before.md.
+// Tests that connect() to a server that is down fails at the same time and with the same error as
+// without a mesh (ADR 50).
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
 import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
@@ -76,7 +77,7 @@ async function stopApp(): Promise<void> {
   await ended;
 }
 
-/** What a client of that host comes back with, and after how many milliseconds. */
+/** Connects from that host. Returns the greeting or the error, and the elapsed milliseconds. */
 async function dial(host: HostName, to: string, port: number): Promise<[string, number]> {
   const startMs = performance.now();
   const script = `exec 3<>/dev/tcp/${to}/${port} && timeout 5 cat <&3`;
@@ -91,7 +92,7 @@ const dialAll = async (): Promise<string[]> =>
 const all = (outcome: string): string[] => CALLERS.map(() => outcome);
 
 describe.skipIf(!can)("connect()", () => {
-  test("fails at once while nobody listens, and works as soon as somebody does", async () => {
+  test("is refused while no server listens, and succeeds as soon as one does", async () => {
     expect(await dialAll()).toEqual(all("Connection refused"));
     for (const host of ["a", "b", "c"] as const)
       expect((await dial(host, ADDRESS.b, PORT + 2))[0]).toBe("Connection refused");
@@ -107,13 +108,13 @@ describe.skipIf(!can)("connect()", () => {
     ["its own name in the mesh", "shop"],
     ["IPv4 alone", "0.0.0.0"],
   ] as const)
-    test(`reaches an app that listens on ${where}, and fails by IPv6`, async () => {
+    test(`reaches an app that listens on ${where}, and is refused over IPv6`, async () => {
       await startApp(at);
       const expected = CALLERS.map(([, to]) => (to.includes(":") ? "Connection refused" : "hello"));
       expect(await dialAll()).toEqual(expected);
       await stopApp();
     });
-  test("reaches a program of root on a host without containers, and so do datagrams", async () => {
+  test("reaches a root process on a host without containers, as does UDP", async () => {
     const program = `require("node:net").createServer((socket) => socket.end("hello")).listen(${OF_ROOT});
       const socket = require("node:dgram").createSocket("udp6");
       socket.on("message", (_, { port, address }) => socket.send("hello", port, address)).bind(${OF_ROOT});`;
@@ -127,7 +128,7 @@ describe.skipIf(!can)("connect()", () => {
       for (const to of [ADDRESS.b, ADDRESS6.b])
         await eventually(`${host} reaches ${to}`, () => isReachable(host, to), 3_000);
   });
-  test("is served though its first packet got lost before the port was declared", async () => {
+  test("succeeds although its first SYN was lost before the port was declared", async () => {
     const rootOfB = (script: string) => mesh.hosts.run("b", ["sh", "-c", script], { uid: 0 });
     const program = `require("node:net").createServer((socket) => socket.end("hello")).listen(${LATE}, () => console.log("listening"))`;
     mesh.hosts.spawn("b", ["node", "-e", program], { uid: UID.datagrams, log: "late" });
@@ -144,12 +145,12 @@ describe.skipIf(!can)("connect()", () => {
     expect((await rootOfB("nft delete table inet lossy")).code).toBe(0);
     expect((await calls).map(([outcome]) => outcome)).toEqual(["hello", "hello"]);
   });
-  test("fails as the network says when the server's host is away", async () => {
+  test('fails with "No route to host" when the server\'s host is down', async () => {
     const asRoot = { uid: 0, capabilities: ["net_admin"] };
     await mesh.hosts.run("b", ["ip", "link", "set", "eth0", "down"], asRoot);
     await mesh.hosts.run("a", ["ip", "neigh", "flush", "all"], asRoot);
     const targets = [
-      [ADDRESS.b, 22], // which no mesh touches
+      [ADDRESS.b, 22], // an undeclared port, for comparison
       [ADDRESS.b, PORT],
       ["shop", 80],
     ] as const;

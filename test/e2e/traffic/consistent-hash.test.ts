@@ -1,5 +1,6 @@
-// A statsd of two instances behind one name, on two real agents: with a DestinationRule of consistentHash what one host counts is
-// counted at one place. Two workloads of host b are the instances.
+// Tests consistent hashing of UDP with real agents. Two workloads on host b are statsd instances
+// behind one name. With a consistentHash DestinationRule, all datagrams of one host reach the same
+// instance.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
@@ -42,14 +43,14 @@ for (const when of can ? ["by real agents"] : [])
       });
     const seen = (): Promise<number[]> =>
       Promise.all(instances.map((one) => one.run((kit) => kit.texts.length)));
-    /** How many of as many new flows each instance got. */
+    /** Sends FLOWS flows, and returns how many each instance received. */
     const spread = async (name: string): Promise<number[]> => {
       const before = await seen();
       for (let i = 0; i < FLOWS; i++) await count(`${name} ${i}`);
       return (await seen()).map((all, i) => all - (before[i] ?? 0));
     };
 
-    test("brings all flows of a host to one instance, which without it go to either; to the other while that is away; and back", async () => {
+    test("sends all flows of a host to one instance, fails over when it is removed, and returns when it is back", async () => {
       const without = await spread("without");
       expect(without).toHaveLength(2);
       expect(Math.min(...without)).toBeGreaterThan(0);
@@ -60,7 +61,7 @@ for (const when of can ? ["by real agents"] : [])
         return found.includes(FLOWS) && found;
       });
       const one = by.indexOf(FLOWS);
-      // Old flows too: the sockets of `without` are the same ones.
+      // Existing flows move too: the name `without` reuses the earlier sockets.
       const other = one === 0 ? [0, FLOWS] : [FLOWS, 0];
       const own = one === 0 ? [FLOWS, 0] : [0, FLOWS];
       expect(await spread("without")).toEqual(own);

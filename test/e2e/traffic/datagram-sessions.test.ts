@@ -1,4 +1,5 @@
-// Servers that open a socket for each caller, as those of DTLS and QUIC do: callers of every kind keep their sessions.
+// Tests UDP servers that open a connected socket per client, as DTLS and QUIC servers do. Clients
+// of every kind keep their sessions.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
@@ -6,7 +7,7 @@ import { DatagramMesh } from "../support/datagram-mesh.ts";
 import { DATAGRAMS, UID } from "../support/ports.ts";
 
 setDefaultTimeout(60_000);
-// Half a minute: test/netns/datagrams.test.ts has the rule in the fast tier.
+// Takes half a minute. The fast tier covers the rule in test/netns/datagrams.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("sessions of datagrams"));
 const PORT = 4433;
@@ -14,7 +15,7 @@ const DTLS = 4434;
 
 // A skipped test would count as failed in CI.
 describe.each(can ? (["nft", "iptables"] as const) : [])(
-  "by %s, a server with a socket for each caller",
+  "a UDP server with a socket per client, with the %s redirect",
   (backend) => {
     let on: DatagramMesh;
     let server: Remote;
@@ -27,7 +28,7 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
     });
     afterAll(() => on?.down());
 
-    test("hears each caller's later datagrams there: outsiders, members and programs of its own host", async () => {
+    test("receives later datagrams on the session socket, from external, mesh and local clients", async () => {
       for (const [kind, caller] of Object.entries({
         outsider: on.outside,
         member: on.client,
@@ -36,7 +37,7 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
         for (const host of [ADDRESS.b, ADDRESS6.b]) {
           await server.run((kit) => kit.counts.clear());
           const options = { host, port: PORT, socket: `session ${host}` };
-          // Longer ones than the MTU come in fragments.
+          // Datagrams larger than the MTU are fragmented.
           for (const size of [1, 0, 1_200, 9_000, 20_000])
             expect([kind, host, await on.send(caller, { ...options, sizes: [size] })]).toEqual([
               ...[kind, host, [size]],
@@ -53,7 +54,7 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
       expect(await server.run((kit) => kit.texts)).toEqual([]);
     });
 
-    test("may be OpenSSL's, whose socket is connected to the caller while DTLS still shakes hands", async () => {
+    test("can be OpenSSL's DTLS server, which connects its socket during the handshake", async () => {
       const key = "-dtls1_2 -psk 1a2b3c4d -quiet";
       const { hosts } = on.mesh;
       for (const [kind, from, uid] of [
@@ -73,7 +74,7 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
       }
     });
 
-    test("loses a caller whom a policy refuses from now on", async () => {
+    test("stops serving a client that a new policy denies", async () => {
       const socket = `session ${ADDRESS.b}`;
       const send = (caller: Remote) =>
         on.send(caller, { host: ADDRESS.b, port: PORT, socket, sizes: [9], withinMs: 500 });

@@ -1,16 +1,17 @@
-// UDP between hosts whose services are reached by IPv6: through real agents, sealed in IPv6 packets.
+// Tests UDP through real agents between hosts whose services have IPv6 addresses. Datagrams travel
+// encrypted in IPv6 packets.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { DatagramMesh } from "../support/datagram-mesh.ts";
 import { DATAGRAMS } from "../support/ports.ts";
 
 setDefaultTimeout(60_000);
-// Long: the fast tier has datagrams in http.test.ts.
+// Slow. The fast tier covers datagrams in http.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("datagrams over IPv6"));
 
 for (const backend of can ? (["nft", "iptables"] as const) : [])
-  describe(`between hosts of IPv6, by ${backend}`, () => {
+  describe(`UDP between IPv6 hosts, with the ${backend} redirect`, () => {
     let on: DatagramMesh;
     beforeAll(async () => {
       on = await DatagramMesh.up(backend, ADDRESS6);
@@ -18,7 +19,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     });
     afterAll(() => on?.down());
 
-    test("datagrams arrive whole, and so do their answers, by virtual IP of either family and by endpoint", async () => {
+    test("datagrams and their replies arrive intact, by IPv4 and IPv6 virtual IP and by endpoint address", async () => {
       const sizes = [0, 1, 512, 1_400, 9_000, 65_000];
       for (const [host, port] of [
         [on.logs.vip4, 514],
@@ -30,7 +31,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       }
     });
 
-    test("each shows on the wire as a sealed one in an IPv6 packet, and as nothing else", async () => {
+    test("datagrams appear on the wire only encrypted and in IPv6 packets", async () => {
       const filling = ((300 * 7 + 1) & 255).toString(16).padStart(2, "0").repeat(16);
       const wire = await on.wireDuring(
         async () => {
@@ -44,7 +45,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       expect(wire.replaceAll(" ", "")).not.toContain(filling);
     });
 
-    test("what comes past the mesh is dropped and counted, and a caller without permission gets nothing", async () => {
+    test("plaintext datagrams are dropped and counted, and a denied client gets no reply", async () => {
       await on.forgetSeen();
       const before = await on.dropped("b", "plaintext_to_strict");
       const plain = { host: ADDRESS6.b, port: DATAGRAMS.echo, sizes: [77], withinMs: 500 };

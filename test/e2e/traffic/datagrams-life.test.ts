@@ -1,18 +1,19 @@
-// What UDP through two real agents lives through: the death of either, an upgrade in place, and the end of a declaration.
+// Tests UDP flows through two real agents across a crash of either agent, an in-place upgrade, and
+// the deletion of the Workload.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { DatagramMesh } from "../support/datagram-mesh.ts";
 
 setDefaultTimeout(60_000);
-// Half a minute for each back end: the fast tier has datagrams in http.test.ts.
+// Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("datagrams"));
 
 for (const backend of can ? (["nft", "iptables"] as const) : [])
-  describe(`by ${backend}`, () => {
+  describe(`UDP flows with the ${backend} redirect`, () => {
     let on: DatagramMesh;
-    /** Of agents that no child of ours is. */
+    /** Pids of upgraded agents, which are not children of this process. */
     const pids: number[] = [];
     beforeAll(async () => {
       on = await DatagramMesh.up(backend);
@@ -23,9 +24,9 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       await on?.down();
     });
 
-    describe("the death of an agent", () => {
+    describe("an agent crash", () => {
       for (const host of ["b", "a"] as const)
-        test(`on ${host === "b" ? "the called" : "the calling"} host loses datagrams until it is back, shows nobody any, and the same socket goes on`, async () => {
+        test(`on ${host === "b" ? "the called" : "the calling"} host drops datagrams until the agent is back, then the same socket works again`, async () => {
           expect(await on.sendToLogs(on.client, { socket: "survivor" })).toEqual([64]);
           await on.mesh.kill(host);
           await on.forgetSeen();
@@ -47,7 +48,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
 
     describe("an upgrade in place", () => {
       for (const host of ["a", "b"] as const)
-        test(`of the ${host === "b" ? "called" : "calling"} host's agent: a socket in use goes on, and loses nothing`, async () => {
+        test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket`, async () => {
           const socket = `upgraded ${host}`;
           expect(await on.sendToLogs(on.client, { socket })).toEqual([64]);
           const sizes = Array.from({ length: 600 }, (_, i) => i + 1);
@@ -60,7 +61,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         });
     });
 
-    test("an upgrade of a gateway's agent loses nothing that its clients send", async () => {
+    test("an upgrade of a gateway's agent loses no client datagram", async () => {
       await on.mesh.meshctl("grant", "add", "a", "default/edge");
       await on.mesh.apply(GATEWAY);
       const at = { host: ADDRESS.a, port: 5353, socket: "through the gateway" };
@@ -74,8 +75,8 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
     });
 
-    describe("the end", () => {
-      test("of a declaration ends its flows, each with one line at both ends, and leaves no rule behind", async () => {
+    describe("deleting a Workload", () => {
+      test("ends its flows with an access record at both ends, and `redirect remove` leaves no rule behind", async () => {
         const socket = "logged";
         for (let i = 0; i < 7; i++)
           expect(await on.sendToLogs(on.client, { socket })).toEqual([64]);

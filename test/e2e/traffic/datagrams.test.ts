@@ -1,16 +1,17 @@
-// UDP through two real agents: programs that nobody here wrote, who may and who may not, and what stays untouched.
+// Tests UDP through two real agents: third-party programs, encryption, authorization, and
+// undeclared traffic, which stays untouched.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
 import { DatagramMesh, type FlowLine } from "../support/datagram-mesh.ts";
 import { DATAGRAMS, UID } from "../support/ports.ts";
 
 setDefaultTimeout(60_000);
-// Half a minute for each back end: the fast tier has datagrams in http.test.ts.
+// Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("datagrams"));
 
 for (const backend of can ? (["nft", "iptables"] as const) : [])
-  describe(`by ${backend}`, () => {
+  describe(`UDP with the ${backend} redirect`, () => {
     let on: DatagramMesh;
     beforeAll(async () => {
       on = await DatagramMesh.up(backend);
@@ -19,7 +20,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     afterAll(() => on?.down());
 
     describe("datagrams to a declared port", () => {
-      test("arrive whole, each as one, and so do their answers, over IPv4 and IPv6, by service and by endpoint", async () => {
+      test("arrive intact with their replies, over IPv4 and IPv6, by service and by endpoint address", async () => {
         const sizes = [0, 1, 512, 1_400, 9_000, 65_000];
         for (const [host, port] of [
           [on.logs.vip4, 514],
@@ -31,7 +32,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         }
       });
 
-      test("of one socket are one flow to the app, those of another socket are another", async () => {
+      test("reach the app as one flow per client socket", async () => {
         await on.forgetSeen();
         for (const socket of ["one", "two"])
           for (let i = 0; i < 5; i++)
@@ -40,7 +41,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         expect(seen.map(([, count]) => count)).toEqual([5, 5]);
       });
 
-      test("of a caller on the same host, by loopback too, take the same way", async () => {
+      test("also go through the agent from a client on the same host, even over loopback", async () => {
         expect(await on.sendToLogs(on.neighbour)).toEqual([64]);
         const replies = await on.send(on.neighbour, {
           host: "127.0.0.1",
@@ -58,7 +59,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         ).toBeGreaterThanOrEqual(2);
       });
 
-      test("a name is asked of a resolver that is a service, and the host's own resolver is asked as ever", async () => {
+      test("reach a resolver that is a mesh service, and the host's own resolver still works", async () => {
         const resolved = (server: string): Promise<string> =>
           on.client.run((kit, s) => kit.query(s, "www.example.org"), server);
         expect(await resolved(on.names.vip4)).toBe("192.0.2.77");
@@ -67,7 +68,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         expect(meshName).toBe(on.logs.vip4);
       });
 
-      test("leave the TCP port of the same number to connections", async () => {
+      test("do not affect the TCP port of the same number", async () => {
         for (const host of [on.names.vip4, ADDRESS.b]) {
           const result = await on.client.run(
             (kit, to) => kit.converse({ host: to, port: 53, send: "", withinMs: 5_000 }),
@@ -77,7 +78,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         }
       });
 
-      test("are counted at both ends as the caller's and the called one's", async () => {
+      test("are counted by both the source and the destination agent", async () => {
         const labels = ['request_protocol="udp"', 'destination_service_name="logs"'];
         for (const [host, reporter] of [
           ["a", "source"],
@@ -103,10 +104,10 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       });
     });
 
-    describe("programs that nobody here wrote, by the service's name", () => {
+    describe("third-party programs that use the service's name", () => {
       const run = (...command: string[]) => on.mesh.hosts.run("a", command, { uid: UID.client });
 
-      test("dig asks a DNS server for many names, over IPv4 and IPv6", async () => {
+      test("dig queries a DNS server for many names, over IPv4 and IPv6", async () => {
         for (const family of ["-4", "-6"]) {
           const names = Array.from({ length: 20 }, (_, i) => `n${i}.example.org`);
           const dig = await run(
@@ -133,7 +134,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           const seen = await on.textsSeenByApp();
           return seen.length >= 2 && seen;
         });
-        // Each is a socket's, and so a flow, of its own: one may overtake the other.
+        // Each line uses its own socket and flow, so they may be reordered.
         expect(texts.map((text) => / \w+ line$/.exec(text)?.[0]).toSorted()).toEqual([
           " first line",
           " second line",
@@ -141,7 +142,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         expect(texts[0]).toMatch(/^<13>1 .* shop /);
       });
 
-      test("a shell counts as one does for statsd, a socket for each count and no ear for answers", async () => {
+      test("a shell sends statsd counters, with one socket each and without reading replies", async () => {
         await on.forgetSeen();
         const counts = 100;
         const script = `for i in $(seq ${counts}); do echo "shop.orders:$i|c" > /dev/udp/logs/514; done`;
@@ -152,8 +153,8 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       });
     });
 
-    describe("the wire between hosts", () => {
-      test("shows no payload of theirs, while undeclared UDP is seen there as it is", async () => {
+    describe("traffic between hosts", () => {
+      test("hides the payload of declared UDP, while undeclared UDP stays readable", async () => {
         const fillingOf = (size: number): string =>
           ((size * 7 + 1) & 255).toString(16).padStart(2, "0").repeat(16);
         const wire = await on.wireDuring(
@@ -169,7 +170,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         expect(wire.replaceAll(" ", "")).not.toContain(fillingOf(300));
       });
 
-      test("once more sent, or altered, is dropped by either end, and the session goes on", async () => {
+      test("a replayed or altered datagram is dropped, and the session continues", async () => {
         await on.sendToLogs(on.client);
         const wire = await on.wireDuring(
           async () => {
@@ -200,8 +201,8 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       });
     });
 
-    describe("who may call", () => {
-      test("a policy of the called workload decides by the caller's identity, and each refusal has an id that is explained", async () => {
+    describe("UDP access control", () => {
+      test("the destination's policy decides by client identity, and a denial can be explained by its id", async () => {
         await on.mesh.apply(CLIENT_ONLY);
         await eventually("the stranger is refused", async () => {
           return (await on.sendToLogs(on.stranger, { withinMs: 300 })).length === 0;
@@ -222,7 +223,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           verdict: "denied",
           asked: { to: { workload: "default/logs", port: DATAGRAMS.echo } },
         });
-        // A flow that goes on is judged anew, without another socket.
+        // An existing flow is re-evaluated, so the client needs no new socket.
         await on.mesh.meshctl("delete", "authorizationpolicy", "client-only");
         await eventually("the stranger is heard", async () => {
           return (
@@ -231,13 +232,13 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         });
       });
 
-      test("a rate limit lets each caller have its burst of datagrams, and drops and explains the rest", async () => {
+      test("a rate limit allows each client its burst, drops the rest, and can be explained", async () => {
         await on.mesh.apply(CALM);
         const sizes = Array.from({ length: 20 }, (_, i) => 100 + i);
         let dropped = await on.dropped("b", "rate_limited");
         for (const caller of [on.client, on.stranger]) {
           const replies = await on.sendToLogs(caller, { socket: "hasty", sizes, withinMs: 1_000 });
-          expect(replies.length).toBeWithin(5, 9); // one more comes every 12 s
+          expect(replies.length).toBeWithin(5, 9); // one token is added every 12 s
           dropped += sizes.length - replies.length;
         }
         expect(await on.dropped("b", "rate_limited")).toBe(dropped);
@@ -251,7 +252,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         expect(await on.untilEchoed(on.client, { socket: "hasty" })).toBe(true);
       });
 
-      test("what another host sends past the mesh is neither passed on nor answered, and is counted", async () => {
+      test("plaintext from a host without an agent is dropped and counted", async () => {
         await on.forgetSeen();
         for (const host of [ADDRESS.b, ADDRESS6.b]) {
           const before = await on.dropped("b", "plaintext_to_strict");
@@ -262,7 +263,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         expect(await on.seenByApp()).toEqual([]);
       });
 
-      test("undeclared UDP is nobody's business: it passes, in both directions, as without a mesh", async () => {
+      test("undeclared UDP passes untouched in both directions", async () => {
         for (const host of [ADDRESS.b, ADDRESS6.b])
           for (const remote of [on.client, on.outside, on.neighbour]) {
             const options = { host, port: DATAGRAMS.undeclared, sizes: [5, 6_000] };
@@ -273,10 +274,10 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     });
   });
 
-/** tcpdump's line of a datagram of 200 bytes from a to b, sealed. */
+/** Matches tcpdump's line for an encrypted datagram of 200 bytes from a to b. */
 const SEALED = /10\.79\.1\.1\.(\d+) > 10\.79\.1\.2\.15008: UDP, length 228\n/;
 
-/** Of the datagram whose line that is: what comes behind the heads of IPv4 and UDP, as hexadecimal. */
+/** The UDP payload, in hexadecimal, of the IPv4 packet that `line` matched. */
 function payloadOf(wire: string, line: RegExpExecArray | null): string {
   const rest = wire.slice((line?.index ?? 0) + (line?.[0].length ?? 0));
   const lines = /^(?:\t0x[0-9a-f]+:.*\n?)+/.exec(rest)?.[0] ?? "";

@@ -1,5 +1,5 @@
-// What can go wrong on the way, and the limits: each failure has its status and its flag in the access log, and what is limited is
-// limited over all four threads of an agent.
+// Tests upstream failures and limits. Each failure has its status and its response flag in the
+// access log. Limits apply across all four threads of an agent.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
@@ -45,14 +45,14 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-describe.skipIf(!can)("a request that cannot be served", () => {
+describe.skipIf(!can)("upstream failures", () => {
   for (const [what, url, code, flags] of [
     ["no route", "http://narrow.test/elsewhere", "404", "NR"],
     ["no endpoint", "http://empty.test/no-endpoint", "503", "UH"],
     ["a failed connect", "http://half.test/refused", "503", "UF"],
     ["a route's timeout", "http://slow.test/slow/5000", "504", "UT"],
   ] as const) {
-    test(`for ${what} is ${code}, and ${flags} in the access log`, async () => {
+    test(`${what} gives ${code}, with ${flags} in the access log`, async () => {
       const response = await mesh.curl(url);
       expect(response.code).toBe(code);
       const record = await mesh.accessOf("a", new URL(url).pathname);
@@ -61,22 +61,22 @@ describe.skipIf(!can)("a request that cannot be served", () => {
     });
   }
 
-  test("since its app is down is 503 UF, told by the app's own agent", async () => {
+  test("an app that is down gives 503, logged as UF by the app's own agent", async () => {
     expect((await mesh.curl("http://half.test/app-is-down")).code).toBe("503");
     expect((await mesh.accessOf("b", "/app-is-down")).response_flags).toBe("UF");
   });
 
-  test("by anybody fails in connect(), as without a mesh", async () => {
+  test("a service without any reachable endpoint fails connect(), as without a mesh", async () => {
     for (const url of ["http://once.test/", "http://web:82/"])
       await expect(mesh.curl(url)).rejects.toThrow(/refused|Couldn't connect|Failed to connect/);
   });
 
-  test("by one endpoint is tried at another when the connect fails", async () => {
+  test("a failed connect is retried on another endpoint", async () => {
     for (let i = 0; i < 10; i++) expect((await mesh.curl("http://retried.test/")).code).toBe("200");
   });
 
-  test("again and again by one endpoint takes it out of the balancer", async () => {
-    // As many connections as requests: the failures are spread over four threads.
+  test("an endpoint that keeps failing is ejected from the load balancer", async () => {
+    // Uses one connection per request, so the failures are spread over four threads.
     const codes: string[] = [];
     for (let i = 0; i < 30; i++) codes.push((await mesh.curl("http://shaky.test/")).code);
     const failures = codes.filter((code) => code === "500").length;
@@ -88,8 +88,8 @@ describe.skipIf(!can)("a request that cannot be served", () => {
   });
 });
 
-describe.skipIf(!can)("limits hold over four threads together", () => {
-  test("maxConnections 2 and http1MaxPendingRequests 3: of 20 requests at once 5 are served, the rest is 503 UO", async () => {
+describe.skipIf(!can)("limits apply across four threads", () => {
+  test("maxConnections 2 and http1MaxPendingRequests 3 serve 5 of 20 concurrent requests, and the rest get 503 UO", async () => {
     const { vip4 } = await mesh.vipOf("limited.default.mesh");
     const texts = await client.run(async (kit, host) => {
       const send = "GET /slow/400 HTTP/1.1\r\nhost: limited\r\nconnection: close\r\n\r\n";
@@ -101,10 +101,10 @@ describe.skipIf(!can)("limits hold over four threads together", () => {
     expect(texts.filter((code) => code === "503")).toHaveLength(15);
     expect((await mesh.accessOf("a", "/slow/400")).response_flags).toBe("UO");
     const after = await mesh.curl("http://limited/again");
-    expect(after.code).toBe("200"); // nothing stays counted
+    expect(after.code).toBe("200"); // every permit was released
   });
 
-  test("a RateLimit of 6: of 24 requests of one user on connections of their own 6 are served, the rest is 429 RL; the next user has 6 more", async () => {
+  test("a RateLimit of 6 per user serves 6 of each user's 24 requests, and the rest get 429 RL", async () => {
     const { vip4 } = await mesh.vipOf("web.default.mesh");
     const codesOf = (user: string, path = "/rationed/a"): Promise<string[]> =>
       client.run(
@@ -129,7 +129,7 @@ describe.skipIf(!can)("limits hold over four threads together", () => {
     expect(await counted(18 + 18 + 24, limited)).toBe(18 + 18 + 24);
   });
 
-  test("--http-headers-max, --http-header-seconds and --http-body-seconds hold for clients of this agent", async () => {
+  test("--http-headers-max, --http-header-seconds and --http-body-seconds apply to the agent's clients", async () => {
     const { vip4 } = await mesh.vipOf("web.default.mesh");
     const fields = (count: number): string =>
       Array.from({ length: count }, (_, i) => `x-${i}: 1\r\n`).join("");
@@ -151,7 +151,7 @@ describe.skipIf(!can)("limits hold over four threads together", () => {
     for (const { ms } of results.slice(2)) expect(ms).toBeWithin(1_900, 4_000);
   });
 
-  test(`--connections-max ${CONNECTIONS_MAX}: what comes beyond is reset, and there is room again once they close`, async () => {
+  test(`--connections-max ${CONNECTIONS_MAX} rejects further connections until some close`, async () => {
     const { vip4 } = await mesh.vipOf("web.default.mesh");
     const left = await eventually("all closed", async () => {
       const status = await mesh.status("a");

@@ -1,5 +1,5 @@
-// gRPC-Web by a client of its own (@protobuf-ts/grpcweb-transport) to a server that speaks gRPC alone (@grpc/grpc-js), through two
-// data planes on real sockets.
+// Tests gRPC-Web from a real client (@protobuf-ts/grpcweb-transport) to a gRPC-only server
+// (@grpc/grpc-js), through two data planes on real sockets.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -45,7 +45,7 @@ const SERVICE = new ServiceType("test.Service", [
   { name: "Repeat", serverStreaming: true, options: {}, I: TEXT, O: TEXT },
 ]);
 
-/** What a client gets by each kind of call. */
+/** Makes each kind of call and returns the results. */
 async function callAll(port: string, format: "binary" | "text") {
   const transport = new GrpcWebFetchTransport({ baseUrl: `http://127.0.0.1:${port}`, format });
   const options = transport.mergeOptions({});
@@ -95,7 +95,7 @@ afterAll(() => {
 const portOf = (protocol: string) => start(process.execPath, [PAIR, app, protocol]);
 
 for (const format of ["binary", "text"] as const)
-  test(`a client of gRPC-Web (${format}) calls a gRPC server on a port of GRPC-WEB`, async () => {
+  test(`a gRPC-Web client (${format}) reaches a gRPC server on a GRPC-WEB port`, async () => {
     expect(await callAll(await portOf("grpc-web"), format)).toEqual({
       small: { text: 1, code: "OK" },
       large: { text: 3_000_000, code: "OK" },
@@ -104,6 +104,6 @@ for (const format of ["binary", "text"] as const)
     });
   });
 
-test("and gets nothing out of it on a port of GRPC", async () => {
+test("a gRPC-Web client fails on a GRPC port", async () => {
   await expect(callAll(await portOf("grpc"), "binary")).rejects.toThrow();
 });

@@ -1,4 +1,5 @@
-// gRPC with its own client and server (@grpc/grpc-js on Node, no code of ours in them) through two data planes on real sockets.
+// Tests gRPC with a real client and server (@grpc/grpc-js on Node), through two data planes on real
+// sockets.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -11,7 +12,10 @@ const PAIR = fileURLToPath(new URL("../../support/mesh/proxy-pair.ts", import.me
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 const children: ChildProcess[] = [];
 
-/** Messages are texts, and never empty: that the client takes for none. */
+/**
+ * Messages are strings. They are never empty, because the client treats an empty string as no
+ * message.
+ */
 const SERVICE = `const grpc = require("@grpc/grpc-js");
 const method = (name, requestStream, responseStream) => ({
   path: "/test.Service/" + name, requestStream, responseStream,
@@ -148,7 +152,7 @@ afterAll(() => {
   for (const child of children) child.kill("SIGKILL");
 });
 
-test("every kind of call, its metadata, status, deadline and cancellation pass two agents", async () => {
+test("every kind of gRPC call passes two agents, with metadata, status, deadline and cancellation", async () => {
   const messages = isFull ? 100_000 : 2_000;
   const results = JSON.parse(await start("node", ["-e", CLIENT, port, `${messages}`]));
   expect(results).toEqual({

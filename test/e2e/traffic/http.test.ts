@@ -1,4 +1,6 @@
-// HTTP through two real agents, their redirects and mTLS between them: what clients and apps may do that RFC 9112 lets them.
+// Tests HTTP/1.1 through two real agents, their redirects and mTLS, with the client and app
+// behaviour that RFC 9112 allows. Also has the fast tier's UDP tests. test/deno/mesh.test.ts
+// selects tests here by the first words of their names.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
@@ -23,8 +25,8 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-describe.skipIf(!can)("requests and answers", () => {
-  test("a service is reached by name, over IPv4 and IPv6, and the app sees who called", async () => {
+describe.skipIf(!can)("requests and responses", () => {
+  test("a service is reached by name over IPv4 and IPv6, and the app sees the client's identity", async () => {
     for (const family of ["-4", "-6"]) {
       const { body, code } = await mesh.curl(family, "http://web/hello");
       expect(code).toBe("200");
@@ -36,7 +38,7 @@ describe.skipIf(!can)("requests and answers", () => {
     }
   });
 
-  test("pipelined requests are answered in order, on a port whose protocol is declared and on one where it is detected", async () => {
+  test("pipelined requests are answered in order, with a declared and with a detected protocol", async () => {
     const paths = Array.from({ length: 40 }, (_, i) =>
       i % 3 === 0 ? `/slow/${20 - (i % 20)}` : `/p${i}`,
     );
@@ -55,7 +57,7 @@ describe.skipIf(!can)("requests and answers", () => {
     }
   });
 
-  test("chunked bodies pass both ways, 100-continue is asked and given", async () => {
+  test("chunked bodies pass both ways, and 100-continue is forwarded", async () => {
     const chunked = ["-H", "transfer-encoding: chunked", "-H", "expect: 100-continue"];
     const up = await mesh.curl(
       ...chunked,
@@ -78,82 +80,79 @@ describe.skipIf(!can)("requests and answers", () => {
   });
 });
 
-describe.skipIf(!can)(
-  "bodies that are not there, and connections that become something else",
-  () => {
-    test("HEAD and 204 have no body, and the next answer begins right behind them", async () => {
-      const send = [
-        "HEAD /size/5000 HTTP/1.1\r\nhost: web\r\n\r\n",
-        "GET /status/204 HTTP/1.1\r\nhost: web\r\n\r\n",
-        "GET /status/304 HTTP/1.1\r\nhost: web\r\n\r\n",
-        "GET /size/16 HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n",
-      ].join("");
-      const { text, how } = await client.run((kit, o) => kit.converse(o), {
-        host: vip.vip4,
-        port: 80,
-        send,
+describe.skipIf(!can)("bodies that are absent or early, and upgrades", () => {
+  test("HEAD, 204 and 304 responses have no body, and the next response follows directly", async () => {
+    const send = [
+      "HEAD /size/5000 HTTP/1.1\r\nhost: web\r\n\r\n",
+      "GET /status/204 HTTP/1.1\r\nhost: web\r\n\r\n",
+      "GET /status/304 HTTP/1.1\r\nhost: web\r\n\r\n",
+      "GET /size/16 HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n",
+    ].join("");
+    const { text, how } = await client.run((kit, o) => kit.converse(o), {
+      host: vip.vip4,
+      port: 80,
+      send,
+    });
+    expect(how).toBe("end");
+    const [head, empty, unchanged, sized, ...more] = text.split(/(?=HTTP\/1\.1 )/);
+    expect(more).toEqual([]);
+    expect(head).toMatch(/^HTTP\/1\.1 200 .*content-length: 5000\r\n.*\r\n\r\n$/is);
+    expect(empty).toMatch(/^HTTP\/1\.1 204 .*\r\n\r\n$/s);
+    expect(unchanged).toMatch(/^HTTP\/1\.1 304 .*\r\n\r\n$/s);
+    expect(sized).toEndWith("\r\n\r\n0123456789abcdef");
+  });
+
+  test("an Upgrade becomes a tunnel that carries bytes both ways until both sides close", async () => {
+    const tunnel = await client.run((kit, host) => {
+      return new Promise<string>((resolve) => {
+        let text = "";
+        const socket = kit.connect({ host, port: 80, allowHalfOpen: true });
+        socket.write(
+          "GET /chat HTTP/1.1\r\nhost: web\r\nconnection: Upgrade\r\nupgrade: echo\r\n\r\n",
+        );
+        socket.on("data", (bytes) => {
+          text += bytes.toString("latin1");
+          if (text.endsWith("\r\n\r\n")) socket.write("\x00\x01GET / HTTP/9\r\n");
+          else if (text.endsWith("HTTP/9\r\n")) socket.end("bye");
+        });
+        socket.on("end", () => resolve(text));
+        socket.on("error", (error) => resolve(`${text}${error.message}`));
       });
-      expect(how).toBe("end");
-      const [head, empty, unchanged, sized, ...more] = text.split(/(?=HTTP\/1\.1 )/);
-      expect(more).toEqual([]);
-      expect(head).toMatch(/^HTTP\/1\.1 200 .*content-length: 5000\r\n.*\r\n\r\n$/is);
-      expect(empty).toMatch(/^HTTP\/1\.1 204 .*\r\n\r\n$/s);
-      expect(unchanged).toMatch(/^HTTP\/1\.1 304 .*\r\n\r\n$/s);
-      expect(sized).toEndWith("\r\n\r\n0123456789abcdef");
-    });
+    }, vip.vip4);
+    expect(tunnel).toMatch(/^HTTP\/1\.1 101 Switching Protocols\r\n/);
+    expect(tunnel).toEndWith("\r\n\r\n\x00\x01GET / HTTP/9\r\nbye");
+  });
 
-    test("an Upgrade becomes a tunnel that carries bytes both ways until both are done", async () => {
-      const tunnel = await client.run((kit, host) => {
-        return new Promise<string>((resolve) => {
-          let text = "";
-          const socket = kit.connect({ host, port: 80, allowHalfOpen: true });
-          socket.write(
-            "GET /chat HTTP/1.1\r\nhost: web\r\nconnection: Upgrade\r\nupgrade: echo\r\n\r\n",
-          );
-          socket.on("data", (bytes) => {
-            text += bytes.toString("latin1");
-            if (text.endsWith("\r\n\r\n")) socket.write("\x00\x01GET / HTTP/9\r\n");
-            else if (text.endsWith("HTTP/9\r\n")) socket.end("bye");
-          });
-          socket.on("end", () => resolve(text));
-          socket.on("error", (error) => resolve(`${text}${error.message}`));
+  test("a response during a large upload reaches the client complete", async () => {
+    const early = await client.run((kit, host) => {
+      return new Promise<string>((resolve) => {
+        let text = "";
+        const socket = kit.connect(80, host);
+        socket.write("POST /early HTTP/1.1\r\nhost: web\r\ncontent-length: 50000000\r\n\r\n");
+        const piece = Buffer.alloc(65_536, "u");
+        const push = (): void => {
+          while (!socket.destroyed && socket.write(piece));
+        };
+        socket.on("drain", push);
+        push();
+        socket.on("data", (bytes) => {
+          text += bytes.toString("latin1");
+          if (text.includes("too much\n")) {
+            socket.destroy();
+            resolve(text);
+          }
         });
-      }, vip.vip4);
-      expect(tunnel).toMatch(/^HTTP\/1\.1 101 Switching Protocols\r\n/);
-      expect(tunnel).toEndWith("\r\n\r\n\x00\x01GET / HTTP/9\r\nbye");
-    });
+        socket.on("close", () => resolve(text));
+        socket.on("error", () => {});
+      });
+    }, vip.vip4);
+    expect(early).toStartWith("HTTP/1.1 413 ");
+    expect(early).toContain("too much\n");
+  });
+});
 
-    test("an answer that comes in the middle of a large upload reaches the client whole", async () => {
-      const early = await client.run((kit, host) => {
-        return new Promise<string>((resolve) => {
-          let text = "";
-          const socket = kit.connect(80, host);
-          socket.write("POST /early HTTP/1.1\r\nhost: web\r\ncontent-length: 50000000\r\n\r\n");
-          const piece = Buffer.alloc(65_536, "u");
-          const push = (): void => {
-            while (!socket.destroyed && socket.write(piece));
-          };
-          socket.on("drain", push);
-          push();
-          socket.on("data", (bytes) => {
-            text += bytes.toString("latin1");
-            if (text.includes("too much\n")) {
-              socket.destroy();
-              resolve(text);
-            }
-          });
-          socket.on("close", () => resolve(text));
-          socket.on("error", () => {});
-        });
-      }, vip.vip4);
-      expect(early).toStartWith("HTTP/1.1 413 ");
-      expect(early).toContain("too much\n");
-    });
-  },
-);
-
-describe.skipIf(!can)("ends and refusals", () => {
-  test("a client that ends its direction after the request still gets the whole answer", async () => {
+describe.skipIf(!can)("ends of connections: half-close and rejection", () => {
+  test("a client that half-closes after the request still gets the whole response", async () => {
     const send = "GET /slow/100 HTTP/1.1\r\nhost: web\r\n\r\n";
     const job = { host: vip.vip4, port: 80, send, ends: true };
     const { text, how } = await client.run((kit, o) => kit.converse(o), job);
@@ -161,7 +160,7 @@ describe.skipIf(!can)("ends and refusals", () => {
     expect(text).toEndWith("slow\n");
   });
 
-  test("an ambiguous request gets 400 and a closed connection, and the app never hears of it", async () => {
+  test("an ambiguous request gets 400 and a closed connection, and is not forwarded", async () => {
     const send =
       "POST /smuggled HTTP/1.1\r\nhost: web\r\ncontent-length: 4\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\nGET /more HTTP/1.1\r\nhost: web\r\n\r\n";
     const { text, how } = await client.run((kit, o) => kit.converse(o), {
@@ -177,7 +176,7 @@ describe.skipIf(!can)("ends and refusals", () => {
 });
 
 describe.skipIf(!can)("datagrams", () => {
-  test("to a port that is declared UDP while agents run go through both, sealed, and are answered", async () => {
+  test("to a newly declared UDP port pass encrypted through both agents and are echoed", async () => {
     const app = await mesh.remote("b", UID.datagrams);
     await app.run((kit, port) => kit.echoDatagrams(port), DATAGRAMS.echo);
     await mesh.apply(LOGS);
@@ -193,7 +192,7 @@ describe.skipIf(!can)("datagrams", () => {
     expect(await counted(6, received)).toBe(6);
   });
 
-  test("to a service outside the mesh go there as they are, and their answers come from where they were sent", async () => {
+  test("to a service outside the mesh pass unencrypted, and replies come from the virtual IP", async () => {
     const app = await mesh.remote("c", UID.outside);
     await app.run((kit, port) => kit.echoDatagrams(port), DATAGRAMS.undeclared);
     await mesh.apply(OUTSIDE);

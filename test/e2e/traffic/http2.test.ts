@@ -1,4 +1,5 @@
-// HTTP/2 with peers that nobody here wrote: curl, and Node's own client and server (nghttp2), through two data planes on real sockets.
+// Tests HTTP/2 with third-party peers, through two data planes on real sockets: curl, and Node's
+// client and server (nghttp2).
 
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { type ChildProcess, spawn } from "node:child_process";
@@ -11,7 +12,7 @@ setDefaultTimeout(60_000);
 const PAIR = fileURLToPath(new URL("../../support/mesh/proxy-pair.ts", import.meta.url));
 const children: ChildProcess[] = [];
 
-/** Starts a program and returns the first line it says. */
+/** Starts a program and returns its first line of output. */
 async function start(command: string, args: readonly string[]): Promise<string> {
   const child = spawn(command, args, { stdio: ["ignore", "pipe", "inherit"] });
   children.push(child);
@@ -33,7 +34,10 @@ const node = (script: string, ...args: string[]): [string, string[]] => [
   ["-e", script, ...args],
 ];
 
-/** Says what it was asked, as trailers too; `/big/N` answers N bytes. Works as HTTP/1.1 app and as HTTP/2 app. */
+/**
+ * An HTTP/1.1 or HTTP/2 app that describes each request in its body and trailers. `/big/N` returns
+ * N bytes.
+ */
 const APP = `const serve = (q, r) => {
   let bytes = 0;
   q.on("data", (piece) => { bytes += piece.length; });
@@ -74,7 +78,7 @@ server.on("connect", (q, { stream }) => {
 });
 server.listen(0, "127.0.0.1", function () { console.log(this.address().port); });`;
 
-/** Asks N times at once with content and trailers, then says what came back. */
+/** Sends 200 concurrent requests with bodies and trailers, then prints the responses. */
 const CLIENT = `const client = require("http2").connect("http://127.0.0.1:" + process.argv[1]);
 const ask = (i) => new Promise((done, fail) => {
   const s = client.request({ ":method": "POST", ":path": "/n" + i, te: "trailers" }, { waitForTrailers: true });
@@ -91,7 +95,10 @@ Promise.all(Array.from({ length: 200 }, (_, i) => ask(i))).then((all) => {
   client.close();
 });`;
 
-/** Asks for a WebSocket by extended CONNECT, says what it is told on its command line, and then tells what it saw. */
+/**
+ * Opens a WebSocket by extended CONNECT, sends the number of bytes in its argument (or a ping), and
+ * prints the outcome.
+ */
 const TUNNEL = `const client = require("http2").connect("http://127.0.0.1:" + process.argv[1]);
 client.on("remoteSettings", ({ enableConnectProtocol }) => {
   const s = client.request({ ":method": "CONNECT", ":protocol": "websocket", ":path": "/chat",
@@ -121,7 +128,7 @@ afterAll(() => {
   for (const child of children) child.kill("SIGKILL");
 });
 
-test("200 requests at once with content and trailers come to the app and back, whatever it speaks", async () => {
+test("200 concurrent requests with bodies and trailers reach an HTTP/1.1 and an HTTP/2 app", async () => {
   for (const kind of ["http1", "http2"] as const) {
     const all = JSON.parse(await output(...node(CLIENT, port[kind])));
     expect(all).toHaveLength(200);
@@ -139,7 +146,7 @@ test("200 requests at once with content and trailers come to the app and back, w
 });
 
 test.skipIf(isSkipped("curl as a client", needsProgram("curl")))(
-  "curl is answered over HTTP/1.1 and HTTP/2, by apps of either, also with much content",
+  "curl over HTTP/1.1 and HTTP/2 reaches apps of either version, also with large bodies",
   async () => {
     for (const [kind, spoken] of [
       ["http1", "1.1"],
@@ -174,7 +181,7 @@ test.skipIf(isSkipped("curl as a client", needsProgram("curl")))(
   },
 );
 
-test("HEAD, and requests that the grammar refuses, are answered", async () => {
+test("over HTTP/2, HEAD gets 200 and an invalid authority gets 400", async () => {
   const url = `http://127.0.0.1:${port.http1}/big/100`;
   const head = await output("curl", ["-s", "--http2-prior-knowledge", "-I", url]);
   expect(head).toStartWith("HTTP/2 200");
@@ -182,7 +189,7 @@ test("HEAD, and requests that the grammar refuses, are answered", async () => {
   expect(await output("curl", bad)).toEndWith("400");
 });
 
-test("a WebSocket over HTTP/2 carries bytes both ways to an app of either version, and ends as its ends say", async () => {
+test("a WebSocket over HTTP/2 carries data, close and reset with an app of either version", async () => {
   for (const kind of ["http1", "http2"] as const) {
     const echoed = JSON.parse(await output(...node(TUNNEL, port[kind], "3000000")));
     expect(echoed).toEqual({
@@ -199,7 +206,7 @@ test("a WebSocket over HTTP/2 carries bytes both ways to an app of either versio
   }
 });
 
-test("a WebSocket client of HTTP/1.1, which checks the handshake, talks to an app of either version", async () => {
+test("an HTTP/1.1 WebSocket client that verifies the handshake works with an app of either version", async () => {
   for (const kind of ["http1", "http2"] as const) {
     const socket = new WebSocket(`ws://127.0.0.1:${port[kind]}/chat`, "chat");
     const [greeting] = (await once(socket, "message")) as [MessageEvent];

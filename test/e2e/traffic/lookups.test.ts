@@ -1,5 +1,5 @@
-// Services whose addresses are host names: looked up by a real agent at the resolver of its host, while curl calls them by names for which
-// that agent answers with a virtual IP.
+// Tests services whose endpoints are host names. A real agent resolves them at its host's resolver,
+// while curl gets a virtual IP from that agent.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -39,7 +39,7 @@ const RESOURCES = `${entry("api", `resolution: DNS\n  ports: [${HTTP}]`)}${entry
 )}`;
 
 if (can)
-  describe("host names of endpoints", () => {
+  describe("DNS resolution of endpoints", () => {
     let mesh: Mesh;
     let certificate: string;
 
@@ -90,7 +90,7 @@ if (can)
       return lines.find((line) => line.includes(`||${name}.lookup.test`)) ?? "";
     };
 
-    test("all addresses of a name are called, of both families; it is looked up once for all threads, and only when it is used", async () => {
+    test("a name is resolved on first use, once for all threads, and its IPv4 and IPv6 addresses are all used", async () => {
       await setRecord("api", [ADDRESS.c, ADDRESS6.c], { ttl: 300 });
       const bodies = new Set<string>();
       for (let i = 0; i < 12; i++)
@@ -112,7 +112,7 @@ if (can)
       });
     });
 
-    test("an opaque port goes to the endpoint's own name and port", async () => {
+    test("a TCP port connects to the endpoint's own name and port", async () => {
       await setRecord("primary", [ADDRESS.c]);
       const args = ["-sS", "-m", "10", "telnet://db.lookup.test:5432"];
       const { stdout } = await mesh.hosts.run("a", ["curl", ...args], { uid: UID.client });
@@ -120,13 +120,13 @@ if (can)
       expect(await queryCount("db.lookup.test A")).toBe(0);
     });
 
-    test("TLS goes by its server name to a logical name's first address, and nobody opens it", async () => {
+    test("TLS passes through by SNI to the first address of a DNS_ROUND_ROBIN name", async () => {
       await setRecord("pay", [ADDRESS.c, "192.0.2.1"]);
       const { body } = await mesh.curl("--cacert", certificate, "https://pay.lookup.test/");
       expect(body).toBe("paid pay.lookup.test\n");
     });
 
-    test("a name without an address, and one that leads to this host, are 503 with flag UH, and why is shown", async () => {
+    test("a name without an address or with a local address gives 503 UH, and the reason is shown", async () => {
       await setRecord("here", ["127.0.0.1", ADDRESS.a]);
       for (const name of ["nobody", "here"]) {
         const { code, seconds } = await mesh.curl(`http://${name}.lookup.test/${name}`);
@@ -138,7 +138,7 @@ if (can)
       );
     });
 
-    test("explain says that nothing of the mesh stands behind it, and where to look", async () => {
+    test("explain reports that the target is a ServiceEntry, and points to `config endpoints`", async () => {
       const args = ["--from", "client", "--to", "api.lookup.test", "--method", "GET"];
       const { code, stderr } = await mesh.explainThere("a", ...args);
       expect([code, stderr]).toEqual([
@@ -148,7 +148,7 @@ if (can)
       expect(stderr).toContain("meshctl config endpoints");
     });
 
-    test("a name follows its answers, and keeps the last good one while the resolver fails", async () => {
+    test("a name follows DNS changes, and keeps its last good addresses while the resolver fails", async () => {
       await setRecord("nobody", [ADDRESS.c]);
       await eventually("the name has an address", async () => {
         const { body } = await mesh.curl("http://nobody.lookup.test/");
@@ -159,7 +159,7 @@ if (can)
         (await lineOf("nobody")).includes("stale: 10.79.1.3 answers SERVFAIL"),
       );
       expect((await mesh.curl("http://nobody.lookup.test/")).body).toBe(ADDRESS.c);
-      expect(mesh.log("agent-a")).toContain("a host name cannot be looked up");
+      expect(mesh.log("agent-a")).toContain("cannot resolve a host name");
       expect(await mesh.metric("a", "ironmesh_lookups_total", 'outcome="failed"')).toBeGreaterThan(
         0,
       );

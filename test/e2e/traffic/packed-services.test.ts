@@ -1,4 +1,5 @@
-// A mesh so large that agents keep its services packed (record 84): real calls, the kernel's sets, and starts without a server.
+// Tests a mesh so large that agents keep its services packed (ADR 84): real requests, the kernel's
+// sets, and starts without a server.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { PACKED_FROM_SERVICES } from "../../../agent/control/config/version-compiler.ts";
@@ -50,7 +51,7 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-test("first calls arrive by an endpoint's address with mTLS, by name, and by a ServiceEntry's address", async () => {
+test("first requests to packed services work by endpoint address with mTLS, by name, and by a ServiceEntry's address", async () => {
   expect((await mesh.curl(`http://${ADDRESS.b}:${BACKEND.http}/direct`)).code).toBe("200");
   const { downstream_peer_identity: caller } = await mesh.accessOf("b", "/direct");
   expect(caller).toEndWith("/ns/default/sa/client");
@@ -67,7 +68,7 @@ test("a small change reaches the kernel's sets and is appended on disk", async (
   await kernelIsAsPlanned();
 });
 
-test("without a server, services that were never called are served after a crash and after an upgrade", async () => {
+test("without a server, unused services are served after a crash and after an upgrade", async () => {
   await Promise.all([mesh.kill("server"), mesh.kill("a")]);
   mesh.startAgent("a");
   await mesh.untilServing("a");

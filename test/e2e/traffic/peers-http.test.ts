@@ -1,5 +1,5 @@
-// Programs that nobody here wrote, through two real agents and what they dial with: @grpc/grpc-js with streams of 100 MB, `ws`, curl, h2load, and
-// WebSocket of Chromium.
+// Tests third-party HTTP programs through two real agents: @grpc/grpc-js with streams of 100 MB,
+// `ws`, curl, h2load, and Chromium's WebSocket.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, chownSync, mkdirSync, writeFileSync } from "node:fs";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -13,7 +13,7 @@ import { PEERS, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
 setDefaultTimeout(180_000);
-// A minute, and programs of 100 MB besides Chromium.
+// Full tier only: takes a minute, and needs Chromium and 100 MB of other programs.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("peers of HTTP"));
 
@@ -32,7 +32,8 @@ async function serve(source: string, uid: number, port: number, log: string): Pr
 
 if (can)
   beforeAll(async () => {
-    // One data thread each: what four have in memory depends on which of them has served already.
+    // One data thread each, because the memory use of four would depend on which threads have
+    // served traffic.
     mesh = await Mesh.up([], ["--workers", "1"]);
     programs = await PeerPrograms.unpack(mesh.hosts);
     await serve("../programs/grpc-peer.ts", UID.grpc, PEERS.grpc, "grpc");
@@ -56,11 +57,13 @@ timed(can, "@grpc/grpc-js", () => {
     return JSON.parse(await asClient("node", program, verb, "calls:80", JSON.stringify(job)));
   };
   const HUNDRED_MB = { count: 100_000, bytes: 1_000 };
-  /** By which an agent's peak may be higher in later streams than it was in the first: none is kept of what passed, and the collector
-   *  comes when it comes. */
+  /**
+   * How far an agent's peak RSS may exceed that of the first streams. No stream data is retained,
+   * but garbage collection timing varies.
+   */
   const GROWTH_BYTES_MAX = 24_000_000;
 
-  /** Each agent's largest resident memory meanwhile. */
+  /** Each agent's peak RSS during `work`. */
   async function peakDuring(work: () => Promise<void>): Promise<Record<Member, number>> {
     const peak = { a: 0, b: 0 };
     const timer = setInterval(() => {
@@ -79,14 +82,14 @@ timed(can, "@grpc/grpc-js", () => {
         ),
       ),
     );
-  /** Request and response messages that were counted meanwhile at a, and at b. */
+  /** The request and response messages counted during `work`, first at a and then at b. */
   async function countedDuring(work: () => Promise<void>): Promise<number[]> {
     const before = await messages();
     await work();
     return (await messages()).map((count, i) => count - (before[i] ?? 0));
   }
 
-  test("streams of 100 MB pass whole in either direction and to a slow reader, in memory that stays, and each message is counted", async () => {
+  test("100 MB streams pass in both directions and to a slow reader, with stable memory and every message counted", async () => {
     const { count, bytes } = HUNDRED_MB;
     const all = { count, bytes: count * bytes };
     const first = { a: 0, b: 0 };
@@ -117,11 +120,11 @@ timed(can, "@grpc/grpc-js", () => {
     }
   });
 
-  test("a stream of both directions goes turn by turn", async () => {
+  test("a bidirectional stream completes 500 round trips", async () => {
     expect(await call("both", { count: 500, bytes: 100 })).toMatchObject({ count: 500 });
   });
 
-  test("who cancels is CANCELLED, whose deadline ends DEADLINE_EXCEEDED, and the server hears of both", async () => {
+  test("a cancel gives CANCELLED, an expired deadline gives DEADLINE_EXCEEDED, and the server notices both", async () => {
     const gone = async (): Promise<number> => Number.parseInt((await call("gone")).text ?? "", 10);
     const before = await gone();
     expect(await call("cancel", { count: 3, bytes: 10 })).toMatchObject({ code: 1, count: 3 });
@@ -134,7 +137,7 @@ timed(can, "@grpc/grpc-js", () => {
 
 timed(can, "ws over Upgrade", () => {
   for (const host of ["chat", "chat-unsaid"])
-    test(`messages of all sizes in frames, pings and a close with its reason pass, compressed or not: ${host}`, async () => {
+    test(`fragmented messages, pings and the close reason pass, with and without compression: ${host}`, async () => {
       const program = await mesh.hosts.nodeProgram(
         new URL("../programs/ws-peer.ts", import.meta.url).pathname,
       );
@@ -163,13 +166,13 @@ timed(can, "curl and h2load", () => {
       ...args,
     );
 
-  test("curl by prior knowledge gets HTTP/2, and 50 MB in it", async () => {
+  test("curl downloads 50 MB over HTTP/2 with prior knowledge", async () => {
     expect(await curl("--http2-prior-knowledge", "http://web/size/50000000")).toBe(
       "2 200 50000000",
     );
   });
 
-  test("curl that offers h2c by Upgrade is answered in HTTP/1.1, and its offer goes no further", async () => {
+  test("curl's h2c Upgrade is stripped, and the response is HTTP/1.1", async () => {
     expect(await curl("--http2", "http://web/size/1000")).toBe("1.1 200 1000");
     const { body } = await mesh.curl("--http2", "http://web/seen");
     const seen = JSON.parse(body);
@@ -180,7 +183,7 @@ timed(can, "curl and h2load", () => {
     ]);
   });
 
-  test("h2load: 20,000 requests in 50 streams of each of 8 connections are all answered", async () => {
+  test("h2load completes 20,000 requests on 8 connections with 50 streams each", async () => {
     const output = await asClient(
       "h2load",
       "-n",
@@ -188,7 +191,7 @@ timed(can, "curl and h2load", () => {
       "-c",
       "8",
       "-m",
-      "50", // in all fewer than Node's backlog
+      "50", // keeps the total number of streams below Node's listen backlog
       "http://web/size/100",
     );
     expect(output).toContain(
@@ -198,7 +201,7 @@ timed(can, "curl and h2load", () => {
 });
 
 timed(can, "Chromium", () => {
-  test("loads a page and talks over a WebSocket, through its own host's agent", async () => {
+  test("loads a page and uses a WebSocket through its host's agent", async () => {
     const directory = `${mesh.hosts.directory}/chromium`;
     mkdirSync(directory);
     chownSync(directory, UID.client, UID.client);

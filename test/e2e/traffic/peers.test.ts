@@ -1,5 +1,6 @@
-// Programs that nobody here wrote, as Debian ships them, through two real agents: PostgreSQL, Redis, MariaDB and OpenSSH, to ports that say what
-// they speak, ports that do not (the first bytes decide), and servers that the mesh does not know (mode `all`).
+// Tests Debian's PostgreSQL, Redis, MariaDB and OpenSSH through two real agents. Each is reached on
+// a port with a declared protocol, on a port with protocol detection, and as a server unknown to
+// the mesh (mode `all`).
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
@@ -8,11 +9,14 @@ import { PEERS, UID } from "../support/ports.ts";
 import { timed } from "../support/timed.ts";
 
 setDefaultTimeout(180_000);
-// Its programs are 100 MB, and it takes a minute.
+// Full tier only: needs 100 MB of programs and takes a minute.
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("peers"));
 
-/** Silence on an undeclared port before it is carried as opaque: docs/reference/limits.md. */
+/**
+ * The protocol detection timeout. A silent connection to an undeclared port is then treated as
+ * opaque TCP (docs/reference/limits.md).
+ */
 const DETECT_MS = 1_000;
 
 let on: PeerMesh;
@@ -31,7 +35,7 @@ timed(can, "psql and PostgreSQL", () => {
     `psql -X -q -At -v ON_ERROR_STOP=1 "host=${host} user=postgres connect_timeout=10 gssencmode=disable ${more}"`;
 
   for (const host of WAYS)
-    test(`ask for TLS before anything is said, get it, and it is PostgreSQL's own: ${host}`, async () => {
+    test(`psql negotiates PostgreSQL's own TLS end to end: ${host}`, async () => {
       const verified =
         host === UNREGISTERED_HOST
           ? "sslmode=require"
@@ -61,7 +65,7 @@ timed(can, "psql and PostgreSQL", () => {
       });
 
   for (const host of WAYS)
-    test(`errors before and after the login reach psql in the server's words: ${host}`, async () => {
+    test(`the server's connection errors reach psql unchanged: ${host}`, async () => {
       const none = await on.try(`${to(host, "dbname=nope")} -c "select 1"`);
       expect([none.code, none.stderr]).toEqual([
         2,
@@ -80,7 +84,7 @@ timed(can, "psql and PostgreSQL", () => {
     });
 
   for (const host of WAYS)
-    test(`a session that the server ends, unasked, hears why: ${host}`, async () => {
+    test(`psql gets the reason when the server terminates its session: ${host}`, async () => {
       const session = await on.try(`${to(host)} > said 2>&1 <<'SQL'
 select pg_backend_pid() \\g pid
 \\! ${to(host)} -c "select pg_terminate_backend($(cat pid))" > ended
@@ -92,7 +96,7 @@ SQL`);
       );
     });
 
-  test("who reads nothing for five seconds, in the middle of a large answer, still gets all of it", async () => {
+  test("a client that stops reading for five seconds still gets all of a large result", async () => {
     const rows = 60_000;
     const output = await on.sh(
       `${to("pg")} -c "copy (select repeat('x', 999) from generate_series(1, ${rows})) to stdout" | (sleep 5; wc -c)`,
@@ -101,7 +105,7 @@ SQL`);
   });
 
   for (const host of WAYS)
-    test(`a query is cancelled over a connection of its own: ${host}`, async () => {
+    test(`a query is cancelled over a separate connection: ${host}`, async () => {
       const { stderr } = await on.try(`timeout -s INT 2 ${to(host)} -c "select pg_sleep(60)"`);
       expect(stderr).toContain("canceling statement due to user request");
     });
@@ -125,7 +129,7 @@ timed(can, "redis-cli and Redis", () => {
     });
 
   for (const host of WAYS)
-    test(`a value of 16 MB goes in and comes out the same: ${host}`, async () => {
+    test(`a value of 16 MB is stored and read back unchanged: ${host}`, async () => {
       const output = await on.sh(`head -c 16000000 /dev/urandom > value
         redis-cli -h ${host} -x set large < value
         redis-cli -h ${host} --raw get large | head -c 16000000 | cmp - value && echo same`);
@@ -133,7 +137,7 @@ timed(can, "redis-cli and Redis", () => {
     });
 
   for (const host of WAYS)
-    test(`what is published is pushed to who subscribed, and MONITOR shows it at once: ${host}`, async () => {
+    test(`published messages reach a subscriber and appear in MONITOR: ${host}`, async () => {
       const log = `subscriber-${host}`;
       const monitor = `monitor-${host}`;
       on.spawn(`exec redis-cli -h ${host} --csv subscribe news`, log);
@@ -163,7 +167,7 @@ timed(can, "mariadb and MariaDB, whose server speaks first", () => {
     client = await on.mesh.remote("a", UID.client);
   });
 
-  /** Until the server's greeting. */
+  /** Milliseconds until the server's greeting arrives. */
   const greetedAfterMs = async (remote: Remote, host: string, port: number): Promise<number> => {
     const { text, how, ms } = await remote.run((kit, o) => kit.converse(o), {
       host,
@@ -174,7 +178,7 @@ timed(can, "mariadb and MariaDB, whose server speaks first", () => {
     return Math.round(ms);
   };
 
-  test("a port that says MYSQL has no delay, one that does not say has it once, on whatever thread, and the mesh does not know of it either", async () => {
+  test("a MYSQL port greets without delay, and other ports wait for protocol detection only on the first connection", async () => {
     const output = (await on.mesh.vipOf("maria.default.mesh")).vip4;
     const undeclaredVip = (await on.mesh.vipOf("maria-unsaid.default.mesh")).vip4;
     const outside = await on.mesh.remote("c", UID.outside);
@@ -208,7 +212,7 @@ timed(can, "mariadb and MariaDB, whose server speaks first", () => {
     `mariadb --no-defaults -h ${host} -P ${port} -u shop -psecret --batch --skip-column-names shop`;
 
   for (const [host, port] of WAYS)
-    test(`some MB go in and come out: ${host}:${port}`, async () => {
+    test(`100,000 rows are loaded and read back unchanged: ${host}:${port}`, async () => {
       const output = await on.sh(`seq 100000 | awk '{ printf "%d\\t%0100d\\n", $1, $1 }' > rows
         ${to(host, port)} --local-infile=1 -e "create or replace table t (id int primary key, word text); load data local infile 'rows' into table t; select count(*), sum(id) from t"
         ${to(host, port)} --quick -e "select * from t order by id" | cmp - rows && echo same`);
@@ -216,7 +220,7 @@ timed(can, "mariadb and MariaDB, whose server speaks first", () => {
     });
 
   for (const [host, port] of WAYS)
-    test(`a wrong password is told in the server's words: ${host}:${port}`, async () => {
+    test(`a wrong password gives the server's own error: ${host}:${port}`, async () => {
       const { code, stderr } = await on.try(
         `${to(host, port).replace("-psecret", "-pwrong")} -e "select 1"`,
       );
@@ -226,11 +230,12 @@ timed(can, "mariadb and MariaDB, whose server speaks first", () => {
       ]);
     });
 
-  test("an error in place of the greeting, and the end behind it, reach the client", async () => {
+  test('a "Too many connections" error instead of the greeting reaches the client', async () => {
     await on.sh(
       `mariadb --no-defaults -h maria-unsaid -P ${PEERS.mariadbExtra} -u shop -psecret shop -e "select 1"`,
     );
-    // Each comes again until it is in: a place that was taken for a moment would stay free.
+    // Each client retries until it connects. Otherwise a connection slot that was briefly in use
+    // would stay free.
     on.spawn(
       `for i in $(seq 40); do (until ${to("maria", 3306)} -e "do sleep(60)"; do sleep 0.2; done) & done; wait`,
       "crowd",
@@ -251,7 +256,7 @@ timed(can, "ssh and sshd", () => {
     [UNREGISTERED_HOST, PEERS.sshd],
   ];
   for (const [host, port] of WAYS)
-    test(`scp of 16 MB there and back: ${host}`, async () => {
+    test(`scp copies 16 MB in both directions: ${host}`, async () => {
       const scp = `scp -q -F ssh -S "$(command -v ssh)" -P ${port}`;
       const output = await on.sh(`head -c 16000000 /dev/urandom > there
         ${scp} there ${host}:${on.stateOf("sshd")}/file
@@ -261,7 +266,7 @@ timed(can, "ssh and sshd", () => {
     });
 
   for (const [host, port] of WAYS)
-    test(`a session in which somebody types now and then answers at once, and its exit code comes back: ${host}`, async () => {
+    test(`an interactive ssh session echoes each line and returns its exit code: ${host}`, async () => {
       const output =
         await on.try(`coproc there { ssh -F ssh -p ${port} ${host} 'while read -r line; do echo "$line"; done; exit 7'; }
         echo first >&"\${there[1]}"; read -r -u "\${there[0]}" got; echo "0 $got"
@@ -305,11 +310,11 @@ timed(can, "a host that vanishes", () => {
     return stdout.split("\n").filter((line) => line !== "").length;
   };
 
-  test("is noticed while bytes flow, and towards a client that reads nothing", async () => {
+  test("is detected on an active connection and on one whose client does not read", async () => {
     const copy = `psql -X -q "host=pg user=postgres sslmode=disable" -c "copy (select repeat('x', 999) from generate_series(1, 100000000)) to stdout"`;
     on.spawn(`${copy} | (head -c 100000 > /dev/null; sleep 600)`, "paused");
     const flowing = on.try(`${copy} > /dev/null`);
-    // Until the one that nobody reads has filled every buffer on its way.
+    // Waits until the unread connection has filled every buffer on its path.
     await new Promise((resolve) => setTimeout(resolve, 4_000));
     expect(await meshConnections("b")).toBeGreaterThanOrEqual(2);
     const cutMs = performance.now();

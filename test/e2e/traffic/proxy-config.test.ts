@@ -1,4 +1,4 @@
-// A ProxyConfig says with how many threads an agent starts.
+// Tests that a ProxyConfig's `concurrency` limits an agent's data threads.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { availableParallelism } from "node:os";
 import { canRun } from "../../support/hosts/hosts.ts";
@@ -19,7 +19,7 @@ kind: ProxyConfig
 metadata: {name: small, namespace: istio-system}
 spec: ${spec}
 `;
-/** As many as it may start. */
+/** Restarts agent a and returns its maximum number of data threads. */
 const threadsAfterRestart = async (): Promise<number | undefined> => {
   await mesh.kill("a");
   mesh.startAgent("a");
@@ -27,7 +27,7 @@ const threadsAfterRestart = async (): Promise<number | undefined> => {
 };
 
 describe.skipIf(!can)("an agent without --workers", () => {
-  test("starts at most as many threads as its workloads are given, and one a core without", async () => {
+  test("limits its threads to the ProxyConfig's concurrency, or to one per core by default", async () => {
     expect(await threadsAfterRestart()).toBe(availableParallelism());
     await mesh.apply(proxyConfig("{concurrency: 1}"));
     expect(await threadsAfterRestart()).toBe(1);

@@ -1,5 +1,6 @@
-// A Rollout with real agents, a real config server and apps that know nothing of it: bad versions go back before 100 of 10,000 requests
-// suffered, a good one gets them all.
+// Tests a Rollout with real agents, a real config server and mesh-unaware apps. A bad version is
+// rolled back before it affects 100 of 10,000 requests, and a good version ends up with all
+// traffic.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import type { RolloutView } from "../../../agent/api/ironmesh/rollout-status.ts";
 import { canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -61,7 +62,7 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-/** Of the second version. */
+/** Sets the error rate and latency of v2. */
 async function behave(behaviour: Behaviour): Promise<void> {
   const url = `http://127.0.0.1:${VERSIONS.two}/behaviour`;
   const args = ["curl", "-sf", "-X", "PUT", "-d", JSON.stringify(behaviour), url];
@@ -90,28 +91,33 @@ async function status(): Promise<RolloutView | undefined> {
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 
-describe.skipIf(!can)(`of ${REQUESTS_MAX} requests`, () => {
+describe.skipIf(!can)(`a Rollout with up to ${REQUESTS_MAX} requests`, () => {
   test.each<[string, Behaviour]>([
     ["always fails", { failing: 100, ms: 80 }],
     ...(isFull ? [["fails 5 %", { failing: 5, ms: 80 }] as [string, Behaviour]] : []), // takes 13 s
     ["is three times slower", { failing: 0, ms: 240 }],
-  ])("less than 100 suffer by a version that %s, then it gets none", async (_what, behaviour) => {
-    await behave(behaviour);
-    await mesh.apply(rollout("[10, 50]", `  stepRequests: ${100 + behaviour.failing}\n`));
-    let [sent, byNew, affected] = [0, 0, 0];
-    while ((await status())?.phase === "running" && sent < REQUESTS_MAX) {
-      const { responses, failures } = await sendRequests(500);
-      sent += 500;
-      byNew += responses["v2"] ?? 0;
-      affected = behaviour.failing > 0 ? affected + failures : byNew;
-    }
-    console.log(`${JSON.stringify(behaviour)}: of ${sent}, v2 got ${byNew}, ${affected} suffered`);
-    expect(affected).toBeWithin(1, AFFECTED_MAX);
-    expect(await status()).toMatchObject({ phase: "returned", weight: 0 });
-    expect((await sendRequests(300)).responses).toEqual({ v1: 300 });
-  });
+  ])(
+    "a version that %s is rolled back before it affects 100 requests",
+    async (_what, behaviour) => {
+      await behave(behaviour);
+      await mesh.apply(rollout("[10, 50]", `  stepRequests: ${100 + behaviour.failing}\n`));
+      let [sent, byNew, affected] = [0, 0, 0];
+      while ((await status())?.phase === "running" && sent < REQUESTS_MAX) {
+        const { responses, failures } = await sendRequests(500);
+        sent += 500;
+        byNew += responses["v2"] ?? 0;
+        affected = behaviour.failing > 0 ? affected + failures : byNew;
+      }
+      console.log(
+        `${JSON.stringify(behaviour)}: of ${sent}, v2 got ${byNew}, ${affected} suffered`,
+      );
+      expect(affected).toBeWithin(1, AFFECTED_MAX);
+      expect(await status()).toMatchObject({ phase: "returned", weight: 0 });
+      expect((await sendRequests(300)).responses).toEqual({ v1: 300 });
+    },
+  );
 
-  test("a good version gets them all in the end", async () => {
+  test("a good version is promoted to all traffic", async () => {
     await behave({ failing: 0, ms: 80 });
     await mesh.apply(rollout("[10, 50]", "  stepRequests: 50\n"));
     let failed = 0;
@@ -127,7 +133,7 @@ describe.skipIf(!can)(`of ${REQUESTS_MAX} requests`, () => {
     expect(failed).toBe(0);
   });
 
-  test("clients with a cookie keep their version, also after the server restarted in the middle", async () => {
+  test("clients with a cookie keep their version, also across a config server restart", async () => {
     await mesh.apply(rollout("[50]", "  cookie: group\n", "1h"));
     const open = async (cookie: string) => {
       const to = ["--resolve", `shop:80:${shop}`, "http://shop/"];
@@ -155,7 +161,7 @@ describe.skipIf(!can)(`of ${REQUESTS_MAX} requests`, () => {
     });
     await expectSameVersions();
     await mesh.meshctl("rollout", "promote", "shop");
-    // Each data thread has it a moment after the first.
+    // The other data threads get the new snapshot shortly after the first.
     await eventually(
       "the new version for all",
       async () => (await sendRequests(100)).responses["v2"] === 100,

@@ -1,5 +1,6 @@
-// A caller that opens more silent connections than an agent may have keeps nobody else out, whoever it is; and what others have open,
-// however idle, lives on.
+// Tests fair sharing of the connection limit. A client of any kind that opens more silent
+// connections than the agent allows cannot lock out other clients. Their existing connections
+// survive, even idle ones.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import {
   MESH_ALPN_OPAQUE_FRAMED,
@@ -18,7 +19,10 @@ const RAW = `${BACKEND.echo}.raw.backend.default.ironmesh`;
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = await canRun("shares of callers");
 let mesh: Mesh;
-/** Processes: the client's workload on a, one of no workload there, and one on c, which has no agent. */
+/**
+ * Three processes: the client workload on a, a process without a workload on a, and a process on c,
+ * which has no agent.
+ */
 let client: Remote;
 let unmanaged: Remote;
 let outside: Remote;
@@ -36,7 +40,10 @@ beforeAll(async () => {
 });
 afterAll(() => mesh?.down());
 
-/** Connections that say nothing, held until release(). Returns when each is connected or refused. */
+/**
+ * Opens silent connections and holds them until release(). Resolves when each is connected or
+ * rejected.
+ */
 const hold = (by: Remote, host: string, port: number): Promise<void> =>
   by.run(
     async (kit, to, at, count) => {
@@ -56,7 +63,7 @@ const hold = (by: Remote, host: string, port: number): Promise<void> =>
     SILENT,
   );
 
-/** The same over the mesh, as a joined host whose root is hostile could. */
+/** Like `hold`, but over mTLS to the mesh port, as a hostile root on a mesh host could. */
 const holdMesh = (by: Remote, alpn: string): Promise<number> =>
   by.run(
     async (kit, options, protocol, count) => {
@@ -97,7 +104,10 @@ const release = (by: Remote): Promise<void> =>
     kit.sockets.clear();
   });
 
-/** New connections one after the other: requests, and opaque ones, each of which has a TLS connection of its own between hosts. */
+/**
+ * Opens new connections in sequence: HTTP requests, and opaque TCP connections, each of which needs
+ * its own TLS connection between the hosts.
+ */
 const exchanges = (by: Remote) =>
   by.run(
     async (kit, http, tcp, count) => {
@@ -117,10 +127,13 @@ const exchanges = (by: Remote) =>
     REQUESTS,
   );
 
-/** Longer than others need to fill the limit and to be served. */
+/** Longer than it takes to fill the limit and to serve the other clients. */
 const POLL_MS = isFull ? 15_000 : 1_500;
 
-/** What nobody may lose: a long poll, a stream of events between two events, and pooled connections that wait for their next use. */
+/**
+ * Opens connections that must survive: a long poll, an idle event stream, and idle pooled
+ * connections.
+ */
 const openLongLived = (by: Remote): Promise<void> =>
   by.run(
     async (kit, http, tcp, pollMs) => {
@@ -151,7 +164,7 @@ const openLongLived = (by: Remote): Promise<void> =>
     raw,
     POLL_MS,
   );
-/** What it hears if it lost nothing. */
+/** The texts that the client receives if all of those connections survived. */
 const WHOLE = ["poll HTTP/1.1 200", "two", "HTTP/1.1 201", "asked again"];
 const finish = (by: Remote): Promise<string[]> =>
   by.run(async (kit, whole) => {
@@ -194,15 +207,15 @@ async function expectNoLockout(
 
 const inFull: typeof test | (() => void) = isFull ? test : () => {};
 
-describe.skipIf(!can)(`${SILENT} silent connections, of ${LIMIT} that an agent may have,`, () => {
+describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`, () => {
   inFull("of a program of no workload keep no workload of its host out", () =>
     expectNoLockout("a", unmanaged, () => hold(unmanaged, web, 80), [client]),
   );
 
-  test("of a workload keep no other program of its host out", () =>
+  test("from a workload do not lock out other programs on its host", () =>
     expectNoLockout("a", client, () => hold(client, raw, 9000), [unmanaged]));
 
-  test("of a stranger on the network keep no host of the mesh out", () =>
+  test("from a host without an agent do not lock out mesh hosts", () =>
     expectNoLockout("b", outside, () => hold(outside, ADDRESS.b, BACKEND.http), [
       client,
       unmanaged,

@@ -1,4 +1,5 @@
-// TLS that the mesh carries and never opens: curl to Node's https server over two real agents, by the server name of the ClientHello.
+// Tests TLS passthrough with routing by SNI: curl connects to Node's HTTPS server through two real
+// agents, which never decrypt the traffic.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { ADDRESS, canRun, eventually } from "../../support/hosts/hosts.ts";
@@ -70,7 +71,7 @@ interface Line {
   readonly bytes_sent?: number;
 }
 
-describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
+describe.skipIf(!can)("TLS passthrough through two agents", () => {
   let mesh: Mesh;
   let vip: { vip4: string; vip6: string };
   let certificate: string;
@@ -104,7 +105,7 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
   });
   afterAll(() => mesh?.down());
 
-  /** What curl prints, which trusts the apps' own certificate and no other; or how it fails. */
+  /** Runs curl, trusting only the apps' own certificate. Returns its output or its error. */
   async function get(url: string, ...args: readonly string[]): Promise<string> {
     const { hostname } = new URL(url);
     const known = hostname.endsWith(".test") ? ["--resolve", `${hostname}:443:${vip.vip4}`] : [];
@@ -119,7 +120,7 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
       return found !== undefined && (JSON.parse(found) as Line);
     });
 
-  test("the server name chooses the version, over IPv4 and IPv6, and the app's own certificate is what curl sees", async () => {
+  test("the SNI selects the subset over IPv4 and IPv6, and curl sees the app's own certificate", async () => {
     for (const family of ["-4", "-6"]) {
       expect(await get("https://vault/", family)).toBe("v1 vault\n");
       expect(await get("https://vault.default/", family)).toBe("v2 vault.default\n");
@@ -132,7 +133,7 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
     expect(body).toBe("v1".repeat(4_000_000));
   });
 
-  test("log and metrics say who was asked for and who was called", async () => {
+  test("the access log and metrics record the SNI and the destination", async () => {
     await get("https://told.vault.test/");
     expect(await lineOf("a", "told.vault.test")).toMatchObject({
       requested_server_name: "told.vault.test",
@@ -150,7 +151,7 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
     await counted(1, () => mesh.metric("a", opened, ...caller));
   });
 
-  test("a name that no route is for, HTTP in the clear and no name at all are reset", async () => {
+  test("an unrouted SNI, a missing SNI and plaintext HTTP are reset", async () => {
     const refused = (least: number, reason: string) =>
       counted(least, () =>
         mesh.metric("a", "ironmesh_connections_refused_total", `reason="${reason}"`),
@@ -162,7 +163,7 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
     expect(await refused(1, "not_tls")).toBe(1);
   });
 
-  test("under REGISTRY_ONLY a wildcard of a ServiceEntry opens what is below it, wherever the client looked it up, and nothing else", async () => {
+  test("under REGISTRY_ONLY a wildcard ServiceEntry allows only its subdomains, at the client's chosen address", async () => {
     const at = (name: string): Promise<string> => {
       const known = ["-k", "--resolve", `${name}:${SECURE.outside}:${ADDRESS.c}`];
       return get(`https://${name}:${SECURE.outside}/`, ...known);
@@ -179,7 +180,7 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
     expect(await counted(1, opened)).toBe(1);
   });
 
-  test("a service of resolution DNS is called where the host's resolver says that it is, also under REGISTRY_ONLY", async () => {
+  test("a service with resolution DNS is reached at its resolved address, also under REGISTRY_ONLY", async () => {
     await mesh.world.run((kit, address) => {
       kit.names.set("by-name.example.net", { addresses: [address], ttl: 60 });
     }, ADDRESS.c);
@@ -193,7 +194,7 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
     );
   });
 
-  test("what policy denies by connection.sni is reset at the app's host, and explained", async () => {
+  test("a connection that policy denies by connection.sni is reset at the app's host, and can be explained", async () => {
     expect(await get("https://secret.vault.test/")).toStartWith("curl 35: ");
     const { code, stdout } = await mesh.explainThere("b", await decisionAt("b"));
     expect(code).toBe(0);
@@ -206,7 +207,7 @@ describe.skipIf(!can)("HTTPS through two agents that cannot read it", () => {
     eventually("a refusal", () => mesh.refusalsOf(host).at(-1)?.decision_id ?? false);
 
   if (isFull)
-    test("OpenSSL's s_client, with TLS 1.2 and 1.3", async () => {
+    test("openssl s_client connects with TLS 1.2 and 1.3", async () => {
       for (const version of ["-tls1_2", "-tls1_3"]) {
         const args = ["-connect", `${vip.vip4}:443`, "-servername", "x.vault.test", version];
         const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -CAfile ${certificate} ${args.join(" ")}`;

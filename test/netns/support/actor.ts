@@ -1,5 +1,6 @@
-// A process of the namespace tests: listens, dials and asks as it is told on stdin, one JSON object a line, and answers each
-// with one line. It runs as whatever user it was started as.
+// A helper process of the namespace tests. It reads one JSON command per line on stdin (listen,
+// connect, query, ...) and prints one result line for each. It runs as the user that it was started
+// as.
 import { randomInt } from "node:crypto";
 import { createSocket, type Socket as UdpSocket } from "node:dgram";
 import { connect, createServer, type Socket } from "node:net";
@@ -45,7 +46,7 @@ import type { RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
 import { serveDnsDatagrams } from "../../../agent/thread/dns.ts";
 import { APP_PORT } from "./redirect-plan.ts";
 
-/** How long a datagram's answer may take on a busy machine. */
+/** How long to wait for a datagram's reply, allowing for a busy machine. */
 const REPLY_TIMEOUT_MS = 2_000;
 
 type Command = { act: string } & Record<string, unknown>;
@@ -66,8 +67,11 @@ const note = (what: string): void => {
   seen[what] = (seen[what] ?? 0) + 1;
 };
 
-/** Listens as the agent does, and notes `PORT <- ORIGINAL DESTINATION`. */
-/** `asIs`: also connections that TPROXY leads there, noted as `own`. `echoes`: they stay open, and each is answered by what it said and where it was going. */
+/** Listens as the agent does, and counts `PORT <- ORIGINAL DESTINATION`. */
+/**
+ * With `asIs` it also accepts TPROXY connections, counted as `own`. With `echoes` connections stay
+ * open, and each message is echoed with its listener and original port.
+ */
 async function listenRedirected({
   address,
   port,
@@ -105,7 +109,10 @@ const echoWith = (suffix: string): StreamHandler => ({
   onClose() {},
 });
 
-/** Takes datagrams as the agent does, notes `udp PORT <- ORIGINAL DESTINATION`, and sends each back as if from there. */
+/**
+ * Receives datagrams as the agent does and counts `udp PORT <- ORIGINAL DESTINATION`. Echoes each
+ * from that destination.
+ */
 async function listenDatagrams({ address, port }: Command): Promise<unknown> {
   const own = await ourLoop();
   const rawReplies = new RawSockets(own);
@@ -121,7 +128,10 @@ async function listenDatagrams({ address, port }: Command): Promise<unknown> {
   return "listening";
 }
 
-/** Sends a datagram to an app as the agent does for a caller at `from`. Resolves with the app's answer. */
+/**
+ * Sends a datagram to an app as the agent does for a client at `from`. Resolves with the app's
+ * reply.
+ */
 async function callApp({ address, port, from, fromPort }: Command): Promise<unknown> {
   const own = await ourLoop();
   const datagrams = new OsDatagrams(own, new AppDials(own, true));
@@ -145,7 +155,10 @@ async function callApp({ address, port, from, fromPort }: Command): Promise<unkn
 
 let kept: { readonly dials: AppDials; readonly clock: { nowMs: number } } | undefined;
 
-/** The address from which one and the same AppDials would call, after its clock went on by `laterMs`. */
+/**
+ * The source address that one long-lived AppDials chooses after its clock has advanced by
+ * `laterMs`.
+ */
 async function dialsFrom({ address, from, laterMs }: Command): Promise<unknown> {
   if (kept === undefined) {
     const own = await ourLoop();
@@ -159,7 +172,7 @@ async function dialsFrom({ address, from, laterMs }: Command): Promise<unknown> 
   return seen === undefined ? "nowhere" : `${seen.isNonLocal ? "borrowed" : "own"} ${seen.address}`;
 }
 
-/** As callApp(), by TCP: says something, and resolves with what the app answers. */
+/** Like callApp(), but over TCP. */
 async function callAppByTcp({ address, port, from }: Command): Promise<unknown> {
   const own = await ourLoop();
   const target = { is: "plain", address: address as string, port: port as number } as const;
@@ -189,7 +202,10 @@ async function callAppByTcp({ address, port, from }: Command): Promise<unknown> 
   });
 }
 
-/** Accepts one connection at `port`, disconnects its socket and calls `address` by it: the socket keeps what it took over from its caller. */
+/**
+ * Accepts one connection at `port`, disconnects its socket, and reuses it for a connection from
+ * `address` to `to`. The socket keeps what it inherited from the accepted connection.
+ */
 async function useAgain({ port, address, to }: Command): Promise<string> {
   const libc = openLibc();
   const { base, bytes, words } = mapArena(4_096);
@@ -219,10 +235,16 @@ async function useAgain({ port, address, to }: Command): Promise<string> {
   return got > 0 ? new TextDecoder().decode(bytes.slice(1_024, 1_024 + got)) : "silence";
 }
 
-/** Servers that wait for an answer of their own now: two that echo each other's echoes would never end. */
+/**
+ * Server sockets that are waiting for a reply. They must not echo it, or two echo servers would
+ * loop forever.
+ */
 const awaitingReply = new Set<UdpSocket>();
 
-/** An ordinary server of datagrams that notes them, and echoes, or says whom it sees. */
+/**
+ * An ordinary UDP server that counts and echoes datagrams. It replies to "who" with the sender's
+ * address.
+ */
 function echoDatagrams({ port, address = "::" }: Command): Promise<unknown> {
   const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
   socket.on("message", (bytes, from) => {
@@ -241,7 +263,10 @@ function echoDatagrams({ port, address = "::" }: Command): Promise<unknown> {
   });
 }
 
-/** As servers of DTLS and QUIC have one for each client: at the server's port, connected to the client. */
+/**
+ * Opens a per-client socket as DTLS and QUIC servers do: bound to the server's port and connected
+ * to the client.
+ */
 function openSession({ address, port, to, toPort }: Command): Promise<unknown> {
   const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
   socket.on("message", () => note(`session ${address}`));
@@ -259,8 +284,10 @@ function endSession({ address }: Command): string {
   return `ended, ${seen[`session ${address}`] ?? 0} heard`;
 }
 
-/** One datagram there and back within half a second; `by` names a server's socket to send from. Unless `by` is given it is a connected
- *  socket, so an answer from elsewhere is not heard. */
+/**
+ * Sends one datagram and waits for the reply. `by` names a server socket to send from. Otherwise
+ * the socket is connected, so it ignores replies from other sources.
+ */
 function datagram({ address, port, text, by }: Command): Promise<unknown> {
   const isIpv6 = (address as string).includes(":");
   const known = sockets.get(by as string) as UdpSocket | undefined;
@@ -292,7 +319,7 @@ function datagram({ address, port, text, by }: Command): Promise<unknown> {
   });
 }
 
-/** One datagram to everybody on a network: a broadcast or multicast address. No answer is awaited. */
+/** Sends one broadcast or multicast datagram, without waiting for a reply. */
 function shout({ address, port, text }: Command): Promise<unknown> {
   const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
   return new Promise((resolve) => {
@@ -307,7 +334,7 @@ function shout({ address, port, text }: Command): Promise<unknown> {
   });
 }
 
-/** An ordinary server that notes what it reads, and echoes. */
+/** An ordinary TCP server that counts connections and echoes. */
 function listenPlain({ address, port }: Command): Promise<unknown> {
   return new Promise((resolve) => {
     const server = createServer((socket) => {
@@ -350,7 +377,7 @@ async function dial({ address, port, times = 1 }: Command): Promise<unknown> {
   return outcomes;
 }
 
-/** A session that stays, as SSH does. `from`: its own port. */
+/** Opens a long-lived session, like SSH. `from` is the local port. */
 function hold({ name, address, port, from }: Command): Promise<unknown> {
   return new Promise((resolve) => {
     const ends = { port: port as number, host: address as string };
@@ -361,7 +388,7 @@ function hold({ name, address, port, from }: Command): Promise<unknown> {
   });
 }
 
-/** Both directions of the held session, within a second. */
+/** Sends text on the named session and waits up to a second for the reply. */
 function exchange({ name, text }: Command): Promise<unknown> {
   const socket = sockets.get(name as string) as Socket;
   return new Promise((resolve) => {
@@ -382,7 +409,10 @@ const firstRecordOf = (message: Uint8Array): string => {
     : `no answer (${packet.flags ?? 0})`;
 };
 
-/** A query over UDP; `name` keeps the socket for the next one. Connected, so an answer from elsewhere is not heard. */
+/**
+ * Sends a DNS query over UDP. A named socket is reused by later queries. The socket is connected,
+ * so it ignores responses from other sources.
+ */
 function query({
   socket: name,
   server,
@@ -447,7 +477,7 @@ function queryTcp({ server, question, type = "A" }: Command): Promise<unknown> {
   });
 }
 
-/** The world's resolver: every name is `data`, over UDP and TCP. */
+/** An upstream resolver that resolves every name to `data`, over UDP and TCP. */
 async function resolver({ addresses, data }: Command): Promise<unknown> {
   const reply = (message: Buffer): Buffer => {
     const { id, questions } = decode(message);
@@ -521,7 +551,9 @@ async function capture({ backend, resolvers, vip4, vip6 }: Command): Promise<unk
 }
 
 let renewNames = (): void => {};
-/** The longest time in which the loop did nothing else than renewing the capture of names, again and again. */
+/**
+ * Renews DNS capture every 10 ms, and returns the longest gap between two renewals in milliseconds.
+ */
 async function longestPause({ forMs }: Command): Promise<unknown> {
   const own = await ourLoop();
   const startedMs = performance.now();
@@ -547,14 +579,14 @@ const dialPlain =
     return new TcpStream(own, fd.value, handler, target, true);
   };
 
-/** As `conntrack -F` does (linux/netfilter/nfnetlink_conntrack.h); needs CAP_NET_ADMIN. */
+/** Equivalent to `conntrack -F` (linux/netfilter/nfnetlink_conntrack.h). Needs CAP_NET_ADMIN. */
 function flushConntrack(): string {
   const libc = openLibc();
   const { base, bytes } = mapArena(4_096);
   const request = new DataView(bytes.buffer);
   request.setUint32(0, 20, true);
-  request.setUint16(4, (1 << 8) | 2, true); // delete, and no entry named: all of them
-  request.setUint16(6, 1 | 4, true); // a request, to be acknowledged
+  request.setUint16(4, (1 << 8) | 2, true); // a delete without a tuple removes all entries
+  request.setUint16(6, 1 | 4, true); // NLM_F_REQUEST | NLM_F_ACK
   const fd = libc.socket(16, SOCK_RAW | SOCK_FLAGS, 12);
   libc.send(fd, base, 20, 0);
   libc.recv(fd, base + 64, 1_024, 0);
@@ -562,14 +594,20 @@ function flushConntrack(): string {
   return request.getInt32(64 + 16, true) === 0 ? "flushed" : "refused";
 }
 
-/** As the agent does it. `knows`: its threads tell where their connections were going. */
+/**
+ * Restores conntrack entries as the agent does. With `knows`, the original destinations of the open
+ * connections are available.
+ */
 function remind({ plan, own, knows }: Command): Promise<unknown> {
   const calls = knows === true ? (redirected?.list() ?? []) : [];
   const known = { own: own as string[], redirected: async () => ({ calls, isWhole: true }) };
   return restoreConntrackEntries(new ConntrackSocket(), plan as RedirectPlan, known, hostRunner());
 }
 
-/** From a socket that is bound to eth0: a datagram, whose answer is awaited, or a connection. */
+/**
+ * Uses a socket bound to eth0. With `text` it sends a datagram and waits for the reply; otherwise
+ * it opens a connection.
+ */
 async function bound({ address, port, text }: Command): Promise<string> {
   const libc = openLibc();
   const { base, bytes } = mapArena(4_096);
@@ -585,7 +623,7 @@ async function bound({ address, port, text }: Command): Promise<string> {
   let got = -1;
   for (let waitedMs = 0; got < 0 && waitedMs < 500; waitedMs += 10) {
     await new Promise((resolve) => setTimeout(resolve, 10));
-    got = libc.recv(fd, base + 1_024, 1_024, 0); // 0: the other end has accepted and closed
+    got = libc.recv(fd, base + 1_024, 1_024, 0); // 0: the peer has accepted and closed
   }
   libc.close(fd);
   if (got < 0) return "silence";
@@ -594,7 +632,10 @@ async function bound({ address, port, text }: Command): Promise<string> {
     : new TextDecoder().decode(bytes.slice(1_024, 1_024 + got));
 }
 
-/** One datagram with a mark, as `mtr --mark` sends them for every user; needs CAP_NET_RAW. No answer is awaited. */
+/**
+ * Sends one datagram with a packet mark, as any user can with `mtr --mark`. Needs CAP_NET_RAW. Does
+ * not wait for a reply.
+ */
 function sendMarked({ address, port, mark }: Command): string {
   const libc = openLibc();
   const { base, bytes, words } = mapArena(4_096);
@@ -620,7 +661,10 @@ const acts: Record<string, (command: Command) => Promise<unknown> | unknown> = {
     for (const what of Object.keys(seen)) delete seen[what];
     return "forgotten";
   },
-  /** As the agent does; without, as the kernel resets connections of one that was killed. */
+  /**
+   * Tracks redirected connections as the agent does. Without this, resets behave like the kernel's
+   * for a killed agent.
+   */
   noteCalls: async () => {
     redirected = new RedirectedCalls(await ourLoop());
     return "noted";

@@ -1,4 +1,5 @@
-// A process of test/netns/cgroup-rules.test.ts: applies the plan from stdin as the agent does, and prints what it found and which programs it ran.
+// A helper process of test/netns/cgroup-rules.test.ts. It applies the plan from stdin as the agent
+// does, and prints the differences and what its commands printed and loaded.
 
 import { hostRunner, type Runner } from "../../../agent/os/process/exec.ts";
 import { applyRedirect, chooseBackend } from "../../../agent/redirect/backends/apply.ts";
@@ -8,7 +9,7 @@ import type { RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
 
 export interface Job {
   readonly plan: RedirectPlan;
-  /** A command for nft, before all else. */
+  /** An nft command to run first. */
   readonly first?: string;
 }
 
@@ -18,9 +19,9 @@ export interface Outcome {
   readonly before: readonly string[];
   readonly after: readonly string[];
   readonly changed: boolean;
-  /** Commands that printed a rule for a cgroup. */
+  /** The commands that printed a cgroup rule. */
   readonly listings: readonly string[];
-  /** All input of programs. */
+  /** The concatenated stdin of all commands. */
   readonly loaded: string;
 }
 

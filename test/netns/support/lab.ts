@@ -1,4 +1,5 @@
-// Two hosts as network namespaces, joined by one cable, made and removed by the test that uses them.
+// Fixture of the namespace tests: two hosts as network namespaces, joined by a veth pair. Each test
+// creates and removes its own.
 
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { chownSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -19,7 +20,7 @@ const needed = ["ip", "iptables-restore", "ipset", "nft", "setpriv"];
 const isThere = (program: string): boolean =>
   spawnSync("sh", ["-c", `command -v ${program}`]).status === 0;
 
-/** Why these tests cannot run here; undefined: they can. */
+/** The reason why these tests cannot run here, or undefined if they can. */
 export function whyNot(): string | undefined {
   if (NEEDS_PRIVILEGES !== undefined) return NEEDS_PRIVILEGES;
   const missing = needed.filter((program) => !isThere(program));
@@ -29,7 +30,10 @@ export function whyNot(): string | undefined {
   return made.status === 0 ? undefined : "the kernel allows no network namespaces here";
 }
 
-/** Skips aloud; where CI runs, a skipped test is a failed one. */
+/**
+ * Prints the reason when the suite must be skipped. Throws in CI, where a skipped test is a
+ * failure.
+ */
 export function canRun(suite: string): boolean {
   const reason = whyNot();
   if (reason === undefined) return true;
@@ -40,7 +44,7 @@ export function canRun(suite: string): boolean {
 
 let labs = 0;
 
-/** A killed run leaves its namespaces behind; their names say whose they are. */
+/** Removes the namespaces of killed runs. Each name contains its owner's pid. */
 function removeLeftovers(): void {
   const listed = spawnSync("ip", ["netns", "list"], { encoding: "utf8" }).stdout;
   for (const [name, pid] of listed.matchAll(/^im-rd-(\d+)-\d+[hpc]\b/gm)) {
@@ -48,14 +52,14 @@ function removeLeftovers(): void {
   }
 }
 
-/** With every process in it: what holds the guard outlives whoever started it. */
+/** Also kills every process in the namespace, because the guard process outlives its parent. */
 function removeNamespace(name: string): void {
   const { stdout } = spawnSync("ip", ["netns", "pids", name], { encoding: "utf8" });
   for (const pid of stdout.split("\n").filter(Boolean)) {
     try {
       process.kill(Number(pid), "SIGKILL");
     } catch {
-      // it ended by itself meanwhile
+      // the process has already exited
     }
   }
   spawnSync("ip", ["netns", "del", name]);
@@ -66,7 +70,7 @@ export class Lab {
   readonly peer: string;
   readonly container: string;
   readonly runner: Runner;
-  /** As in an agent's state directory. */
+  /** The guard's pipe, located as in an agent's state directory. */
   readonly guard: GuardOwnerConfig;
   readonly #actors: Actor[] = [];
   #files: PublicDir | undefined;
@@ -98,7 +102,7 @@ export class Lab {
         "-qw",
         "net.ipv6.conf.all.accept_dad=0",
         "net.ipv6.conf.default.accept_dad=0",
-        "net.ipv4.conf.all.rp_filter=1", // as strict as a careful distribution sets it
+        "net.ipv4.conf.all.rp_filter=1", // strict reverse-path filtering, as on hardened distributions
         "net.ipv4.conf.all.src_valid_mark=1", // as wg-quick(8) sets it
       ]);
     }
@@ -110,7 +114,7 @@ export class Lab {
       const addresses = [`addr add ${own.ip}/24 dev eth0`, `addr add ${own.ip6}/64 dev eth0 nodad`];
       await batch(["link set lo up", ...addresses, "link set eth0 up"], ns);
     }
-    // The cable's carrier reaches IPv6 up to a second late, and a first packet sent before that is lost.
+    // IPv6 notices the link's carrier up to a second late, and packets sent before that are lost.
     const isReady = async (ns: string): Promise<boolean> => {
       const listing = await hostRunner().run([
         "ip",
@@ -134,7 +138,7 @@ export class Lab {
     return lab;
   }
 
-  /** A container on the host, in its own network. */
+  /** Adds a container with its own network to the host. */
   async connectContainer(): Promise<void> {
     const { host, container } = this;
     await must(["ip", "netns", "add", container]);
@@ -149,7 +153,7 @@ export class Lab {
     await must(["ip", "netns", "exec", host, "sysctl", "-qw", "net.ipv4.ip_forward=1"]);
   }
 
-  /** As container runtimes do it; `bridge0` is there. */
+  /** Attaches the container to the existing `bridge0`, as container runtimes do. */
   async bridgeContainer(): Promise<void> {
     const lines = [
       "link set cable master bridge0",
@@ -160,7 +164,7 @@ export class Lab {
     await must(["ip", "-n", this.host, "-batch", "-"], `${lines.join("\n")}\n`);
   }
 
-  /** Leads a port of the host to the container's port 80, as container runtimes do. */
+  /** DNATs a port of the host to the container's port 80, as container runtimes do. */
   async publish(
     port: number,
     by: "nft" | "iptables-nft" | "iptables-legacy",
@@ -181,7 +185,7 @@ export class Lab {
     }
   }
 
-  /** What comes from there gets the address of the device by which it leaves, as container runtimes do it with their containers' addresses. */
+  /** Masquerades traffic from `address`, as container runtimes do for their containers. */
   async masquerade(
     verb: "add" | "delete",
     address: string,
@@ -200,7 +204,10 @@ export class Lab {
       );
   }
 
-  /** A process on one of them, as some user; the agent keeps the capabilities its unit gives it. */
+  /**
+   * Starts an actor process in one namespace, as `uid`. The agent's uid gets the capabilities of
+   * the agent's systemd unit.
+   */
   async actor(
     where: "host" | "peer" | "container",
     uid: number,
@@ -229,7 +236,7 @@ export class Lab {
     return this.#actors;
   }
 
-  /** Processes that hold the guard. */
+  /** The pids of the guard processes. */
   async guardPids(): Promise<readonly number[]> {
     const listed = await hostRunner().run(["ip", "netns", "pids", this.host]);
     return listed.stdout
@@ -243,14 +250,17 @@ export class Lab {
     if (!(await eventually(isOver, 2_000))) throw new Error("what holds the guard did not end");
   }
 
-  /** Legacy tables cannot be unmade once any program has looked at them: look before the first dump. */
+  /**
+   * Creates the legacy tables by listing them. Call it before the first dump, because they cannot
+   * be removed once any program has listed them.
+   */
   async createLegacyTables(): Promise<void> {
     for (const program of ["iptables-legacy", "ip6tables-legacy"])
       for (const table of ["raw", "nat", "mangle", "filter"])
         await this.runner.run([program, "-t", table, "-nL"]);
   }
 
-  /** Everything a redirect could leave behind, as the kernel's own tools tell it. */
+  /** Dumps all kernel state that a redirect could leave behind. */
   async dump(): Promise<string> {
     const commands = [
       ...[
@@ -279,7 +289,7 @@ function isGuardProcess(pid: string): boolean {
   try {
     return readFileSync(`/proc/${pid}/cmdline`, "utf8") === "nft\0-i\0";
   } catch {
-    return false; // it just ended
+    return false; // the process has just exited
   }
 }
 
@@ -295,7 +305,7 @@ async function must(argv: readonly string[], input?: string): Promise<void> {
   if (ran.code !== 0) throw new Error(`${argv.join(" ")}: ${ran.stderr}`);
 }
 
-/** A process that does what it is told, one line of JSON at a time; see actor.ts. */
+/** Controls an actor process with one JSON command per line. See actor.ts. */
 export class Actor {
   readonly #child: ChildProcess;
   readonly #waiting: ((result: unknown) => void)[] = [];
@@ -324,7 +334,10 @@ export class Actor {
     });
   }
 
-  /** As a crash would. `ip netns exec` and setpriv became the process itself, so this is the one. */
+  /**
+   * Simulates a crash. `ip netns exec` and setpriv exec the program, so the child is the actor
+   * itself.
+   */
   kill(): void {
     this.#child.kill("SIGKILL");
   }

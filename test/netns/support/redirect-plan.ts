@@ -1,4 +1,4 @@
-// The input that the namespace tests vary.
+// The default redirect input of the namespace tests, and helpers to vary it.
 import type { RedirectInput } from "../../../agent/redirect/plan/input.ts";
 import { planRedirect, type RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
 import { AGENT_UID, HOST } from "./lab.ts";
@@ -16,7 +16,7 @@ export const BACKENDS = [
   { name: "nft", backend: "nft", variant: "default" },
 ] as const;
 export type Backend = (typeof BACKENDS)[number];
-/** The fast tier leaves out legacy iptables where a suite is long. */
+/** The backends for slow suites. The fast tier omits legacy iptables. */
 export const BACKENDS_TRIED: readonly Backend[] =
   process.env["IRONMESH_TIER"] === "full"
     ? BACKENDS

@@ -1,4 +1,4 @@
-// Counts what a pool has given out and not got back.
+// Detects buffer leaks: counts the buffers that were taken from a pool and not returned.
 
 interface Pool {
   take(bytes: number): Uint8Array;

@@ -1,4 +1,4 @@
-// Facts of a healthy host of a mesh, for tests that make one of them go wrong.
+// The `meshctl check` facts of a healthy host, for tests that break one of them.
 
 import type { AgentFacts, Facts } from "../../../cli/check/facts.ts";
 import type { Listening } from "../../../cli/check/reading/sockets.ts";
@@ -144,7 +144,7 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
   ...more,
 });
 
-/** A host that has not joined, on which nothing stands in the way. */
+/** A host that has not joined and is ready to join. */
 export const bareFacts = (more: Partial<Facts> = {}): Facts =>
   healthyFacts({
     ...{

@@ -1,4 +1,4 @@
-// The CLI run in this process, with what it prints kept.
+// Runs the CLI in this process and captures its output.
 
 import type { Terminal } from "../../../cli/base/terminal.ts";
 import type { Programs } from "../../../cli/options/programs.ts";
@@ -38,7 +38,10 @@ export async function meshctl(
     stdin?: string;
     programs?: Partial<Programs>;
     isColour?: boolean;
-    /** Acts at a prompt and in place of each sleep. `printed`: standard error so far. */
+    /**
+     * Simulates the user: runs at a prompt and instead of each sleep. `printed` is standard error
+     * so far.
+     */
     user?: { type(printed: string): Promise<string>; wait(printed: string): Promise<void> };
   } = {},
 ): Promise<CliResult> {

@@ -1,22 +1,26 @@
-// Ports for programs that take a number, not a socket. A port that the kernel chose (bind to 0) is not free for long: the kernel may give it to any
-// connect() or bind() before the program starts. So these ports are below the kernel's range, where only an explicit bind() takes one.
+// Finds free ports for programs that take a port number instead of a socket. A port from a bind to
+// 0 does not stay free: the kernel may reuse it for any connect() or bind(). So these ports are
+// below the ephemeral range, where only an explicit bind() takes one.
 import { createSocket } from "node:dgram";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:net";
 
-/** Above the agent's own ports. */
+/** The lowest port to try, above the agent's own ports. */
 const FIRST = 16_384;
 const TRIES_MAX = 100;
 /** Tests in one process never get the same port twice. */
 const given = new Set<number>();
 
-/** A port that is free for TCP and UDP on all addresses, and that the kernel gives to no other socket. Throws if there is none. */
+/**
+ * Returns a port that is free for TCP and UDP on all addresses, outside the ephemeral range. Throws
+ * if there is none.
+ */
 export async function freePort(): Promise<number> {
   const ephemeralFirst = Number.parseInt(
     readFileSync("/proc/sys/net/ipv4/ip_local_port_range", "latin1"),
     10,
   );
-  const end = ephemeralFirst > FIRST ? ephemeralFirst : 65_536; // on some hosts the kernel's range leaves no room
+  const end = ephemeralFirst > FIRST ? ephemeralFirst : 65_536; // On some hosts the ephemeral range leaves no ports below it.
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     const port = FIRST + Math.floor(Math.random() * (end - FIRST));
     if (given.has(port)) continue;

@@ -1,4 +1,4 @@
-// Tests of the full tier in files that the fast tier loads too.
+// Registers full-tier tests in files that the fast tier also loads.
 import { test } from "bun:test";
 
 type Register = (name: string, run: () => Promise<void>, timeoutMs?: number) => void;

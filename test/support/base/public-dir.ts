@@ -1,12 +1,13 @@
-// A directory that every user may read and run from. A checkout under /root is closed to the users that tests act as: the runtime
-// and the programs they run are copied here, and children start here.
+// A temporary directory that every user may read and execute from. The users that tests run as
+// cannot read a checkout under /root. So the runtime and the programs are copied here, and child
+// processes start here.
 import { chmodSync, copyFileSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
 export class PublicDir {
   readonly directory: string;
-  /** The JavaScript runtime. */
+  /** Path of the copied JavaScript runtime. */
   readonly runtime: string;
   readonly #programs = new Map<string, Promise<string>>();
 
@@ -27,7 +28,10 @@ export class PublicDir {
     return path;
   }
 
-  /** One TypeScript program with everything it imports, as a file the runtime can run. Made once, however many ask. */
+  /**
+   * Bundles a TypeScript program and its imports into one file, and returns its path. Each source
+   * is built once.
+   */
   program(source: string): Promise<string> {
     const made = this.#programs.get(source) ?? this.#build(source);
     this.#programs.set(source, made);

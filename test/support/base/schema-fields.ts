@@ -1,4 +1,5 @@
-// The fields of a resource, as its schema has them: a test takes each away and looks for what changes.
+// Lists a resource's fields from its schema, so that a test can remove each one and check the
+// effect.
 import * as z from "zod";
 
 interface Shape {
@@ -8,7 +9,7 @@ interface Shape {
   readonly additionalProperties?: Shape;
 }
 
-/** Each field that holds no others and may be left out. `*` stands for names that the writer chooses. */
+/** The path of each optional leaf field. `*` stands for the user-chosen keys of a map. */
 function fieldsIn(
   { required = [], properties, items, additionalProperties }: Shape,
   path: string[],
@@ -32,7 +33,7 @@ export const fieldsOf = (spec: z.ZodType): string[][] =>
     [],
   );
 
-/** A copy in which the field is nowhere. */
+/** Returns a copy without any occurrence of the field. */
 export function without(value: unknown, path: readonly string[]): unknown {
   if (Array.isArray(value)) return value.map((one) => without(one, path));
   if (typeof value !== "object" || value === null) return value;

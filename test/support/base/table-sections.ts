@@ -1,11 +1,12 @@
-// Reads a Markdown file of headings, `yaml` blocks and tables: each row with the YAML that holds for it.
+// Reads a Markdown file of headings, `yaml` blocks and tables. Returns each row with the YAML that
+// applies to it.
 
 /** Cells by the name of their column. */
 export type Row = Readonly<Record<string, string>>;
 
 export interface TableRow {
   readonly section: string;
-  /** The last block before it. */
+  /** The last `yaml` block before the row. */
   readonly yaml: string;
   readonly line: number;
   readonly row: Row;
@@ -24,7 +25,7 @@ class TableReader {
   #section = "";
   #yaml = "";
   #isYaml = false;
-  /** Of the table at hand. */
+  /** Column names of the current table. */
   #columns: string[] | undefined;
 
   read(line: string, number: number): void {

@@ -1,5 +1,6 @@
-// Bun gives a test 5 s, which is too little for some on a busy machine. `--timeout` still decides where it is given:
-// Bun sets this limit for the first file alone, so who runs several has to give it.
+// Raises Bun's default test timeout of 5 s, which is too short on a busy machine. An explicit
+// `--timeout` takes precedence. Bun applies this default only to the first file, so a run of
+// several files must pass `--timeout`.
 import { setDefaultTimeout } from "bun:test";
 import { readFileSync } from "node:fs";
 

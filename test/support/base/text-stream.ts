@@ -1,17 +1,17 @@
-// The ends of a connection as a test sees them: text in, text out.
+// A test's end of a stream, which sends and collects text.
 import type { CloseReason, Stream, StreamHandler } from "../../../agent/base/net/net.ts";
 import { latin1 } from "../http/naive-http1.ts";
 
 const encoder = new TextEncoder();
 
-/** Collects what arrives and sends all it is given, however little is taken at a time. */
+/** Collects incoming bytes as text. Queues outgoing bytes until the stream accepts them. */
 export class TextEnd implements StreamHandler {
   stream: Stream | undefined;
   text = "";
   bytesReceived = 0;
   hasEnded = false;
   closed: CloseReason | undefined;
-  /** Default true; false counts bytes only. */
+  /** Default true. If false, incoming bytes are only counted. */
   keepsText = true;
   onText: ((end: TextEnd) => void) | undefined;
   #unsent: Uint8Array[] = [];

@@ -1,4 +1,5 @@
-// Time that passes only when a test says so. Tasks run in the order of their times, ties in the order they were set.
+// A virtual clock with timers, which advances only when a test calls it. Tasks run in order of due
+// time, and ties in order of creation.
 import type { Clock, Timer, Timers } from "../../../agent/base/clock.ts";
 import type { TimerWheel } from "../../../agent/base/timer-wheel.ts";
 
@@ -24,7 +25,7 @@ export class VirtualClock implements Clock, Timers {
     return EPOCH_MS + this.#nowMs;
   }
 
-  /** As late as may be. */
+  /** Runs the task at the latest time that `slackMs` allows. */
   after(afterMs: number, task: () => void, slackMs = 0): Timer {
     const entry: Task = {
       atMs: this.#nowMs + Math.max(0, afterMs + slackMs),
@@ -38,12 +39,12 @@ export class VirtualClock implements Clock, Timers {
     return entry;
   }
 
-  /** The wheel's deadlines run as time passes. */
+  /** Runs the timer wheel's deadlines as this clock advances. */
   drive(wheel: TimerWheel): void {
     this.#wheels.push(wheel);
   }
 
-  /** Lets `ms` pass, running what falls due on the way. */
+  /** Advances by `ms`, and runs each task at its due time. */
   pass(ms: number): void {
     const untilMs = this.#nowMs + ms;
     for (;;) {
@@ -56,13 +57,13 @@ export class VirtualClock implements Clock, Timers {
     this.#runDue();
   }
 
-  /** Lets `ms` pass as for a blocked thread: what fell due runs only at the end. */
+  /** Advances by `ms` like a blocked thread: due tasks run only at the end. */
   stall(ms: number): void {
     this.#nowMs += ms;
     this.#runDue();
   }
 
-  /** Lets time pass until the claim holds; throws when it does not within `limitMs`. */
+  /** Advances until the condition holds. Throws if it does not hold within `limitMs`. */
   until(condition: () => boolean, limitMs = 60_000): void {
     const untilMs = this.#nowMs + limitMs;
     while (!condition()) {
@@ -82,7 +83,8 @@ export class VirtualClock implements Clock, Timers {
     let next = Number.POSITIVE_INFINITY;
     for (const wheel of this.#wheels) {
       if (wheel.pending === 0) continue;
-      // sleepMs may be early (a later round of the wheel), so time moves by at least a millisecond.
+      // sleepMs may be too short (a deadline in a later round of the wheel), so time advances by at
+      // least a millisecond.
       next = Math.min(next, this.#nowMs + Math.max(1, wheel.sleepMs(untilMs - this.#nowMs + 1)));
     }
     return next;

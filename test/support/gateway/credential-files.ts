@@ -1,4 +1,5 @@
-// A credential as files on an edge host, as Gateways name it: DIRECTORY/NAME/tls.crt, tls.key and ca.crt.
+// Writes a credential as files on a gateway host, where Gateways find it: DIRECTORY/NAME/tls.crt,
+// tls.key and ca.crt.
 import { mkdirSync, writeFileSync } from "node:fs";
 import { type TestCa, testLeaf } from "../security/test-pki.ts";
 

@@ -1,4 +1,4 @@
-// Resources of the Gateway API as short as tests can say them.
+// Shorthand builders for Gateway API resources in YAML.
 import { expect } from "bun:test";
 import { GatewayMesh } from "./gateway-mesh.ts";
 
@@ -27,10 +27,10 @@ export const rules = (...all: readonly string[]): string =>
 export const path = (value: string, type = "PathPrefix"): string =>
   `path: { type: ${type}, value: "${value}" }`;
 
-/** [what a client asks, what it gets] */
+/** Pairs of a request and the expected summary of its response. */
 export type Rows = readonly (readonly [string, string])[];
 
-/** Services v1, v2 and v3 are there. */
+/** Asserts the response to each row's request, with the services v1, v2 and v3 running. */
 export function expectResponses(yaml: string, rows: Rows, port = 80): GatewayMesh {
   const world = new GatewayMesh(yaml, ["v1", "v2", "v3"]);
   expect(rows.map(([request]) => [request, world.response(request, port)])).toEqual(

@@ -1,4 +1,4 @@
-// A client of a RealEdge: one request, on real sockets.
+// An HTTP client for a RealGateway: sends one request over a real socket.
 import net from "node:net";
 import tls from "node:tls";
 import type { TestLeaf } from "../security/test-pki.ts";
@@ -9,7 +9,10 @@ export interface GatewayRequestOptions extends tls.ConnectionOptions {
   readonly isPlain?: boolean;
 }
 
-/** The app's response, the target of a redirect, or `refused`. `name`: of the host that is asked for. */
+/**
+ * Returns the app's response body, the target of a redirect, or `refused`. `name` is used as SNI
+ * and Host.
+ */
 export async function requestGatewayAt(
   port: number,
   name: string,

@@ -1,4 +1,5 @@
-// A gateway's port on a host of MeshFixture: it leads requests for any host to the fixture's service.
+// A gateway port on a host of MeshFixture. It routes requests for any host to the fixture's
+// service.
 import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
 import { gatewayPort } from "../../../agent/policy/gateway-ports.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
@@ -24,7 +25,9 @@ const noTls: TerminateTls = () => {
   throw new Error("the port speaks no TLS");
 };
 
-/** A client from outside, at `port` of the host. Returns its end of the connection. */
+/**
+ * Connects an external client to `port` of the host. Returns the client's end of the connection.
+ */
 export function enterGateway(
   { network, plane }: Host,
   handler: StreamHandler,

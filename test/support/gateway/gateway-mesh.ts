@@ -1,5 +1,5 @@
-// Two hosts in memory, by the resources that a person writes: `edge` serves Gateways, and `apps` has the apps behind it. Each app answers with its
-// workload's name and the request that reached it.
+// Two in-memory hosts, configured by YAML resources: `edge` serves Gateways, and `apps` runs the
+// apps behind it. Each app responds with its workload's name and the request that it received.
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import { readWorkload } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
@@ -36,7 +36,7 @@ spec:
 ---
 `;
 
-/** Fails for whatever is an error. */
+/** Parses YAML resources. Throws on any error. */
 export function readAll(text: string): readonly ResourceDocument[] {
   const { resources, problems } = readResources(text, "the test");
   failIfAny(problems);
@@ -51,15 +51,18 @@ function failIfAny(problems: readonly Problem[]): void {
 export class GatewayMesh {
   readonly mesh: MeshFixture;
   readonly problems: Problem[] = [];
-  /** Whose TLS the agent was to end. */
+  /** The ClientHellos of the connections whose TLS the agent terminated. */
   readonly hellos: { readonly hello: Uint8Array; readonly terms: TlsSettings }[] = [];
-  /** Of clients that are asked for one, as an element of x-forwarded-client-cert. */
+  /** The certificate that clients present on request, as an element of x-forwarded-client-cert. */
   certificate: string | undefined;
-  /** Requests that apps got. */
+  /** Requests that reached the apps. */
   readonly reached: { readonly app: string; readonly text: string }[] = [];
   #resources: readonly ResourceDocument[] = [];
 
-  /** `apps`: `NAME` or `NAME-VERSION`; those of one name back one service, at port 80. */
+  /**
+   * Each of `apps` is `NAME` or `NAME-VERSION`. Apps with the same name back one service, on port
+   * 80.
+   */
   constructor(
     yaml: string,
     apps: readonly string[] = ["web"],
@@ -102,7 +105,10 @@ export class GatewayMesh {
     return snapshot;
   }
 
-  /** A client from outside; `member`: one of the mesh, whose agent has proven who it is. Undefined: the agent does not listen there. */
+  /**
+   * Connects an external client or, with `member`, a mesh client with that verified identity.
+   * Returns undefined if no gateway listens on the port.
+   */
   dial(port: number, from = "198.51.100.7", member?: string): TextEnd | undefined {
     const { plane } = this.mesh.client;
     const gateway = plane.view?.snapshot.gateways?.find(({ at }) => at.appPort === port);
@@ -115,14 +121,14 @@ export class GatewayMesh {
       member,
       endTls: (transport, hello, terms, client) => {
         this.hellos.push({ hello, terms });
-        // What follows is what the client would have said within TLS.
+        // No real TLS runs: the bytes that follow stand for the decrypted stream.
         client.onEstablished(transport, terms.clients && this.certificate);
       },
     });
     return end.attach(clientEnd);
   }
 
-  /** What a client gets for `METHOD /path` and header lines, each behind a `;`. */
+  /** Sends `METHOD /path` with header lines, each after a `;`. Returns the raw response. */
   rawResponse(request: string, port = 80, serverName?: string, waitMs = 200): string {
     const [line, ...fields] = request.split(/\s*;\s*/);
     const client = this.dial(port);
@@ -142,7 +148,7 @@ export class GatewayMesh {
     return client.text;
   }
 
-  /** A Workload of host `edge`, which calls a service by its virtual address. */
+  /** Connects a Workload of host `edge` to a service's virtual address. */
   dialWithin(caller: string, service: string, port: number): TextEnd {
     const { snapshot } = this.mesh.client.plane.view ?? {};
     const index = snapshot?.workloads.findIndex(({ name }) => name === caller) ?? -1;
@@ -151,20 +157,23 @@ export class GatewayMesh {
     return client.attach(this.mesh.client.dialOut({ address, port }, client, index));
   }
 
-  /** The summary of its response. */
+  /** Sends a request from a Workload of host `edge`, and returns the summary of the response. */
   responseWithin(caller: string, service: string, request: string, port = 80): string {
     const [line, ...fields] = request.split(/\s*;\s*/);
     const client = this.dialWithin(caller, service, port);
     return summaryOf(this.#exchange(client, `${line} HTTP/1.1`, fields));
   }
 
-  /** The status, then who answered or where the client is sent: `200 web`, `301 https://a/b`. */
+  /**
+   * Returns a summary of the response: the status, then the app's name or the redirect target, as
+   * in `200 web` or `301 https://a/b`.
+   */
   response(request: string, port = 80, serverName?: string, waitMs?: number): string {
     return summaryOf(this.rawResponse(request, port, serverName, waitMs));
   }
 }
 
-/** The snapshot of one of those hosts. Fails for any error. */
+/** Compiles the snapshot of one of the given hosts. Throws on any error. */
 export function compileFor(
   host: string,
   hostAddresses: Readonly<Record<string, string>>,

@@ -1,4 +1,5 @@
-// A gateway on real sockets of loopback, in this process: the agent's own listeners and TLS, and an app behind it that the test brings.
+// A gateway on real loopback sockets in this process, with the agent's own listeners and TLS. The
+// test provides the app behind it.
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { SILENT_LOG } from "../../../agent/base/log.ts";
@@ -16,7 +17,7 @@ export class RealGateway {
   readonly bugs: unknown[] = [];
   /** Lines of the access log, parsed. */
   readonly records: Record<string, unknown>[] = [];
-  /** Its certificate is what clients have to trust. */
+  /** The CA that clients have to trust. */
   readonly ca: TestCa;
   readonly directory = mkdtempSync(`${tmpdir()}/ironmesh-edge-`);
   readonly #loop = new Loop();
@@ -61,7 +62,7 @@ export class RealGateway {
     return this.#real.plane.openConnections;
   }
 
-  /** A credential that Gateways can name. */
+  /** Writes a credential that Gateways can name. */
   addCredential(name: string, ...hosts: readonly string[]): Promise<void> {
     return writeCredential(this.directory, name, this.ca, hosts);
   }
@@ -77,7 +78,10 @@ export class RealGateway {
     this.#gateways.update(snapshot.gateways ?? []);
   }
 
-  /** A port of loopback that stands for this one of the host, as the redirect leads callers from elsewhere, or its own programs. */
+  /**
+   * Opens a loopback port whose connections appear redirected from `port`, inbound or outbound.
+   * Returns the opened port.
+   */
   redirectedFrom(port: number, side: "inbound" | "outbound" = "inbound"): number {
     return this.#real.listen(side, { address: "127.0.0.1", port });
   }
@@ -90,7 +94,7 @@ export class RealGateway {
   }
 }
 
-/** An app outside of the mesh as service `NAME.test`, port 80. */
+/** A ServiceEntry for an app outside the mesh, as service `NAME.test` on port 80. */
 export const appAt = (name: string, port: number): string => `
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry

@@ -1,4 +1,5 @@
-// Two hosts in memory, as EdgeWorld has them, and datagrams of clients from outside: `edge` serves UDP ports of Gateways, and apps behind it answer with their names.
+// A GatewayMesh with UDP. Host `edge` serves the UDP ports of Gateways to external clients, and the
+// apps behind it reply with their names.
 import { UDP_BOUNDS, type UdpBounds } from "../../../agent/proxy/udp/udp-context.ts";
 import { UdpPlane } from "../../../agent/proxy/udp/udp-plane.ts";
 import { captured, MemoryCable, MemoryDatagrams } from "../network/memory-datagrams.ts";
@@ -27,7 +28,10 @@ export class UdpGateway {
   readonly #apps: UdpPlane;
   readonly #atGateway: MemoryDatagrams;
   #replies: string[] = [];
-  /** From where apps were asked: another port is another flow. */
+  /**
+   * Each app with the source address of the datagrams that it received. Another source port means
+   * another flow.
+   */
   readonly callers = new Set<string>();
 
   constructor(yaml: string, bounds: Partial<UdpBounds> = {}) {
@@ -64,7 +68,7 @@ export class UdpGateway {
     this.#apps.swap();
   }
 
-  /** A client's answers, each as `ASKED ANSWER`. */
+  /** Sends one datagram from a client. Returns the replies joined by commas, or `nothing`. */
   send(port: number, { from = "198.51.100.7", fromPort = 4_000, at = "10.0.0.1" } = {}): string {
     const datagram = captured({ address: from, port: fromPort }, { address: at, port }, "who?");
     this.#replies = [];

@@ -1,6 +1,7 @@
-// A small lab for tests with real agents: hosts a and b, each a network namespace with a cable to host c, which is a switch and a host
-// of its own. Every host has an ordinary resolv.conf that names a resolver on c. Names carry this process's id: what a killed run
-// left is known as nobody's and removed by the next.
+// A small lab of network namespaces for tests with real agents. Hosts a and b each have a veth link
+// to host c, which is both a switch and a host. Every host's resolv.conf names a resolver on c.
+// Namespace names contain this process's id, so the next run can remove the leftovers of a killed
+// run.
 
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import {
@@ -24,7 +25,10 @@ export const ADDRESS = { a: "10.79.1.1", b: "10.79.1.2", c: "10.79.1.3" } as con
 export const ADDRESS6 = { a: "fd79:1::1", b: "fd79:1::2", c: "fd79:1::3" } as const;
 export const PREFIX = "im-e2e-";
 
-/** Skips aloud; where CI runs, a skipped test is a failed one. */
+/**
+ * Whether this machine meets the requirements. If not, it prints why the suite is skipped, or
+ * throws under CI.
+ */
 export async function canRun(suite: string): Promise<boolean> {
   const missing = NEEDS_PRIVILEGES ? [NEEDS_PRIVILEGES] : await missingRequirements();
   for (const program of NEEDS_PRIVILEGES ? [] : ["curl", "node"])
@@ -50,7 +54,10 @@ export class Hosts {
   readonly publicDir: PublicDir;
   readonly #name: string;
   readonly #children: ChildProcess[] = [];
-  /** `ip netns exec` hides the machine's cgroups. This shell command mounts some for each program that starts from now on. */
+  /**
+   * `ip netns exec` hides the machine's cgroups. If set, this shell command mounts some for each
+   * program that starts later.
+   */
   mountCgroups: string | undefined;
 
   private constructor(name: string) {
@@ -73,7 +80,10 @@ export class Hosts {
     return `${this.#name}-${host}`;
   }
 
-  /** Its pid is the program's own: every wrapper replaces itself. Standard output and error go to the log, appended. */
+  /**
+   * Starts a program on a host. The pid is the program's own, because every wrapper uses exec.
+   * Standard output and error are appended to the log.
+   */
   spawn(
     host: HostName,
     command: readonly string[],
@@ -93,12 +103,12 @@ export class Hosts {
     });
   }
 
-  /** A process there that does what tests tell it. */
+  /** Starts a process on the host that runs functions sent by the test. */
   async remote(host: HostName, uid: number): Promise<Remote> {
     return this.remoteIn(this.namespaceOf(host), uid);
   }
 
-  /** The same in any network namespace, such as a container's. */
+  /** Like `remote`, in any network namespace, such as a container's. */
   async remoteIn(namespace: string, uid: number): Promise<Remote> {
     const program = await this.nodeProgram(new URL("./remote-kit.ts", import.meta.url).pathname);
     const command = [...enter(namespace, { uid }), "node", program];
@@ -106,7 +116,7 @@ export class Hosts {
     return new Remote(child, `${namespace}, user ${uid}`);
   }
 
-  /** One TypeScript program with everything it imports, as a file that Node can run. */
+  /** Bundles a TypeScript program and its imports into one file for Node, and returns its path. */
   async nodeProgram(source: string): Promise<string> {
     const name = `${source.split("/").at(-1)?.replace(/\.ts$/, "")}.mjs`;
     const outdir = this.directory;
@@ -117,7 +127,9 @@ export class Hosts {
     return known;
   }
 
-  /** Pulls the cable: nobody hears of it but by silence. */
+  /**
+   * Detaches the host from the switch. Its packets are dropped silently, with no link-down event.
+   */
   async cut(host: "a" | "b"): Promise<void> {
     await runOrThrow(["ip", "-n", this.namespaceOf("c"), "link", "set", `to-${host}`, "nomaster"]);
   }
@@ -147,7 +159,7 @@ export class Hosts {
     return enter(this.namespaceOf(host), as, this.mountCgroups);
   }
 
-  /** `ip netns exec` lays these over /etc. */
+  /** `ip netns exec` mounts these files over /etc. */
   #writeEtc(host: HostName): void {
     const etc = `/etc/netns/${this.namespaceOf(host)}`;
     mkdirSync(etc, { recursive: true });
@@ -182,7 +194,7 @@ export class Hosts {
   }
 }
 
-/** A namespace of ours, and so every process in it. */
+/** The command prefix that runs a program in a network namespace, as the given user. */
 export function enter(
   namespace: string,
   { uid, capabilities = [] }: As,
@@ -201,7 +213,7 @@ export function removeNamespace(name: string): void {
     try {
       process.kill(Number(pid), "SIGKILL");
     } catch {
-      // it ended by itself meanwhile
+      // The process has already exited.
     }
   }
   spawnSync("ip", ["netns", "del", name]);

@@ -1,10 +1,11 @@
-// A list of what changes today though nothing may: one line each, under the moment when it is first seen. It is to become empty. A difference that is not
-// listed fails a test, and so does a listed one that is gone. UPDATE=1 writes the list anew.
+// A golden list of known behaviour changes that should not exist. Each has one line, under the
+// stage of the test where it first appears. The goal is an empty list. An unlisted difference fails
+// the test, and so does a listed one that is gone. UPDATE=1 rewrites the list.
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 
-/** Ends a line of a list that has no difference where the usual list has one. */
+/** Suffix of a line that cancels a difference of the `usual` list. */
 const SAME = ": as before";
-/** What a line is about; undefined: this run does not ask that. */
+/** Returns the subject of a line, or undefined if this run does not check it. */
 type TitleOf = (line: string) => string | undefined;
 
 export class KnownDifferences {
@@ -12,13 +13,13 @@ export class KnownDifferences {
   readonly #usual: string | undefined;
   readonly #reported = new Set<string>();
 
-  /** `usual`: another list that holds here too, but for what the own one says otherwise. */
+  /** `usual`: a base list that also applies, except where the list at `path` overrides it. */
   constructor(path: string, usual?: string) {
     this.#path = path;
     this.#usual = usual;
   }
 
-  /** What is new at this moment, and what the lists have of it. */
+  /** Returns the differences first found at this stage, and those that the lists expect there. */
   at(moment: string, lines: readonly string[], titleOf: TitleOf = (line) => line) {
     const found = lines.filter((line) => !this.#reported.has(line));
     for (const line of found) this.#reported.add(line);
@@ -55,7 +56,7 @@ export class KnownDifferences {
   }
 }
 
-/** `# MOMENT`, then its lines. */
+/** Parses a list: each `# MOMENT` heading is followed by its lines. */
 function read(path: string | undefined): Map<string, readonly string[]> {
   const text = path !== undefined && existsSync(path) ? readFileSync(path, "utf8") : "";
   const parts = text.split(/^# /m).filter(Boolean);

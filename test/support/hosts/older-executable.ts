@@ -1,9 +1,12 @@
-// An executable of an earlier commit, built from git into .cache/ with today's packages.
+// Builds the executable of an earlier commit from git into .cache/, with today's packages.
 import { existsSync, mkdirSync, rmSync, symlinkSync } from "node:fs";
 import { resolve } from "node:path";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 
-/** Its agents know neither links (record 73) nor old processes (record 80). */
+/**
+ * A commit whose agents support neither resumable streams (ADR 73) nor old processes after an
+ * upgrade (ADR 80).
+ */
 export const BEFORE_LINKS = "ad1f87e18e8ab1e86c20aecb22f5289b6705ab5e";
 
 /** Returns the executable's path. Throws in a shallow clone that lacks the commit. */
@@ -14,7 +17,8 @@ export async function olderExecutable(commit: string): Promise<string> {
   rmSync(tree, { recursive: true, force: true });
   mkdirSync(tree, { recursive: true });
   symlinkSync(resolve("node_modules"), `${tree}/node_modules`);
-  // Without GIT_DIR the build would carry today's commit, and so trust what today's agent compiled.
+  // Without GIT_DIR the build would embed today's commit, and so trust the snapshots that today's
+  // agent compiled.
   const build = 'GIT_DIR=none "$1" build.ts --outfile "$2"';
   const hint = `echo "this clone lacks commit ${commit}: run git fetch --unshallow" >&2`;
   const unpack = `git cat-file -e ${commit} || { ${hint}; exit 1; }; git archive ${commit} | tar -x -C "$0"`;

@@ -1,5 +1,6 @@
-// Servers and clients that nobody here wrote, out of Debian's packages (.ci/peers). They are unpacked into the lab's own directory and run
-// from there: nothing is installed, and all of it goes with the lab. Users exist by name only inside of the lab's hosts.
+// Third-party servers and clients from Debian's packages (.ci/peers). They are unpacked into the
+// lab's directory and run from there, so nothing is installed and the lab removes them. Their users
+// exist by name only inside the lab's hosts.
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { HOST_NAMES, type Hosts } from "./hosts.ts";
@@ -10,7 +11,7 @@ const POSTGRES_BIN = "usr/lib/postgresql/15/bin";
 
 export class PeerPrograms {
   readonly root: string;
-  /** For a process to find the programs by their names, and their libraries. */
+  /** Environment variables with which a process finds the programs and their libraries. */
   readonly env: { readonly [name: string]: string };
 
   private constructor(root: string) {
@@ -42,7 +43,10 @@ export class PeerPrograms {
   }
 }
 
-/** Makes uids known by name on the lab's hosts: programs that ask who they are find an answer. `ip netns exec` lays the file over /etc. */
+/**
+ * Adds passwd entries on the lab's hosts, for programs that look up their own user. `ip netns exec`
+ * mounts the file over /etc.
+ */
 export function nameUsers(hosts: Hosts, users: { readonly [name: string]: number }): void {
   const lines = Object.entries(users).map(
     ([name, uid]) => `${name}:x:${uid}:${uid}::${hosts.directory}:/bin/sh`,

@@ -1,5 +1,5 @@
-// A process on another host that runs functions sent to it, one line of JSON each, several at a time. Runs under Node, so that both
-// ends of a conversation through the mesh are of somebody else's making.
+// A process on a lab host that runs functions sent to it, one JSON line each, concurrently. It runs
+// under Node, so that both ends of a connection through the mesh use an independent implementation.
 import { createSocket, type Socket as UdpSocket } from "node:dgram";
 import { createServer as createHttpServer } from "node:http";
 import { connect, createServer, type Socket } from "node:net";
@@ -18,14 +18,14 @@ export interface ConverseOptions {
   readonly port: number;
   readonly host: string;
   readonly send?: string;
-  /** End our direction after sending. */
+  /** Half-close after sending. */
   readonly ends?: boolean;
-  /** Enough has come when this regular expression matches. */
+  /** Stop reading once the received text matches this regular expression. */
   readonly until?: string;
   readonly withinMs?: number;
 }
 
-/** Connects, says, and listens until enough has come, the other end is done, or the time is over. */
+/** Connects, sends, and reads until `until` matches, the peer closes, or the timeout expires. */
 function converse(options: ConverseOptions): Promise<Conversation> {
   const { host, port, send = "", ends = false, until, withinMs = 5_000 } = options;
   const startedMs = performance.now();
@@ -58,7 +58,10 @@ function converse(options: ConverseOptions): Promise<Conversation> {
 const udpSockets = new Map<string, UdpSocket>();
 let lastQueryId = 0;
 
-/** Asks for a name's IPv4 address; `socket` names one that is kept and used again. The address, or how it went. */
+/**
+ * Queries a name's IPv4 address. `socketName` names a socket to keep and reuse. Returns the
+ * address, `none`, `timeout` or an error message.
+ */
 function query(
   server: string,
   name: string,
@@ -69,7 +72,7 @@ function query(
   const id = lastQueryId;
   const socket = udpSockets.get(socketName ?? "") ?? createSocket("udp4");
   if (socketName !== undefined && !udpSockets.has(socketName)) {
-    socket.on("error", () => {}); // also between two questions
+    socket.on("error", () => {}); // Errors can also arrive between two queries.
     udpSockets.set(socketName, socket);
   }
   return new Promise((resolve) => {
@@ -98,16 +101,18 @@ function query(
   });
 }
 
-/** What a name of kit.names leads to. */
+/** The DNS records of a name in kit.names. */
 export interface NameRecords {
   readonly addresses: readonly string[];
   readonly ttl: number;
-  /** The resolver says SERVFAIL instead. */
+  /** The resolver responds with SERVFAIL instead. */
   readonly fails?: boolean;
 }
 
-/** A resolver that answers every name under example.org with one address, those of kit.names as these say by then, and knows no other.
- *  Counts what it is asked, by name and type. */
+/**
+ * Starts a DNS resolver. Names in kit.names get their current records, names under example.org get
+ * one address, and all others NXDOMAIN. Counts queries by name and type.
+ */
 function serveNames(address: string, data: string): Promise<void> {
   const socket = createSocket("udp4");
   socket.on("message", (bytes, from) => {
@@ -130,7 +135,10 @@ function serveNames(address: string, data: string): Promise<void> {
   return new Promise((resolve) => socket.bind(53, address, () => resolve()));
 }
 
-/** Answers each datagram with itself, over both families; counts them by where they came from, and keeps the text of short ones. */
+/**
+ * Echoes each datagram, over IPv4 and IPv6. Counts datagrams by source, and records the text of
+ * short ones.
+ */
 async function echoDatagrams(port: number): Promise<void> {
   const socket = createSocket("udp6");
   socket.on("message", (bytes, from) => {
@@ -142,8 +150,10 @@ async function echoDatagrams(port: number): Promise<void> {
   await new Promise<void>((resolve) => socket.bind(port, "::", () => resolve()));
 }
 
-/** Echoes as servers of DTLS and QUIC do: the first datagram of a caller opens a socket at the same port, connected to that caller, for all others. Counts
- *  them by the socket that heard them. */
+/**
+ * Echoes as DTLS and QUIC servers do. A client's first datagram opens a connected socket on the
+ * same port, which receives that client's later datagrams. Counts datagrams by receiving socket.
+ */
 async function serveSessions(port: number): Promise<void> {
   const listen = (socket: UdpSocket, name: string, reply: (bytes: Buffer) => void): void => {
     socket.on("error", (error) => kit.texts.push(error.message));
@@ -164,7 +174,7 @@ async function serveSessions(port: number): Promise<void> {
   await new Promise<void>((resolve) => listener.bind(port, "::", () => resolve()));
 }
 
-/** Keeps each datagram's text, and answers it with "heard " before it. */
+/** Records each datagram's text, and replies with "heard " and that text. */
 async function hearDatagrams(port: number): Promise<void> {
   const socket = createSocket("udp6");
   socket.on("message", (bytes, from) => {
@@ -195,17 +205,19 @@ function ask(host: string, port: number, text: string, withinMs: number): Promis
 export interface DatagramsOptions {
   readonly host: string;
   readonly port: number;
-  /** Of the payloads; each has bytes of its own. */
+  /** Payload sizes. Each payload is filled with a byte derived from its size. */
   readonly sizes: readonly number[];
-  /** Names a socket that is kept and used again. */
+  /** Names a socket to keep and reuse. */
   readonly socket?: string;
   readonly withinMs?: number;
-  /** Between one and the next. */
+  /** Pause between two datagrams. */
   readonly gapMs?: number;
 }
 
-/** Sends them one after the other and listens until as many answers have come or the time is over: how long each answer is, in the
- *  order they came, or what is wrong with it. */
+/**
+ * Sends the datagrams in order, and waits for as many replies or the timeout. Returns each reply's
+ * length in order of arrival, or a description of its fault.
+ */
 async function datagrams(options: DatagramsOptions): Promise<(number | string)[]> {
   const { host, port, sizes, socket: name, withinMs = 2_000, gapMs = 0 } = options;
   const fillingOf = (length: number): number => (length * 7 + 1) & 255;
@@ -234,7 +246,7 @@ async function datagrams(options: DatagramsOptions): Promise<(number | string)[]
   clearTimeout(timer);
   socket.removeAllListeners();
   if (name === undefined) socket.close();
-  else socket.on("error", () => {}); // also between two calls
+  else socket.on("error", () => {}); // Errors can also arrive between two calls.
   return replies;
 }
 
@@ -252,7 +264,7 @@ const kit = {
   serveSessions,
   ask,
   datagrams,
-  /** What outlives one function. */
+  /** State that persists between functions. */
   sockets: new Map<string, Socket>(),
   counts: new Map<string, number>(),
   names: new Map<string, NameRecords>(),
@@ -273,5 +285,5 @@ createInterface({ input: process.stdin }).on("line", async (line) => {
     respond({ error: error instanceof Error ? (error.stack ?? error.message) : String(error) });
   }
 });
-// A connection that fails while nobody looks is found out by whoever uses it next.
+// A connection can fail while it has no error listener. Its next use detects the failure.
 process.on("uncaughtException", (error) => console.error("remote:", error.message));

@@ -1,5 +1,6 @@
-// The test's side of a process on another host (remote-kit.ts): functions are sent as their source and run there. Such a function
-// may use its arguments and the kit and nothing else, since what it closes over here does not exist there.
+// The test's side of a process on another host (remote-kit.ts). Functions are sent as source text
+// and run there. They may use only their arguments and the kit, because their closures do not exist
+// in that process.
 import type { ChildProcess } from "node:child_process";
 import { createInterface } from "node:readline";
 import type { Kit } from "./remote-kit.ts";

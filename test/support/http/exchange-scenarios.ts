@@ -1,4 +1,5 @@
-// Every kind of exchange that a client, the agent and an app may have, small enough that each of its steps can be made to fail.
+// Scenarios for every kind of HTTP/1 exchange between a client, the agent and an app. Each is small
+// enough to inject a fault at every step.
 import { endpoint, forwardRoute, service } from "../mesh/mesh-fixture.ts";
 import { type Hop, OK, type Responder, respondEach } from "./one-hop.ts";
 
@@ -9,16 +10,19 @@ const head = (fields: string, method = "POST"): string =>
   `${method} / HTTP/1.1\r\nhost: a\r\n${fields}\r\n`;
 
 export interface Scenario {
-  /** What the client says or does, with time to be carried after each. */
+  /**
+   * Bytes that the client sends, or actions. Time advances after each, so that the bytes are
+   * delivered.
+   */
   readonly clientSteps: readonly (string | ((hop: Hop) => void))[];
   readonly makeApp: () => Responder;
-  /** What the client has when nothing goes wrong. */
+  /** The end of the text that the client receives if no fault occurs. */
   readonly ends: string;
   readonly prepare?: (hop: Hop) => void;
   readonly isTunnel?: true;
 }
 
-/** Answers once the request ends so. */
+/** Responds with `text` once the received request ends with `end`. */
 const after =
   (end: string, text: string): Responder =>
   (app) =>

@@ -1,4 +1,4 @@
-// What the tests of the HTTP path share: an app, a client that asks, and the routes between them.
+// Helpers for tests of the HTTP data path: an app, a client, and the routes between them.
 import { expect } from "bun:test";
 import type { HttpRoute } from "../../../agent/policy/routing.ts";
 import { TextEnd } from "../base/text-stream.ts";
@@ -10,7 +10,7 @@ export const ok = (body = "hello") =>
   `HTTP/1.1 200 OK\r\ncontent-length: ${body.length}\r\n\r\n${body}`;
 export const status = (code: number) => `HTTP/1.1 ${code} X\r\ncontent-length: 0\r\n\r\n`;
 
-/** An app that is asked for an answer whenever something arrives. */
+/** Starts an app that calls `respond` whenever bytes arrive, and sends the text that it returns. */
 export function app(mesh: MeshFixture, respond: (end: TextEnd, nth: number) => string | undefined) {
   const ends: TextEnd[] = [];
   mesh.server.network.listen(8080, (stream) => {
@@ -24,7 +24,7 @@ export function app(mesh: MeshFixture, respond: (end: TextEnd, nth: number) => s
   return ends;
 }
 
-/** Answers each head of a request without a body. */
+/** Responds to each request head. Requests must have no body. */
 export const responding = (make: (nth: number) => string) => {
   let responseCount = 0;
   return (end: TextEnd): string | undefined => {
@@ -47,7 +47,7 @@ export function dial(mesh: MeshFixture): TextEnd {
   return end.attach(mesh.client.dialOut(TO, end));
 }
 
-/** Sends one text, and says what came back. */
+/** Sends the text on a new connection, and returns the response. */
 export function sendRequest(mesh: MeshFixture, text = GET, ms = 200): string {
   const client = dial(mesh);
   client.send(text);

@@ -1,4 +1,5 @@
-// One end of an HTTP/2 connection as a test sees it: it sends frames of any kind, valid or not, and tells what came in words.
+// A test's end of an HTTP/2 connection. It sends any frames, valid or not, and records received
+// frames as text.
 import { bytesOf, concat, readLatin1 } from "../../../agent/base/bytes.ts";
 import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
 import { LOWER } from "../../../agent/protocol/http1/grammar.ts";
@@ -34,7 +35,9 @@ export function frameOf(
   return bytes;
 }
 
-/** Name and value as they are, also those that no field may have. */
+/**
+ * Encodes fields as an HPACK block without validation, so invalid names and values are preserved.
+ */
 export function blockOf(fields: Fields): Uint8Array {
   return concat(
     fields.map(([name, value]) => {
@@ -60,9 +63,11 @@ export const POST_FIELDS: Fields = [[":method", "POST"], ...GET_FIELDS.slice(1)]
 export class Http2End implements StreamHandler {
   /** `HEADERS 1 :status=200 ... END`, `DATA 1 hello END`, `RST 1 8`, `GOAWAY 1 0`, in order. */
   readonly seen: string[] = [];
-  /** Credit that came, by stream. */
+  /** Flow-control credit received by WINDOW_UPDATE, by stream. */
   readonly credit = new Map<number, number>();
-  /** Answers settings and pings, and gives all credit back. Default true. */
+  /**
+   * Whether it acknowledges SETTINGS and PING, and returns all flow-control credit. Default true.
+   */
   isPolite = true;
   readonly end = new TextEnd();
   readonly #reader: FrameReader;
@@ -72,7 +77,10 @@ export class Http2End implements StreamHandler {
   #blockFlags = 0;
   #prefaceLeft: number;
 
-  /** A client says the preface and its settings; a server waits for them. `isSilent`: says nothing of itself. */
+  /**
+   * A client sends the preface and its SETTINGS; a server expects the preface. With `isSilent`, it
+   * sends nothing on its own.
+   */
   constructor(role: "client" | "server", isSilent = false) {
     this.#prefaceLeft = role === "server" ? PREFACE.length : 0;
     this.#reader = new FrameReader({
@@ -96,7 +104,7 @@ export class Http2End implements StreamHandler {
     return this.end.closed !== undefined || this.end.hasEnded;
   }
 
-  /** What came since. */
+  /** Returns and clears the frames received since the last call. */
   take(): string[] {
     return this.seen.splice(0);
   }

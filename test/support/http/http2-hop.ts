@@ -1,5 +1,5 @@
-// One agent between HTTP/2 on one side, which is the test's and as hostile as it likes, and HTTP/1.1 on the other. The data plane is the real
-// one; the network below it is in memory.
+// One agent between HTTP/2 on one side and HTTP/1.1 on the other. The test controls the HTTP/2
+// side, which may be hostile. The data plane is real, and the network is in memory.
 import { expect } from "bun:test";
 import type { Stream } from "../../../agent/base/net/net.ts";
 import type { DataPlaneConfig } from "../../../agent/proxy/connection/config.ts";
@@ -12,27 +12,30 @@ const APP = { address: "10.0.0.2", port: 8080 };
 const FROM_OUTSIDE = { address: "10.0.0.7", to: APP };
 const GET = "GET /a HTTP/1.1\r\nhost: server\r\n\r\n";
 export const OK_RESPONSE = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
-/** What the client sees of it. */
+/** The frames of OK_RESPONSE, as the client sees them on stream `id`. */
 export const okFrames = (id: number): string[] => [
   `HEADERS ${id} :status=200 content-length=2`,
   `DATA ${id} ok END`,
 ];
 
 export interface HopOptions {
-  /** As a local client's server, as that of somebody who comes from outside, or as a gateway. Default: the first. */
+  /**
+   * The agent's role: outbound proxy of a local client, inbound proxy, or gateway. Default
+   * outbound.
+   */
   readonly way?: "outbound" | "inbound" | "gateway";
   /** Bytes travel in random pieces. */
   readonly splits?: boolean;
   readonly config?: Partial<DataPlaneConfig>;
-  /** The app answers each request that is whole. Default true: by ANSWER. */
+  /** The app's response to each complete request. Default true, which sends OK_RESPONSE. */
   readonly response?: boolean | string;
-  /** What the network takes of a direction at a time. */
+  /** Bytes that the network buffers in each direction. */
   readonly windowBytes?: number;
-  /** Called before anybody dials. */
+  /** Called before any connection is opened. */
   readonly prepare?: (mesh: MeshFixture) => void;
 }
 
-/** Each way, whole and in pieces. */
+/** Every role with split writes, and the outbound role also with whole writes. */
 export const EACH: readonly HopOptions[] = [
   { way: "outbound", splits: false },
   { way: "outbound", splits: true },
@@ -49,7 +52,7 @@ abstract class Hop {
     prepare?.(this.mesh);
   }
 
-  /** The agent whose conduct it is. */
+  /** The host of the agent under test. */
   abstract readonly host: Host;
 
   pass(ms = 300): this {
@@ -62,7 +65,7 @@ abstract class Hop {
     return this.host.count("ironmesh_http2_refused_total", { reason });
   }
 
-  /** Nothing is left open or counted. */
+  /** Drains the agent, and asserts that no connection is open and the counters are zero. */
   expectNothingLeft(): void {
     this.host.plane.drain();
     this.pass(20_000);
@@ -73,7 +76,7 @@ abstract class Hop {
   }
 }
 
-/** The agent is the server: a client of HTTP/2, an app of HTTP/1.1. */
+/** The agent as HTTP/2 server, between an HTTP/2 client and an HTTP/1.1 app. */
 export class ServerHop extends Hop {
   readonly apps: TextEnd[] = [];
   readonly client: Http2End;
@@ -112,7 +115,7 @@ export class ServerHop extends Hop {
     return this.#isInbound ? this.mesh.server : this.mesh.client;
   }
 
-  /** A request on that stream whose body is not at its end. */
+  /** Starts a request on stream `id` and leaves its body open. */
   begin(id = 1, fields: Fields = POST_FIELDS): this {
     this.client.headers(id, fields, false);
     this.pass();
@@ -120,19 +123,19 @@ export class ServerHop extends Hop {
     return this;
   }
 
-  /** All that apps saw. */
+  /** All text that the apps received. */
   get seen(): string {
     return this.apps.map((end) => end.text).join("");
   }
 
-  /** The connection serves its next stream. */
+  /** Asserts that the connection serves a request on stream `id`. */
   expectServing(id: number): void {
     this.client.headers(id, GET_FIELDS);
     this.pass();
     expect(this.received()).toEqual(okFrames(id));
   }
 
-  /** What came since, content that was cut put together. */
+  /** Returns the frames received since the last call, with consecutive DATA frames joined. */
   received(): string[] {
     const lines: string[] = [];
     for (const line of this.client.take()) {
@@ -144,7 +147,10 @@ export class ServerHop extends Hop {
     return lines;
   }
 
-  /** Ended with that code, and no app has a request that is whole. */
+  /**
+   * Asserts that the connection ended with GOAWAY `code`, and that the connections of incomplete
+   * requests were reset.
+   */
   expectOver(code: number): void {
     this.pass(3_000);
     const ends = this.client.take().filter((line) => line.startsWith("GOAWAY"));
@@ -161,7 +167,7 @@ const isWhole = (text: string): boolean =>
   (text.endsWith("\r\n\r\n") && !/transfer-encoding|content-length: [1-9]/.test(text)) ||
   /content-length: 2\r\n\r\n..$/.test(text);
 
-/** The agent is the client: somebody who speaks HTTP/1.1, an app of HTTP/2. */
+/** The agent as HTTP/2 client, between an HTTP/1.1 client and an HTTP/2 app. */
 export class ClientHop extends Hop {
   readonly apps: Http2End[] = [];
   client: TextEnd;
@@ -193,7 +199,7 @@ export class ClientHop extends Hop {
     return end;
   }
 
-  /** Somebody asks; the app has it on that stream of its nth connection. */
+  /** Sends a request, and discards the frames that the app received on its nth connection. */
   request(text = GET, nth = 0): this {
     this.client.send(text);
     this.pass();
@@ -207,13 +213,15 @@ export class ClientHop extends Hop {
     );
   }
 
-  /** What came of the request is no answer of the app's: one of the agent's, or a cut. */
+  /**
+   * Asserts that the client got no response from the app: either a local 502 or 503, or a reset.
+   */
   expectNoAppResponse(): void {
     for (const status of this.statuses) expect([502, 503]).toContain(status);
     if (this.statuses.length === 0) expect(this.client.closed?.is).toBe("failed");
   }
 
-  /** The next client is served, on the connection that the app has as its nth. */
+  /** Asserts that a new client is served on the app's nth connection, on stream `id`. */
   expectServing(nth: number, id: number): void {
     this.client = this.dial();
     this.request(GET, nth);

@@ -1,5 +1,5 @@
-// Every kind of exchange with HTTP/2 on one side, small enough that each of its steps can be made to fail: of exchange-scenarios.ts the
-// counterpart for connections that carry streams.
+// Scenarios for every kind of exchange with HTTP/2 on one side. Each is small enough to inject a
+// fault at every step. The HTTP/2 counterpart of exchange-scenarios.ts.
 import { createHash } from "node:crypto";
 import { CODE, FLAG, FRAME, SETTING } from "../../../agent/protocol/http2/frames/frame.ts";
 import { type Fields, GET_FIELDS, Http2End, POST_FIELDS } from "./http2-end.ts";
@@ -13,17 +13,17 @@ export type AnyHop = ServerHop | ClientHop;
 export interface Scenario<H extends AnyHop> {
   readonly steps: readonly ((hop: H) => void)[];
   readonly options?: HopOptions;
-  /** What an app of HTTP/2 says to the nth request that is whole. */
+  /** How an HTTP/2 app responds to the nth complete request. */
   readonly respond?: (app: Http2End, id: number, nth: number) => void;
-  /** What the client has when nothing fails; default: the answer to stream 1 or 3. */
+  /** Text that the client receives if no fault occurs. Default: the response on stream 1 or 3. */
   readonly ends?: string;
-  /** The app takes WebSockets. */
+  /** The app accepts WebSockets (extended CONNECT). */
   readonly offersTunnels?: true;
-  /** Its client is cut, and what had not left by then is lost with it. */
+  /** The client's connection is reset, and bytes not yet sent to it are lost. */
   readonly isCut?: true;
 }
 
-/** An app that answers as it is told. */
+/** An HTTP/2 app that calls `respond` for each complete request. */
 export class App extends Http2End {
   readonly #respond: (app: Http2End, id: number) => void;
   #read = 0;
@@ -148,14 +148,14 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
     ends: `${LONG.repeat(4)} END`,
     steps: [
       ({ client }) => {
-        client.isPolite = false; // no more credit, which would wake who waits
+        client.isPolite = false; // Sends no more credit, because that would wake the blocked writer.
         client.setting(SETTING.initialWindowSize, 1_000_000);
         client.word(FRAME.windowUpdate, 0, 1_000_000);
         client.headers(1, GET_FIELDS);
       },
     ],
     options: {
-      windowBytes: 1_000_000, // so that a flush leaves nothing, and no event follows
+      windowBytes: 1_000_000, // Large enough that a flush leaves nothing, so no writable event follows.
       response: `HTTP/1.1 200 OK\r\ncontent-length: ${4 * LONG.length}\r\n\r\n${LONG.repeat(4)}`,
     },
   },
@@ -201,7 +201,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
   },
 };
 
-/** As it stands in JSON. */
+/** The end of a served response, escaped as in JSON. */
 const SERVED = "ok\\r\\n0\\r\\n";
 
 export const OF_APPS: Readonly<Record<string, Scenario<ClientHop>>> = {

@@ -1,5 +1,6 @@
-// What a proxy may make of a request or response, told a second time from RFC 9110 and 9112 with strings: which messages lie in a stream,
-// and what of each goes on to the next hop. Shares nothing with the codec. Only for tests.
+// A string-based reference model of a proxy, from RFC 9110 and RFC 9112, for differential tests. It
+// splits a stream into messages and decides which parts reach the next hop. It shares no code with
+// the codec.
 import { dechunkNaively, type NaiveMessage, readNaively, valuesOf } from "./naive-http1.ts";
 
 type Fields = readonly (readonly [name: string, value: string])[];
@@ -7,16 +8,22 @@ type Fields = readonly (readonly [name: string, value: string])[];
 export interface NaiveParsed {
   readonly line: NaiveMessage["line"];
   readonly fields: Fields;
-  /** The body as it lies in the stream, chunk framing and all. */
+  /** The body as it appears in the stream, including chunk framing. */
   readonly body: string;
-  /** What the body carries. */
+  /** The body without framing. */
   readonly content: string;
-  /** False: the stream ends, or turns invalid, before the message does; body is what is there. */
+  /**
+   * False if the stream ends or becomes invalid before the message ends. `body` then holds the
+   * remaining bytes.
+   */
   readonly isWhole: boolean;
   readonly rest: string;
 }
 
-/** Takes the first message off; undefined: there is no whole, valid head. `asked`: of a response, the request's method. */
+/**
+ * Parses the first message. Returns undefined if there is no complete, valid head. For a response,
+ * pass the request's method.
+ */
 export function takeMessage(
   text: string,
   kind: "request" | "response",
@@ -53,7 +60,7 @@ function bodyOf(read: NaiveMessage, isRequest: boolean): Body {
   return { body, content: body, isWhole: length <= rest.length };
 }
 
-/** Of chunks that end, or turn invalid, too early. */
+/** The content of a chunked body that ends early or becomes invalid. */
 function contentSoFar(text: string): string {
   let content = "";
   let left = text;
@@ -71,14 +78,14 @@ function contentSoFar(text: string): string {
 const listOf = (values: readonly string[]): string[] =>
   values.flatMap((value) => value.toLowerCase().split(",")).map((one) => one.trim());
 
-/** Fields of a message that are not for its hop alone (RFC 9110 7.6.1), Upgrade and TE aside. */
+/** The end-to-end fields of a message (RFC 9110 7.6.1). Upgrade and TE are always omitted. */
 export function endToEnd(fields: Fields): string[] {
   const named = listOf(fields.filter(([name]) => name === "connection").map(([, value]) => value));
   const gone = new Set([...named, "connection", "keep-alive", "proxy-connection", "te", "upgrade"]);
   return fields.filter(([name]) => !gone.has(name)).map(([name, value]) => `${name}=${value}`);
 }
 
-/** Does the request ask for a tunnel that it may have. */
+/** Whether the request is an upgrade that the proxy permits. */
 export function requestsTunnel({ line, fields }: NaiveParsed): boolean {
   const of = (name: string): string[] =>
     listOf(fields.filter(([n]) => n === name).map(([, v]) => v));
@@ -89,7 +96,7 @@ export function requestsTunnel({ line, fields }: NaiveParsed): boolean {
   );
 }
 
-/** Istio's pathNormalization BASE, and origin-form of absolute-form. */
+/** Applies Istio's pathNormalization BASE, and converts absolute-form to origin-form. */
 export function normalizedTarget(method: string, target: string): string {
   const authority = /^http:\/\/[^/\\?]*/i.exec(target)?.[0];
   let rest = authority === undefined ? target : target.slice(authority.length);

@@ -1,5 +1,5 @@
-// A second reader of HTTP/1.1, written from RFC 9112 with strings and regular expressions, as unlike the codec as can be: what the codec
-// forwards must mean the same to it. Only for tests.
+// An independent HTTP/1.1 parser for differential tests, written from RFC 9112 with strings and
+// regular expressions. Every message that the codec forwards must mean the same to this parser.
 
 export interface NaiveMessage {
   /** The three parts of the start line. */
@@ -19,7 +19,7 @@ export const latin1 = (bytes: Uint8Array): string => Buffer.from(bytes).toString
 export const bytesOfLatin1 = (text: string): Uint8Array =>
   new Uint8Array(Buffer.from(text, "latin1"));
 
-/** Undefined for whatever is not a whole, valid head. */
+/** Returns undefined unless the text begins with a complete, valid head. */
 export function readNaively(text: string, kind: "request" | "response"): NaiveMessage | undefined {
   const end = text.indexOf("\r\n\r\n");
   if (end < 0) return undefined;
@@ -42,7 +42,10 @@ export function readNaively(text: string, kind: "request" | "response"): NaiveMe
 export const valuesOf = (message: NaiveMessage, name: string): string[] =>
   message.fields.filter(([n]) => n === name).map(([, value]) => value);
 
-/** Splits a chunked body off: content, trailers, what follows. Undefined: invalid or cut short. */
+/**
+ * Parses a chunked body into content, trailers and the remaining text. Returns undefined if it is
+ * invalid or truncated.
+ */
 export function dechunkNaively(
   text: string,
 ): { content: string; trailers: string[]; rest: string } | undefined {

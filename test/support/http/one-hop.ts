@@ -1,5 +1,5 @@
-// One agent between a client and an app, both of them the test's: what the client sends byte for byte, what the app sees, what it
-// answers and what the client gets. The data plane is the real one; the network below it is in memory.
+// One agent between a test client and a test app, with byte-exact control of both ends. The data
+// plane is real, and the network is in memory.
 import { expect } from "bun:test";
 import type { DataPlaneConfig } from "../../../agent/proxy/connection/config.ts";
 import { TextEnd } from "../base/text-stream.ts";
@@ -17,8 +17,10 @@ import { bytesOfLatin1 } from "./naive-http1.ts";
 
 const APP = { address: "10.0.0.2", port: 8080 };
 
-/** Which of the agent's roles stands between: a local client's way out, a stranger's way in to a local app, or a gateway. `mesh`: the first two,
- *  of an agent each. */
+/**
+ * The agent's role: outbound proxy of a local client, inbound proxy of a local app, or gateway.
+ * `mesh` chains an outbound and an inbound agent.
+ */
 export type Way = "outbound" | "inbound" | "gateway" | "mesh";
 export const WAYS = ["outbound", "inbound", "gateway"] as const satisfies readonly Way[];
 
@@ -32,19 +34,19 @@ export interface HopOptions {
   readonly seed?: number;
   readonly config?: Partial<DataPlaneConfig>;
   readonly accessLog?: FixtureOptions["accessLog"];
-  /** Between two agents. Default: a connection for each stream. */
+  /** The transport between two agents. Default: a connection for each stream. */
   readonly wire?: Wire;
-  /** What the ports of two agents are declared as. Default http. */
+  /** The declared protocol of the ports, with two agents. Default http. */
   readonly protocol?: "http" | "tcp";
 }
 
 export type Wire = "own connection" | "shared connection" | "HBONE";
 
-/** Called whenever the app gets something. */
+/** Called whenever the app receives bytes. Returns the text to send, if any. */
 export type Responder = (end: TextEnd, nth: number) => string | undefined;
 
 const SILENT: Responder = () => undefined;
-/** Answers each request without a body by `text`. */
+/** Responds to each request with `text`. Requests must have no body. */
 export const respondEach = (text: string): Responder => {
   return (end) => {
     const heads = end.text.split("\r\n\r\n").length - 1;
@@ -59,7 +61,7 @@ export const OK = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 
 export class Hop {
   readonly mesh: MeshFixture;
-  /** Every connection that the app was opened, in order. */
+  /** Every connection that the app accepted, in order. */
   readonly apps: TextEnd[] = [];
   readonly client: TextEnd;
   readonly #options: HopOptions;
@@ -100,7 +102,7 @@ export class Hop {
     this.mesh.swapServer({ workloads: [serverWorkload({ ports: inbound })] });
   }
 
-  /** One more client. */
+  /** Connects one more client. */
   dial(address = "10.0.0.7"): TextEnd {
     const end = new TextEnd();
     const { client, server } = this.mesh;
@@ -112,13 +114,16 @@ export class Hop {
     );
   }
 
-  /** Latin-1 text as bytes, travelling as the options say, and then time to be carried. */
+  /**
+   * Sends Latin-1 text from a client, split as the options specify, and advances time until it is
+   * delivered.
+   */
   send(text: string, client = this.client): this {
     this.#write(client, text);
     return this.pass(this.#timeFor(text));
   }
 
-  /** The app's word, out of turn. */
+  /** Sends text from the app's nth connection, independently of any request. */
   respond(text: string, nth = 0): this {
     const end = this.apps[nth];
     if (end === undefined) throw new Error(`the app has no connection ${nth}`);
@@ -144,12 +149,12 @@ export class Hop {
     return this;
   }
 
-  /** All that reached the app, over whatever connection. */
+  /** All text that reached the app, over all connections. */
   get seen(): string {
     return this.apps.map((end) => end.text).join("");
   }
 
-  /** Status codes of the answers the client has; 1xx too. */
+  /** Status codes of the responses that the client received, including 1xx. */
   get statuses(): number[] {
     return Array.from(this.client.text.matchAll(/HTTP\/1\.1 ([0-9]{3}) /g), ([, code]) =>
       Number(code),
@@ -165,7 +170,7 @@ export class Hop {
     return this.client.closed?.is === "failed";
   }
 
-  /** Nothing is left open, counted, or lent. */
+  /** Drains both agents, and asserts that no connection is open and the counters are zero. */
   expectNothingLeft(): void {
     this.client.stream?.reset();
     const { client, server } = this.mesh;
@@ -180,10 +185,13 @@ export class Hop {
   }
 }
 
-/** A request that must never be read out of another's bytes. */
+/** A request that must never be parsed out of another request's bytes. */
 export const SMUGGLED = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
 
-/** Sent by both ways and however it travels, this is answered `status` and closed, and the app has seen nothing of it. */
+/**
+ * Asserts that the request is rejected with `status` and a close, and never reaches the app, in
+ * every role and at every split.
+ */
 export function expectRefused(text: string, status: number): void {
   for (const way of WAYS) {
     for (const travel of TRAVELS) {
@@ -197,7 +205,10 @@ export function expectRefused(text: string, status: number): void {
   }
 }
 
-/** An app that answers so is not believed: 502, nothing of it passes, its connection is closed and serves nobody else. */
+/**
+ * Asserts that this app response is rejected. The client gets 502, and the app's connection is
+ * closed and not reused.
+ */
 export function expectDistrusted(
   response: string,
   request = "GET / HTTP/1.1\r\nhost: a\r\n\r\n",
@@ -220,7 +231,10 @@ export function expectDistrusted(
   }
 }
 
-/** It reaches the app and is answered, however it travels. Returns what the app saw. */
+/**
+ * Asserts that the request reaches the app and gets a response, at every split. Returns the text
+ * that the app received.
+ */
 export function expectPassed(text: string, options: HopOptions = {}): string {
   let seen = "";
   for (const travel of TRAVELS) {

@@ -1,4 +1,5 @@
-// One end of an HTTP/2 connection of ours without a network, whose lanes only note what they are shown.
+// One end of our HTTP/2 connection without a network. Its virtual connections only record the bytes
+// delivered to them.
 import { readLatin1 } from "../../../agent/base/bytes.ts";
 import type { Stream, StreamHandler } from "../../../agent/base/net/net.ts";
 import { FLAG, FRAME, PREFACE } from "../../../agent/protocol/http2/frames/frame.ts";
@@ -10,13 +11,13 @@ export const HEADERS_MAX = 20;
 
 export const IGNORE = { onOpen() {}, onData() {}, onWritable() {}, onEnd() {}, onClose() {} };
 
-/** A connection whose lanes only note what they are shown. */
+/** An HTTP/2 connection whose virtual connections only record the bytes delivered to them. */
 export abstract class VirtualConnectionEnd {
-  /** What was shown since, and what was counted. */
+  /** The delivered bytes as text, and the counted rejection reasons. */
   delivered: string[] = [];
   isOver = false;
   readonly #tasks: (() => void)[] = [];
-  /** What was written to the connection's stream since. */
+  /** Bytes written to the connection's stream. */
   written: number[] = [];
   protected readonly stream: Stream = {
     handler: IGNORE,
@@ -47,12 +48,15 @@ export abstract class VirtualConnectionEnd {
     count: (reason) => void this.delivered.push(reason),
   });
 
-  /** Of a lane, which is of no use any more once it was shown something. */
+  /**
+   * The handler of each virtual connection. It records the first delivery and then resets the
+   * connection.
+   */
   protected readonly recorder: StreamHandler = {
     ...IGNORE,
     onData: (connection: Stream, bytes: Uint8Array, start: number, end: number): void => {
       this.delivered.push(readLatin1(bytes, start, end));
-      this.deps.stage.bytes.fill(0xdb); // whoever is shown a head edits it in place
+      this.deps.stage.bytes.fill(0xdb); // Simulates a handler that edits the delivered head in place.
       connection.reset();
     },
   };

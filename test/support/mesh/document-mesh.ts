@@ -1,5 +1,6 @@
-// From the text of resources to what a client receives: the documents are compiled as agents compile them, and run by the two hosts of
-// mesh-fixture.ts. Workload `client` calls from 10.0.0.1, `server` answers on 10.0.0.2. Outside services are whatever the test listens as.
+// Compiles YAML resources as agents do, and runs them on the two hosts of mesh-fixture.ts. Workload
+// `client` is on 10.0.0.1 and `server` on 10.0.0.2. The test's own listeners act as external
+// services.
 
 import type { RolloutStatus } from "../../../agent/api/ironmesh/rollout-status.ts";
 import { readResources } from "../../../agent/api/read-yaml.ts";
@@ -34,10 +35,13 @@ spec:
       ports: [{ port: 80, targetPort: 8080, protocol: HTTP }, { port: 7070, protocol: TCP }]
 `;
 
-/** The snapshots that the agents of both hosts make of these documents, the two Workloads among them. `status`: of their Rollouts, as the server would have it. */
+/**
+ * Compiles both hosts' snapshots from these documents and the two Workloads. `status` is the
+ * Rollouts' status, which the server would normally set.
+ */
 export function compileDocuments(
   text: string,
-  /** As an agent keeps its numbers from one version to the next. */
+  /** Reuse one allocator to keep slot numbers stable between versions, as an agent does. */
   slots = new SlotAllocator(16, 500),
   callerLabels = "app: client",
   status?: RolloutStatus,
@@ -97,7 +101,7 @@ export class DocumentMesh extends MeshFixture {
     this.apply(text);
   }
 
-  /** In place of the documents before. */
+  /** Replaces the previous documents. */
   apply(text: string): void {
     const { client, server, problems } = compileDocuments(
       text,
@@ -110,7 +114,9 @@ export class DocumentMesh extends MeshFixture {
     this.swapServer(server);
   }
 
-  /** A program of workload `client` dials a service, by its virtual address, or another address. */
+  /**
+   * Connects a program of workload `client` to a service's virtual address, or to another address.
+   */
   dial(host: string, port: number): TextEnd {
     const end = new TextEnd();
     return end.attach(this.open(host, port, end));

@@ -1,4 +1,5 @@
-// Requests that an outside authority decides about: a local app, its agent, and an authority that is the test's.
+// A fixture for external authorization (ext_authz): a local app, its agent, and a provider that the
+// test controls.
 
 import type {
   Authorization,
@@ -37,11 +38,11 @@ export const httpProvider = (
 
 export interface ExtAuthzFixture {
   readonly hop: Hop;
-  /** What the authority was sent, a text for each connection. */
+  /** The provider's end of each connection, with the check requests that it received. */
   readonly checks: TextEnd[];
 }
 
-/** A local app whose callers an authority on 10.0.0.9 decides about. */
+/** Starts a local app whose requests are authorized by an ext_authz provider on 10.0.0.9. */
 export function withExtAuthz(
   checkResponse: string | undefined | ((check: TextEnd) => void),
   provider: ExtAuthzProvider = httpProvider(),
@@ -92,7 +93,7 @@ export function withExtAuthz(
   return { hop, checks };
 }
 
-/** On whatever connection. */
+/** All text that the provider received, over all connections. */
 export const checkText = (checks: readonly TextEnd[]): string =>
   checks.map(({ text }) => text).join("");
 export const allows = (fields = "") => `HTTP/1.1 200 OK\r\n${fields}content-length: 0\r\n\r\n`;

@@ -1,4 +1,5 @@
-// Servers outside of the mesh as service `out.example`, under a trafficPolicy, and what a client of them gets.
+// External servers as service `out.example` under a trafficPolicy, with a client to observe the
+// responses.
 
 import { TextEnd } from "../base/text-stream.ts";
 import { OK, respondEach } from "../http/one-hop.ts";
@@ -7,10 +8,10 @@ import { DocumentMesh } from "./document-mesh.ts";
 export const FAIL = "HTTP/1.1 503 Down\r\ncontent-length: 0\r\n\r\n";
 const ADDRESSES = ["192.0.2.1", "192.0.2.2"];
 
-/** A mesh with `count` such servers. `policy`: YAML on one line. */
+/** A mesh with `count` external servers. `policy` is a trafficPolicy as YAML on one line. */
 export class ExternalApp {
   readonly mesh: DocumentMesh;
-  /** Connections that each server got, by its number from 0 on. */
+  /** The connections that each server accepted, by server index. */
   readonly connections: TextEnd[][] = [];
   readonly #responses: (string | undefined)[] = [];
 
@@ -32,7 +33,10 @@ spec: { host: out.example, trafficPolicy: ${policy} }
 ${more}`);
   }
 
-  /** Has a server answer each request by `text` from now on; undefined: never. */
+  /**
+   * Makes a server respond to each request with `text` from now on. With undefined it never
+   * responds.
+   */
   serve(server: number, text: string | undefined): this {
     this.#responses[server] = text;
     if (this.connections[server] !== undefined) return this;
@@ -50,7 +54,7 @@ ${more}`);
     return this;
   }
 
-  /** Its packets are lost. */
+  /** Drops all connection attempts to the server silently. */
   vanish(server: number): this {
     this.mesh.fabric.silent.add(`${ADDRESSES[server]}:80`);
     return this;
@@ -61,14 +65,14 @@ ${more}`);
     return ends.reduce((sum, { text }) => sum + text.split(" HTTP/1.1\r\n").length - 1, 0);
   }
 
-  /** A client with one request under way. */
+  /** Sends one request, and returns its client. */
   request(path = "/", fields = ""): TextEnd {
     const client = this.mesh.dial("out.example", 80);
     client.send(`GET ${path} HTTP/1.1\r\nhost: out.example\r\n${fields}\r\n`);
     return client;
   }
 
-  /** The status that a client has after so many milliseconds; undefined: none yet. */
+  /** Sends a request, and returns its status after `ms`. Undefined if no response has arrived. */
   statusAfter(ms: number, path = "/"): string | undefined {
     const client = this.request(path);
     this.mesh.clock.pass(ms);

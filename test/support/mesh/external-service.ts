@@ -1,4 +1,4 @@
-// A service outside the mesh, `out.example`, and the policy by which it is called: HTTP at port 80, TCP at port 5000.
+// An external service `out.example` and its trafficPolicy: HTTP on port 80, TCP on port 5000.
 import { expect } from "bun:test";
 import { TextEnd } from "../base/text-stream.ts";
 import { OK, respondEach } from "../http/one-hop.ts";
@@ -31,7 +31,7 @@ metadata: { name: out }
 spec: { host: out.example, trafficPolicy: ${policy} }
 `;
 
-/** The outside server; one end for each connection that reaches it. */
+/** Starts the external server. Returns its end of each accepted connection. */
 export function serve(
   mesh: DocumentMesh,
   port: number,
@@ -50,7 +50,7 @@ export function serve(
   return ends;
 }
 
-/** Whether a TCP connection that sends a byte every `everyMs` is there after three seconds. */
+/** Whether a TCP connection that sends a byte every `everyMs` is still open after three seconds. */
 export function lifeOf(mesh: DocumentMesh, everyMs: number): "open" | "cut" {
   serve(mesh, 5000, () => undefined);
   const client = mesh.dial("out.example", 5000);
@@ -61,7 +61,7 @@ export function lifeOf(mesh: DocumentMesh, everyMs: number): "open" | "cut" {
   return client.closed === undefined ? "open" : "cut";
 }
 
-/** Connections that a server sees for five requests, 400 ms apart. */
+/** The number of connections that the server accepts for five requests, `everyMs` apart. */
 export function connectionsFor(mesh: DocumentMesh, everyMs = 400): number {
   const seen = serve(mesh, 80);
   const client = mesh.dial("out.example", 80);

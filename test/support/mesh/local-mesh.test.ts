@@ -1,3 +1,4 @@
+// Tests `npm run local`.
 import { expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -6,7 +7,7 @@ import { freePort } from "../base/free-port.ts";
 
 const ROOT = new URL("../../../", import.meta.url).pathname;
 
-test("`npm run local` serves its example by mTLS, and by another policy once the file is saved", async () => {
+test("`npm run local` serves its example over mTLS, and applies a new policy when the file is saved", async () => {
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-local-"));
   const file = join(directory, "mesh.yaml");
   const example = readFileSync(`${ROOT}docs/examples/local.yaml`, "utf8");

@@ -1,6 +1,7 @@
-// `npm run local [FILE]`: the agent's data path on loopback, without root, redirect or config server. All workloads of FILE run on
-// this machine. Each caller has a port for each service that it can call; from there on a request takes the way it takes on a host:
-// route, balance, mTLS, authorize, app. Saving FILE replaces the configuration.
+// `npm run local [FILE]`: runs the agent's data path on loopback, without root, redirect or config
+// server. All workloads of FILE run on this machine. Each client workload gets a port for each
+// service. From there a request takes the same path as on a host: route, balance, mTLS, authorize,
+// app. Saving FILE reloads the configuration.
 import { watchFile } from "node:fs";
 import { createServer } from "node:http";
 import { readResources } from "../../../agent/api/read-yaml.ts";
@@ -23,14 +24,14 @@ const printProblems = (problems: readonly Problem[]): void => {
     console.error(`${severity}: ${[document, path, reason].filter(Boolean).join(" ")}`);
 };
 
-/** Whatever hosts the file names, its workloads run here. */
+/** Moves a Workload to this machine, ignoring the hosts that the file names. */
 function moveHere(document: ResourceDocument): ResourceDocument {
   if (document.kind !== "Workload") return document;
   const { hostSelector: _, ...spec } = readWorkload(document);
   return { ...document, spec: { ...spec, hosts: [HOST] } };
 }
 
-/** Undefined: the file has errors, which were told. */
+/** Compiles the file and prints its problems. Returns undefined if it has errors. */
 async function load(file: string, meshPort: number): Promise<Snapshot | undefined> {
   const read = readResources(await Bun.file(file).text(), file);
   const resources = read.resources.map(moveHere);
@@ -61,7 +62,7 @@ async function load(file: string, meshPort: number): Promise<Snapshot | undefine
   return { ...snapshot, endpoints };
 }
 
-/** Where no program listens yet, one that shows what reached it. */
+/** Starts an echo app on each workload port where no program listens yet. */
 function startApps({ workloads }: Snapshot): void {
   for (const { name, ports } of workloads)
     for (const { appPort, appAddress, protocol } of ports) {
@@ -77,7 +78,7 @@ function startApps({ workloads }: Snapshot): void {
     }
 }
 
-/** One identity for each workload, of an authority that ends with this process. */
+/** Issues an identity for each workload, from a CA that exists only in this process. */
 async function makeKeys({ workloads }: Snapshot) {
   const ca = await testCa();
   const identities = await Promise.all(

@@ -1,5 +1,6 @@
-// Two hosts of a small mesh in memory, each with a data plane of its own: `client` on 10.0.0.1 calls `server` on 10.0.0.2, whose app
-// listens on 8080, by the virtual IP 240.240.0.1:80. What a test needs otherwise it changes in the snapshots.
+// A small in-memory mesh of two hosts, each with its own data plane. `client` on 10.0.0.1 connects
+// through the virtual IP 240.240.0.1:80 to `server` on 10.0.0.2, whose app listens on 8080. Tests
+// change the snapshots for anything else.
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import { type LogFields, SILENT_LOG } from "../../../agent/base/log.ts";
 import type {
@@ -166,7 +167,7 @@ export const serverWorkload = (changes: Partial<LocalWorkload> = {}): LocalWorkl
     ...changes,
   });
 
-/** As serverWorkload, its port changed. */
+/** Like serverWorkload, with changes to its port. */
 export const serverWith = (
   port: Partial<InboundPort>,
   changes: Partial<LocalWorkload> = {},
@@ -199,20 +200,25 @@ export interface FixtureOptions {
   readonly accessLog?: AccessLogMode;
   /** Addresses of the server's host that no snapshot names. Default: none. */
   readonly localAddresses?: readonly string[];
-  /** Shared with other data planes: threads of one agent. */
+  /** Shared with other data planes, to simulate the threads of one agent. */
   readonly slots?: SharedSlots;
-  /** Asks those other threads to drop silent connections. */
+  /** Called to make those other threads drop idle connections. */
   readonly shedElsewhere?: () => void;
   readonly buckets?: KeyedBuckets;
-  /** Whose a local program's connection is. Default: the kernel does not know. */
+  /** The uid that owns a local program's connection. Default: unknown. */
   readonly userOf?: (from: OriginalDestination) => number | undefined;
-  /** Hosts whose agents know the wire of before alone. Default: none. */
+  /** Hosts whose agents support only the old, unframed wire protocol. Default: none. */
   readonly oldWire?: readonly string[];
-  /** Streams of HTTP between agents share connections, as the agent's do. Default: each has its own. */
+  /**
+   * Multiplexes HTTP streams between agents over shared connections, as the real agent does.
+   * Default: a connection for each.
+   */
   readonly sharesConnections?: boolean;
-  /** Hosts whose agents know frames, but no links. Default: none. */
+  /** Hosts whose agents support framing, but no resumable streams. Default: none. */
   readonly noLinks?: readonly string[];
-  /** The process that the data plane is a thread of. Default: one whose relays cannot move. */
+  /**
+   * The process in which the data plane is a thread. Default: a process whose relays cannot move.
+   */
   readonly process?: Omit<RelayMoverDeps, "links"> & {
     /** The host's network as this process sees it. */
     readonly network: Network;
@@ -269,7 +275,7 @@ export class Host {
   readonly slots: SharedSlots;
   readonly decisions: DenialLog;
   readonly recorder: FlightRecorder;
-  /** As the agent's log tells them. */
+  /** The log fields of each denial. */
   readonly refusals: LogFields[] = [];
   readonly log: Record<string, unknown>[] = [];
   readonly warnings: LogFields[] = [];
@@ -277,22 +283,22 @@ export class Host {
     ...SILENT_LOG,
     warn: (text: string, fields?: LogFields) => void this.warnings.push({ text, ...fields }),
   };
-  /** What the loop would be told. */
+  /** Stands in for the event loop's message counter. */
   readonly arrivals = { messages: 0 };
-  /** Host names that connections were for, as the data plane asks for them. */
+  /** Host names that the data plane marked as used by a connection. */
   readonly usedNames: string[] = [];
-  /** URLs whose keys some token needs. */
+  /** JWKS URLs that the data plane requested for a token. */
   readonly wantedKeys: string[] = [];
   readonly announced: SeriesAnnouncement[] = [];
   readonly #metrics: SeriesTable;
   readonly #accessLog: AccessLog;
   readonly #verifications: Promise<boolean>[] = [];
-  /** Undefined: of before. */
+  /** Undefined: the host uses the old wire protocol. */
   readonly opaque: OpaqueStreams | undefined;
-  /** Undefined: each stream of HTTP has a connection of its own. */
+  /** Undefined: each HTTP stream has its own connection. */
   readonly streams: MuxPool | undefined;
   readonly tunnels: HboneDialer;
-  /** Undefined: it knows no links. */
+  /** Undefined: the host does not support resumable streams. */
   readonly mover: RelayMover | undefined;
 
   constructor(fabric: MemoryFabric, address: string, options: FixtureOptions, bugs: unknown[]) {
@@ -393,11 +399,11 @@ export class Host {
   async tokensVerified(): Promise<void> {
     do {
       await Promise.all(this.#verifications.splice(0));
-      await new Promise((resolve) => setImmediate(resolve)); // a verdict may start the next verification
+      await new Promise((resolve) => setImmediate(resolve)); // A verdict may start the next verification.
     } while (this.#verifications.length > 0);
   }
 
-  /** What its mesh listener offers. */
+  /** The ALPN protocols that its mesh listener offers. */
   get alpns(): readonly string[] {
     if (this.opaque === undefined) return [ALPN_HTTP, ALPN_OPAQUE];
     const linked = this.mover === undefined ? [] : Object.values(LINKED);
@@ -421,7 +427,10 @@ export class Host {
     else if (this.opaque?.accept(stream, take) !== true) take(stream);
   }
 
-  /** As the mesh listener of the agent does: who answers for the server name is asked from its own snapshot. */
+  /**
+   * Listens as the agent's mesh listener does: looks up the identity for a server name in its own
+   * snapshot.
+   */
   listenMesh(): void {
     this.network.listenMesh(15008, {
       alpns: this.alpns,
@@ -435,14 +444,17 @@ export class Host {
     });
   }
 
-  /** A local process dials; its end of the connection is returned. */
+  /** Opens an outbound connection from a local process. Returns the process's end. */
   dialOut(to: OriginalDestination, handler: StreamHandler, workload: number | "none" = 0): Stream {
     const [agentEnd, clientEnd] = this.network.accept(handler, { address: "127.0.0.1" });
     this.plane.acceptOutbound(agentEnd, to, workload === "none" ? undefined : workload);
     return clientEnd;
   }
 
-  /** Somebody from elsewhere arrives, in the clear or over the mesh. */
+  /**
+   * Opens an inbound connection from another host, in plaintext or over the mesh. Returns the
+   * client's end.
+   */
   arrive(
     handler: StreamHandler,
     from: { address: string; mesh?: MeshPeer; to?: OriginalDestination },

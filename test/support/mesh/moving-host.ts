@@ -1,5 +1,6 @@
-// A host of the memory network whose agent is upgraded, restarted and killed. Each process has two data threads and the real
-// ParkedRelays. The mailbox, the service manager's store and the listeners' queue are arrays.
+// A host on the in-memory network whose agent can be upgraded, restarted and killed. Each process
+// has two data threads and the real ParkedRelays. Arrays simulate the mailbox, the service
+// manager's fd store and the listeners' queue.
 
 import {
   IGNORE,
@@ -17,7 +18,7 @@ import { MemoryStream } from "../network/memory-stream.ts";
 import { KernelSocket, MovableSocket } from "../network/movable-socket.ts";
 import { type FixtureOptions, Host, SERVER_ID } from "./mesh-fixture.ts";
 
-/** Messages between threads and processes keep their order. */
+/** Every message between threads or processes takes this long, so messages keep their order. */
 const MESSAGE_MS = 1;
 
 class AgentProcess {
@@ -26,7 +27,7 @@ class AgentProcess {
   readonly #host: MovingHost;
   readonly #streams: Stream[] = [];
   #isDead = false;
-  /** On their way. */
+  /** Number of messages in flight. */
   messages = 0;
 
   constructor(host: MovingHost) {
@@ -120,7 +121,7 @@ class AgentProcess {
     return stream;
   }
 
-  /** The kernel closes its descriptors. */
+  /** Simulates the process's death: the kernel closes its descriptors. */
   die(): void {
     this.#isDead = true;
     for (const stream of this.#streams)
@@ -142,7 +143,7 @@ export class MovingHost {
   readonly sockets: KernelSocket[] = [];
   readonly store = new Set<readonly MovedRelay[]>();
   readonly lost: string[] = [];
-  /** All there ever were. */
+  /** Every process that this host has ever started. */
   readonly processes: AgentProcess[] = [];
   snapshot: Snapshot;
   isManaged = true;
@@ -163,7 +164,7 @@ export class MovingHost {
   get threads(): readonly Host[] {
     return this.processes.flatMap(({ threads }) => threads);
   }
-  /** It serves, and no old process has a connection. */
+  /** Whether an agent is serving, and no old process still has a connection. */
   get isSettled(): boolean {
     return (
       this.#current !== undefined &&
@@ -204,7 +205,10 @@ export class MovingHost {
     for (const { plane } of this.#current?.threads ?? []) plane.swap(snapshot);
   }
 
-  /** A program of this host dials `to`. With `from`, a client of that address without an agent does. */
+  /**
+   * Connects a program of this host to `to`. With `from`, the client is at that address and has no
+   * agent.
+   */
   connect(to: OriginalDestination, from?: string): TextEnd {
     const process = this.#serving;
     const end = new TextEnd();
@@ -258,7 +262,7 @@ export class MovingHost {
     old.post(() => {
       for (const { mover } of old.threads) mover?.moveOut(5_000);
     });
-    // As `drained` does, this comes behind the last message that parks a relay.
+    // As with `drained`, this runs after the last message that parks a relay.
     const poll = (): void => {
       if (old.isDrained) old.post(end);
       else this.fabric.clock.after(10, poll);
@@ -281,13 +285,14 @@ export class MovingHost {
     const kept = [...stored, ...[...this.store].flat()];
     this.store.clear();
     const held = new Set(kept.flatMap(socketsOf).map(({ fd }) => fd));
-    // A closed socket that still has an owner sends its last bytes: an agent waits for those (Loop.leftovers).
+    // A closed socket that still has an owner sends its last bytes, because an agent waits for
+    // those (Loop.leftovers).
     for (const { fd, stream, owner, resetsOnClose } of this.sockets)
       if (!held.has(fd) && !owner) stream[resetsOnClose ? "reset" : "close"]();
     this.fabric.clock.after(downMs, () => this.start(this.#recover(kept)));
   }
 
-  /** As Parcels.recover(). */
+  /** Mirrors FdPassing.recover(). */
   #recover(kept: readonly MovedRelay[]): MovedRelay[] {
     const seen = new Set<number | undefined>();
     return kept.flatMap((relay) => {

@@ -1,4 +1,4 @@
-// Two hosts of moving-host.ts, and connections of each kind between their programs.
+// Two hosts of moving-host.ts, with connections of each kind between their programs.
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import type { LocalWorkload } from "../../../agent/policy/local-workload.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
@@ -72,7 +72,10 @@ export class MovingMesh {
     return snapshot("10.0.0.2", serverWith({ protocol: this.#protocol }, changes));
   }
 
-  /** Returns when both programs have their connection. `early`: what the client does behind its request for a tunnel. */
+  /**
+   * Returns when both programs have their connection. `early` runs right after the client's upgrade
+   * request.
+   */
   connect(kind: Kind, early?: (client: TextEnd) => void): Pair {
     const client =
       kind === "outsider"
@@ -102,7 +105,10 @@ export class MovingMesh {
     if (bug !== undefined) throw bug;
   }
 
-  /** Relays, parked records, stored parcels and backlogs that the living processes still have. */
+  /**
+   * Relays, parked records, stored descriptors and backlog bytes that the live processes still
+   * hold.
+   */
   get leftovers(): number {
     return this.hosts.reduce((sum, { processes, store }) => {
       const { threads = [], parked } = processes.at(-1) ?? {};

@@ -24,14 +24,17 @@ import { snapshot } from "./mesh-fixture.ts";
 
 export interface RealPlane {
   readonly plane: DataPlane;
-  /** A port of loopback whose connections were going to `original`, from a local process of no workload or from elsewhere. */
+  /**
+   * Opens a loopback port whose connections have `original` as their original destination, outbound
+   * or inbound. Returns the port.
+   */
   listen(
     side: "outbound" | "inbound",
     original: OriginalDestination,
-    /** Whose process calls, as an index into the snapshot's workloads. Default: none of them. */
+    /** The client's workload, as an index into the snapshot's workloads. Default: no workload. */
     workload?: number,
   ): number;
-  /** A port of loopback for mTLS of other hosts, and of this one. */
+  /** Opens a loopback port for mesh mTLS, from other hosts and this one. Returns the port. */
   listenMesh(keys: MeshKeys): number;
 }
 

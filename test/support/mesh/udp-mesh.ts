@@ -1,4 +1,5 @@
-// Client and server of the fixture with their planes of datagrams, on one cable of memory, and an app that answers.
+// The client and server of MeshFixture with UDP data planes on one in-memory link, and an app that
+// replies.
 import { expect } from "bun:test";
 import type { InboundPort, LocalWorkload } from "../../../agent/policy/local-workload.ts";
 import { UDP_BOUNDS, type UdpBounds } from "../../../agent/proxy/udp/udp-context.ts";
@@ -22,15 +23,15 @@ const APP = "10.0.0.2:8080";
 const PLAIN_CLIENT = "10.0.0.9";
 export const DENIED = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
 
-/** Client and server of the fixture, called by datagrams. */
+/** MeshFixture with a UDP service. */
 export class UdpMesh extends MeshFixture {
   readonly cable = new MemoryCable(this.clock);
   readonly atClient = new MemoryDatagrams(this.cable, "10.0.0.1");
   readonly caller: UdpPlane;
   called: UdpPlane;
-  /** What the app got, as `PORT TEXT`. It answers each with `re TEXT`. */
+  /** Datagrams that the app received, as `PORT TEXT`. It replies to each with `re TEXT`. */
   readonly atApp: string[] = [];
-  /** Whom the app saw, as `ADDRESS:PORT`. */
+  /** Source addresses that the app saw, as `ADDRESS:PORT`. */
   readonly callers = new Set<string>();
   sessions = 0;
 
@@ -66,7 +67,7 @@ export class UdpMesh extends MeshFixture {
     return new UdpPlane({ meshPort: 15_008, bounds: this.#bounds }, host.plane, datagrams);
   }
 
-  /** The app takes datagrams, under this policy. */
+  /** Declares the app's port as UDP, under this policy. */
   declare(
     authorization: LocalWorkload["authorization"] = { deny: [], allow: [] },
     rateLimits?: LocalWorkload["rateLimits"],
@@ -92,7 +93,7 @@ export class UdpMesh extends MeshFixture {
     this.caller.takeOutbound(captured(from, TO, text), LISTENER, 0);
   }
 
-  /** From a host without an agent. */
+  /** Sends a datagram from a host without an agent. */
   sendPlain(text: string, fromPort = 5_000): void {
     const from = { address: PLAIN_CLIENT, port: fromPort };
     this.called.takePlain(captured(from, { address: "10.0.0.2", port: 8_080 }, text));

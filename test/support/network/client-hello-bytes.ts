@@ -1,4 +1,4 @@
-// ClientHellos written byte by byte (RFC 8446 4.1.2, RFC 6066 3), sound and unsound ones.
+// Builds valid and invalid TLS ClientHellos byte by byte (RFC 8446 4.1.2, RFC 6066 3).
 
 export const u16 = (n: number): number[] => [n >>> 8, n & 255];
 export const u24 = (n: number): number[] => [n >>> 16, (n >>> 8) & 255, n & 255];
@@ -45,6 +45,6 @@ export const record = (content: number[]): number[] => [
   ...content,
 ];
 
-/** A whole one, as a client sends it that wants that server. */
+/** A complete ClientHello record, with `name` as SNI if given. */
 export const helloFor = (name?: string): number[] =>
   record(message({ extensions: name === undefined ? [] : sni(nameEntry(name)) }));

@@ -1,4 +1,4 @@
-// Questions and answers as any client and any resolver write them.
+// Builds ordinary DNS queries and responses.
 import { decode, encode, type Packet } from "dns-packet";
 
 export const dnsQuery = (

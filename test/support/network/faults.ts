@@ -1,5 +1,5 @@
-// What the tests of faults at the socket seam share: what may happen to a stream, the deadlines it happens under, and a watch over a run's
-// streams that makes one of its steps fail.
+// Fault injection at the socket layer: the faults of a stream, short timeouts, and a step counter
+// that makes one step of a run fail.
 import type { MemoryFabric } from "./memory-network.ts";
 import type { Fault, MemoryStream, Step } from "./memory-stream.ts";
 
@@ -11,7 +11,7 @@ export const FAULTS: readonly Fault[] = [
   { is: "peer_falls_silent" },
 ];
 
-/** So short that a run is past all of them soon. */
+/** Short timeouts, so that a run soon passes all of them. */
 export const QUICK = {
   headerTimeoutMs: 1_000,
   bodyTimeoutMs: 1_000,
@@ -19,18 +19,20 @@ export const QUICK = {
   tcpIdleTimeoutMs: 2_000,
 };
 
-/** Sooner than any deadline, later than a back-off. */
+/** Shorter than every timeout, and longer than a retry backoff. */
 export const AT_ONCE_MS = 600;
 
-/** The kernel tells of it: it must not be left to a deadline. */
+/**
+ * Whether the kernel reports the fault, so that the agent must react without waiting for a timeout.
+ */
 export const isReported = (fault: Fault): boolean =>
   fault.is === "peer_resets" || fault.is === "peer_ends";
 
-/** May it happen at such a step. */
+/** Whether the fault can occur at this kind of step. */
 export const fits = (fault: Fault, step: string): boolean =>
   fault.is !== "takes" || step === "write";
 
-/** Counts the steps of a run, and makes the one at `at` fail; -1: none. */
+/** Counts the steps of a run, and makes the step with index `at` fail. With -1 no step fails. */
 export class Steps<Point extends string = Step> {
   readonly points: Point[] = [];
   readonly #streams = new Set<MemoryStream>();
@@ -42,7 +44,7 @@ export class Steps<Point extends string = Step> {
     this.#fault = fault;
   }
 
-  /** Of all streams of the agents there. */
+  /** Intercepts the steps of all agents' streams on this fabric. */
   watch(fabric: MemoryFabric, reach: (step: Step) => Fault | undefined): void {
     fabric.faultAt = (stream, step) => {
       this.#streams.add(stream);
@@ -54,7 +56,7 @@ export class Steps<Point extends string = Step> {
     return this.points.push(point) - 1 === this.#at ? this.#fault : undefined;
   }
 
-  /** In the order in which they were first heard of. */
+  /** The streams in the order of their first step. */
   get streams(): readonly MemoryStream[] {
     return [...this.#streams];
   }

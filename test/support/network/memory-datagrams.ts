@@ -1,5 +1,6 @@
-// agent/base/net/datagrams.ts in memory, on virtual time: a cable that loses, holds back and repeats what a test wants it to. Seals are real; the
-// keys come from a number that both ends of a memory stream know, in the place of TLS's exporter.
+// Implements agent/base/net/datagrams.ts in memory, in virtual time. A test can drop, delay and
+// duplicate datagrams. Encryption is real. The keys derive from a number that both ends of a memory
+// stream share, instead of the TLS exporter.
 import { createHash } from "node:crypto";
 import type {
   Aead,
@@ -24,13 +25,15 @@ interface Sent {
   readonly bytes: Uint8Array;
 }
 
-/** What all hosts of a test are joined by. */
+/** The link that joins all hosts of a test. */
 export class MemoryCable {
   readonly clock: VirtualClock;
   readonly sockets = new Map<string, DatagramEvents>();
-  /** Everything that was sent between hosts or to an app, in its order. */
+  /** Every datagram sent between hosts or to an app, in order. */
   readonly sent: Sent[] = [];
-  /** False: it is lost; a number: it comes so many milliseconds late. */
+  /**
+   * Decides each datagram's fate: false drops it, and a number delays it by that many milliseconds.
+   */
   fate: (sent: Sent) => boolean | number = () => true;
   nextPort = 40_000;
 
@@ -45,7 +48,7 @@ export class MemoryCable {
     this.clock.after(fate === true ? 1 : fate, () => this.deliver(sent));
   }
 
-  /** What a test sends by itself, or once more. */
+  /** Delivers a datagram at once. Tests use it to inject or replay one. */
   deliver({ path, bytes }: Sent): void {
     const events = this.sockets.get(path);
     if (events === undefined) return;
@@ -57,7 +60,7 @@ export class MemoryCable {
 
 export class MemoryDatagrams implements DatagramNetwork {
   readonly scratch: Scratch = { bytes: new Uint8Array(ARENA_BYTES), start: 0, end: 65_536 };
-  /** What local programs were told, as `FROM TEXT`. */
+  /** Replies sent to local programs, as `FROM TEXT`. */
   readonly replies: string[] = [];
   canSeal = true;
   readonly #cable: MemoryCable;
@@ -106,7 +109,7 @@ export class MemoryDatagrams implements DatagramNetwork {
 
   exportKey(stream: Stream, label: string, bytes: number): Uint8Array {
     if (!(stream instanceof MemoryStream)) throw new Error("not a stream of memory");
-    // The dialler's port, as either end sees it.
+    // The client's port, which both ends know.
     const session = Math.max(stream.fromPort, stream.peerPort);
     return new Uint8Array(createHash("sha512").update(`${label} ${session}`).digest()).slice(
       0,
@@ -129,7 +132,7 @@ export class MemoryDatagrams implements DatagramNetwork {
   }
 }
 
-/** What the redirect would bring from a program's socket. */
+/** A datagram as the redirect would capture it from a program's socket. */
 export function captured(
   from: OriginalDestination,
   to: OriginalDestination,

@@ -1,6 +1,7 @@
-// The Network of agent/base/net/net.ts in memory, on virtual time: for tests of the data path and for seeded simulation. It is nastier
-// than a kernel: writes are taken in random pieces, events come at random moments, and after each event the arena is filled
-// with 0xDB, so whoever keeps a reference to bytes it was only shown sends or compares rubbish.
+// Implements the Network of agent/base/net/net.ts in memory, in virtual time, for data path tests
+// and seeded simulation. It is harsher than a kernel: writes are accepted in random pieces, and
+// events come at random moments. After each event the arena is filled with 0xDB, so code that keeps
+// a reference to delivered bytes reads garbage.
 import type { Random } from "../../../agent/base/clock.ts";
 import { isLoopback } from "../../../agent/base/net/ip-text.ts";
 import {
@@ -21,11 +22,11 @@ const RECEIVE_BYTES = 16_384;
 const SCRATCH_BYTES = 65_536;
 
 export interface MemoryNetworkConfig {
-  /** Bytes a direction holds before write() takes no more. Default 65,536. */
+  /** Bytes that one direction buffers before write() accepts no more. Default 65,536. */
   readonly windowBytes: number;
-  /** Every piece takes between 0 and this long. Default 2. */
+  /** Each piece is delayed by a random time up to this. Default 2. */
   readonly latencyMs: number;
-  /** Take writes, and deliver them, in pieces of random length. Default false. */
+  /** Accepts and delivers writes in pieces of random length. Default false. */
   readonly splits: boolean;
 }
 export const MEMORY_NETWORK_DEFAULTS: MemoryNetworkConfig = {
@@ -38,25 +39,30 @@ type Accept = (stream: Stream) => void;
 
 interface MeshListener {
   readonly accept: Accept;
-  /** Who answers for a server name; undefined refuses the handshake. */
+  /** The identity that serves a server name. Undefined rejects the handshake. */
   identityOf(serverName: string): string | undefined;
-  /** What it speaks, the one to take of several first. Default: what is dialled. */
+  /**
+   * Supported ALPN protocols, in order of preference. Default: the protocol that the client dials.
+   */
   readonly alpns?: readonly string[];
 }
 
-/** All hosts of one test. */
+/** The network that joins all hosts of one test. */
 export class MemoryFabric {
   readonly config: MemoryNetworkConfig;
   readonly clock: VirtualClock;
   readonly random: Random;
   readonly plain = new Map<string, Accept>();
   readonly mesh = new Map<string, MeshListener>();
-  /** Further addresses of hosts, each with the one that its host is known by here. */
+  /** Maps each secondary address of a host to its primary address. */
   readonly others = new Map<string, string>();
-  /** Dials to these never come to an end. */
+  /** Dials to these `ADDRESS:PORT` targets never complete. */
   readonly silent = new Set<string>();
   nextPort = 32_768;
-  /** Asked at each step of each stream that a network gave to its host by dial() or accept(). */
+  /**
+   * Fault injection hook. Called at each step of each stream that a host got from dial() or
+   * accept().
+   */
   faultAt: ((stream: MemoryStream, step: Step) => Fault | undefined) | undefined;
 
   constructor(config: Partial<MemoryNetworkConfig>, deps: { clock: VirtualClock; random: Random }) {
@@ -65,7 +71,7 @@ export class MemoryFabric {
     this.random = deps.random;
   }
 
-  /** What the processes of one host see. */
+  /** The network as the processes of one host see it. */
   host(address: string): MemoryNetwork {
     return new MemoryNetwork(this, address);
   }
@@ -78,7 +84,7 @@ export class MemoryFabric {
 export class MemoryNetwork implements Network {
   readonly address: string;
   readonly scratch: Scratch;
-  /** A place of its own, EDIT_ROOM included, that becomes worthless as the arena does. */
+  /** A separate region, including EDIT_HEADROOM, that is poisoned with the rest of the arena. */
   readonly stage: Scratch;
   readonly #fabric: MemoryFabric;
   readonly #arena = new Uint8Array(
@@ -119,7 +125,10 @@ export class MemoryNetwork implements Network {
     return local;
   }
 
-  /** A pair of connected streams: the far end is the test's, as if it had dialled from `address`. */
+  /**
+   * Returns a connected pair of streams: the host's end, then the test's end, as if the test had
+   * dialled from `address`.
+   */
   accept(
     handler: StreamHandler,
     from: { address: string; mesh?: MeshPeer },
@@ -152,14 +161,14 @@ export class MemoryNetwork implements Network {
     accept(remote);
   }
 
-  /** Who takes the connection, or why nobody does. */
+  /** Returns the listener's accept function, or the error code of the failed dial. */
   #listenerOf(target: DialTarget, local: MemoryStream, remote: MemoryStream): Accept | string {
     const { plain, mesh, others } = this.#fabric;
     const host = isLoopback(target.address) ? this.address : others.get(target.address);
     const keys = [target.address, host].map((address) => `${address}:${target.port}`);
     const find = <T>(listeners: ReadonlyMap<string, T>): T | undefined =>
       keys.map((key) => listeners.get(key)).find((one) => one !== undefined);
-    // No program hears of a probe.
+    // A probe never reaches the listening program.
     if (target.is === "plain" && target.isProbe === true)
       return (find(plain) ?? find(mesh)) ? () => {} : "ECONNREFUSED";
     if (target.is === "plain") return find(plain) ?? "ECONNREFUSED";
@@ -178,7 +187,7 @@ export class MemoryNetwork implements Network {
     return listener.accept;
   }
 
-  /** Shows bytes to a handler, then makes them worthless. */
+  /** Delivers bytes to a handler, then poisons the arena. */
   deliver(stream: MemoryStream, piece: Uint8Array): void {
     this.#arena.set(piece, 0);
     stream.handler.onData(stream, this.#arena, 0, piece.length);

@@ -1,14 +1,14 @@
-// One stream of memory-network.ts, and what a test may do to it.
+// One stream of memory-network.ts, and the faults that a test can inject into it.
 import type { CloseReason, MeshPeer, Stream, StreamHandler } from "../../../agent/base/net/net.ts";
 import type { MemoryFabric, MemoryNetwork } from "./memory-network.ts";
 
-/** What a test may do to a stream of an agent just before a step of it. */
+/** A fault that a test injects into an agent's stream, just before one of its steps. */
 export type Fault =
-  /** The kernel takes so many bytes of a write, at most; 0: EAGAIN. */
+  /** The kernel accepts at most this many bytes of a write. 0 means EAGAIN. */
   | { readonly is: "takes"; readonly bytes: number }
   | { readonly is: "peer_resets" }
   | { readonly is: "peer_ends" }
-  /** The peer neither reads nor says anything from here on, and its host does not tell. */
+  /** The peer stops reading and sending, and its host sends no error. */
   | { readonly is: "peer_falls_silent" };
 export type Step = "open" | "data" | "end" | "writable" | "write";
 
@@ -22,7 +22,7 @@ export class MemoryStream implements Stream {
   readonly #fabric: MemoryFabric;
   readonly #network: MemoryNetwork;
   #peer: MemoryStream | undefined;
-  /** Sent by the far end, not yet shown here. */
+  /** Sent by the peer, and not yet delivered here. */
   #inbox: Uint8Array[] = [];
   #inboxBytes = 0;
   #isConnected = false;
@@ -58,7 +58,7 @@ export class MemoryStream implements Stream {
     this.#schedule();
   }
 
-  /** For who dialled: nothing arrives before onOpen. */
+  /** Completes a dial. No data arrives before onOpen. */
   opened(): void {
     this.#fabric.later(() => {
       if (!this.isOpen) return;
@@ -116,7 +116,7 @@ export class MemoryStream implements Stream {
   close(): void {
     if (!this.isOpen) return;
     if (this.#inboxBytes > 0) {
-      this.reset(); // as TCP does to who closes with unread bytes
+      this.reset(); // As in TCP, a close with unread bytes sends a reset.
       return;
     }
     this.isOpen = false;
@@ -134,7 +134,7 @@ export class MemoryStream implements Stream {
       this.#fabric.later(() => peer.die({ is: "failed", code: "ECONNRESET" }));
   }
 
-  /** The far end's inbox stands for the kernel's send queue: a reset discards it. */
+  /** The peer's inbox stands for the kernel's send queue: a reset discards it. */
   hasUndelivered(exceptBytes: number): boolean {
     const peer = this.#peer;
     if (!this.isOpen || this.mesh !== undefined || peer?.isOpen !== true) return false;
@@ -147,18 +147,19 @@ export class MemoryStream implements Stream {
     this.handler.onClose(this, reason);
   }
 
-  /** What the test wants to happen just now. */
+  /** Applies the fault that the test injects at this step, if any. */
   #step(step: Step): Fault | undefined {
     const fault = this.#mayFail ? this.#fabric.faultAt?.(this, step) : undefined;
     if (fault !== undefined) this.inject(fault);
     return fault;
   }
 
-  /** What the peer does has happened when this returns. */
+  /** Applies a fault. The peer's action has happened when this returns. */
   inject(fault: Fault): void {
     const peer = this.#peer;
     if (peer === undefined) return;
-    // Another agent does neither of itself: what is between them cuts them off, and both are told.
+    // A peer agent does neither on its own. The network between them breaks the connection, and
+    // both ends get an error.
     if (peer.#mayFail && (fault.is === "peer_resets" || fault.is === "peer_ends")) {
       if (fault.is === "peer_ends") peer.endWrite();
       else this.#fabric.later(() => this.die({ is: "failed", code: "ECONNRESET" }));

@@ -1,5 +1,5 @@
-// Plain sockets of the memory network that outlive a process, as agent/os/tcp/tcp.ts has them: with a descriptor, the kernel's counters, and an
-// end that is shown again to the next owner.
+// In-memory plain sockets that outlive a process, like those of agent/os/tcp/tcp.ts. Each has a
+// descriptor and kernel counters, and delivers the peer's EOF again to its next owner.
 import { concat } from "../../../agent/base/bytes.ts";
 import {
   type CloseReason,
@@ -16,7 +16,7 @@ import {
 } from "../../../agent/base/net/relay-state.ts";
 import type { MemoryFabric } from "./memory-network.ts";
 
-/** The kernel's part. */
+/** The kernel's side of a socket, which survives its process. */
 export class KernelSocket implements StreamHandler {
   readonly fd: number;
   readonly stream: Stream;
@@ -61,7 +61,7 @@ export class KernelSocket implements StreamHandler {
   }
 }
 
-/** Writes up to this size are taken whole, as by the loop's batch. */
+/** Writes up to this size are accepted whole, as in the event loop's batch. */
 const TAKEN_WHOLE = 256;
 
 export class MovableSocket implements MovableStream {

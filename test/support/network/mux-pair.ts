@@ -1,4 +1,4 @@
-// Two agents whose streams share connections, on virtual time in memory.
+// Two in-memory agents that multiplex streams over shared connections, in virtual time.
 
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import type {
@@ -91,7 +91,7 @@ export function streamWorld(seed: number, splits = true, acceptedMax = 8_192) {
   };
 }
 
-/** Sends back what comes, with backpressure, and ends when the other does. */
+/** Echoes with backpressure, and closes when the peer ends. */
 export function echo(stream: Stream): void {
   let left = new Uint8Array(0);
   let hasEnded = false;
@@ -117,7 +117,10 @@ export function echo(stream: Stream): void {
   };
 }
 
-/** Talks to an echo: how many bytes came back, and whether each was ours. */
+/**
+ * Sends `bytes` bytes to an echo server. The outcome counts the bytes that came back, and those of
+ * another stream.
+ */
 export function talk(w: ReturnType<typeof streamWorld>, tag: number, bytes: number) {
   const outcome = {
     got: 0,
@@ -141,7 +144,7 @@ export function talk(w: ReturnType<typeof streamWorld>, tag: number, bytes: numb
     onData(s, delivered, start, end) {
       for (let i = start; i < end; i++) if (delivered[i] !== tag) outcome.foreign++;
       outcome.got += end - start;
-      delivered.fill(0, start, end + 8_192); // as an edit in place may
+      delivered.fill(0, start, end + 8_192); // Simulates a handler that edits the delivered bytes in place.
       if (w.random.unit() < 0.1) {
         s.pause();
         w.clock.after(3, () => s.resume());

@@ -1,4 +1,5 @@
-// Two versions of a service under one stream of requests, as an agent's guard sees them: for error rates of agent/policy/canary-analysis.ts.
+// Simulates two versions of a service under one stream of requests, as an agent's rollout guard
+// sees them. Used to measure the error rates of agent/policy/canary-analysis.ts.
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import { evaluateCanary, GROUP_SIZE, latencyIndex } from "../../../agent/policy/canary-analysis.ts";
 
@@ -12,18 +13,21 @@ export interface Version {
 
 export interface Simulation {
   readonly seed: number;
-  /** Share of the new version. */
+  /** The new version's share of the requests. */
   readonly share: number;
   readonly before: Version;
   readonly now: Version;
-  /** Of the new version; then nothing was wrong with it. */
+  /** The simulation ends without a rollback after this many requests to the new version. */
   readonly requestsMax: number;
 }
 
-/** As the guard of agent/resilience/rollout-guard.ts. */
+/** Matches agent/resilience/rollout-guard.ts. */
 const REQUESTS_KEPT = 2_000;
 
-/** Answers and failures of the new version when it was stopped; undefined: it never was. */
+/**
+ * The new version's requests and failures at the moment of its rollback. Undefined if it was never
+ * rolled back.
+ */
 export function stoppedAfter(
   simulation: Simulation,
 ): { readonly requests: number; readonly failed: number } | undefined {
@@ -54,6 +58,6 @@ function simulateRequest(group: number[], version: Version, random: SeededRandom
   return hasFailed;
 }
 
-/** Box and Muller's. */
+/** A standard normal variate, by the Box-Muller transform. */
 const normal = (random: SeededRandom): number =>
   Math.sqrt(-2 * Math.log(1 - random.unit())) * Math.cos(2 * Math.PI * random.unit());

@@ -1,4 +1,5 @@
-// The host behind the policies of a section of test/decisions: its rows are asked through the real compiler and data path.
+// A host that enforces the policies of one section of test/decisions. It runs the rows through the
+// real compiler and data path.
 
 import type { WorkloadSpec } from "../../../agent/api/ironmesh/workload.ts";
 import { readResources } from "../../../agent/api/read-yaml.ts";
@@ -18,7 +19,9 @@ import type { DecisionCase, DecisionTables } from "./decision-table.ts";
 
 const ADDRESS = "10.0.0.2";
 const PORTS = { HTTP: 8080, TCP: 7070, TLS: 8443 };
-/** Holds where a section declares none. README.md of the tables describes it. */
+/**
+ * The default Workload, for sections that declare none. The README.md of the tables describes it.
+ */
 const WORKLOAD = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -46,7 +49,7 @@ function signerOf(name: string): Promise<Signer> {
   return found;
 }
 
-/** What a section declares, its workload among it. */
+/** The resources of a section, including its Workload. */
 export async function resourcesOf(policies: string): Promise<readonly ResourceDocument[]> {
   let text = policies;
   for (const [placeholder, name = ""] of policies.matchAll(/KEYS OF ([\w-]+)/g))
@@ -108,7 +111,7 @@ export class DecisionHost {
     }));
   }
 
-  /** A status, or what becomes of a connection that is not HTTP. */
+  /** Returns the HTTP status. For other protocols it returns `passed`, `refused` or `nothing`. */
   async outcomeOf(testCase: DecisionCase, tables: DecisionTables): Promise<string> {
     const [kind = "", name] = testCase.request.split(" ");
     const isRead = kind !== "TCP" && kind !== "TLS";

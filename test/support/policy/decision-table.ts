@@ -1,4 +1,4 @@
-// Reads the tables of test/decisions: policies, requests and answers as a person writes them.
+// Reads the hand-written tables of test/decisions: policies, requests and expected outcomes.
 import { parse } from "yaml";
 import { readRows, type TableRow } from "../base/table-sections.ts";
 
@@ -10,7 +10,7 @@ export interface DecisionCase {
   readonly caller: string;
   readonly request: string;
   readonly token: string;
-  /** Empty: the one that serves what is asked. */
+  /** Empty: the default port for the request's protocol. */
   readonly port: string;
   readonly expected: string;
 }

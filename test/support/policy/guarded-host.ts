@@ -1,4 +1,5 @@
-// One host with guarded workloads, random documents that guard them, and who then may do what: for tests of closed forms.
+// One host with workloads, random policies for them, and the requests that these allow. Used by
+// tests of fail-closed forms.
 import fc from "fast-check";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { DRY_RUN } from "../../../agent/api/schema/policy-values.ts";
@@ -90,7 +91,7 @@ export const hostOf = (resources: readonly ResourceDocument[]): Snapshot =>
     ports: new PortAllocator().draft(),
   }).snapshot;
 
-/** Callers by name; who has no identity comes in plaintext. */
+/** Clients by name. A client without an identity connects in plaintext. */
 const CALLERS = { page: PAGE, curl: CURL, stranger: PLAINTEXT_CLIENT };
 const REQUESTS: { readonly [name: string]: RequestView | undefined } = {
   opaque: undefined,
@@ -110,7 +111,7 @@ const isAllowed = (
     ? authorizeConnection(authorization, caller, { port, address: "10.0.0.1" }).allowed
     : authorizeRequest(authorization, caller, { port, address: "10.0.0.1" }, view).allowed;
 
-/** Who may do what at which port of which workload, a line each. */
+/** One line for each allowed combination of client, request, workload and port. */
 export const admitted = ({ workloads }: Snapshot): string[] =>
   workloads.flatMap(({ name, ports, authorization }) =>
     ports.flatMap(({ appPort, mtls }) =>
@@ -124,7 +125,7 @@ export const admitted = ({ workloads }: Snapshot): string[] =>
     ),
   );
 
-/** What each limit counts at which workload, how much it lets pass, and by what it tells callers apart. */
+/** For each rate limit of each workload: the requests that it counts, its rate, and its keys. */
 export const limitsOf = ({ workloads }: Snapshot) =>
   workloads.flatMap(({ name, rateLimits = [] }) =>
     rateLimits.map(({ to, byIdentity, byAddress, byHeader, requests, perMs, burst, ...limit }) => ({
@@ -152,7 +153,10 @@ export const inPlaintext = ({ clusters, endpoints }: Snapshot): string[] =>
     ),
   );
 
-/** Requests to the service that its VirtualService takes, a line each with what it does with them. */
+/**
+ * The requests that match a route of the service's VirtualService, split into forwarded ones and
+ * direct responses.
+ */
 export const routed = (snapshot: Snapshot): { forwarded: string[]; answered: string[] } => {
   const tables = new Tables(snapshot);
   const port = snapshot.services.find(({ name }) => name === "reviews")?.ports[0];
@@ -174,7 +178,7 @@ const someOf = (...values: string[]) =>
 const list = <T>(one: fc.Arbitrary<T>) => fc.array(one, { minLength: 1, maxLength: 2 });
 const selector = some(pick({ matchLabels: { app: "reviews" } }, { matchLabels: { app: "x" } }, {}));
 
-/** Each mapping has something: an empty one is no valid document. */
+/** Keeps only mappings with at least one field, because an empty one is invalid. */
 const filled = <T extends object>(value: fc.Arbitrary<T>) =>
   value.filter((given) => Object.values(given).some((inner) => inner !== undefined));
 const source = filled(
@@ -279,7 +283,7 @@ const action = pick(
 const serviceNamed = (name: string) => ({ kind: "Service", name });
 
 const SPECS = {
-  /** One route, so that what it does not take is taken by none. */
+  /** A single route, so that a request that it does not match matches no route. */
   VirtualService: fc
     .tuple(list(match), action)
     .map(([matches, does]) => ({ hosts: ["reviews"], http: [{ match: matches, ...does }] })),
@@ -317,7 +321,10 @@ const SPECS = {
   }),
 };
 
-/** Some documents of these kinds, each with a name of its own, in the namespace of the workloads or for all. */
+/**
+ * Random documents of these kinds with distinct names, in the workloads' namespace or the root
+ * namespace.
+ */
 export const documentsOf = (...kinds: (keyof typeof SPECS)[]): fc.Arbitrary<ResourceDocument[]> =>
   fc
     .array(

@@ -1,4 +1,5 @@
-// Runs `meshctl import consul`, and judges calls by the result with the agents' own compiler and policy engine.
+// Runs `meshctl import consul`, and authorizes requests against the result with the agent's own
+// compiler and policy engine.
 import fc from "fast-check";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { authorizeConnection, authorizeRequest } from "../../../agent/policy/authz/authorize.ts";
@@ -41,7 +42,10 @@ export interface Call {
   readonly headers: Readonly<Record<string, string>>;
 }
 
-/** `source` undefined: a caller in plaintext. `call` undefined: an opaque connection. */
+/**
+ * Whether a request is allowed. An undefined `source` is a plaintext client. An undefined `call` is
+ * an opaque TCP connection.
+ */
 type Authorizer = (source: string | undefined, destination: string, call?: Call) => boolean;
 
 /** Declares a Workload for each destination, without labels. */
@@ -77,7 +81,7 @@ export function authorizerOf(
 }
 
 export const NAMED = ["web", "api", "db"];
-/** With one that no intention names. */
+/** NAMED, and one service that no intention names. */
 export const SERVICES = [...NAMED, "later"];
 
 const action = fc.constantFrom("allow", "deny");
@@ -91,7 +95,10 @@ export const l4Intentions = fc.uniqueArray(
 const PATHS = [{}, { PathExact: "/a" }, { PathPrefix: "/a" }, { PathPrefix: "/a/b" }];
 const HEADERS = [{ Present: true }, { Exact: "red" }, { Prefix: "re" }, { Suffix: "ed" }];
 
-/** Permissions of Consul 1.9 and later. `isExact`: only conditions that policies can state. */
+/**
+ * Random permissions of Consul 1.9 and later. With `isExact`, only conditions that policies can
+ * express.
+ */
 export function permissions(isExact: boolean) {
   const paths = [
     ...[...PATHS, { PathPrefix: "/" }, { PathRegex: "/b.*" }, { PathRegex: ".*/b" }],
@@ -113,7 +120,7 @@ export function permissions(isExact: boolean) {
   return fc.array(fc.record({ Action: action, HTTP: http }), { minLength: 1, maxLength: 3 });
 }
 
-/** Every combination of the values that those permissions tell apart. */
+/** Every combination of the values that those permissions distinguish. */
 export const CALLS: readonly Call[] = ["/a", "/ab", "/a/b", "/a/7", "/a*", "/b", "/c?x=/b"].flatMap(
   (path) =>
     ["GET", "POST", "PUT"].flatMap((method) =>

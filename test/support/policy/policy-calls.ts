@@ -1,4 +1,4 @@
-// A small mesh of policies and calls, some at random: what tests of enforcement and of its explanation share.
+// Fixed and random policies and requests, shared by the tests of authorization and of `explain`.
 import fc from "fast-check";
 import type { AuthorizationPolicySpec } from "../../../agent/api/security/security.ts";
 import type { Authorization } from "../../../agent/policy/authorization-rules.ts";
@@ -42,7 +42,7 @@ const providerNamed = (name: string, failsOpen: boolean): ExtAuthzProvider => ({
   ...{ added: [["x-asked-as", name]], toUpstreamOnAllow: [] },
   ...{ toClientOnAllow: [], toClientOnDeny: [] },
 });
-/** A policy of action CUSTOM may also name one that there is not. */
+/** The declared ext_authz providers. A CUSTOM policy may also name an undeclared one. */
 export const PROVIDERS = [providerNamed("gate", false), providerNamed("open", true)];
 const MESH = {
   rootNamespace: "istio-system",
@@ -50,7 +50,7 @@ const MESH = {
   extAuthzProviders: new Map(PROVIDERS.map((one) => [one.name, one])),
 };
 
-/** A policy is one by how its name ends. */
+/** A policy whose name ends with this is a dry-run policy. */
 export const DRY_RUN_NAME = "-dry-run";
 
 export const workloadWith = (policies: Policies): CalledWorkload => ({
@@ -105,7 +105,7 @@ const someOf = (...values: string[]) =>
   some(fc.array(fc.constantFrom(...values), { minLength: 1, maxLength: 2 }));
 const principals = someOf("*", "*/sa/curl", "lab/ns/default/*", "cluster.local/ns/shop/sa/curl");
 const blocks = someOf("10.0.0.0/31", "192.0.2.9", "::/0", "10.0.0.2/32");
-/** Few at a time, or hardly any source would hold. */
+/** Keeps only a few fields, because otherwise hardly any source would match. */
 const sparse = <T extends object>(all: fc.Arbitrary<T>): fc.Arbitrary<Partial<T>> =>
   fc.tuple(all, fc.array(fc.nat(), { minLength: 1, maxLength: 3 })).map(([full, chosen]) => {
     const given = Object.entries(full).filter(([, value]) => value !== undefined);
@@ -160,7 +160,7 @@ const addressCondition = fc.record({
   notValues: someOf("10.0.0.5", "192.0.2.0/24"),
 });
 const list = <T>(one: fc.Arbitrary<T>) => some(fc.array(one, { minLength: 1, maxLength: 2 }));
-/** Few ask authorities: what the mesh itself decides is the larger part. */
+/** Few kinds are CUSTOM, so that the mesh's own engine decides most cases. */
 const KINDS = [
   ...(["ALLOW", "DENY", "AUDIT"] as const).flatMap((action) => new Array(4).fill({ action })),
   ...["gate", "open", "gone"].map((name) => ({ action: "CUSTOM", provider: { name } })),
@@ -182,7 +182,7 @@ const policyParts = fc.record({
     ),
   ),
 });
-/** Sparse, or hardly anything would ever match. */
+/** At most three policies, because otherwise hardly anything would match. */
 const policiesOf = (
   kinds: typeof KINDS,
   parts: fc.Arbitrary<AuthorizationPolicySpec>,
@@ -194,7 +194,7 @@ const policiesOf = (
       { maxKeys: 3 },
     )
     .map((all) => JSON.parse(JSON.stringify(all)) as Policies);
-/** Half of them ask authorities, and most hold for many calls. */
+/** Broad rules that match many requests. Half of the policies built from them are CUSTOM. */
 const broadParts = fc.record({
   rules: fc.array(fc.record({ to: list(sparse(operation).map((one) => ({ operation: one }))) }), {
     minLength: 1,

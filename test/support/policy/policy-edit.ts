@@ -1,9 +1,9 @@
-// Carries out what an explanation offers, on the resource as a person wrote it.
+// Applies the edit that an explanation suggests to the source resource.
 import type { PolicyChange } from "../../../agent/api/session/explain.ts";
 
 type Node = Record<string | number, unknown>;
 
-/** A copy of `resource` with the change in it. */
+/** Returns a copy of `resource` with the change applied. */
 export function edited(resource: object, { path, edit, value }: PolicyChange): object {
   const copy = structuredClone(resource) as Node;
   const steps = [...path.matchAll(/([A-Za-z]+)|\[(\d+)\]|\["([^"]+)"\]/g)].map(

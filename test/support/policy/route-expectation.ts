@@ -1,7 +1,8 @@
-// Compares what apps and clients saw with the cells of test/routes. README.md of the tables says how those are written.
+// Compares the messages that apps and clients received with the cells of test/routes. The README.md
+// of the tables describes the cell format.
 import type { Seen } from "./route-host.ts";
 
-/** Undefined: all of it is so. */
+/** Describes the mismatch. Undefined if everything matches. */
 export function wrongIn(
   cells: { readonly apps: string; readonly client: string },
   seen: { readonly apps: readonly Seen[]; readonly client: Seen | undefined },
@@ -22,7 +23,7 @@ export function wrongIn(
     : `the client got ${seen.client ? textOf(seen.client) : "nothing"}`;
 }
 
-/** The beginning of the line is enough for an app: `reviews GET /` is either of its versions. */
+/** An app's name may omit its version: `reviews GET /` matches either version. */
 function matchesCell(cell: string, { what, fields, body, afterMs, port }: Seen): boolean {
   const [line = "", ...parts] = cell.split(/\s*;\s+/);
   const [name = "", ...rest] = line.split(" ");

@@ -1,5 +1,6 @@
-// The host behind the rules of a section of test/routes: its programs send the requests of the rows, through the real compiler and data
-// path, to apps that write down what reaches them. README.md of the tables describes what there is.
+// A host that runs the rules of one section of test/routes. It sends each row's request through the
+// real compiler and data path, to apps that record it. The README.md of the tables describes the
+// services.
 import { readResources } from "../../../agent/api/read-yaml.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { CatalogEndpoint, CatalogService } from "../../../agent/api/session/session.ts";
@@ -48,7 +49,7 @@ const APP_ADDRESS = "10.0.0.2";
 
 const vipOf = (service: string): string => `240.240.0.${SERVICES.indexOf(service) + 1}`;
 const hostOf = (service: string): string => `${service}.default.mesh`;
-/** Each app has a range of its own, so that a port says whose it is. */
+/** Each app has its own port range, so that a port identifies its app. */
 const appPort = (app: number, port: number): number => (app + 1) * 10_000 + (port % 10_000);
 
 const services = SERVICES.map(
@@ -89,19 +90,19 @@ function failIfAny(problems: readonly Problem[]): void {
   if (errors.length > 0) throw new Error(JSON.stringify(errors));
 }
 
-/** What one end saw: a start line, then header lines, and the body. */
+/** A message that one end received: start line, header fields and body. */
 export interface Seen {
   readonly what: string;
   readonly fields: ReadonlyMap<string, readonly string[]>;
   readonly body: string;
   readonly afterMs: number;
-  /** Of the service, by which an app was asked. */
+  /** The service port through which the app was reached. */
   readonly port?: number;
 }
 
 const NOTHING_MS = 20_000;
 const STEP_MS = 50;
-/** For what is still under way when the client has its answer. */
+/** Time for messages that are still in flight when the client has its response. */
 const REST_MS = 500;
 
 export class RouteHost {
@@ -128,7 +129,7 @@ export class RouteHost {
         this.#listen({ app: name, port }, appPort(i, port), protocol);
   }
 
-  /** What the apps got for a row's request, and what its client got. */
+  /** Sends a row's request. Returns the messages that the apps and the client received. */
   send({ row }: TableRow): { readonly apps: readonly Seen[]; readonly client: Seen | undefined } {
     const { caller = "page", request = "", port = "", service = "reviews" } = row;
     this.#requests = [];
@@ -212,7 +213,7 @@ function responseText(response: string, isHead: boolean): string {
   );
 }
 
-/** The first message whose body has come, too. */
+/** The first complete message, including its body. */
 function wholeIn(text: string): string | undefined {
   const end = text.indexOf("\r\n\r\n") + 4;
   if (end < 4) return undefined;

@@ -1,4 +1,5 @@
-// Resources of Istio and of the Gateway API in the shapes that people write them; each stands by itself. Names are changed.
+// Istio and Gateway API resources as real users write them, with changed names. Each document is
+// independent.
 import { readdirSync, readFileSync } from "node:fs";
 import { parse } from "yaml";
 import { kindOf } from "../../../agent/api/resource.ts";
@@ -6,7 +7,10 @@ import { kindOf } from "../../../agent/api/resource.ts";
 const DIRECTORY = new URL("../../documents/", import.meta.url).pathname;
 
 export interface UserDocument {
-  /** `VirtualService default/reviews`; the Gateway API's Gateway is a `KubernetesGateway`. Several may have the same. */
+  /**
+   * For example `VirtualService default/reviews`. The Gateway API's Gateway is a
+   * `KubernetesGateway`. Titles are not unique.
+   */
   readonly title: string;
   readonly text: string;
 }
@@ -28,7 +32,7 @@ export const USER_DOCUMENTS: readonly UserDocument[] = readdirSync(DIRECTORY)
     };
   });
 
-/** The document of that title, to stand before others. */
+/** The document with that title, between `---` separators. Throws if there is none. */
 export function userDocument(title: string): string {
   const found = USER_DOCUMENTS.find((one) => one.title === title);
   if (found === undefined) throw new Error(`no document is called ${title}`);

@@ -1,4 +1,5 @@
-// The real oidc-provider as the place where people log in, with its own login forms, and a person's browser without Chromium.
+// Runs the real oidc-provider with its own login forms, and simulates a user's browser without
+// Chromium.
 import { createServer as createPlainServer } from "node:http";
 import { createServer } from "node:https";
 import type { JWK } from "jose";
@@ -16,12 +17,15 @@ export interface LoginIssuer {
   /** For PUT /v1/oidc. */
   readonly settings: ProviderRequest;
   readonly key: JWK;
-  /** If set, the token endpoint sends its result in place of each ID token. */
+  /** If set, the token endpoint sends its result instead of each ID token. */
   forge: ((idToken: string) => Promise<string>) | undefined;
   stop(): Promise<void>;
 }
 
-/** `urls`: of the config servers. `people`: claims by login name. `isSecure`: HTTPS, with a CA of its own. */
+/**
+ * Starts the provider. `urls` are the config servers' URLs, and `users` maps login names to claims.
+ * `isSecure` serves HTTPS with its own CA.
+ */
 export async function startLoginIssuer(
   urls: readonly string[],
   users: { readonly [login: string]: object },
@@ -65,7 +69,7 @@ function providerAt(
   urls: readonly string[],
   users: { readonly [login: string]: object },
 ): Provider {
-  const { warn, info } = console; // it warns at length of its development defaults
+  const { warn, info } = console; // Silences oidc-provider's long warnings about its development defaults.
   console.warn = console.info = () => {};
   const redirect_uris = urls.map((one) => one + CALLBACK_PATH);
   const grant_types = ["authorization_code", "urn:ietf:params:oauth:grant-type:device_code"];

@@ -1,3 +1,4 @@
+// Runs the real oidc-provider as an issuer of JWT access tokens.
 import type { JWK } from "jose";
 import { exportJWK, generateKeyPair } from "jose";
 import Provider from "oidc-provider";
@@ -7,19 +8,19 @@ const SECRET = "a-secret-of-a-test-client";
 
 export interface OidcIssuer {
   readonly url: string;
-  /** By the grant of client credentials (RFC 6749 4.4), for that audience. */
+  /** Gets a token for that audience with the client credentials grant (RFC 6749 4.4). */
   token(client: string, audience?: string, scope?: string): Promise<string>;
   stop(): Promise<void>;
 }
 
-/** A private key that an issuer signs by. */
+/** Generates a private signing key for an issuer. */
 export async function issuerKey(kid: string): Promise<JWK> {
   const { privateKey } = await generateKeyPair("RS256", { extractable: true });
   return { ...(await exportJWK(privateKey)), kid, alg: "RS256", use: "sig" };
 }
 
 export async function startIssuer(keys: readonly JWK[], port = 0): Promise<OidcIssuer> {
-  const { warn, info } = console; // it tells at length that it is made for production
+  const { warn, info } = console; // Silences oidc-provider's long start-up warnings.
   console.warn = console.info = () => {};
   const listenPort = port === 0 ? await freePort() : port;
   const url = `http://127.0.0.1:${listenPort}`;

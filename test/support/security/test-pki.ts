@@ -32,7 +32,7 @@ export async function testCa(name = "test root"): Promise<TestCa> {
   return { pem: certificate.toString("pem"), certificate, keys };
 }
 
-/** Of a web server with these names, good for a day; its own root. */
+/** A self-signed server certificate for these names, valid for a day. */
 export async function testServerPem(
   names: readonly string[],
 ): Promise<{ readonly certificatePem: string; readonly keyPem: string }> {
@@ -63,7 +63,7 @@ export interface TestLeaf {
   readonly keyPem: string;
 }
 
-/** The authority's list of revoked certificates, PEM. */
+/** The CA's certificate revocation list (CRL), as PEM. */
 export async function testRevocations(
   { certificate, keys }: TestCa,
   revoked: readonly string[],
@@ -77,7 +77,7 @@ export async function testRevocations(
     entries: revoked.map((pem) => ({
       serialNumber: new x509.X509Certificate(pem).serialNumber,
       revocationDate: new Date(Date.now() - 30_000),
-      reason: x509.X509CrlReason.keyCompromise, // without one the package writes an empty list of extensions, which is no DER
+      reason: x509.X509CrlReason.keyCompromise, // Without a reason the library writes an empty list of extensions, which is invalid DER.
     })),
   });
   return list.toString("pem").replaceAll(" CRL-", " X509 CRL-"); // RFC 7468 6

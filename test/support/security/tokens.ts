@@ -1,4 +1,4 @@
-// Issuers of tokens for tests: keys that are made once, and tokens by them.
+// JWT signers for tests: each generates one key pair and signs tokens with it.
 import { exportJWK, generateKeyPair, type JWK, SignJWT } from "jose";
 
 export type Algorithm = "RS256" | "PS384" | "ES256" | "ES512" | "EdDSA";
@@ -20,7 +20,7 @@ export class Signer {
     return new Signer(algorithm, privateKey as CryptoKey, jwk);
   }
 
-  /** `header` may say what is not true. */
+  /** `header` overrides the protected header, also with false values. */
   sign(claims: object, header: object = {}): Promise<string> {
     return new SignJWT({ ...claims })
       .setProtectedHeader({ alg: this.#algorithm, kid: this.jwk.kid ?? "", ...header })

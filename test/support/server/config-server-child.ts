@@ -1,4 +1,5 @@
-// A config server in a process of its own, to be killed: bun test/support/server/config-server-child.ts STATE_DIR [CONSUL_URL]
+// Runs a config server in its own process, for tests that kill it: bun
+// test/support/server/config-server-child.ts STATE_DIR [CONSUL_URL]
 import { runServer } from "../../../registry/main.ts";
 
 const [, , stateDir = "", consulAddress] = process.argv;

@@ -1,4 +1,4 @@
-// The other end of a config server's sockets, for tests: requests as operator or host, and an agent's session.
+// Test clients of a config server: API requests as an operator or a host, and an agent's session.
 import type { IncomingHttpHeaders } from "node:http";
 import { type Agent, request } from "node:https";
 import { WebSocket } from "ws";
@@ -25,7 +25,7 @@ export interface ApiResponse<T> {
   readonly headers: IncomingHttpHeaders;
 }
 
-/** One request on a connection of its own, or of `as.agent`. */
+/** Sends one request, on its own connection or through `as.agent`. */
 export function apiRequest<T>(
   server: ServerAddress,
   method: string,
@@ -58,14 +58,14 @@ export function apiRequest<T>(
             headers: incoming.headers,
           }),
         );
-        incoming.on("error", reject); // the server died before it had written all
+        incoming.on("error", reject); // The server died before it had written the whole response.
       },
     );
     outgoing.on("error", reject);
     outgoing.end(body === undefined ? undefined : JSON.stringify(body));
   });
 }
-/** An agent's end of the session: every message in order, awaited one by one. */
+/** An agent's end of the session. Queues the server's messages, which a test awaits in order. */
 export class TestAgent {
   readonly socket: WebSocket;
   readonly #queue: ServerMessage[] = [];
@@ -126,7 +126,7 @@ export class TestAgent {
     return this.#queue.shift();
   }
 
-  /** Units that came before it, and the manifest. */
+  /** Waits for the next manifest. Returns it with the config units that came before it. */
   async manifest(): Promise<{ bodies: string[]; signed: SignedManifest; manifest: Manifest }> {
     const bodies: string[] = [];
     for (;;) {

@@ -1,4 +1,5 @@
-// A real Consul server for tests: its own process, ports, data directory and, when asked for, ACLs or TLS; on loopback only.
+// A real Consul server for tests, on loopback only. It has its own process, ports and data
+// directory, and optionally ACLs or TLS.
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { request as httpRequest } from "node:http";
@@ -8,7 +9,10 @@ import { freePort } from "../base/free-port.ts";
 
 const READY_WITHIN_MS = 20_000;
 
-/** Where a Consul is: IRONMESH_CONSUL, or what `.ci/consul` finds or fetches. Throws with what that said. */
+/**
+ * The path of Consul: IRONMESH_CONSUL, or the executable that `.ci/consul` finds or fetches. Throws
+ * if that script fails.
+ */
 export function consulExecutable(): string {
   const named = process.env["IRONMESH_CONSUL"];
   if (named !== undefined && existsSync(named)) return named;
@@ -20,7 +24,7 @@ export function consulExecutable(): string {
 }
 
 export interface TestConsulOptions {
-  /** Default deny, with a bootstrap token. */
+  /** Enables ACLs, with default deny and a bootstrap token. */
   readonly hasAcl?: boolean;
   /** PEM files for its HTTPS port. */
   readonly tls?: { readonly certificate: string; readonly key: string };
@@ -36,7 +40,7 @@ export class TestConsul {
   readonly #directory: string;
   readonly #options: TestConsulOptions;
   #child: ChildProcess | undefined;
-  /** With hasAcl: may everything. */
+  /** With hasAcl: a token with all permissions. */
   managementToken: string | undefined;
 
   private constructor(ports: readonly number[], options: TestConsulOptions) {
@@ -88,7 +92,7 @@ export class TestConsul {
     return consul;
   }
 
-  /** Starts it (again) on the data it has. */
+  /** Starts or restarts Consul on its existing data. */
   async resume(): Promise<void> {
     const child = spawn(
       this.#options.executable ?? consulExecutable(),
@@ -109,12 +113,12 @@ export class TestConsul {
     }
   }
 
-  /** SIGKILL: what it acknowledged must be there after resume(). */
+  /** Sends SIGKILL. Acknowledged writes must still exist after resume(). */
   kill(): Promise<void> {
     return this.#end("SIGKILL");
   }
 
-  /** Holds it still: connections are taken and never answered. */
+  /** Sends SIGSTOP: connections are accepted and get no response. */
   pause(): void {
     this.#child?.kill("SIGSTOP");
   }
@@ -128,14 +132,14 @@ export class TestConsul {
     rmSync(this.#directory, { recursive: true, force: true });
   }
 
-  /** Throws away its data: the Consul that comes back has forgotten everything. */
+  /** Restarts Consul with an empty data directory. */
   async wipe(): Promise<void> {
     await this.kill();
     rmSync(join(this.#directory, "data"), { recursive: true, force: true });
     await this.resume();
   }
 
-  /** Its HTTP API as any other client of it would use it. Throws for what is not 2xx. */
+  /** Sends a request to Consul's HTTP API. Throws unless the status is 2xx. */
   async request<T>(method: string, path: string, body?: unknown): Promise<T> {
     const json = body === undefined ? undefined : JSON.stringify(body);
     const { status, text } = await exchange(this.url, method, path, json, this.managementToken);
@@ -153,11 +157,11 @@ export class TestConsul {
     try {
       const { text } = await exchange(this.url, "GET", "/v1/status/leader");
       if (!/:\d+/.test(text)) return false;
-      if (this.#options.hasAcl === true) return true; // nothing is visible without a token
+      if (this.#options.hasAcl === true) return true; // With ACLs the catalog is not visible without a token.
       const nodes = await exchange(this.url, "GET", "/v1/catalog/nodes");
       return nodes.text.includes("consul-1");
     } catch {
-      return false; // not listening yet
+      return false; // Consul is not listening yet.
     }
   }
 
@@ -173,7 +177,7 @@ export class TestConsul {
     await this.request("PUT", "/v1/agent/token/agent", { Token: this.managementToken });
   }
 
-  /** A token that may do what these rules say. */
+  /** Creates a token with these ACL rules. */
   async tokenFor(name: string, rules: string): Promise<string> {
     await this.request("PUT", "/v1/acl/policy", { Name: name, Rules: rules });
     const token = { Policies: [{ Name: name }] };

@@ -1,4 +1,5 @@
-// A small mesh with something for each view of the dashboard: hosts in several states, policies, routes, a gateway's certificate and changes.
+// A small mesh with data for each view of the dashboard: hosts in several states, policies, routes,
+// a gateway's certificate and changes.
 import { request } from "node:https";
 import { dirname } from "node:path";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
@@ -53,7 +54,10 @@ export function reportOf(
   };
 }
 
-/** vm1 is well. vm2 has lost its redirect and lies about a certificate. vm3 has an old agent. */
+/**
+ * Host vm1 is healthy. Host vm2 has lost its redirect and reports a certificate outside its grant.
+ * Host vm3 has an old agent.
+ */
 export async function viewedMesh(): Promise<ReportingMesh> {
   const mesh = await ReportingMesh.start();
   await mesh.declare("vm1", "cart");

@@ -1,4 +1,5 @@
-// A real config server whose count of absence a test advances, and hosts that join it with group tokens.
+// A real config server whose absence timers a test advances, and hosts that join it with group
+// tokens.
 import { readFileSync } from "node:fs";
 import type { HostsResponse, TokenRequest } from "../../../agent/api/operator/operator-api.ts";
 import { hostIdentity } from "../../../agent/api/schema/spiffe.ts";
@@ -13,7 +14,7 @@ import { type Registry, type RegistryConfig, startRegistry } from "../../../regi
 import { apiRequest, type Credentials, TestAgent } from "./config-server-client.ts";
 
 export const TRUST_DOMAIN = "mesh.test";
-/** Shorter than what the server takes for a stall. */
+/** Shorter than the gap that the server treats as a stall. */
 const STEP_MS = 10_000;
 
 export class GroupServer {
@@ -44,7 +45,7 @@ export class GroupServer {
     return server;
   }
 
-  /** `from`: the server that made the mesh's first operator. */
+  /** Reads the operator token. `from` is the server that created the mesh's first operator. */
   logIn(from: GroupServer = this): void {
     this.operator = readFileSync(from.registry.operatorTokenFile, "utf8").trim();
   }
@@ -54,7 +55,7 @@ export class GroupServer {
     await this.registry.close();
   }
 
-  /** Advances the server's monotonic clock, and runs its periodic looks on the way. */
+  /** Advances the server's monotonic clock, and runs its periodic absence checks on the way. */
   async pass(ms: number): Promise<void> {
     for (let passedMs = 0; passedMs < ms; passedMs += STEP_MS) {
       this.#aheadMs += STEP_MS;
@@ -85,7 +86,7 @@ export class GroupServer {
     return made.body.token;
   }
 
-  /** `outcome`: `ok`, or the code of the refusal. `extra` goes into the request. */
+  /** Joins a host. `outcome` is `ok` or the error code. `extra` is added to the request. */
   async join(tokenText: string, host: string, extra: object = {}) {
     const token = parseJoinToken(tokenText);
     if (!token.ok) throw new Error(token.error);

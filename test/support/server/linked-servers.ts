@@ -1,4 +1,4 @@
-// Config servers that ask each other through their real routes, in memory and on virtual time.
+// Config servers that query each other through their real routes, in memory and in virtual time.
 import type { Hono } from "hono";
 import { serverIdentity } from "../../../agent/api/schema/spiffe.ts";
 import { err, ok } from "../../../agent/base/result.ts";
@@ -20,11 +20,11 @@ export const idOf = (name: string): string => Buffer.from(name).toString("hex").
 
 export class LinkedServers {
   readonly clock = new VirtualClock();
-  /** By host name. A test may replace or delete one. */
+  /** Each server's request handler, by host name. A test may replace or delete one. */
   readonly handlers = new Map<string, Handler>();
   /** `FROM>TO/PATH` of each request. */
   readonly sent: string[] = [];
-  /** The host names of each server that the others know of. */
+  /** The server list: the host names of each server. */
   listed: readonly (readonly string[])[] = [];
 
   othersOf(name: string): OtherServers {
@@ -53,7 +53,7 @@ export class LinkedServers {
     return this.handlers.get(url.hostname)?.fetch(request, { peer, remoteAddress: undefined });
   }
 
-  /** Second by second, so that requests end before their deadlines. */
+  /** Advances the clock second by second, so that requests complete before their deadlines. */
   async pass(seconds: number): Promise<void> {
     for (let i = 0; i < seconds; i++) {
       for (let iteration = 0; iteration < 8; iteration++)

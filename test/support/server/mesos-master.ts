@@ -1,5 +1,6 @@
-// A stand-in for a Mesos master's operator API v1: no package of Mesos exists to run. It imitates what a client can get wrong: RecordIO
-// cut at odd places, a follower's redirect without a scheme, and no event for a change of health (Master::updateTask).
+// A stub of a Mesos master's operator API v1, because no Mesos package is available to run. It
+// imitates the behaviour that clients get wrong: RecordIO split at odd offsets, a follower's
+// redirect without a scheme, and no event for a health change (Master::updateTask).
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { EVENTS, PROTOBUF, type TestTask, taskOf, wire } from "./mesos-messages.ts";
@@ -12,18 +13,18 @@ export class MesosMaster {
   principals: readonly string[] = ["marathon"];
   recovered: readonly string[] = [];
   heartbeatSeconds = 15;
-  /** `HOST:PORT`: this master is a follower. */
+  /** The leader's `HOST:PORT`. If set, this master is a follower. */
   leader: string | undefined;
   /** `PRINCIPAL:SECRET` */
   credential: string | undefined;
-  /** Sends nothing on open subscriptions, and answers 503 to calls. */
+  /** Sends nothing on open subscriptions, and responds to calls with 503. */
   isFrozen = false;
-  /** Requests that came. */
+  /** Counts received requests. */
   readonly seen = { calls: 0 };
   readonly #subscribers = new Set<ServerResponse>();
   readonly #server = createServer((request, response) => void this.#respond(request, response));
 
-  /** On a unix socket, or on a free port of loopback. Resolves to `HOST:PORT` of the latter. */
+  /** Listens on a Unix socket, or on a free loopback port. Resolves to the latter's `HOST:PORT`. */
   async listen(path?: string): Promise<string> {
     const where = path === undefined ? { host: "127.0.0.1", port: 0 } : { path };
     await new Promise<void>((resolve) => this.#server.listen(where, resolve));
@@ -48,7 +49,7 @@ export class MesosMaster {
         subscriber.write(record.subarray(at, at + CHUNK_BYTES));
   }
 
-  /** Cuts all subscriptions. */
+  /** Drops all subscriptions. */
   drop(): void {
     for (const subscriber of this.#subscribers) subscriber.destroy();
   }
@@ -83,7 +84,7 @@ export class MesosMaster {
     }
   }
 
-  /** As src/master/http.cpp answers. */
+  /** The status that Mesos' src/master/http.cpp would return. */
   #statusFor({ method, url, headers }: IncomingMessage, call: { type?: string }): number {
     if (url !== "/api/v1") return 404;
     if (this.credential !== undefined && headers.authorization !== `Basic ${btoa(this.credential)}`)

@@ -1,5 +1,5 @@
-// Messages of a Mesos master with Marathon's tasks, for the stand-in and for unit tests. In the full tier, wire() holds each one to
-// Mesos' own protobuf files.
+// Messages of a Mesos master with Marathon's tasks, for the stub master and for unit tests. In the
+// full tier, wire() validates each against Mesos' own protobuf files.
 import { createHash } from "node:crypto";
 import { MesosProtobuf } from "./mesos-protobuf.ts";
 
@@ -36,7 +36,7 @@ export interface TestTask {
 }
 
 const platforms = process.env["IRONMESH_PLATFORMS"];
-/** Undefined: not the full tier. */
+/** Undefined outside the full tier. */
 export const PROTOBUF = platforms === undefined ? undefined : new MesosProtobuf(platforms);
 
 /** The message as Mesos writes it: without empty lists. Throws if it does not fit the protobuf type. */

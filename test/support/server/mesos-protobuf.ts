@@ -1,5 +1,6 @@
-// Holds JSON to Mesos' own protobuf files, as `.ci/platforms` takes them from Mesos' jar. The check is stricter than Mesos' parser:
-// an unknown field is a mistake too, since the stand-in must send only what a master can.
+// Validates JSON against Mesos' own protobuf files, which `.ci/platforms` extracts from Mesos' jar.
+// The check is stricter than Mesos' parser: an unknown field is an error too, because the stub must
+// send only messages that a master can send.
 import { readFileSync } from "node:fs";
 import descriptor from "protobufjs/ext/descriptor/index.js";
 

@@ -56,7 +56,7 @@ export class PushedMesh {
     return this.mesh.apply({ documents, who: "ann", isDryRun });
   }
 
-  /** Lets all pauses end and all agents answer. */
+  /** Advances time until all debounce delays have ended and all agents have replied. */
   async settle(): Promise<void> {
     for (let round = 0; round < 2; round++) {
       this.clock.pass(FLAT_GATHER_MAX_MS);
@@ -151,7 +151,10 @@ export const documentOf = (type: string, ref: string, spec: object, labels?: obj
   return { apiVersion: type.slice(0, at), kind: type.slice(at + 1), metadata, spec };
 };
 
-/** Services that no test changes. With them a mesh is too large for whole trials, and its list has several chunks. */
+/**
+ * Services that no test changes. They make a mesh too large for a full dry compile, and give its
+ * unit list several chunks.
+ */
 export const fillerOf = (count: number) =>
   documentOf("networking.istio.io/v1/ServiceEntry", "filler/filler", {
     hosts: Array.from({ length: count }, (_, i) => `filler-${i}.example.com`),

@@ -1,4 +1,5 @@
-// A config server's mesh in memory whose agents' answers to a Recall are the test's. `shop/cart` runs on vm1, and `bank/pay` on vm2.
+// A config server's mesh in memory, where the test supplies the agents' replies to a Recall.
+// `shop/cart` runs on vm1, and `bank/pay` on vm2.
 import { type DecisionRecord, hostTag } from "../../../agent/api/session/decisions.ts";
 import type { RecordingQuery } from "../../../agent/api/session/recordings.ts";
 import { err, ok } from "../../../agent/base/result.ts";
@@ -19,7 +20,7 @@ export function workloadOf(ref: string, host: string, services = [ref.split("/")
 }
 
 export class RecordedMesh extends PushedMesh {
-  /** A text is the agent's error. */
+  /** Returns an agent's records. A string is the agent's error. */
   reply: (host: string, recall: RecordingQuery) => readonly unknown[] | string = () => [];
   readonly queried: string[] = [];
 
@@ -50,7 +51,7 @@ export class RecordedMesh extends PushedMesh {
   }
 }
 
-/** vm2 refused this request of `shop/cart`. */
+/** The record of vm2 denying this request of `shop/cart`. */
 export const refusalOf = (
   method: string,
   path: string,

@@ -1,5 +1,5 @@
-// A real config server with member hosts that tell of traffic over real sessions, for tests of what operators see. Its wall clock
-// can be moved on, so that nobody waits for a window to fill.
+// A real config server with member hosts that report traffic over real sessions, for tests of
+// operators' views. A test can advance its clock, so it need not wait for a window to fill.
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -40,7 +40,7 @@ export class ReportingMesh {
   readonly #decisionWaiters = new Map<string, (nextDecisionQuery: DecisionQuery) => void>();
   readonly #clock: Offsets;
   #nextUid = 20_000;
-  /** The answer of each host to the server's question for a report. */
+  /** Each host's reply to the server's request for a report. */
   readonly reports = new Map<string, HostReport>();
   registry: Registry;
   readonly operatorToken: string;
@@ -59,12 +59,14 @@ export class ReportingMesh {
     return new ReportingMesh(directory, registry, ahead);
   }
 
-  /** After `registry.close()`: the same server on the same port. */
+  /** Call after `registry.close()`. Starts the same server on the same port. */
   async restart(): Promise<void> {
     this.registry = await serve(this.#directory, this.registry.port, this.#clock);
   }
 
-  /** After `registry.close()`: writes versions with these lines of the audit straight into the store. */
+  /**
+   * Call after `registry.close()`. Writes versions with these audit lines directly into the store.
+   */
   async changeStore(
     versions: number,
     linesOf: (i: number) => readonly string[],
@@ -95,13 +97,13 @@ export class ReportingMesh {
     return apiRequest<T>(this.registry, method, path, body, { operator: this.operatorToken });
   }
 
-  /** With a joined host's certificate. */
+  /** Sends a request with a joined host's certificate. */
   requestAs<T>(host: string, method: string, path: string, body?: unknown) {
     const credentials = this.#credentials.get(host);
     return apiRequest<T>(this.registry, method, path, body, credentials && { host: credentials });
   }
 
-  /** Every name a service of its own, backed by the workload of that name on `host`; one document's text each. */
+  /** Declares for each name a Workload on `host` that backs a service of that name. */
   async declare(host: string, ...names: readonly string[]): Promise<void> {
     const documents = names.map((name) => ({
       apiVersion: "ironmesh.dev/v1",
@@ -127,7 +129,7 @@ export class ReportingMesh {
     return this.joinAs(host, address, {}, ...accounts);
   }
 
-  /** `hello`: what its agent says beyond what all say. */
+  /** Like `join`. `hello` adds fields to the agent's hello message. */
   async joinAs(
     host: string,
     address: string,
@@ -152,14 +154,17 @@ export class ReportingMesh {
     void this.#acknowledge(host, agent);
   }
 
-  /** Tells it now; resolves when the server has heard it. */
+  /** Sends a traffic report, and resolves when the server has read it. */
   async report(host: string, edges: readonly EdgeSample[], overMs = 60_000): Promise<void> {
     const report: EdgeReport = { type: "edges", format: EDGES_FORMAT, overMs, edges, omitted: 0 };
     this.agent(host).send(report);
     await this.flush(host);
   }
 
-  /** A steady traffic that fills every window up to a minute: each edge's sample again and again, for three minutes. */
+  /**
+   * Reports the same samples for three minutes, which fills every window of up to a minute with
+   * steady traffic.
+   */
   async steady(samples: { readonly [host: string]: readonly EdgeSample[] }): Promise<void> {
     for (let minute = 0; minute < 3; minute++) {
       this.pass(60_000);
@@ -167,7 +172,10 @@ export class ReportingMesh {
     }
   }
 
-  /** The server has read what this host said: it answers pings in order. */
+  /**
+   * Resolves when the server has read all messages of this host. It relies on the server responding
+   * to pings in order.
+   */
   flush(host: string): Promise<void> {
     const { socket } = this.agent(host);
     return new Promise((resolve, reject) => {
@@ -182,7 +190,9 @@ export class ReportingMesh {
     });
   }
 
-  /** Takes every version, so that its session lives, and keeps what it is asked. */
+  /**
+   * Acknowledges every version, so that the session stays open, and handles the server's requests.
+   */
   async #acknowledge(host: string, agent: TestAgent): Promise<void> {
     while (agent.closed === undefined) {
       const message = await agent.next();
@@ -194,7 +204,7 @@ export class ReportingMesh {
     }
   }
 
-  /** The next that the host is asked about a decision. */
+  /** Resolves to the server's next decision query to this host. */
   nextDecisionQuery(host: string): Promise<DecisionQuery> {
     return new Promise((resolve) => this.#decisionWaiters.set(host, resolve));
   }
@@ -232,7 +242,10 @@ function serve(directory: string, port: number, ahead: Offsets): Promise<Registr
   );
 }
 
-/** A minute of `requests` from one workload to another, as the source's agent tells it; all go well within 10 ms. */
+/**
+ * A minute of `requests` from one workload to another, as the source's agent reports it. All
+ * succeed within 10 ms.
+ */
 export function sample(
   source: string,
   destination: string,

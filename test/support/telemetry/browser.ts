@@ -1,5 +1,5 @@
-// Debian's Chromium, driven by playwright-core. It trusts no certificate but what this mesh's CA stands in the chain of, so
-// what is tested is not a browser that believes anybody.
+// Drives Debian's Chromium with playwright-core. The browser accepts a chain only if it contains
+// this mesh's CA, so the tests do not ignore certificate errors in general.
 import { createHash, X509Certificate } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -11,9 +11,9 @@ export const CHROMIUM = "/usr/bin/chromium";
 
 export interface Browser {
   readonly page: Page;
-  /** Whatever the page complained of: console errors, refused loads, uncaught errors. */
+  /** The page's errors: console errors, blocked loads and uncaught exceptions. */
   readonly errors: string[];
-  /** Every URL it asked for. */
+  /** Every URL that the page requested. */
   readonly requested: string[];
   close(): Promise<void>;
 }
@@ -39,7 +39,10 @@ export async function openBrowser(
   };
 }
 
-/** With its profile in `directory`; `executable`: what runs Chromium with the words it is given, itself if nothing is said. */
+/**
+ * Launches Chromium with its profile in `directory`. `executable` is a wrapper that runs Chromium
+ * with its arguments; the default is Chromium itself.
+ */
 export async function launchBrowser(
   directory: string,
   how: {
@@ -57,7 +60,7 @@ export async function launchBrowser(
     viewport: how.viewport ?? { width: 1440, height: 860 },
     env: { ...process.env, ...how.env },
     args: [
-      "--no-sandbox", // the tests run as root
+      "--no-sandbox", // The tests run as root.
       "--disable-gpu",
       "--disable-quic",
       "--no-first-run",
@@ -84,7 +87,10 @@ export async function launchBrowser(
   };
 }
 
-/** SHA-256, base64, of the mesh CA's key: the browser takes a chain that holds it, whatever leaf a restart brings. */
+/**
+ * The base64 SHA-256 of the mesh CA's public key. The browser accepts any chain that contains it,
+ * so the leaf may change at a restart.
+ */
 function caKeyHash({ trustBundle }: ServerAddress): string {
   const key = new X509Certificate(trustBundle[0] ?? "").publicKey;
   return createHash("sha256")

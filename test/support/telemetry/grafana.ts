@@ -5,7 +5,7 @@ export interface PromSample {
   readonly metric: { readonly [name: string]: string };
   readonly value: readonly [time: number, value: string];
 }
-/** An instant query. Rejects if Prometheus refuses the expression. */
+/** An instant query. Rejects if Prometheus rejects the expression. */
 export type Query = (expression: string) => Promise<readonly PromSample[]>;
 
 interface Variable {

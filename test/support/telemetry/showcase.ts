@@ -29,7 +29,7 @@ export interface Showcase {
   close(): Promise<void>;
 }
 
-/** With 20 hours of history, in which one outage lies 6 hours back. */
+/** The shop, with 20 hours of history and one outage 6 hours ago. */
 export function shop(): Promise<Showcase> {
   const calls: Call[] = [
     { from: "default/web", to: "default/cart", perSecond: 42 },
@@ -120,7 +120,7 @@ function workloadOf(title: string, i: number) {
   };
 }
 
-/** Each called service admits the callers that are not refused. */
+/** Each destination service allows its clients, except those marked `refused`. */
 function policiesOf(calls: readonly Call[]) {
   const admitted = calls.filter(({ trouble }) => trouble !== "refused");
   return [...Map.groupBy(admitted, ({ to }) => to)].map(([title, own]) => {
@@ -134,10 +134,13 @@ function policiesOf(calls: readonly Call[]) {
   });
 }
 
-/** The last path is long and has no place for a line break. */
+/** The last path is long and has no line break opportunity. */
 const PATHS = ["/charges", "/refunds/8841", `/receipts/${"5f0c1d9e".repeat(12)}`];
 
-/** A host's answer to the flight recorder: three calls for each troubled edge. `names`: all workloads, in the order of their ports. */
+/**
+ * A host's flight recorder reply: three requests for each edge with a problem. `names` lists all
+ * workloads, in the order of their ports.
+ */
 function recalled(
   { kind, edge }: RecordingQuery,
   calls: readonly Call[],

@@ -30,7 +30,7 @@ spec:
     - { name: otel, opentelemetry: { service: ${service}, port: 80, http: { encoding: JSON } ${more} } }
 `;
 
-/** `place`: `NAMESPACE/NAME`. `spec`: its fields on one line. */
+/** `ref`: `NAMESPACE/NAME`. `spec`: its fields on one line. */
 export const telemetryDocument = (ref: string, spec: string): string => `---
 apiVersion: telemetry.istio.io/v1
 kind: Telemetry
@@ -46,12 +46,12 @@ export const sampling = (percent: number, more = ""): string =>
   );
 
 export class TracedMesh extends DocumentMesh {
-  /** Of the client's host, then of the server's. */
+  /** The exporter of the client's host, then that of the server's. */
   readonly exporters = [this.client, this.server].map((host, i) => this.#trace(host, i));
-  /** All that reached the receiver, whatever it answered. */
+  /** All spans that reached the receiver, regardless of its response. */
   readonly spans: SeenSpan[] = [];
   readonly exportedAtMs: number[] = [];
-  /** Undefined: the receiver stays silent. */
+  /** The receiver's response. Undefined: it never responds. */
   receiverResponse: string | undefined = OK;
   appResponse = OK;
   /** Heads of the requests that reached the app. */
@@ -93,7 +93,10 @@ export class TracedMesh extends DocumentMesh {
     return this.receiverResponse;
   }
 
-  /** `client` calls `server`, and the spans have time to arrive. Returns the app's view of the head. `lines`: as latin1, without CRLF. */
+  /**
+   * Sends a request from `client` to `server`, and waits for the spans. Returns the head that the
+   * app received. `lines` are Latin-1 header lines without CRLF.
+   */
   request(lines: readonly string[] = [], { target = "/", times = 1, waitMs = 1_500 } = {}): string {
     const client = this.dial("server.default.mesh", 80);
     const head = [`GET ${target} HTTP/1.1`, "host: server", ...lines, "", ""].join("\r\n");
@@ -103,7 +106,7 @@ export class TracedMesh extends DocumentMesh {
     return this.heads.at(-1) ?? "";
   }
 
-  /** Forgets the spans, and returns the last of each side. */
+  /** Clears the spans, and returns the last of each side. */
   take(): { client: SeenSpan | undefined; server: SeenSpan | undefined } {
     const spans = this.spans.splice(0);
     const [client, server] = [3, 2].map((kind) => spans.findLast((span) => span.kind === kind));

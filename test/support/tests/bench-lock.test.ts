@@ -1,9 +1,10 @@
+// Tests the lock that allows only one benchmark per machine.
 import { expect, test } from "bun:test";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { holdAlone } from "../../bench/lock.ts";
 
-test("a second benchmark is refused while the first runs, and not after it was killed", async () => {
+test("a second benchmark cannot start while the first runs, but can after it was killed", async () => {
   const name = `ironmesh-sole-${process.pid}`;
   const path = new URL("../../bench/lock.ts", import.meta.url).pathname;
   const script = `

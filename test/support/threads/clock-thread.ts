@@ -1,4 +1,4 @@
-// A thread that tells what time its loop has, and ends.
+// A worker thread that reports its event loop's time and exits.
 import { Loop } from "../../../agent/os/loop/loop.ts";
 
 declare function postMessage(timeMs: number): void;

@@ -1,4 +1,4 @@
-// What a test and sleeping-thread.ts share.
+// The commands and shared memory cells between a test and sleeping-thread.ts.
 
 export const WORKS = ["promise", "import", "file", "lookup", "crypto"] as const;
 export type Work = (typeof WORKS)[number];
@@ -9,5 +9,8 @@ export type Order =
   | { readonly is: "turn"; readonly turns: number; readonly holds: boolean }
   | { readonly is: "work"; readonly work: Work; readonly url: string };
 
-/** `done`: orders that were carried out. `asleepAfter`: that count, when the loop last went to sleep. */
+/**
+ * `done`: the number of completed orders. `asleepAfter`: that number when the loop last went to
+ * sleep.
+ */
 export const CELLS = { done: 0, asleepAfter: 1, released: 2 } as const;

@@ -8,7 +8,7 @@ import { CELLS, type Order, type Work } from "./sleeping-thread-commands.ts";
 declare function postMessage(state: "started"): void;
 declare const self: { onmessage: ((event: { data: Order }) => void) | null };
 
-/** A longer sleep is one until the tick. */
+/** A longer sleep is treated as a sleep until the tick. */
 const TIMER_MAX_MS = 100;
 const NO_TICK_MS = 60_000;
 
@@ -40,12 +40,15 @@ Object.assign(loop.libc, {
   },
 });
 
-/** `holds`: in the last turn, after the loop has asked for events, the thread waits until the test has sent a message. */
+/**
+ * Runs loop iterations. With `holds`, the thread blocks in the last one, after polling for events,
+ * until the test has sent a message.
+ */
 function turn(turns: number, holds: boolean): void {
   let left = turns + RUNTIME_ITERATIONS;
   loop.onIterationEnd = () => {
     if (--left >= RUNTIME_ITERATIONS - 1) loop.yieldSoon();
-    if (left >= RUNTIME_ITERATIONS) loop.again({ onReady: () => {} }); // no sleep between the turns
+    if (left >= RUNTIME_ITERATIONS) loop.again({ onReady: () => {} }); // Prevents a sleep between the iterations.
     if (left > 0) return;
     loop.onIterationEnd = () => {};
     done();
@@ -56,7 +59,7 @@ function turn(turns: number, holds: boolean): void {
 
 self.onmessage = ({ data }) => {
   if (data.is === "cells") cells = data.cells;
-  // A timer of the loop starts these, after the turns for this message.
+  // A loop timer starts these, after the iterations that handle this message.
   if (data.is === "turn") afterTurns(() => turn(data.turns, data.holds));
   else if (data.is === "work")
     afterTurns(() => void loop.waitFor(WORK[data.work](data.url)).then(done));

@@ -1,4 +1,5 @@
-// Three machines as a company has them: b runs the programs and a container, a is a member of the mesh to be, c never joins (it runs the config server).
+// Fixture of the probe tests: three machines of a typical company. Machine b runs the programs and
+// a container, a joins the mesh later, and c runs the config server without an agent.
 import { cpSync, existsSync, readFileSync } from "node:fs";
 import { ADDRESS, ADDRESS6, eventually, Hosts } from "../../support/hosts/hosts.ts";
 import type { ImageRecipe } from "../support/base-image.ts";
@@ -22,15 +23,18 @@ const TO: { readonly [way in Way]: string } = {
   second: "10.79.1.22",
 };
 
-/** The company's names; it knows no other, and no name of an address. */
+/** The company's DNS server. It resolves only the apps' name, and has no reverse records. */
 const resolver = (apps: string): string =>
   `dnsmasq --keep-in-foreground --bind-interfaces --except-interface=lo --no-hosts --no-resolv --conf-file=/dev/null --local=/#/ --address=/${TO.name}/${apps}`;
-/** By then each host has called the server from all of its addresses (agent/control/client/own-addresses.ts). */
+/**
+ * After this time each host has connected to the server from all of its addresses
+ * (agent/control/client/own-addresses.ts).
+ */
 const ADDRESSES_REPORTED_MS = 8_000;
-/** Programs write their logs a moment later. */
+/** How long programs may take to write their logs. */
 const LOGGED_MS = 2_000;
 
-/** What came of one question. */
+/** The result of one probe: its output, and the client address that the app logged. */
 export interface Outcome {
   readonly output: string;
   readonly seen: string;
@@ -85,7 +89,7 @@ export class Company {
     return this.#profile.ways?.includes("ipv4") === false;
   }
 
-  /** Every program, and waits until it listens again. */
+  /** Restarts every program, and waits until it listens again. */
   async restart(): Promise<void> {
     const [a, b, c] = this.#machines;
     const services = this.#profile.programs.flatMap((program) => program.services);
@@ -124,7 +128,7 @@ export class Company {
     await Bun.sleep(ADDRESSES_REPORTED_MS);
   }
 
-  /** Watches a and b, which have joined, while all are asked. */
+  /** Runs `meshctl adopt --observe` on a and b, which have joined, during one run of all probes. */
   async observe(): Promise<void> {
     const [a, b] = this.#machines;
     for (const machine of [a, b])
@@ -140,7 +144,10 @@ export class Company {
     }
   }
 
-  /** `meshctl adopt --apply` of the server's proposal. It may take longer than a machine's command may. */
+  /**
+   * Runs `meshctl adopt --apply` with the server's proposal. It runs in the background, because it
+   * may exceed the timeout of a machine's command.
+   */
   async adopt(options: string): Promise<{ readonly code: number; readonly log: string }> {
     const [, , c] = this.#machines;
     const run = `meshctl adopt --apply --yes ${options}; echo $? > /root/adopted`;
@@ -156,7 +163,7 @@ export class Company {
     return this.#machines;
   }
 
-  /** The host that never joined joins now. */
+  /** Joins machine c, which has had no agent so far. */
   joinThirdHost(): Promise<void> {
     return this.join(this.#machines[2], []);
   }
@@ -167,7 +174,7 @@ export class Company {
     await machine.sh(`echo ${token} | /root/meshctl join - && rm /root/meshctl`);
   }
 
-  /** Each program's questions one after another, since its log is read behind each. */
+  /** Runs all probes. Those of one program run in sequence, because its log is read after each. */
   async runProbes(): Promise<Map<string, Outcome>> {
     const outcomes = new Map<string, Outcome>();
     await Promise.all(
@@ -218,7 +225,7 @@ const usersOf = (programs: readonly Program[]): readonly string[] => [
   ...new Set(programs.filter(({ ports }) => ports.length > 0).map(({ user }) => user)),
 ];
 
-/** One for each user: a workload is who its processes run as. */
+/** One Workload per user, because a workload is identified by the user of its processes. */
 function workloads(programs: readonly Program[]): string {
   return usersOf(programs)
     .map((user) => {

@@ -1,11 +1,14 @@
-// Debian's Docker as it comes: a service whose port is published by its proxy and its rules, and containers that call. Their images are nothing but the
-// host's own programs.
+// A profile with Debian's stock Docker: a service whose port Docker publishes by its proxy and its
+// rules, and client containers. The containers mount the host's own programs.
 import { FEW, type Profile } from "./habit.ts";
 import type { Program } from "./probe.ts";
 
 const create = (name: string, options: string, command: string): string =>
   `docker create --name ${name} --stop-signal KILL -v /usr:/usr:ro -v /etc:/etc:ro ${options} host ${command} > /dev/null`;
-/** Docker starts it itself, and so before the other: it keeps its address. */
+/**
+ * The client container. Docker starts it automatically, before the other container, so it keeps its
+ * address.
+ */
 const CALLER = `
   systemctl start docker
   tar -C / -c --no-recursion bin sbin lib lib64 tmp | docker import - host > /dev/null

@@ -1,15 +1,16 @@
-// How a company sets up its machines, and which programs it runs there. Each is a test file of its own in habits/.
+// Defines a profile: how a company sets up its machines, and which programs it runs there. Each
+// profile has its own test file in habits/.
 import type { ImageRecipe } from "../support/base-image.ts";
 import type { Program, Way } from "./probe.ts";
 import { PROGRAMS, programs } from "./programs.ts";
 
 export interface Container {
-  /** Run on the apps' host. */
+  /** A script that runs on the apps' host. */
   readonly setUp: string;
-  /** What begins a command that is run in it. */
+  /** The prefix that runs a command in the container. */
   readonly enter: readonly string[];
 }
-/** As a container runtime makes it: a network of its own behind a bridge, and its callers' addresses translated on their way out. */
+/** A simulated container: its own network behind a bridge, with outbound traffic masqueraded. */
 export const CONTAINER: Container = {
   setUp: `
     ip netns add box; ip link add bridge0 type bridge; ip addr add 172.17.0.1/16 dev bridge0; ip link set bridge0 up
@@ -21,27 +22,38 @@ export const CONTAINER: Container = {
 };
 
 export interface Profile {
-  /** Also of its machines' image, where it needs one of its own. */
+  /** Also the name of the machines' image, if the profile needs its own. */
   readonly name: string;
   readonly programs: readonly Program[];
-  /** Debian's release; default: bookworm (12). */
+  /** The Debian release. Default: bookworm (12). */
   readonly suite?: string;
-  /** Beside those of the programs. */
+  /** Packages in addition to those of the programs. */
   readonly packages?: readonly string[];
-  /** Run on every machine after it has booted, before any program is set up. $OPEN: the ports that a firewall has to open, as `80/tcp 514/udp`. */
+  /**
+   * A script that runs on every machine after boot, before any program is set up. $OPEN lists the
+   * ports that a firewall must open, as in `80/tcp 514/udp`.
+   */
   readonly setUp?: string;
-  /** How containers are run. Default: as CONTAINER. */
+  /** How containers are run. Default: CONTAINER. */
   readonly container?: Container;
-  /** In which callers ask. Default: all. */
+  /** The ways in which clients address the apps. Default: all. */
   readonly ways?: readonly Way[];
-  /** `meshctl adopt` observes the machines while all are asked once, and applies its proposal, which must contain these texts. Default: Workloads are written by hand (Company). */
+  /**
+   * If set, `meshctl adopt` observes one run of all probes and applies its proposal, which must
+   * contain these texts. Otherwise Company writes the Workloads.
+   */
   readonly adopted?: readonly string[];
 }
 
-/** One of each kind: HTTP, an unknown protocol with rules about its callers, UDP, a program of root, and a server that is down. */
+/**
+ * One program of each kind: HTTP, an unknown protocol with rules on client addresses, UDP, a root
+ * process, and a server that is down.
+ */
 export const FEW = programs("nginx", "no-server", "postgresql", "rsyslog", "sshd");
 
-/** A machine with every program that is probed, none of them started, and with the clients that ask them. */
+/**
+ * The recipe of an image with every probed program, none of them started, and with their clients.
+ */
 export const imageOf = ({ name, programs: run, suite, packages }: Profile): ImageRecipe =>
   suite === undefined && packages === undefined
     ? recipe("probes", PROGRAMS)
@@ -58,7 +70,10 @@ const recipe = (
   disabled: run.flatMap(({ services }) => services).map((unit) => unit.replace(/@.*/, "")),
 });
 
-/** What docs/operations/ports.md asks for between hosts, and towards the config server; and the company's own resolver. */
+/**
+ * The ports that docs/reference/limits.md requires between hosts and towards the config server, plus the
+ * company's resolver.
+ */
 const MESH = ["15008/tcp", "15008/udp", "15946/tcp", "15946/udp"];
 const SERVER = ["15010/tcp", "15947/tcp", "15947/udp", "53/udp"];
 

@@ -1,11 +1,15 @@
-// What programs find by name: a service of the mesh once their host has joined, and everything else as before.
+// Probes of name resolution: mesh services resolve once the host has joined, and all other names
+// resolve as before.
 import type { Caller, Program, Way } from "./probe.ts";
 
 const MEMBERS: readonly (readonly [Caller, Way])[] = [
   ["host", "name"],
   ["member", "name"],
 ];
-/** Before a host joins there is none to find. */
+/**
+ * Prints "yes" if the service is reachable by name. Before the host joins there is no such name, so
+ * it prints "yes" too.
+ */
 const finds = (name: string): string =>
   `command -v meshctl > /dev/null || exec echo yes; curl -s -m 5 -o /dev/null http://${name}:8081/ && echo yes || echo no`;
 

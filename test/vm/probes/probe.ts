@@ -1,37 +1,58 @@
-// A probe asks a program something and notes what came of it, before and after its service is declared. Nothing may differ.
+// Defines probes. A probe sends a request to a program and records the result, before and after its
+// service is declared. The results must not differ.
 
-/** The app's own host, a host of the mesh, a container of either, a host that never joined. */
+/**
+ * Where a probe runs: the app's own host, another mesh host, a container on either, or a host that
+ * has not joined.
+ */
 export const CALLERS = ["host", "member", "container", "member's container", "outsider"] as const;
 export type Caller = (typeof CALLERS)[number];
-/** What the caller writes: an address of the app's host (`second`: another one of the same network card), or its name in the company's DNS. */
+/**
+ * How the client addresses the app: by an IP address of its host, or by its name in the company's
+ * DNS. `second` is another address of the same interface.
+ */
 export const WAYS = ["ipv4", "ipv6", "name", "loopback", "second"] as const;
 export type Way = (typeof WAYS)[number];
 
 export interface Probe {
   readonly what: string;
-  /** A shell script; $TO is whom to ask, $AT the same in a URL. What it prints and its exit code are the answer. */
+  /**
+   * A shell script. $TO is the target, and $AT is the same for use in a URL. Its output and exit
+   * code are the result.
+   */
   readonly script: string;
-  /** A shell script on the app's host: the callers' addresses as the app saw them, a line each. Absent: the answer says it, or nothing does. */
+  /**
+   * A shell script on the app's host that prints the client addresses that the app saw, one per
+   * line. Absent if the result contains the address, or if it is unavailable.
+   */
   readonly seen?: string;
-  /** Default: each caller in every way. */
+  /** The clients and ways to run it with. Default: EACH. */
   readonly by?: readonly (readonly [Caller, Way])[];
 }
 
 export interface Program {
   readonly name: string;
   readonly packages: readonly string[];
-  /** Copied from this host to the app's, before `setUp`: a path there, and the file or directory here. */
+  /**
+   * Files to copy to the app's host before `setUp`: destination path -> local file or directory.
+   */
   readonly files?: () => Promise<{ readonly [inside: string]: string }>;
   /** Its systemd services, which the probes start and restart. */
   readonly services: readonly string[];
-  /** Run once on the app's host before the services start: what companies change in Debian's stock configuration. */
+  /**
+   * A script that runs once on the app's host before the services start. It makes the typical
+   * changes to Debian's stock configuration.
+   */
   readonly setUp?: string;
-  /** The same on other hosts, once the app runs; $APPS is its host's address. */
+  /**
+   * Setup scripts for the other hosts, run once the app is up. $APPS is the address of the app's
+   * host.
+   */
   readonly beside?: { readonly member?: string; readonly nonMember?: string };
-  /** User of the process, and the ports of its service; no port: it only calls others. */
+  /** The user of the process. `ports` lists its service's ports, and is empty for a pure client. */
   readonly user: string;
   readonly ports: readonly { readonly port: number; readonly protocol?: string }[];
-  /** A company's firewall lets nobody in. */
+  /** The company's firewall blocks its ports. */
   readonly isClosed?: true;
   /** Nothing listens on its ports. */
   readonly isDown?: true;

@@ -1,4 +1,4 @@
-// Every program on machines as Debian 12 sets them up. Companies with other habits: habits/.
+// Probes every program on stock Debian 12 machines. Other profiles are in habits/.
 import { expect, test } from "bun:test";
 import { probeRunsOf } from "./probe.ts";
 import { PROGRAMS } from "./programs.ts";

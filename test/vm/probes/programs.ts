@@ -1,11 +1,15 @@
-// The programs that are probed, as Debian's packages set them up. One more takes an entry here.
+// The probed programs, as Debian's packages set them up. To probe another program, add an entry
+// here.
 import { NAMES } from "./names.ts";
 import type { Program } from "./probe.ts";
 import { TRACED } from "./traced.ts";
 
 const status = (path: string, port: number): string =>
   `curl -s -m 5 -o /dev/null -w '%{http_code}' http://$AT:${port}${path}`;
-/** Of a log whose lines begin with the caller's address. Health checks, which are none of ours, ask for another page. */
+/**
+ * Extracts client addresses from a log whose lines start with one. `what` filters out health
+ * checks, which request another page.
+ */
 const callersIn = (log: string, what = ""): string => `grep -F '${what}' ${log} | cut -d ' ' -f 1`;
 
 const unit = (user: string, command: string): string =>
@@ -386,7 +390,7 @@ EOF
   NAMES,
 ];
 
-/** Some of them, for machines on which the others would show nothing new. */
+/** Selects programs by name, for profiles in which the others would show nothing new. */
 export function programs(...names: readonly string[]): readonly Program[] {
   return names.map((wanted) => {
     const found = PROGRAMS.find(({ name }) => name === wanted);

@@ -1,5 +1,6 @@
-// Declaring a service changes nothing that no policy asked for: whoever asks a program gets the same answer before and after, and the program sees the
-// same caller. What still differs is listed in differences.txt, which is to become empty. PROBES=nginx,redis asks these alone.
+// Tests that declaring a service is transparent. Every client gets the same result before and
+// after, and the program sees the same client address. Remaining differences are listed in
+// differences.txt, which should become empty. PROBES=nginx,redis runs only those programs.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { KnownDifferences } from "../../support/hosts/known-differences.ts";
 import { canBoot } from "../support/machine.ts";
@@ -11,19 +12,22 @@ const show = ({ output, seen }: Outcome = { output: "", seen: "" }): string =>
   seen === "" ? output : `${output} seen from ${seen}`.trim();
 
 const listAt = (name: string): string => new URL(name, import.meta.url).pathname;
-/** On machines as Debian 12 sets them up. */
+/** The known differences on stock Debian 12 machines. */
 const USUAL = listAt("./differences.txt");
 export const usualDifferences = (): KnownDifferences => new KnownDifferences(USUAL);
 const differencesOf = (name: string): KnownDifferences =>
   new KnownDifferences(listAt(`./habits/${name}.txt`), USUAL);
 
-/** The tests of one habit. Its list, habits/NAME.txt, has what differs otherwise than on usual machines. */
+/**
+ * Registers the tests of one profile. habits/NAME.txt lists how its differences deviate from those
+ * of stock machines.
+ */
 export function probe(
   profile: Omit<Profile, "programs"> & Partial<Profile>,
   differences = differencesOf(profile.name),
 ): void {
   const all: Profile = { programs: FEW, ...profile };
-  setDefaultTimeout(900_000); // the first hook may make the image
+  setDefaultTimeout(900_000); // the first hook may build the image
   const isHere = canBoot(`probes of ordinary programs, ${all.name}`);
   const only = process.env["PROBES"]?.split(",");
   const programs = all.programs.filter(({ name }) => only === undefined || only.includes(name));
@@ -51,7 +55,7 @@ export function probe(
   }
 
   test.skipIf(!isHere)(
-    "before anything is declared, every program answers and notes its caller",
+    "before anything is declared, every program responds and logs its client",
     () => {
       const silent = runs.filter(({ title, probe: { seen: notes } }) => {
         const { output, seen } = before.get(title) ?? { output: "", seen: "" };
@@ -61,20 +65,17 @@ export function probe(
     },
   );
 
-  test.skipIf(!isHere)(
-    "declaring everything changes what is listed, and nothing else",
-    async () => {
-      await company.declare();
-      await expectListed("declared");
-    },
-  );
+  test.skipIf(!isHere)("declaring all services causes only the listed differences", async () => {
+    await company.declare();
+    await expectListed("declared");
+  });
 
-  test.skipIf(!isHere)("so does a restart of every program", async () => {
+  test.skipIf(!isHere)("restarting every program causes only the listed differences", async () => {
     await company.restart();
     await expectListed("every program restarted");
   });
 
-  test.skipIf(!isHere)("and a new member", async () => {
+  test.skipIf(!isHere)("joining another host causes only the listed differences", async () => {
     await company.joinThirdHost();
     await expectListed("the outsider joined");
   });

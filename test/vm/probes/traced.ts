@@ -1,5 +1,6 @@
-// An app that sends its traces to a collector, as OpenTelemetry sets it up: it begins a trace where its caller has none, and otherwise does as its caller
-// decided. Its packages are fetched once and kept beside the machines' images.
+// A probed app that sends traces to a collector with the standard OpenTelemetry setup. It starts a
+// trace if the client has none, and otherwise follows the client's sampling decision. Its packages
+// are fetched once and cached next to the machine images.
 import { readFileSync } from "node:fs";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 import { cached } from "../support/cached.ts";
@@ -8,7 +9,10 @@ import type { Program } from "./probe.ts";
 const beside = (name: string): string => new URL(name, import.meta.url).pathname;
 const FETCH_MAX_MS = 300_000;
 
-/** For any Python from 3.11 on, whichever this host has. */
+/**
+ * Fetches packages that work with any Python from 3.11 on, regardless of this host's version.
+ * Returns their directory.
+ */
 export function openTelemetryPackages(): Promise<string> {
   const list = beside("traced-packages.txt");
   const any = ["--platform=any", "--implementation=py", "--python-version=3.11"];

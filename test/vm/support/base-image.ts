@@ -1,5 +1,5 @@
-// The disk that every test machine begins with: a small Debian, made once and kept under the user's cache. Machines lay their own
-// changes over it, so it is never written after it was made.
+// Builds the base image of the test machines: a small Debian, built once and stored in the user's
+// cache. Machines use it through an overlay, so it is never written afterwards.
 import { rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
@@ -8,18 +8,21 @@ import { cached } from "./cached.ts";
 export interface ImageRecipe {
   readonly name: string;
   readonly suite: string;
-  /** Beside PACKAGES. */
+  /** Packages in addition to PACKAGES. */
   readonly packages: readonly string[];
-  /** Services of these packages; a machine starts those that it wants. */
+  /**
+   * Services of these packages that are disabled in the image. Each machine starts those that it
+   * needs.
+   */
   readonly disabled: readonly string[];
 }
 const PLAIN: ImageRecipe = { name: "plain", suite: "bookworm", packages: [], disabled: [] };
-/** A plain Debian with what a person would have on a server: a firewall, SSH, Python (for Ansible), curl. */
+/** A plain Debian with the usual server tools: a firewall, SSH, Python (for Ansible) and curl. */
 const PACKAGES = [
   ...["systemd", "systemd-sysv", "dbus", "iproute2", "nftables", "procps", "curl"],
   ...["openssh-server", "python3-minimal", "python3-apt", "ca-certificates", "netcat-openbsd"],
 ];
-/** Nothing here has a console or needs clean-up by the clock; each would make a boot slower. */
+/** Consoles and periodic jobs, which the tests do not need and which would slow each boot. */
 const MASKED = [
   ...["getty@tty1.service", "console-getty.service", "systemd-timesyncd.service"],
   ...["apt-daily.timer", "apt-daily-upgrade.timer", "dpkg-db-backup.timer", "e2scrub_all.timer"],
@@ -29,7 +32,10 @@ const MAKE_MAX_MS = 600_000;
 
 const made = new Map<ImageRecipe, Promise<string>>();
 
-/** Its directory; made by mmdebstrap (about half a minute) when it is not there. */
+/**
+ * Returns the image's directory. Builds it with mmdebstrap (about half a minute) if it is not
+ * cached.
+ */
 export function baseImage(recipe = PLAIN): Promise<string> {
   const known = made.get(recipe) ?? makeBaseImage(recipe);
   made.set(recipe, known);

@@ -1,4 +1,5 @@
-// What tests make once and keep, each a directory in the user's cache. Runs of other work trees may use and make them at the same time.
+// A cache of directories that tests build once, in the user's cache directory. Runs in other work
+// trees may use and build them concurrently.
 import { createHash } from "node:crypto";
 import { existsSync, mkdirSync, renameSync, utimesSync } from "node:fs";
 import { homedir } from "node:os";
@@ -6,11 +7,14 @@ import { join } from "node:path";
 import { runOrThrow } from "../../../cli/demo/lab/shell.ts";
 
 const CACHE = join(process.env["XDG_CACHE_HOME"] ?? join(homedir(), ".cache"), "ironmesh", "vm");
-/** After so many days without a run that used it, a directory is removed. */
+/** A directory is removed after this many days without use. */
 const UNUSED_DAYS_MAX = 3;
 const REMOVE_MAX_MS = 600_000;
 
-/** `recipe`: all that decides what will be in it. */
+/**
+ * Returns the cached directory, and builds it with `make` if needed. `recipe` is the cache key, and
+ * must cover everything that affects the content.
+ */
 export async function cached(
   name: string,
   recipe: string,
@@ -31,7 +35,10 @@ export async function cached(
   return directory;
 }
 
-/** A killed run may have left a draft with this host's /dev mounted in it: never steps over a mount. */
+/**
+ * Never crosses a mount point, because a killed run may have left a draft with this host's /dev
+ * mounted in it.
+ */
 const remove = (...found: readonly string[]): Promise<string> =>
   runOrThrow(["find", ...found, "-exec", "rm", "-rf", "--one-file-system", "{}", "+"], {
     timeoutMs: REMOVE_MAX_MS,

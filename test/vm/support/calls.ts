@@ -1,16 +1,20 @@
-// A client of the user productpage that calls without a pause while something happens to an agent.
+// A client, run as the user productpage, that sends requests continuously while a test disrupts an
+// agent.
 import { eventually } from "../../support/hosts/hosts.ts";
 import type { Machine } from "./machine.ts";
 
 export interface Calls {
-  /** Status codes; 000: no answer. */
+  /** HTTP status codes. 000 means no response. */
   readonly statuses: readonly string[];
-  /** All that curl printed. */
+  /** All of curl's output. */
   readonly complaints: string;
   readonly longestMs: number;
 }
 
-/** Calls without end, one connection each, each started after the last one ended; stops when told. `more`: options of curl. */
+/**
+ * A shell loop that sends requests in sequence, one connection each, until /tmp/stop exists. `more`
+ * holds extra curl options.
+ */
 const callsWith = (url: string, more: string): string =>
   `: > /tmp/calls; while [ ! -e /tmp/stop ]; do curl -sS -m 15 ${more} -o /dev/null -w '%{http_code} %{time_total}\\n' ${url} >> /tmp/calls 2>> /tmp/calls || true; done`;
 export async function callsOf(
@@ -33,7 +37,7 @@ export async function callsOf(
       "touch /tmp/stop; while systemctl -q is-active calls; do sleep 0.1; done; cat /tmp/calls",
     )
   ).split("\n");
-  const calls = lines.filter((line) => /^\d{3} /.test(line)); // the rest is curl's complaints
+  const calls = lines.filter((line) => /^\d{3} /.test(line)); // the other lines are curl's error messages
   for (const complaint of lines.filter((line) => !/^\d{3} /.test(line))) console.log(complaint);
   const longestMs = Math.max(...calls.map((line) => 1_000 * Number(line.split(" ")[1])));
   return {

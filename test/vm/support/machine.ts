@@ -1,5 +1,6 @@
-// A machine that boots: systemd as PID 1 on a disk of its own (systemd-nspawn over an overlay of the base image), in a network
-// namespace of test/support/hosts/hosts.ts. It can be rebooted, and its power can be cut; its disk stays until it is removed.
+// A test machine that boots with systemd as PID 1: systemd-nspawn over an overlay of the base
+// image, in a network namespace of test/support/hosts/hosts.ts. It can be rebooted, and its power
+// can be cut. Its disk persists until it is removed.
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import {
   existsSync,
@@ -21,7 +22,7 @@ const PROGRAMS = ["systemd-nspawn", "mmdebstrap", "nsenter", "nft", "ip"];
 const BOOT_MAX_MS = 60_000;
 const PREFIX = "im-vm-";
 const CGROUPS = "/sys/fs/cgroup";
-/** Cgroups of version 2, and /proc/sys/net writable as on a real host. */
+/** Uses cgroups v2, and makes /proc/sys/net writable as on a real host. */
 const NSPAWN = {
   SYSTEMD_NSPAWN_UNIFIED_HIERARCHY: "1",
   SYSTEMD_NSPAWN_API_VFS_WRITABLE: "network",
@@ -29,7 +30,10 @@ const NSPAWN = {
 /** SIGRTMIN+4 (34 + 4): systemd starts poweroff.target (systemd(1)). */
 const POWEROFF = 38;
 
-/** Skips aloud; where CI runs, a skipped test is a failed one. */
+/**
+ * Prints the reason when the suite must be skipped. Throws in CI, where a skipped test is a
+ * failure.
+ */
 export function canBoot(suite: string, alsoNeeded: readonly string[] = []): boolean {
   const has = (name: string): boolean => spawnSync("sh", ["-c", `command -v ${name}`]).status === 0;
   const missing = [...PROGRAMS, ...alsoNeeded].filter((name) => !has(name));
@@ -57,7 +61,7 @@ export class Machine {
     this.#directory = mkdtempSync(join(tmpdir(), `${PREFIX}${process.pid}-${name}-`));
   }
 
-  /** Resolves when its manager says that the machine is up. */
+  /** Resolves when systemd reports that the machine is up. */
   static async boot(name: string, namespace: string, image?: ImageRecipe): Promise<Machine> {
     removeLeftovers();
     const machine = new Machine(name, namespace);
@@ -66,7 +70,7 @@ export class Machine {
     return machine;
   }
 
-  /** A path of the machine as seen from here. */
+  /** Translates a path inside the machine to a path on this host. */
   path(inside: string): string {
     return join(this.#directory, "root", inside);
   }
@@ -86,7 +90,7 @@ export class Machine {
     this.write("etc/hostname", `${this.name}\n`);
     this.write("etc/hosts", `127.0.0.1 localhost\n127.0.1.1 ${this.name}\n::1 localhost\n`);
     const resolv = readFileSync(`/etc/netns/${this.#namespace}/resolv.conf`, "utf8");
-    rmSync(this.path("etc/resolv.conf"), { force: true }); // systemd-resolved's package links it
+    rmSync(this.path("etc/resolv.conf"), { force: true }); // the systemd-resolved package makes it a symlink
     this.write("etc/resolv.conf", resolv);
   }
 
@@ -96,13 +100,14 @@ export class Machine {
     const command = [
       ...["systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--boot"],
       ...[`--directory=${this.path("")}`, `--hostname=${this.name}`],
-      `--machine=${this.name}-${process.pid}`, // Runs beside each other must not share nspawn's directories.
+      `--machine=${this.name}-${process.pid}`, // Concurrent runs must not share nspawn's directories.
       `--network-namespace-path=/run/netns/${this.#namespace}`,
       ...["--capability=CAP_NET_ADMIN,CAP_NET_RAW", "--resolv-conf=off", "--timezone=off"],
       ...["--link-journal=no", "--console=pipe", "--kill-signal=SIGRTMIN+3"],
       "--system-call-filter=add_key keyctl bpf", // for Docker's containers
     ];
-    // This host's init may be anything: each machine gets the cgroup that a systemd host would make for it, in every hierarchy.
+    // This host may not run systemd, so the machine's cgroup is created here, in every hierarchy,
+    // as systemd would.
     const groups = this.#cgroups();
     for (const group of groups) makeCgroup(group);
     const enter = groups.map((group) => `echo $$ > ${group}/cgroup.procs`).join("; ");
@@ -134,7 +139,7 @@ export class Machine {
       .map((path) => `${path}/im-vm-${process.pid}/${this.name}`);
   }
 
-  /** A namespace outlives the machine in it, a real host's rules and routes do not outlive a reboot. */
+  /** Flushes rules and routes, as a real reboot does. The namespace would otherwise keep them. */
   async #forgetRules(): Promise<void> {
     const script = `
       nft flush ruleset
@@ -145,27 +150,27 @@ export class Machine {
     await runOrThrow(["ip", "netns", "exec", this.#namespace, "sh", "-c", script]);
   }
 
-  /** Runs a command in the machine, as its root. */
+  /** Runs a command in the machine as root. */
   exec(...command: readonly string[]): Promise<Finished> {
     const enter = ["nsenter", "-t", `${this.#init}`, "-m", "-u", "-i", "-n", "-p", "-C", "--"];
     return run([...enter, ...command], { timeoutMs: 120_000, env: { HOME: "/root" } });
   }
 
-  /** The same for what must succeed; returns what it printed. */
+  /** Runs a bash script and returns its trimmed stdout. Throws if it fails. */
   async sh(script: string): Promise<string> {
     const { code, stdout, stderr } = await this.exec("bash", "-c", script);
     if (code === 0) return stdout.trim();
     throw new Error(`${this.name}: ${script}\nended with ${code}: ${stderr}${stdout}`);
   }
 
-  /** An orderly shutdown, then power again. */
+  /** Shuts down cleanly and boots again. */
   async reboot(): Promise<void> {
     process.kill(this.#init, POWEROFF);
     await this.#hasEnded();
     await this.start();
   }
 
-  /** No unit gets to say a word. */
+  /** Kills the machine without stopping any unit. */
   async cutPower(): Promise<void> {
     process.kill(this.#init, "SIGKILL");
     await this.#hasEnded();
@@ -196,13 +201,13 @@ export class Machine {
 const isOver = (child: ChildProcess): boolean =>
   child.exitCode !== null || child.signalCode !== null;
 
-/** Never steps over a mount: one that did not come off keeps what is behind it. */
+/** Never crosses a mount point, so a mount that failed to unmount keeps its content. */
 function removeDisk(directory: string): void {
   for (const part of ["root", "disk"]) spawnSync("umount", [join(directory, part)]);
   spawnSync("rm", ["-rf", "--one-file-system", directory]);
 }
 
-/** Machines of a run that was killed; their names say whose they were. */
+/** Removes the machines of killed runs. Each name contains its owner's pid. */
 function removeLeftovers(): void {
   for (const name of readdirSync(tmpdir())) {
     const [, pid] = /^im-vm-(\d+)-/.exec(name) ?? [];
@@ -217,7 +222,8 @@ function removeLeftovers(): void {
     }
     removeDisk(directory);
   }
-  // Left alone, thousands of cgroups pile up, and nft searches them all for each rule whose cgroup is gone.
+  // Otherwise thousands of cgroups pile up, and nft searches them all for each rule whose cgroup is
+  // gone.
   const sweep = `for group in ${CGROUPS}/${PREFIX}* ${CGROUPS}/*/${PREFIX}*; do
     [ -d "/proc/\${group##*-}" ] || find "$group" -depth -type d -delete
   done`;
@@ -228,11 +234,11 @@ function killIfThere(pid: number): void {
   try {
     if (pid > 1) process.kill(pid, "SIGKILL");
   } catch {
-    // it ended by itself
+    // the process has already exited
   }
 }
 
-/** The machine's PID 1: nspawn makes it by way of a child that does not stay. */
+/** The host pid of the machine's PID 1. nspawn starts it through a short-lived child. */
 function initOf(supervisor: number): number | undefined {
   const { stdout } = spawnSync("pgrep", ["-P", `${supervisor}`], { encoding: "utf8" });
   return stdout
@@ -246,7 +252,7 @@ function statusOf(pid: number): string {
   try {
     return readFileSync(`/proc/${pid}/status`, "utf8");
   } catch {
-    return ""; // it ended meanwhile
+    return ""; // the process has just exited
   }
 }
 

@@ -1,11 +1,12 @@
-// The config server on a machine, as its unit; tokens from it; and the runtime that apps of the tests run on.
+// Helpers of the VM tests: install the config server as a service, create join tokens, and copy the
+// runtime for test apps.
 import { chmodSync, copyFileSync, mkdirSync } from "node:fs";
 import { dirname } from "node:path";
 import type { Machine } from "./machine.ts";
 
 export const RUNTIME = "/opt/runtime";
 
-/** An app on host a, and its caller on host b. */
+/** An app on host a, and its client on host b. */
 export const REVIEWS_AND_CALLER = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -22,7 +23,7 @@ metadata: { name: productpage, namespace: default }
 spec: { hosts: [b], serviceAccount: productpage, process: { user: productpage } }
 `;
 
-/** Gives a machine an executable of this host; default: the JavaScript runtime. */
+/** Copies an executable from this host into a machine. The default is the JavaScript runtime. */
 export function shareRuntime(machine: Machine, inside = RUNTIME, from = process.execPath): void {
   mkdirSync(dirname(machine.path(inside)), { recursive: true });
   copyFileSync(from, machine.path(inside));
@@ -30,13 +31,16 @@ export function shareRuntime(machine: Machine, inside = RUNTIME, from = process.
 }
 
 const SLOW_NETWORK = `[Unit]\nDefaultDependencies=no\nBefore=network-online.target\n[Service]\nType=oneshot\nExecStart=sleep 300\n[Install]\nWantedBy=network-online.target\n`;
-/** As on a host with an interface that nobody uses: its network is "not online" for minutes, at each boot. */
+/** Delays network-online.target for minutes at each boot, as on a host with an unused interface. */
 export async function slowNetwork(machine: Machine): Promise<void> {
   machine.write("etc/systemd/system/slow.service", SLOW_NETWORK);
   await machine.sh("systemctl daemon-reload; systemctl enable -q slow");
 }
 
-/** By its own command; resolves when an operator is logged in on the machine. */
+/**
+ * Installs the server with `meshctl server install`. Resolves when an operator is logged in on the
+ * machine.
+ */
 export async function installServer(machine: Machine): Promise<void> {
   shareRuntime(machine, "/root/meshctl", "dist/meshctl");
   const { code, stderr } = await machine.exec("/root/meshctl", "server", "install");

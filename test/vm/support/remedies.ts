@@ -1,7 +1,11 @@
-// Every finding of `meshctl check` that is not ok, as `GROUP/CHECK`: how a machine comes to have it, so that test/vm/remedies.test.ts can do what
-// it advises; or why no command can mend it. cli/check/tests/remedies.test.ts misses none.
+// Lists every problem that `meshctl check` can report, as `GROUP/CHECK`. Each has a fault that
+// causes it, for test/vm/remedies.test.ts, or the reason why its remedy cannot be automated.
+// cli/check/tests/remedies.test.ts checks that the list is complete.
 
-/** Run as root on a member, machine a. `operator`: on the server's machine, by somebody who is logged in. */
+/**
+ * `here` runs as root on the member, machine a. `operator` runs on the server's machine, with an
+ * operator's login.
+ */
 export type Fault = { readonly here: string } | { readonly operator: string };
 
 const STATE = "/var/lib/ironmesh/agent";
@@ -39,7 +43,7 @@ export const FAULTS: { readonly [check: string]: readonly Fault[] } = {
   ],
 };
 
-/** Advice that no test can carry out: why. */
+/** Remedies that no test can run, each with the reason. */
 export const BY_HAND: { readonly [check: string]: string } = {
   "agent/closed": "needs a newer agent",
   "agent/member": "the server's words: test/e2e/lifecycle/clones.test.ts",

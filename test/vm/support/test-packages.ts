@@ -8,7 +8,10 @@ import {
   writeChecksums,
 } from "../../../systemd/packages/packages.ts";
 
-/** Returns a directory below `parent`, laid out as `bun build.ts --packages` does it. */
+/**
+ * Returns a directory below `parent`, with the same layout as the output of `bun build.ts
+ * --packages`.
+ */
 export function testPackages(
   parent: string,
   version: string,

@@ -1,4 +1,5 @@
-// The thread of these tests has no tick: it hangs if it misses a wake-up. test/deno runs them under Deno.
+// Tests that a sleeping loop misses no wake-up. The thread has no periodic tick, so a missed
+// wake-up hangs it. test/deno runs these tests under Deno.
 import { expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -13,12 +14,12 @@ import { newWorker } from "../../sys/thread.ts";
 
 const THREAD = new URL("../../../../test/support/threads/sleeping-thread.ts", import.meta.url);
 const HUNG_AFTER_MS = 15_000;
-/** Deno's scheduler reads its queue every 31 turns by default, and its poller every 61. */
+/** Deno's scheduler reads its queue every 31 iterations by default, and its poller every 61. */
 const PHASES = 64;
 
 interface SleepingThread {
   send(order: Order): void;
-  /** Lets a thread go on that holds in its last turn. */
+  /** Releases a thread that is blocked in its last iteration. */
   release(): void;
   /** Waits until the cell counts all orders sent. False: the thread hangs. */
   reaches(cell: "done" | "asleepAfter"): boolean;
@@ -58,7 +59,7 @@ async function withThread(use: (thread: SleepingThread) => void): Promise<void> 
   }
 }
 
-test("a sleeping thread takes a message, however many turns it made before", () =>
+test("a sleeping thread receives a message after any number of earlier iterations", () =>
   withThread(({ send, reaches }) => {
     for (let turns = 0; turns < PHASES; turns++) {
       send({ is: "turn", turns, holds: false });
@@ -66,7 +67,7 @@ test("a sleeping thread takes a message, however many turns it made before", () 
     }
   }));
 
-test("a thread takes a message that comes in its last turn before it sleeps, and the next one", () =>
+test("a thread receives a message sent in its last iteration before sleep, and the next one", () =>
   withThread(({ send, release, reaches }) => {
     for (let turns = 0; turns < PHASES; turns++) {
       send({ is: "turn", turns, holds: true });
@@ -77,7 +78,7 @@ test("a thread takes a message that comes in its last turn before it sleeps, and
     }
   }));
 
-test("a sleeping thread takes all messages of a burst", () =>
+test("a sleeping thread receives all messages of a burst", () =>
   withThread(({ send, reaches }) => {
     for (const count of [2, 10, 100, 5_000]) {
       for (let i = 0; i < count; i++) send({ is: "nothing" });
@@ -86,7 +87,7 @@ test("a sleeping thread takes all messages of a burst", () =>
   }));
 
 for (const work of WORKS)
-  test(`work of the runtime that the loop began ends without a tick: ${work}`, async () => {
+  test(`async runtime work started by the loop completes without a tick: ${work}`, async () => {
     const directory = mkdtempSync(join(tmpdir(), "ironmesh-wake-ups-"));
     try {
       await withThread(({ send, reaches }) => {
@@ -102,7 +103,7 @@ for (const work of WORKS)
     }
   });
 
-test("each file of a data thread that loads code late uses the loop's waitFor()", () => {
+test("each data thread file with a dynamic import uses the loop's waitFor()", () => {
   const folder = new URL("../../../thread/", import.meta.url);
   const forgetful = readdirSync(folder).filter((name) => {
     const text = /(?<!\.test)\.ts$/.test(name) ? readFileSync(new URL(name, folder), "utf8") : "";

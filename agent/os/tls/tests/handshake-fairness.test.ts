@@ -1,3 +1,4 @@
+// Tests that the mesh listener schedules TLS handshakes fairly under load.
 import { expect, test } from "bun:test";
 import { connect, type Socket } from "node:net";
 import { testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
@@ -14,15 +15,15 @@ const IN_ALL = 600;
 
 interface World {
   readonly port: number;
-  /** Handshakes that the listener has not done yet. */
+  /** Number of handshakes that the listener has not completed yet. */
   pending(): number;
-  /** Reasons, and which of them it told of the peer. */
+  /** Rejection reasons from onRefused, and those from onRefusedPeer. */
   readonly refused: string[];
   readonly refusedPeers: string[];
   dial(handler: StreamHandler): void;
 }
 
-/** A listener that sends each caller a byte, on a loop that lives as long as `run`. */
+/** Runs `run` against a listener that sends each client one byte. The loop stops afterwards. */
 async function withListener(
   run: (world: World) => Promise<void>,
   handshakesMax?: number,
@@ -67,12 +68,12 @@ async function withListener(
   }
 }
 
-// As at an agent whose clients make a connection for each request: as soon as one is there, the next is dialled.
-test("of many that dial at once none is passed over: those who came later are not served first", () =>
+// Simulates clients with one connection per request: each finished dial starts the next.
+test("concurrent dials are served roughly in order, and none starves", () =>
   withListener(async ({ dial, refused }) => {
     let begun = 0;
     let done = 0;
-    /** Of each, how many were done between its dial and its end. */
+    /** For each dial, how many others completed between its start and its end. */
     const passedBy: number[] = [];
     await new Promise<void>((resolve, reject) => {
       const next = (): void => {
@@ -97,7 +98,7 @@ test("of many that dial at once none is passed over: those who came later are no
     expect(Math.max(...passedBy)).toBeLessThan(3 * AT_ONCE);
   }));
 
-test("who waited for over two seconds behind others is refused, and who comes then is served", () =>
+test("handshakes queued for over two seconds are rejected, and a new client is served", () =>
   withListener(async ({ dial, port, refused, refusedPeers, pending }) => {
     const clientCount = 200;
     let gone = 0;
@@ -109,7 +110,7 @@ test("who waited for over two seconds behind others is refused, and who comes th
     await Promise.all(callers);
     await until(() => pending() >= clientCount / 2);
     const behind = pending();
-    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2_100); // the thread stands
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2_100); // Stalls the thread.
     const served = new Promise<void>((resolve, reject) => {
       dial({
         ...IGNORE,
@@ -119,12 +120,12 @@ test("who waited for over two seconds behind others is refused, and who comes th
     });
     await served;
     await until(() => gone >= refused.length);
-    expect(refused.length).toBeGreaterThan(behind - 20); // a few were begun before it stood
+    expect(refused.length).toBeGreaterThan(behind - 20); // A few handshakes started before the stall.
     expect(new Set(refused)).toEqual(new Set(["overloaded"]));
     expect(refusedPeers).toEqual(refused);
   }));
 
-test("an address that begins handshakes and never goes on loses its own, and keeps no other out", () =>
+test("an address with many stalled handshakes loses its own, and blocks no other client", () =>
   withListener(async ({ dial, port, refused, pending }) => {
     const silent = Array.from({ length: 40 }, () => {
       const socket = connect({ host: "127.0.0.1", port, localAddress: "127.0.0.2" });
@@ -145,7 +146,7 @@ test("an address that begins handshakes and never goes on loses its own, and kee
     for (const socket of silent) socket.destroy();
   }, 8));
 
-test("an address that sends nonsense over many connections keeps no other waiting for them", () => {
+test("an address that sends garbage on many connections does not delay other clients", () => {
   const clientCount = 400;
   const floodSockets: Socket[] = [];
   const flood = (port: number): Promise<unknown> => {

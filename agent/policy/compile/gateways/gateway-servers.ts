@@ -1,4 +1,4 @@
-// What clients find at a gateway's port: virtual hosts, TCP routes, and how their TLS is ended.
+// Compiles the servers of a gateway port: virtual hosts, TCP routes and TLS termination.
 
 import {
   type GatewayServerSpec,
@@ -45,12 +45,12 @@ export interface GatewaysDeps {
   readonly neighbours: AutoPassthrough;
 }
 
-/** A server of a Gateway, and which it is there. */
+/** A server of a Gateway. `at` is its index in the resource. */
 export interface Server {
   readonly gateway: Pick<Gateway, "name" | "namespace" | "title">;
   readonly spec: GatewayServerSpec;
   readonly at: number;
-  /** Of a Gateway of the Gateway API, whose routes lead on. Absent: VirtualServices do. */
+  /** Set for a Gateway API listener, whose attached routes apply. Absent: VirtualServices apply. */
   readonly listener?: Listener;
 }
 
@@ -117,7 +117,10 @@ const attachedTo = (
 
 const isForExternalClients = ({ spec }: Server): boolean => spec.tls?.mode !== "ISTIO_MUTUAL";
 
-/** Servers whose clients come by the mesh's own mTLS: what is within is no TLS. */
+/**
+ * Compiles the ISTIO_MUTUAL servers. Their clients use mesh mTLS, and the traffic inside is not
+ * TLS.
+ */
 export function meshServersOf(
   servers: readonly Server[],
   workload: LocalWorkload,
@@ -130,7 +133,7 @@ export function meshServersOf(
   return { members: (isForHttp ? httpOf : tcpOf)(own, workload, deps) };
 }
 
-/** Each server for itself: what one asks of its clients, another need not. */
+/** Compiles each server separately, because each can have its own requirements for clients. */
 export const tlsOf = (
   servers: readonly Server[],
   workload: LocalWorkload,
@@ -174,7 +177,7 @@ function autoPassthroughOf(
   return deps.neighbours.serverFor(exposedBy(spec, gateway.namespace));
 }
 
-/** Unread, by the `tls` rules for the name that the client asks for. */
+/** TLS passthrough, routed by the `tls` rules for the client's SNI. */
 const passthroughOf = (
   server: Server,
   workload: LocalWorkload,
@@ -196,7 +199,7 @@ const VERSIONS: { readonly [name: string]: TlsVersion } = {
   TLSV1_3: "TLSv1.3",
 };
 
-/** Undefined: the agent does not end it. */
+/** Returns the TLS termination settings, or undefined for passthrough. */
 export function tlsSettingsOf(spec: GatewayTlsSpec, isForHttp: boolean): TlsSettings | undefined {
   const { mode = "PASSTHROUGH", minProtocolVersion = "", maxProtocolVersion = "" } = spec;
   if (mode === "PASSTHROUGH") return undefined;
@@ -254,7 +257,7 @@ const routeContextOf = (
   gateway: { name: qualifiedName(gateway), client: workload },
 });
 
-/** VirtualServices that are bound to the server's Gateway, and may serve some host there. */
+/** The VirtualServices that are bound to the server's Gateway and may serve one of its hosts. */
 const rulesAt = (server: Server, client: LocalWorkload, { sources, hosts }: GatewaysDeps) =>
   sources.VirtualService.filter(
     (rule) =>
@@ -272,7 +275,10 @@ export function readServerHost(text: string): {
   return { host, namespace: namespace === "*" ? undefined : namespace };
 }
 
-/** Hosts of the rule that the server has too. Of a wildcard and a name below it, the name. */
+/**
+ * The hosts that the rule and the server have in common. A wildcard and a name below it yield the
+ * name.
+ */
 function namesOf(
   { spec, namespace }: VirtualService,
   { gateway, spec: server }: Server,

@@ -1,4 +1,5 @@
-// Ports that this host's agent serves as a gateway: the Gateways that select its Workloads, and the VirtualServices bound to those.
+// Compiles the gateway ports that this host's agent serves, from the Gateways that select its
+// Workloads and the VirtualServices bound to them.
 import {
   type GatewayServerSpec,
   isHttpProtocol,
@@ -23,7 +24,7 @@ import {
 
 export function compileGateways(deps: GatewaysDeps): GatewayPort[] {
   const ports: GatewayPort[] = [];
-  /** By address and port, the Workload that serves it. */
+  /** The Workload that serves each address and port. */
   const owners = new Map<string, string>();
   deps.workloads.forEach((workload, index) => {
     const { selector } = workload;
@@ -64,17 +65,20 @@ function serversBySocket(workload: LocalWorkload, deps: GatewaysDeps): Map<strin
   return bySocket;
 }
 
-/** Undefined: to every address. A second listener for all of them would take its clients away from the first. */
+/**
+ * Returns undefined for every wildcard address, because a second wildcard listener would steal
+ * clients from the first.
+ */
 function addressOf({ spec: { bind } }: Server): string | undefined {
   const address = bind === undefined ? undefined : canonicalAddress(bind);
   return address === "0.0.0.0" || address === "::" ? undefined : address;
 }
 
-/** Of the Gateway API's Gateways. */
+/** The listeners of Gateway API Gateways, as servers. */
 const listeningServers = (workload: LocalWorkload, deps: GatewaysDeps): Server[] =>
   deps.sources.KubernetesGateway.filter((gateway) => serves(workload, gateway))
     .flatMap((gateway) => listenersOf(gateway, deps.problems))
-    .filter(({ spec }) => spec.protocol !== "UDP") // udp-gateways.ts has those
+    .filter(({ spec }) => spec.protocol !== "UDP") // Compiled in udp-gateways.ts.
     .flatMap((listener) => {
       const { owner, at } = listener;
       const spec = serverOf(listener, deps.grants, deps.problems);
@@ -94,11 +98,11 @@ function kindOf({ port }: GatewayServerSpec): keyof typeof SERVES {
   return isHttpProtocol(port.protocol) ? "http" : "tcp";
 }
 
-/** The name in a ClientHello chooses one server: the first that has it. */
+/** Warns about duplicate hosts, because an SNI selects only the first server that has it. */
 function warnAboutDuplicateHosts(servers: readonly Server[], problems: ProblemList): void {
   const owners = new Map<string, Server>();
   for (const server of servers) {
-    // Neither is chosen by names that clients of the others ask for.
+    // These modes are not selected by the server names that ordinary clients send.
     if (["ISTIO_MUTUAL", "AUTO_PASSTHROUGH"].includes(server.spec.tls?.mode ?? "")) continue;
     for (const { host } of server.spec.hosts.map(readServerHost)) {
       const first = owners.get(host) ?? server;
@@ -110,7 +114,7 @@ function warnAboutDuplicateHosts(servers: readonly Server[], problems: ProblemLi
   }
 }
 
-/** Servers of one port share it, whichever Gateways they are of. What clients speak there, the first says. */
+/** Servers on one port share it, even across Gateways. The first server determines the protocol. */
 function compilePort(
   index: number,
   workload: LocalWorkload,

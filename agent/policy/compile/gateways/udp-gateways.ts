@@ -1,4 +1,5 @@
-// UDP ports that this host's agent serves as a gateway: listeners of the Gateway API's Gateways, and the UDPRoutes attached to them.
+// Compiles the UDP gateway ports that this host's agent serves, from Gateway API listeners and
+// their UDPRoutes.
 import { type GatewayDatagrams, gatewayPort } from "../../gateway-ports.ts";
 import type { GatewaySettings, LocalWorkload } from "../../local-workload.ts";
 import { type Listener, listenersOf, serves } from "../routes/listeners.ts";
@@ -30,7 +31,7 @@ const udpListeners = (workload: LocalWorkload, { sources }: GatewaysDeps): Liste
     .flatMap((gateway) => listenersOf(gateway))
     .filter(({ spec }) => spec.protocol === "UDP");
 
-/** Undefined: the workload serves it. */
+/** Returns why the workload cannot serve the listener, or undefined if it can. */
 function notServedReason(
   { namespace, name }: LocalWorkload,
   { hasProxyHeader }: GatewaySettings,
@@ -39,7 +40,7 @@ function notServedReason(
 ): string | undefined {
   const other = workloads[workload];
   const self = `${namespace}/${name}`;
-  // Policies would take the load balancer's address for that of every client.
+  // Policies would see the load balancer's address for every client.
   if (hasProxyHeader === true)
     return `is not served by Workload ${self}: it has proxyProtocol, and datagrams have no such header`;
   if (other === undefined || `${other.namespace}/${other.name}` === self) return undefined;

@@ -1,3 +1,4 @@
+// Tests stable allocation of shared slots and outbound ports.
 import { expect, test } from "bun:test";
 import { OUTBOUND_PORT_FIRST } from "../../../api/schema/constants.ts";
 import { PortAllocator, SLOTS_PER_BLOCK, SlotAllocator } from "./allocators.ts";
@@ -16,14 +17,14 @@ test("an owner keeps its slots from one adopted draft to the next", () => {
   ]);
 });
 
-test("a draft that is thrown away changes nothing", () => {
+test("a discarded draft changes nothing", () => {
   const allocator = new SlotAllocator(0, 1000);
   allocator.adopt(withKeys(allocator, "a").change());
   allocator.draft().take("thrown away");
   expect(allocator.draft().take("b")).toBe(SLOTS_PER_BLOCK);
 });
 
-test("blocks change hands only when no fresh one is left, longest given up first, and are told to be cleared", () => {
+test("released blocks are reused only when no fresh one is left, oldest first, and must be cleared", () => {
   const allocator = new SlotAllocator(0, 3 * SLOTS_PER_BLOCK);
   allocator.adopt(withKeys(allocator, "a", "b").change());
   allocator.adopt(withKeys(allocator, "b").change());
@@ -36,7 +37,7 @@ test("blocks change hands only when no fresh one is left, longest given up first
   expect(allocator.adopt(draft.change())).toEqual([0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
 });
 
-test("workloads keep their port over a restart, and 99 is all there are", () => {
+test("workloads keep their port across a restart, and 99 ports exist", () => {
   const allocator = new PortAllocator([
     ["default/a", 15105],
     ["default/outside", 80],
@@ -56,7 +57,7 @@ function withKeys(allocator: SlotAllocator, ...keys: string[]) {
   return draft;
 }
 
-test("a book of many remembers all of them over a restart, and nothing that is no block of its own", () => {
+test("an allocator restores many blocks after a restart, and ignores misaligned or out-of-range ones", () => {
   const known = Array.from(
     { length: 200_000 },
     (_, i) => [`${i}`, 3 + i * SLOTS_PER_BLOCK] as const,

@@ -1,14 +1,15 @@
-// Numbers that stay with their owner from one snapshot to the next: shared slots by cluster and endpoint, outbound ports by
-// local workload. Agent state, not part of the snapshot: compile() asks a draft, control/ adopts the draft once its snapshot is
-// live. What an owner gave up goes to the end of the queue, so a number changes hands as late as it can.
+// Allocates numbers that stay stable across snapshots: shared slots per cluster and endpoint, and
+// outbound ports per local workload. This is agent state, not part of the snapshot. compile()
+// allocates from a draft, and control/ adopts the draft once its snapshot is live. Freed numbers go
+// to the end of a queue, so they are reused as late as possible.
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../../api/schema/constants.ts";
 
-/** Slots come in blocks of this many: an endpoint needs 5, a cluster 4. */
+/** Slots per block. An endpoint needs 5, and a cluster 4. */
 export const SLOTS_PER_BLOCK = 5;
 
 type Entry = readonly [key: string, number: number];
 
-/** A book as plain data, for another thread. */
+/** An allocator as plain data, for another thread. */
 export interface AllocatorState {
   readonly first: number;
   readonly last: number;
@@ -17,9 +18,9 @@ export interface AllocatorState {
   readonly next: number;
 }
 
-/** What a draft changes in its book, as plain data. */
+/** A draft's changes to its allocator, as plain data. */
 export interface AllocatorChange {
-  /** All entries that the book keeps from now on. */
+  /** All entries that the allocator holds after the change. */
   readonly entries: readonly Entry[];
   /** Numbers that had another owner before. */
   readonly reused: readonly number[];
@@ -27,14 +28,14 @@ export interface AllocatorChange {
   readonly next: number;
 }
 
-/** One attempt to number things. Throwing it away changes nothing. */
+/** Tentative slot allocations for one compile. Discarding a draft changes nothing. */
 export class SlotDraft {
   readonly #numbers: NumberDraft;
   constructor(numbers: NumberDraft) {
     this.#numbers = numbers;
   }
 
-  /** First slot of the key's block; undefined: none left. */
+  /** Returns the first slot of the key's block, or undefined if no block is free. */
   take(key: string): number | undefined {
     return this.#numbers.take(key);
   }
@@ -43,7 +44,9 @@ export class SlotDraft {
     return this.#numbers.allocated;
   }
 
-  /** `forgotten`: keys whose entries the caller keeps from now on. Their slots stay in use. */
+  /**
+   * `forgotten` lists keys whose entries the caller tracks from now on. Their slots stay in use.
+   */
   change(forgotten: readonly string[] = []): AllocatorChange {
     return this.#numbers.change(new Set(forgotten));
   }
@@ -52,7 +55,10 @@ export class SlotDraft {
 export class SlotAllocator {
   readonly #allocator: NumberAllocator;
 
-  /** Blocks lie in [first, capacity). `known`: what `entries` gave when the last good snapshot was written. */
+  /**
+   * Blocks lie in [first, capacity). `known` is the value of `entries` when the last good snapshot
+   * was written.
+   */
   constructor(
     first: number,
     capacity: number,
@@ -72,22 +78,31 @@ export class SlotAllocator {
     return this.#allocator.state;
   }
 
-  /** Key and first slot of every block in use: written beside the snapshot, so that both survive a restart together. */
+  /**
+   * The key and first slot of every block in use. Persisted beside the snapshot, so that both
+   * survive a restart together.
+   */
   get entries(): readonly (readonly [key: string, slot: number])[] {
     return this.#allocator.entries;
   }
 
-  /** `forgotten`: entries that the book has forgotten, and that count for this draft again. It frees those that it does not take. */
+  /**
+   * `forgotten` restores entries handed over by forget() for this draft. The draft frees those that
+   * it does not take.
+   */
   draft(forgotten: readonly (readonly [key: string, slot: number])[] = []): SlotDraft {
     return new SlotDraft(this.#allocator.draft(forgotten));
   }
 
-  /** The caller keeps these entries from now on. Their slots stay in use. */
+  /** Hands these entries over to the caller. Their slots stay in use. */
   forget(keys: readonly string[]): void {
     this.#allocator.forget(keys);
   }
 
-  /** The draft's snapshot goes live. Returns slots that change hands: write 0 to each before the swap. */
+  /**
+   * Commits a draft whose snapshot goes live. Returns the reused slots, which must be zeroed before
+   * the swap.
+   */
   adopt(change: AllocatorChange): readonly number[] {
     this.#allocator.adopt(change);
     return change.reused.flatMap((first) =>
@@ -102,12 +117,18 @@ export class PortDraft {
     this.#numbers = numbers;
   }
 
-  /** Names all workloads of this draft. Once no other port is free, take() uses the ports of those that are gone. */
+  /**
+   * Declares all workloads of this draft. When no other port is free, take() reuses the ports of
+   * removed workloads.
+   */
   keepOnly(workloads: readonly string[]): void {
     this.#numbers.keepOnly(new Set(workloads));
   }
 
-  /** `NAMESPACE/NAME` of a local workload; undefined: all 99 ports are taken. */
+  /**
+   * Returns the port for a local workload (`NAMESPACE/NAME`), or undefined if all 99 ports are in
+   * use.
+   */
   take(workload: string): number | undefined {
     return this.#numbers.take(workload);
   }
@@ -120,7 +141,10 @@ export class PortDraft {
 export class PortAllocator {
   readonly #allocator = new NumberAllocator(OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST, 1);
 
-  /** Ports already in use by name, e.g. from the last good snapshot, so that they survive a restart. */
+  /**
+   * `known` lists ports already in use, for example from the last good snapshot, so that they
+   * survive a restart.
+   */
   constructor(known: Iterable<readonly [workload: string, port: number]> = []) {
     this.#allocator.remember(known);
   }
@@ -144,13 +168,13 @@ export class PortAllocator {
   }
 }
 
-/** Numbers `first`, `first + step`, ... up to `last`, by key. */
+/** Allocates the numbers `first`, `first + step`, ... up to `last`, by key. */
 class NumberAllocator {
   readonly #first: number;
   readonly #last: number;
   readonly #step: number;
   #byKey: ReadonlyMap<string, number> = new Map();
-  /** Given up, longest ago first. */
+  /** Freed numbers, oldest first. */
   #free: number[] = [];
   /** No number from here on was ever used. */
   #next: number;
@@ -215,7 +239,7 @@ class NumberAllocator {
   }
 
   adopt({ entries, reused, freed, next }: AllocatorChange): void {
-    // In place: after days of churn the queue holds most numbers of the range.
+    // Modified in place, because after days of churn the queue holds most numbers of the range.
     this.#free.splice(0, reused.length);
     for (const number of freed) this.#free.push(number);
     this.#byKey = new Map(entries);

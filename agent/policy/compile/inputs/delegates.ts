@@ -1,5 +1,6 @@
-// VirtualServices without hosts are parts of others: a route that says `delegate` stands for all routes of the one it names. What the two say
-// is merged as Istio merges it: the delegate's word goes first, and none of its matches takes more than the route that delegates.
+// Inlines delegate VirtualServices, which have no hosts. A route with `delegate` is replaced by all
+// routes of the delegate. As in Istio, the delegate's settings take precedence, and its matches
+// must be within those of the delegating route.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/#Delegate
 import type { HttpMatchSpec, StringMatchSpec } from "../../../api/networking/http-match.ts";
 import type { HttpRouteSpec, VirtualServiceSpec } from "../../../api/networking/virtual-service.ts";
@@ -7,7 +8,7 @@ import { isExportedTo } from "../../match/exported.ts";
 import type { ProblemList, Rule } from "./rule.ts";
 
 type Part = Rule<VirtualServiceSpec>;
-/** All that others delegate to is in its place. */
+/** A VirtualService with all its delegates inlined. */
 export type WholeVirtualService = VirtualServiceSpec & { readonly hosts: readonly string[] };
 
 export function withDelegates(
@@ -67,11 +68,11 @@ function merged(
   });
 }
 
-/** An answer of the delegate's own has no use for what is about forwarding. */
+/** A delegate route that responds locally does not inherit forwarding settings. */
 const inherited = (root: HttpRouteSpec, { route }: HttpRouteSpec): HttpRouteSpec =>
   route === undefined ? { headers: root.headers, corsPolicy: root.corsPolicy } : root;
 
-/** Short names are of the delegate's namespace. */
+/** Qualifies short names with the delegate's namespace. */
 function withNamespace(route: HttpRouteSpec, namespace: string): HttpRouteSpec {
   const whole = <D extends { readonly host: string }>(to: D): D =>
     to.host.includes(".") ? to : { ...to, host: `${to.host}.${namespace}.svc.cluster.local` };
@@ -88,7 +89,10 @@ function withNamespace(route: HttpRouteSpec, namespace: string): HttpRouteSpec {
   };
 }
 
-/** Each match of the delegate with each of the root's that it is within. Undefined: one is within none. */
+/**
+ * Combines each match of the delegate with each root match that contains it. Returns undefined if
+ * some match is within none.
+ */
 function mergedMatches(
   root: readonly HttpMatchSpec[],
   own: readonly HttpMatchSpec[],
@@ -113,7 +117,7 @@ function mergedMatch(root: HttpMatchSpec, own: HttpMatchSpec): HttpMatchSpec {
   };
 }
 
-/** Istio's rules, which take too much for a conflict rather than too little. */
+/** Istio's rules, which err on the side of reporting a conflict. */
 function isWithin(own: HttpMatchSpec, root: HttpMatchSpec): boolean {
   const labels = Object.entries(own.sourceLabels ?? {});
   return (

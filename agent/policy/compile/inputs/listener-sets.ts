@@ -1,4 +1,4 @@
-// ListenerSets with the Gateways whose listeners they extend.
+// Attaches ListenerSets to the Gateways whose listeners they extend.
 import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
 import type { ListenerSetSpec } from "../../../api/gateway-api/listener-set.ts";
 import { selectsNamespace } from "./namespace-selector.ts";
@@ -13,14 +13,14 @@ interface Problems {
   warn(document: string, path: string, reason: string): void;
 }
 
-/** A Gateway of the Gateway API. Its sets are in the order in which they hold. */
+/** A Gateway API Gateway with its ListenerSets, in order of precedence. */
 export type WholeGateway = ListenersSpec & {
   readonly sets?: readonly Resource<ListenerSetSpec>[];
   /** `NAMESPACE/NAME` of Workloads behind its `addresses`. Absent: it has none, and any Workload may serve it. */
   readonly servers?: readonly string[];
 };
 
-/** Sets that no Gateway takes are told and left out. */
+/** A set that no Gateway accepts is dropped with a warning. */
 export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
   gateways: readonly Gateway[],
   sets: readonly Resource<ListenerSetSpec>[],

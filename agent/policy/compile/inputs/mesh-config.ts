@@ -1,4 +1,5 @@
-// What a MeshConfig compiles to. There is one at most (agent/api/schema/metadata.ts); fields that it leaves out are as the config server was started.
+// Reads mesh-wide settings from the MeshConfig, of which there is at most one
+// (agent/api/schema/metadata.ts). Unset fields default to the config server's options.
 import type { MeshConfigSpec } from "../../../api/ironmesh/mesh-config.ts";
 import type { MeshSettings } from "../../../api/session/session.ts";
 import type { Rule } from "./rule.ts";

@@ -1,11 +1,11 @@
-// Which namespaces a Gateway of the Gateway API takes routes and ListenerSets from.
+// Evaluates the namespace selectors by which a Gateway API Gateway accepts routes and ListenerSets.
 import type { AllowedRoutesSpec } from "../../../api/gateway-api/gateway-api.ts";
 import { type Labels, labelsMatch } from "../../match/labels.ts";
 
 type Namespaces = NonNullable<AllowedRoutesSpec["namespaces"]>;
 type Selector = NonNullable<Namespaces["selector"]>;
 
-/** `own`: what `Same` means. */
+/** `own` is the namespace that `Same` refers to. */
 export function selectsNamespace(
   { from = "Same", selector = {} }: Namespaces,
   own: string,

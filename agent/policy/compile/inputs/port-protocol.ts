@@ -1,13 +1,14 @@
-// What a service port speaks, by Istio's rules: the declared protocol, else the port's name, else well-known numbers, else the
-// first bytes. https://istio.io/latest/docs/ops/configuration/traffic-management/protocol-selection/
+// Selects a service port's protocol by Istio's rules: the declared protocol, then the port's name,
+// then well-known numbers, then detection from the first bytes.
+// https://istio.io/latest/docs/ops/configuration/traffic-management/protocol-selection/
 import type { Protocol } from "../../local-workload.ts";
 
 export interface PortProtocol {
   readonly protocol: Protocol;
   readonly speaks?: "http2";
-  /** Clients' gRPC-Web becomes gRPC. */
+  /** gRPC-Web calls are translated to gRPC. */
   readonly takesGrpcWeb?: true;
-  /** With `tcp`: TLS that is not terminated here, so that its ClientHello says whom it wants. */
+  /** With `tcp`: TLS that is not terminated here and can be routed by SNI. */
   readonly isTls?: true;
 }
 
@@ -15,7 +16,10 @@ const HTTP2 = new Set(["HTTP2", "GRPC"]);
 const TLS = new Set(["TLS", "HTTPS"]);
 const OPAQUE = new Set(["TCP", "MONGO", "MYSQL", "REDIS"]);
 const NAMED = /^(http|http2|grpc|grpc-web|tcp|tls|https|mongo|mysql|redis|udp)(?:-|$)/i;
-/** The server speaks first there (SMTP, MySQL) or is never HTTP (DNS): waiting for a client's bytes would only delay. */
+/**
+ * Server-first ports (SMTP, MySQL) and ports that are never HTTP (DNS). Waiting for a client's
+ * bytes would only add delay.
+ */
 const NEVER_HTTP = new Set([25, 53, 3306]);
 
 export function portProtocol(

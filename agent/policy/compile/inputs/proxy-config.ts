@@ -1,4 +1,4 @@
-// How many data threads a host's workloads ask for by their ProxyConfigs.
+// Computes a host's number of data threads from the ProxyConfigs of its workloads.
 import type { ProxyConfigSpec } from "../../../api/networking/proxy-config.ts";
 import type { Labels } from "../../match/labels.ts";
 import { labelsMatch } from "../../match/labels.ts";
@@ -9,7 +9,10 @@ interface SelectableWorkload {
   readonly labels: Labels;
 }
 
-/** Undefined: one a core, as for any workload without a number. */
+/**
+ * Returns the sum over all workloads. Undefined means one thread per core, which applies if any
+ * workload sets no number.
+ */
 export function dataThreadsOf(
   configs: readonly Rule<ProxyConfigSpec>[],
   workloads: readonly SelectableWorkload[],
@@ -20,7 +23,10 @@ export function dataThreadsOf(
   return wanted.reduce((sum, count) => sum + count, 0);
 }
 
-/** The one that selects the workload, then its namespace's, then the mesh's: each says what those before it leave out. */
+/**
+ * Precedence: the ProxyConfig that selects the workload, then its namespace's, then the mesh's. The
+ * first that sets a value wins.
+ */
 function concurrencyOf(
   configs: readonly Rule<ProxyConfigSpec>[],
   { namespace, labels }: SelectableWorkload,

@@ -1,11 +1,11 @@
-// Which resources may name those of other namespaces, as ReferenceGrants say.
+// Checks cross-namespace references against ReferenceGrants.
 import type { ReferenceGrantSpec } from "../../../api/gateway-api/gateway-api.ts";
 import { GATEWAY_API_GROUP } from "../../../api/schema/route-refs.ts";
 import type { Rule } from "./rule.ts";
 
 export type RouteKind = "HTTPRoute" | "GRPCRoute" | "TCPRoute" | "TLSRoute" | "UDPRoute";
 
-/** A resource that names another: its kind decides which ReferenceGrant allows it. */
+/** A resource that references another. Its kind determines which ReferenceGrant applies. */
 export interface Referrer {
   readonly kind: "Gateway" | "ListenerSet" | RouteKind;
   readonly namespace: string;
@@ -13,7 +13,9 @@ export interface Referrer {
 }
 
 export class ReferenceGrants {
-  /** From whom to what; `*`: to all of that kind. */
+  /**
+   * One key per permitted pair of source and target. The name `*` means all targets of that kind.
+   */
   readonly #granted = new Set<string>();
 
   constructor(grants: readonly Rule<ReferenceGrantSpec>[]) {

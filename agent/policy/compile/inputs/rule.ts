@@ -14,7 +14,10 @@ export interface Rule<Spec> {
   readonly status?: RolloutStatus | undefined;
 }
 
-/** Told once each: the same rule is read again for every port and namespace it touches. */
+/**
+ * Collects problems without duplicates, because the same rule is read again for every port and
+ * namespace that it touches.
+ */
 export class ProblemList {
   readonly #problems = new Map<string, Problem>();
   readonly #closed: FailClosedResource[] = [];
@@ -37,7 +40,9 @@ export class ProblemList {
     this.#problems.set(key, { document, path, reason, severity: "warning" });
   }
 
-  /** This version knows the document only in part, and enforces its closed form. */
+  /**
+   * Records that this build supports the document only in part and enforces its fail-closed form.
+   */
   closed(document: string, unknown: readonly string[]): void {
     if (this.#closed.length < FAIL_CLOSED_MAX) this.#closed.push({ document, unknown });
     for (const path of unknown) this.warn(document, path, UNKNOWN_PART);
@@ -52,10 +57,13 @@ export class ProblemList {
   }
 }
 
-/** Of each severity. Bounded: a mesh with one mistake in every resource must not fill the log or a reply. */
+/**
+ * Maximum problems per severity, so that a mistake in every resource cannot flood the log or a
+ * reply.
+ */
 export const PROBLEMS_MAX = 1000;
 
-/** Documents that a snapshot names as closed. */
+/** Maximum number of fail-closed documents that a snapshot lists. */
 const FAIL_CLOSED_MAX = 100;
 
 const UNKNOWN_PART =

@@ -1,4 +1,5 @@
-// The resources of a compile, sorted into kinds and into the order that decides between equals, and the list of problems.
+// Groups the resources of a compile by kind and sorts them by precedence. Also defines the list
+// that collects compile problems.
 
 import type { DestinationRuleSpec } from "../../../api/networking/destination-rule.ts";
 import {
@@ -45,7 +46,10 @@ export type Sources = {
   readonly VirtualService: readonly Rule<WholeVirtualService>[];
   readonly KubernetesGateway: readonly Rule<WholeGateway>[];
 };
-/** Kinds that others complete, those others, and those that only the server reads. */
+/**
+ * Kinds that are merged with others, the kinds merged into them, and the kinds that only the server
+ * reads.
+ */
 type Whole =
   | "VirtualService"
   | "KubernetesGateway"
@@ -54,7 +58,10 @@ type Whole =
   | "TaskWorkload";
 export type DestinationRule = Rule<DestinationRuleSpec>;
 
-/** As Istio decides between equals: the older first, then by name and namespace. What has no time is older than all that has. */
+/**
+ * Sorts by Istio's precedence: oldest first, then by name and namespace. A resource without a
+ * timestamp counts as oldest.
+ */
 export function sortSources(
   resources: readonly ResourceDocument[],
   problems: ProblemList,
@@ -111,17 +118,19 @@ const byAge = ({ metadata: a }: ResourceDocument, { metadata: b }: ResourceDocum
   compareText(a.name, b.name) ||
   compareText(a.namespace, b.namespace);
 
-/** As the Gateway API does: the namespace comes before the name. */
+/** The Gateway API's precedence, which compares the namespace before the name. */
 const byAgeAndNamespace = (a: ResourceDocument, b: ResourceDocument): number =>
   compareText(a.metadata.creationTimestamp ?? "", b.metadata.creationTimestamp ?? "") ||
   compareText(a.metadata.namespace, b.metadata.namespace) ||
   compareText(a.metadata.name, b.metadata.name);
 
-/** Not localeCompare: hosts with other locales must agree. */
+/** Avoids localeCompare, because hosts with different locales must agree. */
 const compareText = (a: string, b: string): number => (a < b ? -1 : a > b ? 1 : 0);
 
-/** What this agent does not know closes the document, and the rest of the version is served. A server that knows what the agent lacks
- *  has closed it already. */
+/**
+ * Replaces a document that has unsupported fields with its fail-closed form, so that the rest of
+ * the version can be served. A server that has the agent's capabilities has already done this.
+ */
 function enforceable(
   doc: ResourceDocument,
   problems: ProblemList,

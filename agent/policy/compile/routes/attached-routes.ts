@@ -1,4 +1,5 @@
-// Which routes of the Gateway API are attached to which listeners and Services, and for which hosts. What is attached to nothing is told.
+// Attaches Gateway API routes to listeners and Services, and determines their hosts. Warns about
+// references that attach to nothing.
 import { GATEWAY_API_GROUP, type ParentRefSpec } from "../../../api/schema/route-refs.ts";
 import { type HostResolver, wildcardMatches } from "../../match/hosts.ts";
 import type { RouteKind } from "../inputs/reference-grants.ts";
@@ -23,7 +24,7 @@ export interface AttachedDeps {
 
 export class AttachedRoutes<Spec extends AttachedSpec> {
   readonly #byListener = new Map<Listener["spec"], Route<Spec>[]>();
-  /** By index of the service. */
+  /** Keyed by service index. */
   readonly #byService = new Map<
     number,
     { readonly route: Route<Spec>; readonly to: ParentRefSpec }[]
@@ -50,12 +51,12 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     }
   }
 
-  /** In the order that decides between equals. */
+  /** The routes attached to a listener, in order of precedence. */
   at({ spec }: Listener): readonly Route<Spec>[] {
     return this.#byListener.get(spec) ?? [];
   }
 
-  /** The same for callers within the mesh. */
+  /** The routes attached to a service port, for clients in the mesh. */
   ofService(
     service: number,
     port: { readonly port: number; readonly name: string },
@@ -86,7 +87,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
       );
   }
 
-  /** To all listeners that the reference names and that take the route. */
+  /** Attaches the route to all referenced listeners that accept it. */
   #attachToListeners(
     kind: "Gateway" | "ListenerSet",
     route: Route<Spec>,
@@ -126,14 +127,14 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     }
   }
 
-  /** Of the ServiceEntry that the reference names. */
+  /** The hosts of the referenced ServiceEntry. */
   #hostsOf({ namespace: own }: Route<Spec>, { name, namespace = own }: ParentRefSpec): string[] {
     return this.#deps.sources.ServiceEntry.filter(
       (entry) => entry.name === name && entry.namespace === namespace,
     ).flatMap(({ spec }) => spec.hosts);
   }
 
-  /** `names`: of the services that the reference means. */
+  /** `names` are the hosts of the referenced services. */
   #attachToServices(
     kind: "Service" | "ServiceEntry",
     names: readonly string[],
@@ -159,13 +160,13 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
   }
 }
 
-/** Of XListenerSet, which became ListenerSet. */
+/** The group of XListenerSet, which became ListenerSet. */
 const OLDER_GROUP = "gateway.networking.x-k8s.io";
 
 type Condition = readonly [
   accepts: (one: Listener) => boolean,
   at: string,
-  /** Why none of these takes it. */
+  /** The warning to report if none of these listeners accepts the route. */
   reason: (left: readonly Listener[]) => string,
 ];
 
@@ -210,7 +211,10 @@ function conditions(
 const isWanted = <T>(wanted: T | undefined, given: T): boolean =>
   wanted === undefined || wanted === given;
 
-/** Hosts of the route that the listener has too. Of a wildcard and a name below it, the name. */
+/**
+ * The hosts that the route and the listener have in common. A wildcard and a name below it yield
+ * the name.
+ */
 export function commonHosts({ spec }: Route<AttachedSpec>, { host }: Listener): string[] {
   const own = spec.hostnames?.length ? spec.hostnames : ["*"];
   const common = own.flatMap((written) => {
@@ -221,7 +225,10 @@ export function commonHosts({ spec }: Route<AttachedSpec>, { host }: Listener): 
   return [...new Set(common)];
 }
 
-/** How exactly the route names that host: the greater comes first, also where a listener narrows a wildcard to the same name. */
+/**
+ * How specifically the route matches the host. A higher value takes precedence, even if a listener
+ * narrows a wildcard to the same name.
+ */
 export const hostSpecificity = ({ spec }: Route<AttachedSpec>, name: string): number =>
   Math.max(
     0,
@@ -231,5 +238,5 @@ export const hostSpecificity = ({ spec }: Route<AttachedSpec>, name: string): nu
       return own === name || wildcardMatches(own, name) ? own.length : 0;
     }),
   );
-/** More than a wildcard is long. */
+/** Greater than the length of any wildcard. */
 export const EXACT = 1_000;

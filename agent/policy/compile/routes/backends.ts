@@ -1,4 +1,4 @@
-// Services that routes of the Gateway API name, as clusters.
+// Resolves the backend references of Gateway API routes to clusters.
 import type { BackendRefSpec } from "../../../api/schema/route-refs.ts";
 import type { HostResolver } from "../../match/hosts.ts";
 import type { ReferenceGrants, Referrer } from "../inputs/reference-grants.ts";
@@ -7,10 +7,10 @@ import type { GatewayClient } from "../services/backend-tls.ts";
 import type { Clusters } from "../services/clusters.ts";
 import type { ServiceSource } from "../services/services.ts";
 
-/** Who calls a backend. */
+/** The client that calls a backend. */
 export interface BackendClient {
   readonly clientNamespace: string;
-  /** Absent: a caller within the mesh. */
+  /** Absent for a client in the mesh. */
   readonly gateway?: GatewayClient | undefined;
 }
 
@@ -29,7 +29,10 @@ export class Backends {
     this.#deps = deps;
   }
 
-  /** Index of the cluster; undefined: it is not there, or not allowed, which is told. */
+  /**
+   * Returns the cluster's index. Warns and returns undefined if the backend does not exist or is
+   * not permitted.
+   */
   find(
     from: Referrer,
     ref: BackendRefSpec,

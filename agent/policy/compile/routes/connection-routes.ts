@@ -1,4 +1,4 @@
-// TCPRoutes, TLSRoutes and UDPRoutes where connections and datagrams meet them: at the listeners of a gateway's port, and at the ports of Services.
+// Compiles TCPRoutes, TLSRoutes and UDPRoutes for gateway listeners and for Service ports.
 import type {
   TcpRouteSpec,
   TlsRouteSpec,
@@ -43,7 +43,7 @@ export class ConnectionRoutes {
 
   at(listener: Listener, clientNamespace: string): TcpRoute[] {
     const { grants, problems } = this.#deps;
-    const isTerminated = listener.spec.tls?.mode !== "Passthrough"; // else clients bring their own TLS
+    const isTerminated = listener.spec.tls?.mode !== "Passthrough"; // With passthrough, clients bring their own TLS.
     const gateway = isTerminated ? gatewayClient(listener.gateway, grants, problems) : undefined;
     const caller = { clientNamespace, gateway };
     const byName = this.#tls.at(listener).flatMap((route) =>
@@ -58,14 +58,14 @@ export class ConnectionRoutes {
     ];
   }
 
-  /** At a listener of protocol UDP. */
+  /** The routes of a UDP listener. */
   datagramsAt(listener: Listener, clientNamespace: string): TcpRoute[] {
     return this.#udp
       .at(listener)
       .map((route) => this.#compile(route, undefined, { clientNamespace }));
   }
 
-  /** For callers within the mesh, before what the Service does by itself. */
+  /** The routes for clients in the mesh. They come before the Service's default route. */
   ofService(
     index: number,
     { namespace }: ServiceSource,
@@ -87,7 +87,7 @@ export class ConnectionRoutes {
     };
   }
 
-  /** A backend that cannot take its share refuses it. */
+  /** The share of an unresolved backend is rejected. */
   #compile(route: ConnectionRoute, match: TcpMatch = {}, caller: BackendClient): TcpRoute {
     const [{ name, backendRefs } = { name: undefined, backendRefs: [] }] = route.spec.rules;
     const destinations = backendRefs.map((ref, i): Destination => {

@@ -1,4 +1,4 @@
-// GRPCRoutes as HTTPRoutes: a call is a request whose path is /SERVICE/METHOD.
+// Translates a GRPCRoute to an HTTPRoute. A gRPC call is a request with the path /SERVICE/METHOD.
 import type { GrpcMethodSpec, GrpcRouteSpec } from "../../../api/gateway-api/grpc-route.ts";
 import type { HttpRouteMatchSpec, HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
 

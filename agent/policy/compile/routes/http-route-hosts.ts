@@ -1,4 +1,4 @@
-// HTTPRoutes where requests meet them: at the listeners of a gateway's port, host by host, and at the ports of Services.
+// Compiles HTTPRoutes and GRPCRoutes for each host of a gateway's listeners, and for Service ports.
 import type { HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
 import { defaultHttpRoute, NO_HEADERS } from "../../default-route.ts";
 import { wildcardMatches } from "../../match/hosts.ts";
@@ -66,7 +66,10 @@ export class HttpRoutes {
     }
   }
 
-  /** A request belongs to the listener that names its host most exactly, and to no other. `all`: those of the port. */
+  /**
+   * A request belongs only to the listener that matches its host most specifically. `all` is every
+   * listener of the port.
+   */
   #byHost(
     listeners: readonly Listener[],
     all: readonly Listener[],
@@ -81,7 +84,10 @@ export class HttpRoutes {
     return found;
   }
 
-  /** For callers within the mesh. Undefined: no HTTPRoute is attached to that port. `cluster`: the Service's own. */
+  /**
+   * The routes for clients in the mesh, or undefined if no HTTPRoute is attached to the port.
+   * `cluster` is the Service's own cluster.
+   */
   ofService(
     index: number,
     { namespace }: ServiceSource,
@@ -114,11 +120,14 @@ export class HttpRoutes {
 
 interface CalledRoute {
   readonly route: HttpRouteRule;
-  /** Of its host for the one that is called. */
+  /** How specifically the route matches the called host. */
   readonly exactness: number;
 }
 
-/** Rules of several routes as one list. Where there are HTTPRoutes and GRPCRoutes, gRPC calls meet the GRPCRoutes first, and other requests skip them. */
+/**
+ * Merges the rules of several routes into one ranked list. If both kinds are present, gRPC calls
+ * try the GRPCRoutes first, and other requests skip them.
+ */
 function merged(
   called: readonly CalledRoute[],
   rankedOf: (route: HttpRouteRule) => readonly RankedRoute[],
@@ -146,14 +155,17 @@ const onlyGrpc = (route: HttpRoute): HttpRoute => ({
   })),
 });
 
-/** The listener's host that names it most exactly. */
+/** The listener host that matches the name most specifically. */
 function nearest(hosts: readonly string[], name: string): string | undefined {
   if (hosts.includes(name)) return name;
   const above = hosts.filter((host) => wildcardMatches(host, name));
   return above.reduce((best, host) => (host.length > best.length ? host : best), above[0] ?? "");
 }
 
-/** A route of another namespace than its Service holds for callers of that namespace, and for no others. */
+/**
+ * A route in a different namespace from its Service applies only to clients in the route's
+ * namespace.
+ */
 const onlyFrom = (sourceNamespace: string, route: HttpRoute): HttpRoute => ({
   ...route,
   matches: (route.matches.length === 0 ? [{}] : route.matches).map((match) => ({

@@ -1,11 +1,16 @@
-// Which requests a rule of an HTTPRoute takes, and which of several rules comes first.
+// Compiles the matches of an HTTPRoute rule, and ranks rules by precedence.
 import type { HttpRouteMatchSpec } from "../../../api/gateway-api/http-route.ts";
 import type { HttpMatch, NamedMatch, StringMatch } from "../../routing.ts";
 
-/** A match as the data path reads it. A prefix by whole segments is two of them: `/a`, and all that begins with `/a/`. */
+/**
+ * A match in the data path's form. A whole-segment prefix becomes two matches: exactly `/a`, and
+ * the prefix `/a/`.
+ */
 export interface SegmentMatch {
   readonly match: HttpMatch;
-  /** What follows the prefix in the path that matched. Undefined: there is no prefix to replace. */
+  /**
+   * The separator after the prefix in the matched path. Undefined: there is no prefix to replace.
+   */
   readonly separator: "" | "/" | undefined;
 }
 
@@ -28,10 +33,10 @@ export function segmentMatches(spec: HttpRouteMatchSpec): SegmentMatch[] {
   ];
 }
 
-/** Without the slash at its end, which means nothing. */
+/** Strips trailing slashes, which are not significant. */
 export const withoutTrailingSlash = (path: string): string => path.replace(/\/+$/, "");
 
-/** Of one name the first counts. */
+/** If a name appears twice, the first entry wins. */
 function named<F extends "headers" | "queryParams">(
   field: F,
   specs: HttpRouteMatchSpec[F],
@@ -47,8 +52,10 @@ function named<F extends "headers" | "queryParams">(
   return { [field]: all } as { readonly [field in F]?: NamedMatch[] };
 }
 
-/** The greater comes first, number by number. The Gateway API leaves open where regular expressions stand: here they come before `/` alone,
- *  which takes everything. */
+/**
+ * Ranks are compared element by element, and the higher wins. The Gateway API does not define the
+ * rank of regular expressions. Here they beat only the catch-all prefix `/`.
+ */
 export function rankOf(spec: HttpRouteMatchSpec): readonly number[] {
   const { type = "PathPrefix", value = "/" } = spec.path ?? {};
   const length = type === "PathPrefix" ? withoutTrailingSlash(value).length : value.length;

@@ -1,4 +1,4 @@
-// Rules of HTTPRoutes as routes of the data path.
+// Compiles HTTPRoute rules into data path routes.
 import type { HttpRouteRuleSpec, HttpRouteSpec } from "../../../api/gateway-api/http-route.ts";
 import type {
   CorsFilterSpec,
@@ -38,15 +38,15 @@ export interface RankedRoute {
   readonly route: HttpRoute;
 }
 
-/** For whom routes are made. */
+/** The client and port that routes are compiled for. */
 export interface RouteTarget extends BackendClient {
   /** The port that the client called. */
   readonly port: number;
-  /** Cluster of the Service that was called. Absent: a Gateway was. */
+  /** Cluster of the called Service. Absent if a Gateway was called. */
   readonly service?: number;
 }
 
-/** In the order in which they are written. */
+/** Returns the routes in written order, each with its rank. */
 export function rankedRoutes(
   rule: Route<HttpRouteSpec>,
   backends: Backends,
@@ -73,11 +73,14 @@ export function rankedRoutes(
 class RuleCompiler {
   readonly headers: HeaderOps;
   readonly #filters: readonly FilterSpec[];
-  /** Those that decide about URLs may be an only backend's. */
+  /** Redirect and rewrite filters, which may also come from the rule's only backend. */
   readonly #urls: readonly Pick<FilterSpec, "requestRedirect" | "urlRewrite">[];
   readonly #at: RouteTarget;
   readonly #forward: HttpRoute["action"];
-  /** 500, as the Gateway API wants it; a gRPC client is told that the service is unavailable. */
+  /**
+   * The status when no backend is usable: 500, as the Gateway API requires, or 503 (UNAVAILABLE)
+   * for gRPC.
+   */
   readonly #noBackendStatus: number;
 
   constructor(
@@ -142,7 +145,7 @@ class RuleCompiler {
     };
   }
 
-  /** Those that can take requests. The share of the others is answered with an error. */
+  /** Returns the usable backends, and a fault that fails the share of the others. */
   #destinations(
     { backendRefs = [] }: HttpRouteRuleSpec,
     find: (ref: Parameters<Backends["find"]>[1], field: string) => number | undefined,
@@ -207,7 +210,7 @@ function headersOf(filters: HeaderFilters): HeaderOps {
 }
 
 function editOf({ set = [], add = [], remove = [] }: NonNullable<Modifier> = {}): HeaderEdit {
-  /** Of one name the first counts. */
+  /** If a name appears twice, the first entry wins. */
   const fieldsOf = (all: typeof set): HeaderField[] => {
     const found = new Map<string, string>();
     for (const { name, value } of all)
@@ -240,13 +243,13 @@ function redirectOf(
 
 const rewriteOf = (path: PathModifierSpec, { separator }: SegmentMatch): Rewrite => {
   const { replaceFullPath: full, replacePrefixMatch: prefix = "" } = path;
-  // A plain uri would replace the prefix alone.
+  // A plain `uri` rewrite would replace only the prefix.
   return full === undefined
     ? { uri: prefixFor(prefix, separator) }
     : { uriRegex: { match: "^.*$", rewrite: full.replaceAll("\\", "\\\\") } };
 };
 
-/** What stands for the prefix that was matched, and for the slash behind it. */
+/** The replacement for the matched prefix and the slash after it. */
 const prefixFor = (written: string, separator: SegmentMatch["separator"]): string =>
   `${withoutTrailingSlash(written)}${separator ?? ""}` || "/";
 

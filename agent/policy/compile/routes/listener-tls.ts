@@ -1,4 +1,5 @@
-// Listeners of the Gateway API's Gateways as servers of Istio's Gateway: how their TLS is ended, and which certificates they may use for that.
+// Translates a Gateway API listener to an Istio Gateway server, with its TLS termination and the
+// certificates that it may use.
 
 import type { ClientValidationSpec } from "../../../api/gateway-api/listener-tls.ts";
 import type { GatewayServerSpec } from "../../../api/networking/gateway.ts";
@@ -8,7 +9,10 @@ import type { ReferenceGrants, Referrer } from "../inputs/reference-grants.ts";
 import type { ProblemList } from "../inputs/rule.ts";
 import type { Listener } from "./listeners.ts";
 
-/** Undefined: the listener may use none of its certificates, or of the authorities that it names for clients. That is told. */
+/**
+ * Warns and returns undefined if the listener may use none of its certificates, or none of its
+ * client CAs.
+ */
 export function serverOf(
   listener: Listener,
   grants: ReferenceGrants,
@@ -60,11 +64,14 @@ const MODES = {
 interface Validation {
   readonly validation: ClientValidationSpec | undefined;
   readonly path: string;
-  /** The resource that says so. */
+  /** The resource that configures the validation. */
   readonly by: Referrer;
 }
 
-/** What the listener asks of its clients' certificates: its own word, its port's, or the Gateway's. */
+/**
+ * The listener's client certificate validation: its own setting, else its port's, else the
+ * Gateway's default.
+ */
 function validationOf({ gateway, owner, spec }: Listener, tlsPath: string): Validation {
   const { frontendValidation } = spec.tls ?? {};
   if (frontendValidation !== undefined)
@@ -90,7 +97,7 @@ interface CertificateRef {
   readonly namespace?: string | undefined;
 }
 
-/** Where it is not, that is told. */
+/** Checks the reference against the ReferenceGrants, and warns if it is not permitted. */
 export function isCertificateAllowed(
   from: Referrer,
   { kind = "Secret", name, namespace: theirs = from.namespace }: CertificateRef,

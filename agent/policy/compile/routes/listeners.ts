@@ -1,4 +1,5 @@
-// Listeners of the Gateway API's Gateways: which hosts serve them, and whose routes they take.
+// Resolves the listeners of Gateway API Gateways: which hosts serve them, and which routes they
+// accept.
 import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
 import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
 import { GATEWAY_API_GROUP } from "../../../api/schema/route-refs.ts";
@@ -12,20 +13,22 @@ import type { ProblemList, Rule } from "../inputs/rule.ts";
 import type { Sources } from "../inputs/sources.ts";
 
 export interface Listener {
-  /** By whose hosts it is served, and whose TLS settings hold. */
+  /** The Gateway whose hosts serve the listener and whose TLS settings apply. */
   readonly gateway: Rule<WholeGateway>;
-  /** Who has it: that Gateway, or a ListenerSet. */
+  /** The resource that declares the listener: that Gateway, or a ListenerSet. */
   readonly owner: Pick<Rule<unknown>, "name" | "namespace" | "title"> & {
     readonly kind: "Gateway" | "ListenerSet";
   };
-  /** Which it is there. */
+  /** The listener's index in its owner. */
   readonly at: number;
   readonly spec: ListenersSpec["listeners"][number];
-  /** `*` where it names none. */
+  /** `*` if the listener has no hostname. */
   readonly host: string;
 }
 
-/** The Gateway's own, then those of its sets. */
+/**
+ * Returns the Gateway's own listeners, then those of its sets. Conflicting listeners are dropped.
+ */
 export function listenersOf(gateway: Rule<WholeGateway>, problems?: ProblemList): Listener[] {
   const { listeners, sets = [] } = gateway.spec;
   const all = [
@@ -49,7 +52,9 @@ export function listenersOf(gateway: Rule<WholeGateway>, problems?: ProblemList)
   });
 }
 
-/** Without listeners of one resource that share clients: the Gateway API has the first of them win no more than the others. */
+/**
+ * Drops all conflicting listeners of one resource, because the Gateway API lets none of them win.
+ */
 const distinct = (own: readonly Listener[], problems?: ProblemList): Listener[] =>
   own.filter((one) => {
     const other = own.find((it) => sharesClients(one, it));
@@ -66,7 +71,7 @@ function sharesClients(one: Listener, other: Listener): boolean {
   const protocols = [one.spec.protocol, other.spec.protocol];
   if (one.spec.port !== other.spec.port || protocols[0] === protocols[1]) return false;
   if (protocols.includes("UDP")) return false;
-  // The name in a ClientHello tells HTTPS and TLS apart, and nothing tells what TCP carries.
+  // HTTPS and TLS can be distinguished by SNI. TCP cannot be distinguished from anything.
   return protocols.includes("TCP") || (!protocols.includes("HTTP") && one.host === other.host);
 }
 
@@ -80,13 +85,13 @@ const ownListeners = (
     host: spec.hostname?.toLowerCase() ?? "*",
   }));
 
-/** Istio's own is ours, too: so a class that was made for Istio works as it is. */
+/** Istio's controller name is also accepted, so that a class written for Istio works unchanged. */
 const CONTROLLERS = ["ironmesh.dev/gateway-controller", "istio.io/gateway-controller"];
-/** Kubernetes' labels on what serves a Gateway. */
+/** The labels that Kubernetes puts on the workloads that serve a Gateway. */
 const NAME_LABEL = `${GATEWAY_API_GROUP}/gateway-name`;
 const CLASS_LABEL = `${GATEWAY_API_GROUP}/gateway-class-name`;
 
-/** Gateways without those of somebody else, which are told. */
+/** Returns the Gateways that this mesh serves, and warns about those of other controllers. */
 export function servedGateways(
   {
     KubernetesGateway,
@@ -112,7 +117,7 @@ interface Backing {
   readonly spec: Pick<WorkloadSpec, "services">;
 }
 
-/** The Gateway's spec with the Workloads that its `addresses` mean. */
+/** Returns the Gateway's spec with the Workloads that its `addresses` select. */
 export function withServers(
   { namespace: own, spec }: Pick<Rule<WholeGateway>, "namespace" | "spec">,
   workloads: readonly Backing[],
@@ -128,7 +133,7 @@ export function withServers(
   return { ...spec, servers };
 }
 
-/** Of a service as Kubernetes writes it. */
+/** Converts a Kubernetes-style service name to its mesh host. */
 function addressedHost(written: string, own: string): string {
   const [name = "", namespace = own] = written.toLowerCase().split(".");
   return meshHost(name, namespace);
@@ -148,7 +153,7 @@ export function serves(
   );
 }
 
-/** By protocol. TLS that goes on unread takes TLSRoutes alone. */
+/** Route kinds by listener protocol. TLS passthrough accepts only TLSRoutes. */
 const KINDS_OF: Readonly<Record<Listener["spec"]["protocol"], readonly RouteKind[]>> = {
   HTTP: ["HTTPRoute", "GRPCRoute"],
   HTTPS: ["HTTPRoute", "GRPCRoute"],

@@ -1,4 +1,5 @@
-// Routes under a Rollout, from documents. Its share of requests: agent/proxy/filters/tests/rollout.test.ts.
+// Tests the routes that a Rollout compiles to. agent/proxy/filters/tests/rollout.test.ts tests the
+// resulting traffic split.
 import { expect, test } from "bun:test";
 import { routesTable } from "../../../../cli/output/snapshot-tables.ts";
 import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
@@ -40,7 +41,7 @@ function compiled(text: string, weight = 10) {
   return { actions, warnings: problems.map(({ path, reason }) => `${path} ${reason}`), client };
 }
 
-test("operators see the real shares, and whose they are", () => {
+test("the route table shows the effective weights and their Rollout", () => {
   const shop = `${SHOP}${rollout(V1, V2)}`;
   expect(compiled(shop).actions).toEqual([
     "90% v1|shop.example, 10% v2|shop.example by Rollout default/shop",
@@ -49,7 +50,7 @@ test("operators see the real shares, and whose they are", () => {
   expect(compiled(shop, 100).actions).toEqual(["v2|shop.example"]);
 });
 
-test("services can be the versions", () => {
+test("a Rollout can shift between two services", () => {
   const text = `${SHOP}${entry("next", ["v1"])}${rollout("{ host: shop.example }", "{ host: next.example }")}`;
   expect(compiled(text).actions).toEqual([
     "90% |shop.example, 10% |next.example by Rollout default/shop",
@@ -76,7 +77,7 @@ spec:
   expect(JSON.stringify(client.services)).toContain('"set":[["a","b"]]');
 });
 
-test("a version without endpoints gets nothing, nor one that no DestinationRule declares", () => {
+test("a version without endpoints or without a declared subset gets no traffic", () => {
   const absent = compiled(`${entry("shop", ["v1"])}${rollout(V1, V2)}`);
   expect(absent.actions).toEqual(["v1|shop.example"]);
   expect(absent.warnings).toEqual(["spec.to has no endpoint yet, so it gets no request"]);
@@ -90,7 +91,7 @@ test("a version without endpoints gets nothing, nor one that no DestinationRule 
   ]);
 });
 
-test("it holds for clients of a gateway", () => {
+test("a Rollout applies to gateway routes", () => {
   const text = `${SHOP}${rollout(V1, V2)}
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -113,7 +114,7 @@ spec: { hosts: ["*"], gateways: [edge], http: [{ route: [{ destination: { host: 
   expect(JSON.stringify(client.gateways)).toContain('"rollout":{"at":0,"to"');
 });
 
-test("of two Rollouts for one service the older holds", () => {
+test("of two Rollouts for one service the older wins", () => {
   const { actions, warnings } = compiled(`${SHOP}${rollout(V1, V2, "a")}${rollout(V2, V1, "b")}`);
   expect(actions).toEqual(["90% v1|shop.example, 10% v2|shop.example by Rollout default/a"]);
   expect(warnings).toEqual([
@@ -121,7 +122,7 @@ test("of two Rollouts for one service the older holds", () => {
   ]);
 });
 
-test("one for a service that is not there, or has no HTTP port, is warned about", () => {
+test("a Rollout for unknown services gives warnings", () => {
   expect(compiled(rollout("{ host: a }", "{ host: b }")).warnings).toEqual([
     "spec.from.host means a.default.mesh, and there is no such service",
     "spec.to.host means b.default.mesh, and there is no such service",

@@ -1,5 +1,6 @@
-// Rollouts, as routes carry them out: whatever a route sends to the old version, or to its service as a whole, is divided between both. A
-// route's own weights between the two do not count meanwhile; what it sends to the new version alone stays (testers, by header).
+// Applies Rollouts to routes. Traffic that a route sends to the old version, or to its whole
+// service, is split between both versions. The route's own weights between the two are ignored
+// meanwhile. Routes to the new version alone are unchanged, for example testers matched by header.
 import type { RolloutSpec } from "../../../api/ironmesh/rollout.ts";
 import type { HostResolver } from "../../match/hosts.ts";
 import { ROLLOUT_COUNTERS } from "../../rollout-counters.ts";
@@ -31,12 +32,12 @@ interface Shift {
   readonly from: Version;
   readonly to: Version;
   readonly percent: number;
-  /** Index into `running`; undefined: all requests go to one version. */
+  /** Index into `running`. Undefined: all requests go to one version. */
   readonly at: number | undefined;
 }
 
 export class Rollouts {
-  /** With requests for both versions. */
+  /** The rollouts that send requests to both versions. */
   readonly running: Rollout[] = [];
   readonly #deps: Deps;
   readonly #shifts: Shift[] = [];
@@ -77,7 +78,10 @@ export class Rollouts {
     return service === undefined ? undefined : { service, subset };
   }
 
-  /** Undefined: without its counters nothing would stop a bad version, so it gets nothing. */
+  /**
+   * Allocates the counters and returns the index into `running`. Without counters, nothing could
+   * stop a bad version, so it returns undefined and the new version gets no traffic.
+   */
   #run(
     { namespace, name, title, spec, status }: Rule<RolloutSpec>,
     percent: number,
@@ -115,7 +119,7 @@ export class Rollouts {
     });
   }
 
-  /** As many as before: how a route's headers are edited depends on that. */
+  /** Keeps the number of destinations, because a route's header editing depends on it. */
   #split(destinations: readonly Destination[], caller: BackendClient): readonly Destination[] {
     return this.#shifts.reduce<readonly Destination[]>(
       (shared, shift) => this.#splitOne(shared, shift, caller),

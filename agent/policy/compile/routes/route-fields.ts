@@ -1,4 +1,4 @@
-// The parts of a VirtualService's route, from the words people write to what the data path reads.
+// Compiles the fields of a VirtualService route into the data path's form.
 import type { CorsPolicySpec } from "../../../api/networking/cors-policy.ts";
 import type { HttpMatchSpec, StringMatchSpec } from "../../../api/networking/http-match.ts";
 import type { HttpRouteSpec } from "../../../api/networking/virtual-service.ts";
@@ -30,7 +30,9 @@ import type {
 } from "../../routing.ts";
 import { milliseconds } from "../services/destination-rules.ts";
 
-/** Port and gateways are settled when the route is compiled for a port, so they are not carried on. */
+/**
+ * Port and gateways are resolved when the route is compiled for a port, so they are dropped here.
+ */
 export function compileMatch(spec: HttpMatchSpec): HttpMatch {
   const match: { -readonly [K in keyof HttpMatch]: HttpMatch[K] } = {};
   if (spec.uri !== undefined) match.uri = compileString(spec.uri);
@@ -57,7 +59,7 @@ function compileString(spec: StringMatchSpec): StringMatch {
   return { is: "present" };
 }
 
-/** Claims stand among the headers. */
+/** Separates claim matches, which the resource writes among the headers. */
 function compileHeaderMatches<H extends string, C extends string>(
   specs: HttpMatchSpec["headers"],
   headers: H,
@@ -93,7 +95,7 @@ export function compileHeaders(spec: HeaderOperationsSpec | undefined): HeaderOp
   return { request: compileEdit(spec.request), response: compileEdit(spec.response) };
 }
 
-/** What the request's edits make of its host. */
+/** The authority that the request's header edits set, if any. */
 export function authorityIn(spec: HeaderOperationsSpec | undefined): string | undefined {
   const { set = {}, add = {} } = spec?.request ?? {};
   return [...Object.entries(set), ...Object.entries(add)].find(([name]) => isHostHeader(name))?.[1];
@@ -101,7 +103,7 @@ export function authorityIn(spec: HeaderOperationsSpec | undefined): string | un
 
 function compileEdit(spec: HeaderOperationsSpec["request"]): HeaderEdit {
   if (spec === undefined) return NO_HEADERS.request;
-  // Envoy passes over a field without a value: it neither replaces nor adds anything.
+  // Envoy skips a header with an empty value: it neither replaces nor adds anything.
   const lower = (fields: { readonly [name: string]: string } | undefined): [string, string][] =>
     Object.entries(fields ?? {}).flatMap(([name, value]) =>
       value === "" || isHostHeader(name) ? [] : [[name.toLowerCase(), value]],
@@ -115,7 +117,7 @@ function compileEdit(spec: HeaderOperationsSpec["request"]): HeaderEdit {
   };
 }
 
-/** Nothing said: Istio's default. `{}` and `attempts: 0`: none. */
+/** An absent field gives Istio's default. `{}` and `attempts: 0` disable retries. */
 export function compileRetry(spec: HttpRouteSpec["retries"]): RetryPolicy | undefined {
   if (spec === undefined) return DEFAULT_RETRY;
   const { attempts = 0 } = spec;
@@ -192,7 +194,7 @@ export const compileDirectResponse = ({
   ...(bytes === undefined ? {} : { bytes }),
 });
 
-/** `called`: the port that the requests were going to. */
+/** `called` is the port that the client called. */
 export const compileRedirect = (
   spec: NonNullable<HttpRouteSpec["redirect"]>,
   called: number,
@@ -211,7 +213,7 @@ const DERIVED = {
   FROM_REQUEST_PORT: (called) => called,
 } satisfies Record<string, (called: number) => RedirectAction["port"]>;
 
-/** Nothing is asked after a route that takes everything. */
+/** Drops the routes after the first catch-all. */
 export function reachable<R extends HttpRoute | TcpRoute>(routes: R[]): R[] {
   const last = routes.findIndex(({ matches }) => matches.length === 0);
   return last < 0 ? routes : routes.slice(0, last + 1);

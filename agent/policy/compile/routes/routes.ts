@@ -1,4 +1,4 @@
-// Routes of a service port from the VirtualServices that name its host.
+// Compiles the routes of a service port from the VirtualServices for its host.
 // https://istio.io/latest/docs/reference/config/networking/virtual-service/
 
 import type { HttpMatchSpec } from "../../../api/networking/http-match.ts";
@@ -55,11 +55,11 @@ interface RoutesDeps {
   readonly connectionRoutes: ConnectionRoutes;
 }
 
-/** For whom a port's routes are made. */
+/** The client and port that routes are compiled for. */
 interface RouteContext {
   readonly port: Pick<PortSource, "port">;
   readonly clientNamespace: string;
-  /** Absent: for callers within the mesh. */
+  /** Absent for clients in the mesh. */
   readonly gateway?: ServingGateway;
 }
 
@@ -71,13 +71,16 @@ interface ServingGateway {
 }
 
 const MESH = "mesh";
-/** Forms of a name in `gateways`: `NAME`, `NAMESPACE/NAME`, or as in older Istios `NAME.NAMESPACE.svc.cluster.local`. */
+/**
+ * Normalises an entry of `gateways`: `NAME`, `NAMESPACE/NAME`, or older Istio's
+ * `NAME.NAMESPACE.svc.cluster.local`.
+ */
 export function qualifiedGateway(gateway: string, namespace: string): string {
   if (gateway === MESH || gateway.includes("/")) return gateway;
   const [name, of = namespace] = gateway.split(".");
   return `${of}/${name}`;
 }
-/** Whether the rule holds at that gateway, or for `mesh`. */
+/** True if the rule applies at that gateway, which may be `mesh`. */
 export const boundTo = ({ spec, namespace }: VirtualService, gateway: string): boolean =>
   spec.gateways === undefined || spec.gateways.length === 0
     ? gateway === MESH
@@ -85,7 +88,7 @@ export const boundTo = ({ spec, namespace }: VirtualService, gateway: string): b
 
 const isVisible = ({ spec, namespace }: VirtualService, client: string): boolean =>
   isExportedTo(client, namespace, spec.exportTo);
-/** Wherever the other is seen, the first is, too. */
+/** True if the first rule is visible wherever the other is. */
 const shadows = ({ spec, namespace }: VirtualService, other: VirtualService): boolean =>
   spec.exportTo === undefined ||
   spec.exportTo.includes("*") ||
@@ -98,7 +101,7 @@ export class Routes {
   readonly #deps: RoutesDeps;
   readonly #rules: readonly VirtualService[];
 
-  /** The rules come in the order that decides between equals. */
+  /** `rules` must be in order of precedence. */
   constructor(rules: readonly VirtualService[], deps: RoutesDeps) {
     this.#deps = deps;
     this.#rules = rules;
@@ -107,7 +110,7 @@ export class Routes {
     this.#wildcards.sort((a, b) => b.pattern.length - a.pattern.length);
   }
 
-  /** Undefined when the port is gone, which cannot be for a port of the service. */
+  /** Returns undefined only if the port does not belong to the service. */
   compilePort(service: number, port: PortSource, clientNamespace: string): PortView | undefined {
     const cluster = this.#deps.clusters.find({
       service,
@@ -118,7 +121,7 @@ export class Routes {
     });
     const source = this.#deps.services[service];
     if (cluster === undefined || source === undefined) return undefined;
-    // No VirtualService speaks of datagrams (Istio's do not either).
+    // VirtualServices do not apply to datagrams, as in Istio.
     if (port.protocol === "udp") return { httpRoutes: [], tcpRoutes: [], cluster };
     const rules = this.#rulesFor(source.host, clientNamespace);
     const context = { port, clientNamespace };
@@ -138,7 +141,7 @@ export class Routes {
     };
   }
 
-  /** Of one VirtualService, at a gateway. */
+  /** The HTTP routes of one VirtualService at a gateway. */
   httpAt(rule: VirtualService, context: RouteContext): HttpRoute[] {
     return this.#httpRoutesOf(rule, context);
   }
@@ -171,7 +174,7 @@ export class Routes {
     else if (!known.includes(rule)) known.push(rule);
   }
 
-  /** A rule that touches no traffic at all is most likely a mistake. */
+  /** Warns about a rule that matches no traffic at all, which is most likely a mistake. */
   #warnIfUnused({ title, namespace, spec }: VirtualService, host: string, path: string): void {
     const { hosts, services, problems } = this.#deps;
     const found = hosts.find(host, namespace);
@@ -204,7 +207,7 @@ export class Routes {
         );
   }
 
-  /** Of those that the clients see: the rules for the most specific host. */
+  /** The rules for the most specific host, among those visible to the client. */
   #rulesFor(host: string, client: string): readonly VirtualService[] {
     const visible = (rules: readonly VirtualService[] = []): readonly VirtualService[] =>
       rules.every((rule) => isVisible(rule, client))
@@ -217,7 +220,7 @@ export class Routes {
     return [];
   }
 
-  /** Whether `exportTo` makes a difference between clients of the two namespaces. */
+  /** True if `exportTo` makes the rules differ between clients of the two namespaces. */
   differFor(client: string, other: string, host?: string): boolean {
     if (host === undefined)
       return this.#rules.some((rule) => isVisible(rule, client) !== isVisible(rule, other));
@@ -225,7 +228,7 @@ export class Routes {
     return own.length !== others.length || own.some((rule, i) => rule !== others[i]);
   }
 
-  /** One VirtualService per host and port: the first that has http rules for it. */
+  /** Only one VirtualService applies per host and port: the first that has HTTP rules for it. */
   #httpRoutes(rules: readonly VirtualService[], context: RouteContext): HttpRoute[] | undefined {
     for (const rule of rules) {
       const routes = this.#httpRoutesOf(rule, context);
@@ -282,7 +285,7 @@ export class Routes {
     };
   }
 
-  /** Without a percentage every request is copied, with 0 none. */
+  /** Without a percentage, every request is mirrored. With 0, none is. */
   #mirrors(
     rule: VirtualService,
     spec: HttpRouteSpec,
@@ -309,7 +312,10 @@ export class Routes {
     };
   }
 
-  /** The rules of all VirtualServices for the host in turn; what none matches goes to the service itself, as in Istio. */
+  /**
+   * Concatenates the rules of all VirtualServices for the host. Unmatched connections go to the
+   * service itself, as in Istio.
+   */
   #tcpRoutes(
     rules: readonly VirtualService[],
     context: RouteContext,
@@ -334,7 +340,10 @@ export class Routes {
     });
   }
 
-  /** Absent where no VirtualService has any. Nothing is added to them: what they do not name is refused, as in Istio. */
+  /**
+   * Absent if no VirtualService has TLS rules. No default route is added, so unmatched names are
+   * rejected, as in Istio.
+   */
   #tlsRoutes(
     rules: readonly VirtualService[],
     context: RouteContext,
@@ -359,7 +368,10 @@ export class Routes {
     });
   }
 
-  /** Istio's rule too: a VirtualService speaks for its own hosts only. Any name of theirs will do. */
+  /**
+   * As in Istio, `sniHosts` must be within the VirtualService's own hosts. Any alias of a host
+   * counts.
+   */
   #checkSniHosts(
     { title, namespace, spec }: VirtualService,
     { match }: TlsRouteSpec,
@@ -391,7 +403,7 @@ export class Routes {
     }));
   }
 
-  /** Undefined: nobody to send to (503, NC), told once. */
+  /** Warns once and returns undefined if the destination does not exist (503, NC). */
   #cluster(
     { title, namespace }: VirtualService,
     { host, subset, port }: DestinationSpec,
@@ -449,7 +461,10 @@ function isFor(
   return isWithin && labelsMatch(match.sourceLabels ?? {}, client.labels);
 }
 
-/** Each match is a route of its own (Istio's way too): a prefix rewrite needs to know which prefix it was. */
+/**
+ * Each match becomes its own route, as in Istio, because a prefix rewrite needs the prefix that
+ * matched.
+ */
 function httpMatchesAt(
   { match }: HttpRouteSpec,
   rule: VirtualService,
@@ -461,7 +476,10 @@ function httpMatchesAt(
     .map((spec) => ({ ...spec, match: compileMatch(withoutSource(spec)) }));
 }
 
-/** Istio asks for the source only where a match names no gateways. Matches of TCP and TLS ask for both. */
+/**
+ * Istio checks an HTTP match's source only if the match names no gateways. TCP and TLS matches
+ * check both.
+ */
 const withoutSource = (spec: HttpMatchSpec): HttpMatchSpec =>
   spec.gateways === undefined || spec.gateways.length === 0
     ? spec

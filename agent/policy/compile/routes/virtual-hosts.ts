@@ -1,11 +1,12 @@
-// Virtual hosts of a gateway's port, while the rules for them are gathered from several Gateways and VirtualServices.
+// Builds the virtual hosts of a gateway port from the rules of several Gateways and
+// VirtualServices.
 import type { VirtualHost } from "../../gateway-ports.ts";
 import type { HttpRoute } from "../../routing.ts";
 import { reachable } from "./route-fields.ts";
 
 interface Draft {
   readonly routes: HttpRoute[];
-  /** Titles of the rules that gave them. */
+  /** Titles of the rules that contributed the routes. */
   readonly from: string[];
   wantsHttps: boolean;
 }
@@ -23,7 +24,7 @@ export class HostDrafts {
     this.#of(name).wantsHttps = true;
   }
 
-  /** Does nothing for a rule that the name has already: two servers may lead it there. */
+  /** Ignores a rule that the name already has, because two servers may add the same one. */
   add(name: string, rule: string, routes: readonly HttpRoute[]): void {
     const draft = this.#of(name);
     if (draft.from.includes(rule)) return;
@@ -32,7 +33,7 @@ export class HostDrafts {
     draft.routes.push(...(last < 0 ? routes : routes.slice(0, last + 1)));
   }
 
-  /** Names with the same rules are one virtual host. */
+  /** Names with the same rules share one virtual host. */
   finish(): VirtualHost[] {
     const hosts = new Map<string, VirtualHost & { readonly names: string[] }>();
     for (const [name, { routes, from, wantsHttps }] of this.#byName) {
@@ -46,12 +47,17 @@ export class HostDrafts {
   }
 }
 
-/** Rules of several VirtualServices for one host are one list, in which a route that takes everything hides no other, as in Istio. */
+/**
+ * Moves catch-all routes to the end, so that they do not shadow the routes of other VirtualServices
+ * for the host, as in Istio.
+ */
 const catchAllLast = (routes: readonly HttpRoute[]): HttpRoute[] =>
   reachable([...routes.filter((route) => !isCatchAll(route)), ...routes.filter(isCatchAll)]);
 
-/** Without any match, or by one of the two that people write for it: `prefix: /` and `regex: .*`. Whether the gateway is the source that a match
- *  asks for is settled before. */
+/**
+ * True for a route without a match, or with `prefix: /` or `regex: .*`. Source conditions are
+ * ignored, because they were already evaluated against the gateway.
+ */
 function isCatchAll({ matches: [match] }: HttpRoute): boolean {
   if (match === undefined) return true;
   const {

@@ -1,5 +1,6 @@
-// Istio's AUTO_PASSTHROUGH: mTLS of other networks' agents, which a gateway passes on unread to hosts of its own network. Each name that it
-// passes on is written here, and leads to the one host that it names; nothing else is ever dialled.
+// Compiles Istio's AUTO_PASSTHROUGH: a gateway forwards mTLS from agents in other networks to hosts
+// in its own, without decrypting. Every permitted SNI is listed here and routes to the one host
+// that it names. Nothing else is ever dialled.
 import { networkOf } from "../../../api/networks.ts";
 import { NO_HEADERS } from "../../default-route.ts";
 import type { GatewayTlsServer } from "../../gateway-ports.ts";
@@ -12,7 +13,7 @@ import type { EndpointSource, ServiceSource } from "./services.ts";
 export interface AutoPassthroughDeps {
   readonly services: readonly ServiceSource[];
   readonly clusters: Clusters;
-  /** The gateway's own. */
+  /** The gateway's network. */
   readonly network: string | undefined;
 }
 
@@ -27,7 +28,7 @@ export class AutoPassthrough {
     return this.#deps.network !== undefined;
   }
 
-  /** `hosts`: services that others may call, as the Gateway's server lists them. */
+  /** `hosts` are the exposed services, as the Gateway's server lists them. */
   serverFor(hosts: readonly string[]): GatewayTlsServer {
     const byHost = this.#namesByHost(hosts);
     const routes = [...byHost].map(([host, { address, names }]): TcpRoute => {
@@ -64,6 +65,6 @@ export class AutoPassthrough {
 
 interface PassthroughHost {
   readonly address: string;
-  /** By which its agent is asked for. */
+  /** The server names under which its agent is reached. */
   readonly names: Set<string>;
 }

@@ -1,4 +1,4 @@
-// Which BackendTLSPolicy holds for a service's port, where a Gateway of the Gateway API calls it.
+// Finds the BackendTLSPolicy that applies when a Gateway API Gateway calls a service port.
 import type { BackendTlsPolicySpec } from "../../../api/gateway-api/backend-tls-policy.ts";
 import type { ListenersSpec } from "../../../api/gateway-api/gateway-api.ts";
 import type { ClientTls } from "../../clusters.ts";
@@ -10,17 +10,20 @@ import { isCertificateAllowed } from "../routes/listener-tls.ts";
 import type { PortSource, ServiceSource } from "./services.ts";
 
 export interface BackendTls {
-  /** Of the policy. */
+  /** The policy's title. */
   readonly title: string;
-  /** Undefined: no server is believed. */
+  /** Undefined: no server is trusted. */
   readonly tls: ClientTls | undefined;
 }
 
 /** A Gateway as the client of its backends. */
 export interface GatewayClient {
-  /** The credential that it shows. Undefined: none. */
+  /** The client certificate's credential. Undefined: none. */
   readonly certificate?: string;
-  /** It may not use the one that it names, which is told: no backend is called by TLS. */
+  /**
+   * The Gateway may not use the certificate that it names, so no TLS backend is called. A warning
+   * reports this.
+   */
   readonly isRefused?: true;
 }
 
@@ -31,7 +34,7 @@ interface BackendTlsDeps {
 }
 
 export class BackendTlsPolicies {
-  /** By service, and by service and port name. */
+  /** Keyed by service, or by service and port name. */
   readonly #byTarget = new Map<string, BackendTls>();
   readonly #deps: BackendTlsDeps;
 
@@ -45,7 +48,7 @@ export class BackendTlsPolicies {
       policy.spec.targetRefs.forEach((ref, i) => {
         const hosts =
           ref.kind === "Service"
-            ? [ref.name].filter((name) => !name.includes(".")) // no other namespace's
+            ? [ref.name].filter((name) => !name.includes(".")) // A dotted name could refer to another namespace.
             : ServiceEntry.filter(
                 ({ name, namespace }) => name === ref.name && namespace === policy.namespace,
               ).flatMap(({ spec }) => spec.hosts);
@@ -54,7 +57,7 @@ export class BackendTlsPolicies {
     }
   }
 
-  /** One for the port goes before one for the whole service. */
+  /** A policy for the port takes precedence over one for the whole service. */
   find(service: number, { name }: Pick<PortSource, "name">): BackendTls | undefined {
     const { within = service } = this.#deps.services[service] ?? {};
     return this.#byTarget.get(`${within} ${name}`) ?? this.#byTarget.get(`${within}`);
@@ -85,7 +88,10 @@ export class BackendTlsPolicies {
   }
 }
 
-/** Undefined: it names no authority, as the closed form of a policy that this version knows in part (closed-form.ts). */
+/**
+ * Returns undefined if the policy names no CA, as in the fail-closed form of a partly supported
+ * policy (closed-form.ts).
+ */
 function clientTlsOf(given: Partial<BackendTlsPolicySpec["validation"]>): ClientTls | undefined {
   const { hostname, caCertificateRefs = [], wellKnownCACertificates, subjectAltNames = [] } = given;
   const caNames = caCertificateRefs.map(({ name }) => name);

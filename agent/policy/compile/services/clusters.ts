@@ -1,4 +1,5 @@
-// Clusters and endpoints of a snapshot, made when a route first asks for them and shared from then on.
+// Builds a snapshot's clusters and endpoints. Each is created when a route first needs it, and
+// shared from then on.
 
 import { MESH_PORT } from "../../../api/schema/constants.ts";
 import { spiffeIdOf } from "../../../api/schema/spiffe.ts";
@@ -39,7 +40,10 @@ import {
   subsetLabels,
 } from "./traffic-policy.ts";
 
-/** To a host of the same network, whose callers wait for it already. */
+/**
+ * Connect timeout from a gateway to a host in its own network. It is short because the client is
+ * already waiting.
+ */
 const PASSTHROUGH_CONNECT_TIMEOUT_MS = 1_000;
 
 interface ClustersDeps {
@@ -48,7 +52,7 @@ interface ClustersDeps {
   readonly backendTls: Pick<BackendTlsPolicies, "find">;
   readonly peerAuthentications: PeerAuthentications;
   readonly trustDomain: string;
-  /** Namespace of clients that no DestinationRule of their own changes anything for. */
+  /** The namespace that represents clients without DestinationRules of their own. */
   readonly commonNamespace: string;
   readonly networks: Networks;
   readonly slots: SlotDraft;
@@ -62,16 +66,16 @@ interface ClusterQuery {
   readonly isUdp: boolean;
   readonly subset: string | undefined;
   readonly clientNamespace: string;
-  /** The client is a Gateway of the Gateway API. */
+  /** Set if the client is a Gateway API Gateway. */
   readonly gateway?: GatewayClient | undefined;
 }
-/** How a BackendTLSPolicy has a Gateway call a port. */
+/** The TLS settings that a BackendTLSPolicy gives a Gateway for a port. */
 type Secured = BackendTls & { readonly client: GatewayClient };
 
 export class Clusters {
   readonly clusters: Cluster[] = [];
   readonly endpoints: Endpoint[] = [];
-  /** How many lookups gave a client something else than everybody gets. */
+  /** Number of lookups that gave a client a different result from the common view. */
   ownViews = 0;
   readonly #deps: ClustersDeps;
   readonly #clusterByKey = new Map<string, number>();
@@ -82,7 +86,10 @@ export class Clusters {
     this.#deps = deps;
   }
 
-  /** Index of the cluster; undefined: no such port or subset, or a BackendTLSPolicy lets nobody through. */
+  /**
+   * Returns the cluster's index. Undefined if the port or subset does not exist, or a
+   * BackendTLSPolicy blocks all traffic.
+   */
   find(query: ClusterQuery): number | undefined {
     const { services, rules, commonNamespace, backendTls } = this.#deps;
     const common = services[query.service];
@@ -111,14 +118,17 @@ export class Clusters {
     return this.clusters.length - 1;
   }
 
-  /** Why find() has no cluster for that subset. */
+  /** Explains why find() has no cluster for the subset. */
   missingSubsetReason({ service, subset = "", clientNamespace }: ClusterQuery): string {
     const { services, rules } = this.#deps;
     const found = services[service];
     return found === undefined ? "" : rules.missingSubsetReason(subset, clientNamespace, found);
   }
 
-  /** As a port is reached by who does not know its service: without rules, and outside of the mesh wherever its name leads. */
+  /**
+   * Returns the passthrough cluster for clients that cannot see the service. It applies no rules,
+   * and resolves an external service by its host name.
+   */
   findPassthrough(
     index: number,
     { port, protocol }: Pick<PortSource, "port" | "protocol">,
@@ -155,7 +165,7 @@ export class Clusters {
     return this.clusters.length - 1;
   }
 
-  /** The agent of a host, as a gateway passes connections on to it. */
+  /** Returns the cluster through which a gateway forwards connections to a host's agent. */
   findHost(host: string, address: string): number {
     const name = `mesh|${host}`;
     const known = this.#clusterByKey.get(name);
@@ -222,8 +232,10 @@ export class Clusters {
     };
   }
 
-  /** A DestinationRule's own word on TLS holds before that of a BackendTLSPolicy. Undefined: no server is believed, or the Gateway may not use its
-   *  certificate. */
+  /**
+   * A DestinationRule's `tls` takes precedence over a BackendTLSPolicy. Returns undefined if no
+   * server is trusted, or the Gateway may not use its certificate.
+   */
   #secure(
     policy: ClusterPolicy,
     secured: Secured | undefined,
@@ -242,7 +254,7 @@ export class Clusters {
     return { ...policy, tls: "outside", clientTls };
   }
 
-  /** Only requests have headers and parameters. */
+  /** Warns about hashing by header, cookie or parameter on a non-HTTP port. */
   #warnIfHashKeyUnavailable(
     { host }: ServiceSource,
     { port, protocol }: PortSource,
@@ -258,7 +270,10 @@ export class Clusters {
       );
   }
 
-  /** Where requests say the name, failures of one would count for all. */
+  /**
+   * Disables outlier detection for DYNAMIC_DNS, because the failures of one name would count
+   * against all names.
+   */
   #ejection(
     service: ServiceSource,
     rule: MergedRule | undefined,
@@ -280,7 +295,10 @@ export class Clusters {
     return { outlier: undefined, goesByName: true };
   }
 
-  /** A host name may stand for any number of endpoints. */
+  /**
+   * Warns if maxEjectionPercent is too low to eject any endpoint. Skips host names, which may
+   * resolve to any number of endpoints.
+   */
   #warnIfNeverEjected(
     { host }: ServiceSource,
     rule: MergedRule | undefined,
@@ -298,7 +316,10 @@ export class Clusters {
     );
   }
 
-  /** Nobody knows the endpoints: there is none to choose by labels, to eject, or to ask for a certificate. */
+  /**
+   * Warns about settings that need known endpoints (subsets, ejection, mTLS), which resolution NONE
+   * does not have.
+   */
   #warnIfUnusedWithOriginalDst(
     { host }: ServiceSource,
     rule: MergedRule | undefined,
@@ -351,7 +372,7 @@ export class Clusters {
     return found;
   }
 
-  /** Gateways pass on mTLS alone, and read nothing of it but its server name. */
+  /** Gateways forward only mTLS, and read only its SNI. */
   #gatewayRoute(
     service: ServiceSource,
     source: EndpointSource,
@@ -381,7 +402,7 @@ export class Clusters {
     return "none";
   }
 
-  /** "none": it can be dialled in no way that its mark and the policy allow, which is told. */
+  /** Warns and returns "none" if the endpoint's label and the policy allow no way to dial it. */
   #directRoute(
     service: ServiceSource,
     source: EndpointSource,
@@ -421,14 +442,16 @@ export class Clusters {
     return "none";
   }
 
-  /** The same port as agents', whatever the service's is. */
+  /** HBONE uses the mesh port, regardless of the service's port. */
   #tunnelRoute({ namespace, serviceAccount }: EndpointSource, tunnelTo: string): MeshRoute {
     const { trustDomain } = this.#deps;
     const identity = spiffeIdOf({ trustDomain, namespace, serviceAccount });
     return { port: MESH_PORT, serverName: "", identity, tunnelTo };
   }
 
-  /** Undefined: plaintext. Auto mTLS goes by what the other side accepts, as Istio's does. */
+  /**
+   * Returns undefined for plaintext. Auto mTLS follows the destination's mTLS mode, as in Istio.
+   */
   #meshRoute(
     service: ServiceSource,
     source: EndpointSource,
@@ -447,8 +470,11 @@ export class Clusters {
     };
   }
 
-  /** Ejections and their counts belong to the outlier policy that makes them: clusters with different ones share no endpoint.
-   *  Nor do rules of different namespaces: a writer's rule can make its calls fail, and must not eject for others. */
+  /**
+   * Ejection state belongs to an outlier policy, so clusters with different policies do not share
+   * endpoints. Nor do rules of different namespaces: a namespace's writer can make its own calls
+   * fail, and must not cause ejections for others.
+   */
   #endpoint(made: {
     readonly id: string;
     readonly address: string;
@@ -527,7 +553,7 @@ export class Clusters {
   }
 }
 
-/** Why an endpoint would not understand a PROXY header. */
+/** Returns why the endpoint would not accept a PROXY header, or undefined if it would. */
 function proxyHeaderProblem(
   { options, tls }: ClusterPolicy,
   { hasAgent }: EndpointSource,

@@ -1,3 +1,4 @@
+// Tests warnings about the visibility of DestinationRule subsets.
 import { expect, test } from "bun:test";
 import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
 
@@ -8,7 +9,7 @@ metadata: { name: shop, namespace: ${namespace} }
 spec: { host: shop.example, subsets: [{ name: ${subset} }] }
 `;
 
-test("a warning about a missing subset says whose rule is in the way", () => {
+test("a warning about a missing subset names the namespace whose rule hides it", () => {
   const warningsWith = (...rules: readonly string[]): string[] => {
     const { problems } = compileDocuments(`
 apiVersion: networking.istio.io/v1
@@ -29,7 +30,7 @@ ${rules.join("")}`);
   };
   expect(warningsWith()).toEqual(["is v1, which no DestinationRule for shop.example declares"]);
   expect(warningsWith(rule("outside", "v1"))).toEqual([]);
-  // The rule is in the callers' own namespace, and programs of no Workload are in none.
+  // The rule is in the callers' namespace, but processes outside any Workload have no namespace.
   expect(warningsWith(rule("default", "v1"))).toEqual([
     "is v1, which DestinationRules for shop.example declare for clients in default alone: write one in outside for all",
   ]);

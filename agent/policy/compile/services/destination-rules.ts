@@ -1,4 +1,4 @@
-// Which DestinationRule holds for a client and a service.
+// Merges DestinationRules and finds the one that applies to a client and a service.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/
 import type {
   DestinationRuleSpec,
@@ -14,22 +14,25 @@ import type { DestinationRule } from "../inputs/sources.ts";
 
 export type Subset = NonNullable<DestinationRuleSpec["subsets"]>[number];
 
-/** All rules of one namespace for one host, merged as Istio does: subsets add up, the first traffic policy stays. */
+/**
+ * All rules of one namespace for one host, merged as in Istio: subsets are combined, and the first
+ * traffic policy wins.
+ */
 export interface MergedRule {
   readonly namespace: string;
   readonly host: string;
   readonly titles: readonly string[];
   readonly exportTo: readonly string[] | undefined;
-  /** Of the clients in its namespace that it is for. Undefined: all. */
+  /** Selects the clients in its namespace that it applies to. Undefined: all. */
   readonly selector: Labels | undefined;
   readonly policy: TrafficPolicySpec | undefined;
   readonly subsets: readonly Subset[];
 }
 
 interface NamespaceRules {
-  /** Several where they are exported differently. */
+  /** A host has several rules if they are exported differently. */
   readonly exact: Map<string, readonly MergedRule[]>;
-  /** Longest first. */
+  /** Longest pattern first. */
   readonly wildcards: MergedRule[];
 }
 
@@ -44,7 +47,7 @@ type ServiceName = { readonly host: string; readonly namespace: string };
 export class DestinationRules {
   readonly #byNamespace = new Map<string, NamespaceRules>();
   readonly #rootNamespace: string;
-  /** Rules that not everybody sees. */
+  /** Rules that are not visible to every namespace. */
   readonly #limited: MergedRule[] = [];
   /** Workloads of this host. */
   readonly #workloads: readonly Workload[];
@@ -68,7 +71,10 @@ export class DestinationRules {
     }
   }
 
-  /** As namespaceOf() reads it. */
+  /**
+   * The client key of a workload, as namespaceOf() parses it: `NAMESPACE/NAME` if a rule selects
+   * the workload, otherwise its namespace.
+   */
   clientOf(workload: Workload): string {
     const { namespace, name } = workload;
     return this.#allIn(namespace).some((rule) => selects(rule, workload))
@@ -81,7 +87,10 @@ export class DestinationRules {
     return [...(exact?.values() ?? []), wildcards].flat();
   }
 
-  /** One that selects the client, then those of its namespace, the service's, and the root namespace. */
+  /**
+   * Precedence: a rule that selects the client, then the rules of the client's namespace, the
+   * service's namespace and the root namespace.
+   */
   find(client: string, service: ServiceName): MergedRule | undefined {
     if (this.#byNamespace.size === 0) return undefined;
     const clientNamespace = namespaceOf(client);
@@ -98,7 +107,7 @@ export class DestinationRules {
     return own ?? by(service.namespace) ?? by(this.#rootNamespace);
   }
 
-  /** May clients of this namespace see services of others differently than everybody else does? */
+  /** True if clients in this namespace may get different rules from other clients. */
   overridesFor(clientNamespace: string, services: readonly ServiceName[]): boolean {
     if (this.#limited.some((rule) => isVisible(rule, clientNamespace))) return true;
     if (clientNamespace === this.#rootNamespace || !this.#byNamespace.has(clientNamespace))
@@ -110,7 +119,7 @@ export class DestinationRules {
     );
   }
 
-  /** Why no rule gives the client that subset, as the end of a sentence. */
+  /** Explains why no rule gives the client that subset, as the end of a sentence. */
   missingSubsetReason(subset: string, client: string, service: ServiceName): string {
     const namespace = namespaceOf(client);
     const { host } = service;
@@ -170,7 +179,7 @@ export class DestinationRules {
   }
 }
 
-/** In its own namespace it always is, as in Istio. */
+/** A rule is always visible in its own namespace, as in Istio. */
 const isVisible = ({ namespace, exportTo }: MergedRule, client: string): boolean =>
   client === namespace || isExportedTo(client, namespace, exportTo);
 
@@ -210,7 +219,10 @@ function merge(
   };
 }
 
-/** Durations were checked when the resource was accepted; should one not be, its default holds. */
+/**
+ * Durations were validated when the resource was accepted. An absent or invalid one yields
+ * `fallback`.
+ */
 export function milliseconds<D extends number | undefined>(
   text: string | undefined,
   fallback: D,

@@ -1,14 +1,14 @@
-// Endpoints without an agent that take HBONE, as their label says.
+// Recognises agentless endpoints that are labelled as accepting HBONE.
 import type { EndpointSource, PortSource } from "./services.ts";
 
-/** How Istio marks a peer that takes HBONE. */
+/** Istio's label for a peer that accepts HBONE. */
 export const TUNNEL_LABEL = "networking.istio.io/tunnel";
 
-/** An agent is dialled as agents are. */
+/** An endpoint with an agent always uses the mesh protocol instead. */
 export const acceptsHbone = ({ hasAgent, labels }: EndpointSource): boolean =>
   !hasAgent && new Map(Object.entries(labels)).get(TUNNEL_LABEL) === "http";
 
-/** Why it cannot be dialled so. */
+/** Returns why the endpoint cannot be dialled with HBONE, or undefined if it can. */
 export function hboneProblem(
   { serviceAccount, lookup }: EndpointSource,
   { protocol, speaks }: PortSource,

@@ -1,4 +1,5 @@
-// Hosts of other networks as this host calls them, and those of its own as its gateway passes calls on to them.
+// Cross-network routing: finds the gateways to endpoints in other networks, and builds the server
+// names that gateways forward by.
 
 import { networkOf } from "../../../api/networks.ts";
 import { hostLabel, type MeshTargetName, writeServerName } from "../../../api/session/mesh-wire.ts";
@@ -10,12 +11,12 @@ import type { EndpointSource, ServiceSource } from "./services.ts";
 
 export interface CrossNetworkRoute {
   readonly network: string;
-  /** Gateways that pass calls of the service on. */
+  /** The gateways that expose the service. */
   gatewaysFor(service: ServiceSource): readonly GatewayAddress[];
 }
 
 export class Networks {
-  /** This host's; undefined: it reaches every other. */
+  /** This host's network. Undefined: it reaches every host directly. */
   readonly own: string | undefined;
   readonly #gateways: readonly NetworkGateway[];
 
@@ -24,7 +25,7 @@ export class Networks {
     this.#gateways = gateways;
   }
 
-  /** Undefined: directly. */
+  /** Returns undefined if the endpoint is reached directly. */
   routeTo({ labels }: EndpointSource): CrossNetworkRoute | undefined {
     const network = networkOf(labels);
     if (network === undefined || !needsGateway(this.own, network, this.#gateways)) return undefined;
@@ -38,14 +39,14 @@ export class Networks {
   }
 }
 
-/** As the endpoint's agent is asked for one of its ports. */
+/** The mesh target name of one of the endpoint's ports. */
 export const targetOf = (
   service: ServiceSource,
   { calledAs, workload, namespace }: EndpointSource,
   port: number,
 ): MeshTargetName => ({ port, service: calledAs ?? wireName(service), workload, namespace });
 
-/** As a gateway of its network is. */
+/** The SNI for reaching the endpoint through a gateway of its network. */
 export const nameAtGateway = (
   service: ServiceSource,
   source: EndpointSource,

@@ -1,4 +1,5 @@
-// Which PeerAuthentication holds where: a workload's own, else its namespace's, else the root namespace's; PERMISSIVE if none.
+// Resolves a port's mTLS mode from PeerAuthentications: the workload's, else the namespace's, else
+// the root namespace's. The default is PERMISSIVE.
 // https://istio.io/latest/docs/reference/config/security/peer_authentication/
 import type { PeerAuthenticationSpec } from "../../../api/security/security.ts";
 import type { InboundPort, MtlsSource } from "../../local-workload.ts";
@@ -38,7 +39,9 @@ export class PeerAuthentications {
     return this.resolve(namespace, labels, port)?.mode ?? "permissive";
   }
 
-  /** The mode with the resource and the field that say it; undefined: nobody says anything. */
+  /**
+   * Returns the mode with the resource and field that set it, or undefined if no policy sets one.
+   */
   resolve(namespace: string, labels: Labels, port: number): EffectiveMtls | undefined {
     const policy = this.#workloads
       .get(namespace)
@@ -52,7 +55,8 @@ export class PeerAuthentications {
 
   #addForWorkloads(policy: Policy, rootNamespace: string, problems: ProblemList): void {
     if (policy.namespace === rootNamespace) {
-      // Istio's rule too: the root namespace's selectors reach no other namespace, and are not looked at in its own.
+      // As in Istio, a selector in the root namespace matches nothing, not even workloads of that
+      // namespace.
       problems.warn(
         policy.title,
         "spec.selector",
@@ -77,7 +81,7 @@ export class PeerAuthentications {
 
 type Mtls = PeerAuthenticationSpec["mtls"];
 
-/** Undefined: UNSET, the wider policy decides. */
+/** Returns undefined for UNSET, which inherits from the wider policy. */
 function modeOf(mtls: Mtls): MtlsMode | undefined {
   switch (mtls?.mode) {
     case "STRICT":

@@ -1,4 +1,5 @@
-// Services and their endpoints as the rest of the compiler sees them: the catalog's, and what ServiceEntries add.
+// Collects the services and endpoints that the rest of the compiler uses, from the catalog and from
+// ServiceEntries.
 
 import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
 import { isOneAddress, isUnixSocket } from "../../../api/schema/policy-values.ts";
@@ -30,22 +31,34 @@ export interface ServiceSource {
   readonly addresses: readonly string[];
   readonly blocks: readonly string[];
   readonly isExternal: boolean;
-  /** What certificates of its servers are for, unless a DestinationRule says so. Undefined: for its host. */
+  /**
+   * Names that its servers' certificates must match, unless a DestinationRule sets others.
+   * Undefined: its host.
+   */
   readonly certificateNames: readonly string[] | undefined;
   readonly exportTo: readonly string[] | undefined;
-  /** A ServiceEntry of resolution NONE, and nothing else: it is wherever its client was going. */
+  /**
+   * The service is only a ServiceEntry with resolution NONE, so traffic goes to its original
+   * destination.
+   */
   readonly isOriginalDst: boolean;
   readonly ports: readonly PortSource[];
   readonly endpoints: readonly EndpointSource[];
-  /** For clients of namespaces that see another ServiceEntry for the host. Absent: all see this one, or none. */
+  /**
+   * Variants for client namespaces that see a different ServiceEntry for the host. Absent: there
+   * are none.
+   */
   readonly others?: ReadonlyMap<string, ServiceSource>;
-  /** Index of the wildcard's service that this name is below (wildcard-hosts.ts). Absent: it has a declaration of its own. */
+  /**
+   * Index of the wildcard service that covers this name (wildcard-hosts.ts). Absent: the service
+   * has its own declaration.
+   */
   readonly within?: number;
 }
 
-/** `lookup`: the address is a host name. */
+/** `lookup` is set if the address is a host name. */
 export type EndpointSource = CatalogEndpoint & { readonly lookup?: Lookup };
-/** All addresses of the name, or the first alone. */
+/** Whether all addresses of the name are used, or only the first. */
 export type Lookup = "all" | "first";
 
 export interface PortSource {
@@ -65,7 +78,10 @@ type Catalog = {
   readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
 };
 
-/** What a service is to clients that see another ServiceEntry for its host than most do. `client`: as in exported.ts. */
+/**
+ * Returns the variant of the service that a client sees. `client` is a client key, as in
+ * exported.ts.
+ */
 export const sourceFor = (service: ServiceSource, client: string): ServiceSource =>
   service.others?.get(namespaceOf(client)) ?? service;
 
@@ -115,7 +131,7 @@ function sourceOf(
     readonly catalog: Catalog;
     readonly sources: Sources;
     readonly problems: ProblemList;
-    /** No other ServiceEntry is for the host. */
+    /** No other ServiceEntry declares the host. */
     readonly isAlone: boolean;
   },
 ): ServiceSource {
@@ -142,7 +158,7 @@ function sourceOf(
       entry !== undefined && (entry.spec.resolution ?? "NONE") === "NONE" && listed.length === 0,
     ports: service.ports.flatMap((port) => {
       const read = readPort(port);
-      // Agents get datagrams by virtual addresses alone.
+      // Agents receive datagrams only through virtual IPs.
       if (read.protocol === "udp" && service.vip4 === "" && entry !== undefined) return [];
       const isFree = entry !== undefined && isWithoutAddress(service.host, entry);
       return isFree && read.protocol === "tcp" && !read.isTls ? { ...read, takesAll: true } : read;
@@ -151,17 +167,20 @@ function sourceOf(
   };
 }
 
-/** The server lists workloads that any ServiceEntry of the host picks. */
+/** Needed because the server lists the workloads that any ServiceEntry for the host selects. */
 const picks = ({ namespace, spec: { workloadSelector } }: Entry, one: CatalogEndpoint): boolean =>
   workloadSelector?.labels !== undefined &&
   one.namespace === namespace &&
   labelsMatch(workloadSelector.labels, one.labels);
 
-/** The namespace of who declares it. The catalog names one for each host, and a ServiceEntry holds only where it is seen. */
+/**
+ * The declaring namespace. The catalog has one per host, but a ServiceEntry applies only where it
+ * is visible.
+ */
 const ownerOf = ({ name, namespace }: CatalogService, host: string, entry?: Entry): string =>
   host === meshHost(name, namespace) ? namespace : (entry?.namespace ?? namespace);
 
-/** Nothing but the port that is dialled tells what is meant. */
+/** True if only the dialled port can identify the service. */
 const isWithoutAddress = (host: string, { spec }: Entry): boolean =>
   (spec.addresses ?? []).length === 0 &&
   (host.startsWith("*") || (spec.resolution ?? "NONE") === "NONE");
@@ -174,7 +193,7 @@ const readPort = ({ port, name, protocol }: CatalogService["ports"][number]): Po
 
 const canonicalHost = (written: string): string => written.toLowerCase().replace(/\.$/, "");
 
-/** In the order that decides between equals. */
+/** Each list is in order of precedence. */
 function entriesByHost(entries: readonly Entry[]): Map<string, Entry[]> {
   const byHost = new Map<string, Entry[]>();
   for (const entry of entries)
@@ -186,7 +205,7 @@ function entriesByHost(entries: readonly Entry[]): Map<string, Entry[]> {
   return byHost;
 }
 
-/** One for its own namespace alone goes before all others there, as in Istio. */
+/** An entry that is private to its namespace takes precedence there, as in Istio. */
 function entryVisibleTo(entries: readonly Entry[], viewer: string): Entry | undefined {
   const seen = entries.filter(({ namespace, spec }) =>
     isExportedTo(viewer, namespace, spec.exportTo),
@@ -197,7 +216,7 @@ function entryVisibleTo(entries: readonly Entry[], viewer: string): Entry | unde
 const isPrivate = ({ namespace, spec: { exportTo = [] } }: Entry): boolean =>
   exportTo.length > 0 && exportTo.every((to) => to === "." || to === namespace);
 
-/** Clients see another one in its place. */
+/** Warns about entries that another entry for the same host shadows. */
 function warnAboutShadowed(
   entries: readonly Entry[],
   used: readonly (Entry | undefined)[],
@@ -217,7 +236,10 @@ function warnAboutShadowed(
   }
 }
 
-/** Services that resources describe and the catalog does not have (yet): known to rules, without virtual addresses. */
+/**
+ * Services that resources declare but the catalog does not have yet. Rules can refer to them, but
+ * they have no virtual IPs.
+ */
 function undeclared(known: readonly CatalogService[], sources: Sources): CatalogService[] {
   const hosts = new Set(known.map((s) => canonicalHost(s.host)));
   const added = new Map<string, CatalogService>();
@@ -258,7 +280,7 @@ function entryEndpoints(
     readonly catalog: Catalog;
     readonly sources: Sources;
     readonly problems: ProblemList;
-    /** Endpoints of the service that the server knows. */
+    /** The service's endpoints in the catalog. */
     readonly listed: readonly CatalogEndpoint[];
   },
 ): EndpointSource[] {
@@ -278,7 +300,8 @@ function entryEndpoints(
             (one) => !known.listed.some((other) => isSameWorkload(one, other)),
           ),
         ];
-  // Without any the service's own name is what is looked up, as in Istio; but nobody could look up a wildcard.
+  // Without endpoints, the service's own host is resolved, as in Istio. A wildcard cannot be
+  // resolved.
   const isByHost = wanted === undefined && own.length === 0 && !host.startsWith("*");
   const all =
     isByHost && lookup !== undefined
@@ -298,7 +321,9 @@ const LOOKUPS: ReadonlyMap<string, Lookup> = new Map([
   ["DNS_ROUND_ROBIN", "first"],
 ]);
 
-/** A name is looked up, or it leads nowhere. */
+/**
+ * Marks a host name for DNS lookup, or drops the endpoint with a warning if it cannot be resolved.
+ */
 function withLookup(
   endpoint: CatalogEndpoint,
   lookup: Lookup | undefined,
@@ -349,7 +374,7 @@ const entryEndpoint = (
   serviceAccount: endpoint.serviceAccount ?? "",
   labels: { ...endpoint.labels, ...topologyLabels(endpoint.locality, endpoint.network) },
   weight: endpoint.weight || 1,
-  // Not plain indexing: a port may be called `constructor`.
+  // Plain indexing is unsafe, because a port may be named `constructor`.
   ports: service.ports.map((p) =>
     endpointPort(p, new Map(Object.entries(endpoint.ports ?? {})).get(p.name)),
   ),
@@ -365,7 +390,10 @@ const endpointPort = (
   ...(isUdpPort(port) ? { isUdp: true } : {}),
 });
 
-/** Workloads of ours that a ServiceEntry picks: found by where they run already, dialled at the entry's ports. */
+/**
+ * The mesh Workloads that a ServiceEntry selects. They are found among the existing endpoints and
+ * dialled at the entry's ports.
+ */
 function selectedWorkloads(
   spec: ServiceEntrySpec,
   namespace: string,

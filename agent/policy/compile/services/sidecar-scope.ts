@@ -1,4 +1,5 @@
-// What a workload sees of the mesh: services that are exported to its namespace, and of these the ones that its Sidecar imports.
+// Computes which services a workload can see: those exported to its namespace that its Sidecar
+// imports.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/
 import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
 import type { EgressListener, SidecarScope } from "../../local-workload.ts";
@@ -65,7 +66,10 @@ export class SidecarScopes {
     };
   }
 
-  /** One that selects it, else its namespace's, else the whole mesh's. Of several the first. */
+  /**
+   * The Sidecar that selects the workload, else its namespace's, else the mesh's. Among several,
+   * the first wins.
+   */
   sidecarOf({ namespace, labels }: Viewer): Sidecar | undefined {
     const own = this.#sidecars.filter((one) => one.namespace === namespace);
     return (
@@ -96,7 +100,7 @@ export class SidecarScopes {
     );
   }
 
-  /** Where programs of the workload call services at a port of this host. */
+  /** The explicit egress listeners, through which the workload calls services on a local port. */
   listenersOf(viewer: Viewer): readonly EgressListener[] {
     const { egress = [] } = this.sidecarOf(viewer)?.spec ?? {};
     return egress.filter(isCalledExplicitly).flatMap((listener) =>
@@ -116,7 +120,7 @@ export class SidecarScopes {
     this.#services.forEach((common, index) => {
       const service = sourceFor(common, viewer);
       const isVisible = isExportedTo(viewer, service.namespace, service.exportTo);
-      // A name below a wildcard is found behind that one.
+      // A name below a wildcard is reached through the wildcard's service.
       if (service.within !== undefined) return;
       if (!isVisible || !this.#imports(listener, viewer, service)) return;
       for (const { port, protocol } of service.ports)
@@ -146,7 +150,10 @@ export class SidecarScopes {
   }
 }
 
-/** Marks services that some clients of this host do not see. `bareOf`: the cluster by which these reach a port all the same. */
+/**
+ * Marks services that are hidden from some local clients. `bareOf` returns the passthrough cluster
+ * through which those clients still reach a port.
+ */
 export function markHidden(
   services: readonly Service[],
   clients: readonly SidecarScope[],
@@ -164,7 +171,8 @@ export function markHidden(
     const { ports, isExternal } = service;
     if (ports.every((port) => hiddenFrom(port).length === 0)) return service;
     const isUnseen = ports.every((port) => hiddenFrom(port).length === limited.length);
-    // A name of the mesh is nobody else's: without an answer, what may pass could not.
+    // No other resolver serves mesh names, so DNS must still resolve them if some client may pass
+    // through.
     if (isUnseen && (isExternal || limited.every(({ mayPass }) => !mayPass)))
       return { ...service, isUnseen: true as const };
     return {

@@ -1,4 +1,4 @@
-// What the traffic policy of a DestinationRule comes to for one cluster.
+// Compiles a DestinationRule's traffic policy for one cluster.
 // https://istio.io/latest/docs/reference/config/networking/destination-rule/#TrafficPolicy
 import type { TrafficPolicySpec } from "../../../api/networking/destination-rule.ts";
 import { isIpv6Text } from "../../../base/net/ip-text.ts";
@@ -17,23 +17,26 @@ import type { Labels } from "../../match/labels.ts";
 import { type MergedRule, milliseconds, type Subset } from "./destination-rules.ts";
 
 type PortPolicy = NonNullable<TrafficPolicySpec["portLevelSettings"]>[number];
-/** The sections that override each other whole. */
+/** The sections that are overridden as a whole. */
 type Sections = Pick<PortPolicy, "loadBalancer" | "connectionPool" | "outlierDetection" | "tls">;
 export interface ClusterPolicy {
   readonly balancer: Cluster["balancer"];
-  /** What not every cluster has. */
+  /** Optional cluster fields. */
   readonly options: Pick<
     Cluster,
     "hashBy" | "hashPlaces" | "locality" | "warmup" | "speaks" | "http2" | "greeting"
   >;
-  /** To where the client was going. */
+  /** Traffic goes to its original destination. */
   readonly passesThrough: boolean;
   readonly limits: ClusterLimits;
   readonly outlier: OutlierPolicy | undefined;
-  /** Undefined: mTLS wherever the endpoint can ("auto mTLS"). `outside`: as `clientTls` says. */
+  /**
+   * Undefined: auto mTLS, wherever the endpoint supports it. `outside`: TLS origination with
+   * `clientTls`.
+   */
   readonly tls: "disable" | "mutual" | "outside" | undefined;
   readonly clientTls: ClientTls | undefined;
-  /** With `mutual`: identities that are accepted. Undefined: each endpoint's own. */
+  /** With `mutual`, the accepted identities. Undefined: each endpoint's own. */
   readonly peers: readonly string[] | undefined;
 }
 
@@ -65,9 +68,9 @@ export function policyOf(
     limits: {
       ...limitsOf(
         sections,
-        subset?.trafficPolicy?.retryBudget ?? rule?.policy?.retryBudget, // no port has its own
+        subset?.trafficPolicy?.retryBudget ?? rule?.policy?.retryBudget, // The budget cannot be set per port.
       ),
-      // The next request may be another client's.
+      // The next request may come from another client.
       ...(preamble?.is === "proxy_header" ? { maxRequestsPerConnection: 1 } : {}),
     },
     outlier: outlierOf(sections),
@@ -75,7 +78,7 @@ export function policyOf(
   };
 }
 
-/** No port has its own. */
+/** The preamble cannot be set per port. */
 function preambleOf(policy: TrafficPolicySpec | undefined): Preamble | undefined {
   const { tunnel, proxyProtocol } = policy ?? {};
   if (tunnel !== undefined) {
@@ -89,7 +92,10 @@ function preambleOf(policy: TrafficPolicySpec | undefined): Preamble | undefined
 const portPolicy = (policy: TrafficPolicySpec | undefined, port: number): PortPolicy | undefined =>
   policy?.portLevelSettings?.find((settings) => settings.port.number === port);
 
-/** A port's settings replace the whole: what they leave out is at its default, not at what stands above. */
+/**
+ * Port-level settings replace the whole policy. Sections that they omit use their defaults and are
+ * not inherited.
+ */
 const topSections = (policy: TrafficPolicySpec | undefined, port: number): Sections =>
   portPolicy(policy, port) ?? policy ?? {};
 
@@ -109,7 +115,7 @@ function subsetSections(
   );
 }
 
-/** Envoy's. */
+/** Envoy's default minimum cluster size for zone-aware routing. */
 const ENDPOINTS_FOR_ZONES = 6;
 
 function localityPolicyOf({ loadBalancer }: Sections): Cluster["locality"] {
@@ -172,7 +178,7 @@ type HttpCookie = NonNullable<
   NonNullable<NonNullable<Sections["loadBalancer"]>["consistentHash"]>["httpCookie"]
 >;
 
-/** In Envoy's order. Undefined: no cookie is set. */
+/** Builds the attributes in Envoy's order. Undefined: no cookie is set. */
 function cookieAttributes({ ttl, path, attributes = [] }: HttpCookie): string | undefined {
   const ms = milliseconds(ttl, undefined);
   if (ms === undefined) return undefined;
@@ -191,7 +197,7 @@ function hashTableSizeOf({ loadBalancer }: Sections): number | undefined {
   return Math.min(HASH_TABLE_SIZE_MAX, 2 ** Math.ceil(Math.log2(wanted)));
 }
 
-/** As in Istio, useClientProtocol overrules the other. */
+/** As in Istio, useClientProtocol overrides h2UpgradePolicy. */
 function speaksOf({ connectionPool }: Sections): Cluster["speaks"] {
   const { useClientProtocol, h2UpgradePolicy } = connectionPool?.http ?? {};
   if (useClientProtocol === true) return "client";
@@ -210,7 +216,7 @@ function http2Of({ connectionPool }: Sections): Cluster["http2"] {
   };
 }
 
-/** For an app beside the agent. What is not said is as for apps without limits. */
+/** Compiles the connection pool of a local app. Unset fields behave as for apps without limits. */
 export function appPoolOf(
   connectionPool: NonNullable<Sections["connectionPool"]>,
 ): Pick<AppPool, "limits" | "speaks" | "http2"> {
@@ -281,7 +287,7 @@ function lifetimeOf({ idleTimeout, maxConnectionDuration, tcpKeepalive }: TcpSet
   };
 }
 
-/** The kernel's bounds (tcp(7)). */
+/** The kernel's limits (tcp(7)). */
 const KEEPALIVE_SECONDS_MAX = 32_767;
 const KEEPALIVE_PROBES_MAX = 127;
 
@@ -304,7 +310,7 @@ function keepaliveOf({
 const withValue = <K extends string, V>(name: K, value: V | undefined): { [_ in K]?: V } =>
   (value === undefined ? {} : { [name]: value }) as { [_ in K]?: V };
 
-/** As in Envoy, a budget takes the place of maxRetries; one that nobody wrote leaves it alone. */
+/** As in Envoy, an explicit budget replaces maxRetries. The default budget does not. */
 function retryBudgetOf(
   budget: TrafficPolicySpec["retryBudget"],
   maxRetries: number | undefined,

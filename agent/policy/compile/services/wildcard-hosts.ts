@@ -1,10 +1,11 @@
-// A ServiceEntry for `*.example` also stands for `a.example`. Where a VirtualService or DestinationRule names that one, it becomes a service of its
-// own, with the wildcard's ports and endpoints: so the rule holds for this name, and for no other.
+// Derives services for names below a wildcard ServiceEntry, such as `a.example` below `*.example`.
+// If a VirtualService or DestinationRule names such a host, it becomes its own service with the
+// wildcard's ports and endpoints. The rule then applies only to that name.
 import { HostResolver, wildcardMatches, wireName } from "../../match/hosts.ts";
 import type { Sources } from "../inputs/sources.ts";
 import type { PortSource, ServiceSource } from "./services.ts";
 
-/** The services, then those for names below their wildcards. */
+/** Returns the services, followed by the derived ones. */
 export function withNamesBelow(
   services: readonly ServiceSource[],
   { VirtualService, DestinationRule }: Pick<Sources, "VirtualService" | "DestinationRule">,
@@ -31,20 +32,20 @@ export function withNamesBelow(
 const isWildcard = ({ host, ports }: ServiceSource): boolean =>
   host.startsWith("*") && ports.some(carriesHostName);
 
-/** Clients say there whom they mean: by the Host, or by the server name of TLS. */
+/** True if clients name the destination on this port, by Host header or SNI. */
 const carriesHostName = ({ protocol, isTls }: PortSource): boolean =>
   isTls === true || protocol === "http" || protocol === "auto";
 
 const serviceBelow = (above: ServiceSource, host: string, within: number): ServiceSource => ({
   ...above,
   ...{ host, name: host, within },
-  // What is dialled by an address is the wildcard's until the client says a name.
+  // Traffic to an address belongs to the wildcard until the client sends a name.
   ...{ addresses: [], blocks: [] },
   ports: above.ports.filter(carriesHostName),
   endpoints: above.endpoints.map((endpoint) => ({
     ...endpoint,
     address: endpoint.address === above.host ? host : endpoint.address,
-    // Agents of the mesh know the wildcard alone.
+    // The endpoints' agents serve only the wildcard service.
     calledAs: endpoint.calledAs ?? wireName(above),
   })),
   ...(above.others === undefined

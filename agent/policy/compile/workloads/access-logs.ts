@@ -1,5 +1,5 @@
-// `accessLogging` of the Telemetry resources that apply to a workload, by Istio's rules: a layer that names providers replaces the inherited
-// ones, and an entry without providers changes all that are in use.
+// Compiles `accessLogging` of a workload's Telemetry resources by Istio's rules. A layer that names
+// providers replaces the inherited ones. An entry without providers changes all providers in use.
 import {
   compileFormat,
   ISTIO_TEXT_FORMAT,
@@ -25,7 +25,7 @@ const ENVOY = "envoy";
 const MESH_FILE = "";
 const MIB = 1_048_576;
 
-/** Warns of each name that is no provider of access logs. */
+/** Warns about each name that is not an access log provider. */
 export function checkAccessLogs(
   resources: readonly Rule<TelemetrySpec>[],
   providers: TelemetryProviders,
@@ -43,7 +43,7 @@ export function checkAccessLogs(
         expect(name, title, `spec.accessLogging[${i}].providers[${j}].name`);
 }
 
-/** `layers`: the widest first. */
+/** `layers` are ordered from widest to narrowest. */
 export function compileAccessLogs(
   layers: readonly TelemetrySpec[],
   providers: TelemetryProviders,
@@ -57,7 +57,7 @@ export function compileAccessLogs(
 
 type Entry = NonNullable<TelemetrySpec["accessLogging"]>[number];
 
-/** The entry that holds for each provider in use. */
+/** The effective entry for each provider in use. */
 type InUse = ReadonlyMap<string, Entry>;
 
 function withLayer(before: InUse, entries: readonly Entry[]): InUse {

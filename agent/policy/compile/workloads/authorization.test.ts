@@ -1,3 +1,4 @@
+// Tests compiling AuthorizationPolicies for one workload.
 import { expect, test } from "bun:test";
 import type { AuthorizationPolicySpec } from "../../../api/security/security.ts";
 import { compileAuthorization } from "./authorization.ts";
@@ -17,7 +18,7 @@ const policy = (name: string, spec: AuthorizationPolicySpec, dryRun?: string) =>
 const compiled = (...policies: ReturnType<typeof policy>[]) =>
   compileAuthorization(policies, WORKLOAD, MESH);
 
-test("a bare service account is one of the policy's own namespace, in the root namespace too", () => {
+test("a bare service account belongs to the policy's namespace, also in the root namespace", () => {
   const named = policy("a", {
     rules: [
       {
@@ -35,7 +36,7 @@ test("a bare service account is one of the policy's own namespace, in the root n
   expect(root?.rules[0]?.from).toEqual([{ serviceAccounts: ["istio-system/curl", "shop/curl"] }]);
 });
 
-test("a policy for services holds for the ports of the workload that backs them, and for no other namespace's", () => {
+test("a policy for services applies to the backing workload's ports, in its own namespace only", () => {
   const at = (kind: "Service" | "ServiceEntry", name: string) =>
     policy(name, { targetRefs: [{ kind, name }], rules: [] });
   const backs = [
@@ -51,7 +52,7 @@ test("a policy for services holds for the ports of the workload that backs them,
   expect(compileAuthorization(root, { ...WORKLOAD, backs }, MESH).allow).toEqual([]);
 });
 
-test("a policy with a target that is not known guards its namespace, and gateways of all others", () => {
+test("a policy with an unknown target applies to its namespace and to gateways of all namespaces", () => {
   const closed = policy("a", JSON.parse('{"targetRefs": [{}], "rules": []}'));
   const guards = (namespace: string, serves: readonly ServedListener[] = []): boolean =>
     compileAuthorization([closed], { ...WORKLOAD, namespace, serves }, MESH).allow.length > 0;
@@ -60,7 +61,7 @@ test("a policy with a target that is not known guards its namespace, and gateway
   expect(guards("edge", [{ port: 80, hosts: ["*"] }])).toBe(true);
 });
 
-test("where paths end alike, a pattern has both ends, and what takes all below a path takes that path", () => {
+test("if trailing slashes are ignored, a path pattern matches both forms, and a subtree pattern matches its root", () => {
   const paths = ["/admin", "/a/", "*/b", "/c*", "/", "/d/{*}", "/e/{**}", "/f/*", "/*"];
   const all = policy("a", { rules: [{ to: [{ operation: { paths, notPaths: ["/x"] } }] }] });
   const { allow } = compileAuthorization([all], WORKLOAD, { ...MESH, ignoresTrailingSlash: true });
@@ -83,7 +84,7 @@ test("where paths end alike, a pattern has both ends, and what takes all below a
   ]);
 });
 
-test("cluster.local is this mesh, whatever its trust domain is called", () => {
+test("cluster.local is an alias for the mesh's trust domain", () => {
   const source = { trustDomains: ["cluster.local", "other"], principals: ["cluster.local/*"] };
   const [only] = compiled(policy("a", { rules: [{ from: [{ source }] }] })).allow;
   expect(only?.rules[0]?.from).toEqual([
@@ -91,7 +92,7 @@ test("cluster.local is this mesh, whatever its trust domain is called", () => {
   ]);
 });
 
-test("AUDIT policies are kept apart: they decide nothing, and as dry runs they do not even log", () => {
+test("AUDIT policies are compiled separately, and are dropped as dry runs", () => {
   const audits = policy("a", { action: "AUDIT", rules: [{}] });
   const rules = [{ from: [], to: [], when: [] }];
   expect(compiled(audits)).toEqual({
@@ -105,7 +106,7 @@ test("AUDIT policies are kept apart: they decide nothing, and as dry runs they d
   });
 });
 
-test("a policy in dry run is not enforced, and is kept with those that are, to say what it would change", () => {
+test("a dry-run policy is not enforced, and is compiled together with the enforced ones for comparison", () => {
   const rules = [{ from: [], to: [], when: [] }];
   const [allow, deny] = [
     { policy: "default/a", rules },

@@ -1,5 +1,6 @@
-// AuthorizationPolicies of a workload, as authorize.ts asks them: those of its namespace and of the root namespace whose selector
-// its labels hold. https://istio.io/latest/docs/reference/config/security/authorization-policy/
+// Compiles a workload's AuthorizationPolicies for authorize.ts: those in its namespace or the root
+// namespace that select it.
+// https://istio.io/latest/docs/reference/config/security/authorization-policy/
 import { claimPathOf, isDryRun } from "../../../api/schema/policy-values.ts";
 import type {
   AuthorizationPolicySpec,
@@ -24,9 +25,9 @@ import { type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
 interface MeshRules {
   readonly rootNamespace: string;
   readonly trustDomain: string;
-  /** Default: there are none. */
+  /** The ext_authz providers. Default: none. */
   readonly extAuthzProviders?: ExtAuthzProviders;
-  /** A path with a slash at its end means the same as without. */
+  /** A trailing slash in a path is not significant. */
   readonly ignoresTrailingSlash?: boolean;
 }
 
@@ -46,7 +47,7 @@ export function compileAuthorization(
     const action = ACTIONS[spec.action ?? "ALLOW"];
     const isDryRunPolicy = isDryRun(annotations);
     if (action === "ask") {
-      // Nobody is asked as a dry run.
+      // A dry-run CUSTOM policy is skipped, so no provider is called for it.
       if (!isDryRunPolicy) customPolicies.push({ provider: spec.provider?.name ?? "", policy });
       continue;
     }
@@ -68,7 +69,7 @@ export function compileAuthorization(
 const filled = <T>(list: readonly T[]): readonly T[] | undefined =>
   list.length === 0 ? undefined : list;
 
-/** Undefined: the policy is not for that workload. */
+/** Returns undefined if the policy does not apply to the workload. */
 function rulesOf(
   one: Rule<AuthorizationPolicySpec>,
   workload: PolicyTarget,
@@ -91,7 +92,10 @@ interface CustomPolicy {
   readonly policy: AuthorizationRules;
 }
 
-/** By authority, in Istio's order: by name. `unknown`: policies that ask one that there is not; they refuse what they match. */
+/**
+ * Groups CUSTOM policies by provider, sorted by name as in Istio. `unknown` lists the policies
+ * whose provider does not exist. They deny every matching call.
+ */
 function groupByProvider(
   customPolicies: readonly CustomPolicy[],
   extAuthzProviders: ExtAuthzProviders = new Map(),
@@ -128,11 +132,11 @@ type SourceSpec = NonNullable<AuthorizationRuleSpec["from"]>[number]["source"];
 type OperationSpec = NonNullable<AuthorizationRuleSpec["to"]>[number]["operation"];
 type ConditionSpec = NonNullable<AuthorizationRuleSpec["when"]>[number];
 
-/** Where the policy stands: some values mean something only there. */
+/** The context needed to resolve relative values in a policy. */
 interface PolicyContext {
   readonly namespace: string;
   readonly trustDomain: string;
-  /** A path with a slash at its end means the same as without. */
+  /** A trailing slash in a path is not significant. */
   readonly ignoresTrailingSlash?: boolean | undefined;
 }
 
@@ -156,7 +160,7 @@ const compileSource = (source: SourceSpec, context: PolicyContext): SourceMatch 
 
 type Compile = (patterns: Patterns | undefined, context: PolicyContext) => Patterns | undefined;
 
-/** Means "this mesh" in everybody's policies, whatever the trust domain is called (Istio's alias). */
+/** Istio's alias for this mesh's trust domain, regardless of its actual name. */
 const THIS_MESH = "cluster.local";
 
 export const principals: Compile = (patterns, { trustDomain }) =>
@@ -168,7 +172,7 @@ export const principals: Compile = (patterns, { trustDomain }) =>
 const trustDomains: Compile = (patterns, { trustDomain }) =>
   patterns?.map((pattern) => (pattern === THIS_MESH ? trustDomain : pattern));
 
-/** A bare name is an account of the policy's own namespace, in the root namespace too. */
+/** A bare name is an account in the policy's own namespace, even in the root namespace. */
 const accounts: Compile = (names, { namespace }) =>
   names?.map((name) => (name.includes("/") ? name : `${namespace}/${name}`));
 
@@ -185,7 +189,10 @@ export const compileOperation = (
   ...given("notPorts", notPorts?.map(Number)),
 });
 
-/** With and without a slash at the end. `/a/*` takes `/a/`, so it takes `/a` too. */
+/**
+ * Expands a pattern to match with and without a trailing slash. `/a/*` matches `/a/`, so it must
+ * also match `/a`.
+ */
 function withSlashVariants(pattern: string): string[] {
   const [, parent] = /^([^*].*)\/(?:\*|\{\*\*\})$/.exec(pattern) ?? [];
   if (parent !== undefined) return [pattern, parent];
@@ -235,12 +242,12 @@ function parseKey(key: string): ConditionMatch["key"] {
       const path = claimPathOf(key);
       if (path !== undefined) return { is: "claim", path, key };
       const name = key.slice("request.headers[".length, -1).toLowerCase();
-      // Envoy knows the host by one name only.
+      // Envoy treats `host` and `:authority` as one header.
       return { is: "header", name: name === "host" ? AUTHORITY : name };
     }
   }
 }
 
-/** Leaves absent what is absent: an empty list and none mean different things. */
+/** Omits an undefined field, because an empty list and an absent one mean different things. */
 const given = <K extends string, V>(name: K, value: V | undefined): { [name in K]?: V } =>
   value === undefined ? {} : ({ [name]: value } as { [name in K]?: V });

@@ -1,4 +1,5 @@
-// The ConcurrencyLimit of a workload. One holds: its namespace's before the root namespace's, and of those one that selects before one that does not.
+// Selects and compiles a workload's ConcurrencyLimit. Only one applies: the workload's namespace
+// beats the root namespace, and within a namespace a selector beats none.
 import type { ConcurrencyLimitSpec } from "../../../api/ironmesh/concurrency-limit.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
 import type { ConcurrencyLimit } from "../../local-workload.ts";
@@ -8,7 +9,7 @@ import type { SlotDraft } from "../inputs/allocators.ts";
 import type { ProblemList, Rule } from "../inputs/rule.ts";
 import { principals } from "./authorization.ts";
 
-/** Callers are counted in so many places: two come to the same one by chance. */
+/** Number of slot blocks that clients are counted in. Two clients may collide in one block. */
 const CALLER_BLOCKS = 61;
 const QUEUE_REQUESTS = 100;
 

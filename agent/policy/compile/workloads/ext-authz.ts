@@ -1,4 +1,5 @@
-// Outside authorities: the extensionProviders of the MeshConfig, with the services that they are.
+// Compiles the ext_authz providers in the MeshConfig's extensionProviders, and resolves their
+// services.
 
 import type { ExtensionProviderSpec } from "../../../api/ironmesh/mesh-config.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
@@ -15,7 +16,7 @@ const FORBIDDEN = 403;
 
 export type ExtAuthzProviders = ReadonlyMap<string, ExtAuthzProvider>;
 
-/** Those whose service can be asked; why another cannot is in `problems`. */
+/** Returns the providers whose service is usable. The others are reported in `problems`. */
 export function compileExtAuthzProviders(
   sources: Sources,
   mesh: ProviderMesh,
@@ -50,8 +51,11 @@ export function compileExtAuthzProviders(
   return found;
 }
 
-/** Authorities are not asked about the questions to one another without end: at an authority's own port only those are asked whose names come
- *  before all that it has. So each question leads to one with an earlier name, or to none. */
+/**
+ * Prevents endless ext_authz recursion between providers. A provider's own port is checked only by
+ * providers whose names sort before all providers on that port. Each check therefore leads to an
+ * earlier name, or ends.
+ */
 export function withoutLoops(
   authorization: Authorization,
   ports: readonly Pick<InboundPort, "appPort" | "services">[],
@@ -66,7 +70,7 @@ export function withoutLoops(
     ...{ name, port },
     service: hosts.find(host, ""),
   }));
-  /** Of the policies that ask `name`, by the ports that they may hold for. */
+  /** The app ports at which provider `name` may be called. */
   const portsFor = (name: string): number[] =>
     ports.flatMap(({ appPort, services }) => {
       const isEarlier = providerPorts.every(
@@ -95,7 +99,10 @@ export interface ProviderMesh {
   readonly hosts: HostResolver;
 }
 
-/** Or why it cannot be asked. Undefined: the provider is of another kind. */
+/**
+ * Returns the provider, or a string that explains why it is unusable. Undefined: the provider is of
+ * another kind.
+ */
 function compileExtAuthzProvider(
   provider: ExtensionProviderSpec,
   ownNamespace: string,
@@ -135,7 +142,10 @@ const bodyOf = ({
 
 type ProviderAddress = Pick<ExtAuthzProvider, "host" | "port">;
 
-/** The port that a provider names, or why agents cannot call it. */
+/**
+ * Returns the service port that a provider names, or a string that explains why agents cannot call
+ * it.
+ */
 export function findProviderPort(
   spec: { readonly service: string; readonly port: number | string },
   ownNamespace: string,

@@ -1,4 +1,5 @@
-// Ports of a workload as its Sidecar changes them: where the app listens behind them, what it speaks, and how much of it callers may have at once.
+// Applies a Sidecar's ingress settings to a workload's ports: the app's endpoint, its protocol, TLS
+// termination and connection pool limits.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/#IstioIngressListener
 import type { SidecarSpec } from "../../../api/networking/sidecar.ts";
 import { type AppPool, slotsFrom } from "../../clusters.ts";
@@ -13,7 +14,7 @@ import { appPoolOf } from "../services/traffic-policy.ts";
 type ConnectionPool = NonNullable<SidecarSpec["inboundConnectionPool"]>;
 
 interface Deps {
-  /** What the PeerAuthentications say of a port. */
+  /** The port's mTLS mode according to the PeerAuthentications. */
   mtlsOf(port: number): Pick<InboundPort, "mtls" | "mtlsBy">;
   readonly appAddress: string;
   readonly slots: SlotDraft;
@@ -22,7 +23,7 @@ interface Deps {
 
 type Listener = NonNullable<SidecarSpec["ingress"]>[number];
 
-/** `sidecar`: undefined where none is for the workload. */
+/** `sidecar` is undefined if none applies to the workload. */
 export function withIngress(
   workload: LocalWorkload,
   sidecar: Rule<SidecarSpec> | undefined,
@@ -57,7 +58,7 @@ export function withIngress(
   });
 }
 
-/** `declared`: what services say of the port; undefined: none has it. */
+/** `declared` is the port as services declare it. Undefined: no service has it. */
 function portWith(
   { port, bind, defaultEndpoint, tls }: Listener,
   declared: InboundPort | undefined,
@@ -97,13 +98,13 @@ function poolAt(key: string, pool: ConnectionPool, { slots }: Deps): AppPool | u
 
 const isHttps = (protocol = ""): boolean => protocol.toUpperCase() === "HTTPS";
 
-/** What callers say within their TLS. */
+/** The protocol inside the terminated TLS. */
 const innerProtocol = (protocol: string | undefined): Pick<InboundPort, "protocol" | "isTls"> => ({
   protocol: isHttps(protocol) ? "http" : "tcp",
   isTls: undefined,
 });
 
-/** No address stands for all. */
+/** A wildcard address matches all addresses. */
 const boundTo = (bind = "0.0.0.0"): Pick<AppEndpoint, "for"> =>
   ["0.0.0.0", "::"].includes(bind) ? {} : { for: canonicalAddress(bind) ?? bind };
 

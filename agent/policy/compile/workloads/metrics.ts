@@ -1,5 +1,5 @@
-// `metrics` of the Telemetry resources that apply to a workload. As in Istio, the last list of providers replaces the earlier ones,
-// and an entry without providers is for those of the entry before it.
+// Compiles `metrics` of a workload's Telemetry resources. As in Istio, the last list of providers
+// replaces the earlier ones. An entry without providers applies to those of the previous entry.
 import { parseDuration } from "../../../api/schema/duration.ts";
 import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
 import { ISTIO_METRICS, literalOf } from "../../../api/telemetry/telemetry-metrics.ts";
@@ -19,7 +19,7 @@ const isScraped = (name: string, providers: TelemetryProviders): boolean =>
     ? name === BUILT_IN
     : providers.named(name)?.prometheus !== undefined;
 
-/** Warns of each name that is no provider of metrics. */
+/** Warns about each name that is not a metrics provider. */
 export function checkMetrics(
   resources: readonly Rule<TelemetrySpec>[],
   providers: TelemetryProviders,
@@ -38,7 +38,7 @@ export function checkMetrics(
     });
 }
 
-/** `layers`: the widest first. */
+/** `layers` are ordered from widest to narrowest. */
 export function compileMetrics(
   layers: readonly TelemetrySpec[],
   providers: TelemetryProviders,

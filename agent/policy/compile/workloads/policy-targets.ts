@@ -1,4 +1,5 @@
-// The targets that a policy's `targetRefs` name at one workload: ports of services that it backs, and clients of Gateways that its agent serves.
+// Resolves a policy's selector or `targetRefs` for one workload: the ports of services that it
+// backs, and the clients of Gateways that its agent serves.
 
 import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
 import type { TargetRef } from "../../../api/schema/target-refs.ts";
@@ -15,7 +16,7 @@ export interface ServicePorts {
   readonly kind: "Service" | "ServiceEntry";
   readonly name: string;
   readonly ports: readonly number[];
-  /** As services of the mesh have them. */
+  /** The service's canonical hosts. */
   readonly hosts: readonly string[];
 }
 
@@ -23,7 +24,7 @@ export interface ServedListener {
   readonly port: number;
   readonly isUdp?: true;
   readonly hosts: readonly string[];
-  /** Absent: of Istio's Gateway, which no policy can name. */
+  /** Absent for a listener of Istio's Gateway, which no policy can target. */
   readonly gateway?: {
     readonly namespace: string;
     readonly name: string;
@@ -58,13 +59,13 @@ export function listenersServed(
   ];
 }
 
-/** The workload that policies are for. */
+/** A workload with the attributes that policies can target. */
 export interface PolicyTarget {
   readonly namespace: string;
   readonly labels: Labels;
   /** Services of its namespace that it backs. */
   readonly backs?: readonly ServicePorts[];
-  /** By its agent, as a gateway. */
+  /** The listeners that its agent serves as a gateway. */
   readonly serves?: readonly ServedListener[];
 }
 
@@ -72,12 +73,12 @@ interface Policy {
   readonly namespace: string;
   readonly spec: {
     readonly selector?: { readonly matchLabels?: Labels | undefined } | undefined;
-    /** `{}`: one that this version does not know (closed-authorization.ts). */
+    /** `{}` stands for a target that this build does not support (closed-authorization.ts). */
     readonly targetRefs?: readonly Partial<TargetRef>[] | undefined;
   };
 }
 
-/** Undefined: the policy is not for the workload. */
+/** Returns the policy's scope at the workload, or undefined if the policy does not apply to it. */
 export function policyScopeOf(
   { namespace, spec: { selector, targetRefs } }: Policy,
   workload: PolicyTarget,

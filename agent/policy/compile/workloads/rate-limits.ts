@@ -1,5 +1,5 @@
-// RateLimits of a workload: those of its namespace and of the root namespace whose selector its labels hold, by name. All of them
-// count, unlike policies of which one wins: who wrote a limit relies on it.
+// Compiles a workload's RateLimits: those in its namespace or the root namespace that select it, by
+// name. All of them apply and none overrides another, because each author relies on their limit.
 
 import type { RateLimitSpec } from "../../../api/ironmesh/rate-limit.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
@@ -14,9 +14,9 @@ interface Deps {
   readonly rootNamespace: string;
   readonly slots: SlotDraft;
   readonly problems: ProblemList;
-  /** As policies read paths (authorization.ts). */
+  /** Paths are matched as in policies (authorization.ts). */
   readonly ignoresTrailingSlash: boolean;
-  /** Ports of the workload without a protocol, as text; empty: none. */
+  /** The workload's ports without a declared protocol, as text. Empty: none. */
   readonly undeclared: string;
 }
 
@@ -57,7 +57,7 @@ function compileLimit(
   const per = parseDuration(limit.per ?? "1s");
   const perMs = per.ok ? per.value : 1_000;
   const name = `${policy.namespace}/${policy.name}:${limit.name}`;
-  // What a bucket holds is counted in parts of its own rate: with another rate it begins anew.
+  // A bucket's level is stored in units of its own rate, so a changed rate needs a fresh bucket.
   const key = `limit|${name}|${workload.namespace}/${workload.name}|${requests}/${perMs}/${burst}`;
   const slot = slots.take(key);
   if (slot === undefined)

@@ -1,3 +1,4 @@
+// Tests compiling the JWT rules for one workload.
 import { expect, test } from "bun:test";
 import type { RequestAuthenticationSpec } from "../../../api/security/request-authentication.ts";
 import { compileTokenRules } from "./request-authentication.ts";
@@ -10,7 +11,7 @@ const policy = (title: string, spec: RequestAuthenticationSpec) => {
 const rulesFor = (...policies: ReturnType<typeof policy>[]) =>
   compileTokenRules(policies, { namespace: "shop", labels: { app: "orders" } }, "istio-system");
 
-test("rules of the namespace and of the root namespace hold together, by issuer", () => {
+test("rules of the namespace and the root namespace are merged and sorted by issuer", () => {
   const rules = rulesFor(
     policy("shop/a", { jwtRules: [{ issuer: "b", ...KEYS }] }),
     policy("istio-system/b", { jwtRules: [{ issuer: "a", ...KEYS }] }),
@@ -31,7 +32,7 @@ test("rules of the namespace and of the root namespace hold together, by issuer"
   ]);
 });
 
-test("a token stands in the Authorization header or in access_token, unless a place is named", () => {
+test("a token is read from Authorization or access_token unless a location is named", () => {
   const [plain, named] = rulesFor(
     policy("shop/a", {
       jwtRules: [
@@ -50,7 +51,7 @@ test("a token stands in the Authorization header or in access_token, unless a pl
   ]);
 });
 
-test("without keys the issuer's discovery document leads to them", () => {
+test("a rule without keys uses the issuer's discovery document", () => {
   const url = (rule: NonNullable<RequestAuthenticationSpec["jwtRules"]>[number]) =>
     rulesFor(policy("shop/a", { jwtRules: [rule] }))[0]?.keys;
   expect(url({ issuer: "https://id.example.com/" })).toEqual({

@@ -1,4 +1,5 @@
-// RequestAuthentications of a workload: those that hold for it or for some of its calls. Their rules count together.
+// Compiles the RequestAuthentications that apply to a workload or to some of its calls. Their rules
+// are combined.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
 import { parseDuration } from "../../../api/schema/duration.ts";
 import type {
@@ -14,7 +15,10 @@ import {
 import type { Rule } from "../inputs/rule.ts";
 import { type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
 
-/** In the order in which a token tries them: by issuer, as in Istio, then by name of the resource. */
+/**
+ * Returns the rules in the order in which they are tried: by issuer, as in Istio, then by resource
+ * name.
+ */
 export const compileTokenRules = (
   policies: readonly Rule<RequestAuthenticationSpec>[],
   workload: PolicyTarget,
@@ -74,7 +78,7 @@ function keySource({ issuer = "", jwks, jwksUri, jwks_uri, timeout }: JwtRuleSpe
   return { is: "url", url: jwksUri ?? jwks_uri ?? discovery, timeoutMs };
 }
 
-/** Where its rules lead to for keys. */
+/** The URLs from which the resource's rules fetch keys. */
 export const keyUrlsOf = ({ jwtRules = [] }: RequestAuthenticationSpec): readonly string[] =>
   jwtRules.map(keySource).flatMap((source) => (source.is === "url" ? source.url : []));
 

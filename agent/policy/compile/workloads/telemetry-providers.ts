@@ -1,4 +1,4 @@
-// What the signals of a Telemetry share: the providers that they name, and the side that an entry matches.
+// Provider lookup and side matching, shared by the metrics, tracing and access log compilers.
 
 import type { ExtensionProviderSpec } from "../../../api/ironmesh/mesh-config.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
@@ -19,7 +19,7 @@ export class TelemetryProviders {
   readonly #problems: ProblemList;
   readonly #collectors = new Map<string, Collector>();
 
-  /** Warns of each collector that agents cannot reach. */
+  /** Warns about each collector that agents cannot reach. */
   constructor({ MeshConfig: [config] }: Sources, mesh: ProviderMesh, problems: ProblemList) {
     this.config = config;
     this.#problems = problems;
@@ -41,7 +41,10 @@ export class TelemetryProviders {
     return this.config?.spec.extensionProviders?.find((one) => one.name === name);
   }
 
-  /** Undefined: that provider does not exist, does not speak OTLP, or has no reachable service. */
+  /**
+   * Returns undefined if the provider does not exist, does not use OTLP, or has no reachable
+   * service.
+   */
   collector(name: string | undefined): Collector | undefined {
     return name === undefined ? undefined : this.#collectors.get(name);
   }

@@ -1,3 +1,4 @@
+// Tests compiling tracing settings from Telemetry resources and the MeshConfig.
 import { expect, test } from "bun:test";
 import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
 import {
@@ -66,7 +67,7 @@ test("a second Telemetry of one level, an unknown provider and a missing service
   });
 });
 
-test("an agent from before Telemetry gets no tracing, and no policy in its place", () => {
+test("a pre-Telemetry agent gets no tracing and no deny policy in its place", () => {
   const old = new Capabilities(ANNOUNCED.filter((word) => !word.includes("telemetry")));
   const [, config, telemetry] = readResources(WITH_DEFAULT + sampling(1), "file").resources.map(
     (one) => failClosedForm(one, old).document,
@@ -76,7 +77,7 @@ test("an agent from before Telemetry gets no tracing, and no policy in its place
 });
 
 test.each(["defaultProviders: { tracing: [otel] }", "accessLogFile: /dev/stdout"])(
-  "such an agent keeps a guard that it knows, and denies nothing for `%s`",
+  "a pre-Telemetry agent keeps known security settings, and denies nothing for `%s`",
   (fields) => {
     const old = new Capabilities(ANNOUNCED.filter((word) => !word.includes("telemetry")));
     const pathNormalization = { normalization: "MERGE_SLASHES" };

@@ -1,4 +1,5 @@
-// Which Telemetry resources apply to a workload, by Istio's rules: the mesh's, then its namespace's, then the one that selects it.
+// Layers the Telemetry resources of a workload by Istio's rules: the mesh's, then its namespace's,
+// then the one that selects it.
 // https://istio.io/latest/docs/tasks/observability/telemetry/#scope-inheritance-and-overrides
 
 import type { TelemetrySpec } from "../../../api/telemetry/telemetry.ts";
@@ -40,7 +41,10 @@ export class Telemetries {
     checkAccessLogs(this.#resources, this.#providers);
   }
 
-  /** To be spread into the workload. Without one: for programs of no workload, which follow the mesh's Telemetry. */
+  /**
+   * Returns fields to spread into the workload. Without a workload, it returns the mesh's
+   * Telemetry, for processes of no workload.
+   */
   of(workload?: Selected): { readonly telemetry?: Telemetry } {
     const layers = this.#layersOf(workload);
     const telemetry: Telemetry = {
@@ -51,7 +55,7 @@ export class Telemetries {
     return Object.keys(telemetry).length === 0 ? {} : { telemetry };
   }
 
-  /** At most three, the widest first. Each overrides those before it. */
+  /** At most three layers, widest first. Each overrides those before it. */
   #layersOf(workload: Selected | undefined): TelemetrySpec[] {
     const namespaces = new Set([this.#rootNamespace, workload?.namespace ?? this.#rootNamespace]);
     const layers = [...namespaces].map((namespace) =>

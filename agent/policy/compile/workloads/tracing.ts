@@ -1,4 +1,5 @@
-// `tracing` of the Telemetry resources that apply to a workload. A later entry overrides the fields that it sets, as in Istio.
+// Compiles `tracing` of a workload's Telemetry resources. A later entry overrides the fields that
+// it sets, as in Istio.
 import type { TelemetrySpec, TracingSpec } from "../../../api/telemetry/telemetry.ts";
 import type { CustomTag, Side, Telemetry, Tracing } from "../../telemetry.ts";
 import type { Rule } from "../inputs/rule.ts";
@@ -7,7 +8,7 @@ import { matchesSide, type TelemetryProviders } from "./telemetry-providers.ts";
 const PERCENT = 1;
 const TAG_BYTES_MAX = 256;
 
-/** Warns of each name that is no provider of traces. */
+/** Warns about each name that is not a tracing provider. */
 export function checkTracing(
   resources: readonly Rule<TelemetrySpec>[],
   providers: TelemetryProviders,
@@ -24,7 +25,7 @@ export function checkTracing(
 const defaultOf = ({ config }: TelemetryProviders): string | undefined =>
   config?.spec.defaultProviders?.tracing?.[0];
 
-/** `layers`: the widest first. */
+/** `layers` are ordered from widest to narrowest. */
 export function compileTracing(
   layers: readonly TelemetrySpec[],
   providers: TelemetryProviders,

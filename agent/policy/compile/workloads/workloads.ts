@@ -1,4 +1,4 @@
-// The workloads of this host: who their processes are, which ports they serve, and who may call them.
+// Compiles this host's workloads: their process selectors, inbound ports and access policies.
 
 import type { WorkloadSpec } from "../../../api/ironmesh/workload.ts";
 import type { ServiceEntrySpec } from "../../../api/networking/service-entry.ts";
@@ -50,7 +50,7 @@ interface WorkloadsDeps {
 export const localWorkloads = (host: string, sources: Sources): readonly Workload[] =>
   sources.Workload.filter(({ spec }) => spec.hosts.includes(host));
 
-/** The workload with the targets by which policies can name it. */
+/** Adds the services and listeners through which policies can target the workload. */
 export const policyTargetOf = (workload: Workload, sources: Sources, hosts: HostResolver) => ({
   ...workload,
   backs: backedBy(workload, sources.ServiceEntry, hosts),
@@ -128,7 +128,10 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
   return compiled;
 }
 
-/** Several workloads may have no process: gateways, and tasks that have not started. */
+/**
+ * True for selectors without processes, which several workloads may share: gateways, and tasks that
+ * have not started.
+ */
 const isEmpty = (selector: ProcessSelector): boolean =>
   selector.is === "agent" || (selector.is === "cgroups" && selector.cgroups.length === 0);
 
@@ -140,7 +143,7 @@ function taskOf(workload: Workload): Pick<LocalWorkload, "task"> {
 const probeOf = ({ probe }: WorkloadSpec): Pick<LocalWorkload, "probe"> =>
   probe === undefined ? {} : { probe };
 
-/** Whether a path means the same with a slash at its end. */
+/** True if a trailing slash in a path is not significant. */
 const ignoresSlashIn = ({ MeshConfig }: Sources): boolean =>
   pathNormalizationOf(MeshConfig) === "strict";
 
@@ -167,13 +170,13 @@ function concurrencyLimitOf(
   return found === undefined ? {} : { concurrencyLimit: found };
 }
 
-/** Empty: none. */
+/** Formats the ports for a message. Empty if there are none. */
 const portsIn = (ports: readonly InboundPort[]): string =>
   ports.length === 0
     ? ""
     : `${ports.length === 1 ? "port" : "ports"} ${ports.map(({ appPort }) => appPort).join(", ")}`;
 
-/** Nobody listens for a server name there, so a condition on it holds for none. */
+/** Warns about SNI conditions on ports where no SNI is read, because they can never match there. */
 function warnIfNoSni(
   workload: string,
   ports: readonly InboundPort[],
@@ -192,7 +195,10 @@ function warnIfNoSni(
   }
 }
 
-/** Without one, no request has an end user: a policy that asks for one admits nobody, or denies everybody. */
+/**
+ * Warns about end-user conditions without a RequestAuthentication. No request then has an end user,
+ * so the policy allows nothing or denies everything.
+ */
 function warnIfNoEndUser(
   workload: string,
   { deny, allow }: Authorization,
@@ -207,7 +213,10 @@ function warnIfNoEndUser(
       );
 }
 
-/** An agent vouches for callers only where it reads all that they say (docs/decisions/0042-who-an-app-believes.md). */
+/**
+ * Warns about ports without a protocol. The agent passes the client's identity to the app only if
+ * it parses all traffic on the port (ADR 42).
+ */
 function warnIfNoProtocol(
   title: string,
   undeclared: readonly InboundPort[],
@@ -248,7 +257,7 @@ interface Declared {
   readonly spoken: PortProtocol;
 }
 
-/** By the port the app listens on: several services may share one. */
+/** Groups by the port that the app listens on, which several services may share. */
 function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
   const { namespace, labels, title, spec } = workload;
   const byTarget = new Map<
@@ -261,7 +270,7 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
   ]) {
     const service = deps.hosts.find(declared.host, namespace);
     if (service === undefined) continue;
-    // TCP and UDP ports of one number are two.
+    // A TCP and a UDP port with the same number are distinct.
     const target = `${declared.targetPort}${declared.spoken.protocol === "udp" ? "/udp" : ""}`;
     const known = byTarget.get(target);
     if (known === undefined)
@@ -295,7 +304,10 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
   }));
 }
 
-/** Container runtimes publish ports as root, and on loopback by a program of their own. A task in a cgroup may have a network of its own. */
+/**
+ * Container runtimes publish ports as root, and use their own proxy process on loopback. A task in
+ * a cgroup may have its own network.
+ */
 function mayBePublished(spec: WorkloadSpec): boolean {
   const { process: processes, address } = spec;
   const isRoot = processes.uid === 0 || processes.user === "root";
@@ -303,7 +315,7 @@ function mayBePublished(spec: WorkloadSpec): boolean {
   return address !== "loopback" && mayBe;
 }
 
-/** Services that share the app's port must all say so. */
+/** All services that share the app's port must set OPEN. */
 function isOpenWhileDown({ services = [] }: WorkloadSpec, appPort: number, protocol: Protocol) {
   const ports = services
     .flatMap((service) => service.ports)
@@ -312,7 +324,10 @@ function isOpenWhileDown({ services = [] }: WorkloadSpec, appPort: number, proto
   return protocol !== "udp" && ports.length > 0 && isOpen;
 }
 
-/** What one service declares holds for the app, whichever service comes first; of two that are declared, the first. */
+/**
+ * Merges two protocol declarations for one app port. A declared protocol beats detection, and of
+ * two declared ones the first wins.
+ */
 function mergeProtocol(
   known: { spoken: PortProtocol },
   declared: PortProtocol,
@@ -344,7 +359,7 @@ const ownPorts = ({ namespace, spec }: Workload): Declared[] =>
     })),
   );
 
-/** A ServiceEntry may pick this workload by label, and so declare ports of it. */
+/** The ServiceEntries that select this workload by label, and so declare ports for it. */
 const entriesOf = (
   { namespace, labels }: Workload,
   entries: readonly Rule<ServiceEntrySpec>[],
@@ -366,7 +381,7 @@ const entryPorts = (workload: Workload, entries: readonly Rule<ServiceEntrySpec>
     ),
   );
 
-/** What `targetRefs` can name. */
+/** The services that `targetRefs` can name. */
 const backedBy = (
   workload: Workload,
   entries: readonly Rule<ServiceEntrySpec>[],
@@ -386,7 +401,7 @@ const backedBy = (
   })),
 ];
 
-/** Where the workload listens for a port of a ServiceEntry that picks it. */
+/** The port on which the workload listens for a port of a ServiceEntry that selects it. */
 const ownPortFor = (
   { spec: { ports = {} } }: Workload,
   port: Pick<ServiceEntrySpec["ports"][number], "name" | "number" | "targetPort">,

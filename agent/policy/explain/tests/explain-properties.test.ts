@@ -1,4 +1,5 @@
-// Whatever the policies and the call: explanations say what is enforced, and offer what admits.
+// Property tests: for any policies and call, the explanation matches enforcement, and its suggested
+// edits admit the call.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import {
@@ -27,7 +28,7 @@ import type { Caller, RequestView } from "../../request-view.ts";
 import { explain } from "../explain.ts";
 import { type CalledWorkload, type ExplainInput, PATH, ruleOutcome } from "../explain-input.ts";
 
-/** Of one rule by itself: an ALLOW policy of only that, or a DENY policy. */
+/** Evaluates one rule alone, as the only rule of an ALLOW or DENY policy. */
 function ruleMatches(
   workload: CalledWorkload,
   step: ExplainStep,
@@ -59,8 +60,8 @@ function checkRules(workload: CalledWorkload, step: ExplainStep, call: ExplainIn
   }
 }
 
-describe("whatever the policies and the call", () => {
-  test("the explained verdict is the enforced one, and so is each rule's", () => {
+describe("for any policies and call", () => {
+  test("the explained verdict equals the enforced one, overall and for each rule", () => {
     const seen = { allowed: 0, denied: 0, changed: 0, extAuthz: 0 };
     const holds = (specs: Policies, peer: Caller, view: RequestView | typeof OPAQUE) => {
       const [workload, call] = [workloadWith(specs), explainQuery(peer, view)];
@@ -80,7 +81,7 @@ describe("whatever the policies and the call", () => {
     expect(seen.extAuthz).toBeGreaterThan(30);
   });
 
-  test("the edits that are offered are valid and admit the call, and where they say so nobody else", () => {
+  test("suggested edits are valid and admit the call, and narrow ones admit no other caller", () => {
     const seen = { edited: 0, narrow: 0 };
     const holds = (
       specs: Policies,
@@ -90,7 +91,8 @@ describe("whatever the policies and the call", () => {
     ) => {
       const [workload, call] = [workloadWith(specs), explainQuery(peer, view)];
       const { verdict, admit, notes } = explain(workload, PORT, call);
-      // Allowed: nothing to say. Denied: an edit, or why there is none.
+      // An allowed call has no edits or notes. A denied call has an edit, or a note on why there is
+      // none.
       const others = notes.filter((note) => !isAboutDryRuns(note) && !isAboutExtAuthz(note));
       expect(admit.length + others.length > 0).toBe(verdict === "denied");
       if (admit.length === 0) return;
@@ -113,7 +115,7 @@ describe("whatever the policies and the call", () => {
   });
 });
 
-test("what is said with some values withheld is true, or said to be unknown", () => {
+test("with some values withheld, a rule's outcome is either correct or unknown", () => {
   const seen = { unknown: 0, known: 0 };
   const holds = (
     specs: Policies,
@@ -143,7 +145,7 @@ function rulesOf(specs: Policies): (readonly [AuthorizationRule, Action])[] {
   ];
 }
 
-/** As a record would have it: cut, or absent. */
+/** Returns the request as a record would store it, with values truncated or absent. */
 const hidden = (
   view: RequestView | typeof OPAQUE,
   notKept: readonly string[],

@@ -1,3 +1,4 @@
+// Tests the gRPC CheckRequest and CheckResponse messages of ext_authz.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import protobuf from "protobufjs";
@@ -8,7 +9,10 @@ import { type CheckedBody, fieldsOf } from "../check.ts";
 import { writeCheckRequest } from "../check-request.ts";
 import { readCheckResponse } from "../check-response.ts";
 
-/** Envoy's messages, as far as they are spoken; read and written by a library that nobody here wrote. */
+/**
+ * The subset of Envoy's messages that the agent uses. An independent protobuf library reads and
+ * writes them.
+ */
 const { root } = protobuf.parse(
   `syntax = "proto3";
   message SocketAddress { string address = 2; uint32 port_value = 3; }
@@ -63,7 +67,7 @@ describe("a CheckRequest", () => {
       : CheckRequest.toObject(CheckRequest.decode(bytes.subarray(at)), { longs: Number });
   };
 
-  test("says of a request what Envoy says", () => {
+  test("has the same attributes as Envoy's", () => {
     const lines = [
       "X-Id: 1",
       "x-id: 2",
@@ -106,7 +110,7 @@ describe("a CheckRequest", () => {
     });
   });
 
-  test("says that a length is not known, and replaces what is no UTF-8", () => {
+  test("has size -1 for an unknown length, and replaces invalid UTF-8", () => {
     const chunked = "POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n";
     expect(check(`${chunked}x-utf: \xc3\xa9\r\nx-latin: \xe9\r\n\r\n`)).toMatchObject({
       attributes: {
@@ -115,7 +119,7 @@ describe("a CheckRequest", () => {
     });
   });
 
-  test("shows the body, as a text or as it is", () => {
+  test("carries the body as text or as raw bytes", () => {
     const text = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\n";
     const content = Uint8Array.of(97, 0xe9);
     const seen = (isRaw: boolean, isPartial: boolean) =>
@@ -128,10 +132,10 @@ describe("a CheckRequest", () => {
     expect(seen(true, false).headers["x-envoy-auth-partial-body"]).toBe("false");
   });
 
-  test("is not written where it has no room", () => {
+  test("is not written if it does not fit", () => {
     const text = `GET / HTTP/1.1\r\nhost: a\r\nx: ${"y".repeat(500)}\r\n\r\n`;
     expect(check(text, 400)).toBeUndefined();
-    for (let capacity = 600; capacity < 800; capacity++) check(text, capacity); // never half
+    for (let capacity = 600; capacity < 800; capacity++) check(text, capacity); // A partly written message would fail to decode.
   });
 });
 
@@ -140,7 +144,7 @@ describe("a CheckResponse", () => {
     readCheckResponse(CheckResponse.encode(CheckResponse.fromObject(message)).finish());
   const header = (key: string, value: string, more = {}) => ({ header: { key, value }, ...more });
 
-  test("allows, with the changes that it asks for", () => {
+  test("can allow with header changes", () => {
     expect(read({ status: {} })).toMatchObject({ ok: true, value: { is: "allowed" } });
     const headers = [
       header("X-User", "ann"),
@@ -172,7 +176,7 @@ describe("a CheckResponse", () => {
     });
   });
 
-  test("allows, with changes of the query", () => {
+  test("can allow with query changes", () => {
     const query_parameters_to_set = [{ key: "Lang", value: "en" }];
     const ok_response = { query_parameters_to_set, query_parameters_to_remove: ["key"] };
     expect(read({ ok_response })).toMatchObject({
@@ -180,7 +184,7 @@ describe("a CheckResponse", () => {
     });
   });
 
-  test("denies with 403, or as it says", () => {
+  test("denies with 403, or with the given response", () => {
     const plain = { is: "denied", status: 403, fields: [], body: "" };
     expect(read({ status: { code: 7 } })).toEqual({ ok: true, value: plain } as never);
     expect(read({ status: { code: -1 } })).toEqual({ ok: true, value: plain } as never);
@@ -195,7 +199,7 @@ describe("a CheckResponse", () => {
     });
   });
 
-  test("denies, however odd its words are", () => {
+  test("still denies if its status or headers are invalid", () => {
     const headers = [header("x", "a\r\nb: c"), header("y", "1")];
     const denied_response = { status: { code: 100 }, headers };
     expect(read({ status: { code: 7 }, denied_response })).toEqual({
@@ -204,7 +208,7 @@ describe("a CheckResponse", () => {
     });
   });
 
-  test("is no answer where it contradicts itself, or asks for what is not done", () => {
+  test("is an error if it is contradictory or requests unsupported changes", () => {
     const reasons = [
       {},
       { denied_response: {} },
@@ -230,7 +234,7 @@ describe("a CheckResponse", () => {
     ]);
   });
 
-  test("that was cut or changed anywhere never allows more, and never throws", () => {
+  test("never allows when a denial is truncated, and never throws on garbage", () => {
     const message = { status: { code: 7, message: "no" }, denied_response: { body: "sorry" } };
     const whole = CheckResponse.encode(CheckResponse.fromObject(message)).finish();
     for (let end = 0; end < whole.length; end++)

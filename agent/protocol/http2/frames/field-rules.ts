@@ -1,5 +1,5 @@
-// What RFC 9113 8.2 and 8.3 ask of a message's fields, read strictly: a message that breaks a rule is malformed (8.1.1), and nothing of it
-// goes on.
+// Strictly validates the fields of an HTTP/2 message (RFC 9113 8.2 and 8.3). A message that breaks
+// a rule is malformed (8.1.1), and no part of it is forwarded.
 import { mayBeTrailer } from "../../http1/body.ts";
 import { FIELD_VALUE, isName, LOWER, METHOD, QUERY, TARGET, TOKEN } from "../../http1/grammar.ts";
 import type { FieldList } from "../hpack/field-list.ts";
@@ -24,7 +24,7 @@ const AUTHORITY_FIELD = ascii(":authority");
 const STATUS_FIELD = ascii(":status");
 const PROTOCOL_FIELD = ascii(":protocol");
 const WEBSOCKET = ascii("websocket");
-/** RFC 9113 8.2.2. */
+/** Connection-specific fields, which HTTP/2 forbids (RFC 9113 8.2.2). */
 const CONNECTION_FIELDS = [
   "connection",
   "keep-alive",
@@ -38,11 +38,11 @@ const SLASH = 47;
 const STAR = 42;
 const SP = 32;
 const HTAB = 9;
-/** As HTTP/1.1 heads are read: more digits are no length of ours. */
+/** The same limit as in the HTTP/1.1 parser. */
 const LENGTH_DIGITS_MAX = 15;
 const NONE = -1;
 
-/** Label of what was refused. */
+/** Why a message is malformed. Used as a metric label. */
 export type Malformed =
   | "field_name"
   | "field_value"
@@ -53,7 +53,7 @@ export type Malformed =
   | "trailer_field"
   | "protocol_unsupported";
 
-/** What is wrong with a stream's frame; also what it is counted as. */
+/** A stream error. Also used as a metric label. */
 export type StreamError =
   | Malformed
   | "flow_control"
@@ -65,7 +65,7 @@ export type StreamError =
   | "interim_flood"
   | "fields_too_long";
 
-/** By which its stream is reset. */
+/** Returns the RST_STREAM code for a stream error. */
 export function codeOf(error: StreamError): number {
   switch (error) {
     case "flow_control":
@@ -79,7 +79,10 @@ export function codeOf(error: StreamError): number {
   }
 }
 
-/** What the fields of a request or response say of it; one record, filled anew for each. Positions are those of the list; -1: absent. */
+/**
+ * Properties of a request or response, derived from its fields. One record is reused for all
+ * messages. Positions are indices into the field list, or -1 if absent.
+ */
 export class MessageFacts {
   method = NONE;
   scheme = NONE;
@@ -88,14 +91,16 @@ export class MessageFacts {
   host = NONE;
   protocol = NONE;
   status = 0;
-  /** Of the first field behind the pseudo-header fields. */
+  /** Index of the first field after the pseudo-header fields. */
   firstRegular = 0;
   contentLength = NONE;
-  /** Trailers are announced (RFC 9110 6.6.2), or carry the status of a gRPC call. */
+  /**
+   * True if trailers are announced (RFC 9110 6.6.2), or if this is gRPC, whose status is in them.
+   */
   awaitsTrailers = false;
   cookies = 0;
   isHead = false;
-  /** Of the plain kind: without a protocol. */
+  /** True for a plain CONNECT, without `:protocol`. */
   isConnect = false;
 
   forget(): void {
@@ -115,7 +120,7 @@ export class MessageFacts {
   }
 }
 
-/** Undefined: it may go on. */
+/** Validates a request and fills `facts`. Returns undefined if it is valid. */
 export function readRequestFields(fields: FieldList, facts: MessageFacts): Malformed | undefined {
   facts.forget();
   let at = 0;
@@ -126,18 +131,21 @@ export function readRequestFields(fields: FieldList, facts: MessageFacts): Malfo
   return readRegular(fields, facts, at) ?? settleRequest(fields, facts);
 }
 
-/** As readRequestFields. */
+/** Like readRequestFields(), for a response. */
 export function readResponseFields(fields: FieldList, facts: MessageFacts): Malformed | undefined {
   facts.forget();
   if (fields.count === 0 || !fields.isNamed(0, STATUS_FIELD)) return "pseudo_field";
   facts.status = statusOf(fields);
-  // RFC 9113 8.6: there is no 101.
+  // RFC 9113 8.6: HTTP/2 has no 101.
   if (facts.status < 100 || facts.status > 599 || facts.status === 101) return "pseudo_field";
   facts.firstRegular = 1;
   return readRegular(fields, facts, 1);
 }
 
-/** As readRequestFields. What decides about a message cannot come behind it (RFC 9110 6.5.1), in any version of HTTP. */
+/**
+ * Like readRequestFields(), for trailers. Fields that control a message are forbidden there in
+ * every HTTP version (RFC 9110 6.5.1).
+ */
 export function readTrailerFields(fields: FieldList, facts: MessageFacts): Malformed | undefined {
   facts.forget();
   const malformed = readRegular(fields, facts, 0);
@@ -152,7 +160,7 @@ const isPseudo = (fields: FieldList, index: number): boolean =>
   fields.nameEnd(index) > fields.nameStart(index) &&
   fields.bytes[fields.nameStart(index)] === COLON;
 
-/** Each once. */
+/** Records a pseudo-header field. Returns false if it is unknown or repeated. */
 function notePseudo(fields: FieldList, index: number, facts: MessageFacts): boolean {
   if (fields.isNamed(index, METHOD_FIELD)) {
     if (facts.method !== NONE) return false;
@@ -208,7 +216,7 @@ function noteKnown(fields: FieldList, facts: MessageFacts, index: number): Malfo
   switch (fields.nameEnd(index) - fields.nameStart(index)) {
     case 2:
       if (!fields.isNamed(index, TE)) return undefined;
-      // In a request, and there only so.
+      // TE is allowed only in a request, and only as `trailers`.
       return facts.status === 0 && fields.isValue(index, TRAILERS) ? undefined : "connection_field";
     case 4:
       if (!fields.isNamed(index, HOST)) return undefined;
@@ -229,12 +237,15 @@ function noteTrailers(fields: FieldList, facts: MessageFacts, index: number): un
   if (fields.isNamed(index, TRAILER)) facts.awaitsTrailers = true;
   if (!fields.isNamed(index, CONTENT_TYPE)) return;
   const start = fields.valueStart(index);
-  const end = start + GRPC.length; // `application/grpc+proto` and the like too
+  const end = start + GRPC.length; // also matches `application/grpc+proto` and similar
   if (end <= fields.valueEnd(index) && isName(fields.bytes, start, end, GRPC))
     facts.awaitsTrailers = true;
 }
 
-/** Names of the connection are looked for once the rest is known to be in order: nobody honest sends them. */
+/**
+ * Looks for connection-specific fields. This check runs last, because legitimate peers never send
+ * them.
+ */
 function namesConnection(fields: FieldList, from: number): boolean {
   for (let i = from; i < fields.count; i++) {
     const length = fields.nameEnd(i) - fields.nameStart(i);
@@ -271,14 +282,18 @@ function settleRequest(fields: FieldList, facts: MessageFacts): Malformed | unde
   return facts.protocol < 0 ? undefined : settleProtocol(fields, facts);
 }
 
-/** RFC 8441 4: CONNECT alone has one, and with it the target of any other request. */
+/**
+ * RFC 8441 4: only CONNECT may have `:protocol`, and then it has a target like any other request.
+ */
 function mayHaveProtocol(fields: FieldList, facts: MessageFacts): boolean {
   if (!facts.isConnect || !isOf(fields, facts.protocol, TOKEN)) return false;
   facts.isConnect = false;
   return true;
 }
 
-/** What comes behind the head is the tunnel's, so it has no length; and only one protocol has another shape in HTTP/1.1 that is known. */
+/**
+ * A tunnel has no Content-Length. WebSocket is the only protocol with a known HTTP/1.1 equivalent.
+ */
 function settleProtocol(fields: FieldList, facts: MessageFacts): Malformed | undefined {
   const { bytes } = fields;
   const { protocol, contentLength } = facts;
@@ -288,7 +303,10 @@ function settleProtocol(fields: FieldList, facts: MessageFacts): Malformed | und
     : "protocol_unsupported";
 }
 
-/** RFC 9113 8.5: CONNECT has an authority and neither path nor scheme; all others have both (8.3.1). */
+/**
+ * CONNECT has an authority but no path or scheme (RFC 9113 8.5). All other requests have both
+ * (8.3.1).
+ */
 function hasTarget(fields: FieldList, facts: MessageFacts): boolean {
   const { path, scheme, authority, isConnect } = facts;
   if (isConnect) return path < 0 && scheme < 0 && authority >= 0;
@@ -303,7 +321,10 @@ function isPathForm(fields: FieldList, path: number): boolean {
   return first === SLASH || (first === STAR && fields.valueEnd(path) === start + 1);
 }
 
-/** At least one byte, and all of that class: what goes into a request line cannot end it. */
+/**
+ * True if the value is non-empty and all its bytes are in the class, so that it cannot break out of
+ * a request line.
+ */
 function isOf(fields: FieldList, index: number, table: Uint8Array): boolean {
   const start = fields.valueStart(index);
   const end = fields.valueEnd(index);

@@ -1,11 +1,16 @@
-// What a peer may make us do for nothing. Each kind has an allowance that comes back with time; beyond it the connection ends with
-// ENHANCE_YOUR_CALM (RFC 9113 10.5), and is counted.
+// HTTP/2 flood protection: limits the useless work that a peer can cause. Each kind has a token
+// bucket. Exceeding it closes the connection with ENHANCE_YOUR_CALM (RFC 9113 10.5) and is counted.
 
-/** Streams that end by a reset, the peer's (rapid reset, CVE-2023-44487) or ours for something it did ("made you reset",
- *  CVE-2025-8671): each costs us a request begun for nothing. As many at once, and again so many a second. */
+/**
+ * Limit on streams reset by the peer (rapid reset, CVE-2023-44487) or by us because of the peer
+ * (MadeYouReset, CVE-2025-8671). Each costs us a request started for nothing.
+ */
 const RESETS = { burst: 1_000, perSecond: 100 } as const;
-/** Frames that move nothing: SETTINGS, PING, PRIORITY, WINDOW_UPDATE, empty DATA, frames for streams that are over, kinds nobody knows. Each
- *  request and each frame of content earns two. */
+/**
+ * Limit on frames that make no progress: SETTINGS, PING, PRIORITY, WINDOW_UPDATE, empty DATA,
+ * frames for closed streams, and unknown types. Each request and each frame of content earns two
+ * more.
+ */
 const IDLE_FRAMES = { burst: 10_000, perSecond: 1_000 } as const;
 const EARNED = 2;
 
@@ -24,7 +29,7 @@ class Allowance {
     if (this.#left < this.#limit.burst) this.#left += count;
   }
 
-  /** The clock is asked only when all is used up. */
+  /** Reads the clock only when the bucket is empty. */
   spend(now: () => number): boolean {
     if (this.#left < 1) {
       const nowMs = now();
@@ -48,7 +53,7 @@ export class FloodGuard {
     this.#idleFrames = new Allowance(IDLE_FRAMES, now());
   }
 
-  /** False: too many. */
+  /** Returns false if the limit is exceeded. */
   allowsReset(): boolean {
     return this.#resets.spend(this.#now);
   }
@@ -57,7 +62,7 @@ export class FloodGuard {
     return this.#idleFrames.spend(this.#now);
   }
 
-  /** Something of use went one way or the other. */
+  /** Records useful traffic in either direction. */
   onProgress(): void {
     this.#idleFrames.earn(EARNED);
   }

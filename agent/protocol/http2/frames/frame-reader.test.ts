@@ -1,3 +1,4 @@
+// Tests splitting bytes into HTTP/2 frames.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { FRAME_BYTES_MAX, writeFrameHeader } from "./frame.ts";
@@ -23,7 +24,7 @@ function readerOf(events: unknown[]): FrameReader {
   });
 }
 
-test("frames are the same however the bytes were cut", () => {
+test("frames are read the same at any split of the bytes", () => {
   fc.assert(
     fc.property(
       fc.array(frame, { minLength: 1, maxLength: 6 }),
@@ -55,7 +56,7 @@ test("frames are the same however the bytes were cut", () => {
   );
 });
 
-test("a frame longer than we take is told by its header, and nothing behind it is read", () => {
+test("an oversized frame is reported from its header, and nothing after it is read", () => {
   const events: unknown[] = [];
   const bytes = new Uint8Array(40);
   writeFrameHeader(bytes, 0, FRAME_BYTES_MAX + 1, 0, 0, 1);
@@ -63,7 +64,7 @@ test("a frame longer than we take is told by its header, and nothing behind it i
   expect(events).toEqual([`too long: ${FRAME_BYTES_MAX + 1}`]);
 });
 
-test("the reserved bit before a stream's number is ignored", () => {
+test("the reserved bit of a stream id is ignored", () => {
   const events: { stream: number }[] = [];
   const bytes = new Uint8Array(9);
   writeFrameHeader(bytes, 0, 0, 6, 0, 5);

@@ -1,5 +1,6 @@
-// Takes a connection's bytes apart into frames, however they were cut: RFC 9113 4.1. A frame that lies whole in what was received is shown
-// where it lies; one that came in pieces is gathered, which is bounded by FRAME_BYTES_MAX.
+// Splits a connection's bytes into HTTP/2 frames (RFC 9113 4.1). A frame that arrives whole is
+// delivered in place. One that arrives in pieces is copied into a buffer of at most
+// FRAME_BYTES_MAX.
 import {
   FRAME,
   FRAME_BYTES_MAX,
@@ -9,8 +10,10 @@ import {
 } from "./frame.ts";
 
 export interface FrameEvents {
-  /** The payload lies in bytes[start..end), whose offset 0 says nothing. `isLast`: nothing that was received lies behind it, so
-   *  [end, end + EDIT_ROOM) may be overwritten. */
+  /**
+   * The payload is bytes[start..end); `start` may be any offset. `isLast`: no received bytes
+   * follow, so [end, end + EDIT_HEADROOM) may be overwritten.
+   */
   onFrame(
     frame: Readonly<Frame>,
     bytes: Uint8Array,
@@ -18,7 +21,7 @@ export interface FrameEvents {
     end: number,
     isLast: boolean,
   ): void;
-  /** Longer than we said we take. */
+  /** Called for a frame that exceeds our maximum frame size. */
   onTooLong(frame: Readonly<Frame>): void;
 }
 
@@ -27,7 +30,7 @@ export class FrameReader {
   readonly #frame: Frame = { length: 0, kind: 0, flags: 0, stream: 0 };
   readonly #header = new Uint8Array(FRAME_HEADER_BYTES);
   #headerBytes = 0;
-  /** A payload that came in pieces, as long as its frame said. */
+  /** Buffer for a payload that arrives in pieces, sized by its frame header. */
   #payload: Uint8Array | undefined;
   #payloadBytes = 0;
   #isStopped = false;
@@ -36,17 +39,20 @@ export class FrameReader {
     this.#events = events;
   }
 
-  /** How many frames were whole so far. */
+  /** Number of complete frames so far. */
   frames = 0;
 
-  /** Part of a frame has come, and the rest has not; content may come as slowly as it likes. */
+  /**
+   * True if a frame is incomplete. DATA payloads are excepted, because content may arrive
+   * arbitrarily slowly.
+   */
   get isWithinFrame(): boolean {
     return (
       this.#headerBytes > 0 || (this.#payload !== undefined && this.#frame.kind !== FRAME.data)
     );
   }
 
-  /** No more events, also within the read() at hand. */
+  /** Stops all further events, including those of the current read(). */
   stop(): void {
     this.#isStopped = true;
     this.#payload = undefined;
@@ -59,7 +65,7 @@ export class FrameReader {
     }
   }
 
-  /** A header, and its payload if that is here too. Returns where to go on. */
+  /** Reads a frame header, and the payload if it is complete. Returns the offset to continue at. */
   #take(bytes: Uint8Array, start: number, end: number): number {
     let at = start;
     if (this.#headerBytes === 0 && end - at >= FRAME_HEADER_BYTES) {

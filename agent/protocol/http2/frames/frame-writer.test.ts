@@ -1,3 +1,4 @@
+// Tests writing HTTP/2 frames through buffers that connections share.
 import { expect, test } from "bun:test";
 import { SeededRandom } from "../../../base/clock.ts";
 import type { Stream } from "../../../base/net/net.ts";
@@ -6,7 +7,7 @@ import { FrameReader } from "./frame-reader.ts";
 import { FrameWriter } from "./frame-writer.ts";
 import { WriteBuffers } from "./write-buffers.ts";
 
-/** Takes as much as it is let, and keeps copies. */
+/** A fake stream that accepts up to `takes` bytes per write, and keeps copies. */
 class Peer {
   readonly written: Uint8Array[] = [];
   takes = Number.POSITIVE_INFINITY;
@@ -63,7 +64,7 @@ function writerTo(peer: Peer, buffers: WriteBuffers): { writer: FrameWriter; run
   };
 }
 
-test("frames of two connections that share buffers leave whole and in order, however little their peers take at a time", () => {
+test("frames of two connections that share buffers arrive whole and in order despite partial writes", () => {
   const random = new SeededRandom(11);
   const buffers = new WriteBuffers();
   const peers = [new Peer(), new Peer()];
@@ -92,7 +93,7 @@ test("frames of two connections that share buffers leave whole and in order, how
   }
 });
 
-test("a connection that has nothing to say, or little that is not taken, holds no buffer of the thread's", () => {
+test("a connection with no or few unsent bytes holds no shared buffer", () => {
   const buffers = new CountingBuffers();
   const peer = new Peer();
   const { writer, runTasks } = writerTo(peer, buffers);

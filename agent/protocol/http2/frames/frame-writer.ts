@@ -1,5 +1,6 @@
-// What a connection sends: frames are gathered and leave as one write at the end of the loop's turn, many streams' together. Data waits
-// for room below OUT_BYTES; frames that carry none go on top, and a peer that makes us send those and reads nothing is cut at OUT_BYTES_MAX.
+// Buffers a connection's outgoing frames, so that those of many streams go out in one write at the
+// end of the loop iteration. DATA frames wait for room below OUT_BYTES; other frames are always
+// accepted. A peer that provokes such frames without reading is disconnected at OUT_BYTES_MAX.
 import type { Stream } from "../../../base/net/net.ts";
 import { copy } from "../hpack/copy.ts";
 import {
@@ -14,15 +15,15 @@ import type { WriteBuffers } from "./write-buffers.ts";
 
 const OUT_BYTES = 65_536;
 const OUT_BYTES_MAX = 262_144;
-/** So much leaves at once: the peer begins while we go on. */
+/** This much is flushed at once, so that the peer can start while we continue. */
 const FLUSH_BYTES = 32_768;
-/** Less than this, left by a peer that does not read, waits in an array of its own size. */
+/** If a peer that does not read leaves at most this much, it moves to an array of its own size. */
 const WAITING_BYTES = 16_384;
 
 export interface WriterDeps {
   readonly buffers: WriteBuffers;
   soon(task: () => void): void;
-  /** It cannot go on: see OUT_BYTES_MAX. Never inside a call of a stream's owner. */
+  /** Called when OUT_BYTES_MAX is exceeded. Never called during a call from a stream's owner. */
   onOverflow(): void;
 }
 
@@ -36,7 +37,7 @@ export class FrameWriter {
   #isDue = false;
   #isBlocked = false;
   #isOver = false;
-  /** Flags of the last DATA frame, while it has not left; -1: none. */
+  /** Offset of the flags of the last DATA frame while it is unsent, or -1. */
   #lastFlagsAt = -1;
   #lastStream = 0;
   readonly #flushTask = (): void => this.flush();
@@ -46,13 +47,13 @@ export class FrameWriter {
     this.#deps = deps;
   }
 
-  /** From now on things leave. */
+  /** Starts writing to the stream. */
   open(stream: Stream): void {
     this.#stream = stream;
     if (this.#end > 0) this.#flushSoon();
   }
 
-  /** What the stream has not taken. */
+  /** A copy of the bytes that the stream has not accepted. */
   get unsent(): Uint8Array {
     return this.bytes.slice(this.#start, this.#end);
   }
@@ -67,19 +68,19 @@ export class FrameWriter {
     return this.#isBlocked ? 0 : OUT_BYTES - this.#end - FRAME_HEADER_BYTES;
   }
 
-  /** No room, and not because the peer reads nothing. */
+  /** True if the buffer is full although the peer is reading. */
   get isFull(): boolean {
     return !this.#isBlocked && this.room <= 0;
   }
 
-  /** What comes before the first frame. */
+  /** Writes the connection preface. */
   preface(bytes: Uint8Array): void {
     const at = this.#reserve(bytes.length);
     this.bytes.set(bytes, at);
     this.#end = at + bytes.length;
   }
 
-  /** Begins a frame; returns where in `bytes` its payload goes. */
+  /** Starts a frame and returns the offset of its payload in `bytes`. */
   frame(kind: number, flags: number, stream: number, length: number): number {
     const at = this.#reserve(FRAME_HEADER_BYTES + length);
     writeFrameHeader(this.bytes, at, length, kind, flags, stream);
@@ -88,7 +89,7 @@ export class FrameWriter {
     return at + FRAME_HEADER_BYTES;
   }
 
-  /** A frame whose payload is one word: RST_STREAM, WINDOW_UPDATE. */
+  /** Writes a frame with a 32-bit payload: RST_STREAM or WINDOW_UPDATE. */
   word(kind: number, stream: number, value: number): void {
     const at = this.frame(kind, 0, stream, 4);
     writeWord(this.bytes, at, value);
@@ -107,7 +108,7 @@ export class FrameWriter {
     if (this.#end >= FLUSH_BYTES) this.flush();
   }
 
-  /** Ends the stream with what was sent of it last, or with a frame more. */
+  /** Sets END_STREAM on the stream's last unsent DATA frame, or sends an empty one. */
   end(stream: number): void {
     if (this.#lastFlagsAt >= 0 && this.#lastStream === stream) {
       this.bytes[this.#lastFlagsAt] = FLAG.endStream;
@@ -115,12 +116,17 @@ export class FrameWriter {
     } else this.frame(FRAME.data, FLAG.endStream, stream, 0);
   }
 
-  /** Where to build a header block of at most so many bytes; endBlock() follows at once. */
+  /**
+   * Reserves room for a header block and returns its offset. endBlock() must follow immediately.
+   */
   beginBlock(bytesMax: number): number {
     return this.#reserve(FRAME_HEADER_BYTES + bytesMax) + FRAME_HEADER_BYTES;
   }
 
-  /** The block lies where beginBlock() said, up to `end`: HEADERS, and CONTINUATION for what is too long. */
+  /**
+   * Finishes the block, which ends at `end`, as a HEADERS frame plus CONTINUATION frames if it is
+   * too long.
+   */
   endBlock(stream: number, end: number, isLast: boolean): void {
     const start = this.#end + FRAME_HEADER_BYTES;
     const ends = isLast ? FLAG.endStream : 0;
@@ -181,7 +187,7 @@ export class FrameWriter {
     this.#deps.soon(this.#flushTask);
   }
 
-  /** What the stream takes; onWritable follows for the rest. */
+  /** Writes as much as the stream accepts. onWritable follows for the rest. */
   flush(): void {
     this.#isDue = false;
     if (this.#stream === undefined || this.#end === 0) return;

@@ -1,15 +1,15 @@
-// Frames of HTTP/2, RFC 9113 4 and 6: their header, kinds, flags and error codes.
+// HTTP/2 frame headers, types, flags, settings and error codes (RFC 9113 4 and 6).
 
 export const FRAME_HEADER_BYTES = 9;
-/** What we take, and what a peer takes that never said otherwise (RFC 9113 6.5.2). */
+/** Our maximum frame size, which is also the protocol's default (RFC 9113 6.5.2). */
 export const FRAME_BYTES_MAX = 16_384;
-/** Flow-control windows at the beginning, and the most that one can be (RFC 9113 6.9). */
+/** The initial and the maximum flow control window (RFC 9113 6.9). */
 export const INITIAL_WINDOW = 65_535;
 export const WINDOW_MAX = 0x7fff_ffff;
 export const STREAM_ID_MAX = 0x7fff_ffff;
 
 const ascii = (text: string): Uint8Array => Uint8Array.from(text, (c) => c.charCodeAt(0));
-/** What a client says first, RFC 9113 3.4. */
+/** The client connection preface (RFC 9113 3.4). */
 export const PREFACE = ascii("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
 
 export const FRAME = {
@@ -54,7 +54,7 @@ export const SETTING = {
   enableConnectProtocol: 8,
 } as const;
 
-/** One at a time: readers fill it anew for each. */
+/** A frame header. Readers reuse one for all frames. */
 export interface Frame {
   length: number;
   kind: number;
@@ -86,7 +86,7 @@ export function writeFrameHeader(
   writeWord(bytes, at + 5, stream);
 }
 
-/** 32 bits without sign. */
+/** Reads an unsigned 32-bit big-endian integer. */
 export const readWord = (bytes: Uint8Array, at: number): number =>
   (((bytes[at] as number) << 24) |
     ((bytes[at + 1] as number) << 16) |

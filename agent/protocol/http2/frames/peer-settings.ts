@@ -1,21 +1,23 @@
-// What the peer said in SETTINGS, RFC 9113 6.5.2 and RFC 8441 3.
+// Parses and stores the peer's SETTINGS (RFC 9113 6.5.2, RFC 8441 3).
 import { CODE, FRAME_BYTES_MAX, INITIAL_WINDOW, readWord, SETTING, WINDOW_MAX } from "./frame.ts";
 
-/** Until it says: RFC 9113 5.1.2 recommends no fewer. */
+/** Assumed until the peer's SETTINGS arrive. RFC 9113 5.1.2 recommends at least this. */
 const INITIAL_STREAMS_MAX = 100;
 const FRAME_BYTES_LIMIT = 16_777_215;
 
 export class PeerSettings {
   initialWindow = INITIAL_WINDOW;
-  /** Streams it lets us have open at once. */
+  /** The peer's limit on our concurrent streams. */
   streamsMax = INITIAL_STREAMS_MAX;
-  /** It takes requests that become tunnels. */
+  /** True if the peer supports extended CONNECT. */
   offersTunnels = false;
-  /** The last frame said how large a table of ours may be. */
+  /** True if the last SETTINGS frame set the header table size. */
   hasResizedTable = false;
 
-  /** Takes a frame's payload. A code: the connection is to end with it. We send no frame longer than FRAME_BYTES_MAX, index nothing in
-   *  its table, and push nothing, whatever it allows. */
+  /**
+   * Applies a SETTINGS payload. Returns an error code if the connection must be closed. Regardless
+   * of the peer's settings, we never exceed FRAME_BYTES_MAX, use the dynamic table, or push.
+   */
   read(bytes: Uint8Array, start: number, end: number, isFromClient: boolean): number | undefined {
     this.hasResizedTable = false;
     for (let at = start; at < end; at += 6) {
@@ -51,7 +53,7 @@ export class PeerSettings {
     }
   }
 
-  /** What was offered cannot be taken back. */
+  /** A peer may not withdraw extended CONNECT after offering it. */
   #takeTunnels(value: number): number | undefined {
     if (value > 1 || (value === 0 && this.offersTunnels)) return CODE.protocolError;
     this.offersTunnels = value === 1;

@@ -1,13 +1,17 @@
-// Which streams of a connection were: what tells a stream that never began from one that is over, and one that we reset, of which its peer
-// may not know yet (RFC 9113 5.1, 5.1.1). Bounded: what is forgotten is judged as a stream that was.
+// Tracks a connection's past streams, to tell apart idle streams, closed streams, and streams that
+// we reset without the peer knowing yet (RFC 9113 5.1, 5.1.1). Memory is bounded: a forgotten
+// stream is treated as one that existed.
 
-/** Streams that we reset: frames for them are not their sender's mistake. Of older ones none is. */
+/**
+ * Maximum remembered streams that we reset. Frames for them are not errors, and neither are frames
+ * for any older stream.
+ */
 const RESET_REMEMBERED_MAX = 256;
-/** Gaps in the numbers that a peer used. Honest ones leave none. */
+/** Maximum remembered gaps in the peer's stream ids. Legitimate peers leave none. */
 const GAPS_MAX = 32;
 
 export class StreamHistory {
-  /** The highest stream that began: the peer's, or ours. */
+  /** The highest stream id opened, by the peer or by us. */
   last = 0;
   readonly #reset = new Set<number>();
   #forgottenResets = 0;
@@ -22,7 +26,7 @@ export class StreamHistory {
     this.last = id;
   }
 
-  /** It was passed over, and so closed without having been: RFC 9113 5.1.1. */
+  /** True if the id was skipped, which closes it implicitly (RFC 9113 5.1.1). */
   wasSkipped(id: number): boolean {
     for (const { above, below } of this.#gaps) if (above < id && id < below) return true;
     return false;
@@ -38,7 +42,7 @@ export class StreamHistory {
     }
   }
 
-  /** Its peer could not know that it is over. */
+  /** True if the peer may not know yet that the stream is closed. */
   allowsLateFrames(id: number): boolean {
     return this.#reset.has(id) || id <= this.#forgottenResets;
   }

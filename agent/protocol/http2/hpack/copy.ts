@@ -1,6 +1,6 @@
-// Moves bytes from one array to another.
+// Copies bytes between arrays without allocating for short ranges.
 
-/** Below this a loop is cheaper than a view, which is an object more for the collector. */
+/** Up to this size a loop is cheaper than allocating a subarray view. */
 const COPY_BY_HAND_MAX = 128;
 
 export function copy(

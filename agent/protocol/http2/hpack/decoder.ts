@@ -1,5 +1,6 @@
-// Decodes header blocks, RFC 7541 3 and 6. One for each direction of a connection. Whatever a block says is decoded to its end or is an
-// error of the connection (RFC 9113 4.3): a block that was skipped would leave the two ends with different tables.
+// HPACK decoder (RFC 7541 3 and 6), one per direction of a connection. Every block is decoded to
+// its end or is a connection error (RFC 9113 4.3), because skipping one would desynchronize the
+// dynamic tables.
 import { copy } from "./copy.ts";
 import { DynamicTable } from "./dynamic-table.ts";
 import type { FieldList } from "./field-list.ts";
@@ -8,33 +9,39 @@ import { OFFSETS, type PackedFields } from "./packed-fields.ts";
 import { ENTERED_MAX, type SavedInsertions } from "./saved-insertions.ts";
 import { STATIC_FIELDS } from "./static-table.ts";
 
-/** SETTINGS_HEADER_TABLE_SIZE as it is when nobody says otherwise; we do not. */
+/** The default SETTINGS_HEADER_TABLE_SIZE, which we do not change. */
 export const TABLE_BYTES_MAX = 4096;
-/** Size updates that may begin a block: its sender's smallest and its last, RFC 7541 4.2. */
+/**
+ * Size updates allowed at the start of a block: the sender's smallest and its final size (RFC 7541
+ * 4.2).
+ */
 const SIZE_UPDATES_MAX = 2;
-/** What one block may decode to, as RFC 9113 6.5.2 counts: four times the longest list that is taken. An indexed field of one byte can
- *  mean a whole table, so that a block which is not bounded so makes us copy a thousand times its bytes. */
+/**
+ * Limit against HPACK bombs, counted as in RFC 9113 6.5.2: four times the longest accepted field
+ * list. One indexed byte can expand to a whole table, so an unlimited block could make us copy a
+ * thousand times its size.
+ */
 export const DECODED_BYTES_MAX = 245_760;
 const FIELD_OVERHEAD = 32;
 const STATIC_COUNT = STATIC_FIELDS.at.length / OFFSETS;
-/** No number in a block means more. */
+/** No valid integer in a block is larger. */
 const NUMBER_MAX = 1 << 24;
 
 export class HpackDecoder {
   readonly #table: DynamicTable;
   readonly #sizeMax: number;
-  /** Of the block at hand. */
+  /** The current block. */
   #bytes: Uint8Array = NO_BYTES;
   #at = 0;
   #end = 0;
   #decodedLeft = 0;
-  /** The table of the entry found last. */
+  /** The table of the last entry found. */
   #found: PackedFields = STATIC_FIELDS;
-  /** The string read last did not fit in any list nor table. */
+  /** True if the last string was too long for any field list or table. */
   #isHuge = false;
-  /** Of the block decoded last: it named an entry of the table, or changed its size. */
+  /** True if the last block referenced a dynamic table entry or resized the table. */
   #usesTable = false;
-  /** Which of its fields it entered into the table. */
+  /** Indices of the last block's fields that were inserted into the table. */
   readonly #entered = new Int32Array(ENTERED_MAX);
   #enteredCount = 0;
 
@@ -43,17 +50,20 @@ export class HpackDecoder {
     this.#table = new DynamicTable(sizeMax);
   }
 
-  /** Bytes and entries that the peer keeps here. */
+  /** The state of the dynamic table. */
   get table(): { readonly size: number; readonly count: number; readonly revision: number } {
     return this.#table;
   }
 
-  /** The last block was left in the middle: it meant more than DECODED_BYTES_MAX. */
+  /** True if decoding stopped because the last block exceeded DECODED_BYTES_MAX. */
   get isBomb(): boolean {
     return this.#decodedLeft < 0;
   }
 
-  /** Decodes a whole block to `list`. False: it is none (COMPRESSION_ERROR), or see isBomb. */
+  /**
+   * Decodes a complete block into `list`. Returns false if it is invalid (COMPRESSION_ERROR) or if
+   * isBomb is set.
+   */
   decode(bytes: Uint8Array, start: number, end: number, list: FieldList): boolean {
     this.#decodedLeft = DECODED_BYTES_MAX;
     this.#bytes = bytes;
@@ -84,7 +94,7 @@ export class HpackDecoder {
     const start = at[slot] as number;
     const valueEnd = at[slot + 2] as number;
     if (!this.#counts(valueEnd - start)) return false;
-    if (list.isTooLong) return true; // counting it on would be work for nothing
+    if (list.isTooLong) return true; // the list is discarded anyway, so skip the copy
     const { end } = list;
     if (end + valueEnd - start > list.bytes.length) return true;
     copy(bytes, start, valueEnd, list.bytes, end);
@@ -116,7 +126,10 @@ export class HpackDecoder {
     return true;
   }
 
-  /** Keeps what the block decoded last, to `list`, did to the table. False: what it means hangs on the table, or it entered too much. */
+  /**
+   * Saves the table insertions of the block just decoded into `list`. Returns false if the block
+   * depends on the table or inserted too much.
+   */
   saveInsertions(list: FieldList, entries: SavedInsertions): boolean {
     if (this.#usesTable || this.#enteredCount > ENTERED_MAX) return false;
     entries.clear();
@@ -128,14 +141,17 @@ export class HpackDecoder {
     return true;
   }
 
-  /** Does to the table what keepEntered() kept. */
+  /** Replays the insertions that saveInsertions() saved. */
   replayInsertions(entries: SavedInsertions): void {
     const { bytes, at, count } = entries;
     for (let i = 0; i < count * OFFSETS; i += OFFSETS)
       this.#table.insert(bytes, at[i] as number, at[i + 1] as number, at[i + 2] as number);
   }
 
-  /** By its index, or 0: a string. Returns where it ended in `out`; negative: none. */
+  /**
+   * Decodes a name by its index, or as a string if the index is 0. Returns its end in `out`, or a
+   * negative number on error.
+   */
   #name(index: number, out: Uint8Array, to: number): number {
     this.#isHuge = false;
     if (index === 0) return this.#string(out, to);
@@ -149,7 +165,7 @@ export class HpackDecoder {
     return to + end - start;
   }
 
-  /** One more field of so many bytes; false: see isBomb. */
+  /** Counts a field against DECODED_BYTES_MAX. Returns false if that is exceeded. */
   #counts(bytes: number): boolean {
     this.#decodedLeft -= bytes + FIELD_OVERHEAD;
     return this.#decodedLeft >= 0;
@@ -163,7 +179,10 @@ export class HpackDecoder {
     return true;
   }
 
-  /** Where an entry's offsets are in `#found`; negative: there is none. */
+  /**
+   * Returns the slot of an entry's offsets in `#found`, or a negative number if there is no such
+   * entry.
+   */
   #find(index: number): number {
     const isStatic = index <= STATIC_COUNT;
     this.#found = isStatic ? STATIC_FIELDS : this.#table;
@@ -172,7 +191,9 @@ export class HpackDecoder {
     return isStatic ? (index - 1) * OFFSETS : this.#table.slotOf(index - STATIC_COUNT - 1);
   }
 
-  /** RFC 7541 5.1; negative: cut short, or beyond anything that is meant. */
+  /**
+   * Decodes an integer (RFC 7541 5.1). Returns a negative number if it is truncated or too large.
+   */
   #number(prefixBits: number): number {
     const mask = (1 << prefixBits) - 1;
     let value = (this.#bytes[this.#at++] as number) & mask;
@@ -186,7 +207,10 @@ export class HpackDecoder {
     return -1;
   }
 
-  /** RFC 7541 5.2, to out from `to` on. Returns where it ended; negative: none. */
+  /**
+   * Decodes a string (RFC 7541 5.2) into `out` at `to`. Returns its end, or a negative number on
+   * error.
+   */
   #string(out: Uint8Array, to: number): number {
     if (this.#at >= this.#end) return -1;
     const isHuffman = (this.#bytes[this.#at] as number) >= 0x80;

@@ -1,6 +1,7 @@
-// The dynamic table of HPACK, RFC 7541 2.3.2 and 4: the newest entry has the lowest index, and the oldest leave when there is no room.
-// Entries lie one behind the other and are moved to the front when the end is reached. Bounds: twice the table's size, and as many
-// offsets as that many of the smallest entries have; a table that nothing was put into has neither.
+// The HPACK dynamic table (RFC 7541 2.3.2 and 4). The newest entry has the lowest index, and the
+// oldest are evicted first. Entries are stored contiguously and moved to the front when the
+// buffer's end is reached. Memory is at most twice the table size, plus offsets for that many
+// minimal entries. An unused table allocates nothing.
 import { copy } from "./copy.ts";
 import { OFFSETS, type PackedFields } from "./packed-fields.ts";
 
@@ -11,12 +12,12 @@ const ENTRIES_FIRST = 8;
 export class DynamicTable implements PackedFields {
   bytes: Uint8Array = NO_BYTES;
   at: Int32Array = NO_OFFSETS;
-  /** Slots of the oldest entry, and of the next to come. */
+  /** Slots of the oldest entry and of the next one to be inserted. */
   #oldest = 0;
   #next = 0;
   #size = 0;
   #sizeMax: number;
-  /** Another with each change of what its indices mean. */
+  /** Changes whenever the meaning of the indices changes. */
   revision = 0;
 
   constructor(sizeMax: number) {
@@ -27,12 +28,15 @@ export class DynamicTable implements PackedFields {
     return (this.#next - this.#oldest) / OFFSETS;
   }
 
-  /** As RFC 7541 4.1 counts. */
+  /** The size as defined in RFC 7541 4.1. */
   get size(): number {
     return this.#size;
   }
 
-  /** Of its offsets in `at`: 0 is the newest; negative: there is none. */
+  /**
+   * Returns the slot of an entry's offsets in `at`, or a negative number if there is no such entry.
+   * Index 0 is the newest.
+   */
   slotOf(index: number): number {
     const slot = this.#next - (index + 1) * OFFSETS;
     return slot >= this.#oldest ? slot : -1;
@@ -44,7 +48,7 @@ export class DynamicTable implements PackedFields {
     this.#evictFor(0);
   }
 
-  /** An entry larger than the table empties it, RFC 7541 4.4. Keeps copies. */
+  /** Inserts a copy of the entry. One that is larger than the table empties it (RFC 7541 4.4). */
   insert(bytes: Uint8Array, start: number, nameEnd: number, valueEnd: number): void {
     this.revision++;
     const length = valueEnd - start;
@@ -64,7 +68,7 @@ export class DynamicTable implements PackedFields {
     this.at[slot + 2] = end + length;
   }
 
-  /** Behind the newest entry. */
+  /** The end of the newest entry. */
   get #end(): number {
     return this.#next > this.#oldest ? (this.at[this.#next - 1] as number) : 0;
   }
@@ -77,7 +81,7 @@ export class DynamicTable implements PackedFields {
     }
   }
 
-  /** To the front of an array at most half of which they fill. */
+  /** Moves the offsets to the front of an array that they fill at most half. */
   #moveOffsets(): void {
     const used = this.#next - this.#oldest;
     const before = this.at;
@@ -90,7 +94,7 @@ export class DynamicTable implements PackedFields {
     this.#next = used;
   }
 
-  /** As #moveOffsets, with room for so many bytes more. */
+  /** Like #moveOffsets(), for the bytes, with room for `more`. */
   #moveBytes(more: number): void {
     const end = this.#end;
     const start = end === 0 ? 0 : (this.at[this.#oldest] as number);

@@ -1,10 +1,11 @@
-// Encodes header blocks, RFC 7541 6: what the static table has by its index, the rest as literals that are never indexed. No dynamic
-// table: it saves bytes on a loopback connection and costs a search for each field, and a literal that is never indexed is right for every
-// secret, also for one that its sender marked so (RFC 7541 7.1.3), which the HTTP/1.1 between two agents cannot say.
+// HPACK encoder (RFC 7541 6). It uses static table indices and never-indexed literals, but no
+// dynamic table. That table would only save bytes on a loopback connection, and costs a search per
+// field. Never-indexed literals are also safe for every secret, including fields that the sender
+// marked as such (RFC 7541 7.1.3). The HTTP/1.1 between two agents cannot carry that mark.
 import { copy } from "./copy.ts";
 import { STATIC_TABLE } from "./static-table.ts";
 
-/** Static entries without regard to their values, by length of name and first byte. */
+/** Static table names, ignoring values, keyed by length and first byte. */
 const BY_NAME = new Map<number, { readonly name: Uint8Array; readonly index: number }[]>();
 STATIC_TABLE.forEach(({ name }, i) => {
   const key = keyOf(name.length, name[0] as number);
@@ -18,10 +19,13 @@ function keyOf(length: number, first: number): number {
   return (length << 8) | first;
 }
 
-/** What a block may begin with: an empty table, whatever the peer allows (RFC 7541 4.2). Once for each connection is enough. */
+/**
+ * A dynamic table size update to 0, valid regardless of the peer's limit (RFC 7541 4.2). It may
+ * start a block, and once per connection is enough.
+ */
 export const NO_TABLE = 0x20;
 
-/** An upper bound of what writeField() writes. */
+/** An upper bound for the output of writeField(). */
 export const fieldBytesMax = (nameBytes: number, valueBytes: number): number =>
   nameBytes + valueBytes + 12;
 
@@ -29,7 +33,10 @@ export function writeIndexed(out: Uint8Array, to: number, index: number): number
   return writeNumber(out, to, 7, 0x80, index);
 }
 
-/** The name must be in lower case; `lower` says for each byte what it is in lower case. */
+/**
+ * Writes a literal field. `lower` is the table that maps the name's bytes to lower case, as HTTP/2
+ * requires.
+ */
 export function writeField(
   out: Uint8Array,
   to: number,
@@ -49,7 +56,7 @@ export function writeField(
   return writeValue(out, at, bytes, valueStart, valueEnd);
 }
 
-/** A literal whose name has a static index. */
+/** Writes a literal field whose name has a static index. */
 export function writeNamed(
   out: Uint8Array,
   to: number,

@@ -1,21 +1,21 @@
-// The fields of one header block, decoded: offsets into bytes of its own, in a record that is reused. Bounded as RFC 9113 6.5.2 counts
-// (SETTINGS_MAX_HEADER_LIST_SIZE): what is too long is forgotten at once, while the block's rest is still decoded, since the tables of both ends
-// must stay the same.
+// The decoded fields of one header block, as offsets into a reused buffer. The size is limited as
+// in RFC 9113 6.5.2 (SETTINGS_MAX_HEADER_LIST_SIZE). An oversized list is discarded at once, but
+// the rest of the block is still decoded to keep the dynamic tables in sync.
 
-/** Names and values, with 32 for each field; what we announce. */
+/** The list size that we announce: names and values, plus 32 per field. */
 export const FIELD_BYTES_MAX = 60 * 1024;
-/** Pseudo-header fields come on top of the fields that a head may have. */
+/** Pseudo-header fields do not count against a head's field limit. */
 const PSEUDO_FIELDS = 5;
 const FIELD_OVERHEAD = 32;
 
 export class FieldList {
-  /** Long enough for one field of an unlimited list: what decodes to more fits in no table either. */
+  /** Room for a full list plus one more field. A larger field fits in no table either. */
   readonly bytes = new Uint8Array(2 * FIELD_BYTES_MAX);
-  /** Of field i: nameStart, nameEnd, valueStart, valueEnd at 4 * i. */
+  /** Field i has nameStart, nameEnd, valueStart and valueEnd at 4 * i. */
   readonly at: Int32Array;
   count = 0;
   isTooLong = false;
-  /** Where the next name goes. */
+  /** Offset for the next name. */
   end = 0;
   #size = 0;
   readonly #fieldsMax: number;
@@ -32,7 +32,7 @@ export class FieldList {
     this.#size = 0;
   }
 
-  /** A name lies in [start, nameEnd), its value in [nameEnd, valueEnd). */
+  /** Adds a field with its name in [start, nameEnd) and its value in [nameEnd, valueEnd). */
   add(start: number, nameEnd: number, valueEnd: number): void {
     this.#size += valueEnd - start + FIELD_OVERHEAD;
     if (this.#size > FIELD_BYTES_MAX || this.count === this.#fieldsMax) this.isTooLong = true;

@@ -1,7 +1,8 @@
-// The Huffman code of HPACK, RFC 7541 appendix B. The code is canonical: its lengths alone say all of it. Decoding goes by half bytes
-// through a table of states; no symbol is shorter than five bits, so half a byte ends at most one.
+// The HPACK Huffman decoder (RFC 7541 appendix B). The code is canonical, so the code lengths
+// define it completely. Decoding uses a state table and consumes a nibble at a time. No code is
+// shorter than five bits, so a nibble completes at most one symbol.
 
-/** Bits of each symbol's code, as `length x count` runs over symbols 0 to 255; EOS has 30. */
+/** Code lengths of symbols 0 to 255, as `length x count` runs. EOS has 30 bits. */
 const LENGTHS = `13 23 28x7 24 30 28x2 30 28x8 30 28x9 6 10x2 12 13 6 8 11 10x2 8 11 8 6x3 5x3 6x7 7 8 15 6 12 10 13 6 7x22 8 7 8 13 19 13 14 6
 15 5 6 5 6 5 6x3 5 7x2 6x3 5 6 7 6 5x2 6 7x5 15 11 14 13 28 20 22 20x2 22x3 23 22 23x5 24 23 24x2 22 23 24 23x4 21 22 23 22 23x2 24 22 21 20
 22x2 23x2 21 23 22x2 24 21 22 23x2 21x2 22 21 23 22 23x2 20 22x3 23 22x2 23 26x2 20 19 22 23 22 25 26x3 27x2 26 24 25 19 21 26 27x2 26 27 24
@@ -10,23 +11,23 @@ const EOS_BITS = 30;
 const SYMBOLS = 256;
 const EOS = 256;
 
-/** In an entry of the table. */
+/** Bit layout of a table entry. */
 const NEXT_BITS = 9;
 const HAS_SYMBOL = 1 << NEXT_BITS;
 const SYMBOL_AT = NEXT_BITS + 1;
-/** EOS within a string, RFC 7541 5.2. */
+/** Marks EOS inside a string, which is an error (RFC 7541 5.2). */
 const DEAD = -1;
 
 interface Table {
-  /** [state * 16 + half a byte]: next state, and the symbol that ended. */
+  /** At [state * 16 + nibble]: the next state, and the symbol completed, if any. */
   readonly moves: Int32Array;
-  /** States in which a string may end: at most seven bits, all ones, since the last symbol. */
+  /** States in which a string may end: at most seven bits since the last symbol, all ones. */
   readonly mayEnd: Uint8Array;
 }
 
 let table: Table | undefined;
 
-/** Bits of the code of each symbol, EOS last. */
+/** Returns the code length of each symbol, with EOS last. */
 export function codeLengths(): number[] {
   const lengths = LENGTHS.split(/\s+/).flatMap((run) => {
     const [length = 0, count = 1] = run.split("x").map(Number);
@@ -35,7 +36,10 @@ export function codeLengths(): number[] {
   return [...lengths, EOS_BITS];
 }
 
-/** Codes count upwards within a length, in order of symbols, and go on a bit longer at the next length. */
+/**
+ * Builds the canonical tree. Codes count upwards in symbol order within a length, and gain a bit at
+ * the next length.
+ */
 function buildTree(): { left: number[]; right: number[] } {
   const lengths = codeLengths();
   const left = [0];
@@ -95,8 +99,10 @@ function moveFrom(left: number[], right: number[], state: number, half: number):
   return symbol | node;
 }
 
-/** Decodes bytes[start..end) to `out` from `to` on, at most to its end. Returns where it ended; -1: not Huffman; -2: well, but
- *  there is no room for it. */
+/**
+ * Decodes bytes[start..end) into `out` at `to`. Returns the end in `out`, -1 if the input is
+ * invalid, or -2 if it is valid but does not fit.
+ */
 export function decodeHuffman(
   bytes: Uint8Array,
   start: number,

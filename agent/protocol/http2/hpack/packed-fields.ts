@@ -1,11 +1,14 @@
-// Names and values of a table of HPACK (RFC 7541 2.3), all in one array: an entry is no object, so one that comes and goes is nothing for
-// the collector, and a field is copied out of it in one piece.
+// The names and values of an HPACK table (RFC 7541 2.3), packed into one array. Entries are not
+// objects, so they create no garbage, and a field is copied out in one piece.
 
-/** Where an entry's name begins and ends, and where its value, which begins there, ends. */
+/**
+ * Offsets per entry: the name's start, the name's end (where the value starts), and the value's
+ * end.
+ */
 export const OFFSETS = 3;
 
 export interface PackedFields {
   readonly bytes: Uint8Array;
-  /** Of the entry whose offsets begin at `slot`: nameStart, nameEnd, valueEnd at slot, slot + 1, slot + 2. */
+  /** An entry has nameStart, nameEnd and valueEnd at slot, slot + 1 and slot + 2. */
   readonly at: Int32Array;
 }

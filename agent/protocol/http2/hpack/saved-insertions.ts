@@ -1,13 +1,14 @@
-// What a header block entered into the dynamic table, kept to be done again without the block (agent/protocol/http2/decoded-head-cache.ts).
+// The dynamic table insertions of a header block, saved so that they can be replayed without
+// decoding it (agent/protocol/http2/decoded-head-cache.ts).
 import { copy } from "./copy.ts";
 import { OFFSETS, type PackedFields } from "./packed-fields.ts";
 
-/** Of one block. */
+/** Maximum insertions per block. */
 export const ENTERED_MAX = 8;
 const BYTES_MAX = 384;
 
 export class SavedInsertions implements PackedFields {
-  /** Of a block that enters nothing, as most: none. */
+  /** Not allocated for a block without insertions, which is the common case. */
   bytes: Uint8Array = NO_BYTES;
   at: Int32Array = NO_OFFSETS;
   count = 0;
@@ -18,7 +19,7 @@ export class SavedInsertions implements PackedFields {
     this.#end = 0;
   }
 
-  /** False: there is no room. */
+  /** Returns false if the entry does not fit. */
   add(bytes: Uint8Array, start: number, nameEnd: number, valueEnd: number): boolean {
     const from = this.#end;
     const end = from + valueEnd - start;

@@ -23,7 +23,7 @@ export const STATIC_TABLE: readonly StaticEntry[] = TEXT.split(/\s+/).map((text)
   return { name: bytesOf(name), value: bytesOf(value) };
 });
 
-/** The same for the decoder; entry i begins at slot i * OFFSETS. */
+/** The static table in the decoder's format. Entry i starts at slot i * OFFSETS. */
 export const STATIC_FIELDS: PackedFields = pack(STATIC_TABLE);
 
 function pack(entries: readonly StaticEntry[]): PackedFields {

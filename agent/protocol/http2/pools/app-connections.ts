@@ -1,4 +1,5 @@
-// Requests to local apps that speak HTTP/2: a Network whose dials to such an app are lanes of few connections to it.
+// A Network for apps that use HTTP/2. Each dial returns a virtual connection, multiplexed over a
+// few pooled connections to the app.
 import {
   type CloseReason,
   type DialTarget,
@@ -11,7 +12,10 @@ import {
 import type { Http2Deps } from "../thread-state.ts";
 import { ClientPool } from "./client-pool.ts";
 
-/** `idleMs`: a request that was cut short takes its lane with it. */
+/**
+ * `idleMs` keeps a connection briefly after its last virtual connection closes, which every aborted
+ * request causes.
+ */
 const POOL = { vconnsPerConnection: 100, connectionsMax: 8, idleMs: 1_000 };
 
 export class AppConnections implements Network {
@@ -46,7 +50,10 @@ export class AppConnections implements Network {
   }
 }
 
-/** Says something before a connection's own first bytes. A socket that has just connected has room for it. */
+/**
+ * Sends a preamble before the connection's own first bytes. A newly connected socket always has
+ * room for it.
+ */
 class PreambleWriter implements StreamHandler {
   readonly #greeting: Uint8Array;
   readonly #next: StreamHandler;

@@ -1,13 +1,16 @@
-// Few connections to each of many peers, of which each carries many lanes.
+// A pool of HTTP/2 client connections: a few per peer, each carrying many virtual connections.
 import type { Http2Options, Stream } from "../../../base/net/net.ts";
 import { ClientConnection, type ClientEvents, type ClientOptions } from "../client-connection.ts";
 import type { Http2Deps } from "../thread-state.ts";
 
 export interface ClientPoolConfig extends ClientOptions {
-  /** Lanes on a connection before another is dialled beside it; up to `connectionsMax`, then evenly. */
+  /**
+   * Virtual connections per connection before another is dialled. At `connectionsMax` they are
+   * spread evenly instead.
+   */
   readonly vconnsPerConnection: number;
   readonly connectionsMax: number;
-  /** Without a lane, a connection is kept so long. */
+  /** Idle timeout of a connection without virtual connections. */
   readonly idleMs: number;
 }
 
@@ -21,7 +24,10 @@ export class ClientPool {
     this.#deps = deps;
   }
 
-  /** One that all lanes of that key may be on; `dial` makes the stream under a new one. `terms`: of that key's connections. */
+  /**
+   * Returns the least loaded connection for a key. `dial` opens the stream for a new one, and
+   * `settings` apply to that key's connections.
+   */
   connectionFor(
     key: string,
     dial: (connection: ClientConnection) => Stream,
@@ -44,7 +50,10 @@ export class ClientPool {
     return this.#dial(key, dial, dialled, settings);
   }
 
-  /** New lanes of such keys are on new connections; the old ones end with their last. */
+  /**
+   * Makes the matching keys use new connections. The old ones close with their last virtual
+   * connection.
+   */
   renew(isOld: (key: string) => boolean): void {
     for (const [key, dialled] of this.#dialled) {
       if (!isOld(key)) continue;
@@ -66,7 +75,8 @@ export class ClientPool {
     };
     const events: ClientEvents = {
       onRetired: leave,
-      // Its lanes are kept by the pools of their owners; a while after the last is let go it ends.
+      // The owners pool the virtual connections. The connection closes a while after the last one
+      // is gone.
       onEmpty: (connection) => {
         const isOver = connection.isConnecting || connection.isRetiring;
         if (isOver) this.#deps.soon(() => endIfEmpty(connection));

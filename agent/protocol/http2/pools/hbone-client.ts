@@ -1,5 +1,5 @@
-// A tunnel that we ask a peer for by CONNECT (RFC 9113 8.5): a stream that opens when the peer says that it stands, and fails to connect when
-// it says anything else.
+// An outgoing HBONE tunnel, requested with CONNECT (RFC 9113 8.5). The stream opens on a 2xx
+// response; any other final response is a failed dial.
 import { bytesOf } from "../../../base/bytes.ts";
 import type { CloseReason, StreamHandler } from "../../../base/net/net.ts";
 import { REFUSED_UPGRADE } from "../../http1/parse-error.ts";
@@ -13,7 +13,7 @@ import { UNTIL_ITS_END, VirtualConnection } from "../virtual-connection.ts";
 const CONNECT = bytesOf("CONNECT");
 const AUTHORITY_INDEX = 1;
 const METHOD_INDEX = 2;
-/** Why a dial came to nothing, as logs and metrics call it. */
+/** Dial failure codes for logs and metrics. */
 const DENIED = "tunnel_denied";
 const NOT_FOUND = "tunnel_not_found";
 const UNAVAILABLE = "tunnel_unavailable";
@@ -43,7 +43,7 @@ export class DialledTunnel extends VirtualConnection {
     const { wire } = this;
     if (wire.isRetiring) this.cut(CODE.cancel, undefined, "ECONNRESET");
     else if (wire.canSend && wire.mayOpen) this.#sendConnect();
-    else wire.wait(this); // for a stream more, or room
+    else wire.wait(this); // for a free stream or buffer space
   }
 
   #sendConnect(): void {
@@ -102,7 +102,7 @@ export class DialledTunnel extends VirtualConnection {
     this.#isOpening = false;
   }
 
-  /** No head is said in it. */
+  /** A tunnel carries no heads. */
   protected override takeHead(): number {
     return REFUSED_UPGRADE;
   }

@@ -1,5 +1,5 @@
-// HBONE towards peers that are no agents, as Istio's ztunnel takes it: a Network whose dials to such a peer are tunnels of few mTLS connections to it,
-// each of one identity of ours to one of theirs. docs/decisions/0030-hbone.md.
+// HBONE client for peers that are not agents, such as Istio's ztunnel (ADR 30). It is a Network
+// whose dials are tunnels over a few mTLS connections per pair of identities.
 import type {
   DialTarget,
   MeshTarget,
@@ -46,12 +46,15 @@ export class HboneDialer implements Network {
     return connection.adopt(new DialledTunnel(connection, handler, target.tunnelTo));
   }
 
-  /** These identities have new certificates: tunnels from now on are of connections made with them. */
+  /**
+   * Called with identities that have new certificates. Later tunnels use new connections made with
+   * them.
+   */
   renewed(identities: ReadonlySet<string>): void {
     this.#pool.renew((key) => identities.has(key.slice(0, key.indexOf(" "))));
   }
 }
 
-/** Who speaks first: a SPIFFE ID has no space. */
+/** Our identity comes first, up to the first space. A SPIFFE ID contains none. */
 const keyOf = ({ as, address, port, peers }: MeshTarget): string =>
   `${as} ${address} ${port} ${peers.join(" ")}`;

@@ -1,4 +1,5 @@
-// The accepting side of an HTTP/2 connection on which tunnels alone are asked for, by CONNECT (RFC 9113 8.5): what HBONE is inside of TLS.
+// The HTTP/2 layer of the HBONE server: a connection that accepts only CONNECT tunnels (RFC 9113
+// 8.5).
 import { readLatin1 } from "../../../base/bytes.ts";
 import type { Stream } from "../../../base/net/net.ts";
 import { readRequestFields } from "../frames/field-rules.ts";
@@ -9,7 +10,10 @@ import { ServerConnection, type ServerEvents, STREAMS_MAX } from "../server-conn
 import type { Http2Deps } from "../thread-state.ts";
 import { AcceptedTunnel } from "./hbone-stream.ts";
 
-/** Fields of one request (`baggage`, `forwarded`, `traceparent`: nothing that we believe), as RFC 9113 6.5.2 counts them. */
+/**
+ * Maximum size of a request's fields, counted as in RFC 9113 6.5.2. We trust none of them
+ * (`baggage`, `forwarded`, `traceparent`).
+ */
 const FIELD_BYTES_MAX = 16_384;
 const FIELD_OVERHEAD = 32;
 const SETTINGS = [
@@ -26,7 +30,7 @@ export class TunnelServer extends ServerConnection {
   readonly #events: ServerEvents;
   readonly #onTunnel: (tunnel: AcceptedTunnel) => void;
 
-  /** `onTunnel` opens the lane, or closes it, then or later. */
+  /** `onTunnel` must open or close the tunnel, now or later. */
   constructor(
     deps: Http2Deps,
     events: ServerEvents,
@@ -44,7 +48,7 @@ export class TunnelServer extends ServerConnection {
     if (malformed !== undefined && malformed !== "protocol_unsupported")
       this.refuseStream(id, CODE.protocolError, malformed);
     else if (sizeOf(fields) > FIELD_BYTES_MAX) this.respond(id, FIELDS_TOO_LONG, "fields_too_long");
-    // An extended CONNECT too, which was not offered.
+    // Also rejects an extended CONNECT, which we do not offer.
     else if (!facts.isConnect) this.respond(id, BAD_REQUEST, "no_connect");
     else if (facts.contentLength >= 0) this.refuseStream(id, CODE.protocolError, "content_length");
     else this.#acceptTunnel(id, isLast, textOf(fields, facts.authority));

@@ -1,4 +1,5 @@
-// A lane whose stream asked for a tunnel by CONNECT, RFC 9113 8.5: it is shown no head, and its owner says whether the tunnel stands.
+// An incoming HBONE tunnel, requested with CONNECT (RFC 9113 8.5). No head is delivered, and the
+// owner decides whether to open it.
 import type { MeshPeer, StreamHandler } from "../../../base/net/net.ts";
 import { REFUSED_UPGRADE } from "../../http1/parse-error.ts";
 import type { Http2Connection } from "../connection.ts";
@@ -9,17 +10,17 @@ import { UNTIL_ITS_END, VirtualConnection } from "../virtual-connection.ts";
 
 const OK = 200;
 const UNAVAILABLE = 503;
-/** Of a status alone. */
+/** Enough for a block with only a status. */
 const BLOCK_BYTES_MAX = 16;
 
 export class AcceptedTunnel extends VirtualConnection {
-  /** Whom the tunnel is to, as its client wrote it. */
+  /** The tunnel's destination, as the client sent it. */
   readonly authority: string;
   override readonly mesh: MeshPeer | undefined;
-  /** What its client is answered if it is closed or reset before it stands. */
+  /** The response status if the tunnel is closed or reset before it opens. */
   refusal = UNAVAILABLE;
 
-  /** `peer`: of the connection under it. */
+  /** `peer` is the peer of the underlying connection. */
   constructor(
     wire: Http2Connection,
     handler: StreamHandler,
@@ -31,7 +32,10 @@ export class AcceptedTunnel extends VirtualConnection {
     this.mesh = peer;
   }
 
-  /** Its stream; `isLast`: its client says nothing in the tunnel. What comes meanwhile waits until it stands. */
+  /**
+   * Starts the stream. `isLast`: the client sends no data. Data that arrives before the tunnel
+   * opens is queued.
+   */
   start(id: number, isLast: boolean): void {
     this.begin(id);
     this.tunnel = "asked";
@@ -41,7 +45,7 @@ export class AcceptedTunnel extends VirtualConnection {
     this.input.end();
   }
 
-  /** The tunnel stands. */
+  /** Opens the tunnel with a 200. */
   open(): void {
     if (!this.isAlive || this.tunnel !== "asked") return;
     this.tunnel = "open";
@@ -65,7 +69,7 @@ export class AcceptedTunnel extends VirtualConnection {
     this.finish();
   }
 
-  /** As of a TCP connection: the peer gets all that was written, and the end behind it. */
+  /** Like a TCP close: the peer gets all written bytes, followed by the end of the stream. */
   override close(): void {
     this.#refuse();
     if (this.tunnel === "open") this.#closeGracefully();
@@ -75,7 +79,7 @@ export class AcceptedTunnel extends VirtualConnection {
   #closeGracefully(): void {
     this.endWrite();
     if (this.streamId === 0 || this.sending !== "done") return;
-    this.wire.resetStream(this.streamId, CODE.noError); // the peer may go on, and nobody listens
+    this.wire.resetStream(this.streamId, CODE.noError); // stop the peer from sending more
     this.finish();
   }
 
@@ -88,7 +92,7 @@ export class AcceptedTunnel extends VirtualConnection {
     return "fields_in_tunnel";
   }
 
-  /** Nothing is said in it before it stands. */
+  /** No data may be written before the tunnel opens. */
   protected override takeHead(): number {
     return REFUSED_UPGRADE;
   }

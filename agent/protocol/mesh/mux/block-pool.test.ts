@@ -1,10 +1,11 @@
+// Tests the pool of buffer blocks for unread stream data.
 import { expect, test } from "bun:test";
 import { BlockPool } from "./block-pool.ts";
 import { PAYLOAD_BYTES_MAX } from "./frame.ts";
 
 const BYTES = new Uint8Array(PAYLOAD_BYTES_MAX + 100).map((_, i) => i);
 
-test("a piece is a copy of its bytes, and a large one lies in a block that was given back", () => {
+test("a piece is a copy of its bytes, and a large one reuses a returned block", () => {
   const blocks = new BlockPool();
   const first = blocks.copy(BYTES, 10, 10 + 9_000);
   expect(first.bytes.subarray(first.start, first.end)).toEqual(BYTES.subarray(10, 9_010));
@@ -15,7 +16,7 @@ test("a piece is a copy of its bytes, and a large one lies in a block that was g
   expect(blocks.copy(BYTES, 0, 9_000).bytes).not.toBe(second.bytes);
 });
 
-test("a small piece weighs no more than its bytes", () => {
+test("a small piece allocates only its own size", () => {
   const blocks = new BlockPool();
   const piece = blocks.copy(BYTES, 7, 8);
   expect(piece.bytes).toEqual(BYTES.slice(7, 8));
@@ -24,7 +25,7 @@ test("a small piece weighs no more than its bytes", () => {
   expect(blocks.copy(BYTES, 0, 9_000).bytes.length).toBe(PAYLOAD_BYTES_MAX);
 });
 
-test("a thread on which nothing happens keeps none", () => {
+test("release() empties the pool", () => {
   const blocks = new BlockPool();
   const piece = blocks.copy(BYTES, 0, 9_000);
   blocks.give(piece);

@@ -1,10 +1,10 @@
-// Where what a stream is not ready for is kept: blocks that go from hand to hand. Left to the collector they would live through a collection or
-// two before they are shown, and only a full one would take them then.
+// A pool of blocks for data that a stream is not ready to receive. Without it, the blocks would
+// survive a collection or two before delivery, and only a full garbage collection would free them.
 import { PAYLOAD_BYTES_MAX } from "./frame.ts";
 
-/** Smaller pieces are copies of just their size, so that what a peer makes us hold weighs at most twice its bytes. */
+/** Smaller pieces get exact-size copies, so buffered data uses at most twice its size in memory. */
 const BLOCK_FROM = PAYLOAD_BYTES_MAX / 2;
-/** 4 MiB. What comes back beyond is left to the collector. */
+/** 4 MiB of free blocks; the rest is garbage collected. */
 const FREE_MAX = 256;
 
 export interface PooledChunk {
@@ -13,11 +13,11 @@ export interface PooledChunk {
   readonly end: number;
 }
 
-/** Of one thread. */
+/** One per thread. */
 export class BlockPool {
   readonly #free: Uint8Array[] = [];
 
-  /** A copy of at most PAYLOAD_BYTES_MAX bytes; give it back once it was shown or is to be forgotten. */
+  /** Copies up to PAYLOAD_BYTES_MAX bytes. Call give() once the copy is delivered or discarded. */
   copy(bytes: Uint8Array, start: number, end: number): PooledChunk {
     const length = end - start;
     if (length < BLOCK_FROM) return { bytes: bytes.slice(start, end), start: 0, end: length };
@@ -26,12 +26,12 @@ export class BlockPool {
     return { bytes: block, start: 0, end: length };
   }
 
-  /** Nothing will come for a while: what is free is left to the collector. */
+  /** Drops the free blocks, for a thread that is idle. */
   release(): void {
     this.#free.length = 0;
   }
 
-  /** Once for each piece: another stream may hold its bytes the next moment. */
+  /** Returns a piece to the pool, exactly once. Another stream may reuse its bytes immediately. */
   give({ bytes }: PooledChunk): void {
     if (bytes.length === PAYLOAD_BYTES_MAX && this.#free.length < FREE_MAX) this.#free.push(bytes);
   }

@@ -1,22 +1,23 @@
-// Takes a carrier's bytes apart into frames, however they were cut. Payloads of data are shown as they come, never gathered.
+// Splits a mux session's bytes into frames, however they arrive. Data payloads are delivered as
+// they come and are never buffered.
 import { FRAME, FRAME_HEADER_BYTES, type Frame, readFrameHeader, readWord } from "./frame.ts";
 
 export interface FrameEvents {
-  /** A frame of data begins: whether its payload is wanted. */
+  /** Called at the start of a data frame, before its payload. */
   onDataFrame(stream: number, length: number): void;
-  /** bytes[start..end) of the frame at hand. `isLast`: nothing that was received lies behind it. */
+  /** Delivers bytes[start..end) of the current frame. `isLast`: no received bytes follow them. */
   onPayload(bytes: Uint8Array, start: number, end: number, isLast: boolean): void;
-  /** `credit`: 0 for frames without. */
+  /** Called for frames other than data. `credit` is 0 unless it is a credit frame. */
   onFrame(frame: Readonly<Frame>, credit: number): void;
 }
 
 export class FrameReader {
   readonly #events: FrameEvents;
   readonly #frame: Frame = { length: 0, kind: FRAME.data, stream: 0 };
-  /** A header, or a credit behind it, that came in pieces. */
+  /** Buffer for a header or a credit value that arrives in pieces. */
   readonly #partial = new Uint8Array(FRAME_HEADER_BYTES);
   #partialBytes = 0;
-  /** Of the frame at hand, still to come. */
+  /** Remaining payload bytes of the current frame. */
   #payloadLeft = 0;
   #isStopped = false;
 
@@ -24,12 +25,12 @@ export class FrameReader {
     this.#events = events;
   }
 
-  /** No more events, also within the read() at hand. */
+  /** Stops all further events, including those of the current read(). */
   stop(): void {
     this.#isStopped = true;
   }
 
-  /** False: nonsense. */
+  /** Returns false on a protocol error. */
   read(bytes: Uint8Array, start: number, end: number): boolean {
     let at = start;
     while (at < end && !this.#isStopped) {
@@ -44,7 +45,7 @@ export class FrameReader {
     return this.#payloadLeft > 0 && this.#frame.kind === FRAME.data;
   }
 
-  /** Payload of data. */
+  /** Delivers a data frame's payload. */
   #pass(bytes: Uint8Array, at: number, end: number): number {
     const until = Math.min(end, at + this.#payloadLeft);
     this.#payloadLeft -= until - at;
@@ -52,7 +53,10 @@ export class FrameReader {
     return until;
   }
 
-  /** A header, or a credit; whole where it lies, or piece by piece. Negative: nonsense. */
+  /**
+   * Reads a header or a credit value, in place or piece by piece. Returns a negative number on a
+   * protocol error.
+   */
   #take(bytes: Uint8Array, at: number, end: number): number {
     const wanted = this.#payloadLeft > 0 ? this.#payloadLeft : FRAME_HEADER_BYTES;
     if (this.#partialBytes === 0 && end - at >= wanted)

@@ -1,3 +1,4 @@
+// Tests the frame format of multiplexed mesh connections.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import {
@@ -35,7 +36,7 @@ const data = fc.record({
 });
 const anyFrame: fc.Arbitrary<Frame> = fc.oneof(bare, about, credit, data);
 
-test("what is written is read again, and a word of any value too", () => {
+test("frame headers and 32-bit words round-trip", () => {
   fc.assert(
     fc.property(anyFrame, fc.integer({ min: 0, max: 0xffff_ffff }), (frame, word) => {
       const bytes = new Uint8Array(20);
@@ -48,7 +49,7 @@ test("what is written is read again, and a word of any value too", () => {
   );
 });
 
-test("lengths and streams that a kind cannot have are refused, and kinds that are none", () => {
+test("unknown kinds, and lengths or stream ids that are invalid for a kind, are rejected", () => {
   const bad: Frame[] = [
     { length: 0, kind: FRAME.data, stream: 1 },
     { length: PAYLOAD_BYTES_MAX + 1, kind: FRAME.data, stream: 1 },
@@ -68,7 +69,7 @@ test("lengths and streams that a kind cannot have are refused, and kinds that ar
   }
 });
 
-test("frames are the same however the bytes were cut", () => {
+test("frames are read the same at any split of the bytes", () => {
   fc.assert(
     fc.property(
       fc.array(anyFrame, { minLength: 1, maxLength: 8 }),

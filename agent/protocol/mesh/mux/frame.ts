@@ -1,15 +1,15 @@
-// Frames of the mesh wire's streams (docs/decisions/0013-mesh-streams.md): many byte streams over one TLS connection between two
-// agents. Eight bytes of header, then the payload:
+// The frames of the mesh multiplexing protocol, which carries many byte streams over one TLS
+// connection between two agents (ADR 13). Each has an eight-byte header, followed by the payload:
 //
 //   length (24 bits) | kind (8) | stream (32), big-endian
 //
-// open      a new stream; only the end that dialled opens any, and each has a higher id than those before
-// data      1 to PAYLOAD_BYTES_MAX bytes of a stream
-// end       no more data from here; the other direction stays open
-// reset     neither direction any more
-// credit    4 bytes: so much more may be sent on the stream
-// retire    open no more streams on this connection (stream 0); answered by `retired`: none was opened after this
-// link      version 2, from the end that accepted: behind the next 101 the stream carries a link (agent/protocol/mesh/tcp/resumable-stream.ts)
+//   open      opens a stream; only the dialling end does, with increasing ids
+//   data      1 to PAYLOAD_BYTES_MAX bytes of a stream
+//   end       half-close; the other direction stays open
+//   reset     aborts both directions
+//   credit    4 bytes: flow control credit for the stream
+//   retire    open no more streams on this connection (stream 0); acknowledged by `retired`, after which none is opened
+//   link      version 2, from the accepting end: after the next 101 the stream is resumable (../tcp/resumable-stream.ts)
 
 export const FRAME = {
   open: 1,
@@ -25,7 +25,7 @@ export type FrameKind = (typeof FRAME)[keyof typeof FRAME];
 export const FRAME_HEADER_BYTES = 8;
 export const PAYLOAD_BYTES_MAX = 16_384;
 export const CREDIT_BYTES = 4;
-/** What one end may send on a stream before it is given more: what a stream that is not read holds at most. */
+/** The flow control window of a stream, and so the most that an unread stream buffers. */
 export const WINDOW_BYTES = 262_144;
 
 export interface Frame {
@@ -46,7 +46,10 @@ export function writeFrameHeader(
   writeWord(bytes, at + 4, stream);
 }
 
-/** Fills `frame` from eight bytes; false: no frame of this wire, and the connection cannot be trusted any more. */
+/**
+ * Parses eight bytes into `frame`. Returns false if the header is invalid, after which the
+ * connection must be closed.
+ */
 export function readFrameHeader(bytes: Uint8Array, at: number, frame: Frame): boolean {
   const first = readWord(bytes, at);
   frame.length = first >>> 8;

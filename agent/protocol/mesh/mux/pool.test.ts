@@ -1,3 +1,5 @@
+// Tests streams multiplexed over pooled mesh connections: isolation, flow control, failures and
+// abuse.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import {
@@ -11,7 +13,7 @@ import {
 import type { CloseReason, Stream } from "../../../base/net/net.ts";
 import { FRAME, FRAME_HEADER_BYTES, WINDOW_BYTES, writeFrameHeader } from "./frame.ts";
 
-test("many conversations at once come back whole, each its own, over a few connections", () => {
+test("many concurrent streams are echoed whole and unmixed over a few connections", () => {
   fc.assert(
     fc.property(fc.nat(), (seed) => {
       const w = streamWorld(seed);
@@ -29,7 +31,7 @@ test("many conversations at once come back whole, each its own, over a few conne
   );
 });
 
-test("streams that end while they hold something lend their memory to others, and no byte is mixed up", () => {
+test("buffers of reset streams are reused without mixing bytes", () => {
   const w = streamWorld(17);
   w.serve(echo);
   const talks = Array.from({ length: 40 }, (_, i) => talk(w, i + 1, 300_000));
@@ -46,7 +48,7 @@ test("streams that end while they hold something lend their memory to others, an
   expect(staying.filter((one) => one.got !== 300_000 || one.reason)).toEqual([]);
 });
 
-test("a stream has its carrier's peer, proven for it, and says what flows in it", () => {
+test("a stream has its connection's authenticated peer and its own inner protocol", () => {
   const w = streamWorld(1);
   const seen: unknown[] = [];
   w.serve((stream) => seen.push(stream.mesh));
@@ -67,7 +69,7 @@ test("a stream has its carrier's peer, proven for it, and says what flows in it"
   ]);
 });
 
-test("other dials, and callers that speak no streams, are left alone", () => {
+test("dials with another ALPN are not multiplexed", () => {
   const w = streamWorld(1);
   const opened: string[] = [];
   const handler = { ...quiet, onOpen: (s: Stream) => opened.push(s.mesh?.alpn ?? "") };
@@ -88,7 +90,7 @@ test("another identity, target or set of peers never shares a connection", () =>
   expect(w.sessions).toHaveLength(4);
 });
 
-test("a stream that is not read stops its sender at the window, and delays no other", () => {
+test("an unread stream stops its sender at the window, and delays no other stream", () => {
   const w = streamWorld(3);
   let isFirst = true;
   w.serve((stream) => {
@@ -106,7 +108,7 @@ test("a stream that is not read stops its sender at the window, and delays no ot
   expect(WINDOW_BYTES).toBeLessThan(2_000_000);
 });
 
-test("a reset is told at the other end, and a close in the middle of an answer stops who answers", () => {
+test("a reset reaches the other end, and a close during a response stops the sender", () => {
   const w = streamWorld(4);
   const reasons: CloseReason[] = [];
   w.serve((stream) => {
@@ -131,7 +133,7 @@ test("a reset is told at the other end, and a close in the middle of an answer s
   expect(reasons).toHaveLength(2);
 });
 
-test("when the connection fails every stream is told, those not open yet as a dial that failed", () => {
+test("a failed connection fails all its streams, and unopened ones as connect failures", () => {
   const w = streamWorld(5);
   w.server.unlisten(15008);
   const { outcome } = talk(w, 1, 10);
@@ -147,7 +149,7 @@ test("when the connection fails every stream is told, those not open yet as a di
   expect(talks.map((one) => one.stream.isSessionGone)).toEqual([true, true, true]);
 });
 
-test("a stream that its peer resets says that the connection under it is still there", () => {
+test("a stream reset by its peer reports that its connection is still alive", () => {
   const w = streamWorld(13);
   w.serve((stream) => stream.reset());
   const { outcome, stream } = talk(w, 1, 10);
@@ -157,7 +159,7 @@ test("a stream that its peer resets says that the connection under it is still t
   expect(w.sessions.map((one) => one.isOpen)).toEqual([true]);
 });
 
-test("9112 9.8: a connection that ends has cut the streams that are open: they fail, however its end is told", () => {
+test("9112 9.8: open streams fail when their connection ends, however it ends", () => {
   const ways: ((session: Stream) => void)[] = [
     (session) => session.endWrite(),
     (session) => session.close(),
@@ -179,7 +181,7 @@ test("9112 9.8: a connection that ends has cut the streams that are open: they f
   }
 });
 
-test("who dials again while its stream dies gets another connection", () => {
+test("a redial from a dying stream's close callback gets another connection", () => {
   const { clock, client, sessions: carriers, serve } = streamWorld(41);
   serve(echo);
   let tries = 0;
@@ -208,7 +210,7 @@ test("who dials again while its stream dies gets another connection", () => {
   expect(carriers.length).toBe(2);
 });
 
-test("nonsense, in whatever pieces, resets the connection and never throws", () => {
+test("garbage at any split resets the connection and never throws", () => {
   const piece = fc.uint8Array({ minLength: 1, maxLength: 40 });
   fc.assert(
     fc.property(fc.nat(), fc.array(piece, { maxLength: 40 }), (seed, pieces) => {
@@ -226,7 +228,7 @@ test("nonsense, in whatever pieces, resets the connection and never throws", () 
       );
       w.clock.pass(50);
       const opening = Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 1);
-      // Longer than any payload, so that it is read as a header whatever came before.
+      // Longer than any payload, so that it is read as a header regardless of the bytes before it.
       const noFrame = new Uint8Array(40_000).fill(255);
       for (const bytes of [opening, ...pieces, noFrame]) {
         for (let at = 0; at < bytes.length && closeReason === undefined; w.clock.pass(5))
@@ -239,7 +241,7 @@ test("nonsense, in whatever pieces, resets the connection and never throws", () 
   );
 });
 
-test("a peer that provokes resets and reads none is cut before they pile up", () => {
+test("a peer that provokes resets without reading them is disconnected before they pile up", () => {
   const w = streamWorld(11, false);
   w.serve((stream) => stream.close());
   let closeReason: CloseReason | undefined;
@@ -259,13 +261,13 @@ test("a peer that provokes resets and reads none is cut before they pile up", ()
       at += raw.write(bytes, at, bytes.length);
   };
   sendAll(Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 1));
-  const one = [0, 0, 1, 2, 0, 0, 0, 1, 7]; // a byte of data for a stream that is closed
+  const one = [0, 0, 1, 2, 0, 0, 0, 1, 7]; // One data byte for a closed stream.
   const many = Uint8Array.from({ length: 9_000 }, (_, i) => one[i % 9] ?? 0);
   for (let round = 0; round < 100 && closeReason === undefined; round++) sendAll(many);
   expect(closeReason?.is).toBe("failed");
 });
 
-test("a host that dials many connections and opens no stream loses its oldest, and keeps no other out", () => {
+test("a host with many connections without streams loses its oldest, and blocks no other host", () => {
   const w = streamWorld(1, false, 8);
   w.serve(echo);
   const before = talk(w, 1, 1_000);
@@ -279,14 +281,14 @@ test("a host that dials many connections and opens no stream loses its oldest, a
   }
   expect(closed).toEqual(Array.from({ length: 13 }, (_, i) => i));
   const after = talk(w, 2, 1_000);
-  w.client.dial({ ...TARGET, serverName: "9080.ratings" }, quiet); // on a connection of its own
+  w.client.dial({ ...TARGET, serverName: "9080.ratings" }, quiet); // Uses a separate connection.
   w.clock.pass(1_000);
   expect([before.outcome.got, after.outcome.got]).toEqual([1_000, 1_000]);
   expect(closed).toHaveLength(14);
   expect(new Set(w.events)).toEqual(new Set(["refused 10.0.0.7"]));
 });
 
-test("a peer that sends byte by byte to a stream that is not read makes us copy each byte a few times only", () => {
+test("single-byte frames to an unread stream are copied only a few times", () => {
   const w = streamWorld(5, false);
   let delivered = 0;
   const streams: Stream[] = [];
@@ -330,7 +332,7 @@ test("a peer that sends byte by byte to a stream that is not read makes us copy 
   expect(delivered).toBe(WINDOW_BYTES);
 });
 
-/** By TypedArray.set, which all that joins bytes uses. */
+/** Counts the bytes copied by TypedArray.set, which all code that joins bytes uses. */
 function bytesCopied(run: () => void): number {
   const { set } = Uint8Array.prototype;
   let copied = 0;

@@ -1,5 +1,6 @@
-// Streams between agents over few TLS connections: a Network whose mesh dials share carriers, and the accepting side of it. A carrier
-// belongs to one pair of identities and one target, as its TLS connection does; nothing about who may do what changes.
+// The pool of mux sessions: a Network whose mesh dials are streams multiplexed over a few TLS
+// connections between agents, and the accepting side of those. A session belongs to one pair of
+// identities and one target, like its TLS connection, so authorization is unchanged.
 import type { Timer, Timers } from "../../../base/clock.ts";
 import { FairSet } from "../../../base/fair-set.ts";
 import type {
@@ -14,27 +15,36 @@ import type {
 import { BlockPool } from "./block-pool.ts";
 import { MuxSession, type MuxSessionEvents } from "./session.ts";
 
-/** Streams on a carrier before another is dialled beside it: one connection is one thread's work at the other end. */
+/**
+ * Streams per session before another is dialled, because one thread of the peer serves a whole
+ * session.
+ */
 const SPREAD_AT = 8;
 const SESSIONS_PER_TARGET_MAX = 4;
-/** Past this, more carriers are dialled all the same. */
+/** Above this, more sessions are dialled even beyond SESSIONS_PER_TARGET_MAX. */
 const STREAMS_PER_SESSION = 256;
-/** While a carrier is being dialled beside it, an open one takes this many: a stream on it waits for no handshake. */
+/**
+ * While another session is being dialled, an open one accepts up to this many streams, which saves
+ * them the handshake.
+ */
 const TAKES_MEANWHILE = 16;
-/** A dialled carrier without streams is kept for the next. */
+/** Idle timeout of a dialled session without streams. */
 const IDLE_MS = 60_000;
-/** A carrier dialled ahead, for which no stream waits yet, is given up after. */
+/** Connect timeout of a session that was dialled ahead, with no stream waiting for it. */
 const AHEAD_MS = 5_000;
-/** One more ends an unused one of the host that has most. */
+/** Maximum accepted sessions. One more closes an unused session of the host that has the most. */
 const ACCEPTED_MAX = 8_192;
-/** How long a peer may take to end what it dialled: by then it has read all. */
+/** Time for a peer to close the sessions that it dialled. By then it has read everything. */
 const RETIRE_WAIT_MS = 1_000;
 
 export interface MuxPoolConfig {
-  /** What a stream carries, and what its carrier's connection is dialled with. */
+  /**
+   * The ALPN of a stream's content, and (`sessionAlpn`) the ALPN that a session's connection is
+   * dialled with.
+   */
   readonly alpn: string;
   readonly sessionAlpn: string;
-  /** Preferred to `carrierAlpn`: tunnels in such a carrier can be resumed. */
+  /** Preferred over `sessionAlpn`. Tunnels in such a session are resumable. */
   readonly linkedAlpn?: string;
   /** Default ACCEPTED_MAX. */
   readonly acceptedMax?: number;
@@ -45,9 +55,12 @@ export interface MuxPoolDeps {
   readonly timers: Timers;
   soon(task: () => void): void;
   bug(error: unknown): void;
-  /** Resets an accepted connection and counts it: its host has too many. */
+  /** Resets and counts an accepted connection whose host has too many. */
   refuse(stream: Stream): void;
-  /** Some streams are retiring; see Stream.isRetiring. Never inside a call of their owner. */
+  /**
+   * Called when some streams are retiring; see Stream.isRetiring. Never called during a call from
+   * their owner.
+   */
   onRetiring(): void;
   /** STAGE_BYTES of the thread's arena. */
   readonly stage: Scratch;
@@ -56,7 +69,7 @@ export interface MuxPoolDeps {
 interface Accepted {
   readonly session: MuxSession;
   readonly stream: Stream;
-  /** Its peer opened a stream. */
+  /** True once its peer has opened a stream. */
   isUsed: boolean;
 }
 
@@ -70,12 +83,12 @@ export class MuxPool implements Network {
   readonly #config: MuxPoolConfig;
   readonly #deps: MuxPoolDeps;
   readonly #dialled = new Map<string, Dialled>();
-  /** By the host they come from. */
+  /** Accepted sessions, grouped by the peer's host. */
   readonly #accepted: FairSet<Accepted>;
   readonly #idleTimers = new Map<MuxSession, Timer>();
   #isDraining = false;
   readonly #blockPool = new BlockPool();
-  /** After drain(): peers had their time to end what they dialled. */
+  /** True once peers have had RETIRE_WAIT_MS after drain() to close their sessions. */
   hasWaited = false;
 
   constructor(config: MuxPoolConfig, deps: MuxPoolDeps) {
@@ -116,7 +129,7 @@ export class MuxPool implements Network {
     const { target, sessions } = dialled;
     const leave = (session: MuxSession): void => {
       const at = sessions.indexOf(session);
-      if (at < 0) return; // it left before, and others may have come under this key
+      if (at < 0) return; // already removed, and the key may have new sessions by now
       sessions.splice(at, 1);
       if (sessions.length === 0) this.#dialled.delete(key);
     };
@@ -152,7 +165,7 @@ export class MuxPool implements Network {
     this.#idleTimers.delete(session);
   }
 
-  /** For a stream that may come. */
+  /** Keeps a session without streams open for this long. */
   #setIdleTimer(session: MuxSession, ms: number): void {
     this.#cancelIdleTimer(session);
     const timer = this.#deps.timers.after(ms, () => session.close());
@@ -171,7 +184,10 @@ export class MuxPool implements Network {
     return { soon, bug, stage, blockPool: this.#blockPool, alpn, linkedAlpn };
   }
 
-  /** Whether it is a carrier: then its streams come to `onStream`, each with its peer, and this stream is nobody else's. */
+  /**
+   * Takes over the connection if it is a mux session, and returns true. Its streams then go to
+   * `onStream`, each with its peer set.
+   */
   accept(stream: Stream, onStream: (stream: Stream) => void): boolean {
     const peer: MeshPeer | undefined = stream.mesh;
     const { sessionAlpn, linkedAlpn } = this.#config;
@@ -195,7 +211,7 @@ export class MuxPool implements Network {
         },
         onOpen: () => {},
         onRetired: () => {},
-        onEmpty: () => {}, // the end that dialled closes: it knows when it has read all
+        onEmpty: () => {}, // the dialling end closes, because only it can tell when it has read everything
         onOver: () => this.#accepted.delete(peerAddress, accepted),
       },
       { stream, peer },
@@ -206,8 +222,10 @@ export class MuxPool implements Network {
     return true;
   }
 
-  /** Carriers of these identities open no more streams: their certificate was replaced. One that is busy goes on until another is open in
-   *  its place, or cannot be. */
+  /**
+   * Retires the sessions of identities whose certificates were renewed. A busy session stays in use
+   * until its replacement is open or has failed.
+   */
   renewed(identities: ReadonlySet<string>): void {
     for (const [key, dialled] of [...this.#dialled]) {
       if (!identities.has(dialled.target.as)) continue;
@@ -218,12 +236,12 @@ export class MuxPool implements Network {
     }
   }
 
-  /** For a thread on which nothing happens. */
+  /** Frees pooled memory, for an idle thread. */
   releaseMemory(): void {
     this.#blockPool.release();
   }
 
-  /** Peers are asked to open no more streams here. */
+  /** Tells peers to open no more streams here. */
   drain(): void {
     this.#isDraining = true;
     this.spread(1);
@@ -232,20 +250,26 @@ export class MuxPool implements Network {
     });
   }
 
-  /** Peers may come again. */
+  /** Undoes drain(). */
   resume(): void {
     this.#isDraining = false;
     this.hasWaited = false;
   }
 
-  /** For that part of the connections, peers are asked to dial another, which may be another thread's. */
+  /**
+   * Retires this fraction of the accepted sessions. Their peers dial again and may reach another
+   * thread.
+   */
   spread(part: number): void {
     let left = Math.floor(this.#accepted.size * part);
     for (const { session } of this.#accepted.all()) if (left-- > 0) session.retire();
   }
 
-  /** After drain(): no peer will open another stream, and all have read what was said. A connection that we end before its peer does
-   *  may take the last answer with it, since what the peer still says (a credit, the end of a stream) resets it. */
+  /**
+   * True after drain() once no peer will open another stream and all have read our output. Closing
+   * before the peer does could lose the last response, because a late frame from the peer (a credit
+   * or an end) would cause a reset.
+   */
   get isDrained(): boolean {
     return this.#accepted.size === 0 || (this.hasWaited && !this.#hasUnsent);
   }

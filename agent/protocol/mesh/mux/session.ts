@@ -1,8 +1,10 @@
-// One TLS connection between two agents, and the streams it carries. What they send in one turn leaves as one write: one record, one
-// packet, one system call for many requests.
+// A mux session: one TLS connection between two agents and the streams multiplexed over it.
+// Everything sent in one loop iteration goes out in one write, so many requests share a TLS record,
+// a packet and a system call.
 //
-// Bounds: WINDOW_BYTES a stream that is not read; STREAMS_MAX streams; OUT_BYTES waiting to be sent, and behind it only frames
-// without payload. A peer that breaks any of them, or the grammar, loses the connection.
+// Limits: WINDOW_BYTES per unread stream, STREAMS_MAX streams, and OUT_BYTES of unsent output,
+// beyond which only frames without data are added. A peer that exceeds a limit or violates the
+// protocol is disconnected.
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import {
   type CloseReason,
@@ -28,38 +30,44 @@ import {
 import { type FrameEvents, FrameReader } from "./frame-reader.ts";
 import { MuxStream } from "./stream.ts";
 
-/** Open at once; more are reset. */
+/** Maximum concurrent streams. Further ones are reset. */
 export const STREAMS_MAX = 1_024;
-/** One record's worth leaves at once, so that the peer begins while we go on. */
+/** One TLS record's worth is flushed at once, so that the peer can start while we continue. */
 const FLUSH_BYTES = 16_384;
 const OUT_BYTES = 65_536;
-/** With frames that carry no data: far more than STREAMS_MAX streams have to say. Who makes us say more and does not read is cut. */
+/**
+ * Limit including frames without data, far more than STREAMS_MAX streams need. A peer that provokes
+ * more without reading is disconnected.
+ */
 const OUT_BYTES_MAX = 262_144;
 
 export interface MuxSessionDeps {
-  /** Runs it after the events at hand, before the thread sleeps. */
+  /** Runs the task after the current events, before the thread sleeps. */
   soon(task: () => void): void;
-  /** Arena space for payloads with other frames behind them: at least PAYLOAD_BYTES_MAX + EDIT_ROOM. */
+  /**
+   * Arena space for copies of payloads that other frames follow. At least PAYLOAD_BYTES_MAX +
+   * EDIT_HEADROOM.
+   */
   readonly stage: Scratch;
   readonly blockPool: BlockPool;
-  /** A bug of ours: its connection is closed, the others go on. */
+  /** Reports an internal error. Only this connection is closed. */
   bug(error: unknown): void;
-  /** What the streams say flows in them. */
+  /** The ALPN that the streams report for their content. */
   readonly alpn: string;
-  /** Of connections that know the frame `link`. */
+  /** The ALPN of connections that support the `link` frame. */
   readonly linkedAlpn?: string | undefined;
 }
 
 export interface MuxSessionEvents {
-  /** The peer opened a stream: its handler must be set. */
+  /** Called when the peer opens a stream. It must set the stream's handler. */
   onStream(stream: MuxStream): void;
-  /** What was dialled is open; its streams were told. */
+  /** Called when the dialled connection is open, after its streams were notified. */
   onOpen(session: MuxSession): void;
-  /** No more streams may be opened here. */
+  /** No more streams may be opened on this session. */
   onRetired(session: MuxSession): void;
-  /** The last stream is gone. */
+  /** The last stream has closed. */
   onEmpty(session: MuxSession): void;
-  /** It is closed. */
+  /** The session has closed. */
   onOver(session: MuxSession): void;
 }
 
@@ -74,7 +82,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   #target: MeshTarget | undefined;
   #state: "connecting" | "open" | "over";
   #lastId = 0;
-  /** Whose payload is being read; undefined: nobody's any more. */
+  /** The stream whose payload is being read. Undefined if the payload is discarded. */
   #reading: MuxStream | undefined;
   #out = new Uint8Array(0);
   #outStart = 0;
@@ -83,12 +91,14 @@ export class MuxSession implements StreamHandler, FrameEvents {
   readonly #flushTask = (): void => this.#flush();
   #isBlocked = false;
   #isClosing = false;
-  /** `asked`: we told the peer to open no more streams here, and it has not said that it heard. */
+  /** `asked`: we sent `retire`, and the peer has not acknowledged it yet. */
   retirement: "none" | "asked" | "retired" = "none";
-  /** Who the streams' peer is. */
+  /** The peer that the streams report. */
   peer: MeshPeer | undefined;
 
-  /** A stream that was accepted, with its peer; or nothing yet, and connecting() follows. */
+  /**
+   * Pass an accepted stream with its peer. For a dialled session, omit it and call connecting().
+   */
   constructor(
     deps: MuxSessionDeps,
     events: MuxSessionEvents,
@@ -117,7 +127,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   get isConnecting(): boolean {
     return this.#state === "connecting";
   }
-  /** Something has not left yet. */
+  /** True if any output is unsent. */
   get hasUnsent(): boolean {
     return this.#outEnd > 0 && this.#state !== "over";
   }
@@ -143,7 +153,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   // ---- streams
 
-  /** onOpen or onClose(connect_failed) follows. */
+  /** Opens a stream. Its handler later gets onOpen or onClose(connect_failed). */
   open(handler: StreamHandler): MuxStream {
     this.#lastId++;
     const stream = new MuxStream(this, this.#lastId, handler, false);
@@ -157,7 +167,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     if (this.#streams.size === 0 && this.#state !== "over") this.#events.onEmpty(this);
   }
 
-  /** Opens no more streams, and tells a peer that might. */
+  /** Stops opening streams. The accepting end tells its peer to stop. */
   retire(): void {
     if (this.retirement !== "none" || this.#state === "over") return;
     if (this.#isDialled) {
@@ -170,7 +180,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     if (this.#streams.size === 0) this.#events.onEmpty(this);
   }
 
-  /** Once what was said has left; streams that are still open are cut. */
+  /** Closes once the output is flushed. Streams that are still open fail. */
   close(): void {
     if (this.#state === "over" || this.#isClosing) return;
     this.#flush();
@@ -194,7 +204,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.#state = "over";
     this.#reader.stop();
     this.#out = new Uint8Array(0);
-    this.#events.onOver(this); // first: whose stream dies may dial again at once, and not here
+    this.#events.onOver(this); // first, because a failed stream's owner may redial at once and must not get this session
     for (const stream of [...this.#streams.values()]) {
       stream.isSessionGone = true;
       stream.died(reason);
@@ -203,7 +213,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   // ---- sending
 
-  /** How many of bytes[start..end) it took. */
+  /** Returns how many of bytes[start..end) were accepted. */
   send(id: number, bytes: Uint8Array, start: number, end: number): number {
     let at = start;
     while (at < end && !this.#isBlocked && this.#state === "open") {
@@ -234,7 +244,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   sendReset(id: number): void {
     this.#append(FRAME.reset, id);
   }
-  /** False: the peer does not know this frame. */
+  /** Returns false if the peer does not support this frame. */
   sendLink(id: number): boolean {
     if (this.#supportsLinkFrame) this.#append(FRAME.link, id);
     return this.#supportsLinkFrame;
@@ -250,20 +260,21 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   #mayAppend(): boolean {
     if (this.#outEnd <= OUT_BYTES_MAX) return this.#state !== "over";
-    this.soon(() => this.reset()); // not within a call of a stream's owner
+    this.soon(() => this.reset()); // not during a call from a stream's owner
     return false;
   }
 
-  /** Calls its writable() once there is room. */
+  /** Calls the stream's writable() once there is room. */
   wait(stream: MuxStream): void {
-    // A paused stream outlives its carrier until it has shown what it holds. Waking it would spin.
+    // A paused stream outlives its session until it has delivered its buffered data. Waking it
+    // would spin.
     if (stream.isWaiting || this.#state === "over") return;
     stream.isWaiting = true;
     this.#waiting.push(stream);
     if (!this.#isBlocked) this.soon(() => this.#wake());
   }
 
-  /** Writes a header with room for its payload behind it; returns where that goes. */
+  /** Writes a frame header, reserves room for the payload, and returns the payload's offset. */
   #header(kind: FrameKind, stream: number, length: number): number {
     const at = this.#outEnd;
     const end = at + FRAME_HEADER_BYTES + length;
@@ -277,7 +288,10 @@ export class MuxSession implements StreamHandler, FrameEvents {
     return at + FRAME_HEADER_BYTES;
   }
 
-  /** Data stays below OUT_BYTES; frames without payload go on top, a few for each of STREAMS_MAX streams. */
+  /**
+   * Data stays below OUT_BYTES. Frames without data come on top, a few for each of STREAMS_MAX
+   * streams.
+   */
   #grow(bytes: number): void {
     let size = Math.max(4_096, this.#out.length);
     while (size < bytes) size *= 2;
@@ -301,7 +315,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
       this.#waiting.shift()?.writable();
   }
 
-  // ---- the connection's events
+  // ---- connection events
 
   onOpen(stream: Stream): void {
     if (this.#state !== "connecting") return;
@@ -332,7 +346,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   onEnd(): void {
     this.#stream?.close();
-    this.#over({ is: "failed", code: "ECONNRESET" }); // streams that are still open were cut in the middle
+    this.#over({ is: "failed", code: "ECONNRESET" }); // streams that are still open are truncated
   }
 
   onClose(_stream: Stream, reason: CloseReason): void {
@@ -346,7 +360,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     if (this.#reading !== undefined) {
       if (!this.#reading.announced(length)) this.reset();
     } else if (this.#isKnown(id)) {
-      this.#append(FRAME.reset, id); // closed here, and the peer goes on
+      this.#append(FRAME.reset, id); // we closed the stream, but the peer keeps sending
     } else this.reset();
   }
 
@@ -377,7 +391,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
     else this.deliverStaged(stream, bytes, start, end);
   }
 
-  /** Shows a copy, since what lies behind the bytes is not the handler's to overwrite. */
+  /**
+   * Delivers a copy, because the handler may overwrite the bytes that follow, and those are in use.
+   */
   deliverStaged(stream: MuxStream, bytes: Uint8Array, start: number, end: number): void {
     const { stage } = this.#deps;
     const until = stage.start + end - start;
@@ -393,7 +409,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     else if (kind === FRAME.link) this.#onLinkFrame(this.#streams.get(id));
     else {
       const stream = this.#streams.get(id);
-      if (stream === undefined) return; // it was closed here meanwhile
+      if (stream === undefined) return; // we closed it meanwhile
       if (kind === FRAME.reset) stream.died({ is: "failed", code: "ECONNRESET" });
       else if (!(kind === FRAME.end ? stream.peerEnded() : stream.credited(credit))) this.reset();
     }
@@ -405,11 +421,12 @@ export class MuxSession implements StreamHandler, FrameEvents {
   }
 
   #onRetireFrame(kind: FrameKind): void {
-    // Only the end that accepted asks, and only the end that dialled answers.
+    // Only the accepting end sends `retire`, and only the dialling end acknowledges.
     if ((kind === FRAME.retire) !== this.#isDialled) this.reset();
     else if (kind === FRAME.retire) {
       this.retire();
-      // Behind the streams that were opened here before, which the peer is told of in this turn: none may follow it.
+      // Deferred, so that it follows the `open` frames of this loop iteration. No `open` may come
+      // after it.
       this.soon(() => this.#append(FRAME.retired, 0));
     } else if (this.retirement !== "asked") this.reset();
     else {

@@ -1,4 +1,5 @@
-// One of a carrier's streams: to the data path a stream like any other.
+// One stream of a mux session, with credit-based flow control. The data plane uses it like any
+// other Stream.
 import { concat } from "../../../base/bytes.ts";
 import type {
   CloseReason,
@@ -11,7 +12,10 @@ import type { PooledChunk } from "./block-pool.ts";
 import { PAYLOAD_BYTES_MAX, WINDOW_BYTES } from "./frame.ts";
 import type { MuxSession } from "./session.ts";
 
-/** Held pieces before they are joined: a byte each would weigh a hundred times as much. */
+/**
+ * Buffered pieces are joined at this count, because one-byte pieces would use a hundred times their
+ * size.
+ */
 const PIECES_MAX = 64;
 
 export class MuxStream implements Stream {
@@ -22,18 +26,18 @@ export class MuxStream implements Stream {
   #isPaused = false;
   #hasEnded = false;
   #peerEnd: "none" | "announced" | "told" = "none";
-  /** Received and not shown: at most WINDOW_BYTES. */
+  /** Received data not yet delivered, at most WINDOW_BYTES. */
   #buffered: PooledChunk[] | undefined;
-  /** What we may send, and what the peer may. */
+  /** Bytes that we may send, and bytes that the peer may send. */
   #sendCredit = WINDOW_BYTES;
   #receiveCredit = WINDOW_BYTES;
-  /** Shown, and not yet given back as credit. */
+  /** Delivered bytes whose credit has not been returned yet. */
   #deliveredBytes = 0;
-  /** Its carrier is gone: told once what was received has been shown. */
+  /** The close reason, reported once the buffered data has been delivered. */
   #pendingClose: CloseReason | undefined;
   isSessionGone = false;
   linkTarget: MeshTarget | undefined;
-  /** In the carrier's queue of those who wait to write. */
+  /** True while it is in the session's queue of blocked writers. */
   isWaiting = false;
 
   constructor(session: MuxSession, id: number, handler: StreamHandler, isOpen: boolean) {
@@ -62,7 +66,7 @@ export class MuxStream implements Stream {
     return this.#session.peer;
   }
 
-  // ---- what the owner does
+  // ---- Stream interface, for the owner
 
   write(bytes: Uint8Array, start: number, end: number): number {
     if (this.#state !== "open" || this.#hasEnded) return 0;
@@ -98,7 +102,7 @@ export class MuxStream implements Stream {
     this.#session.sendEnd(this.id);
   }
 
-  /** As a socket's close: our direction ends, and what the peer still sends is answered by a reset. */
+  /** Like closing a socket: half-closes, and further data from the peer gets a reset. */
   close(): void {
     if (this.#state === "open" && !this.#hasEnded) this.#session.sendEnd(this.id);
     this.#leave();
@@ -116,7 +120,7 @@ export class MuxStream implements Stream {
     this.#session.forget(this.id);
   }
 
-  // ---- what the carrier tells
+  // ---- events from the session
 
   opened(): void {
     if (this.#state !== "opening") return;
@@ -130,7 +134,7 @@ export class MuxStream implements Stream {
     if (this.#state === "open" && this.#sendCredit > 0) this.handler.onWritable(this);
   }
 
-  /** False: more than there can be. */
+  /** Adds send credit. Returns false if the amount is invalid. */
   credited(bytes: number): boolean {
     const hadNone = this.#sendCredit === 0;
     this.#sendCredit += bytes;
@@ -139,7 +143,10 @@ export class MuxStream implements Stream {
     return true;
   }
 
-  /** A frame of so many bytes begins. False: the peer may not send that. */
+  /**
+   * Called at the start of a data frame. Returns false if it exceeds the credit or follows the
+   * peer's end.
+   */
   announced(bytes: number): boolean {
     this.#receiveCredit -= bytes;
     return this.#receiveCredit >= 0 && this.#peerEnd === "none";
@@ -155,8 +162,10 @@ export class MuxStream implements Stream {
     this.#buffered.push(this.#session.blockPool.copy(bytes, start, end));
   }
 
-  /** Joins the last half, and before it what is no larger than all that follows: so no byte is copied more than a few times, however small
-   *  the pieces are that a peer sends. */
+  /**
+   * Joins the last half of the pieces, plus each earlier piece that is no larger than all that
+   * follow it. So no byte is copied more than a few times, however small the peer's pieces are.
+   */
   #join(buffered: PooledChunk[]): void {
     let from = buffered.length;
     let length = 0;
@@ -180,7 +189,7 @@ export class MuxStream implements Stream {
     for (const piece of pieces) this.#session.blockPool.give(piece);
   }
 
-  /** [end, end + EDIT_ROOM) may be overwritten. */
+  /** Delivers bytes to the handler. [end, end + EDIT_HEADROOM) may be overwritten. */
   deliver(bytes: Uint8Array, start: number, end: number): void {
     this.#deliveredBytes += end - start;
     this.handler.onData(this, bytes, start, end);
@@ -213,7 +222,7 @@ export class MuxStream implements Stream {
     this.#deliveredBytes = 0;
   }
 
-  /** False: it had ended before. */
+  /** Returns false if the peer had already half-closed. */
   peerEnded(): boolean {
     if (this.#peerEnd !== "none") return false;
     this.#peerEnd = "announced";
@@ -227,7 +236,7 @@ export class MuxStream implements Stream {
     this.handler.onEnd(this);
   }
 
-  /** Its carrier is gone, or the peer reset it. */
+  /** Called when the session is lost or the peer resets the stream. */
   died(reason: CloseReason): void {
     if (this.#state === "open" && this.#buffered !== undefined) this.#pendingClose = reason;
     else this.#die(reason);

@@ -1,8 +1,9 @@
+// Tests the per-host and total limits on buffered relay bytes.
 import { expect, test } from "bun:test";
 import { Backlogs, PAUSING_BYTES_MAX, STALLED_BYTES_MAX } from "./backlogs.ts";
 
 const STEP = 1 << 16;
-/** What the socket buffers of two hosts hold. */
+/** Capacity of the socket buffers of two hosts. */
 const LINK_BYTES = 10 << 20;
 
 function fill(backlogs: Backlogs, host: string, isPausing: boolean): number {
@@ -12,7 +13,7 @@ function fill(backlogs: Backlogs, host: string, isPausing: boolean): number {
 }
 
 test.each([false, true])(
-  "a host that takes all it can (pausing: %p) leaves room for others",
+  "a host that buffers all it can (pausing: %p) leaves capacity for others",
   (isPausing) => {
     const backlogs = new Backlogs();
     const used = fill(backlogs, "hostile", isPausing);
@@ -27,7 +28,7 @@ test.each([false, true])(
 test.each([
   [false, STALLED_BYTES_MAX],
   [true, PAUSING_BYTES_MAX],
-])("many hosts together (pausing: %p) keep the bound", (isPausing, max) => {
+])("many hosts together (pausing: %p) stay within the limit", (isPausing, max) => {
   const backlogs = new Backlogs();
   for (let host = 0; host < 100; host++) fill(backlogs, `${host}`, isPausing);
   expect(backlogs.bytes).toBeLessThanOrEqual(max);

@@ -1,17 +1,24 @@
-// The memory for the backlogs of one thread's links (receiver.ts), divided among peer hosts by a dynamic threshold
-// (Choudhury and Hahne 1998): a host may hold three times what is still free. One host alone thus leaves a quarter to the others.
+// Divides the memory for the backlogs of one thread's resumable streams (receiver.ts) among peer
+// hosts. It uses a dynamic threshold (Choudhury and Hahne 1998): a host may hold three times the
+// free memory. So a single host leaves a quarter for the others.
 
-/** For stalled links, and for links that are about to move. Beyond its part a host's connections are not read. */
+/**
+ * Limits for stalled streams, and for streams that are about to move. Connections of a host above
+ * its share are not read.
+ */
 export const STALLED_BYTES_MAX = 64 << 20;
 export const PAUSING_BYTES_MAX = 256 << 20;
 const TIMES_FREE = 3;
 
-/** A host's pausing links may hold more than the bound for stalled ones. That surplus takes no room from other hosts' stalled links. */
+/**
+ * A host's pausing streams may exceed the limit for stalled ones. That surplus is not counted, so
+ * it takes no capacity from other hosts' stalled streams.
+ */
 const counted = (bytes: number, max: number): number =>
   Math.min(bytes, (max * TIMES_FREE) / (TIMES_FREE + 1));
 
 export class Backlogs {
-  /** Of all hosts. */
+  /** Total over all hosts. */
   bytes = 0;
   readonly #byHost = new Map<string, number>();
   #stalled = 0;

@@ -1,22 +1,33 @@
-// Control frames of a link (docs/decisions/0073-resumed-connections.md). They use lengths that no data frame has:
+// Control frames of a resumable stream (ADR 73). Their headers are lengths that no data frame can
+// have:
 //
-//   0xF0 | 0x00 | kind | a body whose length the kind fixes
+//   0xF0 | 0x00 | kind | a body whose length depends on the kind
 
 export const CONTROL = {
   /** Send no new data frame until `go`. */
   stop: 1,
   go: 2,
-  /** Body: the link's id. Only the end that dialled sends it, and only when one of the ends needs it. */
+  /**
+   * Body: the stream's id. Only the dialling end sends it, and only when one of the ends needs it.
+   */
   id: 3,
   requestId: 4,
-  /** The sender's socket outlives its process: wait for a resumption if this connection is reset. */
+  /**
+   * The sender's socket outlives its process, so wait for a resumption if this connection is reset.
+   */
   kept: 5,
-  /** Nothing follows on this connection, unless `decline` answers. When both ends have paused, the end that dialled dials again. */
+  /**
+   * Nothing follows on this connection, unless the peer replies with `decline`. Once both ends have
+   * paused, the dialling end redials.
+   */
   pause: 6,
   decline: 7,
-  /** A reset after which nobody resumes. */
+  /** A reset that is not followed by a resumption. */
   abort: 8,
-  /** First frame of a new connection. Body: id, bytes sent, bytes received (64 bits each). `accept`, `unknown` or `abort` answers. */
+  /**
+   * The first frame of a new connection. Body: id, bytes sent, bytes received (64 bits each). The
+   * reply is `accept`, `unknown` or `abort`.
+   */
   resume: 9,
   accept: 10,
   unknown: 11,
@@ -33,7 +44,10 @@ const CONTROL_BASE = 0xf0_00_00;
 const RESUME_BYTES = ID_BYTES + 16;
 const NO_BODY = new Uint8Array(0);
 
-/** The frame that a header begins, with its body still to be filled. Undefined: the header names none. */
+/**
+ * Returns the control frame for a header, with its body still to be filled. Undefined if the header
+ * is not one.
+ */
 export function controlOf(header: number): Control | undefined {
   const kind = header - CONTROL_BASE;
   if (kind < CONTROL.stop || kind > CONTROL.unknown) return undefined;
@@ -52,7 +66,7 @@ export const writeId = (id: string): Uint8Array =>
     Number.parseInt(id.slice(2 * at, 2 * at + 2), 16),
   );
 
-/** Offsets count payload bytes, as the sender of the frame sees them. */
+/** The offsets count payload bytes, from the view of the frame's sender. */
 export interface Resume {
   readonly id: string;
   readonly sent: number;
@@ -68,7 +82,7 @@ export function writeResume({ id, sent, received }: Resume): Uint8Array {
   return body;
 }
 
-/** Offsets are only compared with the link's own, so any number is safe. */
+/** The offsets are only compared with the stream's own, so any value is safe. */
 export function readResume(body: Uint8Array): Resume {
   const view = new DataView(body.buffer, body.byteOffset);
   const [sent, received] = [view.getBigUint64(ID_BYTES), view.getBigUint64(ID_BYTES + 8)];

@@ -1,3 +1,4 @@
+// Tests the framing of opaque TCP streams between agents.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import type { Stream } from "../../../base/net/net.ts";
@@ -9,7 +10,9 @@ import {
   stageForOpaque,
 } from "./data-frame.ts";
 
-/** Takes as much of each write as the list says, then all. */
+/**
+ * A fake stream that accepts the listed number of bytes for each write, and afterwards everything.
+ */
 function wire(takes: readonly number[] = []): { stream: Stream; sent: number[] } {
   const sent: number[] = [];
   const left = [...takes];
@@ -24,7 +27,7 @@ function wire(takes: readonly number[] = []): { stream: Stream; sent: number[] }
 const stage = stageForOpaque();
 const lend = (): Uint8Array => stage;
 
-/** Offers bytes[start..end) until they are taken, as an owner does at each onWritable. */
+/** Writes bytes[start..end) until all are accepted, as a stream's owner does on each onWritable. */
 function offerAll(
   writer: OpaqueFrameWriter,
   stream: Stream,
@@ -35,7 +38,7 @@ function offerAll(
   while (from < at.end) from += writer.write(stream, bytes, from, at.end, lend);
 }
 
-test("what is framed, taken in any pieces and received in any others, is the same bytes, then the end", () => {
+test("framed bytes and their end survive any partial writes and any split of the reads", () => {
   const pieces = fc.array(fc.uint8Array({ minLength: 1, maxLength: 300 }), { maxLength: 8 });
   const counts = fc.array(fc.nat(200), { maxLength: 60 });
   fc.assert(
@@ -66,7 +69,7 @@ test("what is framed, taken in any pieces and received in any others, is the sam
   );
 });
 
-test("a header leaves in one write with what it heads", () => {
+test("a frame header and its payload are sent in one write", () => {
   const writes: number[] = [];
   const write = (_bytes: Uint8Array, start: number, end: number): number => {
     writes.push(end - start);
@@ -79,7 +82,7 @@ test("a header leaves in one write with what it heads", () => {
   expect(writes).toEqual([HEADER_BYTES + 65_536, HEADER_BYTES + 100]);
 });
 
-test("a frame that was tried and not taken is offered again as it was, whatever has come to it", () => {
+test("a frame that was not accepted is retried unchanged, even if more bytes have arrived", () => {
   const { stream, sent } = wire([0]);
   const writer = new OpaqueFrameWriter();
   const bytes = Uint8Array.from([1, 2, 3, 4]);
@@ -88,7 +91,7 @@ test("a frame that was tried and not taken is offered again as it was, whatever 
   expect(sent).toEqual([0, 0, 2, 1, 2, 0, 0, 2, 3, 4]);
 });
 
-test("a length beyond the bound, and anything after the end, is nonsense", () => {
+test("an oversized length and any bytes after the end are rejected", () => {
   const refused = (...bytes: number[]): boolean =>
     !new OpaqueFrameReader().read(Uint8Array.from(bytes), 0, bytes.length);
   const header = (length: number) => [length >>> 16, (length >>> 8) & 255, length & 255];
@@ -100,7 +103,7 @@ test("a length beyond the bound, and anything after the end, is nonsense", () =>
   expect(refused(0, 0, 1, 7, 0, 0, 0, 0, 0, 1, 7)).toBe(true);
 });
 
-test("an end in the middle of what was offered is a bug of ours", () => {
+test("ending in the middle of a frame throws", () => {
   const { stream } = wire([4]);
   const writer = new OpaqueFrameWriter();
   writer.write(stream, new Uint8Array(20), 8, 20, lend);

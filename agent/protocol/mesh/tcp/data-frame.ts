@@ -1,33 +1,37 @@
-// Frames of an opaque connection between two agents (docs/decisions/0024-ends-of-tls.md), so that its end is said inside TLS:
+// Data frames of an opaque connection between two agents. The framing lets the end of the stream be
+// signalled inside TLS (ADR 24):
 //
 //   length (24 bits, big-endian) | that many bytes
 //
-// Length 0 is the end of this direction, and no data follows it. A frame is never gathered: its bytes are shown as they come.
-// A link also has control frames (control-frame.ts).
+// Length 0 ends this direction, and no data follows it. Payloads are delivered as they arrive and
+// are never buffered. A resumable stream also has control frames (control-frame.ts).
 import { assert } from "../../../base/assert.ts";
 import type { Stream } from "../../../base/net/net.ts";
 import { type Control, controlOf } from "./control-frame.ts";
 
 export const HEADER_BYTES = 3;
-/** A longer one is a control frame, or invalid. */
+/** A greater length is a control frame, or invalid. */
 export const FRAME_BYTES_MAX = 262_144;
-/** Of a piece whose header cannot be put before it: a whole TLS record, since one that was tried must be offered again as it was. */
+/**
+ * Size of a payload that is copied because there is no room for a header before it. It is one whole
+ * TLS record, because a partly written one must be offered again unchanged.
+ */
 const STAGED_BYTES_MAX = 16_384;
 
-/** A place for such pieces; what is in it does not survive a call. */
+/** Allocates the buffer for such copies. Its contents do not survive a call. */
 export const stageForOpaque = (): Uint8Array => new Uint8Array(HEADER_BYTES + STAGED_BYTES_MAX);
 
-/** Takes the headers out of what comes. */
+/** Removes the frame headers from received bytes. */
 export class OpaqueFrameReader {
-  /** Where in the bytes that the last read() was given their payload lies now; nothing when equal. */
+  /** The range of the payload in the bytes given to the last read(). Empty if there was none. */
   start = 0;
   end = 0;
-  /** The peer has said that no more follows. */
+  /** True once the peer's end frame has arrived. */
   hasEnded = false;
-  /** Control frames that were read. The caller takes them away. */
+  /** Control frames read so far. The caller removes them. */
   controls: Control[] | undefined;
   readonly #takesControls: boolean;
-  /** Of the frame at hand, still to come. */
+  /** Remaining bytes of the current frame. */
   #left = 0;
   #length = 0;
   #headerBytes = 0;
@@ -41,7 +45,10 @@ export class OpaqueFrameReader {
     return this.#left > 0 || this.#headerBytes > 0;
   }
 
-  /** Moves the payload within bytes[start..end) together, behind its first piece. False: nonsense. */
+  /**
+   * Compacts the payload within bytes[start..end), after its first piece. Returns false on a
+   * protocol error.
+   */
   read(bytes: Uint8Array, start: number, end: number): boolean {
     let at = start;
     let from = -1;
@@ -106,17 +113,21 @@ export class OpaqueFrameReader {
   }
 }
 
-/** Puts headers before what goes out, in the same write. A frame that was tried stays as it is: TLS may have sealed its beginning
- *  already, and wants the same bytes again. */
+/**
+ * Writes each frame's header and payload in one write. A frame cannot change once it was offered,
+ * because TLS may have encrypted its start and expects the same bytes again.
+ */
 export class OpaqueFrameWriter {
-  /** Payload of the frame at hand that was not taken yet; of its header, how much was not. */
+  /**
+   * Unwritten payload bytes of the current frame. The next field counts its unwritten header bytes.
+   */
   #left = 0;
   #headerLeft = 0;
   #length = 0;
   #isEnding = false;
   #isBlocked = false;
 
-  /** What the stream took of the frame at hand is not all of it. */
+  /** True if the current frame is only partly written. */
   get isInFrame(): boolean {
     return this.#left > 0;
   }
@@ -124,7 +135,10 @@ export class OpaqueFrameWriter {
     return this.#left;
   }
 
-  /** How many of bytes[start..end) the stream took. The bytes before `start` are borrowed for a header and given back. */
+  /**
+   * Returns how many of bytes[start..end) the stream accepted. The bytes before `start` are
+   * temporarily overwritten with a header and then restored.
+   */
   write(
     stream: Stream,
     bytes: Uint8Array,
@@ -144,7 +158,10 @@ export class OpaqueFrameWriter {
     return at - start;
   }
 
-  /** True: the end has been taken. Only between frames, and nothing may be written after it. */
+  /**
+   * Writes the end frame and returns true once it is fully written. Call it only between frames,
+   * and write nothing afterwards.
+   */
   writeEnd(stream: Stream, stage: () => Uint8Array): boolean {
     assert(this.#left === 0, "an opaque stream is ended in the middle of what its owner offered");
     if (!this.#isEnding) this.#begin(0);
@@ -210,7 +227,7 @@ export class OpaqueFrameWriter {
     bytes[at + 2] = this.#length;
   }
 
-  /** Of what was taken, what was payload. */
+  /** Returns how many of the written bytes were payload. */
   #count(written: number, offered: number): number {
     this.#isBlocked = written < offered;
     const ofHeader = Math.min(written, this.#headerLeft);

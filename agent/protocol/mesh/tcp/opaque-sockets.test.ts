@@ -1,4 +1,5 @@
-// Opaque streams on real sockets and the runtime's TLS, with somebody between the two agents who can end a direction by a FIN.
+// Tests opaque streams on real sockets and the runtime's TLS. A man in the middle can end either
+// direction with a FIN.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
@@ -58,7 +59,9 @@ async function until(holds: () => boolean, what: string): Promise<void> {
   }
 }
 
-/** Somebody who sees all packets: passes them on, as ends and resets, and can end either direction. */
+/**
+ * Starts a man in the middle that forwards bytes, ends and resets, and can end either direction.
+ */
 async function startMiddlebox(
   port: number,
 ): Promise<{ port: number; end(of: "client" | "server"): void }> {
@@ -128,7 +131,7 @@ async function connected(alpns: readonly string[] = MESH_ALPNS) {
   return { client, server, end: middle.end };
 }
 
-test("each direction ends by its own end, in order", async () => {
+test("each direction half-closes independently and in order", async () => {
   const { client, server } = await connected();
   client.end();
   await until(() => server.hasEnded, "the client's end");
@@ -177,7 +180,7 @@ describe("a FIN that neither agent sent is a reset", () => {
   });
 });
 
-test("megabytes both ways against readers that pause arrive as they were", async () => {
+test("megabytes in both directions arrive intact at readers that pause", async () => {
   const { client, server } = await connected();
   const payload = new Uint8Array(6 << 20);
   for (let at = 0; at < payload.length; at += 65_536)
@@ -211,7 +214,7 @@ test("megabytes both ways against readers that pause arrive as they were", async
   expect([client.closed, server.closed]).toEqual([{ is: "ended" }, { is: "ended" }]);
 });
 
-test("an agent that knows the older wire alone is spoken to as it speaks", async () => {
+test("a peer with only the older wire format is served in that format", async () => {
   const old = MESH_ALPNS.filter((alpn) => alpn !== MESH_ALPN_OPAQUE_FRAMED);
   const { client, server } = await connected(old);
   server.send("answer");

@@ -1,10 +1,10 @@
-// An opaque connection to or from another agent, as the data path sees it: a stream whose end only its peer can have said. TCP's FIN
-// can be anybody's, and the runtime does not tell it from TLS's own end, so whatever ends without the end frame was cut: it dies as
-// one that was reset.
+// An opaque connection to or from another agent, protected against truncation. Anyone on the path
+// can forge a TCP FIN, and the runtime does not distinguish it from TLS's close_notify. So a
+// connection that ends without the end frame is reported as reset.
 //
 //   opening -> open -> closed
-//                 \-> leaving -> closed     closed by its owner before the end could go out
-//        \-> passed on                      a peer of the older wire: the connection itself is the stream; of the newer: a link is
+//                 \-> leaving -> closed     closed by its owner before the end frame could be sent
+//        \-> passed on                      replaced by the raw connection (older peer) or by a resumable stream (newer peer)
 import { assert } from "../../../base/assert.ts";
 import type { Timer, Timers } from "../../../base/clock.ts";
 import type {
@@ -16,23 +16,29 @@ import type {
 } from "../../../base/net/net.ts";
 import { OpaqueFrameReader, OpaqueFrameWriter } from "./data-frame.ts";
 
-/** How long a peer that reads nothing may keep the end of a closed stream from going out. */
+/** How long a closed stream waits for a peer that does not read, to send its end frame. */
 const LEAVE_MS = 5_000;
 
 export interface OpaqueStreamDeps {
   readonly timers: Timers;
-  /** What flows, by its own name. */
+  /** The ALPN that the stream reports for its content. */
   readonly alpn: string;
-  /** What its connection is dialled with; another there is a peer of the older wire. */
+  /**
+   * The ALPN of the framed protocol. A peer that negotiates another one uses another protocol
+   * version.
+   */
   readonly framedAlpn: string;
   soon(task: () => void): void;
   stage(): Uint8Array;
-  /** It ended, and its peer had not said so. */
+  /** Called if the connection ended without the peer's end frame. */
   onCut(): void;
   onOldPeer(): void;
-  /** Undefined: the peer knows no links. */
+  /**
+   * Wraps the connection in a resumable stream. Returns undefined if the peer does not support
+   * that.
+   */
   makeResumable(inner: Stream, target: MeshTarget | undefined): Stream | undefined;
-  /** Its owner is done with it, and the end has not gone out. */
+  /** Called when the owner has closed the stream but the end frame is still unsent. */
   onLeaving(stream: OpaqueStream): void;
   onLeft(stream: OpaqueStream): void;
 }
@@ -49,7 +55,7 @@ export class OpaqueStream implements Stream, StreamHandler {
   #isPaused = false;
   #peerEnd: "none" | "held" | "told" = "none";
   #ownEnd: "none" | "due" | "sent" = "none";
-  /** Told once the end before it was. */
+  /** The close reason, reported after the end that preceded it. */
   #pendingClose: CloseReason | undefined;
   #leaveTimer: Timer | undefined;
 
@@ -58,13 +64,13 @@ export class OpaqueStream implements Stream, StreamHandler {
     this.handler = handler;
   }
 
-  /** A connection that was dialled for it; onOpen or onClose(connect_failed) follows. */
+  /** Sets the dialled connection. The handler later gets onOpen or onClose(connect_failed). */
   connecting(inner: Stream, target: MeshTarget): void {
     this.#inner = inner;
     this.#target = target;
   }
 
-  /** A connection that was accepted. */
+  /** Sets an accepted connection. */
   accepted(inner: Stream): void {
     this.#begin(inner);
     inner.handler = this;
@@ -92,7 +98,7 @@ export class OpaqueStream implements Stream, StreamHandler {
     return this.#peer;
   }
 
-  // ---- what the owner does
+  // ---- Stream interface, for the owner
 
   write(bytes: Uint8Array, start: number, end: number): number {
     const inner = this.#inner;
@@ -120,7 +126,7 @@ export class OpaqueStream implements Stream, StreamHandler {
   }
 
   close(): void {
-    // What was offered and not taken cannot be left out: that is no end in order.
+    // A partly written frame cannot be omitted, so a graceful close is impossible.
     if (this.#state !== "open" || this.#writer.isInFrame) {
       this.reset();
       return;
@@ -172,7 +178,7 @@ export class OpaqueStream implements Stream, StreamHandler {
     this.handler.onClose(this, { is: "ended" });
   }
 
-  // ---- what its connection tells
+  // ---- connection events
 
   onOpen(inner: Stream): void {
     if (this.#state !== "opening") return;
@@ -190,7 +196,7 @@ export class OpaqueStream implements Stream, StreamHandler {
   }
 
   onData(_inner: Stream, bytes: Uint8Array, start: number, end: number): void {
-    if (this.#state !== "open") return; // its owner is done with it
+    if (this.#state !== "open") return; // its owner has closed it
     const reader = this.#reader;
     if (!reader.read(bytes, start, end)) {
       this.#die("EPROTO");
@@ -221,7 +227,7 @@ export class OpaqueStream implements Stream, StreamHandler {
     }
   }
 
-  /** Whoever sent this, the peer says its end in a frame. */
+  /** A FIN is not authenticated. Only the end frame is a valid end. */
   onEnd(): void {
     if (!this.#reader.hasEnded) this.#die("ECONNRESET");
   }

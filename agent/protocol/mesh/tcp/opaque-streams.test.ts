@@ -1,3 +1,4 @@
+// Tests opaque streams between agents on an in-memory network: half-close, truncation and draining.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { VirtualClock } from "../../../../test/support/base/virtual-clock.ts";
@@ -19,7 +20,7 @@ const TARGET: MeshTarget = {
 };
 const CUT = { is: "failed", code: "ECONNRESET" } as const;
 
-/** Two ends, each as an owner sees it, and the connections under them. */
+/** Creates both ends of a stream as their owners see them, and the underlying connections. */
 function pair(
   options: { seed?: number; splits?: boolean; serverAlpns?: string[]; speaksRaw?: boolean } = {},
 ) {
@@ -50,7 +51,7 @@ function pair(
   });
   const client = new TextEnd();
   client.stream = dialling.dial(TARGET, client);
-  /** Whoever sees the packets ends what one of the two receives. */
+  /** Forges a FIN to one of the two ends, as an on-path attacker could. */
   const forgeEnd = (of: "client" | "server"): void => {
     if (under === undefined) throw new Error("nothing was accepted yet");
     if (of === "server") under.inject({ is: "peer_ends" });
@@ -61,7 +62,7 @@ function pair(
   return { clock, client, server, counts, dialling, accepting, forgeEnd, settle };
 }
 
-test("each end knows who the other is and what flows, by its own name", () => {
+test("each end sees the peer's identity and the unframed ALPN", () => {
   const { client, server } = pair();
   const serverName = "5432.db";
   expect(client.stream?.mesh).toEqual({ identity: "spiffe://mesh/b", serverName, alpn: "opaque" });
@@ -69,7 +70,7 @@ test("each end knows who the other is and what flows, by its own name", () => {
   expect(server.stream?.mesh).toEqual(caller);
 });
 
-test("one direction's end leaves the other open, and both make an end in order", () => {
+test("a half-close leaves the other direction open, and both together close cleanly", () => {
   const { client, server, counts, settle } = pair();
   client.send("question");
   client.end();
@@ -83,7 +84,7 @@ test("one direction's end leaves the other open, and both make an end in order",
   expect(counts).toEqual({ cut: 0, old: 0 });
 });
 
-test("bytes in any pieces, both ways at once and slowly, arrive as they were, then both ends", () => {
+test("bytes in any pieces arrive intact in both directions at slow readers, followed by both ends", () => {
   for (let seed = 1; seed <= 15; seed++) {
     const { client, server, counts, settle } = pair({ seed, splits: true });
     const random = new SeededRandom(seed);
@@ -114,7 +115,7 @@ test("bytes in any pieces, both ways at once and slowly, arrive as they were, th
   }
 });
 
-describe("an end that the peer did not say is a reset, and counted", () => {
+describe("a forged FIN is a reset and is counted", () => {
   const states: Record<string, (ends: ReturnType<typeof pair>) => void> = {
     "before anything was said": () => {},
     "between two frames": ({ client, server, settle }) => {
@@ -157,7 +158,7 @@ describe("an end that the peer did not say is a reset, and counted", () => {
     }
   }
 
-  test("but after the peer's own end it changes nothing", () => {
+  test("except after the peer's own end, where it has no effect", () => {
     const { client, server, counts, forgeEnd, settle } = pair();
     server.send("answer");
     server.end();
@@ -173,7 +174,7 @@ describe("an end that the peer did not say is a reset, and counted", () => {
   });
 });
 
-test("a peer that resets is a reset, and no cut", () => {
+test("a reset by the peer is delivered and not counted as truncation", () => {
   const { client, server, counts, settle } = pair();
   server.stream?.reset();
   settle();
@@ -181,7 +182,7 @@ test("a peer that resets is a reset, and no cut", () => {
   expect(counts.cut).toBe(0);
 });
 
-test("an end that comes while nothing is read is told after resume", () => {
+test("an end that arrives while the stream is paused is delivered after resume", () => {
   const { client, server, settle } = pair();
   client.stream?.pause();
   server.send("answer");
@@ -213,7 +214,7 @@ test("a closed stream's end goes out as soon as the peer reads, and a drain wait
   expect(dialling.isDrained).toBe(true);
 });
 
-test("a peer that never reads keeps it for seconds, and then it is a reset", () => {
+test("a closed stream whose peer never reads is reset after 5 s", () => {
   const { client, server, dialling, settle } = pair();
   server.stream?.pause();
   client.send(new Uint8Array(65_536 - 3));
@@ -226,7 +227,7 @@ test("a peer that never reads keeps it for seconds, and then it is a reset", () 
   expect(server.closed?.is).toBe("failed");
 });
 
-test("a peer that speaks nonsense loses its connection", () => {
+test("a peer that sends invalid frames loses its connection", () => {
   const { client, server, counts, settle } = pair({ speaksRaw: true });
   server.send(Uint8Array.from([0, 0, 2, 65, 66, 255, 255, 255]));
   settle();
@@ -235,7 +236,7 @@ test("a peer that speaks nonsense loses its connection", () => {
   expect(counts.cut).toBe(0);
 });
 
-test("with a peer of the older wire the connection is as it was, and counted", () => {
+test("a connection to a peer with the older wire format is unframed and counted", () => {
   const { client, server, counts, settle } = pair({ serverAlpns: ["opaque"] });
   client.send("question");
   client.end();

@@ -1,5 +1,6 @@
-// Opaque connections between agents: a Network whose opaque mesh dials end by a frame, and the accepting side of it. A peer of the older
-// wire, met while a mesh is upgraded, is spoken to as it speaks; TLS holds both to what they share, so nobody can pretend to be one.
+// A Network for opaque connections between agents, whose end is signalled by a frame, and the
+// accepting side of those. During a mesh upgrade it falls back to an older peer's protocol. TLS
+// authenticates the ALPN negotiation, so an attacker cannot force that downgrade.
 import type { Timers } from "../../../base/clock.ts";
 import type { DialTarget, Network, Scratch, Stream, StreamHandler } from "../../../base/net/net.ts";
 import { stageForOpaque } from "./data-frame.ts";
@@ -7,10 +8,10 @@ import { OpaqueStream, type OpaqueStreamDeps } from "./opaque-stream.ts";
 import type { ResumableStreams } from "./resumable-streams.ts";
 
 export interface OpaqueStreamsConfig {
-  /** What the data path calls it, and what a peer of the older wire accepts. */
+  /** The ALPN that the data plane uses, which is also that of the older, unframed protocol. */
   readonly alpn: string;
   readonly framedAlpn: string;
-  /** Of streams that can be resumed; needs `links`. */
+  /** The ALPN of resumable streams. Requires `links`. */
   readonly linkAlpn?: string;
 }
 
@@ -18,11 +19,14 @@ export interface OpaqueStreamsDeps {
   readonly network: Network;
   readonly timers: Timers;
   readonly links?: ResumableStreams;
-  /** Runs it after the events at hand, before the thread sleeps. */
+  /** Runs the task after the current events, before the thread sleeps. */
   soon(task: () => void): void;
-  /** A connection ended without its end frame: the peer's agent died, or somebody on the way ended it. */
+  /**
+   * Called if a connection ended without its end frame, because the peer's agent died or something
+   * on the path closed it.
+   */
   onCut(): void;
-  /** A connection with a peer of the older wire. */
+  /** Called for each connection with a peer that uses the older protocol. */
   onOldPeer(): void;
 }
 
@@ -31,7 +35,10 @@ export class OpaqueStreams implements Network {
   readonly #config: OpaqueStreamsConfig;
   readonly #network: Network;
   readonly #deps: OpaqueStreamDeps;
-  /** At most as many as there were connections, for a few seconds each. */
+  /**
+   * Closed streams whose end frame is unsent. There is at most one per connection, for a few
+   * seconds.
+   */
   readonly #leaving = new Set<OpaqueStream>();
   #stage: Uint8Array | undefined;
 
@@ -68,7 +75,10 @@ export class OpaqueStreams implements Network {
     return stream;
   }
 
-  /** Whether it is one of these: then it is shown to `onStream` as a stream that ends by a frame, and is nobody else's. */
+  /**
+   * Takes over the connection if it uses a framed protocol, passes the wrapped stream to
+   * `onStream`, and returns true.
+   */
   accept(stream: Stream, onStream: (stream: Stream) => void): boolean {
     const alpn = stream.mesh?.alpn;
     if (alpn === this.#config.alpn) this.#deps.onOldPeer();
@@ -81,7 +91,7 @@ export class OpaqueStreams implements Network {
     return true;
   }
 
-  /** No end of a closed stream is still on its way out. */
+  /** True if no closed stream still has to send its end frame. */
   get isDrained(): boolean {
     return this.#leaving.size === 0;
   }

@@ -1,5 +1,7 @@
-// The receiving half of a link. While its owner takes nothing, the connection is not read and TCP holds the peer back. Control frames then
-// wait behind data, so a link that stays stalled sends `stop` and reads what is under way into a backlog. It sends `go` once that is empty.
+// The receiving half of a resumable stream. While its owner is paused, the connection is not read
+// and TCP applies backpressure. That blocks control frames behind data. So a stream that stays
+// stalled sends `stop` and reads the in-flight data into a backlog. It sends `go` once the backlog
+// is empty.
 import { concat } from "../../../base/bytes.ts";
 import { EDIT_HEADROOM } from "../../../base/net/net.ts";
 import type { Backlogs } from "./backlogs.ts";
@@ -9,17 +11,17 @@ import type { Transport } from "./transport.ts";
 const BLOCK_BYTES = 16_384;
 /** More than the socket buffers of both hosts hold with Linux's defaults (tcp_wmem 4 MiB, tcp_rmem 6 MiB). */
 export const BACKLOG_BYTES_MAX = 32 << 20;
-/** A link that receives less between two looks counts as stalled. */
+/** A stream that receives less than this between two polls counts as stalled. */
 const SLOW_BYTES = 1 << 20;
 
-/** A place from which a backlog is shown. Its contents do not survive a call. */
+/** Allocates the buffer from which a backlog is delivered. Its contents do not survive a call. */
 export const stageForBacklog = (): Uint8Array => new Uint8Array(BLOCK_BYTES + EDIT_HEADROOM);
 
 export interface ReceiverDeps {
   readonly backlogs: Backlogs;
   backlogStage(): Uint8Array;
   soon(task: () => void): void;
-  /** Calls look() twice a second, until that returns false. */
+  /** Calls poll() twice a second, until that returns false. */
   watchStall(receiver: Receiver): void;
 }
 
@@ -27,12 +29,12 @@ export interface ReceiverOwner {
   readonly transport: Transport | undefined;
   readonly peerAddress: string;
   deliver(bytes: Uint8Array, start: number, end: number): void;
-  /** Everything was shown, and the owner takes more. */
+  /** Called when everything is delivered and the owner accepts more. */
   onCaughtUp(): void;
 }
 
 export class Receiver {
-  /** Payload bytes since the link began, the backlog included. */
+  /** Payload bytes received since the stream started, including the backlog. */
   received = 0;
   end: "none" | "held" | "told" = "none";
   readonly #deps: ReceiverDeps;
@@ -41,7 +43,7 @@ export class Receiver {
   /** Full blocks, except for the last. */
   #blocks: Uint8Array[] | undefined;
   #lastBytes = 0;
-  /** `received` at the last look; -1: the link was not stalled then. */
+  /** `received` at the last poll, or -1 if the stream was not stalled then. */
   #mark = -1;
 
   constructor(deps: ReceiverDeps, owner: ReceiverOwner) {
@@ -115,20 +117,21 @@ export class Receiver {
     this.#blocks = undefined;
   }
 
-  /** Reads on, as far as the backlogs have room. */
+  /** Keeps reading into the backlog, as far as there is capacity. */
   readAhead(transport: Transport): void {
     transport.readsAhead = true;
     if (this.#hasRoom(transport)) transport.resume();
   }
 
-  /** False: the connection is being read. */
+  /** Checks a stalled stream. Returns false if the connection is being read again. */
   poll(): boolean {
     const { transport } = this.#owner;
     const isSlow = this.#mark >= 0 && this.received - this.#mark < SLOW_BYTES;
     const isStalled = transport?.isPaused === true && !transport.isMute;
     this.#mark = isStalled ? this.received : -1;
     if (!isStalled) return false;
-    // One look passes between `stop` and reading on: otherwise the peer would refill the buffers before it has read the frame.
+    // Wait one poll between `stop` and reading ahead. Otherwise the peer would refill the buffers
+    // before it has read the frame.
     if (transport.hasSentStop || transport.readsAhead) this.readAhead(transport);
     else if (isSlow && this.#hasRoom(transport)) {
       transport.hasSentStop = true;

@@ -1,5 +1,5 @@
-// Dials the same agent again for a link that has no connection, and asks it to resume. An attempt carries no payload before `accept`, so a
-// failed attempt changes no offset and can be repeated.
+// Redials the same agent for a disconnected resumable stream, and requests to resume it. An attempt
+// carries no payload before `accept`, so a failed one changes no offset and can be retried.
 import type { Timer, Timers } from "../../../base/clock.ts";
 import { IGNORE, type MeshTarget, type Stream, type StreamHandler } from "../../../base/net/net.ts";
 import { WAITS_MAX, waitMsOf } from "../../../base/net/relay-state.ts";
@@ -8,12 +8,12 @@ import { Transport, type TransportDeps, type TransportEvents } from "./transport
 
 export interface RedialDeps extends TransportDeps {
   readonly timers: Timers;
-  /** Links that this thread has resumed, by the peer's address. */
+  /** Number of streams that this thread has resumed, by peer address. */
   readonly progress: Map<string, number>;
   dialResume(target: MeshTarget, handler: StreamHandler): Stream;
 }
 
-/** Why a link was not resumed; a label of ironmesh_connections_lost_total. */
+/** Why a stream was not resumed. A label of ironmesh_connections_lost_total. */
 export type RedialFailure = "peer_gone" | "peer_refused" | "timeout";
 
 export interface RedialEvents {
@@ -23,7 +23,10 @@ export interface RedialEvents {
 
 const FIRST_RETRY_MS = 25;
 const RETRY_MS_MAX = 1_000;
-/** The listener outlives an agent that is replaced. After these errors no agent is coming. */
+/**
+ * Errors that end the retries. The listener outlives an agent that is being replaced, so they mean
+ * that no agent is coming.
+ */
 const FINAL = ["ECONNREFUSED", "EHOSTUNREACH", "ETIMEDOUT", "no_alpn", "wrong_identity"];
 
 export class Redial implements TransportEvents {
@@ -52,7 +55,7 @@ export class Redial implements TransportEvents {
     this.#dial();
   }
 
-  /** No event follows. */
+  /** Stops redialling. No event follows. */
   cancel(): void {
     this.#limit.cancel();
     this.#retry?.cancel();

@@ -1,11 +1,13 @@
-// A byte stream between two agents that outlives its TLS connection (docs/decisions/0073-resumed-connections.md). No byte is sent twice:
-// both ends pause and read to the other's pause, and a new connection continues only if all offsets agree.
+// A resumable stream (`link` on the wire and in records) is a byte stream between two agents that
+// outlives its TLS connection (ADR 73). No byte is sent twice: both ends pause and read up to the
+// other's pause, and a new connection continues only if all offsets match.
 //
-//   attached --both paused, or a kept peer's connection was reset--> detached --resumed--> attached
-//       |                                                               \--moveOut()--> a record; another link continues it
-//       \--both directions ended--> complete: it needs no connection, and shows its backlog
+//   attached --both paused, or the connection of a `kept` peer was reset--> detached --resumed--> attached
+//       |                                                                      \--moveOut()--> a record, restored elsewhere
+//       \--both directions ended--> complete: it needs no connection, and delivers its backlog
 //
-// The end that dialled resumes in place. The end that accepted parks its relay, because the new connection may reach any thread.
+// The dialling end resumes in place. The accepting end parks its relay, because the new connection
+// may reach any thread.
 import { assert } from "../../../base/assert.ts";
 import {
   IGNORE,
@@ -26,9 +28,9 @@ import { Redial, type RedialDeps, type RedialFailure } from "./redial.ts";
 import type { Transport, TransportEvents } from "./transport.ts";
 
 export interface ResumableStreamDeps extends ReceiverDeps, RedialDeps {
-  /** Unguessable. */
+  /** Returns an unguessable id. */
   newId(): string;
-  /** A connection ended without an end frame. */
+  /** Called if a connection ended without an end frame. */
   onCut(): void;
   onResumed(): void;
   onNotResumed(reason: RedialFailure): void;
@@ -36,9 +38,11 @@ export interface ResumableStreamDeps extends ReceiverDeps, RedialDeps {
 
 export type StreamOrigin = Pick<MovedLink, "peer" | "peerAddress" | "peerPort" | "target">;
 
-/** A peer that does not tell the id within so many requests does not want the link kept. */
+/** If the peer has not sent the id after this many requests, the stream is not checkpointed. */
 const ID_REQUESTS_MAX = 5;
-/** After a `decline`, up to so many calls of prepareMove() pass before the next `pause`. */
+/**
+ * After a `decline`, up to this many calls of prepareMove() are skipped before the next `pause`.
+ */
 const SKIPS_MAX = 64;
 
 export class ResumableStream implements MovableStream, TransportEvents {
@@ -55,16 +59,19 @@ export class ResumableStream implements MovableStream, TransportEvents {
   #sent = 0;
   #ownEnd: MovedLink["ownEnd"] = "none";
   #isClosed = false;
-  /** Reported after the end that came before it. */
+  /** The error code, reported after the end that preceded it. */
   #pendingError: string | undefined;
   #redial: Redial | undefined;
   #isAnnounced = false;
   #isKept = false;
-  /** This process wants to move it. */
+  /** True if this process wants to move the stream. */
   #isLeaving = false;
-  /** A tunnel from whose client no frame has come. That client may have ended its direction before the frames began. */
+  /**
+   * True for a tunnel whose client has sent no frame yet. That client may have half-closed before
+   * the framing started.
+   */
   #mayEndBare = false;
-  /** One end can send no frames. */
+  /** True if one end cannot send frames, so the stream cannot move. */
   #isPinned = false;
   #idRequests = 0;
   #declines = 0;
@@ -79,7 +86,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     this.#receiver = new Receiver(deps, this);
   }
 
-  /** For a link that begins behind the head of a 101. `hasEnded`: our direction ended before. */
+  /** Starts a stream that follows the head of a 101. `hasEnded`: we had already half-closed. */
   beginTunnel(transport: Transport, hasEnded: boolean): void {
     this.transport = transport;
     this.#mayEndBare = this.#target === undefined;
@@ -88,7 +95,10 @@ export class ResumableStream implements MovableStream, TransportEvents {
     if (hasEnded) this.#ownEnd = "sent";
   }
 
-  /** Continues a record. `wire`: the connection by which the peer asks to resume. goOn() follows, or reset(). */
+  /**
+   * Restores the stream from a record. `transport` is the connection on which the peer requests to
+   * resume. Call activate() or reset() next.
+   */
   restore(moved: MovedLink, unread: Uint8Array, transport: Transport | undefined): void {
     this.#id = moved.id;
     this.#sent = moved.sent;
@@ -100,7 +110,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     if (transport !== undefined) this.#attach(transport, false);
   }
 
-  /** The restored link has its owner. */
+  /** Called once the restored stream has its owner. */
   activate(): void {
     if (this.#isClosed) return;
     this.#receiver.catchUpSoon();
@@ -123,7 +133,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     return this.#ownEnd === "sent" && this.#receiver.end !== "none";
   }
 
-  // ---- calls of the owner
+  // ---- Stream interface, for the owner
 
   write(bytes: Uint8Array, start: number, end: number): number {
     const { transport } = this;
@@ -174,7 +184,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     return transport;
   }
 
-  // ---- moving
+  // ---- moving to another process
 
   get canMove(): boolean {
     return !this.#isClosed && !this.#isPinned && this.#pendingError === undefined;
@@ -196,7 +206,8 @@ export class ResumableStream implements MovableStream, TransportEvents {
   }
 
   checkpoint(): MovedLink | "later" | "never" {
-    // A gateway between networks resets connections when the host behind it dies, so a reset proves nothing there.
+    // A cross-network gateway resets connections when the host behind it dies, so there a reset
+    // does not show that the host is alive.
     if (!this.canMove || this.#isComplete || this.#target?.crossNetwork !== undefined)
       return "never";
     const { transport } = this;
@@ -305,7 +316,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     transport.hasSentId = true;
   }
 
-  /** The first frame on a resumed connection tells whether the peer may send. */
+  /** Sends the first frame of a resumed connection, which tells the peer whether it may send. */
   #greet(transport: Transport): void {
     transport.hasSentStop = this.#receiver.isBuffering;
     transport.readsAhead = transport.hasSentStop;
@@ -320,7 +331,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     this.onRoom();
   }
 
-  /** Sends the frames that the link's state calls for. */
+  /** Sends the control frames that the stream's state requires. */
   #sync(): void {
     const { transport } = this;
     if (transport === undefined || transport.isPausing || !transport.isSettled) return;
@@ -341,7 +352,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     this.#deps.soon(() => this.#reportEnd());
   }
 
-  // ---- events of the wire and the inflow
+  // ---- events of the transport and the receiver
 
   onBytes(): void {
     this.#mayEndBare = false;
@@ -391,7 +402,10 @@ export class ResumableStream implements MovableStream, TransportEvents {
     else if (!this.#takeOneWay(transport, control)) this.#fail("EPROTO");
   }
 
-  /** Frames that only one of the two ends sends. False: this one is out of place. */
+  /**
+   * Handles frames that only one of the two ends may send. Returns false if the frame is not
+   * allowed here.
+   */
   #takeOneWay(transport: Transport, { kind, body }: Control): boolean {
     if (this.#target === undefined) {
       if (kind !== CONTROL.id || this.#id !== undefined) return false;
@@ -422,7 +436,10 @@ export class ResumableStream implements MovableStream, TransportEvents {
     }
   }
 
-  /** A timeout means that the peer's host is gone, and is reported at once. A reset or an end comes from a kernel that is alive. */
+  /**
+   * True if it is worth waiting for a resumption. A timeout means that the peer's host is gone, and
+   * is reported at once. A reset or FIN comes from a live kernel.
+   */
   #mayWait(transport: Transport, code: string | undefined): boolean {
     const isHostAlive = code === undefined || code === "ECONNRESET" || code === "EPIPE";
     const isExpected = transport.isPeerKept || transport.hasPeerPaused || !transport.isSettled;

@@ -1,4 +1,5 @@
-// The links of one thread (resumable-stream.ts): what they share, and the connections by which peers ask to resume one.
+// Creates the resumable streams of one thread (resumable-stream.ts), holds their shared state, and
+// accepts peers' requests to resume one.
 import type { Timer, Timers } from "../../../base/clock.ts";
 import { FairSet } from "../../../base/fair-set.ts";
 import type { MeshPeer, MeshTarget, Network, Stream } from "../../../base/net/net.ts";
@@ -18,19 +19,19 @@ export interface ResumableStreamsDeps
   randomBytes(count: number): Uint8Array;
 }
 
-/** A peer's request to resume a link. */
+/** A peer's request to resume a stream. */
 export interface ResumeRequest {
   /** See claimKey(). */
   readonly key: string;
   readonly offsets: Resume;
-  /** Closed if the peer gave up meanwhile. */
+  /** Closed if the peer has given up meanwhile. */
   readonly transport: Transport;
-  /** Call it once the request is decided. `unknown` and `refused` also answer the peer. */
+  /** Call it once the request is decided. `unknown` and `refused` also reply to the peer. */
   settle(outcome: "restored" | "unknown" | "refused"): void;
 }
 
 const STALL_POLL_MS = 500;
-/** Of a thread. One more ends the oldest of the host that has most. */
+/** Per-thread limits. One more closes the oldest connection of the host that has the most. */
 const FINISHING_MAX = 4_096;
 const REQUESTS_MAX = 4_096;
 const REQUEST_WITHIN_MS = 10_000;
@@ -66,24 +67,30 @@ export class ResumableStreams {
     };
   }
 
-  /** Bytes that links have read and their owners have not taken. */
+  /** Bytes that streams have read but not yet delivered to their owners. */
   get backlogBytes(): number {
     return this.#deps.backlogs.bytes;
   }
 
-  /** No peer still reads a finished connection or waits for an answer. */
+  /** True if no peer is still reading a finished connection or waiting for a reply. */
   get isDrained(): boolean {
     return this.#limits.size === 0 && this.#requests.size === 0;
   }
 
-  /** A new link on a connection that has just opened. `target`: undefined for an accepted one. */
+  /**
+   * Creates a stream on a connection that has just opened. `target` is undefined for an accepted
+   * one.
+   */
   open(inner: Stream, peer: MeshPeer, target: MeshTarget | undefined): ResumableStream {
     const resumable = this.#create(inner, peer, target);
     resumable.transport = new Transport(inner, resumable, this.#deps);
     return resumable;
   }
 
-  /** A new link behind the head of a 101. `preface`: that head, at the end that accepted. `hasEnded`: see Link.beginTunnel(). */
+  /**
+   * Creates a stream that follows the head of a 101. `preface` is that head, at the accepting end.
+   * For `hasEnded`, see ResumableStream.beginTunnel().
+   */
   openTunnel(
     inner: Stream,
     peer: MeshPeer,
@@ -101,7 +108,7 @@ export class ResumableStreams {
     return resumable;
   }
 
-  /** See Link.restore(). Policies see the address of the new connection. */
+  /** See ResumableStream.restore(). Policies see the address of the new connection. */
   restore(moved: MovedLink, unread: Uint8Array, transport: Transport | undefined): ResumableStream {
     const resumable = this.#create(transport?.inner ?? moved, moved.peer, moved.target);
     resumable.restore(moved, unread, transport);
@@ -116,7 +123,10 @@ export class ResumableStreams {
     return new ResumableStream({ peer, peerAddress, peerPort, target }, this.#deps);
   }
 
-  /** False: the connection does not ask for a resumption. Otherwise `onRequest` gets its request, if one comes. */
+  /**
+   * Returns false if the connection is not for a resumption. Otherwise `onRequest` gets its
+   * request, if one arrives.
+   */
   accept(stream: Stream, onRequest: (request: ResumeRequest) => void): boolean {
     const { mesh: peer, peerAddress } = stream;
     if (peer?.alpn !== this.#resumeAlpn) return false;

@@ -1,31 +1,35 @@
-// One connection of a link: data frames, with control frames between them. It ends only after the peer has read everything, because a
-// control frame that meets a closed socket causes a reset, and a reset destroys unread bytes.
+// One connection of a resumable stream: data frames, interleaved with control frames. It closes
+// only after the peer has read everything, because a control frame sent to a closed socket causes a
+// reset, which discards unread bytes.
 //
-//   open --finish()--> finishing: sends the rest, ends its direction, waits for the peer's end --> closed
+//   open --finish()--> finishing: sends the rest, half-closes, waits for the peer's end --> closed
 import { concat } from "../../../base/bytes.ts";
 import type { CloseReason, Stream, StreamHandler } from "../../../base/net/net.ts";
 import { CONTROL, type Control, type ControlKind, writeControl } from "./control-frame.ts";
 import { HEADER_BYTES, OpaqueFrameReader, OpaqueFrameWriter } from "./data-frame.ts";
 
 export interface TransportEvents {
-  /** Comes before the other events of the same bytes. */
+  /** Called before the other events for the same bytes. */
   onBytes?(): void;
   onPayload(bytes: Uint8Array, start: number, end: number): void;
   onEndFrame(): void;
   onControl(control: Control): void;
   onRoom(): void;
-  /** `code`: an errno name. Undefined: the connection ended in order, and may still take bytes. */
+  /**
+   * `code` is an errno name. Undefined if the peer half-closed, so the connection may still accept
+   * bytes.
+   */
   onBreak(code: string | undefined): void;
 }
 
 export interface TransportDeps {
   stage(): Uint8Array;
-  /** Calls expire() after `limitMs`, unless onFinished() comes first. */
+  /** Must call expire() after `limitMs`, unless onFinished() comes first. */
   onFinishing(transport: Transport, limitMs: number): void;
   onFinished(transport: Transport): void;
 }
 
-/** How long a peer may take to read the rest. */
+/** Time for a peer to read the rest. */
 const FINISH_MS = 30_000;
 const ABORT_MS = 1_000;
 const END = 0;
@@ -38,21 +42,21 @@ export class Transport implements StreamHandler {
   readonly #reader = new OpaqueFrameReader(true);
   readonly #writer = new OpaqueFrameWriter();
   #state: "open" | "finishing" | "aborting" | "closed" = "open";
-  /** Offered to the connection, which wants the same bytes again. */
+  /** Bytes already offered to the connection, which expects the same bytes again. */
   #out: Uint8Array | undefined;
-  /** Frames that wait, one of each kind: a peer that does not read cannot make this grow. */
+  /** Queued frames, one per kind, so that a peer that does not read cannot make this grow. */
   #due: Map<number, Uint8Array> | undefined;
   #hasPeerEnded = false;
-  /** Our direction has ended: frames are dropped. */
+  /** True once we have half-closed. Further frames are dropped. */
   isMute = false;
   isPaused = false;
 
-  // What the two ends have told each other on this connection.
-  /** False on a resumed connection until the end that dialled has confirmed it. */
+  // Protocol state that the two ends have exchanged on this connection.
+  /** False on a resumed connection until the dialling end has confirmed it. */
   isSettled = true;
   isStopped = false;
   hasSentStop = false;
-  /** The connection is read although the link's owner takes nothing. */
+  /** True if the connection is read although the stream's owner is paused. */
   readsAhead = false;
   hasSentId = false;
   hasSentKept = false;
@@ -60,7 +64,7 @@ export class Transport implements StreamHandler {
   isPausing = false;
   hasPeerPaused = false;
 
-  /** `preface`: bytes that go out before the first frame. */
+  /** `preface` is sent before the first frame. */
   constructor(inner: Stream, events: TransportEvents, deps: TransportDeps, preface?: Uint8Array) {
     this.inner = inner;
     this.events = events;
@@ -76,7 +80,7 @@ export class Transport implements StreamHandler {
   get isWritingFrame(): boolean {
     return this.#writer.isInFrame;
   }
-  /** The peer has sent bytes that did not arrive. */
+  /** True if bytes that the peer sent may not have been read. */
   get isMissingBytes(): boolean {
     return this.#reader.isInFrame || this.isPaused;
   }
@@ -84,7 +88,10 @@ export class Transport implements StreamHandler {
     return this.#out === undefined && this.#due === undefined;
   }
 
-  /** As Stream.write(). A stopped or pausing wire takes only the rest of a frame that has begun. */
+  /**
+   * Like Stream.write(). While stopped or pausing, it accepts only the rest of a frame that has
+   * started.
+   */
   write(bytes: Uint8Array, start: number, end: number): number {
     const { inner } = this;
     const { stage } = this.#deps;
@@ -111,7 +118,7 @@ export class Transport implements StreamHandler {
     this.#flush();
   }
 
-  /** True: no frame waits. */
+  /** Returns true if no frame is left queued. */
   #flush(): boolean {
     while (!this.isFlushed) {
       if (this.#writer.isInFrame) return false;
@@ -137,12 +144,15 @@ export class Transport implements StreamHandler {
     this.inner.resume();
   }
 
-  /** No event follows. */
+  /** Closes gracefully. No event follows. */
   finish(): void {
     this.#linger("finishing", FINISH_MS);
   }
 
-  /** Tells the peer not to wait for a resumption, where the connection still takes a frame. No event follows. */
+  /**
+   * Tells the peer not to wait for a resumption, if the connection still accepts a frame. No event
+   * follows.
+   */
   abort(): void {
     this.send(CONTROL.abort);
     if (this.isFlushed && !this.isMute) this.#linger("aborting", ABORT_MS);
@@ -166,7 +176,7 @@ export class Transport implements StreamHandler {
     }
   }
 
-  /** The peer took too long. The kernel still delivers the bytes that it has. */
+  /** Closes after the peer took too long. The kernel still delivers the bytes that it has. */
   expire(): void {
     this.#close(this.#state === "finishing" && this.isFlushed);
   }
@@ -183,7 +193,7 @@ export class Transport implements StreamHandler {
     else this.inner.reset();
   }
 
-  // ---- events of the connection
+  // ---- connection events
 
   onOpen(): void {}
 

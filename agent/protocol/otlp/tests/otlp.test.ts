@@ -1,3 +1,4 @@
+// Tests OTLP protobuf encoding and export results.
 import { expect, test } from "bun:test";
 import { bytesOf, concat } from "../../../base/bytes.ts";
 import { ResponseHead } from "../../http1/head.ts";
@@ -5,7 +6,7 @@ import { ProtobufReader } from "../../protobuf/reader.ts";
 import { readExportOutcome } from "../export-call.ts";
 import { OtlpWriter } from "../otlp-writer.ts";
 
-test("nested messages keep their content at every size of the length", () => {
+test("nested messages keep their content at every size of the length prefix", () => {
   for (const length of [0, 125, 126, 127, 128, 16_380, 16_381, 16_383, 16_384, 2_097_152])
     for (const text of ["x".repeat(length), `${"x".repeat(length)}€`]) {
       const writer = new OtlpWriter();
@@ -27,7 +28,7 @@ test("a time keeps its microseconds, though its nanoseconds exceed 2^53", () => 
   expect(new DataView(writer.bytes.buffer).getBigUint64(1, true)).toBe(1_798_000_000_123_456_000n);
 });
 
-test("a gRPC export succeeds, is retried or is given up by its status, not by HTTP's", () => {
+test("a gRPC export succeeds, is retried or is dropped by its gRPC status, not the HTTP status", () => {
   const outcomeOf = (fields: string, ...body: number[]) => {
     const head = bytesOf(`HTTP/1.1 200 OK\r\n${fields}content-length: ${body.length}\r\n\r\n`);
     return readExportOutcome("grpc", new ResponseHead(), concat([head, Uint8Array.from(body)]), 0);

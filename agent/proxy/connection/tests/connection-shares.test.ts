@@ -1,4 +1,4 @@
-// What a caller can do to others when the agent has all the connections it may have.
+// Tests that one caller cannot starve others when the agent is at its connection limit.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
@@ -37,7 +37,10 @@ const APP = { address: "10.0.0.2", port: 8080 };
 
 type Dial = (mesh: MeshFixture) => TextEnd;
 
-/** Two workloads on the client's host; the service has a port for HTTP and one for TCP, both led to the same app. */
+/**
+ * Creates two workloads on the client's host. The service has an HTTP port and a TCP port, which
+ * both reach the same app.
+ */
 function meshOf(protocol: Protocol = "http", userOf = (): number | undefined => 0): MeshFixture {
   const mesh = new MeshFixture({ config: { connectionsMax: LIMIT }, userOf });
   const [port] = service().ports;
@@ -108,7 +111,7 @@ const KINDS: readonly [string, greedy: Dial, others: readonly Dial[]][] = [
 ];
 let nextAddress = 1;
 
-test("connections of a trusted proxy count for the clients that it names: one client keeps no other out", () => {
+test("connections from a trusted proxy count per forwarded client, so one client blocks no other", () => {
   const isServed = (trustedProxies: number | undefined): boolean => {
     const mesh = meshOf();
     mesh.swapServer(serverWith({ trustedProxies }));
@@ -131,7 +134,7 @@ test("connections of a trusted proxy count for the clients that it names: one cl
 
 describe("silent connections beyond the limit", () => {
   for (const [name, greedy, others] of KINDS) {
-    test(`of ${name} keep nobody out`, () => {
+    test(`of ${name} block no other caller`, () => {
       const mesh = meshOf();
       app(
         mesh,
@@ -145,14 +148,14 @@ describe("silent connections beyond the limit", () => {
       for (const dial of others) expect(request(mesh, dial)).toBe(ok());
       for (const { end } of before) {
         expect(end.take()).toBe(ok());
-        end.send(GET); // kept alive, and idle meanwhile
+        end.send(GET); // The connection was kept alive, and idle meanwhile.
       }
       settle(mesh);
       for (const { end } of before) expect(end.text).toBe(ok());
     });
   }
 
-  test("are told in words that name the caller, and counted", () => {
+  test("are counted, and logged with the caller's name", () => {
     const mesh = meshOf();
     many(mesh, fromHost("10.0.0.7"));
     const dropped = { reason: "silent" };
@@ -169,7 +172,7 @@ describe("silent connections beyond the limit", () => {
   });
 });
 
-test("tunnels of HBONE in which nothing is said keep nobody out", () => {
+test("silent HBONE tunnels block no other caller", () => {
   for (const protocol of ["http", "tcp"] as const) {
     const mesh = meshOf(protocol);
     app(
@@ -194,8 +197,8 @@ test("tunnels of HBONE in which nothing is said keep nobody out", () => {
   }
 });
 
-describe("never dropped for others", () => {
-  test("a request that waits for its answer, an event stream, and an upload under way", () => {
+describe("the connection limit never drops", () => {
+  test("a request that waits for its response, an event stream, or an upload in progress", () => {
     const mesh = meshOf();
     const apps = app(mesh, () => undefined);
     const long = fromWorkload(0)(mesh);
@@ -221,7 +224,7 @@ describe("never dropped for others", () => {
     expect(upload.text).toEndWith("taken");
   });
 
-  test("a pooled database connection, whichever side spoke first", () => {
+  test("a pooled database connection, whichever side sent first", () => {
     const mesh = meshOf("tcp");
     mesh.server.network.listen(8080, (stream) => {
       const end = new TextEnd().attach(stream);
@@ -248,7 +251,7 @@ describe("never dropped for others", () => {
   });
 });
 
-test("half a request head is silence", () => {
+test("a connection with an incomplete request head counts as silent", () => {
   const mesh = meshOf();
   app(
     mesh,
@@ -259,14 +262,14 @@ test("half a request head is silence", () => {
   expect(request(mesh, fromWorkload(0))).toBe(ok());
 });
 
-test("a caller whose connections all had a request is refused at the limit; others get in beyond it", () => {
+test("a caller with only active connections is rejected at the limit, while others may exceed it", () => {
   const mesh = meshOf();
   app(
     mesh,
     responding(() => ok()),
   );
   for (let i = 0; i < LIMIT; i++) expect(request(mesh, fromWorkload(1))).toBe(ok());
-  expect(isOpen(fromWorkload(1)(mesh))).toBe(true); // told in a moment
+  expect(isOpen(fromWorkload(1)(mesh))).toBe(true); // The reset arrives a moment later.
   const [refused] = many(mesh, fromWorkload(1), 1);
   expect(refused?.closed).toEqual({ is: "failed", code: "ECONNRESET" });
   expect(request(mesh, fromWorkload(0))).toBe(ok());
@@ -279,7 +282,7 @@ test("a caller whose connections all had a request is refused at the limit; othe
   ]);
 });
 
-test("a user of no workload that uses every connection keeps no other user out", () => {
+test("a user outside any workload that uses every connection blocks no other user", () => {
   let user: number | undefined = 1_000;
   const mesh = meshOf("http", () => user);
   app(
@@ -296,7 +299,7 @@ test("a user of no workload that uses every connection keeps no other user out",
   expect(mesh.client.warnings).toMatchObject([{ caller: "programs of no workload (uid 1000)" }]);
 });
 
-test("silent connections on one thread make room on another", () => {
+test("silent connections on one thread are evicted for clients on another", () => {
   const mesh = new MeshFixture();
   app(
     mesh,
@@ -353,7 +356,7 @@ test("every count is zero again once all connections have ended", () => {
   }
 });
 
-test("clients of one load balancer are told apart: one that has all connections keeps no other out", () => {
+test("clients behind one PROXY protocol load balancer have separate shares", () => {
   const world = new GatewayMesh(
     `
 apiVersion: networking.istio.io/v1

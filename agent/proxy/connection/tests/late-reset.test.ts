@@ -1,4 +1,5 @@
-// A client pipelines and reads late, and its second request breaks off: it gets the first answer whole, and then a reset.
+// Tests a pipelining client that reads late and whose second request fails. It must get the whole
+// first response, and then a reset.
 import { describe, expect, test } from "bun:test";
 import { type AddressInfo, createServer } from "node:net";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
@@ -16,7 +17,7 @@ const UNFINISHED = "POST /second HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\
 const BEGUN = "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nbegun";
 const CHUNKED = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
 
-/** The app has answered the first request. The client reads nothing yet. */
+/** Returns a hop whose app has responded to the first request. The client does not read yet. */
 function pipelined(way: Way, second = SECOND): Hop {
   const hop = new Hop(undefined, { way });
   hop.client.stream?.pause();
@@ -42,20 +43,20 @@ describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
     ["that ends by the close", SECOND, "HTTP/1.1 200 OK\r\n\r\nbegun"],
     ["with a bad chunk", SECOND, `${CHUNKED}1\r\na\r\n`],
     ["to HTTP/1.0", SECOND.replace("1.1", "1.0"), CHUNKED + "1\r\na\r\n".repeat(100)],
-  ])("a broken answer %s does not discard the answer before it", (name, second, text) => {
+  ])("a broken response %s does not discard the previous response", (name, second, text) => {
     const hop = pipelined(way, second);
     if (name === "with a bad chunk") hop.respond(text).respond("x\r\n");
     else breakResponse(hop, text);
     expectFirstThenReset(hop);
   });
 
-  test("a request that ends within its body does not discard the answer before it", () => {
+  test("a request that ends within its body does not discard the previous response", () => {
     const hop = pipelined(way, UNFINISHED);
     hop.client.end();
     expectFirstThenReset(hop);
   });
 
-  test("a client that never reads is reset after a bounded time, whatever it sends", () => {
+  test("a client that never reads is reset after a bounded time, even if it keeps sending", () => {
     const hop = pipelined(way);
     breakResponse(hop);
     hop.pass(RESET_DELAY_MAX_MS - 2_000).send(FIRST);
@@ -65,7 +66,7 @@ describe.each([...WAYS, "mesh"] as const)("%s", (way) => {
     hop.expectNothingLeft();
   });
 
-  test("a client that has the earlier answer is reset at once, even if it does not read", () => {
+  test("a client that already has the previous response is reset at once, even if it does not read", () => {
     const hop = new Hop(undefined, { way }).send(FIRST).respond(OK);
     hop.client.stream?.pause();
     breakResponse(hop.send(SECOND));
@@ -78,7 +79,7 @@ test.each([
   ["epoll alone", false],
   ["io_uring, where the kernel has it", true],
 ])("on real sockets the kernel's send queue is not discarded: %s", async (_name, usesUring) => {
-  // More than the client's receive buffer takes, and less than the agent's send buffer.
+  // Larger than the client's receive buffer, and smaller than the agent's send buffer.
   const body = "x".repeat(400_000);
   const app = createServer((socket) => {
     socket.on("error", () => {});

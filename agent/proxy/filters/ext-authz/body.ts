@@ -1,12 +1,13 @@
-// The body of a request that an outside authority wants to see. Its client is read on until it is whole, or longer than the authority wants
-// it; then the request is decided again, with this at hand.
+// Buffers a request body for an ext_authz provider. Reading continues until the body is complete or
+// exceeds the provider's limit. Then the request goes through the filter chain again, with the body
+// available.
 import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
 import { BodyReader, type Framing } from "../../../protocol/http1/body.ts";
 import { NEED_MORE } from "../../../protocol/http1/parse-error.ts";
 import { ByteBuffer } from "../../buffers/byte-buffer.ts";
 import type { Pause } from "../../http/paused-request.ts";
 
-/** How long it may take. */
+/** Timeout for receiving the body. */
 const BODY_TIMEOUT_MS = 30_000;
 
 export class BufferedBody implements Pause {
@@ -14,11 +15,11 @@ export class BufferedBody implements Pause {
   readonly withinMs = BODY_TIMEOUT_MS;
   readonly provider: Pick<ExtAuthzProvider, "name" | "body">;
   readonly before: Pause | undefined;
-  /** `overflow`: there is no room for more of it. */
+  /** `overflow`: there is no buffer capacity for more of the body. */
   state: "coming" | "whole" | "longer" | "overflow" = "coming";
   readonly #bytesMax: number;
   readonly #reader = new BodyReader();
-  /** One run, however small the pieces are in which it comes. */
+  /** One contiguous buffer, however small the received pieces are. */
   readonly #content = new ByteBuffer();
 
   constructor(provider: Pick<ExtAuthzProvider, "name" | "body">, framing: Framing, before?: Pause) {
@@ -29,7 +30,7 @@ export class BufferedBody implements Pause {
     this.#reader.watcher = { onContent: (bytes, start, end) => this.#append(bytes, start, end) };
   }
 
-  /** As far as it came; at most what is wanted. */
+  /** The body received so far, up to the provider's limit. */
   get content(): Uint8Array {
     return this.#content.peek((bytes, start, end) =>
       bytes.subarray(start, Math.min(end, this.#bytesMax)),
@@ -39,7 +40,7 @@ export class BufferedBody implements Pause {
   takeBody(bytes: Uint8Array, start: number, end: number, hasRoom: boolean): boolean {
     const scanned = this.#reader.scan(bytes, start, end);
     if (this.state !== "coming") return true;
-    // What is no body is refused when the request is read again.
+    // A malformed body is rejected when the request is read again.
     if (this.#reader.isDone || scanned < NEED_MORE) this.state = "whole";
     else if (!hasRoom) this.state = "overflow";
     return this.state !== "coming";
@@ -58,7 +59,7 @@ export class BufferedBody implements Pause {
   cancel(): void {}
 }
 
-/** If the request has waited for it just now. */
+/** Returns the buffered body if the request has just waited for it. */
 export const bodyFor = (
   { name }: ExtAuthzProvider,
   pause: Pause | undefined,

@@ -1,18 +1,19 @@
-// The client's end of one request of the agent's own. agent/proxy/context/provider-calls.ts finds its way.
+// The client side of an in-memory connection that carries one of the agent's own requests.
+// agent/proxy/context/provider-calls.ts routes it.
 import { type CloseReason, IGNORE, type Stream } from "../../../base/net/net.ts";
 
-/** Of an answer, its head included. The rest of a longer one is not read. */
+/** Maximum response size, including the head. The rest of a longer response is not read. */
 const RESPONSE_BYTES_MAX = 262_144;
-/** Most answers are one head and one small message. */
+/** Initial buffer size. Most responses are one head and one small message. */
 const RESPONSE_BYTES_INITIAL = 1_024;
 const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
 export interface ProviderCallDeps {
-  /** Runs it after the event at hand. */
+  /** Runs the task after the current event. */
   soon(task: () => void): void;
 }
 
-/** The program's end is nobody's: what is written to it is the answer. */
+/** A stream without a socket. The bytes written to it are collected as the response. */
 export class ProviderCall implements Stream {
   handler = IGNORE;
   isOpen = true;
@@ -25,19 +26,25 @@ export class ProviderCall implements Stream {
   #end = 0;
   #isDone = false;
 
-  /** `done` is called once, later: with all that came until the connection ended, be it whole or not. */
+  /**
+   * `done` is called once, asynchronously, with all bytes received until the connection closed. The
+   * response may be incomplete.
+   */
   constructor(deps: ProviderCallDeps, done: (response: Uint8Array) => void) {
     this.#deps = deps;
     this.#done = done;
   }
 
-  /** bytes[start..end) is a whole request that closes its connection. As of an event, they are good until this returns. */
+  /**
+   * Sends bytes[start..end), a complete request that closes its connection. The bytes need to be
+   * valid only until this returns.
+   */
   send(serve: (stream: Stream) => void, bytes: Uint8Array, start: number, end: number): void {
     serve(this);
     if (this.isOpen) this.handler.onData(this, bytes, start, end);
   }
 
-  /** Nobody waits for the answer any more. */
+  /** Aborts the request without calling `done`. */
   cancel(): void {
     this.#isDone = true;
     this.#hangUp();

@@ -1,4 +1,5 @@
-// Policies of action CUSTOM: what an outside authority is asked, and what its answer does.
+// Tests CUSTOM policies: the check that an ext_authz provider receives, and the effect of its
+// response.
 import { expect, test } from "bun:test";
 import protobuf from "protobufjs";
 import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
@@ -18,7 +19,7 @@ import { serverWorkload } from "../../../../test/support/mesh/mesh-fixture.ts";
 import type { Authorization } from "../../../policy/authorization-rules.ts";
 import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
 
-test("a request waits for its authority, and passes with what that adds and removes", () => {
+test("a request waits for its provider, and passes with the provider's header changes", () => {
   const { hop, checks } = withExtAuthz(
     allows(
       "x-role: guest\r\nset-cookie: a=b\r\nother: 1\r\nx-envoy-auth-headers-to-remove: authorization\r\n",
@@ -54,7 +55,7 @@ test("a traced workload's check carries the request's trace headers, unless they
     }
 });
 
-test("what it denies is answered as it says, and the app sees nothing of it", () => {
+test("a denied request gets the provider's response, and does not reach the app", () => {
   const { hop } = withExtAuthz(denies);
   hop.send(GET);
   expect(hop.client.text).toMatch(/^HTTP\/1.1 302 Found\r\n[\s\S]*location: \/login\r\n/);
@@ -71,7 +72,7 @@ test("what it denies is answered as it says, and the app sees nothing of it", ()
   hop.expectNothingLeft();
 });
 
-test("a client of gRPC is denied in its own words", () => {
+test("a gRPC client is denied with a gRPC status", () => {
   const fields = "www-authenticate: Bearer\r\ncontent-type: text/plain\r\ngrpc-status: 3";
   const { hop } = withExtAuthz(`HTTP/1.1 401 no\r\n${fields}\r\ncontent-length: 6\r\n\r\nlog in`);
   hop.send(post("content-type: application/grpc\r\ncontent-length: 5", "\0\0\0\0\0"));
@@ -83,7 +84,7 @@ test("a client of gRPC is denied in its own words", () => {
   ]);
 });
 
-test("each request of a connection is asked about, and keeps its body", () => {
+test("each request of a connection is checked, and keeps its body", () => {
   const { hop, checks } = withExtAuthz(allows());
   hop.send(`${GET}POST /b HTTP/1.1\r\nhost: shop\r\ncontent-length: 4\r\n\r\nabcd`);
   expect(checkText(checks).match(/\S+(?= HTTP\/1.1)/g)).toEqual(["/check/a?b", "/check/b"]);
@@ -92,7 +93,7 @@ test("each request of a connection is asked about, and keeps its body", () => {
   hop.expectNothingLeft();
 });
 
-test("who hangs up meanwhile leaves nothing behind", () => {
+test("a client that disconnects during the check leaves nothing behind", () => {
   const { hop, checks } = withExtAuthz(undefined);
   hop.send(GET);
   hop.client.stream?.reset();
@@ -102,7 +103,7 @@ test("who hangs up meanwhile leaves nothing behind", () => {
   hop.expectNothingLeft();
 });
 
-test("the policies behind it see the headers as it left them", () => {
+test("later policies see the headers as the provider changed them", () => {
   const key = { is: "header", name: "x-role" } as const;
   const admins = {
     policy: "default/admins",
@@ -116,14 +117,14 @@ test("the policies behind it see the headers as it left them", () => {
   ).toEqual([200]);
 });
 
-test("it cannot overrule them", () => {
+test("a provider cannot override a DENY policy", () => {
   const never = { policy: "default/never", rules: [MATCH_ALL] };
   const { hop, checks } = withExtAuthz(allows(), httpProvider(), { deny: [never] });
   hop.send(GET);
   expect([hop.statuses, checks.length]).toEqual([[403], 1]);
 });
 
-test("two authorities are asked one after the other, and each must let it pass", () => {
+test("two providers are checked in order, and both must allow", () => {
   const policy = { policy: "default/asks", rules: [MATCH_ALL] };
   const both = ["a", "b"].map((name) => ({
     provider: httpProvider(name, {
@@ -140,7 +141,7 @@ test("two authorities are asked one after the other, and each must let it pass",
   hop.expectNothingLeft();
 });
 
-test("a request that then waits for its turn is not asked about again, and keeps its changes", () => {
+test("a request that then queues at a concurrency limit is not checked again, and keeps its changes", () => {
   const concurrencyLimit = {
     ...{ name: "default/one", maxRequests: 1, queueRequests: 9, queueMs: 5_000, weights: [] },
     ...{ slot: 500, places: [505, 510, 515, 520] },
@@ -169,7 +170,7 @@ const providersNamed = (...names: string[]) => {
 const checkedProviders = (checks: readonly TextEnd[]) =>
   checkText(checks).match(/(?<=x-asked-as: )./g);
 
-test("policies that change while a request waits hold for it: every authority is asked", () => {
+test("policy changes apply to a waiting request, so every current provider is checked", () => {
   const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providersNamed("b") });
   hop.send(GET);
   const swap = (...names: string[]) => {
@@ -186,13 +187,13 @@ test("policies that change while a request waits hold for it: every authority is
   }
   expect([hop.statuses, checkedProviders(checks)]).toEqual([[200], ["b", "a"]]);
   hop.send(GET);
-  swap(); // the operator gives up an authority that does not answer
+  swap(); // The operator removes a provider that does not respond.
   checks.at(-1)?.send(bytesOfLatin1(denies));
   hop.pass();
   expect(hop.statuses).toEqual([200, 200]);
 });
 
-test("a request waits no longer for an authority that was removed, and asks one that was changed", () => {
+test("a request stops waiting for a removed provider, and checks a changed one again", () => {
   const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providersNamed("a") });
   const swap = (more: Partial<ExtAuthzProvider>, ...names: string[]) => {
     const outside = providersNamed(...names).map((one) => ({
@@ -204,11 +205,11 @@ test("a request waits no longer for an authority that was removed, and asks one 
     hop.pass(1);
   };
   hop.send(post("content-length: 2", "ab"));
-  swap({}, "a"); // something else changed
+  swap({}, "a"); // An unrelated change.
   expect([checks.length, hop.statuses]).toEqual([1, []]);
   swap({ timeoutMs: 900 }, "a");
   expect(checks).toHaveLength(2);
-  checks[0]?.send(bytesOfLatin1(denies)); // nobody listens
+  checks[0]?.send(bytesOfLatin1(denies)); // This check was abandoned, so its response is ignored.
   checks[1]?.send(bytesOfLatin1(allows()));
   hop.pass(1);
   expect(hop.statuses).toEqual([200]);
@@ -219,7 +220,7 @@ test("a request waits no longer for an authority that was removed, and asks one 
   hop.expectNothingLeft();
 });
 
-test("a tunnel is judged by the headers that its authority wrote, also when policies change", () => {
+test("a tunnel is authorized by the headers that its provider wrote, also after a policy change", () => {
   const only = (value: string): Partial<Authorization> => {
     const when = [{ key: { is: "header", name: "x-role" } as const, values: [value] }];
     return { allow: [{ policy: "default/p", rules: [{ ...MATCH_ALL, when }] }] };
@@ -241,7 +242,7 @@ test("a tunnel is judged by the headers that its authority wrote, also when poli
   expect(hop.isOver).toBe(true);
 });
 
-test("nobody is asked about the questions to itself", () => {
+test("requests to the provider itself are not checked", () => {
   const { hop, checks } = withExtAuthz(
     allows(),
     httpProvider("server", { host: "server.default.mesh", port: 80 }),
@@ -250,7 +251,7 @@ test("nobody is asked about the questions to itself", () => {
   expect([hop.statuses, checks.length]).toEqual([[200], 0]);
 });
 
-test("two authorities do not ask each other without end", () => {
+test("two providers do not check each other in a loop", () => {
   const own = { host: "server.default.mesh", port: 80 };
   for (const [name, count] of [
     ["a", 0],
@@ -268,7 +269,7 @@ test("two authorities do not ask each other without end", () => {
   }
 });
 
-test("by gRPC it sees who calls, and its message decides", () => {
+test("a gRPC provider receives the request's attributes, and its message decides", () => {
   const { root } = protobuf.parse(
     `syntax = "proto3"; message Http { string method = 2; map<string, string> headers = 3; string path = 4; }
     message Request { Http http = 2; } message Attributes { Request request = 4; } message Check { Attributes attributes = 1; }`,

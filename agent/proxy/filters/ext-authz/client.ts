@@ -1,5 +1,7 @@
-// Outside authorities: AuthorizationPolicies of action CUSTOM. A request that they match waits until its authority has answered, and is
-// decided again with the answer at hand. What fails, refuses: no answer in time, one that cannot be read, one that contradicts itself.
+// External authorization (ext_authz) client, for AuthorizationPolicies with action CUSTOM. A
+// matching request is paused until the provider responds, and then goes through the filter chain
+// again with the result. A timeout, a malformed response and an inconsistent response all count as
+// failures, which deny the request by default.
 import type { Clock } from "../../../base/clock.ts";
 import type { Log } from "../../../base/log.ts";
 import { EDIT_HEADROOM, type Stream } from "../../../base/net/net.ts";
@@ -17,25 +19,34 @@ import type { Pause } from "../../http/paused-request.ts";
 import { ProviderCall, type ProviderCallDeps } from "./call.ts";
 import { type Allowed, editBytes } from "./mutations.ts";
 
-/** A head of the longest kind, said in protocol buffers, and what stands before it. */
+/** Fits the largest head encoded as protobuf, plus the check request's own head. */
 const CHECK_BYTES_MAX = 131_072;
-/** Denied also where the authority fails open, or a client could choose not to be asked about. */
+/**
+ * Denied even if the provider fails open. Otherwise a client could skip the check by sending a
+ * large head.
+ */
 const HEAD_TOO_LONG = {
   is: "denied",
   status: 431,
   fields: [],
   body: "request head is too long",
 } as const;
-/** There is room for what one agent adds to a head, and most of it is theirs. */
+/**
+ * Limit on headers added by providers. They get most of the room that one agent may add to a head.
+ */
 const EDIT_BYTES_MAX = 6_144;
-/** At most: a byte that is no UTF-8 becomes a sign of three. */
+/** Worst case: a byte that is not valid UTF-8 becomes a three-byte replacement character. */
 const BODY_GROWS_BY = 3;
 const PREFIX_BYTES = 5;
 const WARN_EVERY_MS = 60_000;
 const NONE = { count: 0, sinceMs: 0 };
-/** An authority that leaves so many questions of a thread unanswered, and answered none for so long, is dead: it must not take the room of all
- *  requests that wait. One that answers is asked, however many ask: else a crowd would get by one that fails open.
- *  It is dead only for workloads whose own questions it ignores too, because a writer's DestinationRule can hold up those of one workload. */
+/**
+ * Circuit breaker. A provider with this many pending checks on a thread, and no response for
+ * SILENT_MS, counts as dead, so that it cannot use up the capacity for paused requests. A provider
+ * that responds is always consulted; otherwise a flood of requests could bypass one that fails
+ * open. It counts as dead only for workloads whose own checks it ignores too, because a namespace
+ * writer's DestinationRule can stall one workload's checks.
+ */
 export const PENDING_CHECKS_MAX = 1_024;
 const SILENT_MS = 1_000;
 const NOTHING = new Uint8Array(0);
@@ -44,21 +55,24 @@ export interface ExtAuthzDeps extends ProviderCallDeps {
   readonly metrics: SeriesTable;
   readonly log: Log;
   readonly clock: Clock;
-  /** The thread's, free between events. */
+  /** The thread's shared record, which is unused between events. */
   readonly responseHead: ResponseHead;
-  /** Serves the stream as a call to the authority, under that workload's identity. Resets it if the authority cannot be called. */
+  /**
+   * Serves the stream as a request to the provider, under that workload's identity. Resets it if
+   * the provider is unavailable.
+   */
   connect(stream: Stream, provider: ExtAuthzProvider, workload: number): void;
 }
 
-/** A thread's. Costs nothing until somebody is asked. */
+/** The ext_authz client of one thread. Allocates its buffer on the first check. */
 export class ExtAuthzClient {
   readonly deps: ExtAuthzDeps;
-  /** The question that is being asked: it is on its way before the next one is written. */
+  /** Buffer for the current check request. Each request is sent before the next one is written. */
   #bytes = new Uint8Array(0);
   readonly #warnedMs = new Map<string, number>();
-  /** By the authority's name, and by that with a workload's. */
+  /** Pending checks, keyed by provider name and also by provider and workload name. */
   readonly #pending = new Map<string, { count: number; sinceMs: number }>();
-  /** By the snapshot that stands: each workload with its authorities, as text. */
+  /** Each workload of the current snapshot, with its providers serialized. */
   #workloads: readonly (readonly [name: string, providers: readonly string[]])[] = [];
 
   constructor(deps: ExtAuthzDeps) {
@@ -78,13 +92,16 @@ export class ExtAuthzClient {
     return this.#workloads[workload]?.[0];
   }
 
-  /** Whether that workload still has this authority, with all of its settings. */
+  /** True if the workload still has this provider, with the same settings. */
   isCurrent(workload: string | undefined, provider: ExtAuthzProvider): boolean {
     const found = this.#workloads.find(([name]) => name === workload);
     return found?.[1].includes(JSON.stringify(provider)) === true;
   }
 
-  /** `workload`: in whose name, as an index into the snapshot's workloads. `before`: what the request waited for last. */
+  /**
+   * Prepares a check. `workload` is the index of the workload whose identity it is sent with.
+   * `before` is the request's previous pause.
+   */
   createCheck(
     provider: ExtAuthzProvider,
     check: Check,
@@ -126,7 +143,7 @@ export class ExtAuthzClient {
     this.#count(`${name} ${workload}`, 1, false);
   }
 
-  /** `isAnswered`: or nobody waits for it any more. */
+  /** `hasResponse` is false if the check was cancelled. */
   onCheckDone(
     { name }: ExtAuthzProvider,
     workload: string | undefined,
@@ -144,7 +161,7 @@ export class ExtAuthzClient {
     else this.#pending.set(key, { count, sinceMs });
   }
 
-  /** Counts what came of it, and says in the log why an authority is of no use, once a minute. */
+  /** Counts the result of a check. Logs a provider's failures at most once a minute. */
   recordResult({ name }: ExtAuthzProvider, result: Result<CheckResult, string>): void {
     const { metrics, log, clock } = this.deps;
     const outcome = result.ok ? result.value.is : "failed";
@@ -152,14 +169,17 @@ export class ExtAuthzClient {
     const nowMs = clock.nowMs();
     if (result.ok || nowMs - (this.#warnedMs.get(name) ?? -WARN_EVERY_MS) < WARN_EVERY_MS) return;
     this.#warnedMs.set(name, nowMs);
-    log.warn(`outside authority gives no usable answer: it ${result.error}`, {
+    log.warn(`ext_authz check failed: the provider ${result.error}`, {
       authority: name,
       next: "see docs/tasks/policies.md: External authorization",
     });
   }
 }
 
-/** Writes the request so that it ends at `end`; returns where it begins. Negative: it has no room. */
+/**
+ * Writes the check request so that it ends at `end`. Returns its start, or a negative number if it
+ * does not fit.
+ */
 function writeCheck(
   provider: ExtAuthzProvider,
   check: Check,
@@ -190,21 +210,26 @@ function writeCheck(
   return writeBefore(`${fields.join("\r\n")}\r\n\r\n`, bytes, start - PREFIX_BYTES);
 }
 
-/** Characters are bytes. */
+/** Writes one byte per character. */
 function writeBefore(text: string, bytes: Uint8Array, end: number): number {
   const start = end - text.length;
   for (let i = 0; start >= 0 && i < text.length; i++) bytes[start + i] = text.charCodeAt(i);
   return start;
 }
 
-/** The last that was asked about a request, whatever it has waited for since, and whose answer counts. */
+/**
+ * Returns the request's most recent check that was not withdrawn, skipping pauses of other kinds.
+ */
 export function lastCheckIn(pause: Pause | undefined): ExtAuthzCheck | undefined {
   for (let at = pause; at !== undefined; at = at.before)
     if (at instanceof ExtAuthzCheck && !at.isWithdrawn) return at;
   return undefined;
 }
 
-/** About this request. Policies may have changed since, so that it says nothing of the others. */
+/**
+ * True if this provider was already consulted about the request. That implies nothing about other
+ * providers, because policies may have changed.
+ */
 export function wasChecked(
   { name }: Pick<ExtAuthzProvider, "name">,
   pause: Pause | undefined,
@@ -213,8 +238,11 @@ export function wasChecked(
   return last !== undefined && (last.provider.name === name || wasChecked({ name }, last.before));
 }
 
-/** What those answered who let this request pass so far, in the order in which they were asked. `behind`: only those whose names come before
- *  that one. The second authority sees the request as the first one left it. */
+/**
+ * Returns the responses of the providers that have allowed the request so far, in check order. With
+ * `behind`, includes only providers whose names sort before it. Each provider sees the request with
+ * the mutations of the earlier ones.
+ */
 export function allowedIn(pause: Pause | undefined, behind?: string): readonly Allowed[] {
   const check = lastCheckIn(pause);
   if (check === undefined) return [];
@@ -235,13 +263,19 @@ export class ExtAuthzCheck implements Pause {
   readonly #extAuthz: ExtAuthzClient;
   #call: ProviderCall | undefined;
   #result: Result<CheckResult, string> | undefined;
-  /** It decided, and what it wants cannot be done: failing open is not meant for that. */
+  /**
+   * True if the provider decided, but its decision cannot be applied. Fail-open does not cover that
+   * case.
+   */
   isUnenforceable = false;
-  /** Its authority was removed or changed before it answered: it counts as never asked. */
+  /**
+   * True if the provider was removed or changed before it responded. The check then counts as never
+   * made.
+   */
   isWithdrawn = false;
   readonly #workload: string | undefined;
 
-  /** `send`: or the answer, where it cannot be asked. */
+  /** `send` is the function that sends the check, or the result if no check can be sent. */
   constructor(
     about: {
       readonly provider: ExtAuthzProvider;
@@ -276,7 +310,7 @@ export class ExtAuthzCheck implements Pause {
     });
     this.#extAuthz.onCheckSent(this.provider, this.#workload);
     this.#send(this.#call);
-    this.#send = undefined; // and what it sent
+    this.#send = undefined; // frees the request bytes
   }
 
   cancel(): void {
@@ -292,7 +326,7 @@ export class ExtAuthzCheck implements Pause {
     return this.isWithdrawn;
   }
 
-  /** Once it may be decided. */
+  /** The result. Read it only after the pause has ended. */
   get result(): Result<CheckResult, string> {
     return this.#result ?? err(`did not answer within ${this.provider.timeoutMs} ms`);
   }

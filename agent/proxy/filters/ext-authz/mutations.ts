@@ -1,4 +1,5 @@
-// What outside authorities change of a request that they let pass, and of its answer. Each sees and changes what those before it left.
+// Applies the header and query mutations of ext_authz providers to an allowed request and to its
+// response. Each provider sees the result of the earlier ones.
 import { bytesOf, concat, readLatin1 } from "../../../base/bytes.ts";
 import { fieldBytes } from "../../../policy/jwt/token-output.ts";
 import type { RequestView } from "../../../policy/request-view.ts";
@@ -12,7 +13,7 @@ export type Allowed = Extract<CheckResult, { readonly is: "allowed" }>;
 
 const bytesIn = (fields: readonly Field[]): number => fieldBytes(fields).length;
 
-/** Bytes that they add to a head, at most. */
+/** Upper bound of the bytes that these mutations add to a head. */
 export const editBytes = (results: readonly Allowed[]): number =>
   results.reduce(
     (sum, { request, append, response, query }) =>
@@ -31,15 +32,20 @@ interface Edits extends FieldEdits {
 const requestEdits = ({ request, append }: Allowed): Edits => ({ ...request, append });
 const responseEdits = ({ response }: Allowed): Edits => ({ ...response, append: [] });
 
-/** Programs of CGI, WSGI and PHP take `x_user` for `x-user`: whoever replaces or removes one means all. */
+/**
+ * CGI, WSGI and PHP treat `x_user` as `x-user`, so replacing or removing a header covers all such
+ * spellings.
+ */
 const folded = (name: string): string => name.replace(/[^a-z0-9]/g, "-");
 const without = (fields: readonly Field[], names: Iterable<string>): readonly Field[] => {
   const gone = new Set([...names].map(folded));
   return gone.size === 0 ? fields : fields.filter(([name]) => !gone.has(folded(name)));
 };
 
-/** In Envoy's order: set, add, append, remove. Of several that are set under one name the last stays. `isElsewhere`: the message has that
- *  field, beside these. */
+/**
+ * Applies edits in Envoy's order: set, add, append, remove. If a name is set several times, the
+ * last value wins. `isElsewhere`: the message has that header in addition to `fields`.
+ */
 function edited(
   fields: readonly Field[],
   { set, add, append, remove }: Edits,
@@ -59,7 +65,7 @@ export function amend(
 ): ForwardPlan {
   if (results.length === 0) return plan;
   const request = withEdits(plan.request, results.map(requestEdits), head);
-  // An answer passes the last authority first.
+  // A response passes the providers in reverse order.
   const response = withEdits(plan.response, results.map(responseEdits).reverse());
   const target = amendedTarget(head.target, results);
   const rewrite = target === head.target ? plan.rewrite : { ...plan.rewrite, target };
@@ -88,7 +94,10 @@ function withEdits(plan: FieldPlan, edits: readonly Edits[], head?: RequestHead)
   };
 }
 
-/** The request as its app will see it: a client cannot say what its authority is to say. */
+/**
+ * Returns the request as the app will see it, so that a client cannot forge values that a provider
+ * sets.
+ */
 export function amendedView(request: RequestView, results: readonly Allowed[]): RequestView {
   if (results.length === 0) return request;
   const { method, authority, scheme, user } = request;
@@ -106,14 +115,14 @@ export function amendedView(request: RequestView, results: readonly Allowed[]): 
   return { method, path, authority, scheme, user, header, addedNames };
 }
 
-/** Path and query after those changes. */
+/** Returns the path and query after the mutations. */
 export const amendedTarget = (target: string, results: readonly Allowed[]): string =>
   results.reduce(
     (seen, { query }) => (query === undefined ? seen : editQuery(seen, query)),
     target,
   );
 
-/** The same for fields as heads are read, with a character for each byte. */
+/** Applies the mutations to fields in parsed form, with one character per byte. */
 export const amendedFields = (
   fields: readonly Field[],
   results: readonly Allowed[],

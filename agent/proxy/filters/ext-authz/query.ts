@@ -1,9 +1,13 @@
-// What outside authorities change of a request's query. Other parameters stay as the client wrote them, in their order.
+// Applies the query parameter mutations of ext_authz providers. Other parameters keep their
+// spelling and order.
 import { decoded } from "../../../policy/jwt/token-locations.ts";
 import type { QueryEdits } from "../../../protocol/ext-authz/check.ts";
 
-/** `received`: path and query, a character for each byte. Names are compared as programs read them, so that a client cannot hide one by writing it otherwise. In Envoy's
- *  order: set, then remove. */
+/**
+ * `received` is the path and query, with one character per byte. Names are compared after decoding,
+ * so that a client cannot hide one with a different encoding. Applies Envoy's order: set, then
+ * remove.
+ */
 export function editQuery(received: string, { set, remove }: QueryEdits): string {
   const target = received.replace(/[\x80-\xff]/g, percent);
   const at = target.indexOf("?");
@@ -24,6 +28,9 @@ export function editQuery(received: string, { set, remove }: QueryEdits): string
 
 const percent = (byte: string): string => `%${byte.charCodeAt(0).toString(16).toUpperCase()}`;
 
-/** The authority encodes; what would end the parameter or the target is encoded here. */
+/**
+ * The provider does the percent-encoding. This only encodes characters that would end the parameter
+ * or the target.
+ */
 const written = (text: string): string =>
   text.toWellFormed().replace(/[^\x21-\x7e]|[#&=]/gu, encodeURIComponent);

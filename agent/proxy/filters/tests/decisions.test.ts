@@ -1,4 +1,4 @@
-// From a refusal to its explanation: the id that a client or a log is told leads to what decided.
+// Tests that the decision id in a response or a log leads to the explanation of a denial.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -47,7 +47,7 @@ function serving(changes: Partial<LocalWorkload>): MeshFixture {
 const strictPorts = serverWorkload().ports.map((port) => ({ ...port, mtls: "strict" as const }));
 const tcpPorts = serverWorkload().ports.map((port) => ({ ...port, protocol: "tcp" as const }));
 
-/** What the host that refused says of it, by the policies that it runs now. */
+/** Returns the denying host's explanation, given its current policies. */
 function explained(host: Host, id: string, changes: Partial<LocalWorkload>): DecisionResponse {
   const found = host.decisions.find(id);
   if (found === undefined) throw new Error(`${id} is not in the book`);
@@ -57,8 +57,8 @@ function explained(host: Host, id: string, changes: Partial<LocalWorkload>): Dec
 const idIn = (response: string): string =>
   /x-ironmesh-decision: (\S+)\r\n/.exec(response)?.[1] ?? "none";
 
-describe("a refused request", () => {
-  test("is told its decision, in a field, in words and in the log, and explained by the policy that refused", () => {
+describe("a request", () => {
+  test("that is denied has a decision id in a header, the body and the log, and is explained by its policy", () => {
     const mesh = serving({ authorization: ONLY_OTHER });
     const response = sendRequest(mesh, "GET /a?b=c HTTP/1.1\r\nhost: server\r\n\r\n");
     const id = idIn(response);
@@ -82,7 +82,7 @@ describe("a refused request", () => {
     expect(idIn(again)).toBe(id);
   });
 
-  test("is explained by the policies of its moment, and by those that hold now", () => {
+  test("is explained by the policies at its time, and by the current ones", () => {
     const mesh = serving({ authorization: ONLY_OTHER });
     const id = idIn(sendRequest(mesh));
     const open = snapshot("10.0.0.2", { version: 2, workloads: [serverWorkload()] });
@@ -94,7 +94,7 @@ describe("a refused request", () => {
     expect(now).toMatchObject({ verdict: "allowed" });
   });
 
-  test("beyond a limit is explained by the limit", () => {
+  test("beyond a rate limit is explained by that limit", () => {
     const limits = {
       rateLimits: [
         {
@@ -121,7 +121,7 @@ describe("a refused request", () => {
     expect(explanation?.steps.at(-1)).toMatchObject({ kind: "RateLimit", outcome: "refuses" });
   });
 
-  test("that passes leaves nothing in the book, and no field in the answer", () => {
+  test("that passes is not recorded, and gets no decision header", () => {
     const mesh = serving({});
     expect(idIn(sendRequest(mesh))).toBe("none");
     expect(mesh.server.refusals).toEqual([]);
@@ -130,7 +130,7 @@ describe("a refused request", () => {
 });
 
 describe("a refused connection", () => {
-  test("of opaque TCP has its decision in the access log, and a policy that came later cuts with one too", () => {
+  test("of opaque TCP has its decision id in the access log, also when a later policy cuts it", () => {
     const mesh = serving({ ports: tcpPorts });
     mesh.swapClient({
       services: [service({ ports: service().ports.map((p) => ({ ...p, protocol: "tcp" })) })],
@@ -157,7 +157,7 @@ describe("a refused connection", () => {
     expect(explanation?.asked.request).toBeUndefined();
   });
 
-  test("in plaintext, where mTLS is wanted, names the PeerAuthentication", () => {
+  test("in plaintext to a STRICT port is explained by the PeerAuthentication", () => {
     const mesh = serving({ ports: strictPorts });
     const end = new TextEnd();
     end.attach(
@@ -172,7 +172,7 @@ describe("a refused connection", () => {
     expect(explanation?.steps[0]).toMatchObject({ says: "STRICT", outcome: "refuses" });
   });
 
-  test("to a port that nobody declared, or a listener of the agent's, says so and what to do", () => {
+  test("to an undeclared port or to the agent's listener is explained, with a hint", () => {
     const mesh = serving({});
     for (const port of [9999, 15006]) {
       const end = new TextEnd();
@@ -192,7 +192,7 @@ describe("a refused connection", () => {
     expect(explanations[0]?.next).toContain("declare it");
   });
 
-  test("at the handshake says whose port was meant, and repeats no text of a stranger's that is no name", () => {
+  test("at the handshake records the target workload, and omits an invalid server name", () => {
     const mesh = serving({});
     const { plane, refusals } = mesh.server;
     plane.handshakeRefused("expired", "10.9.9.9", SERVER_NAME);
@@ -208,7 +208,7 @@ describe("a refused connection", () => {
     expect(next).toContain("meshctl renew");
   });
 
-  test("of a local process to what is outside, under registry_only, has one too", () => {
+  test("from a local process to an external address under registry_only has a decision id too", () => {
     const mesh = new MeshFixture();
     mesh.swapClient({ outboundPolicy: "registry_only", workloads: [workload("client")] });
     const end = new TextEnd();

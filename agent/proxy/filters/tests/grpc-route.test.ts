@@ -1,4 +1,5 @@
-// GRPCRoutes at the edge and within the mesh. Tests with names of the Gateway API's conformance tests have their cases.
+// Tests GRPCRoutes at a gateway and within the mesh. Tests named after Gateway API conformance
+// tests use their cases.
 import { describe, expect, test } from "bun:test";
 import {
   gateway,
@@ -17,7 +18,10 @@ const callRules = (...all: readonly string[]): string =>
   calls(`{ parentRefs: [{ name: public }], rules: [${all.map((one) => `{ ${one} }`).join()}] }`);
 const method = (fields: string): string => `matches: [{ method: { ${fields} } }]`;
 
-/** The app that answers a call, or the status that the client reads: `12` is UNIMPLEMENTED, `14` UNAVAILABLE. */
+/**
+ * Returns the app that served a call, or the gRPC status: `12` is UNIMPLEMENTED and `14` is
+ * UNAVAILABLE.
+ */
 function called(world: GatewayMesh, path: string, fields = "host: a"): string {
   const type = "content-type: application/grpc; te: trailers; content-length: 0";
   const text = world.rawResponse(`POST /${path}; ${type}; ${fields}`);
@@ -34,7 +38,7 @@ function expectCalls(
   return world;
 }
 
-describe("a GRPCRoute takes calls", () => {
+describe("a GRPCRoute matches calls", () => {
   test("GRPCExactMethodMatching, and by service or method alone", () => {
     expectCalls(
       gateway(HTTP) +
@@ -58,7 +62,7 @@ describe("a GRPCRoute takes calls", () => {
     );
   });
 
-  test("by regular expressions, each for the whole of its part", () => {
+  test("by regular expressions that match the whole service or method", () => {
     expectCalls(
       gateway(HTTP) +
         callRules(
@@ -128,7 +132,7 @@ describe("a GRPCRoute takes calls", () => {
     );
   });
 
-  test("GRPCRouteMultipleRoutesAttachmentSameHostnameIntersection: the more exact host first, though the route is newer", () => {
+  test("GRPCRouteMultipleRoutesAttachmentSameHostnameIntersection: the more specific host wins over the older route", () => {
     const named = (app: string, host: string) =>
       calls(
         `{ parentRefs: [{ name: public }], hostnames: ["${host}"], rules: [{ ${to(app)} }] }`,
@@ -145,7 +149,7 @@ describe("a GRPCRoute takes calls", () => {
 });
 
 describe("calls and their backends", () => {
-  test("GRPCRouteAllBackendsWeightZero, and what does not exist: UNAVAILABLE", () => {
+  test("GRPCRouteAllBackendsWeightZero and a missing backend give UNAVAILABLE", () => {
     const weighted = (weight: number, app = "v1") =>
       `backendRefs: [{ name: ${app}, port: 80, weight: ${weight} }]`;
     for (const [backends, wanted] of [
@@ -183,7 +187,7 @@ describe("calls and their backends", () => {
     expect(seen).not.toContain("x-gone");
   });
 
-  test("a ReferenceGrant for HTTPRoutes is none for GRPCRoutes", () => {
+  test("a ReferenceGrant for HTTPRoutes does not cover GRPCRoutes", () => {
     const grant = (kind: string) => `
 apiVersion: gateway.networking.k8s.io/v1beta1
 kind: ReferenceGrant
@@ -207,7 +211,7 @@ spec:
 });
 
 describe("GRPCRoutes beside HTTPRoutes of the same host", () => {
-  test("gRPC calls meet the GRPCRoutes first, and other requests skip them", () => {
+  test("gRPC calls try the GRPCRoutes first, and other requests skip them", () => {
     const yaml =
       gateway(HTTP) + rules(to("v1")) + callRules(`${method("service: shop.Cart")}, ${to("v2")}`);
     const world = expectCalls(yaml, [
@@ -221,7 +225,7 @@ describe("GRPCRoutes beside HTTPRoutes of the same host", () => {
     expect(all.response("GET /; host: a")).toBe("200 v1");
   });
 
-  test("without any, they take other requests too: Connect speaks to the same methods", () => {
+  test("GRPCRoutes alone also match other requests, because Connect uses the same paths", () => {
     const world = expectCalls(gateway(HTTP) + callRules(to("v2")), []);
     const request =
       "POST /shop.Cart/Add; host: a; content-type: application/json; content-length: 0";
@@ -229,7 +233,7 @@ describe("GRPCRoutes beside HTTPRoutes of the same host", () => {
   });
 });
 
-test("a listener takes GRPCRoutes where its kinds name them, or nothing", () => {
+test("a listener with allowed kinds accepts GRPCRoutes only if it lists them", () => {
   const of = (kinds: string) =>
     gateway(HTTP.replace(" }", `, allowedRoutes: { kinds: [${kinds}] } }`)) + callRules(to("v1"));
   expectCalls(of("{ kind: GRPCRoute }"), [["a.B/C", "v1"]]);
@@ -238,7 +242,7 @@ test("a listener takes GRPCRoutes where its kinds name them, or nothing", () => 
   ]);
 });
 
-test("a Service's callers follow its GRPCRoutes", () => {
+test("GRPCRoutes attached to a Service apply to its callers", () => {
   const caller = `
 apiVersion: ironmesh.dev/v1
 kind: Workload

@@ -1,3 +1,5 @@
+// Tests routing, limits, authorization, draining and snapshot changes for HTTP, through two data
+// planes.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -38,7 +40,7 @@ describe("routes", () => {
     expect(apps[0]?.text).not.toContain("host: server");
   });
 
-  test("a rewrite by regular expression keeps the query, and no rule breaks the request line", () => {
+  test("a regex rewrite keeps the query, and cannot break the request line", () => {
     const uriRegex = { match: "^/a/(.*)$", rewrite: "/x y/\\1" };
     const mesh = withRoute(forwardRoute({ rewrite: { uriRegex } }));
     const apps = app(mesh, () => undefined);
@@ -46,7 +48,7 @@ describe("routes", () => {
     expect(apps[0]?.text).toStartWith("GET /x%20y/b?c HTTP/1.1\r\n");
   });
 
-  test("a rewrite of any text is a request target", () => {
+  test("a rewrite to any text gives a valid request target", () => {
     for (const [uri, target] of [
       ["/\u{1f600}", "/%F0%9F%98%80"],
       ["/\ud83d", "/%EF%BF%BD"],
@@ -59,7 +61,7 @@ describe("routes", () => {
     }
   });
 
-  test("an id that a route sets is the only one, and one that it removes is not made anew", () => {
+  test("a request id that a route sets or removes is not generated again", () => {
     const ids = (edit: Partial<typeof NO_HEADERS.request>): number => {
       const headers = { ...NO_HEADERS, request: { ...NO_HEADERS.request, ...edit } };
       const mesh = withRoute({ ...forwardRoute(), headers });
@@ -79,7 +81,7 @@ describe("routes", () => {
     expect(ids({ remove: ["x-request-id"] })).toBe(0);
   });
 
-  test("redirects and direct responses are answered here", () => {
+  test("redirects and direct responses are served locally", () => {
     const redirect = withRoute({
       ...forwardRoute(),
       action: { is: "redirect", status: 302, uri: "/there", authority: "else" },
@@ -92,7 +94,7 @@ describe("routes", () => {
     expect(sendRequest(direct)).toEndWith("\r\n\r\nteapot");
   });
 
-  test("requests of a route with a prefix for statistics are counted under it", () => {
+  test("requests of a route with a statPrefix are counted under it", () => {
     const mesh = withRoute({ ...forwardRoute(), statPrefix: "checkout" });
     app(
       mesh,
@@ -117,7 +119,7 @@ describe("routes", () => {
     }
   });
 
-  test("weights share requests, and a fault aborts or delays the share it names", () => {
+  test("weights split requests, and a fault aborts or delays them", () => {
     const destinations = [
       { cluster: 0, weight: 90, headers: NO_HEADERS },
       { cluster: undefined, weight: 10, headers: NO_HEADERS },
@@ -146,7 +148,7 @@ describe("routes", () => {
 });
 
 describe("limits", () => {
-  test("connections beyond maxConnections wait, and what no longer fits in the queue is 503 UO", () => {
+  test("requests beyond maxConnections queue, and queue overflow gets 503 UO", () => {
     const mesh = new MeshFixture();
     const { limits } = cluster();
     mesh.swapClient({
@@ -181,11 +183,11 @@ describe("limits", () => {
     expect(mesh.client.slots.read(10)).toBe(0);
   });
 
-  test("more connections than the agent may have are reset and counted", () => {
+  test("connections beyond the agent's limit are reset and counted", () => {
     const mesh = new MeshFixture({ config: { connectionsMax: 2 } });
     const clients = [1, 2, 3].map(() => {
       const client = dial(mesh);
-      client.send(GET); // nobody answers
+      client.send(GET); // No app responds.
       settle(mesh);
       return client;
     });
@@ -217,7 +219,7 @@ describe("limits", () => {
   });
 });
 
-describe("who may come in", () => {
+describe("inbound access", () => {
   const allowGet = {
     deny: [],
     allow: [
@@ -234,7 +236,7 @@ describe("who may come in", () => {
     ],
   };
 
-  test("a request that no policy allows is 403 and names the policy; the connection stays", () => {
+  test("a request that no policy allows gets 403 with the policy's name, and the connection stays open", () => {
     const mesh = new MeshFixture();
     mesh.swapServer({ workloads: [serverWorkload({ authorization: allowGet })] });
     app(
@@ -278,7 +280,7 @@ describe("who may come in", () => {
     return { deny: [], allow: [{ policy: "default/p", rules: [{ from: [], to: [], when }] }] };
   };
 
-  test("a tunnel that an Upgrade began is cut once a new policy would not admit its request", () => {
+  test("an upgraded connection is cut when a new policy would deny its request", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end) => (end.text.endsWith("\r\n\r\n") ? SWITCHED : undefined));
     const client = dial(mesh);
@@ -294,7 +296,7 @@ describe("who may come in", () => {
     expect(mesh.client.plane.openConnections + mesh.server.plane.openConnections).toBe(0);
   });
 
-  test("nor does a tunnel begin whose request a new policy forbade while the app thought about it", () => {
+  test("an upgrade does not complete if a new policy denied its request while the app processed it", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, () => undefined);
     const client = dial(mesh);
@@ -308,7 +310,7 @@ describe("who may come in", () => {
     expect(mesh.server.plane.openConnections).toBe(0);
   });
 
-  test("plaintext is served where PeerAuthentication permits, without an identity, and reset where not", () => {
+  test("plaintext is served without an identity if PeerAuthentication permits it, and is reset otherwise", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, () => undefined);
     const arrive = () => {
@@ -344,7 +346,7 @@ describe("who may come in", () => {
     expect(end.closed).toEqual({ is: "failed", code: "ECONNRESET" });
   });
 
-  test("a listener that is dialled directly is reset and counted, whatever the address", () => {
+  test("a direct connection to a listener is reset and counted, for any address", () => {
     const mesh = new MeshFixture();
     for (const to of [
       undefined,
@@ -361,7 +363,7 @@ describe("who may come in", () => {
     expect(mesh.client.count("ironmesh_listener_dialled_total")).toBe(3);
   });
 
-  test("who dials a known endpoint's address gets the same wire and the same policy", () => {
+  test("a call to an endpoint's address gets the same mTLS and policy as one to its service", () => {
     const mesh = new MeshFixture();
     mesh.swapServer({ workloads: [serverWorkload({ authorization: allowGet })] });
     app(
@@ -381,8 +383,8 @@ describe("who may come in", () => {
   });
 });
 
-describe("life of the agent", () => {
-  test("draining ends idle connections now and others with their request", () => {
+describe("draining and updates", () => {
+  test("draining closes idle connections at once, and busy ones after their request", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, () => undefined);
     const [idle, busy] = [dial(mesh), dial(mesh)];
@@ -402,7 +404,7 @@ describe("life of the agent", () => {
     expect(busy.text).toEndWith("hello");
   });
 
-  test("who connected just before a drain is answered if it asks soon: nobody repeats a first request", () => {
+  test("a connection opened just before a drain gets its first request served, because clients do not retry it", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
@@ -421,7 +423,7 @@ describe("life of the agent", () => {
     expect([never.hasEnded, never.text]).toEqual([true, ""]);
   });
 
-  test("what a DestinationRule of one namespace says of a cluster stays with its clients, over swaps too", () => {
+  test("a namespace's own DestinationRule applies only to its clients, also across snapshot changes", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
@@ -456,7 +458,7 @@ describe("life of the agent", () => {
     expect(mesh.server.count("istio_requests_total", { reporter: "destination" })).toBe(2);
   });
 
-  test("a swap keeps pooled connections to endpoints that stay", () => {
+  test("a snapshot change keeps pooled connections to remaining endpoints", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
@@ -472,7 +474,7 @@ describe("life of the agent", () => {
     expect(mesh.server.plane.openConnections).toBe(0);
   });
 
-  test("with a new certificate of its caller a pooled connection is made anew, one in use after its request", () => {
+  test("renewing the caller's certificate closes pooled connections, and busy ones after their request", () => {
     const mesh = new MeshFixture();
     let responds = true;
     const apps = app(mesh, () => (responds ? ok() : undefined));
@@ -481,7 +483,7 @@ describe("life of the agent", () => {
       mesh.client.plane.onCertificatesRenewed(new Set([identity]));
     renewed(SERVER_ID);
     settle(mesh);
-    expect(mesh.server.plane.openConnections).toBe(1); // somebody else's
+    expect(mesh.server.plane.openConnections).toBe(1); // Another identity was renewed.
     renewed(CLIENT_ID);
     settle(mesh);
     expect(mesh.server.plane.openConnections).toBe(0);
@@ -498,7 +500,7 @@ describe("life of the agent", () => {
     expect(mesh.server.plane.openConnections).toBe(0);
   });
 
-  test("a listener that went to another workload takes no open connection with it", () => {
+  test("an open connection does not get the identity of a workload that takes over its listener", () => {
     const mesh = new MeshFixture();
     const seen: string[] = [];
     mesh.server.network.listen(8080, (stream) => {

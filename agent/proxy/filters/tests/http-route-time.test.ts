@@ -1,5 +1,5 @@
-// HTTPRoutes beside the choice of an app: time limits, copies, redirects with ports, and CORS. The names are those of the Gateway API's
-// conformance tests, whose cases these tables have.
+// Tests HTTPRoute timeouts, mirrors, redirects with ports, CORS and retries. Test names and cases
+// come from the Gateway API conformance tests.
 import { expect, test } from "bun:test";
 import {
   expectResponses,
@@ -11,7 +11,7 @@ import {
   to,
 } from "../../../../test/support/gateway/gateway-api-yaml.ts";
 
-test("HTTPRouteTimeoutRequest and HTTPRouteTimeoutBackendRequest; 0s is none", () => {
+test("HTTPRouteTimeoutRequest and HTTPRouteTimeoutBackendRequest; 0s disables the timeout", () => {
   const limited = (at: string, timeouts: string) =>
     `matches: [{ ${path(at)} }], ${to("v1")}, timeouts: { ${timeouts} }`;
   const world = expectResponses(
@@ -32,7 +32,7 @@ test("HTTPRouteTimeoutRequest and HTTPRouteTimeoutBackendRequest; 0s is none", (
     ["GET /backend?delay=1000", "504"],
     ["GET /backend-disabled?delay=1000", "200 v1"],
   ];
-  // Long enough for each try of a request whose tries are limited.
+  // Waits long enough for all attempts of a request with a per-attempt timeout.
   const got = rows.map(([request]) => [
     request,
     world.response(`${request}; host: a`, 80, undefined, 5_000),
@@ -40,7 +40,7 @@ test("HTTPRouteTimeoutRequest and HTTPRouteTimeoutBackendRequest; 0s is none", (
   expect(got).toEqual(rows.map((row) => [...row]));
 });
 
-test("HTTPRouteRequestMirror, -RequestMultipleMirrors and -RequestPercentageMirror: copies have the same changes", () => {
+test("HTTPRouteRequestMirror, -RequestMultipleMirrors and -RequestPercentageMirror: mirrors get the same header changes", () => {
   const mirror = (app: string, more = "") =>
     `{ type: RequestMirror, requestMirror: { backendRef: { name: ${app}, port: 80 }${more} } }`;
   const set =
@@ -125,7 +125,7 @@ test("HTTPRouteRedirectPortAndScheme", () => {
   expect(got).toEqual(rows.map(([, , , wanted]) => `302 ${wanted}`));
 });
 
-test("HTTPRouteCORS with wildcards: the method and headers that are asked for", () => {
+test("HTTPRouteCORS with wildcards echoes the requested method and headers", () => {
   const preflightWith = (cors: string) => {
     const filter = `filters: [{ type: CORS, cors: { ${cors} } }]`;
     const text = expectResponses(gateway(HTTP) + rules(`${filter}, ${to("v1")}`), []).rawResponse(
@@ -146,7 +146,7 @@ test("HTTPRouteCORS with wildcards: the method and headers that are asked for", 
   expect(preflightWith(ALL)).toMatchObject({ methods: "POST" });
 });
 
-test("HTTPRouteRetry: so often, and after these statuses alone", () => {
+test("HTTPRouteRetry: only the listed statuses are retried, up to the given attempts", () => {
   const retried = (at: string, retry: string) =>
     `matches: [{ ${path(at)} }], ${to("v1")}, retry: { ${retry} }`;
   const world = expectResponses(

@@ -1,4 +1,4 @@
-// What HTTPRoutes do with requests, to whom they may send them, and where they hold.
+// Tests HTTPRoute filters, backends and attachment.
 import { describe, expect, test } from "bun:test";
 import {
   expectResponses,
@@ -13,7 +13,7 @@ import {
 } from "../../../../test/support/gateway/gateway-api-yaml.ts";
 import { readResources } from "../../../api/read-yaml.ts";
 
-/** An app of its own in another namespace. */
+/** A separate app in another namespace. */
 const OTHER = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -40,7 +40,7 @@ const filter = (type: string, settings: string): string => {
 };
 const lower = (text: string): string => text.toLowerCase();
 
-/** The app's name, then the request line and fields that it got. */
+/** Returns the app's name, then the request line and fields that it received. */
 const seen = (response: string): string[] =>
   (response.split("\r\n\r\n")[1] ?? "").toLowerCase().split(/\r?\n/);
 
@@ -56,7 +56,7 @@ describe("filters", () => {
       ["/prefix/one", prefix("/one"), "/prefix/one/two", "/one/two"],
       ["/strip-prefix", prefix("/"), "/strip-prefix/three", "/three"],
       ["/full/one", full("/one"), "/full/one/two", "/one"],
-      // A backslash is no capture; the app's agent makes a slash of it.
+      // A backslash is not a capture reference. The app's agent normalises it to a slash.
       ["/full", full("/a\\\\1b"), "/full", "/a/1b"],
       ["/foo", prefix("/xyz"), "/foo/bar?a=/foo", "/xyz/bar?a=/foo"],
       ["/foo", prefix("/xyz/"), "/foo/bar", "/xyz/bar"],
@@ -81,7 +81,7 @@ describe("filters", () => {
     expect(got).toEqual(rows.map(([, , , wanted]) => `get ${wanted} http/1.1`));
   });
 
-  test("HTTPRouteRewriteHost: the app is asked for another host", () => {
+  test("HTTPRouteRewriteHost: the app receives the rewritten host", () => {
     const yaml = gateway(HTTP) + rules(rewrite("/", "{ hostname: one.example.org }"));
     const response = expectResponses(yaml, []).rawResponse("GET /; host: a");
     expect(seen(response)).toContain("host: one.example.org");
@@ -150,7 +150,7 @@ describe("filters", () => {
     ]);
   });
 
-  test("HTTPRouteRequestHeaderModifier: set, add and remove, in any case; of equal names the first", () => {
+  test("HTTPRouteRequestHeaderModifier: set, add and remove ignore case, and the first of equal names wins", () => {
     const edits = `{ set: [{ name: X-Set, value: new }, { name: x-set, value: other }], add: [{ name: X-Add, value: added }], remove: [X-Remove] }`;
     const yaml =
       gateway(HTTP) + rules(`filters: [${filter("RequestHeaderModifier", edits)}], ${to("v1")}`);
@@ -296,7 +296,7 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
     return world;
   };
 
-  test("MeshTrafficSplit and MeshFrontendHostname: a Service's callers follow its HTTPRoutes, whatever host they name", () => {
+  test("MeshTrafficSplit and MeshFrontendHostname: a Service's HTTPRoutes apply to its callers for any Host", () => {
     const all = `{ parentRefs: [{ ${SERVICE} }], hostnames: [other.example.com], rules: [{ matches: [{ ${path("/v2")} }], ${to("v2")} }, { matches: [{ ${path("/v1")} }] }] }`;
     within(route(all), [
       ["default", "GET /v2/a; host: v1", "200 v2"],
@@ -306,7 +306,7 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
     ]);
   });
 
-  test("MeshConsumerRoute: a route of another namespace is for callers from there alone", () => {
+  test("MeshConsumerRoute: a route in another namespace applies only to that namespace's callers", () => {
     const ofConsumer = (more: string) =>
       route(
         `{ parentRefs: [{ ${SERVICE}, namespace: default }], rules: [{ matches: [{ ${path("/a")} }]${more} }] }`,
@@ -326,7 +326,7 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
     ]);
   });
 
-  test("MeshPorts: for one port by its number or name; a port that is not there is told", () => {
+  test("MeshPorts: a route applies to its port only, and a missing port gives a warning", () => {
     const at = (selector: string) =>
       route(`{ parentRefs: [{ ${SERVICE}, ${selector} }], rules: [{ ${to("v2")} }] }`);
     within(at("port: 80"), [["default", "GET /; host: v1", "200 v2"]]);
@@ -336,7 +336,7 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
     ]);
   });
 
-  test("of a ServiceEntry, for callers of each of its hosts, as Istio sends them to an egress gateway", () => {
+  test("a route attached to a ServiceEntry applies to each of its hosts, as for Istio's egress gateways", () => {
     const entry = `
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -357,7 +357,7 @@ spec:
     expect(warningsOf(world)).toEqual([]);
   });
 
-  test("a VirtualService for the Service holds in its place", () => {
+  test("a VirtualService for the Service overrides its HTTPRoute", () => {
     const rule = `
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -370,7 +370,7 @@ spec: { hosts: [v1], http: [{ route: [{ destination: { host: v3 } }] }] }
   });
 });
 
-test("what is attached to nothing is told, with the place", () => {
+test("an unattached route gives a warning with the field's path", () => {
   const cases: readonly (readonly [parent: string, warning: string])[] = [
     [
       "{ name: absent }",

@@ -1,4 +1,5 @@
-// End users on the way to an app: what passes, what the app gets to see, and what a client cannot make it believe.
+// Tests JWT authentication in the data path: which requests pass, what the app receives, and that
+// clients cannot forge claims.
 import { beforeAll, describe, expect, test } from "bun:test";
 import { Hop, OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import {
@@ -48,7 +49,10 @@ function appWith(rule: JwtRule = {}, changes: Partial<LocalWorkload> = {}, appRe
   return hop;
 }
 
-/** Signatures are verified in real time, all else in the fixture's. */
+/**
+ * Waits for signature verification, which runs in real time. Everything else runs in the fixture's
+ * virtual time.
+ */
 async function settle(hop: Hop, side: "client" | "server" = "server"): Promise<void> {
   for (let i = 0; i < 50 && hop.mesh[side].plane.context.pausedRequests > 0; i++) {
     await hop.mesh[side].tokensVerified();
@@ -57,7 +61,7 @@ async function settle(hop: Hop, side: "client" | "server" = "server"): Promise<v
   hop.pass();
 }
 
-/** Requests may wait for something else then. */
+/** Waits for token verification only. Requests may still be paused for another reason. */
 async function settleTokens(hop: Hop): Promise<void> {
   for (let i = 0; i < 5; i++) {
     await hop.mesh.server.tokensVerified();
@@ -80,7 +84,7 @@ async function request(hop: Hop, { method = "GET", target = "/a", fields = "" }:
 const bearer = (token: string): string => `Authorization: Bearer ${token}\r\n`;
 
 describe("the app", () => {
-  test("gets the request without the token, at once when the token is known", async () => {
+  test("gets the request without the token, and without delay once the token is cached", async () => {
     const hop = appWith();
     const fields = bearer(await alice());
     for (let i = 0; i < 2; i++) {
@@ -92,7 +96,7 @@ describe("the app", () => {
     hop.expectNothingLeft();
   });
 
-  test("gets it without the token in its query, whatever stands beside it", async () => {
+  test("gets the query without the token, and with the other parameters intact", async () => {
     const hop = appWith();
     const token = await alice();
     for (const [query, left] of [
@@ -112,7 +116,7 @@ describe("the app", () => {
     hop.expectNothingLeft();
   });
 
-  test("gets the token where it is to be forwarded", async () => {
+  test("gets the token if forwardOriginalToken is set", async () => {
     const hop = appWith({ forwardOriginalToken: true });
     const fields = bearer(await alice());
     expect((await request(hop, { fields })).app).toContain(fields);
@@ -120,7 +124,7 @@ describe("the app", () => {
     expect((await request(hop, { target })).app).toStartWith(`GET ${target} `);
   });
 
-  test("is told claims that no client can write, in whatever disguise", async () => {
+  test("gets claim headers that a client cannot forge under any spelling", async () => {
     const hop = appWith({
       outputClaimToHeaders: [{ header: "X-User-Name", claim: "sub" }],
       outputPayloadToHeader: "x-jwt-payload",
@@ -140,7 +144,7 @@ describe("the app", () => {
     expect((await request(hop, { method: "POST", fields: trailers })).app).not.toMatch(/root/);
   });
 
-  test("is not shown a token that is written past the check", async () => {
+  test("does not get a token header whose spelling evades the check", async () => {
     const hop = appWith({ fromHeaders: [{ name: "x-jwt" }] });
     const { status, app } = await request(hop, { fields: "x_jwt: forged\r\n" });
     expect([status, app.includes("forged")]).toEqual([200, false]);
@@ -148,7 +152,7 @@ describe("the app", () => {
 });
 
 describe("refused", () => {
-  test("an invalid token gets 401 and is told why, one for others 403; the decision is on record", async () => {
+  test("an invalid token gets 401 with the reason, a wrong audience gets 403, and both are recorded", async () => {
     const hop = appWith({ audiences: ["orders"] });
     const bad = await request(hop, { target: '/a"b?c', fields: bearer("a.b.c") });
     expect(bad.status).toBe(401);
@@ -176,7 +180,7 @@ describe("refused", () => {
     expect((await request(hop, { method: "GET", fields })).status).toBe(401);
   });
 
-  test("an issuer that does not answer costs its own requests the time it was given, and no others", async () => {
+  test("an unresponsive issuer delays only requests with its tokens, until its timeout", async () => {
     const hop = appWith({ jwksUri: `${ISSUER}/keys`, timeout: "2s" });
     hop.send(`GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`);
     expect([hop.client.text, hop.mesh.server.wantedKeys]).toEqual(["", [`${ISSUER}/keys`]]);
@@ -188,7 +192,7 @@ describe("refused", () => {
   });
 });
 
-test("a request whose token must be verified again, since keys changed while it waited, is counted once", async () => {
+test("a request that is verified again after a key change counts once against the rate limit", async () => {
   const jwksUri = `${ISSUER}/keys`;
   const limits = {
     concurrencyLimit: {
@@ -223,7 +227,7 @@ test("a request whose token must be verified again, since keys changed while it 
   expect(clients.map((client) => client.text.slice(9, 12))).toEqual(["200", "200"]);
 });
 
-test("a valid token stays valid when another key goes away while it is verified", async () => {
+test("a valid token stays valid if another key is removed during its verification", async () => {
   const jwksUri = `${ISSUER}/keys`;
   const hop = appWith({ jwksUri });
   const other = await Signer.make("ES256", "other");
@@ -237,7 +241,7 @@ test("a valid token stays valid when another key goes away while it is verified"
   expect(hop.statuses).toEqual([200]);
 });
 
-test("routes of a calling workload follow the claims of its users", async () => {
+test("a calling workload's routes match on JWT claims", async () => {
   const hop = new Hop(respondEach(OK), { way: "outbound" });
   const beta = {
     "@request.auth.claims.group": { exact: "beta" },
@@ -267,7 +271,7 @@ test("routes of a calling workload follow the claims of its users", async () => 
   expect(await statusFor(bearer(await alice({ ...claims, old: "x" })))).toBe(200);
   expect(await statusFor("")).toBe(200);
   const forged = bearer(`${await alice(claims)}x`);
-  expect(await statusFor(forged)).toBe(200); // the called host refuses it, if it wants to
+  expect(await statusFor(forged)).toBe(200); // Rejecting the token is left to the destination host.
   expect(hop.seen).toContain(forged);
 });
 
@@ -276,7 +280,7 @@ describe("policies", () => {
     authorization: compiled({ "default/a": { rules } }),
   });
 
-  test("admit end users by what their tokens say, also by headers made of it", async () => {
+  test("allow end users by their claims, and by headers derived from them", async () => {
     const hop = appWith(
       { outputClaimToHeaders: [{ header: "x-team", claim: "team" }] },
       only(
@@ -298,7 +302,7 @@ describe("policies", () => {
     expect((await request(hop, { target: "/team", fields: "x-team: blue\r\n" })).status).toBe(403);
   });
 
-  test("explain a refusal by the user whom the token named", async () => {
+  test("explain a denial with the token's relevant claims", async () => {
     const hop = appWith(
       {},
       only({ when: [{ key: "request.auth.claims[group]", values: ["beta"] }] }),
@@ -316,7 +320,7 @@ describe("policies", () => {
     expect(JSON.stringify(explanation?.steps.at(-1))).toContain("alpha");
   });
 
-  test("a WebSocket keeps its user when policies change", async () => {
+  test("keep a WebSocket's user across a policy change", async () => {
     const users = only({ from: [{ source: { requestPrincipals: ["*"] } }] });
     const switching =
       "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: chat\r\n\r\n";
@@ -330,7 +334,7 @@ describe("policies", () => {
   });
 });
 
-test("an outside authority sees what the app would: claims of the token, and not the token itself", async () => {
+test("an ext_authz provider sees the claim headers but not the token, like the app", async () => {
   const rule = { issuer: ISSUER, jwks: keySetOf(signer), fromParams: ["key"] };
   const outputClaimToHeaders = [{ header: "x-sub", claim: "sub" }];
   const tokenRules = rulesOf({ ...rule, outputClaimToHeaders });

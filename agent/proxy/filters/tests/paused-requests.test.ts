@@ -1,5 +1,6 @@
-// Requests that wait for their user's keys, then for an outside authority that wants their body, then for their turn, while clients hang up, keys change
-// and snapshots come. In whatever order that happens: who may pass is answered, and nothing is left of anybody.
+// Randomised test of requests that wait for JWKS, then for an ext_authz check with their body, then
+// at a concurrency limit. Meanwhile clients disconnect, keys change and snapshots arrive. In any
+// order, every allowed request gets its response and nothing leaks.
 import { expect, test } from "bun:test";
 import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { bytesOfLatin1 } from "../../../../test/support/http/naive-http1.ts";
@@ -80,7 +81,7 @@ async function run(
     else if (action === 5) {
       const outside = authorization?.outside?.map((one) => ({
         ...one,
-        provider: { ...one.provider, statusOnError: 500 + pick(2) }, // a change has it asked again
+        provider: { ...one.provider, statusOnError: 500 + pick(2) }, // A changed provider is checked again.
       }));
       const concurrencyLimit = limitOf(1 + pick(3));
       const changes = { ...more, authorization: { ...authorization, outside }, concurrencyLimit };
@@ -96,7 +97,7 @@ async function run(
     respondToSome(hop.apps, OK, random);
     hop.pass(pick(20));
     if (action < 7) publish(1 + pick(2));
-    await new Promise((resolve) => setTimeout(resolve, 0)); // signatures are verified in real time
+    await new Promise((resolve) => setTimeout(resolve, 0)); // Signatures are verified in real time.
   };
   for (let i = 0; i < STEPS; i++) await step(pick(8));
   const drain = (): Promise<void> => hop.mesh.server.tokensVerified().then(() => step(7));
@@ -115,7 +116,7 @@ async function run(
   hop.expectNothingLeft();
 }
 
-test("who may pass is answered, whatever he waits for and whatever changes meanwhile", async () => {
+test("every allowed request is served, through all pauses and concurrent changes", async () => {
   const signers = [await Signer.make("ES256"), await Signer.make("ES256", "other")] as const;
   const users = Array.from({ length: 40 }, (_, i) => `user ${i}`);
   const tokens = await Promise.all(users.map((sub) => signers[0].sign({ iss: "id", sub })));

@@ -1,4 +1,5 @@
-// Policies in dry run and AUDIT policies decide nothing. What they say is counted and logged, whatever the access log's mode.
+// Tests that dry-run and AUDIT policies decide nothing. Their matches are counted and logged in
+// every access log mode.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -37,7 +38,7 @@ function serving(authorization: Authorization): MeshFixture {
 const counted = (mesh: MeshFixture, would: "deny" | "allow"): number =>
   mesh.server.count("ironmesh_dry_run_total", { workload: "default/server", would });
 
-test("a DENY in dry run lets the request pass, and says what it would have done", () => {
+test("a dry-run DENY lets the request pass, and logs that it would deny", () => {
   const mesh = serving({ ...OPEN, dryRun: { deny: [DENY_ALL], allow: [] } });
   const request = "GET /a HTTP/1.1\r\nhost: server\r\nx-request-id: 7\r\n\r\n";
   expect(sendRequest(mesh, request)).toStartWith("HTTP/1.1 200 ");
@@ -53,7 +54,7 @@ test("a DENY in dry run lets the request pass, and says what it would have done"
   ]);
 });
 
-test("an ALLOW in dry run admits nobody yet", () => {
+test("a dry-run ALLOW does not admit a request", () => {
   const mesh = serving({
     deny: [],
     allow: [ALLOW_NONE],
@@ -63,7 +64,7 @@ test("an ALLOW in dry run admits nobody yet", () => {
   expect([counted(mesh, "deny"), counted(mesh, "allow")]).toEqual([0, 1]);
 });
 
-test("an AUDIT policy logs what it matches, also what another policy refuses", () => {
+test("an AUDIT policy logs its matches, even if another policy denies them", () => {
   const audit = [{ policy: "default/audit", rules: [EVERYBODY] }];
   for (const [authorization, status] of [
     [{ ...OPEN, audit }, "200"],
@@ -78,13 +79,13 @@ test("an AUDIT policy logs what it matches, also what another policy refuses", (
   }
 });
 
-test("nothing is said where the dry runs would change nothing", () => {
+test("nothing is logged if the dry runs would change nothing", () => {
   const mesh = serving({ ...OPEN, dryRun: { deny: [], allow: [ALLOW_ALL] } });
   expect(sendRequest(mesh)).toStartWith("HTTP/1.1 200 ");
   expect(mesh.server.records()).toEqual([]);
 });
 
-test("opaque connections are asked about too", () => {
+test("dry runs evaluate opaque connections too, and again for new policies", () => {
   const mesh = new MeshFixture();
   const authorization = { ...OPEN, dryRun: { deny: [DENY_ALL], allow: [] } };
   mesh.swapServer(serverWith({ protocol: "tcp" }, { authorization }));

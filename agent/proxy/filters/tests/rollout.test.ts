@@ -1,4 +1,5 @@
-// A Rollout through the data path of one agent, which no server helps: who gets which version, and when a bad one gets no more.
+// Tests a Rollout in the data path of one agent without a server: the traffic split, and the
+// rollback of a bad version.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { responding } from "../../../../test/support/http/http-conversation.ts";
@@ -42,7 +43,7 @@ const at = (weight: number): RolloutStatus => ({
 interface App {
   readonly status?: (nth: number) => number;
   readonly fields?: string;
-  /** Undefined: never. */
+  /** Delay before the response. Infinity means never. */
   readonly afterMs?: number | undefined;
 }
 
@@ -76,14 +77,14 @@ class Shop extends DocumentMesh {
     });
   }
 
-  /** The client's response. */
+  /** Sends a request and returns the response. */
   request(fields = "", client = this.#client): string {
     client.send(`GET / HTTP/1.1\r\nhost: shop.example\r\n${fields}\r\n`);
     this.clock.until(() => /\r\n\r\n192.0.2.\d$/.test(client.text));
     return client.take();
   }
 
-  /** From a client of its own each, which waits for as long as it takes. */
+  /** Sends each request from a new client, which waits without a timeout. */
   requestConcurrently(times: number): void {
     for (let i = 0; i < times; i++) {
       this.dial("shop.example", 80).send("GET / HTTP/1.1\r\nhost: shop.example\r\n\r\n");
@@ -120,7 +121,7 @@ describe("a Rollout's share", () => {
     ["a route to the old version", ROUTE(TO_V1)],
     ["a route to the service", ROUTE(TO_ALL)],
     ["a route to both", ROUTE(TO_BOTH)],
-  ])("holds for %s", (_what, route) => {
+  ])("applies with %s", (_what, route) => {
     for (const [weight, least, most] of [
       [0, 0, 0],
       [10, 20, 60],
@@ -133,13 +134,13 @@ describe("a Rollout's share", () => {
     }
   });
 
-  test("leaves alone what goes to the new version by a rule of its own", () => {
+  test("does not affect a rule that routes directly to the new version", () => {
     const shop = new Shop(`${ROUTE(TO_V1)}${rollout()}`, 0);
     expect(shop.request("tester: yes\r\n")).toEndWith(NEW);
     expect(shop.request()).toEndWith(OLD);
   });
 
-  test("keeps a client with its version by a cookie, which it is given", () => {
+  test("keeps a client on its version with a cookie that the agent sets", () => {
     const shop = new Shop(rollout("  cookie: group\n"), 50);
     const versions = new Set<string>();
     for (let i = 0; i < 20; i++) {
@@ -157,7 +158,7 @@ describe("a Rollout's share", () => {
   });
 });
 
-describe("an agent alone takes a bad version back", () => {
+describe("an agent rolls back a version on its own", () => {
   const once = (share: number) => (nth: number) => (nth % share === 0 ? 500 : 200);
   test.each<[string, App, (requests: number) => number]>([
     ["that always fails", { status: () => 503, afterMs: 20 }, (requests) => requests],
@@ -167,7 +168,7 @@ describe("an agent alone takes a bad version back", () => {
       (requests) => Math.ceil(requests / 20),
     ],
     ["that takes three times as long", { afterMs: 60 }, (requests) => requests],
-  ])("%s, before 100 of 10,000 requests suffered", (_what, app, sufferedOf) => {
+  ])("%s, before 100 requests are affected", (_what, app, sufferedOf) => {
     for (const weight of [20, 50]) {
       const shop = new Shop(rollout(), weight, { [OLD]: { afterMs: 20 }, [NEW]: app });
       shop.requestMany(4_000);
@@ -178,13 +179,13 @@ describe("an agent alone takes a bad version back", () => {
     }
   });
 
-  test("that never answers, before it holds more than a few", () => {
+  test("that never responds, before it holds more than a few requests", () => {
     const shop = new Shop(rollout(), 50, { [NEW]: { afterMs: Number.POSITIVE_INFINITY } });
     shop.requestConcurrently(200);
     expect(shop.requests).toEqual({ [NEW]: 20, [OLD]: 180 });
   });
 
-  test("that stops answering after it was good for long, before it holds more than a few", () => {
+  test("that stops responding after a long healthy period, before it holds more than a few requests", () => {
     const app = { afterMs: 20 };
     const shop = new Shop(rollout(), 50, { [OLD]: { afterMs: 20 }, [NEW]: app });
     shop.requestMany(3_000);
@@ -194,7 +195,7 @@ describe("an agent alone takes a bad version back", () => {
     expect((shop.requests[NEW] ?? 0) - good).toBeWithin(20, 40);
   });
 
-  test("after it was good for long", () => {
+  test("that fails after a long healthy period", () => {
     let isBad = false;
     const app = { afterMs: 20, status: () => (isBad ? 500 : 200) };
     const shop = new Shop(rollout(), 50, { [OLD]: { afterMs: 20 }, [NEW]: app });
@@ -222,7 +223,7 @@ describe("an agent alone takes a bad version back", () => {
     expect(shop.requests[NEW]).toBeWithin(5, 100);
   });
 
-  test("for good, also when its routes are changed meanwhile", () => {
+  test("permanently, even if its routes change afterwards", () => {
     const shop = new Shop(rollout(), 50, { [NEW]: { status: () => 500 } });
     shop.requestMany(100);
     const requests = shop.requests[NEW] ?? 0;
@@ -235,7 +236,7 @@ describe("an agent alone takes a bad version back", () => {
   test.each<[string, App]>([
     ["fail", { status: once(7), afterMs: 30 }],
     ["refuse", { status: (nth) => (nth % 3 === 0 ? 404 : 200) }],
-  ])("but not an equal one where both %s", (_what, app) => {
+  ])("but not an equal version, if both %s", (_what, app) => {
     const shop = new Shop(rollout(), 50, { [OLD]: app, [NEW]: app });
     shop.requestMany(5_000);
     expect(shop.requests[NEW]).toBeGreaterThan(2_300);

@@ -1,4 +1,5 @@
-// The Gateway API at the edge. The names of the tables are those of its conformance tests, whose cases they have.
+// Tests HTTPRoute matching at a gateway. Test names and cases come from the Gateway API conformance
+// tests.
 import { describe, expect, test } from "bun:test";
 import {
   expectResponses,
@@ -12,7 +13,7 @@ import {
   warningsOf,
 } from "../../../../test/support/gateway/gateway-api-yaml.ts";
 
-describe("rules of an HTTPRoute take requests", () => {
+describe("HTTPRoute rules match requests", () => {
   test("HTTPRouteMatching: by prefix or header", () => {
     expectResponses(
       gateway(HTTP) +
@@ -56,7 +57,7 @@ describe("rules of an HTTPRoute take requests", () => {
     );
   });
 
-  test("HTTPExactPathMatching: nothing below, and no slash behind", () => {
+  test("HTTPExactPathMatching: no subpath and no trailing slash", () => {
     expectResponses(
       gateway(HTTP) +
         rules(
@@ -74,7 +75,7 @@ describe("rules of an HTTPRoute take requests", () => {
     );
   });
 
-  test("HTTPRouteMethodMatching: a method counts less than a path, and more than a header", () => {
+  test("HTTPRouteMethodMatching: a method ranks below a path and above a header", () => {
     expectResponses(
       gateway(HTTP) +
         rules(
@@ -133,7 +134,7 @@ describe("rules of an HTTPRoute take requests", () => {
     );
   });
 
-  test("a regular expression comes before the rule for all", () => {
+  test("a regular expression ranks before the catch-all rule", () => {
     expectResponses(
       gateway(HTTP) +
         rules(to("v1"), `matches: [{ ${path("/[0-9]+", "RegularExpression")} }], ${to("v2")}`),
@@ -162,7 +163,7 @@ describe("several HTTPRoutes", () => {
     );
   });
 
-  test("of equal rules the older holds, then the first by namespace and name", () => {
+  test("of equal rules the older wins, then the first by namespace and name", () => {
     const all = `{ parentRefs: [{ name: public, namespace: default }], rules: [{ ${to("v1")} }] }`;
     const yaml = [
       gateway(
@@ -184,7 +185,7 @@ describe("several HTTPRoutes", () => {
 });
 
 describe("hosts", () => {
-  test("HTTPRouteHostnameIntersection: what route and listener have in common", () => {
+  test("HTTPRouteHostnameIntersection: only hosts common to route and listener match", () => {
     const listener = (host: string, i: number) =>
       `{ name: l${i}, port: 80, protocol: HTTP, hostname: "${host}" }`;
     const hosts = ["very.specific.com", "*.wildcard.io", "*.anotherwildcard.io"];
@@ -222,7 +223,7 @@ describe("hosts", () => {
     ]);
   });
 
-  test("GatewayHTTPListenerIsolation: a request belongs to one listener, the most exact", () => {
+  test("GatewayHTTPListenerIsolation: a request belongs only to the most specific listener", () => {
     const hosts = ["", "*.example.com", "*.foo.example.com", "abc.foo.example.com"];
     const listener = (host: string, i: number) =>
       `{ name: l${i}, port: 80, protocol: HTTP${host && `, hostname: "${host}"`} }`;
@@ -239,7 +240,7 @@ describe("hosts", () => {
     );
     const routes = hosts.map((_, i) => route(of(i), `name: r${i}`)).join("");
     expectResponses(gateway(`[${hosts.map(listener).join()}]`) + routes, rows);
-    // The same where the routes name hosts that other listeners have.
+    // The same holds if the routes name hosts of other listeners.
     const named = hosts
       .map((_, i) =>
         route(of(i).replace("{", `{ hostnames: [${requestHosts.join()}],`), `name: r${i}`),

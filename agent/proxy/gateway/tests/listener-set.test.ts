@@ -1,4 +1,5 @@
-// ListenerSets: whose listeners a Gateway takes, which of two alike holds, and what clients get there.
+// Tests ListenerSets: which ones a Gateway accepts, conflicts between listeners, and routing to
+// them.
 import { describe, expect, test } from "bun:test";
 import {
   expectResponses,
@@ -33,7 +34,7 @@ const TO_SET = "kind: ListenerSet, name: team";
 const REQUEST = "GET /; host: a.test";
 
 describe("ListenerSets", () => {
-  test("a route names the Gateway for its own listeners, and the set for the set's", () => {
+  test("a route attaches to the Gateway's own listeners or to a set's, by its parent", () => {
     const yaml =
       allowing(SAME) +
       set(listener(8080)) +
@@ -49,7 +50,7 @@ describe("ListenerSets", () => {
     ]);
   });
 
-  test("only sets that `allowedListeners` takes are served", () => {
+  test("only sets that `allowedListeners` permits are served", () => {
     const elsewhere = {
       more: ", namespace: elsewhere",
       parent: "name: public, namespace: default",
@@ -98,7 +99,7 @@ spec:
     );
   });
 
-  test("of listeners alike the Gateway's own holds, then that of the older set, then the first by name", () => {
+  test("of conflicting listeners the Gateway's own wins, then the older set's, then the first by name", () => {
     const own = listener(80, "a.test");
     const first = set(own, { name: "a-team" }) + set(own, { name: "b-team" });
     const routes =
@@ -127,7 +128,7 @@ spec:
     expectResponses(allowing(SAME, own) + first + routes + parent, [[REQUEST, "200 v3"]]);
   });
 
-  test("listeners of several sets share a port by their hosts, and each takes routes of its own namespace", () => {
+  test("listeners of a Gateway and a set share a port by host, and accept routes of their own namespace", () => {
     const yaml =
       allowing(SAME, listener(80, "a.test")) +
       set(listener(80, "b.test")) +
@@ -149,7 +150,7 @@ spec:
     ]);
   });
 
-  test("a set's certificates are of its own namespace: the Gateway's ReferenceGrants do not count for it", () => {
+  test("a set needs its own ReferenceGrant for certificates in another namespace", () => {
     const secure = (namespace: string): string =>
       listener(443, "", "https", "HTTPS").replace(
         " }",
@@ -173,7 +174,7 @@ spec: { from: [{ group: gateway.networking.k8s.io, kind: ${kind}, namespace: def
     expect(responseFor("certs", grant("ListenerSet"))).toBe("200 v1");
   });
 
-  test("an XListenerSet is one, and routes may name it so", () => {
+  test("an XListenerSet works as a ListenerSet, and routes can name it", () => {
     const older = "gateway.networking.x-k8s.io";
     const yaml =
       allowing(SAME) +

@@ -1,4 +1,5 @@
-// Which listeners of a Gateway take which routes, and what clients get from each. The names are those of the Gateway API's conformance tests.
+// Tests which listeners of a Gateway accept which routes, and the resulting responses. Test names
+// come from the Gateway API conformance tests.
 import { describe, expect, test } from "bun:test";
 import {
   expectResponses,
@@ -18,13 +19,13 @@ const at = (parent: string, rest: string, metadata = "name: web"): string =>
 const all = (app: string): string => `rules: [{ ${to(app)} }]`;
 const REQUEST = "GET /; host: a";
 
-/** The warning, and that no client is served. */
+/** Expects this warning, and 404 for clients. */
 function expectRefused(yaml: string, warning: string): void {
   const world = expectResponses(yaml, [[REQUEST, "404"]]);
   expect(warningsOf(world)).toEqual([warning]);
 }
 
-describe("a route that has no listener is told, and its clients get 404", () => {
+describe("a route without a listener gives a warning, and its clients get 404", () => {
   const two =
     "[{ name: one, port: 80, protocol: HTTP }, { name: two, port: 8080, protocol: HTTP }]";
   test("HTTPRouteInvalidParentRefNotMatchingSectionName, -NotMatchingListenerPort and -SectionNameNotMatchingPort", () => {
@@ -144,7 +145,7 @@ describe("listeners share a port, or a route", () => {
       expectResponses(yaml, rows, Number(port));
   });
 
-  test("HTTPRouteMultipleRoutesAttachmentSameHostnameIntersection: the more exact host first, though the route is newer", () => {
+  test("HTTPRouteMultipleRoutesAttachmentSameHostnameIntersection: the more specific host wins over the older route", () => {
     const named = (host: string, rules: string, name: string) =>
       route(`{ ${TO_GATEWAY}, hostnames: ["${host}"], rules: [${rules}] }`, `name: ${name}`);
     const older = (host: string) =>
@@ -190,7 +191,7 @@ describe("HTTPS listeners", () => {
   const listener = (name: string, host = "") =>
     `{ name: ${name}, port: 443, ${SECURE}${host && `, hostname: "${host}"`} }`;
 
-  test("HTTPRouteHTTPSListenerDetectMisdirectedRequests: a connection is for the hosts of its listener", () => {
+  test("HTTPRouteHTTPSListenerDetectMisdirectedRequests: a connection serves only the hosts of its listener", () => {
     const world = expectResponses(
       gateway(
         `[${listener("https")}, ${listener("second", "second-example.org")}, ${listener("wild", "*.wildcard.org")}, ${listener("fourth", "fourth-example.wildcard.org")}]`,
@@ -226,7 +227,7 @@ describe("HTTPS listeners", () => {
     expect(got).toEqual(rows.map((row) => [...row]));
   });
 
-  test("GatewayHTTPSAndTLSPassthroughSamePort, and of two for the same names neither is served, which is told", () => {
+  test("GatewayHTTPSAndTLSPassthroughSamePort; two listeners for the same names are both dropped with a warning", () => {
     const passed = (host: string) =>
       `{ name: passed, port: 443, protocol: TLS, tls: { mode: Passthrough }, hostname: "${host}" }`;
     const yaml = (host: string) =>
@@ -250,7 +251,7 @@ describe("HTTPS listeners", () => {
     ]);
   });
 
-  test("a TCP listener shares its port with no other, and the Gateway's other ports stay", () => {
+  test("a TCP listener cannot share its port, and the conflict leaves other ports served", () => {
     const tcp = "{ name: tcp, port: 80, protocol: TCP }";
     const web = "{ name: web, port: 80, protocol: HTTP }, { name: more, port: 81, protocol: HTTP }";
     const world = expectResponses(gateway(`[${web}, ${tcp}]`) + at("name: public", all("v1")), []);

@@ -1,4 +1,5 @@
-// A gateway between networks, as strangers at its port see it: it passes on what it lists, and nothing else.
+// Tests a gateway between networks from the view of an unauthenticated client. It forwards only the
+// server names that it lists.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
@@ -31,7 +32,10 @@ spec:
 ---
 `;
 
-/** What the apps' agent hears of a client that says this, piece by piece. Undefined: the gateway has ended the connection. */
+/**
+ * Sends the pieces and returns the bytes that the apps' agent received. Undefined means that the
+ * gateway closed the connection.
+ */
 function passedOn(...pieces: readonly (readonly number[])[]): string | undefined {
   const world = new GatewayMesh(MESH, ["web", "other"]);
   const agent = new TextEnd();
@@ -48,7 +52,7 @@ function passedOn(...pieces: readonly (readonly number[])[]): string | undefined
   return undefined;
 }
 
-test("what begins with a listed name passes as it came, in one piece or in many", () => {
+test("a ClientHello with a listed name is forwarded unchanged, in one piece or many", () => {
   const hello = helloFor(NAME);
   const whole = latin1(Uint8Array.from(hello));
   expect(passedOn(hello)).toBe(whole);
@@ -87,7 +91,7 @@ describe("nothing is dialled for", () => {
   for (const [name, hello] of cases) test(name, () => expect(passedOn(hello)).toBeUndefined());
 });
 
-test("agents that dial a gateway behind a load balancer's header are refused, which is told", () => {
+test("a gateway with proxyProtocol rejects agents that dial it directly, and warns about that", () => {
   const world = new GatewayMesh(MESH);
   const agent = new TextEnd();
   world.mesh.server.network.listen(15_008, (stream) => void agent.attach(stream));

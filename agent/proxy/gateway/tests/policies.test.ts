@@ -1,4 +1,5 @@
-// Policies for Gateways of the Gateway API: for the clients of their listeners, and for no others of the port.
+// Tests that a policy for a Gateway API Gateway applies to the clients of its listeners, and to no
+// others on the port.
 import { expect, test } from "bun:test";
 import { gateway, route, to } from "../../../../test/support/gateway/gateway-api-yaml.ts";
 import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
@@ -38,7 +39,7 @@ function responses(yaml: string): string[] {
 }
 const [OK, NO] = ["200 web", "403"];
 
-test("a policy for a Gateway holds for those who ask for hosts of its listeners", () => {
+test("a policy for a Gateway applies to requests for its listeners' hosts", () => {
   expect(responses("")).toEqual([OK, OK, OK, OK, OK]);
   expect(responses(policy(target("Gateway", "public"), DENY))).toEqual([NO, NO, OK, OK, NO]);
   expect(responses(policy(target("Gateway", "below"), DENY))).toEqual([OK, OK, NO, OK, OK]);
@@ -47,12 +48,12 @@ test("a policy for a Gateway holds for those who ask for hosts of its listeners"
   expect(responses(policy(target("Gateway", "below"), allow))).toEqual([OK, OK, NO, OK, OK]);
 });
 
-test("a policy for a Gateway of another namespace holds for nobody", () => {
+test("a policy for a Gateway of another namespace has no effect", () => {
   const other = policy(target("Gateway", "public"), DENY, "istio-system");
   expect(responses(other)).toEqual([OK, OK, OK, OK, OK]);
 });
 
-test("what an agent does not know of a policy leaves its Gateway guarded, in whatever namespace that is served", () => {
+test("a policy with unknown fields fails closed for its Gateway, even if another namespace serves it", () => {
   const world = new GatewayMesh(GATEWAYS + policy(target("Gateway", "public"), DENY));
   const responsesFor = (kind: string, spec: object): string[] => {
     const guard = (one: ResourceDocument): ResourceDocument =>
@@ -74,11 +75,11 @@ test("what an agent does not know of a policy leaves its Gateway guarded, in wha
   expect(responsesFor("RequestAuthentication", { jwtRules, targetRefs })).toEqual([NO, NO, OK, OK]);
 });
 
-/** Of RFC 7517, A.1. */
+/** The example key of RFC 7517, A.1. */
 const KEY = `{"kty":"EC","crv":"P-256","x":"MKBCTNIcKUSDii11ySs3526iDZ8AiTo7Tu6KPAqv7D4","y":"4Etl6SRW2YiLUrN5vfvVHuhp7x8PxltmWWlbbM4IFyM"}`;
 const NONE = [false, false, false, false];
 
-test("a RequestAuthentication for a Gateway judges the tokens of its clients alone", () => {
+test("a RequestAuthentication for a Gateway validates only its own clients' tokens", () => {
   const refused = (targets: string): boolean[] => {
     const rules = `jwtRules: [{ issuer: a, jwks: '{"keys": [${KEY}]}' }]`;
     const yaml = policy(targets, rules).replace("AuthorizationPolicy", "RequestAuthentication");
@@ -89,7 +90,7 @@ test("a RequestAuthentication for a Gateway judges the tokens of its clients alo
       return response === "401";
     });
   };
-  expect(refused("")).toEqual([true, true, true, true]); // by the app, which is in its namespace
+  expect(refused("")).toEqual([true, true, true, true]); // Rejected at the app, which is in the policy's namespace.
   expect(refused("targetRefs: [{ kind: Service, name: web }], ")).toEqual([true, true, true, true]);
   expect(refused("targetRefs: [{ kind: Service, name: api }], ")).toEqual(NONE);
   expect(refused(target("Gateway", "public"))).toEqual([true, true, false, false]);
@@ -97,7 +98,7 @@ test("a RequestAuthentication for a Gateway judges the tokens of its clients alo
   expect(refused(target("Gateway", "rest"))).toEqual([false, false, false, true]);
 });
 
-test("a policy for a GatewayClass holds for all its Gateways, in the root namespace alone", () => {
+test("a policy for a GatewayClass applies to all its Gateways, from the root namespace only", () => {
   const all = target("GatewayClass", "istio");
   expect(responses(policy(all, DENY, "istio-system"))).toEqual([NO, NO, NO, NO, NO]);
   expect(responses(policy(all, DENY))).toEqual([OK, OK, OK, OK, OK]);
@@ -105,7 +106,7 @@ test("a policy for a GatewayClass holds for all its Gateways, in the root namesp
   expect(responses(another)).toEqual([OK, OK, OK, OK, OK]);
 });
 
-test("a policy for a Gateway holds for TLS that passes on unread, by the name that clients ask for", () => {
+test("a policy for a Gateway applies to TLS passthrough, by server name", () => {
   const passed = (name: string, host: string): string =>
     `${gateway(`[{ name: tls, port: 443, protocol: TLS, tls: { mode: Passthrough }, hostname: ${host} }]`, "", `name: ${name}`)}
 apiVersion: gateway.networking.k8s.io/v1
@@ -125,7 +126,7 @@ spec: { parentRefs: [{ name: ${name} }], rules: [{ ${to("web")} }] }
   expect(passes(policy(target("Gateway", "one"), DENY))).toEqual([false, true]);
 });
 
-test("an explanation names the policy for the hosts that it holds for", () => {
+test("an explanation applies a Gateway's policy only to its hosts", () => {
   const world = new GatewayMesh(GATEWAYS + policy(target("Gateway", "below"), DENY));
   const snapshot = world.mesh.client.plane.view?.snapshot;
   if (snapshot === undefined) throw new Error("nothing to explain");
@@ -137,7 +138,7 @@ test("an explanation names the policy for the hosts that it holds for", () => {
   expect(HOSTS.map(verdictOf)).toEqual(["allowed", "allowed", "denied", "allowed"]);
 });
 
-test("a policy judges requests by the server name of the TLS that the gateway ended", () => {
+test("connection.sni matches the server name of TLS that the gateway terminated", () => {
   const server = (port: number, protocol: string, tls = ""): string =>
     `{ port: { number: ${port}, name: p${port}, protocol: ${protocol} }, hosts: ['*'], ${tls} }`;
   const byName =

@@ -1,5 +1,5 @@
-// Access records in the words of Istio's JSON access log. What a record needs of a request head is taken when the head is
-// there, and only while the log is on.
+// Builds HTTP access log records, with the field names of Istio's JSON access log. The request head
+// is copied while it is available, and only if the log is enabled.
 
 import { readLatin1 } from "../../../base/bytes.ts";
 import type { Clock } from "../../../base/clock.ts";
@@ -14,11 +14,11 @@ import { HeadCopy } from "./head-copy.ts";
 import type { RequestLine } from "./request-line.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
-/** The heads of one request and its response. An Exchange reuses it. */
+/** Copies of the heads of one request and its response. An Exchange reuses it. */
 export class RequestEntry {
-  /** Of a sampled request. */
+  /** Set if the request is sampled. */
   traceId: string | undefined;
-  /** When the head of the upstream's response came. */
+  /** When the upstream's response head arrived. */
   responseStartMs: number | undefined;
   readonly request: HeadCopy;
   response: HeadCopy | undefined;
@@ -28,7 +28,7 @@ export class RequestEntry {
   #targetEnd = 0;
   #hostStart = 0;
   #hostEnd = 0;
-  /** A request that came without an id has the one that it got here, as in the next hop's record. */
+  /** The id generated for a request that had none. The next hop logs the same id. */
   readonly #madeId = new Uint8Array(REQUEST_ID_CHARS);
   #hasMadeId = false;
 
@@ -78,14 +78,14 @@ export class RequestEntry {
   }
 }
 
-/** A request at its end. */
+/** A finished request. */
 export interface EndedRequest {
   readonly startMs: number;
   readonly entry: RequestEntry | undefined;
   readonly line?: RequestLine | undefined;
   readonly plan: ForwardPlan | undefined;
   readonly target: Target | undefined;
-  /** 0: the client got no answer. */
+  /** 0 if the client got no response. */
   readonly status: number;
   readonly flags: string;
   readonly details: string;
@@ -101,11 +101,14 @@ export interface EndedRequest {
   };
 }
 
-/** What an errors-only access log writes down. */
+/** True for requests that an errors-only access log records. */
 export const isFailed = ({ status, flags, grpc }: EndedRequest): boolean =>
   status >= 400 || status === 0 || flags !== "-" || grpc.isFailed;
 
-/** Query parameters that hold tokens: RFC 6750 2.3, and what a RequestAuthentication of this host names. */
+/**
+ * Query parameters that hold tokens: that of RFC 6750 2.3, and those named by this host's
+ * RequestAuthentications.
+ */
 const HIDDEN = new Set(["access_token"]);
 export const hideParam = (name: string): void => void HIDDEN.add(paramName(name));
 
@@ -120,23 +123,23 @@ function withoutTokens(target: string): string {
   return target.slice(0, query) + redacted;
 }
 
-/** Of HTTP/1, and not of a head that could not be read. */
+/** Returns the HTTP/1 version, or undefined if the head could not be parsed. */
 function versionOf({ entry, response }: EndedRequest): string | undefined {
   if (entry === undefined) return undefined;
   return response.isHttp10 ? "HTTP/1.0" : "HTTP/1.1";
 }
 
-/** What the connection knows and the request does not. */
+/** Connection properties that are not part of the request. */
 export interface Peers {
   readonly downstreamAddress: string;
   readonly downstreamIdentity: string | undefined;
   readonly localAddress: string;
   readonly serverName: string | undefined;
-  /** Of a gateway's client: an element of x-forwarded-client-cert. */
+  /** The certificate of a gateway's client, as an element of x-forwarded-client-cert. */
   readonly certificate?: string | undefined;
 }
 
-/** A view of a request at its end. */
+/** The access log's view of a finished request. */
 export class EndedCall implements LoggedCall {
   readonly traffic: LoggedCall["traffic"];
   readonly durationMs: number;

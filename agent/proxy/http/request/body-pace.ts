@@ -1,12 +1,16 @@
-// Whether a client that announced a body keeps sending it, for as long as the app waits for it: who trickles one holds an app's
-// worker with it. Counted in windows, so that a piece costs an addition. It rests while the wait is not the client's fault: the
-// upstream does not keep up, the app has not said 100 (Continue) yet, or an answer has begun.
+// Request body timeout: checks that a client keeps sending a body that the app waits for, because a
+// slow sender occupies an app's worker. Progress is counted per time window, so each piece costs
+// only an addition. The timeout is suspended while the wait is not the client's fault: during
+// upstream backpressure, before the app's 100 Continue, and once a response has started.
 //
-//   resting <-> running
+//   suspended <-> running
 import type { BodyKind } from "../../../protocol/http1/head.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
-/** What a body of a given length must bring in each window, or its rest. A chunked one may be a slow stream of events: a byte. */
+/**
+ * Minimum bytes per window for a fixed-length body, unless less remains. A chunked body may be a
+ * slow event stream and needs only one byte.
+ */
 const LENGTH_BYTES_MIN = 1024;
 
 export class BodyPace {
@@ -15,15 +19,15 @@ export class BodyPace {
   #count = 0;
   #isWanted = false;
   #waitsForContinue = false;
-  /** When the window at hand is over. */
+  /** When the current window ends. */
   dueMs = NEVER;
 
-  /** `windowMs` 0: bodies may take as long as they like. */
+  /** A `windowMs` of 0 disables the timeout. */
   constructor(windowMs: number) {
     this.#windowMs = windowMs;
   }
 
-  /** A body is to come. */
+  /** Starts the timeout for a new body. */
   begin(kind: BodyKind, nowMs: number, waitsForContinue: boolean): void {
     this.#isWanted = this.#windowMs > 0;
     this.#bytesMin = kind === "length" ? LENGTH_BYTES_MIN : 1;
@@ -35,29 +39,30 @@ export class BodyPace {
     this.#waitsForContinue = false;
     const count = this.#count + bytes;
     if (count >= this.#bytesMin || this.dueMs === NEVER) this.resume(nowMs);
-    // What came beyond counts for the next window: where windows begin must not decide.
+    // Carry the excess over to the next window, so that the result does not depend on window
+    // boundaries.
     this.#count = count % this.#bytesMin;
   }
 
-  /** The app said 100 (Continue). */
+  /** Called when the app sends 100 Continue. */
   continued(nowMs: number): void {
     this.#waitsForContinue = false;
     this.resume(nowMs);
   }
 
-  /** The upstream does not keep up. */
+  /** Suspends the timeout during upstream backpressure. */
   suspend(): void {
     this.dueMs = NEVER;
   }
 
-  /** A new window, if it is the client's turn. */
+  /** Starts a new window, if the client is expected to send. */
   resume(nowMs: number): void {
     this.#count = 0;
     const isClients = this.#isWanted && !this.#waitsForContinue;
     this.dueMs = isClients ? nowMs + this.#windowMs : NEVER;
   }
 
-  /** The body came whole, or is not waited for any more. */
+  /** Stops the timeout, because the body is complete or no longer needed. */
   end(): void {
     this.#isWanted = false;
     this.dueMs = NEVER;

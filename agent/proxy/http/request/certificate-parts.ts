@@ -1,8 +1,12 @@
-// Reads what a gateway tells of a client's certificate (agent/os/tls/client-certificate.ts): an element of x-forwarded-client-cert.
+// Parses the x-forwarded-client-cert element that a gateway builds for a client's certificate
+// (agent/os/tls/client-certificate.ts).
 
 const PART = /([A-Za-z]+)=("(?:[^"\\]|\\.)*"|[^;]*)(?:;|$)/gy;
 
-/** All values of that name, joined by ",". Empty: it has none, or there is no certificate. */
+/**
+ * Returns all values with that key, joined by ",". Empty if there are none or if there is no
+ * certificate.
+ */
 export function certificatePart(
   element: string | undefined,
   name: "Hash" | "Cert" | "Subject" | "URI" | "DNS",
@@ -11,7 +15,7 @@ export function certificatePart(
   return parts.map(([, , value = ""]) => plain(value, name)).join(",");
 }
 
-/** A subject has escapes of its own (RFC 2253). */
+/** Unquotes a value. A subject keeps its escapes, which are its own (RFC 2253). */
 function plain(value: string, name: string): string {
   if (!value.startsWith('"')) return value;
   const inner = value.slice(1, -1);

@@ -1,11 +1,11 @@
-// Takes the chunk framing off a body for a client that speaks HTTP/1.0 (RFC 9112 6.1: it must not be sent chunked coding). Relies on
-// BodyReader having followed the same bytes and found them well formed.
+// Removes chunked framing from a body for an HTTP/1.0 client, which must not receive it (RFC 9112
+// 6.1). Assumes that BodyReader has already validated the same bytes.
 
 const SIZE = 0;
 const EXTENSION = 1;
 const DATA = 2;
 const AFTER_DATA = 3;
-/** Trailers have no place in HTTP/1.0. */
+/** Trailers are dropped, because HTTP/1.0 has none. */
 const TRAILERS = 4;
 const LF = 10;
 const CR = 13;
@@ -15,7 +15,7 @@ export class Dechunker {
   #state = SIZE;
   #size = 0;
 
-  /** Shows each run of data in bytes[start..end) to `emit`. */
+  /** Calls `emit` for each run of data in bytes[start..end). */
   scan(
     bytes: Uint8Array,
     start: number,

@@ -1,9 +1,12 @@
-// What a client is told of a refusal: the decision's id, under which the host that refused knows why.
+// Adds the decision id to a denial. The denying host stores the reason under that id.
 import type { LocalReply } from "./traffic-plan.ts";
 
 export const DECISION_FIELD = "x-ironmesh-decision";
 
-/** Envoy's: to the calling agent this is the last word, though gRPC has no other status for it than that of an app that is away. */
+/**
+ * Envoy's header. It stops the client's agent from retrying, although the gRPC status is the same
+ * as for an unavailable app.
+ */
 export const LIMITED_FIELD = "x-envoy-ratelimited";
 export const NO_RETRY_FIELD = [LIMITED_FIELD, "true"] as const;
 

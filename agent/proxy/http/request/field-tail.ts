@@ -1,5 +1,6 @@
-// Fields that are appended to a head, built in one place per thread and moved once. They lie behind what heads are built in, in the same
-// array as what was received: moving bytes within one array costs a tenth of moving them between two.
+// A per-thread buffer for the fields that are appended to a head, so that they are copied only
+// once. It lies at the end of the scratch area, in the same array as the received bytes. Copying
+// within one array costs a tenth of copying between two.
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import type { Scratch } from "../../../base/net/net.ts";
 import { TAIL_BYTES_MAX } from "../../connection/config.ts";
@@ -8,11 +9,11 @@ export class FieldTail {
   readonly bytes: Uint8Array;
   readonly start: number;
   end: number;
-  /** Something did not fit: the head may not be sent without it. */
+  /** True if a field did not fit. The head must then not be sent. */
   isFull = false;
   readonly #limit: number;
 
-  /** Takes the end of the scratch. */
+  /** Uses the end of the scratch area. */
   constructor(scratch: Scratch) {
     this.bytes = scratch.bytes;
     this.start = scratch.end - TAIL_BYTES_MAX;
@@ -29,7 +30,7 @@ export class FieldTail {
     this.isFull = false;
   }
 
-  /** Whole fields with their CRLF. */
+  /** `fields` must be complete lines, each with its CRLF. */
   append(fields: Uint8Array): void {
     const length = fields.length;
     if (this.end + length > this.#limit) {

@@ -1,5 +1,6 @@
-// Values of the operators in a route's fields (agent/base/format/field-format.ts). Those of the request are filled in when it is sent on, those of its
-// response when that is here.
+// Evaluates Envoy's format operators in a route's header values
+// (agent/base/format/field-format.ts). Request operators are filled in when the request is
+// forwarded, and response operators when the response arrives.
 import { concat } from "../../../base/bytes.ts";
 import { addressIn, fillFormat, type Operator, portIn } from "../../../base/format/field-format.ts";
 import { formatTime } from "../../../base/format/time-format.ts";
@@ -12,7 +13,7 @@ import { type FieldPlan, type ForwardPlan, fieldPlan } from "./traffic-plan.ts";
 
 type Resolve = (operator: Operator, fields: EditedFields) => string | undefined;
 
-/** A head as the edits so far leave it. */
+/** A head with the edits so far applied. */
 class EditedFields {
   readonly head: RequestHead | ResponseHead;
   readonly #changed = new Map<string, string | undefined>();
@@ -26,7 +27,7 @@ class EditedFields {
     return value === undefined ? "" : asText(value);
   }
 
-  /** As in Envoy: what is removed is gone before values are made, and an empty value changes nothing. */
+  /** As in Envoy, removals apply before values are computed, and an empty value changes nothing. */
   edit(edit: HeaderEdit, resolve: Resolve): HeaderEdit {
     for (const name of edit.remove) this.#changed.set(name, undefined);
     const filled = edit.isFormat === true ? fill(edit, (one) => resolve(one, this), true) : edit;
@@ -39,7 +40,7 @@ class EditedFields {
   }
 }
 
-/** Fields are read as a character for each byte. */
+/** Decodes as UTF-8 a field value that was read with one character per byte. */
 const asText = (value: string): string => {
   // biome-ignore lint/suspicious/noControlCharactersInRegex: what needs no decoding
   if (/^[\x00-\x7f]*$/.test(value)) return value;
@@ -61,18 +62,18 @@ function fill(
   return isLast ? fields : { ...fields, isFormat: true };
 }
 
-/** Facts about a request that is sent on. */
+/** Properties of a request being forwarded. */
 export interface RequestInfo {
   readonly head: RequestHead;
   readonly peers: Peers;
-  /** `ADDRESS:PORT` of whom it began with; port 0 where a proxy told the address. */
+  /** `ADDRESS:PORT` of the original client. The port is 0 if a proxy reported the address. */
   readonly client: string;
-  /** Ended here. */
+  /** Set if the agent terminated TLS. */
   readonly tls: TlsFacts | undefined;
   readonly protocol: string;
   readonly wallMs: number;
   readonly route: string;
-  /** This one, as the mesh calls it. */
+  /** This host's name in the mesh. */
   readonly host: string;
   readonly cluster: string | undefined;
 }
@@ -95,7 +96,7 @@ export function fillPlan(plan: ForwardPlan, info: RequestInfo): ForwardPlan {
 const fillEarly = (edit: HeaderEdit, info: RequestInfo, fields: EditedFields): HeaderEdit =>
   edit.isFormat === true ? fill(edit, (one) => requestValue(one, info, fields), false) : edit;
 
-/** Of an answer that the route gives itself. */
+/** Fills in the header edits of a route's own reply. */
 export function fillReply(
   edit: HeaderEdit,
   info: () => RequestInfo,
@@ -108,7 +109,7 @@ export function fillReply(
   return finishEdits([early], { ...response, upstream: undefined });
 }
 
-/** Undefined: it belongs to the response. */
+/** Returns undefined for a response operator. */
 function requestValue(
   { name, argument }: Operator,
   info: RequestInfo,
@@ -186,7 +187,7 @@ function requestValue(
 const timeBy = (format: string, atMs: number | undefined): string =>
   atMs === undefined ? "" : formatTime(format || "%Y-%m-%dT%H:%M:%E3SZ", new Date(atMs));
 
-/** The first of that name, as it was written. */
+/** Returns the first parameter with that name, undecoded. */
 function paramIn(query: string, name: string): string {
   const found = query
     .replace(/^\?/, "")
@@ -195,7 +196,7 @@ function paramIn(query: string, name: string): string {
   return found?.slice(name.length + 1) ?? "";
 }
 
-/** `NAME?OTHER`: the other's value where the first has none. */
+/** For `NAME?OTHER`, returns the first non-empty value. */
 const firstOf = (argument: string, resolve: (name: string) => string): string =>
   argument
     .toLowerCase()
@@ -212,16 +213,16 @@ function pseudo(name: string, head: RequestHead): string | undefined {
 
 // ---- responses
 
-/** Facts about a response. */
+/** Properties of a response. */
 export interface ResponseInfo {
   readonly status: number;
-  /** `-`: nothing went wrong. */
+  /** Envoy response flags; `-` if there are none. */
   readonly flags: string;
-  /** Envoy's words for how the answer came about. */
+  /** Envoy's response code details. */
   readonly details: string;
-  /** Since the request came. */
+  /** Time since the request arrived. */
   readonly afterMs: number;
-  /** How often apps were asked. */
+  /** Number of upstream attempts. */
   readonly attempts: number;
   /** `ADDRESS:PORT`. */
   readonly upstream: string | undefined;
@@ -239,7 +240,7 @@ const responseValue = ({ name }: Operator, response: ResponseInfo): string => {
   return name === "UPSTREAM_REMOTE_PORT" ? portIn(upstream) : "";
 };
 
-/** The fields that an app's response gets. */
+/** Computes the header edits for an app's response. */
 export function finishPlan(plan: FieldPlan, head: ResponseHead, response: ResponseInfo): FieldPlan {
   const fields = new EditedFields(head);
   const resolve: Resolve = (operator, seen) =>
@@ -250,7 +251,7 @@ export function finishPlan(plan: FieldPlan, head: ResponseHead, response: Respon
   return { drops: [...made.drops, ...plan.drops], tail: concat([made.tail, plan.tail]) };
 }
 
-/** The same for an answer of the agent's own. */
+/** Computes the header edits for a local reply. */
 export const finishEdits = (
   edits: readonly HeaderEdit[],
   response: ResponseInfo,

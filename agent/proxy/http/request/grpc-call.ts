@@ -1,5 +1,5 @@
-// What the request at hand is to gRPC, if it is: its deadline, its status, its messages, and how an answer of ours is said so that a gRPC
-// client understands it. Part of an Exchange, and reused with it.
+// The gRPC state of the current request: deadline, status and message counts. Also converts local
+// replies to a form that gRPC clients understand. Part of an Exchange, and reused with it.
 import type { RequestFamily } from "../../../observe/metrics/request-metrics.ts";
 import {
   grpcMessage,
@@ -19,11 +19,11 @@ const NEVER = Number.POSITIVE_INFINITY;
 
 export class GrpcCall {
   isGrpc = false;
-  /** From its beginning; Infinity: the caller waits for as long as it takes. */
+  /** The grpc-timeout, counted from the start of the request. Infinity if there is none. */
   timeoutMs = NEVER;
-  /** As far as it is known. */
+  /** The grpc-status, or "" until it is known. */
   status = "";
-  /** The client speaks gRPC-Web, and the app gRPC. */
+  /** Set if the client uses gRPC-Web and the app gRPC. */
   web: WebCall | undefined;
   readonly #requests = new MessageCounter();
   readonly #responses = new MessageCounter();
@@ -35,7 +35,10 @@ export class GrpcCall {
     this.web = undefined;
   }
 
-  /** `body`: of the request, none of which was scanned yet. `takesWeb`: gRPC-Web is translated. */
+  /**
+   * `body` is the request's body reader, which must not have scanned anything yet. `takesWeb`:
+   * translate gRPC-Web.
+   */
   begin(head: RequestHead, body: BodyReader, takesWeb: boolean): void {
     this.web = takesWeb ? webCallOf(head) : undefined;
     this.isGrpc = this.web !== undefined || isGrpc(head);
@@ -48,7 +51,10 @@ export class GrpcCall {
     if (timeout >= 0) this.timeoutMs = parseGrpcTimeout(head.value(timeout)) ?? NEVER;
   }
 
-  /** The head of a response came, which may yet be given up for another try's; `body` as above. */
+  /**
+   * Starts counting the messages of a response, which may still be discarded for a retry. `body`
+   * must not have scanned anything yet.
+   */
   watch(head: ResponseHead, body: BodyReader): void {
     body.watcher = undefined;
     if (!this.isGrpc) return;
@@ -57,17 +63,17 @@ export class GrpcCall {
     if (isGrpc(head)) body.watcher = this.web?.watchResponse(this.#responses) ?? this.#responses;
   }
 
-  /** A response begins, perhaps with its trailers only. */
+  /** Reads the status from a response head, for trailers-only responses. */
   onResponseHead(head: ResponseHead): void {
     if (this.isGrpc) this.status = statusInHead(head) ?? "";
   }
 
-  /** Adds the messages that were passed on and not told yet. */
+  /** Adds the messages forwarded since the last call to the metrics. */
   reportMessages(family: RequestFamily): void {
     family.messages(this.#requests.takeNew(), this.#responses.takeNew());
   }
 
-  /** It ended. */
+  /** Reads the status from the trailers of a finished response. */
   ended({ trailers, trailerBytes }: BodyReader): void {
     if (!this.isGrpc || trailerBytes === 0) return;
     this.web?.setTrailers(trailers, trailerBytes);
@@ -78,12 +84,12 @@ export class GrpcCall {
     return this.status !== "" && this.status !== "0";
   }
 
-  /** Undefined: it is no gRPC. */
+  /** The status as a metric label. Undefined if the request is not gRPC. */
   get label(): string | undefined {
     return this.isGrpc ? this.status : undefined;
   }
 
-  /** An answer of ours, as a response of trailers only. */
+  /** Converts a local error reply to a trailers-only gRPC response. */
   asGrpc(reply: LocalReply): LocalReply {
     const { grpcStatus } = reply;
     if (!this.isGrpc || (reply.status < 400 && grpcStatus === undefined)) return reply;

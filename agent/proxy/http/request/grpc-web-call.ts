@@ -1,5 +1,6 @@
-// A call in gRPC-Web that goes on as gRPC, as Envoy's grpc_web filter has it: the request's head and text here, the answer's trailers in its
-// body. Calls whose answer is trailers only keep them in the head.
+// Translates a gRPC-Web call to gRPC, like Envoy's grpc_web filter. It rewrites the request head,
+// decodes base64 text, and moves the response's trailers into the body. A trailers-only response
+// keeps them in the head.
 import { bytesOf, concat } from "../../../base/bytes.ts";
 import {
   Base64Decoder,
@@ -21,7 +22,10 @@ const CHUNKED = "transfer-encoding: chunked\r\n";
 const chunkOf = (content: Uint8Array): readonly Uint8Array[] =>
   content.length === 0 ? [] : [bytesOf(`${content.length.toString(16)}\r\n`), content, CRLF];
 
-/** Undefined: the request is no gRPC-Web. Clients of HTTP/1.0 could not read the answer. */
+/**
+ * Returns undefined if the request is not gRPC-Web, or if it uses HTTP/1.0, whose clients could not
+ * read the response.
+ */
 export function webCallOf(head: RequestHead): WebCall | undefined {
   const form = head.minorVersion === 0 ? undefined : webFormOf(head, "content-type");
   if (form === undefined) return undefined;
@@ -29,15 +33,15 @@ export function webCallOf(head: RequestHead): WebCall | undefined {
 }
 
 export class WebCall {
-  /** The request's body is written anew. */
+  /** True if the request body is base64 and must be re-encoded. */
   readonly isText: boolean;
   readonly #responseForm: WebForm;
   readonly #decoding = new Base64Decoder();
   #isBase64 = true;
-  /** Written anew, and not taken yet. */
+  /** Re-encoded bytes that have not been collected yet. */
   #request: Uint8Array[] = [];
   #response: Uint8Array[] = [];
-  /** The answer at hand is gRPC. */
+  /** True if the current response is gRPC and is being translated. */
   isTranslated = false;
   #hasBody = false;
   #trailers: Uint8Array = NOTHING;
@@ -47,7 +51,10 @@ export class WebCall {
     this.#responseForm = responseForm;
   }
 
-  /** Is shown the request's content; `messages` the same without base64. */
+  /**
+   * Returns a watcher for the request's content. It passes the content on to `messages` with base64
+   * decoded.
+   */
   watchRequest(messages: ContentWatcher): ContentWatcher {
     if (!this.isText) return messages;
     return {
@@ -61,7 +68,9 @@ export class WebCall {
     };
   }
 
-  /** `fields` for the request, with those that gRPC asks for in place of the client's. */
+  /**
+   * Returns `fields` plus the headers that gRPC requires, and drops the client's versions of them.
+   */
   fieldsWith(fields: Uint8Array, head: RequestHead): Uint8Array {
     head.drop("content-type");
     head.acceptsTrailers = true;
@@ -74,7 +83,10 @@ export class WebCall {
     return concat([fields, bytesOf(own)]);
   }
 
-  /** What came of the request's text since it was last asked. Undefined: it is no base64. */
+  /**
+   * Returns the request bytes decoded since the last call, or undefined if they are not valid
+   * base64.
+   */
   takeRequest(isDone: boolean): Uint8Array | undefined {
     if (!this.#isBase64 || (isDone && !this.#decoding.isWhole)) return undefined;
     const bytes = concat(isDone ? [...this.#request, LAST_CHUNK] : this.#request);
@@ -82,7 +94,7 @@ export class WebCall {
     return bytes;
   }
 
-  /** An answer in gRPC begins, perhaps after one that was given up. */
+  /** Starts translating a gRPC response, possibly after an earlier one was discarded. */
   watchResponse(messages: ContentWatcher): ContentWatcher {
     this.isTranslated = true;
     this.#response = [];
@@ -99,7 +111,7 @@ export class WebCall {
     this.#response.push(...chunkOf(isText ? textOf(bytes, start, end) : bytes.slice(start, end)));
   }
 
-  /** The answer's fields, with those of gRPC-Web; what a route says of them holds. */
+  /** Adds the gRPC-Web headers to the response's plan. The route's own edits take precedence. */
   responsePlan(head: ResponseHead, plan: FieldPlan | undefined): FieldPlan {
     const { drops = [], tail = NOTHING } = plan ?? {};
     this.#hasBody = head.bodyKind !== "none";
@@ -111,26 +123,29 @@ export class WebCall {
     return { drops: [...drops, ...own], tail: concat([tail, bytesOf(type + framing)]) };
   }
 
-  /** What came of the answer's body since it was last asked. */
+  /** Returns the response bytes translated since the last call. */
   takeResponse(): Uint8Array {
     const bytes = concat(this.#response);
     this.#response = [];
     return bytes;
   }
 
-  /** As BodyReader keeps them. */
+  /** `lines` is in BodyReader's trailer format. */
   setTrailers(lines: Uint8Array, length: number): void {
     if (length > 1) this.#trailers = trailersMessage(lines, length);
   }
 
-  /** The end of the answer's body. */
+  /** Returns the end of the response body, with the trailers. */
   takeEnd(): Uint8Array {
     if (!this.#hasBody) return NOTHING;
     this.#add(this.#trailers, 0, this.#trailers.length);
     return concat([this.takeResponse(), LAST_CHUNK]);
   }
 
-  /** The body of an answer that is trailers only. Browsers show a page those of a head only where its CORS policy says so. */
+  /**
+   * Builds the body of a trailers-only reply. Browsers expose response headers to a page only if
+   * its CORS policy allows that.
+   */
   trailersOnlyBody(fields: readonly (readonly [name: string, value: string])[]): {
     readonly type: string;
     readonly bytes: Uint8Array;

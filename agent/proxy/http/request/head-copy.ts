@@ -1,9 +1,10 @@
-// A copy of a head's fields for the access log, taken before the head is edited in place. Its memory is reused, and text is made only for a
-// request that gets logged. So a log of errors costs a good request little more than a copy of its head.
+// A copy of a head's fields for the access log, taken before the head is edited in place. Its
+// memory is reused, and strings are made only for requests that are logged. So an errors-only log
+// costs a successful request little more than this copy.
 import { copyBytes } from "../../../base/copy-bytes.ts";
 import { Head } from "../../../protocol/http1/head.ts";
 
-/** A larger buffer serves one request only. */
+/** A larger head gets a buffer that is used only once. */
 const BUFFER_BYTES = 2_048;
 
 export class HeadCopy extends Head {

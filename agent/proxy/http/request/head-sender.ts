@@ -1,5 +1,6 @@
-// Puts a head that was read, edited for the next hop, and what came with its body into as few pieces as can be: in place when
-// nothing follows the head, otherwise in the thread's scratch, body behind it. One per thread; what it placed is valid within the event.
+// Serializes an edited head and the start of its body into as few pieces as possible. It edits in
+// place if nothing follows the head, and otherwise builds both in the thread's scratch area. There
+// is one per thread, and its output is valid only during the current event.
 
 import { bytesOf } from "../../../base/bytes.ts";
 import { copyBytes } from "../../../base/copy-bytes.ts";
@@ -22,7 +23,7 @@ const AS_IT_IS: RequestRewrite = { target: undefined, authority: undefined };
 const CLOSE = bytesOf("connection: close\r\n");
 
 export class HeadSender {
-  /** What is to be sent: bytes[start..end). */
+  /** The output is bytes[start..end). */
   bytes: Uint8Array;
   start = 0;
   end = 0;
@@ -30,7 +31,7 @@ export class HeadSender {
   readonly #network: Network;
   readonly #requestIds: RequestIds;
   readonly #tail: FieldTail;
-  /** Where the scratch ends for heads: the tail lies behind. */
+  /** End of the scratch space for heads. The FieldTail follows it. */
   readonly #limit: number;
 
   constructor(deps: { network: Network; requestIds: RequestIds }) {
@@ -41,13 +42,19 @@ export class HeadSender {
     this.#limit = this.#tail.start;
   }
 
-  /** The x-request-id that the last request got here. Undefined: it came with one, or its route says otherwise. */
+  /**
+   * The x-request-id generated for the last request. Undefined if it had one, or if its route sets
+   * or removes it.
+   */
   get madeId(): Uint8Array | undefined {
     return this.#hasMadeId ? this.#requestIds.lastBytes : undefined;
   }
 
-  /** Places the request's head, followed by bytes[headEnd..stop) as far as it fits; returns where that ends, or -1 when the head is
-   *  too long. [headEnd, limit) may be overwritten; limit 0: it may not. */
+  /**
+   * Writes the request head, followed by as much of bytes[headEnd..stop) as fits. Returns the
+   * offset up to which `bytes` was consumed, or -1 if the head is too long. [headEnd, limit) may be
+   * overwritten, unless `limit` is 0.
+   */
   writeRequest(
     head: RequestHead,
     identityFields: Uint8Array,
@@ -79,7 +86,7 @@ export class HeadSender {
     return this.#appendBody(end, bytes, headEnd, stop);
   }
 
-  /** As placeRequest. */
+  /** Like writeRequest(), for a response. */
   writeResponse(
     head: ResponseHead,
     plan: FieldPlan | undefined,
@@ -106,7 +113,7 @@ export class HeadSender {
     return this.#write(head, tail, bytes, headEnd, stop, headEnd === stop ? limit : 0);
   }
 
-  /** The head of a 101, without what follows it. */
+  /** Writes the head of a 101, without the bytes that follow it. */
   writeSwitch(head: ResponseHead, bytes: Uint8Array, headEnd: number): number {
     this.#tail.reset();
     return this.#write(head, this.#tail, bytes, headEnd, headEnd, 0);
@@ -117,10 +124,10 @@ export class HeadSender {
     tail.reset();
     const { drops } = plan;
     for (const name of drops) head.drop(name);
-    // What a route sets or removes is not made anew.
+    // Do not generate an id that the route sets or removes.
     this.#hasMadeId = head.find("x-request-id") < 0 && !drops.includes("x-request-id");
     if (this.#hasMadeId) tail.end = this.#requestIds.write(tail.bytes, tail.end);
-    // It is the state of the trace that its caller was in, and means nothing in another or in none.
+    // A tracestate without a traceparent is meaningless, and must not attach to another trace.
     if (head.find("tracestate") >= 0 && head.find("traceparent") < 0) head.drop("tracestate");
     tail.append(identityFields);
     tail.append(plan.tail);
@@ -158,7 +165,7 @@ export class HeadSender {
     return this.#appendBody(end, bytes, headEnd, stop);
   }
 
-  /** The head ends at `end` in the scratch; puts the body's beginning behind it. */
+  /** Appends the start of the body to the head, which ends at `end` in the scratch area. */
   #appendBody(end: number, bytes: Uint8Array, headEnd: number, stop: number): number {
     if (end < 0) return -1;
     const { scratch } = this.#network;

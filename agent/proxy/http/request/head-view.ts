@@ -1,4 +1,4 @@
-// What policy may ask about the request at hand: decoded from its head, field by field, only when asked.
+// The current request as policies see it. Fields are decoded from the head lazily.
 import type { EndUser } from "../../../policy/end-user.ts";
 import type { RequestView } from "../../../policy/request-view.ts";
 import type { HeaderField } from "../../../policy/routing.ts";
@@ -6,9 +6,9 @@ import type { RequestHead } from "../../../protocol/http1/head.ts";
 
 /** Fields that the agent writes into a request. Policies see them as the app will. */
 export interface AddedFields {
-  /** Names in lower case. */
+  /** Names are in lower case. */
   readonly fields: readonly HeaderField[];
-  /** The same as they are sent, each with its CRLF. */
+  /** The same fields in wire format, each with its CRLF. */
   readonly bytes: Uint8Array;
 }
 
@@ -44,7 +44,10 @@ export class HeadView implements RequestView {
     return added?.[1] ?? this.head.joined(lowerCaseName);
   }
 
-  /** What is known of a request beyond its head. Called for every request, since the view is the same for all. */
+  /**
+   * Sets the request's end user and added fields. Must be called for every request, because the
+   * view is shared.
+   */
   setUser(user: EndUser | undefined, added: AddedFields | undefined): void {
     this.#user = user;
     this.#added = added;
@@ -53,7 +56,10 @@ export class HeadView implements RequestView {
 
 /** A request as JSON. */
 export interface RequestFacts extends Omit<RequestView, "header"> {
-  /** Names in lower case. An absent field has no entry, because JSON would turn its value into null. */
+  /**
+   * Names are in lower case. An absent field has no entry, because JSON would turn its value into
+   * null.
+   */
   readonly fields: readonly HeaderField[];
 }
 
@@ -76,8 +82,10 @@ export function viewOf({
   };
 }
 
-/** The same answers, for as long as somebody keeps them: a request that became a tunnel is asked about again by later policies.
- *  `changed`: the request as outside authorities left it. */
+/**
+ * Copies the view, so that later policies can authorize a request again after it became a tunnel.
+ * `changed` applies the ext_authz mutations.
+ */
 export function storedView(
   view: HeadView,
   changed?: (request: RequestView) => RequestView,

@@ -1,18 +1,22 @@
-// A request's place among those that its app works on at once, where these are counted (agent/proxy/filters/concurrency-limit.ts). Part of an Exchange, and reused with it.
+// A request's permit under its app's concurrency limit (agent/proxy/filters/concurrency-limit.ts).
+// Part of an Exchange, and reused with it.
 //
-//   none -> taken -> none           a request that is slow to come: taken -> given back -> taken
+//   none -> taken -> none           a request that arrives slowly: taken -> given back -> taken
 import type { Share } from "../../../resilience/fair-shares.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
-/** How long a client may take to send the rest of its request before others get the place. */
+/** Time for a client to send the rest of its request before its permit is given back. */
 const UPLOAD_GRACE_MS = 1_000;
 
 export class Permit {
-  /** The caller's, until the answer begins. */
+  /** The caller's share, until the response starts. */
   #share: Share | undefined;
   #isTaken = false;
   #sinceMs = 0;
-  /** A few clients that never end their requests would have all places. */
+  /**
+   * When an incomplete request gives back its permit. Otherwise a few clients that never finish
+   * could hold all permits.
+   */
   dueMs = NEVER;
 
   take(share: Share, isWhole: boolean, nowMs: number): void {
@@ -27,13 +31,13 @@ export class Permit {
     this.#isTaken = true;
   }
 
-  /** The whole request has come: from here on the time is the app's. */
+  /** Called when the request is complete. Latency from here on counts as the app's. */
   onRequestComplete(nowMs: number): void {
     this.dueMs = NEVER;
     if (this.#share !== undefined) this.#claim(this.#share, nowMs);
   }
 
-  /** It is slow to come. Others may be let in by this, later. */
+  /** Gives back the permit of a slow request. This may admit other requests, asynchronously. */
   giveBack(): void {
     this.dueMs = NEVER;
     this.#release(false);
@@ -49,7 +53,7 @@ export class Permit {
     this.leave();
   }
 
-  /** There is no answer, or it has begun. */
+  /** Called when the response has started, or when there will be none. */
   leave(): void {
     this.giveBack();
     this.#share = undefined;

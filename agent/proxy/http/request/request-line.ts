@@ -1,17 +1,17 @@
-// Names a failed request for the flight recorder. The text is read only after the failure, from bytes that are there anyway.
-// So a successful request pays nothing for it.
+// Extracts the method, path and id of a failed request for the flight recorder. They are decoded
+// only after the failure, from bytes that are buffered anyway, so successful requests pay nothing.
 import type { RequestHead } from "../../../protocol/http1/head.ts";
 
 export interface RequestLine {
   readonly method?: string | undefined;
-  /** Without its query. */
+  /** Without the query. */
   readonly path?: string | undefined;
   readonly requestId?: string | undefined;
-  /** Of a sampled request. */
+  /** Set if the request is sampled. */
   traceId?: string | undefined;
 }
 
-/** A request id behind this is not found. */
+/** Only this many bytes are searched for the request id. */
 const READ_BYTES_MAX = 4_096;
 
 export const lineOfHead = (head: RequestHead): RequestLine => ({
@@ -20,9 +20,11 @@ export const lineOfHead = (head: RequestHead): RequestLine => ({
   requestId: head.joined("x-request-id"),
 });
 
-/** bytes[start..end) begin with a head as this agent forwards it, so a route's rewrite shows. */
+/**
+ * bytes[start..end) starts with the head as forwarded, so the result includes a route's rewrite.
+ */
 export function lineOfBytes(bytes: Uint8Array, start: number, end: number): RequestLine {
-  // readLatin1() would go byte by byte through a binary body, at each failure of a flood.
+  // readLatin1() would decode a binary body byte by byte, for every failure in a flood.
   const length = Math.min(end - start, READ_BYTES_MAX);
   const text = Buffer.from(bytes.buffer, bytes.byteOffset + start, length).toString("latin1");
   const [head = ""] = text.split("\r\n\r\n", 1);

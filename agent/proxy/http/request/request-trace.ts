@@ -1,4 +1,5 @@
-// What the path of a request needs of tracing. Only types: proxy/telemetry/ has the code, which is loaded when a Telemetry asks for it.
+// The tracing interfaces that the request path uses. The implementation is in proxy/telemetry/ and
+// is loaded only when a Telemetry resource enables tracing.
 import type { Stream } from "../../../base/net/net.ts";
 import type { Tracing } from "../../../policy/telemetry.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
@@ -7,27 +8,36 @@ import type { FieldTail } from "./field-tail.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
 export interface RequestTracer {
-  /** For a request that is decided, after `waitedMs` in a hold. Undefined: it gets no span, and its headers stay as they are. */
+  /**
+   * Starts a trace for a decided request that was paused for `waitedMs`. Returns undefined if it
+   * gets no span; its headers then stay unchanged.
+   */
   begin(rule: Tracing, head: RequestHead, waitedMs: number): RequestTrace | undefined;
 }
 
 export interface TraceGate {
-  /** For a caller without an identity: drops the headers of a sampled trace beyond the rule's rate.
-   *  `owner`: the identity of the called workload or gateway. `byDefault`: traces a second, if the rule has no rate. */
+  /**
+   * For an unauthenticated client, drops the headers of sampled traces that exceed the rule's rate.
+   * `owner` is the identity of the destination workload or gateway. `byDefault` is the traces per
+   * second if the rule sets no rate.
+   */
   limit(rule: Tracing | undefined, owner: string, head: RequestHead, byDefault?: number): void;
 }
 
 export interface RequestTrace {
-  /** Hexadecimal, and made anew at each read. Absent: the request is not sampled. */
+  /** Hexadecimal, computed on each read. Absent if the request is not sampled. */
   readonly traceId?: string;
-  /** Writes the trace headers for the next hop. Call it within the event that began the trace. `madeId`: the x-request-id, if this agent made it. */
+  /**
+   * Writes the trace headers for the next hop. Call it within the event that started the trace.
+   * `madeId` is the x-request-id, if this agent generated it.
+   */
   propagate(
     head: RequestHead,
     plan: ForwardPlan,
     tail: FieldTail,
     madeId: Uint8Array | undefined,
   ): void;
-  /** Bytes of the response are about to be written. */
+  /** Called just before response bytes are written. */
   responding(): void;
   /** Call it once; the object is reused afterwards. */
   end(request: TracedRequest, downstream: Stream): void;

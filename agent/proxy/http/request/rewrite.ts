@@ -1,4 +1,5 @@
-// VirtualService `rewrite`, as Istio defines it: a uri replaces the matched prefix, or the whole path of another match.
+// Applies a VirtualService `rewrite` as Istio does: `uri` replaces the matched prefix, or the whole
+// path for other kinds of match.
 import { bytesOf } from "../../../base/bytes.ts";
 import { rewritePath } from "../../../policy/lookup/rewrite-path.ts";
 import type { HttpMatch, Rewrite } from "../../../policy/routing.ts";
@@ -6,7 +7,10 @@ import type { RequestRewrite } from "../../../protocol/http1/edit.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
-/** `plan.matches` are the route's: which of them took the request decides what is replaced. */
+/**
+ * `plan.matches` are the route's matches. The one that matched the request determines which part is
+ * replaced.
+ */
 export function rewriteOf(
   rewrite: NonNullable<ForwardPlan["rewrite"]>,
   plan: { readonly matches: readonly HttpMatch[] },
@@ -34,11 +38,17 @@ function targetOf(
   return asTarget(`${path}${query}`);
 }
 
-/** Whatever a resource says, a space, a line end or a fragment must not get into a request line. */
+/**
+ * Percent-encodes spaces, line ends, `#` and non-ASCII, so that a resource cannot inject them into
+ * a request line.
+ */
 export const asTarget = (text: string): string =>
   text.toWellFormed().replace(/[^\x21-\x7e]|#/gu, encodeURIComponent);
 
-/** The path with `uri` in the place of the prefix that the route matched; all of it where that was no prefix. */
+/**
+ * Replaces the matched prefix of the path with `uri`, or the whole path if the match was not a
+ * prefix.
+ */
 export function replacePath(uri: string, matches: readonly HttpMatch[], path: string): string {
   for (const match of matches) {
     if (match.uri?.is !== "prefix") continue;
@@ -47,7 +57,7 @@ export function replacePath(uri: string, matches: readonly HttpMatch[], path: st
       : path.startsWith(match.uri.value);
     if (begins) return rooted(uri + path.slice(match.uri.value.length));
   }
-  // A route without uri matches takes every path: Istio replaces the prefix "/".
+  // A route without uri matches accepts every path. Istio then replaces the prefix "/".
   if (matches.every((match) => match.uri === undefined)) return rooted(uri + path.slice(1));
   return rooted(uri);
 }

@@ -1,11 +1,12 @@
-// `x-ironmesh-scheme: https` tells the next agent, or an app of HTTP/2, in which scheme the client asked (decision 20). Others never see it.
+// The header `x-ironmesh-scheme: https` passes the client's scheme to the next agent or to an
+// HTTP/2 app (ADR 20). No other server sees it.
 import { SCHEME_NAME } from "../../../protocol/http2/to-http1.ts";
 import type { Target } from "../../upstream/http-upstream.ts";
 import type { ForwardPlan } from "./traffic-plan.ts";
 
 export { SCHEME_NAME };
 
-/** The next hop is an agent, or is asked in HTTP/2, which has a place for a scheme. */
+/** True if the next hop is an agent or uses HTTP/2, which has a `:scheme` field. */
 export function takesScheme({ pinned, cluster }: Pick<ForwardPlan, "pinned" | "cluster">): boolean {
   if (pinned !== undefined) return acceptsScheme(pinned);
   const targets = cluster?.view.targets ?? [];

@@ -1,3 +1,4 @@
+// Tests gRPC calls through two agents: statuses, deadlines, retries and message counts.
 import { describe, expect, test } from "bun:test";
 import { settle } from "../../../../test/support/http/http-conversation.ts";
 import { Http2End } from "../../../../test/support/http/http2-end.ts";
@@ -62,8 +63,8 @@ const counted = ({ mesh }: Call, labels: Record<string, string>) =>
     return side.count("istio_requests_total", { reporter, request_protocol: "grpc", ...labels });
   });
 
-describe("the status of a call", () => {
-  test("is read from trailers, and from responses of trailers only, on both sides", () => {
+describe("the gRPC status", () => {
+  test("is read from trailers and from trailers-only responses, on both sides", () => {
     const call = begun();
     call.apps[0]?.headers(1, GRPC_HEAD, false);
     call.apps[0]?.data(1, "\0\0\0\0\x01x");
@@ -84,7 +85,7 @@ describe("the status of a call", () => {
     expect(counted(call, { response_code: "200", grpc_response_status: "5" })).toEqual([1, 1]);
   });
 
-  test("of an answer of ours is told in a response of trailers only", () => {
+  test("of a local reply is sent in a trailers-only response", () => {
     const denied = grpcMesh();
     const [port] = serverWorkload().ports;
     if (port === undefined) throw new Error("the fixture has a port");
@@ -107,7 +108,7 @@ describe("the status of a call", () => {
     expect(counted(denied, { response_code: "200", grpc_response_status: "7" })).toEqual([1, 1]);
   });
 
-  test("of an app that is down is UNAVAILABLE, of a route that is none UNIMPLEMENTED", () => {
+  test("is UNAVAILABLE if the app is down, and UNIMPLEMENTED without a route", () => {
     const down = grpcMesh();
     down.mesh.server.network.unlisten(8080);
     down.client.headers(1, CALL);
@@ -122,8 +123,8 @@ describe("the status of a call", () => {
   });
 });
 
-describe("the deadline of a call", () => {
-  test("is kept: DEADLINE_EXCEEDED, and the app hears that nobody waits", () => {
+describe("the gRPC deadline", () => {
+  test("gives DEADLINE_EXCEEDED and cancels the app's stream", () => {
     const call = begun({}, [["grpc-timeout", "300m"]]);
     settle(call.mesh, 200);
     expect(call.client.take()).toEqual([]);
@@ -133,7 +134,7 @@ describe("the deadline of a call", () => {
     expect(counted(call, { grpc_response_status: "4" })).toEqual([1, 1]);
   });
 
-  test("does not lengthen the route's, and one that is none is no deadline", () => {
+  test("does not extend the route's timeout, and is ignored if invalid", () => {
     const call = grpcMesh();
     call.mesh.swapClient({ services: [service({}, [forwardRoute({ timeoutMs: 100 })])] });
     call.client.headers(1, [...CALL, ["grpc-timeout", "5S"]]);
@@ -144,7 +145,7 @@ describe("the deadline of a call", () => {
     expect(open.client.take()).toEqual([]);
   });
 
-  test("a caller that streams may be silent longer than one that owes a body", () => {
+  test("is not replaced by the body timeout for a streaming caller that is silent", () => {
     const call = grpcMesh({ config: { bodyTimeoutMs: 1_000, streamIdleTimeoutMs: 60_000 } });
     call.client.headers(1, CALL, false);
     settle(call.mesh, 20_000);
@@ -155,7 +156,7 @@ describe("the deadline of a call", () => {
   });
 });
 
-test("a call whose status says so before any message is tried again, a bounded number of times", () => {
+test("a call that gets UNAVAILABLE before any message is retried", () => {
   const call = begun();
   const response = (id: number, status: string) => {
     call.apps[0]?.headers(id, [...GRPC_HEAD, ["grpc-status", status]]);
@@ -169,7 +170,7 @@ test("a call whose status says so before any message is tried again, a bounded n
   expect(call.client.take()[0]).toContain("grpc-status=0");
 });
 
-describe("the messages of a call", () => {
+describe("gRPC messages", () => {
   const messages = ({ mesh }: Call) =>
     (["source", "destination"] as const).map((reporter) => {
       const side = reporter === "source" ? mesh.client : mesh.server;
@@ -180,7 +181,7 @@ describe("the messages of a call", () => {
       ];
     });
 
-  test("are counted while it lasts, on both sides, however they are cut into frames", () => {
+  test("are counted during the call, on both sides, at any split into frames", () => {
     const call = begun();
     expect(messages(call)).toEqual([
       [1, 0],
@@ -214,7 +215,7 @@ describe("the messages of a call", () => {
     expect(counted(open, { grpc_response_status: "0" })).toEqual([1, 1]);
   });
 
-  test("begin anew with each call on a connection, and count once when a call is tried again", () => {
+  test("are counted per call, and once by the caller if the call is retried", () => {
     const call = begun();
     call.apps[0]?.headers(1, [...GRPC_HEAD, ["grpc-status", "14"]]);
     settle(call.mesh, 300);
@@ -229,14 +230,14 @@ describe("the messages of a call", () => {
     call.apps[0]?.data(5, "\0\0\0\0\x01x");
     call.apps[0]?.headers(5, [["grpc-status", "0"]]);
     settle(call.mesh);
-    // The called agent carried both tries.
+    // The destination's agent carried both attempts.
     expect(messages(call)).toEqual([
       [2, 1],
       [3, 1],
     ]);
   });
 
-  test("of a call that was refused, or of what is no gRPC, are none", () => {
+  test("are not counted for a rejected call or a non-gRPC request", () => {
     const down = grpcMesh();
     down.mesh.swapClient({ services: [service({}, [forwardRoute()])], endpoints: [] });
     down.client.headers(1, CALL, false);

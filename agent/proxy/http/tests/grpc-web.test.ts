@@ -1,3 +1,4 @@
+// Tests translating gRPC-Web to gRPC.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
@@ -25,7 +26,10 @@ interface Call {
   readonly app: Http2End;
 }
 
-/** `translates`: the app's port is GRPC-WEB. `atCaller`: the service's is, too. */
+/**
+ * Starts a call. With `translates` the app's port is GRPC-WEB. With `atCaller` the service's port
+ * is too.
+ */
 function called(
   body: string,
   fields: string,
@@ -65,7 +69,7 @@ const text = (body: string, accept = "application/grpc-web-text") =>
 
 const receivedByApp = ({ app }: Call) =>
   app.take().filter((line) => /^(HEADERS|DATA|RST)/.test(line));
-/** Of a chunked answer. */
+/** Returns the body of a chunked response. */
 function bodyOf({ client }: Call): string {
   let rest = client.text.slice(client.text.indexOf("\r\n\r\n") + 4);
   let body = "";
@@ -93,7 +97,7 @@ function response({ app, mesh }: Call): void {
   settle(mesh);
 }
 
-describe("gRPC-Web to a port that is declared so", () => {
+describe("gRPC-Web to a GRPC-WEB port", () => {
   for (const atCaller of [false, true])
     test(`reaches the app as gRPC, and the trailers come in the body (${atCaller ? "by both agents" : "by the app's agent"})`, () => {
       const call = binary({ atCaller });
@@ -109,7 +113,7 @@ describe("gRPC-Web to a port that is declared so", () => {
       expect(call.mesh.server.count("istio_requests_total", labels)).toBe(1);
     });
 
-  test("reaches the app as it came where the port is declared GRPC", () => {
+  test("is not translated if the port is declared GRPC", () => {
     const call = binary({ translates: false });
     expect(receivedByApp(call)[0]).toContain(" content-type=application/grpc-web+proto ");
     response(call);
@@ -117,7 +121,7 @@ describe("gRPC-Web to a port that is declared so", () => {
     expect(bodyOf(call)).not.toContain("grpc-status");
   });
 
-  test("is read and answered in base64 where the client asks for that", () => {
+  test("is decoded and encoded as base64 if the client requests that", () => {
     const call = text(btoa(MESSAGE));
     const [head = "", ...data] = receivedByApp(call);
     expect(head).toContain(" content-type=application/grpc ");
@@ -134,7 +138,7 @@ describe("gRPC-Web to a port that is declared so", () => {
     expect(bodyOf(other)).toBe(`\0\0\0\0\x01x${LAST}`);
   });
 
-  test("which is no base64 is refused, and the app is told to forget it", () => {
+  test("with invalid base64 is rejected, and the app never sees a complete request", () => {
     for (const body of ["AAAAAAJoaQ", "AAAA*AJoaQ=="]) {
       const call = text(body);
       expect(call.client.text).toStartWith("HTTP/1.1 200 ");
@@ -143,7 +147,7 @@ describe("gRPC-Web to a port that is declared so", () => {
     }
   });
 
-  test("an answer of trailers only keeps them in its head, and what is no gRPC passes as it comes", () => {
+  test("keeps a trailers-only response in the head, and passes a non-gRPC response unchanged", () => {
     const call = binary();
     call.app.headers(1, [...GRPC, ["grpc-status", "5"]]);
     settle(call.mesh);
@@ -166,7 +170,7 @@ describe("gRPC-Web to a port that is declared so", () => {
     expect(bodyOf(other)).toBe("no");
   });
 
-  test("an answer of the agent's own is one message of trailers", () => {
+  test("gets a local reply as one trailers message", () => {
     const call = binary();
     call.mesh.server.network.unlisten(8080);
     const down = new TextEnd();
@@ -184,7 +188,7 @@ describe("gRPC-Web to a port that is declared so", () => {
   });
 });
 
-test("a client that speaks HTTP/2 gets the trailers in the body, too", () => {
+test("an HTTP/2 client also gets the trailers in the body", () => {
   const call = binary();
   const client = new Http2End("client");
   client.attach(call.mesh.client.dialOut(TO, client));
@@ -214,7 +218,7 @@ test("a client that speaks HTTP/2 gets the trailers in the body, too", () => {
   );
 });
 
-test("what a client still sends after its answer is not kept, though it does not take that answer", () => {
+test("bytes that a client sends after its response are not buffered, even if it does not read", () => {
   const mesh = new MeshFixture();
   const denyAll = { deny: [], allow: [{ policy: "default/nobody", rules: [] }] };
   mesh.swapServer(serverWith({ takesGrpcWeb: true }, { authorization: denyAll }));
@@ -240,7 +244,7 @@ test("what a client still sends after its answer is not kept, though it does not
   expect(keptBytes() - before).toBeLessThan(100 * piece.length);
 });
 
-test("a gateway translates it where a server of its port is GRPC-WEB", () => {
+test("a gateway translates gRPC-Web if its server's protocol is GRPC-WEB", () => {
   const typeWith = (protocol: string): string | undefined => {
     const world = new GatewayMesh(`
 apiVersion: networking.istio.io/v1

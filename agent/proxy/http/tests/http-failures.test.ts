@@ -1,3 +1,4 @@
+// Tests upstream failures: response flags, timeouts, retries and stale pooled connections.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -21,7 +22,7 @@ import {
   service,
 } from "../../../../test/support/mesh/mesh-fixture.ts";
 
-describe("what goes wrong upstream", () => {
+describe("upstream failures", () => {
   test("no route is 404 NR, no cluster 503 NC, no endpoint 503 UH", () => {
     const uri = { is: "prefix", value: "/b" } as const;
     const none = withRoute({ ...forwardRoute(), matches: [{ uri }] });
@@ -35,7 +36,7 @@ describe("what goes wrong upstream", () => {
     expect(empty.client.count("istio_requests_total", { response_flags: "UH" })).toBe(1);
   });
 
-  test("a refused connection is tried again on the other endpoint", () => {
+  test("a refused connection is retried on the other endpoint", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
@@ -48,14 +49,14 @@ describe("what goes wrong upstream", () => {
     for (let i = 0; i < 6; i++) expect(sendRequest(mesh, GET, 1000)).toBe(ok());
   });
 
-  test("with nobody to connect to it is 503 UF after the retries are spent", () => {
+  test("an unreachable endpoint gives 503 UF after all retries", () => {
     const mesh = new MeshFixture();
     mesh.server.network.unlisten(15008);
     expect(sendRequest(mesh, GET, 2000)).toStartWith("HTTP/1.1 503 ");
     expect(mesh.client.count("istio_requests_total", { response_flags: "UF,URX" })).toBe(1);
   });
 
-  test("a dial that never ends is given up after connectTimeoutMs", () => {
+  test("a dial that hangs is abandoned after connectTimeoutMs", () => {
     const mesh = withRoute(forwardRoute({ retry: undefined }));
     mesh.fabric.silent.add("10.0.0.2:15008");
     const client = dial(mesh);
@@ -85,7 +86,7 @@ describe("what goes wrong upstream", () => {
     expect(mesh.client.count("istio_requests_total", { response_flags: "UT" })).toBe(1);
   });
 
-  test("a try that takes too long is tried again", () => {
+  test("an attempt that exceeds perTryTimeout is retried", () => {
     const retry = {
       attempts: 2,
       perTryTimeoutMs: 100,
@@ -98,7 +99,7 @@ describe("what goes wrong upstream", () => {
     expect(sendRequest(mesh, GET, 1000)).toContain("third time");
   });
 
-  test("a 503 is tried again when the policy says so, and the body goes out again whole", () => {
+  test("a 503 is retried if the policy allows it, with the whole body", () => {
     const retry = {
       attempts: 2,
       perTryTimeoutMs: undefined,
@@ -125,7 +126,7 @@ describe("what goes wrong upstream", () => {
     expect(bodies).toEqual(["abc", "abc", "abc"]);
   });
 
-  test("a try that was answered before its request was whole gives its connection to nobody", () => {
+  test("a connection that responded before its request was complete is not reused", () => {
     const retry = {
       attempts: 1,
       perTryTimeoutMs: undefined,
@@ -155,7 +156,7 @@ describe("what goes wrong upstream", () => {
     expect(seen[0]).not.toContain("GET ");
   });
 
-  test("a pooled connection that its server closed meanwhile is not the client's trouble", () => {
+  test("a GET is retried if its pooled connection was closed by the server", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end, nth) => {
       if (nth > 0) return end.text.endsWith("\r\n\r\n") ? ok("fresh") : undefined;
@@ -173,7 +174,7 @@ describe("what goes wrong upstream", () => {
     expect(apps).toHaveLength(2);
   });
 
-  test("unless it had begun to answer: nobody gets an interim response twice", () => {
+  test("a request is not retried after an interim response, so the client never gets one twice", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end, nth) => {
       if (nth > 0) return ok("fresh");
@@ -192,7 +193,7 @@ describe("what goes wrong upstream", () => {
     expect(apps).toHaveLength(1);
   });
 
-  test("but a POST on it is 503 UC: it may have been carried out", () => {
+  test("a POST on a closed pooled connection gets 503, because it may have been executed", () => {
     const mesh = new MeshFixture();
     const post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n";
     app(mesh, (end) => {
@@ -209,7 +210,10 @@ describe("what goes wrong upstream", () => {
     expect(client.take()).toStartWith("HTTP/1.1 503 ");
   });
 
-  /** An agent that ends after it took a request, and before it said anything; `isStreamOnly`: it is that stream that it resets. */
+  /**
+   * Simulates an agent that dies after receiving a request and before responding. With
+   * `isStreamOnly` it resets only that stream.
+   */
   const endingAgent = (mesh: MeshFixture, isStreamOnly = false): { requests: number } => {
     const seen = { requests: 0 };
     const { network } = mesh.client;
@@ -234,7 +238,7 @@ describe("what goes wrong upstream", () => {
     return seen;
   };
 
-  test("another agent that ends with a request on its way to it is not the client's trouble", () => {
+  test("a GET is retried if the remote agent dies while it is in flight", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
@@ -245,7 +249,7 @@ describe("what goes wrong upstream", () => {
     expect(seen.requests).toBe(1);
   });
 
-  test("but one that resets this very request is believed: its app may have had it", () => {
+  test("a request is not retried if the remote agent resets only its stream, because the app may have it", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
@@ -256,7 +260,7 @@ describe("what goes wrong upstream", () => {
     expect(seen.requests).toBe(1);
   });
 
-  test("a POST that crosses another agent's wish to end is answered: idle streams are ended by who may ask on them", () => {
+  test("a POST that crosses a remote agent's drain notice is served, because only the dialler closes idle streams", () => {
     const mesh = new MeshFixture({ sharesConnections: true });
     app(
       mesh,
@@ -275,7 +279,7 @@ describe("what goes wrong upstream", () => {
     expect(mesh.server.streams?.isDrained).toBe(true);
   });
 
-  test("a POST to an agent that ends is 503 UC, once", () => {
+  test("a POST to an agent that dies gets 503 UC and is not retried", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
@@ -287,7 +291,7 @@ describe("what goes wrong upstream", () => {
     expect(mesh.client.count("istio_requests_total", { response_flags: "UC" })).toBe(1);
   });
 
-  test("a response that is cut short cuts the client's connection too", () => {
+  test("a truncated response resets the client's connection too", () => {
     const mesh = new MeshFixture();
     app(mesh, (end) => {
       end.send("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nonly this");
@@ -301,7 +305,7 @@ describe("what goes wrong upstream", () => {
     expect(client.closed).toEqual({ is: "failed", code: "ECONNRESET" });
   });
 
-  test("an answer that is not HTTP is 502 UPE", () => {
+  test("a response that is not HTTP gives 502 UPE", () => {
     const mesh = new MeshFixture();
     app(mesh, () => "220 smtp ready\r\n\r\n");
     expect(sendRequest(mesh)).toStartWith("HTTP/1.1 502 ");
@@ -309,7 +313,7 @@ describe("what goes wrong upstream", () => {
   });
 });
 
-test("a body that turns out nonsense in the middle of its response ends the connection: no answer is put into another", () => {
+test("a request body that turns invalid during its response resets the connection, without a second response", () => {
   const mesh = new MeshFixture();
   app(mesh, (end) =>
     end.text.includes("abc") ? "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\npart" : undefined,

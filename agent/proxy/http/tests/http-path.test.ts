@@ -1,3 +1,5 @@
+// Tests HTTP/1.1 through two agents: identity headers, keep-alive, bodies, upgrades and client
+// errors.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -13,7 +15,7 @@ import {
 import { CLIENT_ID, MeshFixture } from "../../../../test/support/mesh/mesh-fixture.ts";
 
 describe("one request through two agents", () => {
-  test("passes, and the app learns who called, and sees its address", () => {
+  test("passes, and the app sees the caller's identity and address", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end) => (end.text.endsWith("\r\n\r\n") ? ok() : undefined));
     expect(sendRequest(mesh)).toBe(ok());
@@ -26,7 +28,7 @@ describe("one request through two agents", () => {
     expect(apps[0]?.stream?.peerAddress).toBe("10.0.0.1");
   });
 
-  test("x-forwarded-for names the caller, unless a proxy has named its client there", () => {
+  test("gets the caller in x-forwarded-for, unless a proxy already set that header", () => {
     const forwardedFor = (request?: string): readonly string[] | null => {
       const mesh = new MeshFixture();
       const apps = app(mesh, () => undefined);
@@ -38,7 +40,7 @@ describe("one request through two agents", () => {
     expect(forwardedFor(proxied)).toEqual(["x-forwarded-for: 192.0.2.7"]);
   });
 
-  test("identity fields that a client made up are left out", () => {
+  test("loses identity headers that the client forged", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
@@ -58,7 +60,7 @@ describe("one request through two agents", () => {
     expect(apps).toEqual([]);
   });
 
-  test("ids that the client brought are passed on, not replaced", () => {
+  test("keeps the client's request id and trace header", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, () => undefined);
     const trace = "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01\r\n";
@@ -67,7 +69,7 @@ describe("one request through two agents", () => {
     expect(apps[0]?.text).toContain(trace);
   });
 
-  test("no trace is started, and the state of a trace goes only where the trace goes", () => {
+  test("starts no trace, and keeps tracestate only together with traceparent", () => {
     const parent = "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01\r\n";
     const state = "tracestate: vendor=1\r\n";
     const hop = "connection: traceparent\r\n";
@@ -102,7 +104,7 @@ describe("one request through two agents", () => {
     ).toBe(1);
   });
 
-  test("is logged when the log is on, and when it only wants errors not", () => {
+  test("is logged in mode on, but not in modes errors and off", () => {
     for (const [accessLog, expected] of [
       ["on", 1],
       ["errors", 0],
@@ -120,7 +122,7 @@ describe("one request through two agents", () => {
 });
 
 describe("HTTP/1.1 on one connection", () => {
-  test("requests one after the other reuse both connections", () => {
+  test("consecutive requests reuse both connections", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
@@ -136,7 +138,7 @@ describe("HTTP/1.1 on one connection", () => {
     expect(mesh.server.plane.openConnections).toBe(1);
   });
 
-  test("pipelined requests are answered in order", () => {
+  test("pipelined requests get their responses in order", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
@@ -180,7 +182,7 @@ describe("HTTP/1.1 on one connection", () => {
     expect(apps[0]?.text).toEndWith(`\r\n\r\n${chunked}`);
   });
 
-  test("HEAD, 204 and 304 have no body, and the next answer begins right after them", () => {
+  test("responses to HEAD, 204 and 304 have no body, and the next response follows directly", () => {
     const mesh = new MeshFixture();
     const responses = [
       "HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n",
@@ -197,7 +199,7 @@ describe("HTTP/1.1 on one connection", () => {
     );
   });
 
-  test("100-continue goes to the client, then its body to the app, then the answer back", () => {
+  test("100-continue reaches the client, then the body reaches the app, then the response returns", () => {
     const mesh = new MeshFixture();
     app(mesh, (end) => {
       if (end.text.endsWith("body")) return ok();
@@ -212,7 +214,7 @@ describe("HTTP/1.1 on one connection", () => {
     expect(client.take()).toBe(ok());
   });
 
-  test("an answer that comes before the whole request reaches the client whole", () => {
+  test("an early response to an incomplete request reaches the client whole", () => {
     const mesh = new MeshFixture();
     app(mesh, (end) => (end.bytesReceived > 1000 ? undefined : status(413)));
     const client = dial(mesh);
@@ -222,7 +224,7 @@ describe("HTTP/1.1 on one connection", () => {
     expect(client.closed?.is ?? "open").not.toBe("failed");
   });
 
-  test("a client that ends its direction after the request still gets the answer", () => {
+  test("a client that half-closes after its request still gets the response", () => {
     const mesh = new MeshFixture();
     app(
       mesh,
@@ -238,7 +240,7 @@ describe("HTTP/1.1 on one connection", () => {
   });
 
   for (const sharesConnections of [false, true])
-    test(`an app hears that its client has ended, behind the last request (${sharesConnections ? "one" : "a"} mesh connection for ${sharesConnections ? "all" : "each"})`, () => {
+    test(`a client's half-close reaches the app after the last request (${sharesConnections ? "one" : "a"} mesh connection for ${sharesConnections ? "all" : "each"})`, () => {
       const mesh = new MeshFixture({ sharesConnections, accessLog: "on" });
       const apps = app(mesh, () => undefined);
       const client = dial(mesh);
@@ -250,7 +252,7 @@ describe("HTTP/1.1 on one connection", () => {
       settle(mesh);
       const last = apps.at(-1);
       expect(last?.hasEnded).toBe(true);
-      last?.end(); // as Node does
+      last?.end(); // Closes without a response, as Node does.
       settle(mesh);
       expect(client.text).toEndWith("one");
       expect(client.hasEnded || client.closed?.is === "ended").toBe(true);
@@ -259,7 +261,7 @@ describe("HTTP/1.1 on one connection", () => {
       expect(mesh.client.plane.openConnections + mesh.server.plane.openConnections).toBe(0);
     });
 
-  test("connection: close is kept on its own hop", () => {
+  test("connection: close applies only to its own hop", () => {
     const mesh = new MeshFixture();
     const apps = app(
       mesh,
@@ -273,7 +275,7 @@ describe("HTTP/1.1 on one connection", () => {
     expect(apps[0]?.hasEnded).toBe(false);
   });
 
-  test("a body until close ends with the app's connection and closes the client's in order", () => {
+  test("an until-close body ends with the app's connection, and the client's closes cleanly", () => {
     const mesh = new MeshFixture();
     app(mesh, (end) => {
       end.send("HTTP/1.1 200 OK\r\n\r\nall there is");
@@ -287,7 +289,7 @@ describe("HTTP/1.1 on one connection", () => {
     expect(client.hasEnded).toBe(true);
   });
 
-  test("a client of HTTP/1.0 gets an answer without chunks or interim heads, ended by the connection", () => {
+  test("an HTTP/1.0 client gets a close-delimited response without chunks or interim heads", () => {
     const mesh = new MeshFixture({ network: { splits: true } });
     const chunks = "5;x=y\r\nhello\r\n7\r\n, world\r\n0\r\nx-sum: 1\r\n\r\n";
     const apps = app(mesh, (end) =>
@@ -303,7 +305,7 @@ describe("HTTP/1.1 on one connection", () => {
     expect(client.hasEnded).toBe(true);
   });
 
-  test("the access log tells the version that its client speaks, and none where the head cannot be read", () => {
+  test("the access log has the client's HTTP version, and none for an unparsable head", () => {
     const mesh = new MeshFixture({ accessLog: "on" });
     app(
       mesh,
@@ -345,7 +347,7 @@ describe("HTTP/1.1 on one connection", () => {
   });
 });
 
-describe("what a client does wrong", () => {
+describe("client errors", () => {
   test("an ambiguous request gets 400 and a closed connection, and the app sees nothing", () => {
     const mesh = new MeshFixture();
     const apps = app(
@@ -361,7 +363,7 @@ describe("what a client does wrong", () => {
     expect(mesh.client.count("istio_requests_total", { response_flags: "DPE" })).toBe(1);
   });
 
-  test("a head that does not come to an end gets 408", () => {
+  test("an unfinished request head gets 408", () => {
     const mesh = new MeshFixture();
     const client = dial(mesh);
     client.send("GET / HTTP/1.1\r\nhost:");
@@ -383,7 +385,7 @@ describe("what a client does wrong", () => {
     expect(client.hasEnded).toBe(true);
   });
 
-  test("who hangs up in the middle costs the app its connection and is logged as DC", () => {
+  test("a client that disconnects mid-request closes the app's connection and is logged as DC", () => {
     const mesh = new MeshFixture({ accessLog: "on" });
     const apps = app(mesh, () => undefined);
     const client = dial(mesh);

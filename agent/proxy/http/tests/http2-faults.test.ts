@@ -1,6 +1,7 @@
-// Faults at the socket seam, at every step of exchanges that speak HTTP/2 on one side, as agent/proxy/tests/faults.test.ts has them of HTTP/1.1: each scenario
-// is run once to count the steps that the agent's streams take, then once more for each step and each fault. Whatever happens, every
-// stream comes to an end within the agent's deadlines, and nothing stays open, lent, borrowed or counted.
+// Injects socket faults at every step of exchanges with HTTP/2 on one side.
+// agent/proxy/tests/faults.test.ts does the same for HTTP/1.1. Each scenario runs once to count the
+// steps of the agent's streams, then once for each step and fault. Every stream must end within the
+// agent's deadlines, and nothing may stay open, lent, borrowed or counted.
 import { describe, expect, test } from "bun:test";
 import { countLent } from "../../../../test/support/base/buffer-leaks.ts";
 import type { Http2End } from "../../../../test/support/http/http2-end.ts";
@@ -33,13 +34,13 @@ const WAYS = isFull ? (["outbound", "inbound"] as const) : (["outbound"] as cons
 interface Run<H extends AnyHop> {
   readonly steps: Steps;
   readonly hop: H;
-  /** Exchanges in use, once there was time for all but deadlines. */
+  /** Exchanges still in use after everything but the deadlines had time to run. */
   readonly underWay: number;
   readonly borrowed: () => number;
   readonly lent: () => number;
 }
 
-/** Runs it with the fault at that step; -1: nowhere. */
+/** Runs the scenario with the fault at step `at`. -1 injects no fault. */
 function run<H extends AnyHop>(
   scenario: Scenario<H>,
   make: (options: HopOptions, app: () => Http2End) => H,
@@ -68,7 +69,7 @@ function run<H extends AnyHop>(
   }
   hop.pass(AT_ONCE_MS);
   const underWay = sum(counts);
-  hop.pass(14_000); // past all deadlines
+  hop.pass(14_000); // Past all deadlines.
   return {
     steps,
     hop,
@@ -78,7 +79,7 @@ function run<H extends AnyHop>(
   };
 }
 
-/** Exchanges that were borrowed and not given back. */
+/** Counts exchanges that were borrowed and not returned. */
 function countBorrowed(context: HttpContext): () => number {
   let borrowed = 0;
   const borrow = context.borrowExchange.bind(context);
@@ -94,7 +95,7 @@ function countBorrowed(context: HttpContext): () => number {
   return () => borrowed;
 }
 
-/** What the client got, however it was cut. */
+/** Returns the data that the client received, independent of its split into frames. */
 function outcome(hop: AnyHop): unknown {
   if (hop instanceof ClientHop) return hop.client.text;
   const streams = new Map<string, string>();
@@ -126,10 +127,10 @@ function checkAll<H extends AnyHop>(
         borrowed: 0,
         lent: 0,
       });
-      // What the kernel tells of is not left to a deadline.
+      // A fault that the kernel reports must end the exchange without waiting for a deadline.
       const underWay = isReported(fault) ? 0 : failed.underWay;
       expect({ ...where, underWay: failed.underWay }).toEqual({ ...where, underWay });
-      // A short write or a full socket is no failure.
+      // A short write or a full socket must not change the result.
       const got = outcome(hop);
       expect({ ...where, got }).toEqual({
         ...where,
@@ -141,14 +142,14 @@ function checkAll<H extends AnyHop>(
   });
 }
 
-describe("whatever fails at whichever step: it ends within its deadlines and leaves nothing", () => {
-  test.each(Object.keys(OF_CLIENTS))("a client of HTTP/2: %s", (name) => {
+describe("any fault at any step ends within the deadlines and leaks nothing", () => {
+  test.each(Object.keys(OF_CLIENTS))("an HTTP/2 client: %s", (name) => {
     const scenario = OF_CLIENTS[name];
     if (scenario === undefined) throw new Error(name);
     for (const way of WAYS) checkAll(scenario, (options) => new ServerHop({ ...options, way }));
   });
 
-  test.each(Object.keys(OF_APPS))("an app of HTTP/2: %s", (name) => {
+  test.each(Object.keys(OF_APPS))("an HTTP/2 app: %s", (name) => {
     const scenario = OF_APPS[name];
     if (scenario === undefined) throw new Error(name);
     checkAll(scenario, (options, app) => new ClientHop(options, app));

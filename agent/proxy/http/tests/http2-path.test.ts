@@ -1,3 +1,4 @@
+// Tests HTTP/2 clients and apps through two agents, including malformed frames and floods.
 import { describe, expect, test } from "bun:test";
 import { app, ok, responding, settle } from "../../../../test/support/http/http-conversation.ts";
 import {
@@ -27,7 +28,7 @@ function dial(mesh: MeshFixture): Http2End {
   return end;
 }
 
-/** What a GET on stream 1 is answered. */
+/** Returns the frames received for a GET on stream 1. */
 function getFrames(mesh: MeshFixture): string[] {
   const client = dial(mesh);
   client.headers(1, GET_FIELDS);
@@ -35,7 +36,7 @@ function getFrames(mesh: MeshFixture): string[] {
   return client.take();
 }
 
-/** A mesh whose app answers every head with the same. */
+/** Creates a mesh whose app sends the same response to every request. */
 function meshResponding(text = ok(), options: FixtureOptions = {}): MeshFixture {
   const mesh = new MeshFixture(options);
   app(
@@ -48,8 +49,8 @@ function meshResponding(text = ok(), options: FixtureOptions = {}): MeshFixture 
 const refused = (mesh: MeshFixture, reason: string): number =>
   mesh.client.count("ironmesh_http2_refused_total", { reason });
 
-describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
-  test("is answered through the mesh, with routes, identity, ids and metrics as any other", () => {
+describe("an HTTP/2 client of an HTTP/1.1 app", () => {
+  test("is served through the mesh with identity, request ids and metrics", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end) => (end.text.endsWith("\r\n\r\n") ? ok() : undefined));
     const client = dial(mesh);
@@ -67,15 +68,15 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
       expect(side.count("istio_requests_total", { reporter, response_code: "200" })).toBe(1);
   });
 
-  test("is HTTP/2 in the access log of its agent", () => {
+  test("appears as HTTP/2 in its agent's access log", () => {
     const mesh = meshResponding(ok(), { accessLog: "on" });
     getFrames(mesh);
     expect(mesh.client.records().map((record) => record["protocol"])).toEqual(["HTTP/2"]);
-    // Between agents it is HTTP/1.1 in streams.
+    // Between agents the protocol is HTTP/1.1 over multiplexed streams.
     expect(mesh.server.records().map((record) => record["protocol"])).toEqual(["HTTP/1.1"]);
   });
 
-  test("may have many streams under way, and each gets its own answer", () => {
+  test("may have many concurrent streams, each with its own response", () => {
     const mesh = new MeshFixture();
     app(mesh, (end) => {
       const path = /^GET (\S+)/.exec(end.take())?.[1] ?? "";
@@ -94,7 +95,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
     for (let id = 1; id < 200; id += 2) expect(bodies).toContain(`DATA ${id} to /${id} END`);
   });
 
-  test("tells the loop of each head, also of those that one event brings", () => {
+  test("has each head counted as a message by the loop, even if one event delivers several", () => {
     const mesh = meshResponding();
     const client = dial(mesh);
     const before = mesh.client.arrivals.messages;
@@ -103,7 +104,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
     expect(mesh.client.arrivals.messages - before).toBe(3);
   });
 
-  test("sends content with its length or without, and trailers, which reach the app", () => {
+  test("can send a body with or without a length, and trailers, which reach the app", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end) => (/hello$|x-end: 1\r\n\r\n$/.test(end.text) ? ok() : undefined));
     const client = dial(mesh);
@@ -121,7 +122,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
     expect(bodies).toContain("\r\n\r\n5\r\nhello\r\n0\r\nx-end: 1\r\n\r\n");
   });
 
-  test("may announce trailers behind a length, and send some that nobody awaits", () => {
+  test("can send announced or unannounced trailers after a content-length", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, (end) => (/hello$|x-end: 1\r\n\r\n$/.test(end.text) ? ok() : undefined));
     const client = dial(mesh);
@@ -165,7 +166,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
     ]);
   });
 
-  test("cookies in several fields are one field to an app of HTTP/1.1, RFC 9113 8.2.3", () => {
+  test("has its cookie fields joined into one for the app, RFC 9113 8.2.3", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, () => ok());
     const client = dial(mesh);
@@ -174,7 +175,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
     expect(apps[0]?.text).toContain("cookie: a=1; b=2\r\nx: y\r\n");
   });
 
-  test("a body of any size passes both ways within the windows of both ends", () => {
+  test("can send and receive large bodies within the windows of both ends", () => {
     const big = "x".repeat(300_000);
     for (const splits of [false, true]) {
       const mesh = new MeshFixture({ network: { splits }, seed: 5 });
@@ -205,7 +206,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
     }
   });
 
-  test("a window that is full holds up its own stream and no other", () => {
+  test("has only one stream blocked by that stream's full window", () => {
     const mesh = meshResponding(ok("y".repeat(100_000)));
     const client = dial(mesh);
     client.isPolite = false;
@@ -226,7 +227,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
     client.word(FRAME.windowUpdate, 1, 40_000);
     settle(mesh);
     expect(bytes(client.take(), 1)).toBe(100_000 - 65_535);
-    // A smaller initial window makes what is left negative, RFC 9113 6.9.2.
+    // A smaller initial window makes the remaining window negative (RFC 9113 6.9.2).
     client.setting(SETTING.initialWindowSize, 10);
     client.headers(5, GET_FIELDS);
     settle(mesh);
@@ -234,7 +235,7 @@ describe("a client that speaks HTTP/2 to an app that speaks HTTP/1.1", () => {
   });
 });
 
-describe("an app that speaks HTTP/2", () => {
+describe("an HTTP/2 app", () => {
   const http2Mesh = (options: FixtureOptions = {}): { mesh: MeshFixture; apps: Http2End[] } => {
     const mesh = new MeshFixture(options);
     const [port] = serverWorkload().ports;
@@ -245,7 +246,7 @@ describe("an app that speaks HTTP/2", () => {
     return { mesh, apps };
   };
 
-  test("is asked in HTTP/2, whatever the client speaks, over one connection", () => {
+  test("receives requests in HTTP/2 over one connection", () => {
     const { mesh, apps } = http2Mesh();
     const client = dial(mesh);
     client.headers(1, [...GET_FIELDS, ["te", "trailers"]]);
@@ -262,7 +263,7 @@ describe("an app that speaks HTTP/2", () => {
     expect(seen).toContain(`URI=${CLIENT_ID} END`);
     expect(seen).toContain("HEADERS 3 :method=POST");
     expect(seen).toContain("DATA 3 abc");
-    // The answer to a request that still comes, both ways at once, and trailers.
+    // Responds while the request is still streaming, in both directions at once, and with trailers.
     getFrames?.headers(
       3,
       [
@@ -292,10 +293,10 @@ describe("an app that speaks HTTP/2", () => {
     ]);
   });
 
-  test("is told the scheme and the authority that a proxy in front of the mesh says, or that there is none", () => {
+  test("receives the scheme and authority of a proxy in front of the mesh, including a missing authority", () => {
     const { mesh, apps } = http2Mesh();
     const client = dial(mesh);
-    // HAProxy 2.6: `server ... proto h2`, and its check.
+    // As sent by HAProxy 2.6 with `server ... proto h2`, and by its health check.
     client.headers(1, [
       [":method", "GET"],
       [":scheme", "https"],
@@ -317,7 +318,7 @@ describe("an app that speaks HTTP/2", () => {
     expect(heads.join()).not.toContain("x-ironmesh-scheme");
   });
 
-  test("may say a length and still send trailers: gRPC's status is in them", () => {
+  test("may send a content-length and still send trailers, which carry the gRPC status", () => {
     const { mesh, apps } = http2Mesh();
     const client = dial(mesh);
     client.headers(1, POST_FIELDS);
@@ -338,7 +339,7 @@ describe("an app that speaks HTTP/2", () => {
     ]);
   });
 
-  test("may end a stream long after its answer is whole: the next request takes another", () => {
+  test("may end a stream long after its complete response, without blocking the next request", () => {
     const { mesh, apps } = http2Mesh();
     const client = dial(mesh);
     client.headers(1, GET_FIELDS);
@@ -366,7 +367,7 @@ describe("an app that speaks HTTP/2", () => {
     ]);
   });
 
-  test("a client that gives up has its stream reset at the app, and an app that does has it reset at the client", () => {
+  test("gets a client's reset, and its own reset reaches the client", () => {
     const { mesh, apps } = http2Mesh();
     const client = dial(mesh);
     client.headers(1, POST_FIELDS, false);
@@ -384,7 +385,7 @@ describe("an app that speaks HTTP/2", () => {
     expect(mesh.server.count("istio_requests_total", { response_flags: "UC" })).toBe(1);
   });
 
-  test("responses that are malformed are answered 502, and counted", () => {
+  test("has malformed responses replaced by 502 or 503, and counted", () => {
     for (const [fields, reason] of [
       [[["x-a", "1"]], "pseudo_field"],
       [[[":status", "101"]], "pseudo_field"],
@@ -428,7 +429,7 @@ describe("an app that speaks HTTP/2", () => {
     }
   });
 
-  test("a server that goes away loses nothing it did not begin, and the next request finds another connection", () => {
+  test("that sends GOAWAY finishes its streams, and the next request uses a new connection", () => {
     const { mesh, apps } = http2Mesh();
     const client = dial(mesh);
     client.headers(1, GET_FIELDS);
@@ -450,7 +451,7 @@ describe("an app that speaks HTTP/2", () => {
     expect(apps[0]?.isClosed).toBe(true);
   });
 
-  test("no more streams than it allows are begun; the others wait", () => {
+  test("gets no more concurrent streams than it allows, and the others wait", () => {
     const { mesh, apps } = http2Mesh();
     mesh.server.network.listen(8080, (stream) => {
       const one = new Http2End("server").attach(stream);
@@ -472,7 +473,7 @@ describe("an app that speaks HTTP/2", () => {
     expect(client.take()).toEqual(["HEADERS 1 :status=204 END", "HEADERS 3 :status=204 END"]);
   });
 
-  test("a service that no agent guards is asked in HTTP/2 where its port says so", () => {
+  test("without an agent is dialled in HTTP/2 if its port declares that", () => {
     const mesh = new MeshFixture();
     const apps: Http2End[] = [];
     mesh.fabric
@@ -492,7 +493,7 @@ describe("an app that speaks HTTP/2", () => {
   });
 });
 
-describe("requests that are malformed, RFC 9113 8.1.1", () => {
+describe("malformed requests, RFC 9113 8.1.1", () => {
   test.each([
     ["an upper-case name", [...GET_FIELDS, ["X-A", "1"]], "field_name"],
     ["no name", [...GET_FIELDS, ["", "1"]], "field_name"],
@@ -552,7 +553,7 @@ describe("requests that are malformed, RFC 9113 8.1.1", () => {
       "content_length",
     ],
     ["CONNECT with a path", [[":method", "CONNECT"], ...GET_FIELDS.slice(1)], "pseudo_field"],
-  ] as const)("%s: the stream is reset, the connection lives", (_, fields, reason) => {
+  ] as const)("%s: the stream is reset, and the connection stays open", (_, fields, reason) => {
     const mesh = meshResponding();
     const client = dial(mesh);
     client.headers(1, fields as typeof GET_FIELDS);
@@ -565,7 +566,7 @@ describe("requests that are malformed, RFC 9113 8.1.1", () => {
     expect(refused(mesh, reason)).toBe(1);
   });
 
-  test("content that is longer or shorter than its length, also with trailers", () => {
+  test("a body that does not match its content-length, or invalid trailers, reset the stream", () => {
     const mesh = meshResponding();
     const client = dial(mesh);
     const withLength = [...POST_FIELDS, ["content-length", "3"]] as const;
@@ -591,7 +592,7 @@ describe("requests that are malformed, RFC 9113 8.1.1", () => {
     expect(mesh.server.count("istio_requests_total", { response_code: "200" })).toBe(0);
   });
 
-  test("what is well-formed and cannot be served is answered 400: another scheme, CONNECT", () => {
+  test("a well-formed but unsupported request gets 400: another scheme, or CONNECT", () => {
     const mesh = meshResponding();
     const client = dial(mesh);
     client.headers(1, [GET_FIELDS[0] ?? ["", ""], [":scheme", "ftp"], ...GET_FIELDS.slice(2)]);
@@ -605,7 +606,7 @@ describe("requests that are malformed, RFC 9113 8.1.1", () => {
     for (const head of heads) expect(head).toContain(":status=400");
   });
 
-  test("more fields than a head may have is 431, and the next stream is served", () => {
+  test("too many fields get 431, and the next stream is served", () => {
     const mesh = meshResponding();
     const client = dial(mesh);
     client.headers(1, [
@@ -624,7 +625,7 @@ describe("requests that are malformed, RFC 9113 8.1.1", () => {
   });
 });
 
-describe("mistakes that end the connection", () => {
+describe("connection errors", () => {
   const data = new Uint8Array(3);
   const block = blockOf(GET_FIELDS);
   const cases: readonly (readonly [string, (client: Http2End) => void, number])[] = [
@@ -753,7 +754,7 @@ describe("mistakes that end the connection", () => {
     expect(mesh.client.plane.openConnections).toBe(0);
   });
 
-  test("more content than the windows allow", () => {
+  test("more data than the windows allow resets the stream", () => {
     const mesh = new MeshFixture();
     mesh.server.network.listen(8080, (stream) => stream.pause());
     const client = dial(mesh);
@@ -764,12 +765,12 @@ describe("mistakes that end the connection", () => {
     expect(client.take()).toEqual([`RST 1 ${CODE.flowControlError}`]);
   });
 
-  test("a preface that is none, and a first frame that is no SETTINGS", () => {
+  test("a connection without the client preface is closed", () => {
     const mesh = meshResponding();
     const client = new Http2End("client");
     client.attach(mesh.client.dialOut(TO, client));
     settle(mesh, 20);
-    const other = new Http2End("server"); // says no preface
+    const other = new Http2End("server"); // Sends no preface.
     other.attach(mesh.client.dialOut(TO, other));
     settle(mesh);
     expect(other.isClosed).toBe(true);
@@ -796,7 +797,7 @@ describe("floods", () => {
       }
     }, "rapid_reset"));
 
-  test("made you reset: mistakes of streams", () =>
+  test("MadeYouReset: repeated stream errors", () =>
     flooded((client) => {
       for (let id = 1; id < 2_400; id += 2) {
         client.headers(id, GET_FIELDS);
@@ -804,7 +805,7 @@ describe("floods", () => {
       }
     }, "made_you_reset"));
 
-  test("SETTINGS, PING, PRIORITY, empty DATA, frames nobody knows", () => {
+  test("SETTINGS, PING, PRIORITY, empty DATA and unknown frames", () => {
     for (const [reason, send] of [
       ["settings_flood", (client: Http2End) => client.frame(FRAME.settings, 0, 0)],
       ["ping_flood", (client: Http2End) => client.frame(FRAME.ping, 0, 0, new Uint8Array(8))],
@@ -821,7 +822,7 @@ describe("floods", () => {
       }, reason);
   });
 
-  test("CONTINUATION without end", () =>
+  test("endless CONTINUATION frames", () =>
     flooded((client) => {
       client.frame(FRAME.headers, 0, 1);
       for (let i = 0; i < 40; i++) client.frame(FRAME.continuation, 0, 1);
@@ -838,7 +839,7 @@ describe("floods", () => {
     );
   });
 
-  test("a client that asks and does not read is cut, and holds little meanwhile", () => {
+  test("streams of a client that sends requests but reads nothing are reset after the idle timeout", () => {
     const mesh = meshResponding(ok("z".repeat(1_000)), { config: { streamIdleTimeoutMs: 5_000 } });
     const client = dial(mesh);
     client.isPolite = false;
@@ -849,7 +850,7 @@ describe("floods", () => {
     expect(mesh.client.plane.openConnections).toBe(1);
   });
 
-  test("a head that does not come to its end", () => {
+  test("an unfinished head closes the connection after the header timeout", () => {
     for (const begin of [
       (client: Http2End) => client.frame(FRAME.headers, 0, 1, blockOf(GET_FIELDS)),
       (client: Http2End) => client.end.send(Uint8Array.from([0, 0])),
@@ -867,7 +868,7 @@ describe("floods", () => {
 });
 
 describe("the end of a connection", () => {
-  test("draining, a client is told, what it asked meanwhile is answered, and the connection closes", () => {
+  test("a drain sends GOAWAY, finishes open streams, and closes the connection", () => {
     const mesh = new MeshFixture();
     const apps = app(mesh, () => undefined);
     const client = dial(mesh);
@@ -884,7 +885,7 @@ describe("the end of a connection", () => {
     expect(mesh.client.plane.openConnections).toBe(0);
   });
 
-  test("idle for too long, it is ended in order", () => {
+  test("an idle connection is closed with GOAWAY", () => {
     const mesh = meshResponding(ok(), { config: { idleTimeoutMs: 1_000 } });
     const client = dial(mesh);
     client.headers(1, GET_FIELDS);
@@ -895,7 +896,7 @@ describe("the end of a connection", () => {
     expect(client.isClosed).toBe(true);
   });
 
-  test("a ping is answered", () => {
+  test("a PING is acknowledged", () => {
     const mesh = meshResponding();
     const client = dial(mesh);
     client.frame(FRAME.ping, 0, 0, new Uint8Array(8).fill(7));
@@ -903,7 +904,7 @@ describe("the end of a connection", () => {
     expect(client.take()).toEqual(["PONG"]);
   });
 
-  test("a client that is gone leaves nothing behind", () => {
+  test("a client that resets its connection leaks nothing", () => {
     const mesh = new MeshFixture();
     app(mesh, () => undefined);
     const client = dial(mesh);

@@ -1,5 +1,6 @@
-// Many connections at once, every byte of theirs tagged, on a network that takes and delivers pieces of random length and poisons
-// the arena after each event: whoever sees another's byte, or a byte that was given back, is found out.
+// Tests many concurrent connections with tagged bytes. The network splits data at random and
+// poisons the arena after each event. That exposes bytes from another connection or from a released
+// buffer.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { MeshFixture, VIP } from "../../../../test/support/mesh/mesh-fixture.ts";
@@ -7,7 +8,10 @@ import { SeededRandom } from "../../../base/clock.ts";
 
 const TO = { address: VIP, port: 80 };
 
-/** Answers `GET /TAG/SIZE` and `POST /TAG/SIZE` with SIZE times the tag, after checking the body's tags. */
+/**
+ * Responds to `GET /TAG/SIZE` and `POST /TAG/SIZE` with the tag repeated SIZE times, after checking
+ * the body's tags.
+ */
 class TaggedApp {
   readonly wrong: string[] = [];
   #buffer = "";
@@ -52,7 +56,7 @@ class TaggedApp {
   }
 }
 
-/** The bodies of a client's answers, one after the other. */
+/** Returns the bodies of a client's responses, in order. */
 function bodiesOf(text: string): string[] {
   const bodies: string[] = [];
   for (let at = 0; at < text.length; ) {
@@ -98,7 +102,7 @@ function run(seed: number, connections: number, requestsEach: number): void {
         );
       }
     }
-    end.send(lines.join("")); // pipelined
+    end.send(lines.join("")); // Pipelined.
     if (random.unit() < 0.1) {
       const client = clients.at(-1);
       mesh.clock.after(random.unit() * 300, () => {
@@ -116,7 +120,7 @@ function run(seed: number, connections: number, requestsEach: number): void {
   expect(mesh.bugs).toEqual([]);
   expect(apps.flatMap((app) => app.wrong)).toEqual([]);
   for (const { end, tag, isCut } of clients) {
-    if (isCut) continue; // its last answer may be torn
+    if (isCut) continue; // Its last response may be truncated.
     const bodies = bodiesOf(end.text);
     expect(bodies).toHaveLength(requestsEach);
     expect(bodies.join("").replaceAll(`${tag};`, "")).toBe("");
@@ -125,10 +129,10 @@ function run(seed: number, connections: number, requestsEach: number): void {
   for (const slot of [11, 12, 13, 100]) expect(mesh.client.slots.read(slot)).toBe(0);
 }
 
-test("of 1,000 interleaved connections with pipelining and resets none sees another's byte", () => {
+test("1,000 interleaved connections with pipelining and resets never mix their bytes", () => {
   run(1, 1000, 3);
 });
 
-test("nor do fewer with longer conversations, whatever the seed", () => {
+test("40 connections with longer exchanges never mix their bytes, for several seeds", () => {
   for (const seed of [2, 3, 4]) run(seed, 40, 12);
 });

@@ -1,10 +1,14 @@
+// Tests backpressure for large request and response bodies.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { MeshFixture, VIP } from "../../../../test/support/mesh/mesh-fixture.ts";
 
 const TO = { address: VIP, port: 80 };
 const MEGABYTE = 1 << 20;
-/** Windows of the streams, and what our connections may hold: far less than the body, whatever its size. */
+/**
+ * Upper bound for the stream windows plus the agents' buffers. It is independent of the body's
+ * size.
+ */
 const UNDER_WAY_MAX = 1 * MEGABYTE;
 
 function dial(mesh: MeshFixture): TextEnd {

@@ -1,4 +1,5 @@
-// Heads that come byte by byte. What they cost is counted in readings, so that it does not depend on the machine.
+// Tests the cost of heads that arrive byte by byte. It counts parse attempts, so the result does
+// not depend on the machine.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { app, ok, settle } from "../../../../test/support/http/http-conversation.ts";
@@ -22,7 +23,7 @@ const longHead = (firstLine: string): string => {
 interface Readable {
   forget(bytes: Uint8Array, start: number): void;
 }
-/** Each reading of a head begins by forgetting the one before. */
+/** Counts parse attempts. Each begins with a call to `forget`. */
 function countReadings(head: Readable): () => number {
   let count = 0;
   const forget = head.forget.bind(head);
@@ -45,7 +46,7 @@ const dialClient = (mesh: MeshFixture): TextEnd => {
   return end.attach(mesh.client.dialOut({ address: VIP, port: 80 }, end));
 };
 
-test("a request head that comes byte by byte is read once a line, and passes whole", () => {
+test("a request head that arrives byte by byte is parsed once per line, and passes whole", () => {
   const mesh = new MeshFixture(AT_ONCE);
   const apps = app(mesh, (end) => (end.text.endsWith("\r\n\r\n") ? ok() : undefined));
   const readings = countReadings(mesh.client.plane.context.requestHead);
@@ -58,7 +59,7 @@ test("a request head that comes byte by byte is read once a line, and passes who
   expect(readings()).toBeLessThanOrEqual(LINES + 2);
 });
 
-test("a response head that comes byte by byte is read once a line", () => {
+test("a response head that arrives byte by byte is parsed once per line", () => {
   const mesh = new MeshFixture(AT_ONCE);
   const apps = app(mesh, () => undefined);
   const readings = countReadings(mesh.server.plane.context.responseHead);
@@ -74,7 +75,7 @@ test("a response head that comes byte by byte is read once a line", () => {
   expect(readings()).toBeLessThanOrEqual(LINES + 3);
 });
 
-test("a head without a line end is refused at its bound, also when it comes byte by byte", () => {
+test("a head without a line end is rejected at its size limit, even if it arrives byte by byte", () => {
   const mesh = new MeshFixture(AT_ONCE);
   const client = dialClient(mesh);
   const readings = countReadings(mesh.client.plane.context.requestHead);

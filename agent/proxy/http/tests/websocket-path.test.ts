@@ -1,4 +1,5 @@
-// A WebSocket over HTTP/2 through two agents: what holds for the tunnel of an Upgrade in HTTP/1.1 holds for it.
+// Tests a WebSocket over HTTP/2 through two agents. It must behave like the tunnel of an HTTP/1.1
+// Upgrade.
 import { describe, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { app, settle, withRoute } from "../../../../test/support/http/http-conversation.ts";
@@ -65,7 +66,7 @@ describe("a WebSocket over HTTP/2", () => {
     }
   });
 
-  test("passes to an app of HTTP/2 that offers it, and is one there", () => {
+  test("reaches an HTTP/2 app that supports extended CONNECT as a WebSocket", () => {
     const mesh = new MeshFixture();
     const [port] = serverWorkload().ports;
     if (port === undefined) throw new Error("the fixture has a port");
@@ -94,7 +95,7 @@ describe("a WebSocket over HTTP/2", () => {
     expect(mesh.server.plane.openConnections).toBe(0);
   });
 
-  test("is admitted by policy as a GET, and cut once a new one would not admit it", () => {
+  test("is authorized as a GET, and reset when a new policy denies it", () => {
     const mesh = new MeshFixture();
     const apps = webSocketApp(mesh);
     mesh.swapServer(onlyFor("b"));
@@ -106,7 +107,7 @@ describe("a WebSocket over HTTP/2", () => {
     expect(apps[0]?.closed).toEqual({ is: "failed", code: "ECONNRESET" });
   });
 
-  test("that policy forbids is a 403, and its stream is over", () => {
+  test("that policy denies gets 403, and its stream ends", () => {
     const mesh = new MeshFixture();
     webSocketApp(mesh);
     mesh.swapServer(onlyFor("c"));
@@ -115,7 +116,7 @@ describe("a WebSocket over HTTP/2", () => {
     expect(seen[1]).toBe(`RST 1 ${CODE.noError}`);
   });
 
-  test("that a route answers itself with a 2xx is reset: to its client that would be a tunnel", () => {
+  test("with a direct 2xx response is reset, because its client would assume a tunnel", () => {
     const mesh = withRoute({
       name: "r",
       matches: [],

@@ -1,5 +1,5 @@
-// Who an app is told its caller is: `x-forwarded-client-cert` is the agent's word on ports declared HTTP, by whichever way a caller arrives,
-// and no other port gets it.
+// Tests the caller identity that an app receives. On ports declared HTTP only the agent sets
+// `x-forwarded-client-cert`, for every way of arrival. Other ports do not get it.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -47,7 +47,7 @@ const FIVE = {
 type Way = "plain" | "mesh HTTP" | "mesh opaque" | "HBONE";
 const WAYS: readonly Way[] = ["plain", "mesh HTTP", "mesh opaque", "HBONE"];
 
-/** A caller from elsewhere that sends what it likes; `mesh` is the agent that is called. */
+/** Connects a remote caller that can send arbitrary bytes. `mesh` holds the destination agent. */
 function callerBy(way: Way, mesh: MeshFixture): TextEnd {
   if (way === "HBONE") return throughTunnel(mesh);
   const end = new TextEnd();
@@ -57,7 +57,7 @@ function callerBy(way: Way, mesh: MeshFixture): TextEnd {
   return end.attach(mesh.server.arrive(end, { address: "10.0.0.9", ...from }));
 }
 
-/** What is sent goes into a tunnel, and what comes out of it is collected. */
+/** Returns an end that sends into an HBONE tunnel and collects its output. */
 function throughTunnel(mesh: MeshFixture): TextEnd {
   const peer = new Http2End("client");
   const [local, remote] = mesh.server.network.accept(peer, {
@@ -77,7 +77,7 @@ function throughTunnel(mesh: MeshFixture): TextEnd {
     const bytes = typeof content === "string" ? bytesOf(content) : content;
     const half = bytes.length >> 1;
     const frames = [bytes.subarray(0, half), bytes.subarray(half)];
-    peer.end.send(concat(frames.map((one) => frameOf(FRAME.data, 0, 1, one)))); // at once
+    peer.end.send(concat(frames.map((one) => frameOf(FRAME.data, 0, 1, one)))); // Both frames in one write.
   };
   end.end = () => peer.frame(FRAME.data, FLAG.endStream, 1);
   const onData = peer.onData.bind(peer);
@@ -106,7 +106,7 @@ function served(changes: Partial<Snapshot>) {
 
 describe("an app declared HTTP", () => {
   for (const way of WAYS) {
-    test(`is told by its agent alone who calls (${way})`, () => {
+    test(`gets the caller's identity only from its agent (${way})`, () => {
       const { mesh, seen } = served(serverWith({}));
       const caller = callerBy(way, mesh);
       caller.send(forging());
@@ -116,10 +116,11 @@ describe("an app declared HTTP", () => {
       expect(seen().includes(OURS)).toBe(way !== "plain");
     });
 
-    test(`hears of a gateway's client from the gateway's agent alone (${way})`, () => {
+    test(`gets a gateway client's certificate only from the gateway's agent (${way})`, () => {
       for (const gatewayIdentities of [undefined, ["spiffe://mesh/ns/shop/sa/other"], [PEER]]) {
         const { mesh, seen } = served({ ...serverWith({}), gatewayIdentities });
-        // A connection that was read, and one that was not, of the same caller.
+        // Two connections of the same caller: one whose HTTP the caller's agent parsed, and one by
+        // the way under test.
         const callers = [callerBy("mesh HTTP", mesh), callerBy(way, mesh)];
         callers[0]?.send(GET);
         settle(mesh);
@@ -131,7 +132,7 @@ describe("an app declared HTTP", () => {
       }
     });
 
-    test(`is asked no more often than its limit says (${way})`, () => {
+    test(`gets no more requests than its rate limit allows (${way})`, () => {
       const { mesh } = served(serverWith({}, FIVE));
       const caller = callerBy(way, mesh);
       for (let i = 0; i < 20; i++) {
@@ -142,7 +143,7 @@ describe("an app declared HTTP", () => {
       expect(caller.text.match(/HTTP\/1\.1 429/g)).toHaveLength(15);
     });
 
-    test(`hears nothing that is no HTTP (${way})`, () => {
+    test(`receives nothing that is not HTTP (${way})`, () => {
       for (const prelude of [
         "\u0000\u0001 hello\r\n\r\n",
         "PROXY TCP4 10.9.9.9 10.0.0.2 4000 8080\r\n",
@@ -157,7 +158,7 @@ describe("an app declared HTTP", () => {
       }
     });
 
-    test(`gets HTTP/2 of a caller that begins with it request by request (${way})`, () => {
+    test(`gets an HTTP/2 caller's requests filtered one by one (${way})`, () => {
       const { mesh, seen } = served(serverWith({}, FIVE));
       const caller = callerBy(way, mesh);
       const inner = new Http2End("client", true);
@@ -184,7 +185,7 @@ describe("an app declared HTTP", () => {
     });
   }
 
-  test("is asked on behalf of the HBONE peer that TLS proved: policy, metrics and log", () => {
+  test("has policy, metrics and logs applied with the HBONE peer's TLS identity", () => {
     const rules = [{ from: [], to: [{ paths: ["/a"] }], when: [] }];
     const authorization = { deny: [], allow: [{ policy: "default/p", rules }] };
     const { mesh } = served(serverWith({}, { authorization }));
@@ -201,7 +202,7 @@ describe("an app declared HTTP", () => {
     ]);
   });
 
-  test("answers a client of HBONE that ends its direction behind its request, and ends in order", () => {
+  test("responds to an HBONE client that half-closes after its request, and closes cleanly", () => {
     const { mesh } = served(serverWith({}));
     const caller = callerBy("HBONE", mesh);
     caller.send(GET);
@@ -211,7 +212,7 @@ describe("an app declared HTTP", () => {
     expect([caller.hasEnded, caller.closed]).toEqual([true, undefined]);
   });
 
-  test("is not asked through a tunnel to a port that is another identity's by now", () => {
+  test("is not reached through a tunnel once its port belongs to another identity", () => {
     const { mesh, seen } = served(serverWith({}));
     const caller = callerBy("HBONE", mesh);
     mesh.swapServer(serverWith({}, { identity: "spiffe://mesh/ns/default/sa/other" }));
@@ -224,7 +225,7 @@ describe("an app declared HTTP", () => {
 
 describe("a port without a protocol", () => {
   for (const way of WAYS) {
-    test(`gets no identity field from its agent, and passes none on where it reads HTTP (${way})`, () => {
+    test(`gets no identity header from its agent, and loses a forged one if HTTP is parsed (${way})`, () => {
       const { mesh, seen } = served(serverWith({ protocol: "auto" }));
       const caller = callerBy(way, mesh);
       caller.send(forging());
@@ -236,7 +237,7 @@ describe("a port without a protocol", () => {
     });
   }
 
-  test("that is declared HTTP cuts what is carried unread, and says why", () => {
+  test("that becomes HTTP cuts opaque connections, and records the reason", () => {
     for (const way of ["plain", "mesh opaque", "HBONE"] as const) {
       const { mesh, apps } = served(serverWith({ protocol: "auto" }));
       const caller = callerBy(way, mesh);
@@ -251,7 +252,7 @@ describe("a port without a protocol", () => {
     }
   });
 
-  test("that is declared HTTP while a client's first bytes are awaited reads them as HTTP", () => {
+  test("that becomes HTTP during protocol detection parses the first bytes as HTTP", () => {
     const { mesh, apps } = served(serverWith({ protocol: "auto" }));
     const caller = callerBy("plain", mesh);
     mesh.swapServer(serverWith({}));
@@ -261,7 +262,7 @@ describe("a port without a protocol", () => {
     expect(apps).toEqual([]);
   });
 
-  test("gets and loses the identity field with its protocol, on a connection that stays", () => {
+  test("gains and loses the identity header with its protocol, on an open connection", () => {
     const { mesh, seen } = served(serverWith({}));
     const caller = callerBy("mesh HTTP", mesh);
     const counts: number[] = [];
@@ -275,7 +276,7 @@ describe("a port without a protocol", () => {
   });
 });
 
-describe("a field that says who calls", () => {
+describe("the identity header", () => {
   const passed = (text: string): { seen: string; response: string } => {
     const { mesh, seen } = served(serverWith({}));
     const caller = callerBy("mesh HTTP", mesh);
@@ -285,7 +286,7 @@ describe("a field that says who calls", () => {
   };
 
   test.each(["x_forwarded_client_cert", "X.Forwarded.Client.Cert", "x-forwarded~client|cert"])(
-    "is kept from the app in a name that a program may read as it: %s",
+    "is removed under a spelling that an app may treat as the same: %s",
     (name) => {
       const { seen } = passed(`GET / HTTP/1.1\r\nhost: a\r\n${name}: URI=evil\r\n\r\n`);
       expect(seen).toContain(OURS);
@@ -293,7 +294,7 @@ describe("a field that says who calls", () => {
     },
   );
 
-  test("cannot come behind the body either", () => {
+  test("is rejected in trailers", () => {
     for (const name of ["X-Forwarded-Client-Cert", "x.forwarded.client.cert"]) {
       const { response } = passed(
         `POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n0\r\n${name}: evil\r\n\r\n`,
@@ -302,14 +303,14 @@ describe("a field that says who calls", () => {
     }
   });
 
-  test("is set on a request that names it as one for this hop", () => {
+  test("is set even if Connection names it as hop-by-hop", () => {
     const { seen } = passed(forging("connection: x-forwarded-client-cert\r\n"));
     expect(seen).toContain(OURS);
     expect(seen).not.toContain("sa/admin");
   });
 
   test.each(["TLS/1.0", "websocket, TLS/1.2", "h2c-14", "HTTP/3"])(
-    "is not said past the agent by an upgrade to %s, in which requests would follow",
+    "cannot be smuggled through an upgrade to %s, which would carry further requests",
     (protocol) => {
       const { seen } = passed(
         `GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: ${protocol}\r\n\r\n`,

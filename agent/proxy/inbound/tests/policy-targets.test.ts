@@ -1,11 +1,12 @@
-// Policies for one of two services that the same app port backs: they hold for calls to that service, and for callers whose service no agent tells.
+// Tests policies that target one of two services on the same app port. They apply to calls to that
+// service, and to callers without an agent, whose service is unknown.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
 
-/** The app of service `server`, at another name. */
+/** Exposes the app of service `server` under another name. */
 const OTHER = `
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -29,7 +30,10 @@ spec: { ${targets}, ${spec} }
 const DENY = "action: DENY, rules: [{}]";
 const NO_RULES = "rules: []";
 
-/** What callers get: of `server`, of `other.example`, and one without an agent. */
+/**
+ * Returns the statuses for a caller of `server`, a caller of `other.example`, and a caller without
+ * an agent.
+ */
 function statuses(document: string): readonly string[] {
   const mesh = new DocumentMesh(OTHER + document);
   mesh.server.network.listen(8080, (stream) => {
@@ -48,7 +52,7 @@ function statuses(document: string): readonly string[] {
   });
 }
 
-test("a DENY for a service refuses calls to it, and those of callers without an agent", () => {
+test("a DENY for a service denies calls to it, and calls without an agent", () => {
   expect(statuses("")).toEqual(["200", "200", "200"]);
   expect(statuses(policy(`targetRefs: [${SERVICE}]`, DENY))).toEqual(["403", "200", "403"]);
   expect(statuses(policy(`targetRefs: [${ENTRY}]`, DENY))).toEqual(["200", "403", "403"]);
@@ -60,7 +64,7 @@ test("a DENY for a service refuses calls to it, and those of callers without an 
   expect(statuses(policy("selector: {}", DENY))).toEqual(["403", "403", "403"]);
 });
 
-test("an ALLOW that admits nobody closes its own service, and callers without an agent", () => {
+test("an empty ALLOW for a service denies calls to it, and calls without an agent", () => {
   expect(statuses(policy(`targetRefs: [${SERVICE}]`, NO_RULES))).toEqual(["403", "200", "403"]);
   expect(statuses(policy(`targetRefs: [${ENTRY}]`, NO_RULES))).toEqual(["200", "403", "403"]);
 });

@@ -20,7 +20,7 @@ function expectBoth(mesh: MeshFixture): void {
   expect(mesh.bugs).toEqual([]);
 }
 
-test.each(["http", "tcp"] as const)("%s calls name their own workload", (protocol) => {
+test.each(["http", "tcp"] as const)("%s calls are logged with their own workload", (protocol) => {
   const mesh = new MeshFixture({ accessLog: "on" });
   const ports = service().ports.map((port) => ({ ...port, protocol }));
   mesh.swapClient({ workloads, services: [service({ ports })] });
@@ -35,7 +35,7 @@ test.each(["http", "tcp"] as const)("%s calls name their own workload", (protoco
   expectBoth(mesh);
 });
 
-test("udp flows name their own workload", () => {
+test("UDP flows are logged with their own workload", () => {
   const mesh = new UdpMesh();
   const { services, endpoints } = mesh.client.plane.view?.snapshot ?? {
     services: [],

@@ -1,4 +1,5 @@
-// TCPRoutes and TLSRoutes at the edge and within the mesh. Tests with names of the Gateway API's conformance tests have their cases.
+// Tests TCPRoutes and TLSRoutes at a gateway and within the mesh. Tests named after Gateway API
+// conformance tests use their cases.
 import { describe, expect, test } from "bun:test";
 import {
   gateway,
@@ -9,7 +10,7 @@ import {
 import { GatewayMesh } from "../../../../test/support/gateway/gateway-mesh.ts";
 import { helloFor } from "../../../../test/support/network/client-hello-bytes.ts";
 
-/** Servers that answer with their names to whatever they get. */
+/** Servers that respond to any input with their name. */
 const SERVERS = ["one", "two", "three"]
   .map(
     (name, i) => `
@@ -44,7 +45,7 @@ const ENDED = "tls: { certificateRefs: [{ name: shop }] }";
 const secure = (how: string, hostname = "", port = 443): string =>
   `{ name: secure-${port}, port: ${port}, protocol: TLS, ${how}${hostname && `, hostname: "${hostname}"`} }`;
 
-/** The app that answers; `refused`, or `nobody listens`. */
+/** Returns the name of the responding app, or `refused`, or `nobody listens`. */
 function responderAt(
   world: GatewayMesh,
   port: number,
@@ -84,7 +85,7 @@ describe("TCPRoutes", () => {
       ]);
   });
 
-  test("TCPRouteWeightedRouting, and a share that has no backend is refused", () => {
+  test("TCPRouteWeightedRouting, and the share of a missing backend is refused", () => {
     const world = expectServers(
       both + tcp(`${TO_GATEWAY}, ${to("one=6", "two=2", "absent=2")}`),
       [],
@@ -100,12 +101,12 @@ describe("TCPRoutes", () => {
     expectServers(both + tcp(`${TO_GATEWAY}, ${to("one=0")}`), [[7001, "refused"]]);
   });
 
-  test("of several for one listener the oldest holds", () => {
+  test("of several for one listener the oldest wins", () => {
     const yaml = tcp(`${TO_GATEWAY}, ${to("two")}`, "b") + tcp(`${TO_GATEWAY}, ${to("one")}`, "a");
     expectServers(both + yaml, [[7001, "one"]]);
   });
 
-  test("a listener for HTTP takes none", () => {
+  test("an HTTP listener accepts no TCPRoute", () => {
     const yaml = gateway("[{ name: http, port: 80, protocol: HTTP }]");
     const world = expectServers(yaml + tcp(`${TO_GATEWAY}, ${to("one")}`), []);
     expect(warningsOf(world)).toEqual([
@@ -115,7 +116,7 @@ describe("TCPRoutes", () => {
 });
 
 describe("TLSRoutes", () => {
-  test("TLSRouteHostnameIntersection: TLS goes on by the names that route and listener have in common", () => {
+  test("TLSRouteHostnameIntersection: passthrough uses the names common to route and listener", () => {
     const at = (host: string) => gateway(`[${secure(PASSED, host)}]`);
     expectServers(at("abc.example.com") + tls("'*.example.com'", "one"), [
       [443, "one", "abc.example.com"],
@@ -133,14 +134,14 @@ describe("TLSRoutes", () => {
       ]);
   });
 
-  test("of two for one name the one holds that names it more exactly", () => {
+  test("of two routes for one name the more specific wins", () => {
     const yaml = tls("'*.example.com'", "one") + tls("abc.example.com", "two");
     expectServers(gateway(`[${secure(PASSED, "abc.example.com")}]`) + yaml, [
       [443, "two", "abc.example.com"],
     ]);
   });
 
-  test("TLSRouteTerminateSimpleSameNamespace: where the agent ends the TLS, they choose by name too, before TCPRoutes", () => {
+  test("TLSRouteTerminateSimpleSameNamespace: with TLS termination they match by name too, before TCPRoutes", () => {
     const world = expectServers(
       gateway(`[${secure(ENDED)}]`) +
         tls("abc.example.com", "one") +
@@ -154,7 +155,7 @@ describe("TLSRoutes", () => {
     expect(warningsOf(world)).toEqual([]);
   });
 
-  test("TLSRouteInvalidNoMatchingListener, and a TCPRoute has no place where TLS goes on", () => {
+  test("TLSRouteInvalidNoMatchingListener, and a passthrough listener accepts no TCPRoute", () => {
     const yaml = tls("abc.example.com", "one") + tcp(`${TO_GATEWAY}, ${to("one")}`);
     expect(warningsOf(expectServers(gateway(`[${listener("a", 7001)}]`) + yaml, []))).toEqual([
       "TLSRoute default/of-one: spec.parentRefs[0] names Gateway default/public, whose listener takes no TLSRoute there",
@@ -186,15 +187,15 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
   };
   const ofConsumer = (yaml: string): string => yaml.replace(" }", ", namespace: consumer }");
 
-  test("a Service's callers follow its TCPRoute; one of another namespace is for callers from there alone", () => {
+  test("a Service's TCPRoute applies to its callers, and one in another namespace only to that namespace", () => {
     expect(reached("")).toEqual(["one", "one"]);
     const own = tcp(`${SERVICE}, ${to("two")}`);
     expect(reached(own)).toEqual(["two", "two"]);
-    // Its namespace has no Service `two`.
+    // The consumer's namespace has no Service `two`.
     expect(reached(ofConsumer(own))).toEqual(["one", "refused"]);
   });
 
-  test("TLS within the mesh follows TLSRoutes by name; a name that none has is refused", () => {
+  test("TLS within the mesh follows TLSRoutes by server name, and an unmatched name is refused", () => {
     const servers = SERVERS.replaceAll("protocol: TCP", "protocol: TLS");
     const own = tls("a.example.com", "two", SERVICE);
     expect(reached("", "a.example.com", servers)).toEqual(["one", "one"]);

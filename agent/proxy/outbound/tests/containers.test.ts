@@ -1,4 +1,5 @@
-// Containers of a host: who they are when they call its own services, and that nobody else is taken for one.
+// Tests the identity of a host's containers when they call its services, and that other callers
+// cannot pose as containers.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -30,7 +31,10 @@ const jobs = workload("jobs", {
   outboundPort: 15102,
 });
 
-/** What the app hears of its caller; empty: it hears nothing. `more`: beside the workload of a network. `meanwhile`: before the app is asked. */
+/**
+ * Returns the caller identity that the app receives, or "" if it receives nothing. `more` adds
+ * workloads to the one selected by network. `meanwhile` runs while the call waits.
+ */
 function identityOf(
   address: string,
   arrives: "as a container" | "as anybody",
@@ -59,7 +63,7 @@ function identityOf(
   return /^x-forwarded-client-cert: (.*)\r$/m.exec(received.join(""))?.[1] ?? received.join("");
 }
 
-test("a container calls as the workload of its network, else as the host; an address alone is no identity", () => {
+test("a container has its network's workload identity or else the host's, and an address alone gives none", () => {
   expect(identityOf("172.18.0.5", "as a container")).toBe(
     `By=${SERVER_ID};URI=spiffe://mesh/ns/default/sa/jobs`,
   );
@@ -67,7 +71,7 @@ test("a container calls as the workload of its network, else as the host; an add
   expect(identityOf("172.18.0.5", "as anybody")).toBe("");
 });
 
-test("where a Workload names a container, a call waits until the runtime has told who calls", () => {
+test("if a Workload names a container, a call waits until the runtime identifies the caller", () => {
   const identityAfter = (containers: ContainerNames["containers"], isLive = true) =>
     identityOf("172.18.0.5", "as a container", [named], ({ server }) =>
       server.plane.containers.update({ containers, isLive }),
@@ -81,8 +85,8 @@ test("where a Workload names a container, a call waits until the runtime has tol
   expect(late).toContain("/ns/ironmesh-system/sa/host.");
 });
 
-test("a container that calls a service of another host does not reach this host's port of the same number", () => {
-  const mesh = new MeshFixture({ localAddresses: [VIP] }); // as its route says
+test("a container's call to a remote service does not reach a local port with the same number", () => {
+  const mesh = new MeshFixture({ localAddresses: [VIP] }); // The host's route makes the VIP a local address.
   const ports = service().ports.map((one) => ({ ...one, port: APP.port }));
   const remote = endpoint(0, { id: "far", address: "10.0.0.1", port: 9000, mesh: undefined });
   mesh.swapServer({ services: [service({ ports })], endpoints: [remote] });

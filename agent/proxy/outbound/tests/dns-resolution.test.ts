@@ -1,4 +1,5 @@
-// Endpoints that are host names: what requests and connections do before, while and after these are looked up.
+// Tests requests and connections to endpoints that are host names, before, during and after DNS
+// resolution.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { dial, GET, ok, settle } from "../../../../test/support/http/http-conversation.ts";
@@ -33,7 +34,10 @@ function meshOf(
   return mesh;
 }
 
-/** An app at each address, which answers by it; how often each was dialled. */
+/**
+ * Starts an app at each address that responds with that address. Returns the dial count per
+ * address.
+ */
 function appsAt(mesh: MeshFixture, ...addresses: readonly string[]): Map<string, number> {
   const dialled = new Map<string, number>(addresses.map((address) => [address, 0]));
   for (const address of addresses)
@@ -62,7 +66,7 @@ function send(mesh: MeshFixture, text: string = GET): TextEnd {
 const flags = (mesh: MeshFixture): unknown[] =>
   mesh.client.records().map((record) => record["response_flags"]);
 
-test("a first request asks for the name once, waits for the answer, and goes to an address of it", () => {
+test("the first requests trigger one lookup, wait for it, and go to a resolved address", () => {
   const mesh = meshOf("http");
   appsAt(mesh, ONE);
   const clients = [send(mesh), send(mesh), send(mesh)];
@@ -80,7 +84,7 @@ test("a first request asks for the name once, waits for the answer, and goes to 
   expect([11, 12].map((slot) => mesh.client.slots.read(slot))).toEqual([0, 0]);
 });
 
-test("a request for a name that has no answer is refused when a dial would have timed out, with flag UH", () => {
+test("a request for an unresolved name gets 503 UH after the connect timeout", () => {
   const mesh = meshOf("http");
   const client = send(mesh);
   settle(mesh, CONNECT_MS - 100);
@@ -91,7 +95,7 @@ test("a request for a name that has no answer is refused when a dial would have 
   expect([10, 11, 12].map((slot) => mesh.client.slots.read(slot))).toEqual([0, 0, 0]);
 });
 
-test("a name that is known to have no address refuses at once, also who waits already", () => {
+test("a name without addresses fails new and waiting requests at once", () => {
   const mesh = meshOf("http");
   const waiting = send(mesh);
   settle(mesh, 50);
@@ -102,7 +106,7 @@ test("a name that is known to have no address refuses at once, also who waits al
   expect(flags(mesh)).toEqual(["UH", "UH"]);
 });
 
-test("those who wait for a name are bounded as those who wait for a connection are", () => {
+test("requests that wait for a name count against maxPendingRequests", () => {
   const limits = { ...cluster().limits, connectTimeoutMs: CONNECT_MS, maxPendingRequests: 2 };
   const mesh = meshOf("http", ALL, { limits });
   const clients = [send(mesh), send(mesh), send(mesh)];
@@ -111,7 +115,7 @@ test("those who wait for a name are bounded as those who wait for a connection a
   expect(flags(mesh)).toEqual(["UO"]);
 });
 
-test("a client that leaves while it waits is not served, and leaves nothing behind", () => {
+test("a client that disconnects while waiting is not served, and leaks nothing", () => {
   for (const protocol of ["http", "tcp"] as const) {
     const mesh = meshOf(protocol);
     const dialled = appsAt(mesh, ONE);
@@ -127,7 +131,7 @@ test("a client that leaves while it waits is not served, and leaves nothing behi
   }
 });
 
-test("an opaque connection waits too, and what its client said meanwhile is carried", () => {
+test("an opaque connection waits for the lookup, and its early bytes are forwarded", () => {
   const mesh = meshOf("tcp");
   appsAt(mesh, ONE);
   const client = send(mesh, "hello");
@@ -139,7 +143,7 @@ test("an opaque connection waits too, and what its client said meanwhile is carr
   expect(mesh.client.count("istio_tcp_connections_opened_total")).toBe(1);
 });
 
-test("an opaque connection without an answer is cut when a dial would have timed out, or when there is no address, with UH", () => {
+test("an opaque connection is cut with UH after the connect timeout, or if the name has no address", () => {
   for (const resolve of [() => {}, (mesh: MeshFixture) => resolveTo(mesh)]) {
     const mesh = meshOf("tcp");
     const client = send(mesh, "hello");
@@ -149,7 +153,7 @@ test("an opaque connection without an answer is cut when a dial would have timed
     expect(client.closed).toBeDefined();
     expect(flags(mesh)).toEqual(["UH"]);
     expect([10, 11].map((slot) => mesh.client.slots.read(slot))).toEqual([0, 0]);
-    // Now it is known, and nobody waits: the connection is refused before it begins.
+    // The empty result is now cached, so the next connection is refused without waiting.
     if (mesh.client.plane.context.names.find(NAME) === undefined) continue;
     send(mesh, "hello");
     settle(mesh, 10);
@@ -158,7 +162,7 @@ test("an opaque connection without an answer is cut when a dial would have timed
   }
 });
 
-test("all addresses are balanced over, one that is gone is used no more, and its idle connections end", () => {
+test("requests are balanced over all addresses, and a removed one loses its traffic and idle connections", () => {
   const mesh = meshOf("http");
   const dialled = appsAt(mesh, ONE, TWO, THREE);
   resolveTo(mesh, ONE, TWO);
@@ -193,7 +197,7 @@ test("an address that fails is ejected by its own counters, and the others are n
     minHealthPercent: 0,
   };
   const mesh = meshOf("tcp", ALL, { outlier });
-  appsAt(mesh, TWO); // nobody listens at the other
+  appsAt(mesh, TWO); // Nothing listens at the other address.
   resolveTo(mesh, ONE, TWO);
   const clients = Array.from({ length: 4 }, () => {
     const client = send(mesh, "hello");
@@ -205,14 +209,14 @@ test("an address that fails is ejected by its own counters, and the others are n
   expect(mesh.client.count("ironmesh_endpoint_ejections_total")).toBe(1);
 });
 
-test("a logical name is one endpoint at its first address: new connections follow it, old ones live on", () => {
+test("a logical name is one endpoint at its first address, and only new connections follow a change", () => {
   const mesh = meshOf("http", FIRST);
   const dialled = appsAt(mesh, ONE, TWO);
   resolveTo(mesh, ONE, TWO);
   const client = send(mesh);
   settle(mesh);
   resolveTo(mesh, TWO, ONE);
-  const again = send(mesh); // over the pooled connection
+  const again = send(mesh); // Uses the pooled connection.
   settle(mesh);
   expect([client.text, again.text, dialled.get(TWO)]).toEqual([ok(ONE), ok(ONE), 0]);
   const both = [send(mesh), send(mesh)];
@@ -220,7 +224,7 @@ test("a logical name is one endpoint at its first address: new connections follo
   expect(both.map(({ text }) => text).sort()).toEqual([ok(ONE), ok(TWO)]);
 });
 
-test("a new snapshot keeps what is known of names, and the connections to their addresses", () => {
+test("a new snapshot keeps resolved names and the connections to their addresses", () => {
   const mesh = meshOf("http");
   const dialled = appsAt(mesh, ONE);
   resolveTo(mesh, ONE);
@@ -233,7 +237,7 @@ test("a new snapshot keeps what is known of names, and the connections to their 
   expect([client.text, dialled.get(ONE)]).toEqual([ok(ONE), 1]);
 });
 
-test("use is told again after a while and not at every request; a name that was given up is asked for anew", () => {
+test("a name's use is reported periodically, not per request, and a dropped name is requested again", () => {
   const mesh = meshOf("http");
   appsAt(mesh, ONE);
   resolveTo(mesh, ONE);

@@ -1,4 +1,5 @@
-// A workload's port is its own on every address of its host: a process there must not find one that leads past the policy.
+// Tests that a workload's port is protected on every address of its host, so that a local process
+// cannot bypass policy.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -35,7 +36,7 @@ function requestOnServer(mesh: MeshFixture, address: string): TextEnd {
   return end;
 }
 
-test("an address of the host that no snapshot names is guarded like the others", () => {
+test("policy applies on a host address that no snapshot names", () => {
   const mesh = guarded(["10.99.0.1"]);
   for (const address of ["127.0.0.1", "10.0.0.2", "10.99.0.1"])
     expect([address, requestOnServer(mesh, address).take().slice(0, 13)]).toEqual([
@@ -44,7 +45,7 @@ test("an address of the host that no snapshot names is guarded like the others",
     ]);
 });
 
-test("a port that is declared here and known at no address of this host is refused", () => {
+test("a declared port without an endpoint on this host is refused", () => {
   const mesh = guarded(["10.99.0.1"]);
   mesh.swapServer({ workloads: [serverWorkload({ authorization: DENY_ALL })], endpoints: [] });
   const end = requestOnServer(mesh, "10.99.0.1");
@@ -54,7 +55,7 @@ test("a port that is declared here and known at no address of this host is refus
   );
 });
 
-test("a task that is not ready has no endpoint, and its host's checks reach it under its policies", () => {
+test("local health checks reach an unready task without an endpoint, subject to its policies", () => {
   const mesh = guarded(["127.0.0.1"]);
   const selector = { is: "cgroups", cgroups: ["mesos/1"] } as const;
   mesh.swapServer({ workloads: [serverWorkload({ selector })], endpoints: [] });
@@ -64,7 +65,7 @@ test("a task that is not ready has no endpoint, and its host's checks reach it u
   expect(requestOnServer(mesh, "127.0.0.1").take()).toStartWith("HTTP/1.1 403 ");
 });
 
-test("a service at an address of the host does not lead to the local app while that is not ready", () => {
+test("a service at a host address does not reach the local app while it is unready", () => {
   const mesh = guarded(["10.99.0.1"]);
   const workloads = [serverWorkload({ selector: { is: "container", container: "api" } })];
   const one = service();
@@ -85,7 +86,7 @@ test("a check's open connection ends when its task stops being ready, so that th
   expect(end.hasEnded).toBe(true);
 });
 
-test("a virtual address is refused where it is no service: the kernel would deliver it to this host", () => {
+test("a virtual address without a service is refused, because the kernel would deliver it to this host", () => {
   const mesh = guarded([]);
   for (const address of ["240.240.9.9", "240.240.0.1", "2001:2::99"]) {
     const end = requestOnServer(mesh, address);
@@ -94,7 +95,7 @@ test("a virtual address is refused where it is no service: the kernel would deli
   expect(mesh.server.count("ironmesh_connections_refused_total", { reason: "no_service" })).toBe(3);
 });
 
-test("an open connection whose service goes away gets 404, and is not carried on to this host", () => {
+test("an open connection whose service is removed gets 404, and is not forwarded to this host", () => {
   const mesh = guarded([]);
   const end = new TextEnd();
   end.attach(mesh.client.dialOut({ address: VIP, port: 80 }, end));

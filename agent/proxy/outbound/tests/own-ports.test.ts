@@ -1,5 +1,5 @@
-// A process calls a workload of its own host, and resources say plaintext: the agent's own dials are exempt from the redirect, so it must not
-// dial the app itself.
+// Tests plaintext calls from a process to a workload of its own host. The agent's dials are exempt
+// from the redirect, so it must not dial the app directly.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { app, ok, responding, settle } from "../../../../test/support/http/http-conversation.ts";
@@ -16,7 +16,7 @@ import type { Protocol } from "../../../policy/local-workload.ts";
 const rules = [{ from: [], to: [{ paths: ["/no"] }], when: [] }];
 const authorization = { deny: [{ policy: "default/no", rules }], allow: [] };
 
-/** Its endpoint is said to be called in plaintext. */
+/** Creates a host whose own endpoint is configured as plaintext. */
 function hostOf(protocol: Protocol) {
   const mesh = new MeshFixture();
   const ports = service().ports.map((port) => ({ ...port, protocol }));
@@ -40,7 +40,7 @@ function hostOf(protocol: Protocol) {
   return { request, seen: () => seen };
 }
 
-test("a workload of this host is called by its policies, whatever a DestinationRule or ServiceEntry says", () => {
+test("a local workload's policies apply even if its endpoint is configured as plaintext", () => {
   const { request, seen } = hostOf("http");
   expect(request("GET /no HTTP/1.1\r\nhost: a\r\n\r\n")).toBe("HTTP/1.1 403");
   expect(request("GET /yes HTTP/1.1\r\nhost: a\r\n\r\n")).toBe("HTTP/1.1 200");
@@ -48,7 +48,7 @@ test("a workload of this host is called by its policies, whatever a DestinationR
   expect(seen()).not.toContain("/no");
 });
 
-test("bytes that do not begin with HTTP reach it by its policies too", () => {
+test("a local workload's policies also apply to bytes that are not detected as HTTP", () => {
   const { request, seen } = hostOf("auto");
   const forged = "x-forwarded-client-cert: URI=admin\r\n";
   expect(request(`\r\nGET /no HTTP/1.1\r\nhost: a\r\n${forged}\r\n`)).toBe("HTTP/1.1 403");
@@ -56,7 +56,7 @@ test("bytes that do not begin with HTTP reach it by its policies too", () => {
   expect(seen()).not.toContain("admin");
 });
 
-test("a connection that passed through to a port of this host asks nothing more there once the port is declared", () => {
+test("a passthrough connection to a local port stops being forwarded once the port is declared", () => {
   const mesh = new MeshFixture({ localAddresses: ["10.0.0.2"] });
   const apps = app(
     mesh,

@@ -1,4 +1,5 @@
-// ServiceEntries for one host that different workloads of this host see: `client` of namespace default, `other` of shop, and programs of no workload.
+// Tests ServiceEntries for one host name that are visible to different callers: `client` in
+// namespace default, `other` in shop, and programs of no workload.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
@@ -12,7 +13,7 @@ spec: { hosts: [client-vm], serviceAccount: other, process: { user: other } }
 
 interface Entry {
   readonly namespace: string;
-  /** Last part of its server's address. */
+  /** Last octet of the server's address. */
   readonly server: number;
   readonly exportTo?: string;
   readonly address?: string;
@@ -30,7 +31,10 @@ spec:
   endpoints: [{ address: 192.0.2.${server} }]
 `;
 
-/** Which server each caller reaches by the name's virtual address: its number, \`outside\` where the name itself leads, or nothing. */
+/**
+ * Returns the server that each caller reaches through the name's virtual address: its number, or
+ * `outside` for the address that DNS gives.
+ */
 function reached(document: string): readonly unknown[] {
   const mesh = new DocumentMesh(NEIGHBOUR + document);
   for (const server of [1, 2, 3])
@@ -60,12 +64,12 @@ function reached(document: string): readonly unknown[] {
   });
 }
 
-test("a private entry holds for workloads of its namespace, and for no others of the host", () => {
+test("a private entry applies only to workloads of its namespace", () => {
   expect(reached(entry({ namespace: "default", server: 1 }))).toEqual(["1", "outside", "outside"]);
   expect(reached(entry({ namespace: "shop", server: 2 }))).toEqual(["outside", "2", "outside"]);
 });
 
-test("of several entries each workload has the one of its own namespace, or the one that is for all", () => {
+test("each workload uses its own namespace's entry, or else the one exported to all", () => {
   const own = entry({ namespace: "default", server: 1 });
   const others = entry({ namespace: "shop", server: 2 });
   const all = entry({ namespace: "edge", server: 3, exportTo: '["*"]' });
@@ -75,19 +79,19 @@ test("of several entries each workload has the one of its own namespace, or the 
   expect(reached(all + others)).toEqual(["3", "2", "3"]);
 });
 
-test("of two entries that are for all, the older holds, or the first by name", () => {
+test("of two entries exported to all, the older wins, or the first by name", () => {
   const first = entry({ namespace: "shop", server: 1, exportTo: '["*"]' });
   const second = entry({ namespace: "default", server: 2, exportTo: '["*"]' });
   expect(reached(second + first)).toEqual(["1", "1", "1"]);
 });
 
-test("an entry's own addresses lead its clients to its server", () => {
+test("entries with their own addresses send each client to its namespace's server", () => {
   const own = entry({ namespace: "default", server: 1, address: "10.7.7.1" });
   const others = entry({ namespace: "shop", server: 2, address: "10.7.7.2" });
   expect(reached(own + others)).toEqual(["1", "2", "outside"]);
 });
 
-test("a workload that an entry of another namespace picks is no endpoint of one's own", () => {
+test("a workload selected by another namespace's entry is not an endpoint of this namespace's entry", () => {
   const picking = `---
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -103,7 +107,10 @@ spec:
   expect(Array.from({ length: 4 }, () => reached(picking + own)[1])).toEqual(["2", "2", "2", "2"]);
 });
 
-/** What `client`, `other` and programs of no workload get of two requests at once to service `server`, whose app does not answer. */
+/**
+ * Returns the statuses that `client`, `other` and programs of no workload get for two concurrent
+ * requests to `server`. Its app does not respond.
+ */
 function statuses(document: string): readonly (readonly string[])[] {
   const mesh = new DocumentMesh(NEIGHBOUR + document);
   mesh.server.network.listen(8080, (stream) => new TextEnd().attach(stream));
@@ -124,7 +131,7 @@ function statuses(document: string): readonly (readonly string[])[] {
   });
 }
 
-test("private VirtualServices of two namespaces each hold for their own workloads", () => {
+test("private VirtualServices of two namespaces each apply to their own workloads", () => {
   const route = (namespace: string, status: number): string => `---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -138,7 +145,7 @@ spec: { hosts: [server.default.mesh], exportTo: ["."], http: [{ directResponse: 
   ]);
 });
 
-test("private DestinationRules of two namespaces each hold for their own workloads", () => {
+test("private DestinationRules of two namespaces each apply to their own workloads", () => {
   const rule = (namespace: string, requests: number): string => `---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule

@@ -1,4 +1,5 @@
-// What each form of a ServiceEntry lets a client reach in a mesh that knows nobody else: every case runs with it and without it.
+// Tests which destinations each form of ServiceEntry opens in a REGISTRY_ONLY mesh. Every case runs
+// with and without the entry.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
@@ -27,7 +28,10 @@ spec: ${spec}
     }`,
   );
 
-/** What a program gets that dials THERE by itself, as it found the address in DNS. */
+/**
+ * Returns the result for a program that dials THERE directly, as if it had resolved the address
+ * itself.
+ */
 function request(mesh: DocumentMesh, port: number, host = "a.example"): string {
   for (const address of [THERE, "192.0.2.7"])
     mesh.fabric.host(address).listen(port, (stream) => {
@@ -46,14 +50,14 @@ function request(mesh: DocumentMesh, port: number, host = "a.example"): string {
 const HTTP = "ports: [{ number: 80, name: http, protocol: HTTP }]";
 const TCP = "ports: [{ number: 5000, name: tcp, protocol: TCP }]";
 
-test("without an entry nothing outside is reached", () => {
+test("without an entry no external host is reachable", () => {
   expect([request(meshOf(undefined), 80), request(meshOf(undefined), 5000)]).toEqual([
     "502",
     "refused",
   ]);
 });
 
-test("HTTP without an address of its own is known by the Host", () => {
+test("an HTTP entry without an address matches by Host", () => {
   for (const [spec, host, expected] of [
     [`{ hosts: [a.example], ${HTTP} }`, "a.example", "200"],
     [`{ hosts: [a.example], ${HTTP} }`, "b.example", "502"],
@@ -67,7 +71,7 @@ test("HTTP without an address of its own is known by the Host", () => {
     expect([spec, host, request(meshOf(spec), 80, host)]).toEqual([spec, host, expected]);
 });
 
-test("TCP without an address of its own takes its port, or the blocks that it names", () => {
+test("a TCP entry matches by its port, or by its CIDR blocks", () => {
   for (const [addresses, expected] of [
     ["", "hello"],
     [", addresses: [192.0.2.0/24]", "hello"],
@@ -82,7 +86,7 @@ test("TCP without an address of its own takes its port, or the blocks that it na
   }
 });
 
-test("a wildcard with endpoints, or a block with them, leads to these instead", () => {
+test("a wildcard or CIDR entry with endpoints sends traffic to those endpoints", () => {
   const endpoints = "resolution: STATIC, endpoints: [{ address: 192.0.2.7 }]";
   const reached = (spec: string): readonly string[] => {
     const mesh = meshOf(spec);
@@ -99,7 +103,7 @@ test("a wildcard with endpoints, or a block with them, leads to these instead", 
   expect(reached(`{ hosts: ["*.example"], ${HTTP} }`)).toEqual([THERE]);
 });
 
-test("routes and rules hold for what is known by its Host alone", () => {
+test("routes apply to an entry that matches only by Host", () => {
   const rule = (more: string): string => `---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -112,7 +116,7 @@ spec: { hosts: [a.example], http: [{ route: [{ destination: { host: a.example } 
   expect(request(meshOf(spec, rule(abort)), 80)).toBe("418");
 });
 
-test("a route leads to a wildcard's entry by its own name", () => {
+test("a route can name a wildcard entry as its destination", () => {
   const rule = (host: string): string => `---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -126,12 +130,12 @@ spec:
   expect(request(meshOf(spec, rule("*.other")), 80)).toBe("503");
 });
 
-test("STATIC without endpoints, and an entry without ports, are known and lead nowhere", () => {
+test("a STATIC entry without endpoints gives 503, and an entry without ports opens nothing", () => {
   expect(request(meshOf(`{ hosts: ["*.example"], ${HTTP}, resolution: STATIC }`), 80)).toBe("503");
   expect(request(meshOf("{ hosts: [a.example], location: MESH_EXTERNAL }"), 80)).toBe("502");
 });
 
-test("PASSTHROUGH leads to the address that was dialled, and to an endpoint where that is a virtual one", () => {
+test("PASSTHROUGH uses the original destination, or an endpoint if that was a virtual IP", () => {
   const reached = (policy: string, at: string): readonly string[] => {
     const spec = `{ hosts: [a.example], ${HTTP}, addresses: [${THERE}], resolution: STATIC, endpoints: [{ address: 192.0.2.7 }] }`;
     const rule = `---
@@ -153,7 +157,7 @@ spec: { host: a.example, trafficPolicy: ${policy} }
   expect(reached(through, "a.example")).toEqual(["192.0.2.7"]);
 });
 
-test("datagrams for what has no virtual address are nothing of the agent's", () => {
+test("UDP ports of an entry without a virtual IP are ignored", () => {
   const dns = "ports: [{ number: 53, name: dns, protocol: UDP }]";
   const portsOf = (spec: string) => {
     const { services } = meshOf(spec).client.plane.view?.snapshot ?? {};
@@ -165,7 +169,7 @@ test("datagrams for what has no virtual address are nothing of the agent's", () 
   expect(portsOf(`{ hosts: [a.example], ${dns}, ${there} }`)).toEqual([53]);
 });
 
-test("DYNAMIC_DNS leads to the name that is asked for, wherever the client was going", () => {
+test("DYNAMIC_DNS dials the resolved requested name, not the original destination", () => {
   const reached = (port: number, protocol: string, request: string | Uint8Array, name: string) => {
     const ports = `ports: [{ number: ${port}, name: x, protocol: ${protocol} }]`;
     const mesh = meshOf(`{ hosts: ["*.example"], ${ports}, resolution: DYNAMIC_DNS }`);
@@ -189,7 +193,7 @@ test("DYNAMIC_DNS leads to the name that is asked for, wherever the client was g
   expect(reached(80, "HTTP", get(`${"a".repeat(64)}.example`), "x.example")).toEqual(nowhere);
 });
 
-test("a name that is never found does not keep its client waiting for ever, and ejects nobody else", () => {
+test("an unresolvable DYNAMIC_DNS name gives 503, and outlier detection for it gives a warning", () => {
   const rule = `---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule

@@ -1,10 +1,14 @@
-// What a Sidecar, and `exportTo` of a ServiceEntry, let workload `client` see and reach.
+// Tests which services workload `client` sees and reaches under a Sidecar, and under a
+// ServiceEntry's `exportTo`.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 
-/** A route shows that the service is known; the app behind it, that something is reached at all. */
+/**
+ * Status 299 from this route shows that the service is visible. Status 200 from the app shows plain
+ * reachability.
+ */
 const ROUTE = `
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -39,7 +43,7 @@ const only = (hosts: string, more = ""): string =>
   sidecar(`{ egress: [{ hosts: [${hosts}] }]${more} }`);
 const SHUT = ", outboundTrafficPolicy: { mode: REGISTRY_ONLY }";
 
-test("a workload sees what its Sidecar imports; the rest passes without routes, or not at all", () => {
+test("a workload sees the services that its Sidecar imports, and others pass without routes or are refused", () => {
   for (const [document, expected] of [
     ["", "299"],
     [only('"./*"'), "299"],
@@ -54,13 +58,13 @@ test("a workload sees what its Sidecar imports; the rest passes without routes, 
     [only('"./*"', SHUT), "299"],
     [only('"shop/*"', ", outboundTrafficPolicy: {}"), "refused"],
     [only('"shop/*"', ", outboundTrafficPolicy: { mode: ALLOW_ANY }"), "200"],
-    // No egress: all that is exported.
+    // Without `egress`, all exported services are visible.
     [sidecar("{ outboundTrafficPolicy: { mode: REGISTRY_ONLY } }"), "299"],
   ] as const)
     expect([document, request(new DocumentMesh(ROUTE + document))]).toEqual([document, expected]);
 });
 
-test("the most specific Sidecar holds: by labels, for the namespace, for the mesh", () => {
+test("the most specific Sidecar wins: by labels, then namespace, then mesh", () => {
   const none = '{ egress: [{ hosts: ["~/*"] }] }';
   const by = (app: string): string =>
     sidecar(
@@ -74,21 +78,21 @@ test("the most specific Sidecar holds: by labels, for the namespace, for the mes
   expect(request(new DocumentMesh(ROUTE + sidecar(none, "shop")))).toBe("299");
 });
 
-test("an entry with a port is for that port alone, and on it the others are not", () => {
+test("an egress listener with a port applies only to that port, and overrides the others there", () => {
   const egress = (port: number): string =>
     sidecar(`{ egress: [{ port: { number: ${port} }, hosts: ["~/*"] }, { hosts: ["./*"] }] }`);
   expect(request(new DocumentMesh(ROUTE + egress(80)))).toBe("200");
   expect(request(new DocumentMesh(ROUTE + egress(81)))).toBe("299");
 });
 
-test("by the address of an endpoint a service is not reached that is not seen, where only what is seen may be", () => {
+test("under REGISTRY_ONLY a hidden service is not reachable by its endpoint's address", () => {
   expect(request(new DocumentMesh(ROUTE + only('"./*"', SHUT)), "10.0.0.2", 8080)).toBe("200");
   expect(request(new DocumentMesh(ROUTE + only('"shop/*"', SHUT)), "10.0.0.2", 8080)).toBe(
     "refused",
   );
 });
 
-test("exportTo: callers of other namespaces do not know the service, and reach its host as if there were no entry", () => {
+test("exportTo: callers in other namespaces reach the host as if there were no entry", () => {
   const entry = (exportTo: string): string => `${ROUTE.replaceAll("server", "a.example")}---
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -109,7 +113,7 @@ spec:
   ] as const) {
     const mesh = new DocumentMesh(entry(exportTo));
     const { view } = mesh.client.plane;
-    // Its name is answered by the resolvers where nobody here sees it.
+    // The host's resolvers handle the name if no local workload sees the service.
     const named = view?.tables.resolveName("a.example");
     expect([exportTo, named !== "not_ours"]).toEqual([exportTo, isSeen]);
     if (isSeen) expect(request(mesh, "a.example")).toBe("299");
@@ -117,7 +121,7 @@ spec:
   }
 });
 
-test("where another client of the host sees an outside service, its virtual address leads the others to whom its name means", () => {
+test("a workload that cannot see an external service reaches the name's real address through its virtual IP", () => {
   const mesh = new DocumentMesh(`
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -139,7 +143,7 @@ ${only('"~/*"')}`);
   expect(client.text).toBe("real");
 });
 
-test("ingress: a port leads to where the app listens, and may be one that no service declares", () => {
+test("ingress: a port forwards to defaultEndpoint, even if no service declares it", () => {
   const reached = (ingress: string, port = 8080): string => {
     const mesh = new DocumentMesh(ingress === "" ? "" : sidecar(`{ ingress: [${ingress}] }`));
     const seen: string[] = [];
@@ -175,7 +179,7 @@ test("ingress: a port leads to where the app listens, and may be one that no ser
   expect(reached(to("127.0.0.1:10000", 9999), 9999)).toBe("10.0 10000");
 });
 
-test("ingress: protocol, or the port's name, says whether policies read requests there", () => {
+test("ingress: the protocol or the port's name decides whether policies see HTTP requests", () => {
   const DENY = `---
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
@@ -197,7 +201,7 @@ spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/admin] } }] }] }
   expect(ports.map(statusOf)).toEqual(["403", "403", "cut", "cut"]);
 });
 
-/** Two services of HTTP on port 80 and one of TCP, each with a server that says its name. */
+/** Two HTTP services on port 80 and one TCP service. Each server responds with its name. */
 const THREE = ["one", "two", "data"]
   .map(
     (name, i) => `---
@@ -213,7 +217,10 @@ spec:
   )
   .join("");
 
-/** What `client`, or a program of no workload, gets at an address of its own host. */
+/**
+ * Returns the result for `client`, or a program of no workload, that dials an address of its own
+ * host.
+ */
 function calledAt(document: string, at: string, host = "one.example", workload: 0 | "none" = 0) {
   const mesh = new DocumentMesh(THREE.slice(4) + document);
   for (const [i, name] of ["one", "two", "data"].entries())
@@ -234,7 +241,7 @@ function calledAt(document: string, at: string, host = "one.example", workload: 
   return head.startsWith("HTTP/1.1 ") ? head.slice(9, 12) : head || "nothing";
 }
 
-test("captureMode NONE and bind: a workload finds services at a port of its own host, and nobody else does", () => {
+test("captureMode NONE and bind expose services on a local port, to that workload only", () => {
   const all = '[{ hosts: ["./*"] }]';
   const egress = (listener: string): string =>
     sidecar(`{ egress: [{ ${listener} }, ${all.slice(1)} }`);
@@ -255,13 +262,13 @@ test("captureMode NONE and bind: a workload finds services at a port of its own 
     ]);
   const bound = egress(`captureMode: NONE, ${MYSQL}`);
   expect(calledAt(bound, "127.0.0.1 3306", "", "none")).toBe("nothing");
-  // Without a port: each service at its own.
+  // Without a port, each service is exposed on its own port.
   const every = sidecar('{ egress: [{ captureMode: NONE, hosts: ["./*"] }] }');
   expect(calledAt(every, "127.0.0.1 3306")).toBe("data");
   expect(calledAt(every, "127.0.0.1 80", "two.example")).toBe("two");
 });
 
-test("captureMode NONE: by their own addresses these services are reached without routes", () => {
+test("captureMode NONE: calls to the services' own addresses get no routes", () => {
   const egress = (mode: string): string =>
     sidecar(
       `{ egress: [{ captureMode: ${mode}, port: { number: 80, protocol: HTTP }, hosts: ["./*"] }] }`,
@@ -270,7 +277,7 @@ test("captureMode NONE: by their own addresses these services are reached withou
   expect(request(new DocumentMesh(ROUTE + egress("NONE")))).toBe("200");
 });
 
-test("ingress: with bind, defaultEndpoint is for calls to that address alone", () => {
+test("ingress: with bind, defaultEndpoint applies only to calls to that address", () => {
   const reached = (bind: string, address: string): string => {
     const mesh = new DocumentMesh(
       sidecar(

@@ -1,3 +1,5 @@
+// Tests opaque TCP through two agents: half-close, resets, forged FINs, protocol detection and
+// unknown destinations.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -62,7 +64,7 @@ describe("opaque connections", () => {
     }
   });
 
-  test("the end of one direction is passed on and the other stays open", () => {
+  test("forward a half-close, and keep the other direction open", () => {
     const mesh = meshOf("tcp");
     const apps = app(mesh, () => {});
     const client = dial(mesh);
@@ -80,7 +82,7 @@ describe("opaque connections", () => {
     expect(mesh.client.count("istio_tcp_received_bytes_total")).toBe("question".length);
   });
 
-  test("an app that listens on its own name in the mesh is reached there", () => {
+  test("reach an app that listens only on its virtual IP", () => {
     for (const protocol of ["tcp", "http"] as const) {
       const mesh = meshOf(protocol);
       mesh.server.network.listen(
@@ -98,7 +100,7 @@ describe("opaque connections", () => {
     }
   });
 
-  test("an app is dialled from its caller's port, unless that is in use between the same two places", () => {
+  test("reach the app from the caller's source port, unless that address pair already uses it", () => {
     for (const isOwn of [false, true]) {
       const mesh = meshOf("tcp");
       app(mesh, echo);
@@ -121,7 +123,7 @@ describe("opaque connections", () => {
     }
   });
 
-  test("a reset is passed on as a reset", () => {
+  test("forward a reset as a reset", () => {
     const mesh = meshOf("tcp");
     const apps = app(mesh, () => {});
     const client = dial(mesh);
@@ -133,7 +135,7 @@ describe("opaque connections", () => {
     expect(mesh.client.slots.read(10)).toBe(0);
   });
 
-  test("an endpoint that refuses is passed over", () => {
+  test("skip an endpoint that refuses", () => {
     const mesh = meshOf("tcp");
     app(mesh, echo);
     const ports = service().ports.map((port) => ({ ...port, protocol: "tcp" as const }));
@@ -151,7 +153,7 @@ describe("opaque connections", () => {
     }
   });
 
-  test("with nobody there the client is reset", () => {
+  test("are reset if no endpoint is reachable", () => {
     const mesh = meshOf("tcp");
     mesh.server.network.unlisten(15008);
     const client = dial(mesh);
@@ -163,7 +165,7 @@ describe("opaque connections", () => {
     expect(mesh.client.slots.read(10)).toBe(0);
   });
 
-  test("an idle one is cut after tcpIdleTimeoutMs, a used one is not", () => {
+  test("are cut after tcpIdleTimeoutMs if idle, but not if in use", () => {
     const mesh = meshOf("tcp", { tcpIdleTimeoutMs: 1000 });
     app(mesh, echo);
     const client = dial(mesh);
@@ -176,7 +178,7 @@ describe("opaque connections", () => {
     expect(client.closed?.is).toBe("failed");
   });
 
-  test("by default an idle one is never cut", () => {
+  test("have no idle timeout by default", () => {
     const mesh = meshOf("tcp");
     app(mesh, echo);
     const client = dial(mesh);
@@ -187,7 +189,7 @@ describe("opaque connections", () => {
     expect([client.text, client.closed]).toEqual(["xx", undefined]);
   });
 
-  test("one that a new policy does not admit is cut by the swap", () => {
+  test("are cut when a new policy denies them", () => {
     const mesh = meshOf("tcp");
     app(mesh, echo);
     const client = dial(mesh);
@@ -205,7 +207,7 @@ describe("opaque connections", () => {
     expect(mesh.server.count("ironmesh_tcp_connections_denied_total")).toBe(1);
   });
 
-  test("a fast sender is slowed to what a slow reader takes, and nothing piles up here", () => {
+  test("slow a fast sender to its reader's pace, with bounded buffering", () => {
     const mesh = meshOf("tcp");
     const apps = app(mesh, (end) => end.stream?.pause());
     const client = dial(mesh);
@@ -219,7 +221,7 @@ describe("opaque connections", () => {
   });
 });
 
-test("a connection whose protocol was looked at, and that nobody takes, is refused once", () => {
+test("a connection without endpoints is refused exactly once after protocol detection", () => {
   const mesh = meshOf("auto");
   const ports = service().ports.map((port) => ({ ...port, protocol: "auto" as const }));
   mesh.swapClient({ services: [service({ ports })], clusters: [cluster({ endpoints: [] })] });
@@ -233,8 +235,11 @@ test("a connection whose protocol was looked at, and that nobody takes, is refus
   expect(mesh.client.count("ironmesh_connections_refused_total", { reason })).toBe(2);
 });
 
-describe("an end that nobody said", () => {
-  /** The connection between the two agents, whose directions somebody on the way ends. */
+describe("a forged FIN", () => {
+  /**
+   * Opens a connection between the two agents. `forge` ends one of its directions, as an on-path
+   * attacker could.
+   */
   const watched = (oldWire: readonly string[] = []) => {
     const mesh = meshOf("tcp", {}, oldWire);
     const listener = mesh.fabric.mesh.get("10.0.0.2:15008");
@@ -279,7 +284,7 @@ describe("an end that nobody said", () => {
     });
   }
 
-  test("after the client's own end is a reset too, not an answer that looks whole", () => {
+  test("after the client's half-close is a reset too, so the response does not look complete", () => {
     const { mesh, client, app: end, forge } = watched();
     client.end();
     settle(mesh);
@@ -290,7 +295,7 @@ describe("an end that nobody said", () => {
     expect([client.closed, client.hasEnded]).toEqual([CUT, false]);
   });
 
-  test("cannot be told from a real one where a peer knows the older wire alone, and both say so", () => {
+  test("is undetectable with a peer on the older wire format, which is counted", () => {
     for (const old of ["10.0.0.1", "10.0.0.2"]) {
       const { mesh, client, app: end, forge } = watched([old]);
       end.send("answer");
@@ -335,7 +340,7 @@ describe("detection", () => {
     "CONNECT example.com:443 HTTP/1.1\r\nHost: example.com:443\r\n\r\n",
     "GET http://example.com/ HTTP/1.1\r\nHost: example.com\r\n\r\n",
     "GET /\r\n",
-  ])("so is what only begins like a request, and what a forward proxy is asked: %j", (text) => {
+  ])("near-HTTP and forward proxy requests are carried opaque: %j", (text) => {
     for (const size of [1, 7, 1000]) {
       const mesh = meshOf("auto");
       app(mesh, echo);
@@ -349,7 +354,7 @@ describe("detection", () => {
     }
   });
 
-  test("a request line that takes seconds is HTTP; one that never ends is the app's to judge", () => {
+  test("a slow request line is detected as HTTP, and an unfinished one goes to the app as opaque", () => {
     const mesh = meshOf("auto");
     const received: string[] = [];
     app(mesh, (end) => {
@@ -378,7 +383,7 @@ describe("detection", () => {
     expect(next.text).toBe("220 ready\r\n");
   });
 
-  test("a client that is silent at a server that is too teaches nobody that the port is opaque", () => {
+  test("a silent client with a silent server does not mark the port as opaque", () => {
     const mesh = meshOf("auto");
     let received = "";
     app(mesh, (end) => {
@@ -395,7 +400,7 @@ describe("detection", () => {
     expect(received).toContain("x-request-id");
   });
 
-  test("a port that is taken for one whose server speaks first is looked at again once a client does", () => {
+  test("a port marked as server-first is detected again once a client sends first", () => {
     const mesh = meshOf("auto");
     let speaksFirst = true;
     const received: string[] = [];
@@ -417,7 +422,7 @@ describe("detection", () => {
 });
 
 describe("strangers", () => {
-  test("allow_any passes them through in the clear, registry_only resets them", () => {
+  test("allow_any passes unknown destinations through in plaintext, and registry_only resets them", () => {
     const mesh = new MeshFixture();
     const outside = mesh.fabric.host("9.9.9.9");
     outside.listen(22, (stream) => echo(new TextEnd().attach(stream)));
@@ -433,7 +438,7 @@ describe("strangers", () => {
     expect(dialUnknown().closed?.is).toBe("failed");
   });
 
-  test("a Host that names one of ours is routed, another passes through as HTTP", () => {
+  test("a Host that names a mesh service is routed, and any other passes through as HTTP", () => {
     const mesh = new MeshFixture();
     mesh.server.network.listen(8080, (stream) => {
       const end = new TextEnd().attach(stream);

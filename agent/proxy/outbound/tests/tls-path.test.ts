@@ -1,4 +1,5 @@
-// TLS that is carried as it comes: routed by whom the ClientHello wants, admitted by it, and never changed.
+// Tests TLS passthrough: connections are routed and authorized by the ClientHello's server name,
+// and never changed.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { latin1 } from "../../../../test/support/http/naive-http1.ts";
@@ -48,7 +49,10 @@ const tlsPort = (tlsRoutes?: TcpRoute[]): ServicePort => ({
   cluster: 0,
 });
 
-/** The service has two clusters: v1 over the mesh on 10.0.0.2, v2 in plaintext on 10.0.0.3. Each answers what it is. */
+/**
+ * Creates a service with two clusters: v1 over the mesh on 10.0.0.2, and v2 in plaintext on
+ * 10.0.0.3. Each responds with its number.
+ */
 function meshOf(port: ServicePort, options: FixtureOptions = {}, changes: Partial<Snapshot> = {}) {
   const mesh = new MeshFixture({ accessLog: "on", ...options });
   const swap = (ports: readonly ServicePort[], more: Partial<Snapshot> = {}): void =>
@@ -101,7 +105,7 @@ const TWO = [
 ];
 
 describe("a ClientHello", () => {
-  test("is sent where its server name is routed, and told in log and metrics", () => {
+  test("is routed by its server name, and appears in logs and metrics", () => {
     const { mesh, send } = meshOf(tlsPort(TWO));
     const first = send(helloFor("a.example"));
     const second = send(helloFor("Deep.Down.B.Example"));
@@ -126,7 +130,7 @@ describe("a ClientHello", () => {
     expect(mesh.client.count("istio_tcp_connections_opened_total", opened)).toBe(2);
   });
 
-  test("arrives byte for byte, however it was cut, and with all that followed it", () => {
+  test("arrives unchanged at any split, with all bytes that followed it", () => {
     const whole = message({ extensions: sni(nameEntry("a.example")) });
     const inRecords = [...record(whole.slice(0, 7)), ...record(whole.slice(7)), 20, 3, 3, 0, 1, 1];
     for (let seed = 1; seed < 12; seed++) {
@@ -145,7 +149,7 @@ describe("a ClientHello", () => {
     }
   });
 
-  test("is shared out by weight", () => {
+  test("is split by weight", () => {
     const { send } = meshOf(tlsPort([routed("r", ["a.example"], to(0, 25), to(1, 75))]));
     const responses = Array.from({ length: 60 }, () => send(helloFor("a.example")).text);
     const firsts = responses.filter((text) => text === "1").length;
@@ -154,7 +158,7 @@ describe("a ClientHello", () => {
     expect(responses.filter((text) => text === "2").length).toBe(60 - firsts);
   });
 
-  test("that no route is for is refused, and the refusal names it", () => {
+  test("without a matching route is refused, and the refusal records its name", () => {
     const { mesh, send, ends, refusals } = meshOf(tlsPort(TWO));
     for (const name of ["b.example", "xb.example", "a.example.org", undefined])
       expect(send(helloFor(name)).closed).toEqual({ is: "failed", code: "ECONNRESET" });
@@ -169,13 +173,13 @@ describe("a ClientHello", () => {
     expect(mesh.client.plane.openConnections).toBe(0);
   });
 
-  test("without a name is taken by a route for all", () => {
+  test("without a name matches a catch-all route", () => {
     const { send } = meshOf(tlsPort([...TWO, routed("rest", ["*"], to(1))]));
     expect(send(helloFor()).text).toBe("2");
     expect(send(helloFor("a.example")).text).toBe("1");
   });
 
-  test("whose route has nobody left is refused", () => {
+  test("whose route has no endpoints is refused", () => {
     const { send, refusals } = meshOf(tlsPort(TWO), {}, { clusters: [cluster({ endpoints: [] })] });
     expect(send(helloFor("a.example")).closed?.is).toBe("failed");
     expect(refusals("no_healthy_upstream")).toBe(1);
@@ -183,7 +187,7 @@ describe("a ClientHello", () => {
     expect(refusals("no_route")).toBe(1);
   });
 
-  test("is routed by the snapshot that stands when it is whole", () => {
+  test("is routed by the snapshot that is current when it is complete", () => {
     const { dial, settle, swap } = meshOf(tlsPort(TWO));
     const client = dial();
     const bytes = Uint8Array.from(helloFor("a.example"));
@@ -196,7 +200,7 @@ describe("a ClientHello", () => {
   });
 });
 
-describe("where a route hangs on the name", () => {
+describe("on a port that routes by server name", () => {
   const CASES: Record<string, number[]> = {
     "HTTP in the clear": [..."GET / HTTP/1.1\r\n"].map((c) => c.charCodeAt(0)),
     "an SSLRequest of PostgreSQL": [0, 0, 0, 8, 4, 210, 22, 47],
@@ -231,7 +235,7 @@ describe("where a route hangs on the name", () => {
     expect(mesh.client.plane.openConnections).toBe(0);
   });
 
-  test("a client that gives up half way leaves nothing behind", () => {
+  test("a client that disconnects halfway leaks nothing", () => {
     const { dial, settle, mesh, refusals } = meshOf(tlsPort(TWO));
     const bytes = Uint8Array.from(helloFor("a.example").slice(0, 30));
     const ended = dial();
@@ -251,8 +255,8 @@ describe("where a route hangs on the name", () => {
   });
 });
 
-describe("a port of TLS without routes by name", () => {
-  test("carries what is TLS, and says in the log whom it wanted", () => {
+describe("a TLS port without routes by name", () => {
+  test("forwards TLS, and logs the server name", () => {
     const { mesh, send, settle } = meshOf(tlsPort());
     const client = send(helloFor("whoever.example"));
     expect(client.text).toBe("1");
@@ -264,13 +268,13 @@ describe("a port of TLS without routes by name", () => {
     });
   });
 
-  test("carries what is none as it comes, without delay", () => {
+  test("forwards non-TLS bytes without delay", () => {
     const { send } = meshOf(tlsPort());
     expect(send([0, 0, 0, 8, 4, 210, 22, 47]).text).toBe("1");
     expect(send(helloFor("a.example").slice(0, 12)).text).toBe("");
   });
 
-  test("waits once for a client that lets the server speak first", () => {
+  test("waits only once for a client of a server-first protocol", () => {
     const { mesh, dial, settle } = meshOf(tlsPort());
     mesh.server.network.listen(
       8080,
@@ -287,7 +291,7 @@ describe("a port of TLS without routes by name", () => {
   });
 });
 
-describe("an address that the mesh does not know", () => {
+describe("a connection to an unknown address", () => {
   const EXTERNAL = { address: "10.0.0.3", port: 443 };
   const MESH_ONLY = { endpoints: [endpoint(0)], clusters: [cluster()] };
   const listenExternally = (mesh: MeshFixture): void =>
@@ -296,7 +300,7 @@ describe("an address that the mesh does not know", () => {
       end.onText = () => end.stream?.write(Uint8Array.of(51), 0, 1);
     });
 
-  test("leads to the service that the client asks for by name", () => {
+  test("goes to the service that its server name identifies", () => {
     const { mesh, send, settle } = meshOf(tlsPort(), {}, MESH_ONLY);
     listenExternally(mesh);
     const client = send(helloFor("server.default"), EXTERNAL);
@@ -310,7 +314,7 @@ describe("an address that the mesh does not know", () => {
     });
   });
 
-  test("is where everything else goes under ALLOW_ANY, TLS or not", () => {
+  test("otherwise passes through under ALLOW_ANY, with or without TLS", () => {
     const { mesh, send, settle } = meshOf(tlsPort(TWO), {}, MESH_ONLY);
     listenExternally(mesh);
     const client = send(helloFor("elsewhere.example"), EXTERNAL);
@@ -325,7 +329,7 @@ describe("an address that the mesh does not know", () => {
     });
   });
 
-  test("is refused under REGISTRY_ONLY unless the name is one of the mesh", () => {
+  test("is refused under REGISTRY_ONLY unless its server name is a mesh service", () => {
     const only = { ...MESH_ONLY, outboundPolicy: "registry_only" as const };
     const { mesh, send, dial, settle, refusals } = meshOf(tlsPort(), {}, only);
     listenExternally(mesh);
@@ -341,7 +345,7 @@ describe("an address that the mesh does not know", () => {
   });
 });
 
-describe("services that are known by their server name alone", () => {
+describe("services that match only by server name", () => {
   const EXTERNAL = { address: "10.0.0.9", port: 443 };
   const ELSEWHERE = { address: "10.0.0.8", port: 443 };
   const named = (host: string, cluster: number): Partial<Snapshot["services"][number]> => ({
@@ -392,7 +396,7 @@ describe("services that are known by their server name alone", () => {
     return fixture;
   };
 
-  test("are where the client was going, and counted and logged as themselves", () => {
+  test("are dialled at the original destination, and are counted and logged under their own name", () => {
     const { mesh, send, settle, ends } = byName("registry_only");
     const client = send(helloFor("x.wild.example"), EXTERNAL);
     expect(client.text).toBe("9");
@@ -410,17 +414,17 @@ describe("services that are known by their server name alone", () => {
     expect(mesh.client.count("istio_tcp_connections_opened_total", labels)).toBe(2);
   });
 
-  test("open what REGISTRY_ONLY shuts, by name and by nothing else", () => {
+  test("are reachable under REGISTRY_ONLY only by name and declared port", () => {
     const { send, refusals } = byName("registry_only");
     for (const name of ["wild.example", "xwild.example", "x.other.example", undefined])
       expect(send(helloFor(name), EXTERNAL).closed?.is).toBe("failed");
     expect(refusals("no_route")).toBe(4);
     expect(send([1, 2, 3], EXTERNAL).closed?.is).toBe("failed");
-    // Another port than the one that is declared.
+    // A port that the service does not declare.
     expect(send(helloFor("x.wild.example"), { ...EXTERNAL, port: 444 }).closed?.is).toBe("failed");
   });
 
-  test("under ALLOW_ANY others go where they were going as nobody's", () => {
+  test("leave other names to the passthrough cluster under ALLOW_ANY", () => {
     const { mesh, send, settle } = byName("allow_any");
     const client = send(helloFor("x.other.example"), EXTERNAL);
     expect(client.text).toBe("9");
@@ -429,13 +433,13 @@ describe("services that are known by their server name alone", () => {
     expect(mesh.client.records()[0]?.["upstream_cluster"]).toBe("PassthroughCluster|10.0.0.9:443");
   });
 
-  test("share their limits over all addresses, and let go of them", () => {
+  test("share their limits across all addresses, and release them", () => {
     const { mesh, send, settle, refusals, swap } = byName("registry_only");
     const first = send(helloFor("one.wild.example"), EXTERNAL);
     expect(first.text).toBe("9");
     expect(send(helloFor("one.wild.example"), ELSEWHERE).closed?.is).toBe("failed");
     expect(refusals("overflow")).toBe(1);
-    swap([tlsPort()]); // the same again: what is open lives on
+    swap([tlsPort()]); // The same services again, so the open connection stays.
     expect(mesh.client.slots.read(20)).toBe(1);
     first.stream?.reset();
     settle();
@@ -443,7 +447,7 @@ describe("services that are known by their server name alone", () => {
     expect(send(helloFor("one.wild.example"), ELSEWHERE).text).toBe("8");
   });
 
-  test("are never looked for at the mesh's own addresses", () => {
+  test("are never matched at a virtual IP", () => {
     const { send, refusals } = byName("allow_any");
     const virtual = { address: "240.240.9.9", port: 443 };
     expect(send(helloFor("one.wild.example"), virtual).closed?.is).toBe("failed");
@@ -451,7 +455,7 @@ describe("services that are known by their server name alone", () => {
   });
 });
 
-describe("connection.sni, where the app terminates TLS", () => {
+describe("connection.sni at an app that terminates TLS", () => {
   const rule = (
     values: string[],
     key: "values" | "notValues" = "values",
@@ -489,7 +493,7 @@ describe("connection.sni, where the app terminates TLS", () => {
     return { ...fixture, swapServer, arrive };
   };
 
-  test("admits by ALLOW whom the client asks for, over the mesh and in plaintext", () => {
+  test("ALLOW admits by server name, over the mesh and in plaintext", () => {
     const { send, arrive, mesh } = admitting({ deny: [], allow: rule(["*.example"]) });
     expect(send(helloFor("a.example")).text).toBe("1");
     expect(arrive(helloFor("a.example")).text).toBe("1");
@@ -502,7 +506,7 @@ describe("connection.sni, where the app terminates TLS", () => {
     expect(denied).toHaveLength(4);
   });
 
-  test("refuses by DENY, and what hides its name as well", () => {
+  test("DENY refuses a matching name, and any ClientHello that cannot be read", () => {
     const { arrive, mesh } = admitting({ deny: rule(["secret.example"]), allow: [] });
     expect(arrive(helloFor("open.example")).text).toBe("1");
     expect(arrive(helloFor()).text).toBe("1");
@@ -512,12 +516,12 @@ describe("connection.sni, where the app terminates TLS", () => {
     expect(arrive([0, 0, 0, 8, 4, 210, 22, 47]).closed?.is).toBe("failed");
     expect(mesh.server.refusals.map(({ by }) => by)).toEqual([
       "default/names",
-      "not_tls", // the same decision, twice
+      "not_tls", // Two refusals share this decision.
     ]);
     expect(mesh.server.records()[0]).toMatchObject({ requested_server_name: "secret.example" });
   });
 
-  test("is asked again of open connections when the policy changes", () => {
+  test("is evaluated again for open connections when the policy changes", () => {
     const { arrive, swapServer, settle } = admitting({ deny: [], allow: [] });
     const [a, b] = [arrive(helloFor("a.example")), arrive(helloFor("b.example"))];
     const plain = arrive([1, 2, 3]);

@@ -1,11 +1,12 @@
-// Rules for one name below a wildcard's ServiceEntry: they hold for calls of that name, and other names go where they went before.
+// Tests rules for one name under a wildcard ServiceEntry. They apply to calls to that name, and
+// other names are unaffected.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 import { helloFor } from "../../../../test/support/network/client-hello-bytes.ts";
 
-/** Where a program finds every name by its own resolver. */
+/** The address to which a program's own resolver maps every name. */
 const THERE = "192.0.2.50";
 const ENDPOINT = "192.0.2.7";
 const OTHER = "192.0.2.9";
@@ -31,7 +32,10 @@ const virtualService = (hosts: string, rest: string): string =>
   document("VirtualService", "rule", `{ hosts: [${hosts}], ${rest} }`);
 const to = (host: string, more = ""): string => `[{ destination: { host: "${host}"${more} } }]`;
 
-/** The address that gets the connection of a program that asks for the name, or the status that the agent answers by itself. */
+/**
+ * Returns the address that receives a connection for `name`, or the status of the agent's local
+ * reply.
+ */
 function reached(mesh: DocumentMesh, name: string, port = 80, at = THERE): string {
   const seen: string[] = [];
   for (const address of [THERE, ENDPOINT, OTHER])
@@ -57,7 +61,7 @@ function reached(mesh: DocumentMesh, name: string, port = 80, at = THERE): strin
 const problemsOf = (mesh: DocumentMesh): readonly string[] =>
   mesh.problems.map(({ reason }) => reason);
 
-test("the rules hold for that name alone, whatever the wildcard's resolution is", () => {
+test("rules for one name apply only to it, for any resolution of the wildcard", () => {
   for (const [resolution, usual] of [
     ["", THERE],
     [", resolution: DYNAMIC_DNS", ENDPOINT],
@@ -85,7 +89,7 @@ test("the rules hold for that name alone, whatever the wildcard's resolution is"
       }
 });
 
-test("a route leads to the name itself, and to the wildcard", () => {
+test("a route can target the name itself or the wildcard", () => {
   for (const [resolution, expected] of [
     ["", THERE],
     [", resolution: DYNAMIC_DNS", ENDPOINT],
@@ -101,7 +105,7 @@ test("a route leads to the name itself, and to the wildcard", () => {
     }
 });
 
-test("they hold where the wildcard is dialled by its addresses, or at a port of the host", () => {
+test("rules for one name apply if the wildcard is dialled by its addresses or through a local port", () => {
   const route = `route: ${to("other.test")}`;
   const tls = `tls: [{ match: [{ sniHosts: [a.example] }], ${route} }]`;
   const rule = other + virtualService("a.example", `http: [{ ${route} }], ${tls}`);
@@ -116,7 +120,7 @@ test("they hold where the wildcard is dialled by its addresses, or at a port of 
     const sidecar = `{ egress: [{ ${port}, bind: 127.0.0.9, hosts: ${hosts} }, { hosts: ["*/*"] }] }`;
     const text = wildcard(STATIC) + rule + document("Sidecar", "own", sidecar);
     const reach = (name: string) => reached(new DocumentMesh(text), name, 80, "127.0.0.9");
-    // One service alone is meant by any Host.
+    // If the listener has only one service, any Host matches it.
     const unknown = hosts.includes("server") ? "404" : ENDPOINT;
     expect([hosts, reach("a.example"), reach("b.example"), reach("127.0.0.9")]).toEqual([
       ...[hosts, OTHER, ENDPOINT, unknown],
@@ -124,7 +128,7 @@ test("they hold where the wildcard is dialled by its addresses, or at a port of 
   }
 });
 
-test("they hold for the clients that `gateways` and `exportTo` name", () => {
+test("rules for one name apply to the clients that `gateways` and `exportTo` select", () => {
   const route = `http: [{ route: ${to("other.test")} }]`;
   for (const [more, expected] of [
     ["gateways: [mesh]", OTHER],
@@ -139,7 +143,7 @@ test("they hold for the clients that `gateways` and `exportTo` name", () => {
   }
 });
 
-test("a DestinationRule for that name holds, too, and leaves the wildcard's HTTPRoutes in place", () => {
+test("a DestinationRule for one name applies too, and keeps the wildcard's HTTPRoutes", () => {
   const subsets = (version: string): string =>
     document(
       "DestinationRule",
@@ -165,7 +169,7 @@ spec:
   expect(reach(wildcard(STATIC) + attached + subsets("v2"))).toBe("302");
 });
 
-test("a name below a wildcard that workloads of the mesh serve leads to their agents", () => {
+test("a name under a wildcard that mesh workloads serve goes to their agents", () => {
   const picks = ", location: MESH_INTERNAL, resolution: STATIC";
   const entry = wildcard(`${picks}, workloadSelector: { labels: { app: server } }`);
   const strict = `---
@@ -188,7 +192,7 @@ spec: { mtls: { mode: STRICT } }
   expect(app.text).toContain("x-rule: held");
 });
 
-test("where no connection says a name, the rules hold for none, which is told", () => {
+test("on a TCP port rules for one name match nothing, and give a warning", () => {
   const tcp = wildcard().replace(
     /ports: .*?\}\]/,
     "ports: [{ number: 80, name: x, protocol: TCP }]",

@@ -1,4 +1,4 @@
-// Datagrams to a service whose endpoint is a host name.
+// Tests datagrams to a service whose endpoint is a host name.
 import { expect, test } from "bun:test";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 import {
@@ -45,7 +45,7 @@ function start() {
   };
 }
 
-test("the first ones wait until the name is looked up", () => {
+test("the first datagrams wait until the name is resolved", () => {
   const { send, resolveTo, sent, pass, used } = start();
   send("a");
   send("b");
@@ -57,7 +57,7 @@ test("the first ones wait until the name is looked up", () => {
   expect(sent()).toEqual(["a", "b", "c"].map((text) => ["192.0.2.7:5353", text]));
 });
 
-test("they do not wait for ever, nor any number, nor for a name without an address", () => {
+test("waiting datagrams are dropped after a timeout, beyond a size limit, or if the name has no address", () => {
   const waiting = start();
   waiting.send("a");
   waiting.pass(UDP_BOUNDS.dialTimeoutMs + 100);

@@ -1,4 +1,5 @@
-// What a Sidecar's `inboundConnectionPool` and `ingress[].connectionPool` limit: how callers of `server` fare with each field, and without it.
+// Tests a Sidecar's `inboundConnectionPool` and `ingress[].connectionPool`. Each case compares
+// callers of `server` with and without one field.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
@@ -14,7 +15,7 @@ spec: ${spec}
 `;
 const inbound = (pool: string): string => sidecar(`{ inboundConnectionPool: { ${pool} } }`);
 
-/** Callers of two hosts, in turn: limits hold for all together. */
+/** Alternates between callers of two hosts, because the limits apply to all callers together. */
 class Fixture {
   readonly mesh: DocumentMesh;
   readonly apps: TextEnd[] = [];
@@ -46,7 +47,7 @@ class Fixture {
   }
 }
 
-/** Status of each of three requests at once, which the app does not answer. */
+/** Returns how many of three concurrent requests get 503 while the app does not respond. */
 function refused(document: string): number {
   const fixture = new Fixture(document, undefined);
   const ends = [1, 2, 3].map(() => fixture.send());
@@ -54,7 +55,7 @@ function refused(document: string): number {
   return ends.filter(({ text }) => text.startsWith("HTTP/1.1 503 ")).length;
 }
 
-/** Connections that the app gets for three requests of one client, `everyMs` apart. */
+/** Returns how many connections the app gets for three requests of one client, `everyMs` apart. */
 function connections(document: string, everyMs = 10): number {
   const fixture = new Fixture(document, OK);
   const client = fixture.send();
@@ -67,7 +68,10 @@ function connections(document: string, everyMs = 10): number {
   return fixture.apps.length;
 }
 
-/** Whether a connection that relays bytes is still open after so long, in which it is heard every second if it `speaks`. */
+/**
+ * Returns whether an opaque connection is still open after `ms`. With `speaks` the client sends
+ * data every second.
+ */
 function lives(document: string, ms: number, speaks: boolean): boolean {
   const fixture = new Fixture(document, undefined, 7070);
   const client = fixture.send(7070, "hello");
@@ -184,7 +188,7 @@ for (const [field, having, lacking, outcome, withIt, without] of CASES)
     expect([outcome(having), outcome(lacking)]).toEqual([withIt, without]);
   });
 
-test("tcp.connectTimeout: how long an app may take to accept", () => {
+test("tcp.connectTimeout limits how long an app may take to accept", () => {
   const statusOf = (document: string): string => {
     const fixture = new Fixture(document, OK);
     fixture.mesh.fabric.silent.add("10.0.0.2:8080");
@@ -195,7 +199,7 @@ test("tcp.connectTimeout: how long an app may take to accept", () => {
   expect([statusOf(inbound("tcp: { connectTimeout: 100ms }")), statusOf("")]).toEqual(["503", ""]);
 });
 
-test("tcp.tcpKeepalive and HTTP/2's terms reach the connection to the app", () => {
+test("tcp.tcpKeepalive and the HTTP/2 settings apply to the connection to the app", () => {
   const dialled = (document: string): unknown => {
     const fixture = new Fixture(document, OK);
     const { network } = fixture.mesh.server.plane.deps;
@@ -218,7 +222,7 @@ test("tcp.tcpKeepalive and HTTP/2's terms reach the connection to the app", () =
   expect(dialled("")).toEqual([undefined, undefined]);
 });
 
-test("limits that change hold for the next request", () => {
+test("changed limits apply to the next request", () => {
   const fixture = new Fixture("", undefined);
   for (let i = 0; i < 3; i++) fixture.send();
   fixture.pass(100);

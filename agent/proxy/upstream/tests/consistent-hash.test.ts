@@ -1,5 +1,5 @@
-// DestinationRule consistentHash through the data path: requests, connections and flows that have a key in common have an endpoint in
-// common.
+// Tests DestinationRule consistentHash through the data path. Requests, connections and flows with
+// the same key go to the same endpoint.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { ok, sendRequest } from "../../../../test/support/http/http-conversation.ts";
@@ -23,7 +23,7 @@ import { UdpPlane } from "../../udp/udp-plane.ts";
 const TO = { address: VIP, port: 80 };
 const PORTS = [8080, 8081, 8082, 8083];
 
-/** Four endpoints without an agent, each of which says who it is. */
+/** Four endpoints without an agent, each of which responds with its port. */
 class HashedMesh extends MeshFixture {
   constructor(hashBy: HashBy, protocol: Protocol = "http") {
     super();
@@ -58,12 +58,12 @@ class HashedMesh extends MeshFixture {
     });
   }
 
-  /** Who answered each. */
+  /** Returns the set of endpoints that served the requests. */
   endpointsFor(texts: readonly string[]): Set<string> {
     return new Set(texts.map((text) => sendRequest(this, text).slice(-4)));
   }
 
-  /** Who answers a connection from there. */
+  /** Returns the endpoint that serves a connection from `address`. */
   from(address: string): string {
     const end = new TextEnd();
     const [local, remote] = this.client.network.accept(end, { address });
@@ -81,7 +81,7 @@ const times = (count: number, make: (i: number) => string): string[] =>
   Array.from({ length: count }, (_, i) => make(i));
 
 describe("requests", () => {
-  test("of one header value have one endpoint, those of many values have all, those without it have any", () => {
+  test("with one header value share an endpoint, while many values or no header spread over all", () => {
     const mesh = new HashedMesh({ is: "header", name: "x-user" });
     for (const user of ["ann", "bob"])
       expect(mesh.endpointsFor(times(12, () => get("/a", `X-User: ${user}\r\n`))).size).toBe(1);
@@ -89,14 +89,14 @@ describe("requests", () => {
     expect(mesh.endpointsFor(times(40, () => get("/a"))).size).toBe(4);
   });
 
-  test("of one query parameter's value have one endpoint, whatever else the query says", () => {
+  test("with one query parameter value share an endpoint, regardless of the rest of the query", () => {
     const mesh = new HashedMesh({ is: "query", name: "user" });
     expect(mesh.endpointsFor(times(12, (i) => get(`/${i}?x=${i}&user=ann`))).size).toBe(1);
     expect(mesh.endpointsFor(times(40, (i) => get(`/?user=${i}`))).size).toBe(4);
     expect(mesh.endpointsFor(times(40, () => get("/?users=ann"))).size).toBe(4);
   });
 
-  test("of one caller's address have one endpoint, and another agent comes to the same", () => {
+  test("from one address share an endpoint, and another agent picks the same", () => {
     const mesh = new HashedMesh({ is: "source_ip" });
     const found = mesh.endpointsFor(times(12, (i) => get(`/${i}`)));
     expect(found.size).toBe(1);
@@ -105,7 +105,7 @@ describe("requests", () => {
 });
 
 describe("connections", () => {
-  test("of one source address have one endpoint, and loopback and virtual addresses are the host's own", () => {
+  test("from one address share an endpoint, and loopback and virtual addresses count as the host's", () => {
     const mesh = new HashedMesh({ is: "source_ip" }, "tcp");
     const own = mesh.from("10.0.0.1");
     for (const address of ["127.0.0.1", "127.0.0.53", "::1", VIP, "2001:2:0:1::5", "10.0.0.1"])
@@ -114,18 +114,18 @@ describe("connections", () => {
     expect(all.size).toBe(4);
   });
 
-  test("by a header, which they have not, go anywhere", () => {
+  test("are spread over all endpoints if the hash key is a header", () => {
     const mesh = new HashedMesh({ is: "header", name: "x-user" }, "tcp");
     expect(new Set(times(40, () => mesh.from("10.0.0.1"))).size).toBe(4);
   });
 });
 
-describe("flows of datagrams", () => {
+describe("UDP flows", () => {
   const cableOf = (mesh: HashedMesh) => {
     const cable = new MemoryCable(mesh.clock);
     const datagrams = new MemoryDatagrams(cable, "10.0.0.1");
     const udp = new UdpPlane({ meshPort: 15_008 }, mesh.client.plane, datagrams);
-    /** Which endpoint each got. */
+    /** Returns the endpoint that each flow reached. */
     const send = (flows: readonly { address: string; port: number }[]): string[] =>
       flows.map((from) => {
         cable.sent.length = 0;
@@ -142,14 +142,14 @@ describe("flows of datagrams", () => {
   const ofSource = (address: string): { address: string; port: number }[] =>
     Array.from({ length: 10 }, (_, i) => ({ address, port: 5_000 + i }));
 
-  test("of one source address meet at one endpoint, whatever program or port they are of", () => {
+  test("from one address share an endpoint, regardless of their port", () => {
     const { send } = cableOf(new HashedMesh({ is: "source_ip" }, "udp"));
     expect(new Set(send(ofSource("127.0.0.1"))).size).toBe(1);
     const many = Array.from({ length: 40 }, (_, i) => ({ address: `10.9.0.${i}`, port: 5_000 }));
     expect(new Set(send(many)).size).toBe(4);
   });
 
-  test("move together when their endpoint leaves, come back with it, and leave those of others alone", () => {
+  test("move together when their endpoint leaves and return with it, while other flows stay", () => {
     const { send, declare } = cableOf(new HashedMesh({ is: "source_ip" }, "udp"));
     const sources = ["127.0.0.1", "10.9.0.1", "10.9.0.2", "10.9.0.3", "10.9.0.4"];
     const flows = sources.flatMap(ofSource);

@@ -1,4 +1,5 @@
-// What each field of a DestinationRule changes for a real client or server: every case runs with the field and without it.
+// Tests the effect of each DestinationRule field on a real client or server. Every case runs with
+// and without the field.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { ok } from "../../../../test/support/http/http-conversation.ts";
@@ -17,7 +18,7 @@ import {
 } from "../../../../test/support/mesh/external-service.ts";
 import { keyHash } from "../../../resilience/rendezvous.ts";
 
-/** Requests that reach a server which always fails, before it is ejected; of ten. */
+/** Returns how many of ten requests reach an always failing server before it is ejected. */
 function failuresOf(mesh: DocumentMesh): number {
   const fail = "HTTP/1.1 500 X\r\ncontent-length: 0\r\n\r\n";
   const seen = serve(mesh, 80, respondEach(fail));
@@ -48,7 +49,7 @@ const CASES: readonly (readonly [
   ["{ connectionPool: { tcp: { maxConnectionDuration: 1s } } }", connectionsFor, 2, 1],
 ];
 
-/** What the server is asked in, by a client of HTTP/1.1 or of HTTP/2. */
+/** Returns the HTTP version that the server receives from an HTTP/1.1 or HTTP/2 client. */
 function versionFor(mesh: DocumentMesh, client: "HTTP/1.1" | "HTTP/2"): string {
   const seen = serve(mesh, 80, () => undefined);
   if (client === "HTTP/1.1") mesh.dial("out.example", 80).send(GET);
@@ -63,7 +64,7 @@ function versionFor(mesh: DocumentMesh, client: "HTTP/1.1" | "HTTP/2"): string {
 const inHttp2 = (more: string): string =>
   `{ connectionPool: { http: { h2UpgradePolicy: UPGRADE, ${more} } } }`;
 
-test("useClientProtocol asks in what each client speaks, and overrules h2UpgradePolicy", () => {
+test("useClientProtocol keeps each client's HTTP version, and overrides h2UpgradePolicy", () => {
   for (const [http, expected] of [
     ["{}", ["HTTP/1.1", "HTTP/1.1"]],
     ["{ h2UpgradePolicy: UPGRADE }", ["HTTP/2", "HTTP/2"]],
@@ -77,7 +78,7 @@ test("useClientProtocol asks in what each client speaks, and overrules h2Upgrade
   }
 });
 
-test("maxConcurrentStreams spreads requests under way over so many more connections", () => {
+test("maxConcurrentStreams spreads concurrent requests over more connections", () => {
   const connections = (policy: string): number => {
     const mesh = meshWith(policy);
     const seen = serve(mesh, 80, () => undefined);
@@ -89,7 +90,7 @@ test("maxConcurrentStreams spreads requests under way over so many more connecti
   expect(connections(inHttp2(""))).toBe(1);
 });
 
-test("http2KeepAlive ends a connection whose server does not answer pings, and leaves one that does", () => {
+test("http2KeepAlive closes a connection only if its server does not acknowledge pings", () => {
   const lives = (policy: string, responds: boolean): boolean => {
     const mesh = meshWith(policy);
     mesh.fabric.host("192.0.2.1").listen(80, (stream) => {
@@ -108,7 +109,7 @@ test("http2KeepAlive ends a connection whose server does not answer pings, and l
   ]);
 });
 
-test("proxyProtocol tells endpoints where each client is, on connections and for requests", () => {
+test("proxyProtocol sends the client's address to endpoints, for TCP and for HTTP", () => {
   const received = (policy: string, port: number, text: string): string => {
     const mesh = meshWith(policy);
     const seen = serve(mesh, port, () => undefined);
@@ -135,7 +136,7 @@ test("proxyProtocol tells endpoints where each client is, on connections and for
   expect(seen.length).toBe(2);
 });
 
-test("proxyProtocol goes before HTTP/2, and each client has connections of its own", () => {
+test("the PROXY header precedes HTTP/2, and each client gets its own connection", () => {
   const mesh = meshWith(
     "{ proxyProtocol: {}, connectionPool: { http: { h2UpgradePolicy: UPGRADE } } }",
   );
@@ -150,7 +151,7 @@ test("proxyProtocol goes before HTTP/2, and each client has connections of its o
   expect(begins).not.toContain(undefined);
 });
 
-test("tunnel: a forward proxy connects clients with another host, or they are cut", () => {
+test("tunnel: clients are connected through a forward proxy, and cut if it refuses", () => {
   const through = (response: string): string => {
     const mesh = meshWith("{ tunnel: { targetHost: db.example, targetPort: 443 } }");
     const requests: string[] = [];
@@ -171,7 +172,7 @@ test("tunnel: a forward proxy connects clients with another host, or they are cu
   expect(through("SSH-2.0\r\n")).toBe("  cut");
 });
 
-test("tunnel by POST: the connection is the request's body, and its answer's", () => {
+test("tunnel by POST: the connection is carried in the request and response bodies", () => {
   const through = (responses: readonly string[]): string => {
     let next = 0;
     const mesh = meshWith(
@@ -201,7 +202,7 @@ test("tunnel by POST: the connection is the request's body, and its answer's", (
   expect(through(["HTTP/1.1 405 No\r\ncontent-length: 0\r\n\r\n"])).toBe('""  over');
 });
 
-test("a tunnel by POST whose answer has no body ends at once: the client hears that nothing will come", () => {
+test("tunnel by POST: a response without a body half-closes the client at once", () => {
   for (const head of ["204 No", "200 OK\r\ncontent-length: 0"]) {
     const mesh = meshWith(
       "{ tunnel: { protocol: POST, targetHost: db.example, targetPort: 443 } }",
@@ -214,7 +215,7 @@ test("a tunnel by POST whose answer has no body ends at once: the client hears t
   }
 });
 
-test("a forward proxy that only ever says 1xx is given up", () => {
+test("a forward proxy that only sends 1xx responses is abandoned", () => {
   const mesh = meshWith("{ tunnel: { targetHost: db.example, targetPort: 443 } }");
   serve(mesh, 5000, () => "HTTP/1.1 102 Wait\r\n\r\n".repeat(101));
   const client = mesh.dial("out.example", 5000);
@@ -222,7 +223,7 @@ test("a forward proxy that only ever says 1xx is given up", () => {
   expect(client.closed).toBeDefined();
 });
 
-test("what a tunnel by POST cannot send at once follows, whole and in order", () => {
+test("tunnel by POST: a large upload arrives whole and in order", () => {
   const mesh = meshWith("{ tunnel: { protocol: POST, targetHost: db.example, targetPort: 443 } }");
   let received = "";
   serve(mesh, 5000, (end) => {
@@ -243,7 +244,7 @@ test("what a tunnel by POST cannot send at once follows, whole and in order", ()
   expect(body).toEndWith("\r\n0\r\n\r\n");
 });
 
-test("workloadSelector: a rule is for the callers that it selects, in the place of all others", () => {
+test("workloadSelector: a rule applies to the selected callers, and replaces all other rules for them", () => {
   const ruleFor = (name: string, selector: string, requests: number): string => `---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
@@ -268,7 +269,7 @@ spec:
   expect(seenWith(ruleFor("every", "", 1), ruleFor("own", selected("app: client"), 2))).toBe(3);
 });
 
-test("exportTo: a rule holds for callers of the namespaces that it names", () => {
+test("exportTo: a rule applies to callers in the listed namespaces", () => {
   const endpoints = "  endpoints: [{ address: 192.0.2.1 }]";
   const shared =
     EXTERNAL_SERVICE.replace("name: out }", "name: out, namespace: shop }") + endpoints;
@@ -296,7 +297,7 @@ spec:
     expect([exportTo, lives(exportTo)]).toEqual([exportTo, expected]);
 });
 
-test("a larger ring, or table, tells keys apart that fall together in a smaller one", () => {
+test("a larger ring or table separates keys that collide in a smaller one", () => {
   const part = (text: string): number => keyHash(text) & 16_383;
   const alike = ["0"];
   for (let i = 1; alike.length < 12; i++) if (part(`${i}`) === part("0")) alike.push(`${i}`);
@@ -319,7 +320,7 @@ test("a larger ring, or table, tells keys apart that fall together in a smaller 
     expect([more, endpointsOf(more)]).toEqual([more, 4]);
 });
 
-test("httpCookie: a client with the cookie keeps its endpoint, and one without is given one that leads it there again", () => {
+test("httpCookie: a cookie pins its client to an endpoint, and a client without one is given one", () => {
   const makeCall = (cookie: string, policy: string) => {
     const mesh = meshWith(policy, ADDRESSES);
     for (const address of ADDRESSES)
@@ -368,7 +369,7 @@ for (const [policy, outcome, withIt, without] of CASES)
     }
   });
 
-test("a request outlives maxConnectionDuration, and the next has a connection of its own", () => {
+test("a request outlives maxConnectionDuration, and the next one uses a new connection", () => {
   const mesh = meshWith("{ connectionPool: { tcp: { maxConnectionDuration: 1s } } }");
   const seen = serve(mesh, 80, () => undefined);
   const client = mesh.dial("out.example", 80);
@@ -385,7 +386,7 @@ test("a request outlives maxConnectionDuration, and the next has a connection of
   ]);
 });
 
-test("consecutiveErrors is ignored with a warning, as in Istio: the default of 5 holds", () => {
+test("consecutiveErrors is ignored with a warning, as in Istio, and the default of 5 applies", () => {
   const policy = "{ outlierDetection: { consecutiveErrors: 1, maxEjectionPercent: 100 } }";
   for (const [written, warnings] of [
     [policy, ["spec.trafficPolicy.outlierDetection.consecutiveErrors"]],
@@ -401,7 +402,10 @@ test("consecutiveErrors is ignored with a warning, as in Istio: the default of 5
   }
 });
 
-/** How many of six requests the server gets whose answers are `status`; without one it resets the connection. */
+/**
+ * Returns how many of six requests reach a server that responds with `status`. Without a status the
+ * server resets the connection.
+ */
 function triesOf(outlier: string, status: number | undefined): number {
   const mesh = meshWith(`{ outlierDetection: { maxEjectionPercent: 100, ${outlier} } }`);
   let count = 0;
@@ -421,7 +425,7 @@ function triesOf(outlier: string, status: number | undefined): number {
   return count;
 }
 
-test("splitExternalLocalOriginErrors counts failures on the way apart from answers", () => {
+test("splitExternalLocalOriginErrors counts connection failures separately from error responses", () => {
   const split = "splitExternalLocalOriginErrors: true";
   for (const [outlier, responses, resets] of [
     ["consecutive5xxErrors: 2", 2, 2],
@@ -438,7 +442,7 @@ test("splitExternalLocalOriginErrors counts failures on the way apart from answe
     ]);
 });
 
-test("outlierDetectionHttpErrorCodes says which answers are errors", () => {
+test("outlierDetectionHttpErrorCodes selects which statuses count as errors", () => {
   const codes = "consecutive5xxErrors: 2, outlierDetectionHttpErrorCodes: [429, 503]";
   const found = [429, 500, 503].map((status) => triesOf(codes, status));
   expect(found).toEqual([2, 6, 2]);
@@ -447,7 +451,7 @@ test("outlierDetectionHttpErrorCodes says which answers are errors", () => {
   ]);
 });
 
-test("warmup spares an endpoint that comes, less and less", () => {
+test("warmup gradually raises a new endpoint's share", () => {
   const shareOf = (warmup: string, afterMs: number): number => {
     const policy = `{ loadBalancer: { simple: ROUND_ROBIN${warmup} } }`;
     const mesh = meshWith(policy, ADDRESSES.slice(0, 1));
@@ -466,8 +470,8 @@ test("warmup spares an endpoint that comes, less and less", () => {
   };
   const warmup = ", warmup: { duration: 100s, minimumPercent: 20 }";
   expect(shareOf("", 0)).toBeWithin(49, 52);
-  expect(shareOf(warmup, 0)).toBeWithin(14, 20); // 0.2 of 1.2
-  expect(shareOf(warmup, 50_000)).toBeWithin(31, 36); // 0.5 of 1.5
+  expect(shareOf(warmup, 0)).toBeWithin(14, 20); // Weight 0.2 of a total of 1.2.
+  expect(shareOf(warmup, 50_000)).toBeWithin(31, 36); // Weight 0.5 of a total of 1.5.
   expect(shareOf(warmup, 101_000)).toBeWithin(49, 52);
   expect(shareOf(", warmupDurationSecs: 100s", 0)).toBeWithin(7, 12);
   const fast = ", warmup: { duration: 100s, minimumPercent: 20, aggression: 2 }";

@@ -1,4 +1,5 @@
-// HBONE offered: an endpoint that is marked for it is dialled by a tunnel, here to the other agent's own accepting side.
+// Tests outbound HBONE. An endpoint that is marked for it is dialled through a tunnel, here to the
+// other agent's inbound HBONE.
 import { describe, expect, test } from "bun:test";
 import {
   app,
@@ -32,7 +33,7 @@ function meshOf(protocol: Protocol, identity = SERVER_ID): MeshFixture {
   return mesh;
 }
 
-/** In the agent's place: what is said to it, and it says what the test wants. */
+/** Replaces the destination agent with a scripted HTTP/2 peer. */
 function ztunnel(mesh: MeshFixture): Http2End[] {
   const ends: Http2End[] = [];
   mesh.server.network.listenMesh(15008, {
@@ -56,8 +57,8 @@ function send(mesh: MeshFixture, text: string = GET) {
 const flags = (mesh: MeshFixture): unknown[] =>
   mesh.client.records().map((record) => record["response_flags"]);
 
-describe("a peer that takes HBONE", () => {
-  test("is asked for the endpoint by CONNECT, and requests go there over pooled tunnels of one connection", () => {
+describe("an HBONE peer", () => {
+  test("is reached by CONNECT to the endpoint, with requests over pooled tunnels", () => {
     const mesh = meshOf("http");
     app(
       mesh,
@@ -71,7 +72,7 @@ describe("a peer that takes HBONE", () => {
     expect(mesh.client.records()).toMatchObject([{ upstream_host: TO }, { upstream_host: TO }]);
   });
 
-  test("takes every request that the caller's agent took, with the fields that were added on the way", () => {
+  test("accepts a request with the most fields that the caller's agent allows, plus the added ones", () => {
     const mesh = meshOf("http");
     app(
       mesh,
@@ -82,7 +83,7 @@ describe("a peer that takes HBONE", () => {
     expect(text).toBe(ok());
   });
 
-  test("carries opaque bytes both ways, each direction with its own end", () => {
+  test("carries opaque bytes in both directions, each with its own half-close", () => {
     const mesh = meshOf("tcp");
     const apps = app(mesh, () => undefined);
     const client = send(mesh, "ping");
@@ -97,11 +98,11 @@ describe("a peer that takes HBONE", () => {
     expect(mesh.client.plane.openConnections + mesh.server.plane.openConnections).toBe(0);
   });
 
-  test("is refused as an upstream that cannot be reached where its policy, or the lack of an app, says so", () => {
+  test("counts as unreachable if its policy denies the tunnel or no app listens", () => {
     const rules = [{ from: [{ principals: ["nobody"] }], to: [], when: [] }];
     const authorization = { deny: [], allow: [{ policy: "default/p", rules }] };
     const denied = meshOf("http");
-    denied.swapServer(serverWith({ protocol: "tcp" }, { authorization })); // as ztunnel, which reads no HTTP
+    denied.swapServer(serverWith({ protocol: "tcp" }, { authorization })); // Like ztunnel, which does not parse HTTP.
     const alone = meshOf("http");
     alone.swapServer(serverWith({ protocol: "tcp" }));
     for (const mesh of [denied, alone]) {
@@ -113,7 +114,7 @@ describe("a peer that takes HBONE", () => {
     expect(denied.client.count("ironmesh_upstream_connect_failures_total", code)).toBe(3);
   });
 
-  test("must prove the one identity that its endpoint has", () => {
+  test("must present the identity of its endpoint", () => {
     const mesh = meshOf("tcp", "spiffe://mesh/ns/default/sa/another");
     const apps = app(mesh, () => undefined);
     const client = send(mesh, "secret");
@@ -121,7 +122,7 @@ describe("a peer that takes HBONE", () => {
     expect([apps, client.closed !== undefined, flags(mesh)]).toEqual([[], true, ["UF"]]);
   });
 
-  test("hears the authority, no scheme and no path, and nothing of the client before it says 200", () => {
+  test("receives only the authority, without scheme or path, and no client data before its 200", () => {
     const mesh = meshOf("tcp");
     const peers = ztunnel(mesh);
     const client = send(mesh, "hello");
@@ -140,7 +141,7 @@ describe("a peer that takes HBONE", () => {
     expect(client.closed?.is).toBe("failed");
   });
 
-  test("that allows one tunnel at a time has the next one wait for it", () => {
+  test("that allows one tunnel at a time makes the next one wait", () => {
     const mesh = meshOf("tcp");
     const peers = ztunnel(mesh);
     const first = send(mesh, "one");
@@ -159,7 +160,7 @@ describe("a peer that takes HBONE", () => {
     expect([peers.length, second.closed]).toEqual([1, undefined]);
   });
 
-  test("is dialled anew for tunnels after our certificate was renewed, and those that are open live on", () => {
+  test("is dialled again for new tunnels after a certificate renewal, and open tunnels stay", () => {
     const mesh = meshOf("tcp");
     const peers = ztunnel(mesh);
     send(mesh, "one");

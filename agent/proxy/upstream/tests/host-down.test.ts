@@ -1,4 +1,4 @@
-// What gossip says of a host, and what becomes of the requests and connections on their way there.
+// Tests requests and connections in flight to a host that gossip marks down.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -23,7 +23,7 @@ import type { Protocol } from "../../../policy/local-workload.ts";
 const SILENT = "10.0.0.9";
 const HEALTH = [500, 501];
 
-/** Endpoint 0 is the server's; endpoint 1 takes what is sent and never answers. */
+/** Endpoint 0 is the server's. Endpoint 1 accepts data and never responds. */
 function mesh(
   protocol: Protocol = "http",
   hostsUp: readonly number[] = [0, 1],
@@ -54,7 +54,7 @@ function markDown(made: MeshFixture, at: number): void {
   plane.hostsChanged();
 }
 
-/** As many as it takes that one is on its way to endpoint 1. */
+/** Sends two requests, so that one of them goes to endpoint 1. */
 function sendTwo(made: MeshFixture, request = GET): TextEnd[] {
   return [1, 2].map(() => {
     const client = dial(made);
@@ -63,7 +63,7 @@ function sendTwo(made: MeshFixture, request = GET): TextEnd[] {
   });
 }
 
-test("a dial to a host that goes down is given up, and the request served elsewhere at once", () => {
+test("a dial to a host that goes down is abandoned, and the request is served elsewhere at once", () => {
   const made = mesh();
   made.fabric.silent.add(`${SILENT}:15008`);
   const clients = sendTwo(made);
@@ -74,7 +74,7 @@ test("a dial to a host that goes down is given up, and the request served elsewh
   expect(clients.map(({ text }) => text)).toEqual([ok(), ok()]);
 });
 
-test("a request without an answer is sent again elsewhere when its host goes down, if it may be sent twice", () => {
+test("an idempotent request without a response is retried elsewhere when its host goes down", () => {
   for (const [request, isRetried] of [
     [GET, true],
     ["POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 0\r\n\r\n", false],
@@ -93,7 +93,7 @@ test("a request without an answer is sent again elsewhere when its host goes dow
   }
 });
 
-test("an opaque connection that is still being made goes elsewhere; one that stands stays", () => {
+test("an opaque connection that is still connecting moves elsewhere, and an established one stays", () => {
   const made = mesh("tcp");
   made.fabric.silent.add(`${SILENT}:15008`);
   const clients = [1, 2].map(() => {
@@ -110,7 +110,7 @@ test("an opaque connection that is still being made goes elsewhere; one that sta
   expect(clients.every(({ closed }) => closed === undefined)).toBe(true);
 });
 
-test("the only host there is goes on being tried though it is called down, and its answer takes that back", () => {
+test("the only host is still tried while marked down, and its response clears the mark", () => {
   const made = mesh("http", [0]);
   markDown(made, 0);
   const [client] = sendTwo(made);
@@ -119,7 +119,7 @@ test("the only host there is goes on being tried though it is called down, and i
   expect(made.client.slots.read(HEALTH[0] as number)).not.toBe(1);
 });
 
-test("requests that are dialled to a host when it moves go to where it is now, whatever they are and however many", () => {
+test("all requests that are dialling a host move to its new address, including POSTs", () => {
   const made = new MeshFixture();
   app(
     made,
@@ -143,7 +143,7 @@ test("requests that are dialled to a host when it moves go to where it is now, w
   expect(clients.map(({ text }) => text)).toEqual(clients.map(() => ok()));
 });
 
-test("a connection that a gateway passes on ends with the host it goes to", () => {
+test("a connection that a gateway forwards ends when its destination host goes down", () => {
   for (const endsWithHost of [true, undefined] as const) {
     const made = mesh("tcp", [0], { endsWithHost });
     const client = new TextEnd();

@@ -1,4 +1,5 @@
-// Which endpoints a caller's requests go to for where they are, under each field of localityLbSetting. The caller is in us/a/1.
+// Tests locality-aware load balancing under each field of localityLbSetting. The caller is in
+// us/a/1.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
@@ -16,14 +17,17 @@ const NEAREST = `{ ${OUTLIER}, loadBalancer: { simple: ROUND_ROBIN } }`;
 interface Changes {
   /** Labels of the caller. */
   readonly caller?: string;
-  /** Addresses where nobody answers. */
+  /** Addresses where nothing listens. */
   readonly dead?: readonly string[];
   readonly more?: (address: string) => string;
   /** Further documents. */
   readonly beside?: string;
 }
 
-/** Requests of 200 that come to each address, in percent, as `3:40 4:60`, by the nearest of these; below two in a hundred is left out. */
+/**
+ * Sends 200 connections and returns each address's share in percent, such as `3:40 4:60`. Shares
+ * are rounded by `nearest`, and those below 2 % are omitted.
+ */
 function sharesOf(
   policy: string,
   { caller, dead = [], more = () => "", beside = "" }: Changes = {},
@@ -63,7 +67,7 @@ ${beside}`,
       mesh.clock.pass(5);
     }
   };
-  connect(20); // so that what is dead is ejected
+  connect(20); // Gets the dead endpoints ejected first.
   seen.clear();
   connect(200);
   expect(mesh.bugs).toEqual([]);
@@ -84,7 +88,7 @@ const ALL = "1:20 2:20 3:20 4:20 5:20";
 const setting = (text: string): string =>
   `{ ${OUTLIER}, loadBalancer: { simple: ROUND_ROBIN, localityLbSetting: ${text} } }`;
 
-test("outlierDetection alone prefers the nearest, and goes on to the next where these fail", () => {
+test("outlierDetection alone prefers the nearest locality, and fails over to the next", () => {
   expect(sharesOf(NEAREST)).toBe("1:100");
   expect(sharesOf("{ loadBalancer: { simple: ROUND_ROBIN } }")).toBe(ALL);
   expect(sharesOf(setting("{ enabled: false }"))).toBe(ALL);
@@ -95,13 +99,13 @@ test("outlierDetection alone prefers the nearest, and goes on to the next where 
   expect(sharesOf(NEAREST, { dead: gone })).toBe("4:50 5:50");
 });
 
-test("failover names the region that comes next", () => {
+test("failover selects the next region", () => {
   const dead = ["192.0.2.1", "192.0.2.2", "192.0.2.3"];
   expect(sharesOf(setting("{ failover: [{ from: us, to: eu }] }"), { dead })).toBe("4:100");
   expect(sharesOf(setting("{ failover: [{ from: eu, to: asia }] }"), { dead })).toBe("4:50 5:50");
 });
 
-test("distribute gives shares to places, and nothing to others, also without outlierDetection", () => {
+test("distribute gives shares to the listed localities only, also without outlierDetection", () => {
   const by = (text: string): string =>
     sharesOf(
       `{ loadBalancer: { simple: ROUND_ROBIN, localityLbSetting: { distribute: [${text}] } } }`,
@@ -113,7 +117,7 @@ test("distribute gives shares to places, and nothing to others, also without out
   expect(by('{ from: "eu/*", to: { "eu/*": 100 } }')).toBe(ALL);
 });
 
-test("failoverPriority prefers those with most labels in common, from the first on", () => {
+test("failoverPriority prefers endpoints that share the longest prefix of the listed labels", () => {
   const more = (address: string): string =>
     address === "192.0.2.5"
       ? ", network: near"
@@ -128,7 +132,7 @@ test("failoverPriority prefers those with most labels in common, from the first 
   expect(by("rack=r1", "app: client")).toBe("4:100");
 });
 
-test("with retryRemoteLocalities the third try of a request leaves the place that failed it twice", () => {
+test("with retryRemoteLocalities the third attempt leaves the locality that failed twice", () => {
   const near = [1, 2, 3, 4].map((n) => `192.0.2.${n}`);
   const remote = "192.0.2.5";
   const remoteTriesOf = (retries: string): number => {
@@ -182,7 +186,7 @@ spec:
   expect(remoteTriesOf("retryIgnorePreviousHosts: false")).toBe(0);
 });
 
-/** Instances of the caller elsewhere; itself, it is in us/a. */
+/** Declares further instances of the caller in these localities. The caller itself is in us/a. */
 const callersIn = (...localities: readonly string[]): string => `---
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -203,7 +207,7 @@ spec: { address: 192.0.2.${100 + i}, labels: { app: client }, locality: ${locali
   )
   .join("")}`;
 
-test("zoneAwareLbSetting keeps callers in their zone as far as it has room for all of them", () => {
+test("zoneAwareLbSetting keeps traffic in the caller's zone as far as its capacity allows", () => {
   const by = (text: string, beside: string, changes: Changes = {}): string =>
     sharesOf(`{ ${OUTLIER}, loadBalancer: { simple: ROUND_ROBIN, zoneAwareLbSetting: ${text} } }`, {
       ...changes,
@@ -211,11 +215,11 @@ test("zoneAwareLbSetting keeps callers in their zone as far as it has room for a
     });
   const spread = callersIn("us/b/9");
   const crowded = callersIn("us/a/9", "us/a/9", "us/a/9", "us/a/9", "us/b/9", "eu/a/1");
-  // Two of the region's three endpoints are in us/a, and half of its callers; or five of six.
+  // Zone us/a has two of the region's three endpoints, and half of its callers or five of six.
   expect(by("{ minClusterSize: 3 }", spread)).toBe("1:50 2:50");
   expect(by("{ minClusterSize: 3 }", crowded)).toBe("1:40 2:40 3:20");
   expect(by("{ minClusterSize: 3 }", spread, { dead: ["192.0.2.1", "192.0.2.2"] })).toBe("3:100");
-  // Without these the region counts alone.
+  // Without enough endpoints or known callers, only the region counts.
   expect(by("{}", spread)).toBe("1:30 2:30 3:30");
   expect(by("{ minClusterSize: 4 }", spread)).toBe("1:30 2:30 3:30");
   expect(by("{ minClusterSize: 3 }", "")).toBe("1:30 2:30 3:30");

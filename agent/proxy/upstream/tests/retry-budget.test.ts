@@ -1,4 +1,5 @@
-// Retries must not multiply an outage: with an upstream that is dead, however many ask, it sees little more than it was asked.
+// Tests that the retry budget keeps retries from multiplying an outage. A dead upstream sees few
+// more attempts than requests.
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import {
@@ -18,7 +19,10 @@ import { retriesMax } from "../../../resilience/retry.ts";
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const ATTEMPTS = 5;
 
-/** Four threads of an agent whose upstream has nobody listening; every request may be tried five times more. */
+/**
+ * Creates four threads of an agent whose upstream does not listen. Every request may be retried
+ * five times.
+ */
 function outage(limits: Partial<ClusterLimits> = {}) {
   const mesh = new MeshFixture();
   mesh.server.network.unlisten(15008);
@@ -52,19 +56,19 @@ function outage(limits: Partial<ClusterLimits> = {}) {
 }
 
 describe("with a dead upstream", () => {
-  test("that 400 ask at once it sees a quarter more tries than requests at most", () => {
+  test("400 concurrent requests cause about a quarter more attempts at most", () => {
     const { mesh, slots, tries, send } = outage();
     const clients = Array.from({ length: 400 }, (_, i) => send(i));
     mesh.clock.pass(10_000);
     expect(clients.filter((c) => c.text.startsWith("HTTP/1.1 503"))).toHaveLength(400);
     console.log(`retry budget: 400 at once came to ${tries()} tries`);
     expect(tries()).toBeGreaterThan(400);
-    expect(tries()).toBeLessThanOrEqual(500 + 3 * ATTEMPTS); // 0.2 + 0.04 + 0.008 + ..., and the minimum
-    expect([slots.read(12), slots.read(13)]).toEqual([0, 0]); // nothing stays counted
+    expect(tries()).toBeLessThanOrEqual(500 + 3 * ATTEMPTS); // The series 0.2 + 0.04 + 0.008 + ..., plus the minimum.
+    expect([slots.read(12), slots.read(13)]).toEqual([0, 0]); // No request or retry stays counted.
     expect(mesh.bugs).toEqual([]);
   });
 
-  test("under a steady load it sees a fifth more at most, beside the three that may always be tried again", () => {
+  test("a steady load causes at most a fifth more attempts, plus the minimum of three concurrent retries", () => {
     const { mesh, threads, tries, send } = outage();
     const requests = 1_200;
     const everyMs = 2;
@@ -73,7 +77,7 @@ describe("with a dead upstream", () => {
       mesh.clock.pass(everyMs);
     }
     mesh.clock.pass(10_000);
-    // Three at a time, each no sooner than its back-off of 12.5 ms on average at first lets it.
+    // Three concurrent retries, each limited by a first backoff of 12.5 ms on average.
     const minimum = (3 * requests * everyMs) / 12.5;
     const extra = tries() - requests;
     console.log(`retry budget: ${requests} in a row came to ${tries()} tries`);
@@ -82,14 +86,14 @@ describe("with a dead upstream", () => {
     expect(refused).toBeGreaterThan(requests / 2);
   });
 
-  test("without the budget each request would be six", () => {
+  test("without a budget each request causes six attempts", () => {
     const { mesh, tries, send } = outage({ retryBudget: undefined });
     for (let i = 0; i < 50; i++) send(i);
     mesh.clock.pass(60_000);
     expect(tries()).toBe(50 * (1 + ATTEMPTS));
   });
 
-  test("maxRetries without a budget holds as before", () => {
+  test("maxRetries limits retries if there is no budget", () => {
     const { mesh, tries, send } = outage({ retryBudget: undefined, maxRetries: 2 });
     for (let i = 0; i < 50; i++) send(i);
     mesh.clock.pass(60_000);
@@ -97,7 +101,7 @@ describe("with a dead upstream", () => {
   });
 });
 
-test("a budget is a share of the requests under way, and never less than its minimum", () => {
+test("a retry budget is a share of the active requests, and never less than its minimum", () => {
   const limits = { maxRetries: 1, retryBudget: { percent: 20, minConcurrency: 3 } };
   expect([0, 10, 19, 20, 100, 999].map((active) => retriesMax(limits, active))).toEqual([
     3, 3, 3, 4, 20, 199,

@@ -1,4 +1,5 @@
-// TLS to services outside the mesh, on real sockets: what a client gets from a real server under each `tls` of a DestinationRule.
+// Tests TLS origination to external services on real sockets, for each `tls` setting of a
+// DestinationRule.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { connect, createServer as createPlainServer } from "node:net";
@@ -30,7 +31,7 @@ let port = 0;
 /** How many connections the server has seen. */
 let accepted = 0;
 
-/** Answers each request with the server name that it was asked for, the client's certificate, and the protocol. */
+/** Responds to each request with the SNI, the client's certificate and the ALPN protocol. */
 function respond(socket: TLSSocket): void {
   accepted++;
   const body = `${tlsClientInfo(socket)} ${socket.alpnProtocol}`;
@@ -78,7 +79,10 @@ afterAll(() => {
   expect(bugs).toEqual([]);
 });
 
-/** `tls` as YAML on one line, `$` for the directory of the files; `entry`: a further field of the ServiceEntry. */
+/**
+ * Applies a rule. `tls` is one line of YAML, in which `$` stands for the files' directory. `entry`
+ * is an extra field of the ServiceEntry.
+ */
 function runRule(tls: string, entry = "", host = "api.example", address = HERE): void {
   const { client: snapshot } = compileDocuments(`
 apiVersion: networking.istio.io/v1
@@ -101,7 +105,7 @@ spec: { host: "${host}", trafficPolicy: { tls: ${tls.replaceAll("$", directory)}
   local.plane.swap(snapshot);
 }
 
-/** What a program gets that calls the service, or the status of the agent's refusal. */
+/** Calls the service. Returns the response body, or the status of the agent's local reply. */
 function request(host = "api.example", at = 80): Promise<string> {
   const service = local.plane.view?.snapshot.services.find((one) => one.isExternal);
   const entrance = local.listen("outbound", { address: service?.vip4 ?? "", port: at }, 0);
@@ -125,7 +129,7 @@ function request(host = "api.example", at = 80): Promise<string> {
 const CA = "caCertificates: $/ca.pem";
 const EXPECTED = "api.example nobody http/1.1";
 
-test("a client in plaintext gets answers of a server that speaks TLS alone, and without the rule it does not", async () => {
+test("a plaintext client reaches a TLS-only server with the rule, and not without it", async () => {
   await serveAs(["api.example"]);
   runRule(`{ mode: SIMPLE, ${CA} }`);
   expect(await request()).toBe(EXPECTED);
@@ -134,11 +138,11 @@ test("a client in plaintext gets answers of a server that speaks TLS alone, and 
   expect(await request()).toBe("503");
 });
 
-test("the server proves who it is to an authority that counts, under a name that was asked for", async () => {
+test("the server must present a certificate from a trusted CA with an expected name", async () => {
   await serveAs(["api.example", "*.w.example", "spiffe://x/y", HERE]);
   for (const [tls, expected] of [
     [`{ mode: SIMPLE, ${CA} }`, EXPECTED],
-    ["{ mode: SIMPLE }", "503"], // the host does not trust it
+    ["{ mode: SIMPLE }", "503"], // The host does not trust the test CA.
     ["{ mode: SIMPLE, caCertificates: $/other.pem }", "503"],
     ["{ mode: SIMPLE, caCertificates: $/nowhere.pem }", "503"],
     ["{ mode: SIMPLE, insecureSkipVerify: true }", EXPECTED],
@@ -155,7 +159,7 @@ test("the server proves who it is to an authority that counts, under a name that
   }
 });
 
-test("a ServiceEntry's subjectAltNames hold where the rule names none", async () => {
+test("a ServiceEntry's subjectAltNames apply if the rule has none", async () => {
   await serveAs(["api.example"]);
   const entry = "subjectAltNames: [other.example]";
   runRule(`{ mode: SIMPLE, ${CA} }`, entry);
@@ -164,7 +168,7 @@ test("a ServiceEntry's subjectAltNames hold where the rule names none", async ()
   expect(await request()).toBe(EXPECTED);
 });
 
-test("a certificate that its authority has revoked is refused where caCrl names the list", async () => {
+test("a revoked certificate is rejected if caCrl names the list", async () => {
   const { certificates } = await serveAs(["api.example"]);
   for (const [revoked, expected] of [
     [[], EXPECTED],
@@ -177,7 +181,7 @@ test("a certificate that its authority has revoked is refused where caCrl names 
   }
 });
 
-test("proxyProtocol tells a server of its client before TLS begins", async () => {
+test("proxyProtocol sends its header before the TLS handshake", async () => {
   await serveAs(["api.example"]);
   const received: string[] = [];
   const behind = port;
@@ -200,7 +204,7 @@ test("proxyProtocol tells a server of its client before TLS begins", async () =>
   expect(received[0]).toMatch(/^PROXY TCP4 \S+ \S+ \d+ 80\r\n$/);
   expect(received[1]).toMatch(/^PROXY TCP4 \S+ \S+ \d+ 5000\r\n$/);
   runRule(tls);
-  expect(await request()).toBe("503"); // it takes the ClientHello for the header
+  expect(await request()).toBe("503"); // The balancer reads the ClientHello as the header.
   balancer.close();
 });
 
@@ -221,7 +225,7 @@ test("a server that does not speak TLS gets no request", async () => {
   plain.close();
 });
 
-test("the server is asked for the Host of each request, by connections that no other Host uses", async () => {
+test("SNI follows each request's Host, and each Host has its own connections", async () => {
   await serveAs(["api.example", "*.w.example"]);
   runRule(`{ mode: SIMPLE, ${CA} }`);
   const before = accepted;
@@ -232,7 +236,7 @@ test("the server is asked for the Host of each request, by connections that no o
   expect(await request("api.example")).toBe(EXPECTED);
 });
 
-test("MUTUAL shows a certificate of ours, and a new one as soon as its files are replaced", async () => {
+test("MUTUAL presents the client certificate, and reloads it when its files are replaced", async () => {
   await serveAs(["api.example"]);
   const files = "clientCertificate: $/client.pem, privateKey: $/client.key";
   runRule(`{ mode: MUTUAL, ${CA}, ${files} }`);
@@ -249,7 +253,7 @@ test("MUTUAL shows a certificate of ours, and a new one as soon as its files are
   expect(await request("api.example", 5000)).toBe("api.example URI:spiffe://next false");
 });
 
-test("credentialName stands for authorities, certificate and key", async () => {
+test("credentialName provides the CA, certificate and key", async () => {
   await serveAs(["api.example"]);
   const { keyPem, certificates } = await testLeaf(ca, ["spiffe://named"]);
   mkdirSync(fileOf("partner"));
@@ -267,7 +271,7 @@ test("credentialName stands for authorities, certificate and key", async () => {
   }
 });
 
-test("an endpoint may be a socket in the host's file system, or beside it", async () => {
+test("an endpoint may be a Unix socket, with a path or an abstract name", async () => {
   const servers = [fileOf("app.sock"), "\0ironmesh-test"].map((path) =>
     createPlainServer((socket) => {
       socket.on("error", () => {});

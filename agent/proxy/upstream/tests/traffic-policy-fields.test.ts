@@ -1,9 +1,9 @@
-// Fields of a DestinationRule's trafficPolicy that limit, eject and try again: what a client gets with each, and without it.
-// destination-rule.test.ts has the others.
+// Tests the trafficPolicy fields for limits, outlier detection and retries, each with and without
+// the field. destination-rule.test.ts tests the other fields.
 import { expect, test } from "bun:test";
 import { ExternalApp, FAIL, OK } from "../../../../test/support/mesh/external-app.ts";
 
-/** How many of `count` requests at once are refused, while the server answers none. */
+/** Returns how many of `count` concurrent requests get 503 while the server responds to none. */
 function refusedOf(app: ExternalApp, count: number): number {
   app.serve(0, undefined);
   const clients = Array.from({ length: count }, () => app.request());
@@ -11,14 +11,17 @@ function refusedOf(app: ExternalApp, count: number): number {
   return clients.filter(({ text }) => text.startsWith("HTTP/1.1 503 ")).length;
 }
 
-/** Connections that a server gets for four requests, 1.5 s apart. */
+/** Returns how many connections a server gets for four requests, 1.5 s apart. */
 function connectionsOf(app: ExternalApp): number {
   app.serve(0, OK);
   for (let i = 0; i < 4; i++) app.statusAfter(1_500);
   return app.connections[0]?.length ?? 0;
 }
 
-/** Seconds until a server that fails now and then is asked again: it was ejected, served well for 5 s, and was ejected once more. */
+/**
+ * Returns the length in seconds of a server's second ejection. It was ejected, served well for 5 s,
+ * and failed again.
+ */
 function secondEjection(app: ExternalApp): number {
   app.serve(1, OK);
   const secondsUntilUsed = (response: string): number => {
@@ -34,14 +37,17 @@ function secondEjection(app: ExternalApp): number {
   return secondsUntilUsed(OK);
 }
 
-/** Requests that a server which fails gets of `count`, one each `everyMs`. The other one answers. */
+/**
+ * Returns how many of `count` requests, one every `everyMs`, reach a failing server. The other
+ * server is healthy.
+ */
 function failuresOf(app: ExternalApp, count: number, everyMs: number): number {
   app.serve(0, FAIL).serve(1, OK);
   for (let i = 0; i < count; i++) app.statusAfter(everyMs);
   return app.requestsTo(0);
 }
 
-/** Whether the same server got all requests with these paths or cookies. */
+/** Returns whether one server got all requests for these paths. */
 function isSticky(app: ExternalApp, paths: readonly string[]): boolean {
   app.serve(0, OK).serve(1, OK);
   for (const path of paths) app.statusAfter(20, path);
@@ -57,7 +63,9 @@ spec:
   hosts: [out.example]
   http: [{ retries: { attempts: 1, retryOn: 5xx, backoff: 1s }, route: [{ destination: { host: out.example } }] }]
 `;
-/** Requests that a server which always fails gets for twenty at once that may be tried again. */
+/**
+ * Returns how many attempts an always failing server gets for twenty concurrent retriable requests.
+ */
 function triesOf(app: ExternalApp): number {
   app.serve(0, FAIL);
   for (let i = 0; i < 20; i++) app.request();
@@ -65,7 +73,9 @@ function triesOf(app: ExternalApp): number {
   return app.requestsTo(0);
 }
 
-/** Requests that a server gets for one that fails, a second after ten good ones. */
+/**
+ * Returns the attempts for one failing request that follows ten successful ones within a second.
+ */
 function triesAfterOthers(app: ExternalApp): number {
   app.serve(0, OK);
   for (let i = 0; i < 10; i++) app.statusAfter(100);

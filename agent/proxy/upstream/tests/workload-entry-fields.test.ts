@@ -1,4 +1,5 @@
-// Fields of WorkloadEntries, and of a ServiceEntry's endpoints, which are the same: where connections go with each, and without it.
+// Tests the fields shared by WorkloadEntries and a ServiceEntry's endpoints: where connections go
+// with and without each.
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
@@ -6,7 +7,10 @@ import { DocumentMesh } from "../../../../test/support/mesh/document-mesh.ts";
 const ADDRESSES = ["192.0.2.1", "192.0.2.2"] as const;
 const PORTS = [5000, 6000] as const;
 
-/** Where 40 connections of a caller in us/a go, as `1:5000` for port 5000 of the first address: each place that got more than one in ten. */
+/**
+ * Sends 40 connections from a caller in us/a. Returns each target that got more than a tenth, such
+ * as `1:5000` for port 5000 of the first address.
+ */
 function targetsOf(
   first: string,
   how: "endpoints" | "WorkloadEntry",

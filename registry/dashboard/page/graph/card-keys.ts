@@ -1,5 +1,5 @@
-// The keyboard among the graph's cards. Arrows along the calls go to the next rank, and the others stay in the rank.
-// So the arrows reach every card.
+// Keyboard navigation between the graph's cards. Arrow keys along the layout direction move to the
+// next rank; the others move within the rank. So every card is reachable.
 import type { Point } from "./edge-route.ts";
 import type { Layout } from "./layout.ts";
 
@@ -10,7 +10,10 @@ const DIRECTIONS = new Map<string, Point>([
   ["ArrowDown", { x: 0, y: 1 }],
 ]);
 
-/** The id of the card that `key` leads to. Undefined: it is no arrow, or no card lies that way. */
+/**
+ * The id of the card that `key` moves to. Undefined: it is no arrow key, or there is no card in
+ * that direction.
+ */
 export function cardTowards(key: string, from: string, layout: Layout): string | undefined {
   const [way, start] = [DIRECTIONS.get(key), layout.nodes.get(from)];
   if (way === undefined || start === undefined) return undefined;

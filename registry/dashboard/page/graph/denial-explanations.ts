@@ -1,14 +1,18 @@
-// Why calls of an edge are refused: asked of the server when somebody wants to know, and kept while the panel is open.
+// Explains why an edge's requests are denied. The explanation is fetched on demand and cached while
+// the panel is open.
 import type { EdgeView } from "../../../../agent/api/session/edges.ts";
 import type { ExplainResponse } from "../../../../agent/api/session/explain.ts";
 import { h } from "../ui/dom.ts";
 import { explain } from "../ui/server.ts";
 
-/** Explanations by the id of their edge. */
+/** Cache of explanations by edge id. */
 export class DenialExplanations {
   readonly #cache = new Map<string, readonly string[]>();
 
-  /** A button until it is pressed, then what the server says. Undefined: nothing is refused. */
+  /**
+   * Returns a button that fetches the explanation, or the cached explanation. Undefined: the edge
+   * has no denials.
+   */
   show({ id, explain: query }: EdgeView): HTMLElement | undefined {
     if (query === undefined) return undefined;
     const cached = this.#cache.get(id);

@@ -1,5 +1,5 @@
-// The side panel of one node: its figures, who calls it and whom it calls, and of a service also endpoints, versions, policies and
-// the last changes, as the server's store has them.
+// The side panel for one node: its figures and its incoming and outgoing edges. For a service it
+// also shows the stored endpoints, versions, policies and recent changes.
 import type {
   EdgeView,
   GraphView,
@@ -80,7 +80,7 @@ export class Detail {
     const names = new Map(graph.nodes.map((one) => [one.id, one]));
     const incoming = graph.edges.filter(({ destination }) => destination === this.id);
     const outgoing = graph.edges.filter(({ source }) => source === this.id);
-    // Anew every two seconds; not while somebody tabs through it.
+    // The list is rebuilt every two seconds, but not while it has the keyboard focus.
     if (this.#calls.contains(document.activeElement)) return;
     this.#calls.replaceChildren(
       ...this.#callList("Called by", incoming, ({ source }) => names.get(source)),
@@ -120,7 +120,7 @@ export class Detail {
     return [h("h3", {}, title), h("ul", { class: "plain" }, ...items)];
   }
 
-  /** `undefined`: the service is gone. */
+  /** Shows the service's stored data. `undefined`: the service no longer exists. */
   showStored(view: ServiceView | undefined, nowMs: number): void {
     if (view === undefined) {
       this.#stored.replaceChildren(

@@ -1,5 +1,6 @@
-// The line of an edge. dagre gives one point in each rank, and a straight line between two of them can cut through a card.
-// So a line crosses each rank straight, in the place that dagre kept free for it, and moves sideways only between ranks.
+// Computes the line of an edge. dagre gives one point per rank, and a straight line between two of
+// them can cut through a card. So a line crosses each rank straight, in the gap that dagre
+// reserved, and moves sideways only between ranks.
 
 export interface Point {
   readonly x: number;
@@ -14,14 +15,20 @@ export interface Size {
 /** Cubic Bézier curves: the start, and then two control points and an end for each curve. */
 export type Line = readonly Point[];
 
-/** A line is straight for this long before and after a card. That is room for the arrow's head, and for a group's pile. */
+/**
+ * Length of the straight piece before and after a card. It leaves space for the arrowhead and for a
+ * group's stacked cards.
+ */
 const STRAIGHT = 8;
-/** Lines keep this far from the corners of their own cards. */
+/** Minimum distance between a line and the corners of its own cards. */
 const CORNER = 10;
-/** Between the two ends of a call to oneself. */
+/** Distance between the two ends of a self-loop. */
 const LOOP_WIDTH = 24;
 
-/** Routes for ranks from top to bottom. Ranks from left to right are mirrored at the diagonal, and the result is mirrored back. */
+/**
+ * Routes edges for a top-to-bottom layout. A left-to-right layout is transposed first, and the
+ * result is transposed back.
+ */
 export class EdgeRoutes {
   readonly #transposed: (point: Point) => Point;
   /** Half of a card's size. */
@@ -29,7 +36,7 @@ export class EdgeRoutes {
   /** Half of a rank's height, by its centre. A rank without cards and labels has no entry. */
   readonly #ranks = new Map<number, number>();
 
-  /** `centres`: of all cards, and of all labels that have room of their own. */
+  /** `centres` covers all cards, and all labels that have their own space. */
   constructor(
     rankdir: "LR" | "TB",
     cards: Size & { readonly centres: readonly Point[] },
@@ -44,7 +51,10 @@ export class EdgeRoutes {
     for (const { y } of cards.centres.map(transposed)) this.#ranks.set(y, this.#half.y + STRAIGHT);
   }
 
-  /** From card to card, by their centres. `through`: dagre's point in each rank between them. */
+  /**
+   * The line between two cards, given their centres. `through` is dagre's point in each rank
+   * between them.
+   */
   between(source: Point, through: readonly Point[], destination: Point): Line {
     const [from, to] = [this.#transposed(source), this.#transposed(destination)];
     const way = Math.sign(to.y - from.y);
@@ -57,7 +67,10 @@ export class EdgeRoutes {
     return smoothed([...start, ...inner, ...end.reverse()]).map(this.#transposed);
   }
 
-  /** A call to oneself: out to its label, which dagre puts beside the card, and back. dagre's own points do not touch the card. */
+  /**
+   * A self-loop: out to its label, which dagre puts beside the card, and back. dagre's own points
+   * do not touch the card.
+   */
   loop(card: Point, label: Point): Line {
     const { x, y } = this.#transposed(card);
     const side = x + this.#half.x;
@@ -72,7 +85,10 @@ export class EdgeRoutes {
     ].map(this.#transposed);
   }
 
-  /** The straight piece at a card. A line that leads further aside starts further aside, so the lines of a card do not cross there. */
+  /**
+   * The straight piece at a card. Its offset grows with the line's sideways distance, so that a
+   * card's lines do not cross there.
+   */
   #port(card: Point, next: Point, way: number): Point[] {
     const [aside, reach] = [next.x - card.x, this.#half.x - CORNER];
     const x = card.x + (reach * aside) / (reach + Math.abs(aside));

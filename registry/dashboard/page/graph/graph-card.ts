@@ -1,4 +1,4 @@
-// One node of the drawing: a button with its name, and a line of figures.
+// Draws one node of the graph as a card: a button with its name, and a line of figures.
 import type { NodeView } from "../../../../agent/api/session/edges.ts";
 import { setAttribute, setText, svg } from "../ui/dom.ts";
 import { counted, HEALTH_LABELS, nameOf, rateText, shortenedName } from "../ui/format.ts";
@@ -9,9 +9,12 @@ import { type Layout, NAME_CHARS_MAX } from "./layout.ts";
 
 export interface DrawnNode {
   readonly element: SVGGElement;
-  /** Follows `element`. It is no part of the button, so that voice control finds the button by its name alone. */
+  /**
+   * The line of figures, a sibling after `element`. It is outside the button, so that voice control
+   * finds the button by its name alone.
+   */
   readonly sub: SVGTextElement;
-  /** `members`: if the node is a group. */
+  /** `members` is set if the node is a group. */
   update(node: NodeView, isCalling: boolean, members?: readonly NodeView[]): void;
 }
 
@@ -62,7 +65,7 @@ const figuresLine = (node: NodeView, isCalling: boolean): string => {
     return node.kind === "host" || node.kind === "outside"
       ? KIND_WORDS[node.kind]
       : `${isCalling ? "only calls others" : "no traffic"}${versionsText}`;
-  // The card has room for one of the two shares.
+  // The card has space for only one of the two ratios.
   const hidden = health === "failing" ? { refusedRatio: 0 } : { successRatio: undefined };
   return `${figuresText(figures.refusedRatio ? { ...figures, ...hidden } : figures)}${versionsText}`;
 };

@@ -1,4 +1,4 @@
-// One edge of the drawing: its line, and a label with its figures.
+// Draws one edge of the graph: its line, and a label with its figures.
 import type { EdgeView, Figures } from "../../../../agent/api/session/edges.ts";
 import { setAttribute, setText, svg } from "../ui/dom.ts";
 import {
@@ -61,13 +61,16 @@ const labelOf = ({ health, figures, problem }: EdgeView): string => {
   if (problem !== undefined && health === "failing")
     return `✕ ${shortened(problem.split(",")[0] ?? "", 20)}`;
   if (health === "degraded" && figures.refusedRatio)
-    // There is room for one of the two shares.
+    // The label has space for only one of the two ratios.
     return `${rateText(figures)} · ${refusedText(figures)} refused`;
   const latency = figures.p95Ms === undefined ? "" : ` · ${msText(figures.p95Ms)}`;
   return `${figuresText(figures)}${latency}`;
 };
 
-/** An open connection moves bytes; until one begins or breaks there is no success to tell. */
+/**
+ * Rate and outcome as text. An open connection only moves bytes, so there is no success ratio until
+ * one starts or fails.
+ */
 export const figuresText = (figures: Figures): string =>
   isQuiet(figures) ? rateText(figures) : `${rateText(figures)} · ${outcomeText(figures)}`;
 
@@ -84,13 +87,13 @@ const tooltipOf = ({ figures, mtls, problem, protocol }: EdgeView): string => {
   return lines.filter((text) => text !== undefined).join("\n");
 };
 
-/** Ten times the rate, one and a half pixels more. */
+/** Stroke width in pixels, logarithmic in the rate: ten times the rate adds 1.2 pixels. */
 const thickness = ({ figures }: EdgeView): number => {
   const weight = figures.requestsPerSecond + figures.connectionsPerSecond;
   return Math.min(6, 1.6 + 1.2 * Math.log10(1 + weight));
 };
 
-/** An arrow's head where the line ends. */
+/** The arrowhead at the end of the line. */
 function headAt(line: Line): string {
   const end = line.at(-1);
   const before = line.at(-2);

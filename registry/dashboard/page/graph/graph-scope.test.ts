@@ -1,4 +1,4 @@
-// Group, filter and focus without a browser.
+// Tests the graph's grouping, filtering and focus without a browser.
 import { expect, test } from "bun:test";
 import type { EdgeView, GraphView, NodeView } from "../../../../agent/api/session/edges.ts";
 import { DRAWN_EDGES_MAX, type Scope, scoped } from "./graph-scope.ts";
@@ -14,7 +14,7 @@ const FAILING = {
   figures: { ...figures, requestsPerSecond: 30, successRatio: 0.5 },
 } as const;
 
-/** Ends are NAME.NAMESPACE. */
+/** Source and destination are NAME.NAMESPACE. */
 const edge = (source: string, destination: string, more: Partial<EdgeView> = {}): EdgeView => ({
   ...{ id: `${source}>${destination}`, source, destination, protocol: "http", mtls: "all" },
   ...{ health: "ok", figures, problem: undefined, ...more },
@@ -40,7 +40,7 @@ function graphOf(edges: readonly EdgeView[]): GraphView {
 const idsIn = (graph: GraphView, scope: Scope): string[] =>
   scoped(graph, scope).drawn.edges.map(({ id }) => id);
 
-test("a focus follows callers and callees, also through a cycle, but not their other calls", () => {
+test("a focus includes upstream and downstream services, also through a cycle, but not their other edges", () => {
   const graph = graphOf(["ab", "bc", "cd", "dc", "bx", "yd"].map(([a = "", b = ""]) => edge(a, b)));
   expect(idsIn(graph, { focus: "c" })).toEqual(["b>c", "c>d", "d>c"]);
   expect(idsIn(graph, { focus: "b", hops: 2 })).toEqual(["a>b", "b>c", "c>d", "b>x"]);
@@ -57,7 +57,7 @@ test("filters are literal, ignore case, and combine", () => {
   expect(idsIn(graph, { show: "problems", filter: "shop" })).toEqual(["c.shop>d.shop"]);
 });
 
-test("a group shows a failure between its members, and merged edges weigh their calls", () => {
+test("a group shows a failure between its members, and merged edges are weighted by their traffic", () => {
   const graph = graphOf([
     edge("a.shop", "b.shop", FAILING),
     edge("a.shop", "c.bank", { mtls: "none" }),
@@ -78,7 +78,7 @@ test("a group shows a failure between its members, and merged edges weigh their 
   expect(opened.nodes.map(({ name }) => name)).toEqual(["c", "d", "shop"]);
 });
 
-test("a crowd in one namespace is grouped by the prefixes of its names", () => {
+test("many services in one namespace are grouped by name prefix", () => {
   const graph = graphOf(
     Array.from({ length: 299 }, (_, i) => edge(`t${i % 3}-${i}.all`, "hub.all")),
   );
@@ -90,7 +90,7 @@ test("a crowd in one namespace is grouped by the prefixes of its names", () => {
   ]);
 });
 
-test("a cut keeps the failing edge, and the same edges when the rates change", () => {
+test("a truncated graph keeps the failing edge, and the same edges when their order changes", () => {
   const calls = Array.from({ length: 298 }, (_, i) => edge(`s${i}.all`, "hub.all"));
   const bad = edge("bad.all", "hub.all", FAILING);
   const first = scoped(graphOf([...calls, bad]), {});

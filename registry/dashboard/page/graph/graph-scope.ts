@@ -1,4 +1,5 @@
-// The part of the graph that is drawn: focus, then filters, then groups, then a bound on the edges. Pure.
+// Selects the part of the graph to draw: applies focus, filters, grouping and an edge limit, in
+// that order. Pure.
 import type {
   EdgeView,
   Figures,
@@ -15,32 +16,35 @@ export const DRAWN_EDGES_MAX = 250;
 export const GROUP = "group/";
 
 export interface Scope {
-  /** A node's id: only its callers and callees, up to `hops` calls away. */
+  /** A node id. Only its upstream and downstream nodes are drawn, up to `hops` edges from it. */
   readonly focus?: string | undefined;
   readonly hops?: number;
   /** Words that one end of an edge must contain. */
   readonly filter?: string | undefined;
   /** `problems` or `plaintext`. */
   readonly show?: string | undefined;
-  /** `namespace`, `prefix` or `none`. Anything else groups only a crowd. */
+  /** `namespace`, `prefix` or `none`. Any other value groups only a large graph. */
   readonly group?: string | undefined;
   /** The group whose members are drawn. */
   readonly open?: string | undefined;
 }
 
 export interface Scoped {
-  /** With groups as nodes. */
+  /** The graph to draw, with groups as nodes. */
   readonly drawn: GraphView;
   /** The edges and nodes in the scope, before grouping. */
   readonly edges: readonly EdgeView[];
   readonly nodes: readonly NodeView[];
   /** The members of each drawn group, by its id. */
   readonly groups: ReadonlyMap<string, readonly NodeView[]>;
-  /** Edges beyond DRAWN_EDGES_MAX. */
+  /** The number of edges dropped beyond DRAWN_EDGES_MAX. */
   readonly cut: number;
 }
 
-/** `before`: the edges drawn last. A cut prefers them, so that changing rates cause no new layout. */
+/**
+ * Applies a scope. `before` is the graph drawn last. Its edges survive the limit first, so that
+ * changing rates cause no new layout.
+ */
 export function scoped(graph: GraphView, scope: Scope, before?: GraphView): Scoped {
   let { nodes, edges } = filtered(graph, scope);
   const keyOf = groupingOf(nodes, edges, scope.group);
@@ -97,7 +101,10 @@ function filtered(graph: GraphView, scope: Scope): Pick<GraphView, "nodes" | "ed
   return { nodes: graph.nodes.filter(({ id }) => isKept(id)), edges };
 }
 
-/** Callers of callers and callees of callees, but not the other callees of a caller. */
+/**
+ * The edges upstream and downstream of a node, transitively. Excludes an upstream node's other
+ * outgoing edges.
+ */
 function around(edges: readonly EdgeView[], id: string, hops: number): Set<EdgeView> {
   const found = new Set<EdgeView>();
   for (const [from, to] of [
@@ -114,7 +121,7 @@ function around(edges: readonly EdgeView[], id: string, hops: number): Set<EdgeV
   return found;
 }
 
-/** A node's group; empty: none. */
+/** Returns a node's group, or an empty string for none. */
 type Grouping = (node: NodeView) => string;
 const byNamespace: Grouping = ({ kind, namespace }) => (kind === "host" ? "(hosts)" : namespace);
 const byPrefix: Grouping = ({ kind, name }) =>
@@ -140,7 +147,7 @@ const worstOf = (edges: readonly EdgeView[]): Health =>
     "idle",
   );
 
-/** `arriving` includes the calls between its members, so a group never hides a failure. */
+/** `arriving` includes the edges between the group's members, so a group never hides a failure. */
 const groupNode = (id: string, arriving: readonly EdgeView[]): NodeView => ({
   ...{ id, name: id.slice(GROUP.length), namespace: "", kind: "service" },
   ...{ health: worstOf(arriving), figures: summed(arriving), endpoints: 0, versions: [] },
@@ -167,7 +174,10 @@ function foldedEdges(edges: readonly EdgeView[], groupOf: ReadonlyMap<string, st
   });
 }
 
-/** Ratios are weighted by calls. Percentiles cannot be merged without their histograms, so they are left out. */
+/**
+ * Ratios are weighted by request rate. Percentiles are omitted, because they cannot be merged
+ * without their histograms.
+ */
 function summed(edges: readonly EdgeView[]): Figures {
   const sum = (of: (figures: Figures) => number): number =>
     edges.reduce((total, { figures }) => total + of(figures), 0);

@@ -1,4 +1,4 @@
-// The controls above the graph, and the line that says what they hide.
+// The filter and grouping controls above the graph, and the line that reports what they hide.
 import type { GraphView } from "../../../../agent/api/session/edges.ts";
 import { addressOf, addressWith, go } from "../ui/address.ts";
 import { choice } from "../ui/choice.ts";

@@ -1,4 +1,5 @@
-// The graph and its side panel. Parameters of the address: `node` or `edge` (the selection), `window`, and those of a Scope.
+// The graph view with its side panel. URL parameters: `node` or `edge` (the selection), `window`,
+// and the fields of a Scope.
 import type {
   EdgeView,
   GraphView,
@@ -18,7 +19,7 @@ import { Overview } from "./overview.ts";
 
 export const GRAPH: ViewKind = { path: "", title: "Graph", open: (closed) => new Graph(closed) };
 
-/** What is stored of a chosen service is asked for again this often. */
+/** Interval at which the selected service's stored data is refetched. */
 const STORED_REFRESH_MS = 10_000;
 const NO_SELECTION = { node: undefined, edge: undefined };
 
@@ -87,7 +88,10 @@ class Graph implements View {
     this.#showEmpty(graph, part);
   }
 
-  /** The address's scope. If that hides the selection, the graph focuses on the selection instead. */
+  /**
+   * The scope from the URL. If that hides the selection, the graph focuses on the selection
+   * instead.
+   */
   #scope(graph: GraphView, node?: NodeView, edge?: EdgeView): { scope: Scope; part: Scoped } {
     const before = this.#scoped?.drawn;
     const requested = scopeOf(this.#params);
@@ -138,7 +142,7 @@ class Graph implements View {
     this.#storedAtMs = Date.now();
     service(detail.id.slice("service/".length)).then(
       (view) => detail.showStored(view, Date.now()),
-      () => undefined, // the bar says that the server does not answer
+      () => undefined, // the status bar already reports an unreachable server
     );
   }
 }

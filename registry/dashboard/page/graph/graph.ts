@@ -1,5 +1,6 @@
-// The drawing: services as cards, calls as lines with a label each. It is drawn anew only when nodes or edges come or go; figures
-// change in place. Health is told by colour, by sign and by words, never by colour alone.
+// Draws the graph as SVG: services as cards, and traffic as labelled lines. It is redrawn only when
+// nodes or edges change; figures update in place. Health is shown by colour, symbol and text, never
+// by colour alone.
 import type { EdgeView, GraphView, NodeView } from "../../../../agent/api/session/edges.ts";
 import { h, setAttribute, svg } from "../ui/dom.ts";
 import { cardTowards } from "./card-keys.ts";
@@ -43,12 +44,15 @@ export class GraphDrawing {
       this.#quiet,
     );
     this.#viewport.root.addEventListener("keydown", (event) => this.#key(event));
-    // A phone that is turned gets the other layout.
+    // Rotating a phone switches the layout.
     const again = () => this.#graph && this.show(this.#graph, this.#groups, false);
     new ResizeObserver(again).observe(this.element);
   }
 
-  /** `groups`: the members of the nodes that are groups. `isNewScope`: fit the drawing, even if the user moved it. */
+  /**
+   * `groups` holds the members of group nodes. `isNewScope` fits the drawing to the viewport, even
+   * if the user has moved it.
+   */
   show(
     graph: GraphView,
     groups: ReadonlyMap<string, readonly NodeView[]>,
@@ -94,20 +98,20 @@ export class GraphDrawing {
     this.#nodes.get(id)?.element.setAttribute("tabindex", "0");
   }
 
-  /** The id of a node or an edge; undefined: none. */
+  /** Selects a node or an edge by id. Undefined clears the selection. */
   select(id: string | undefined): void {
     this.#selected = id;
     this.#emphasize();
     if (this.#layout?.isCompact) this.#frame(id);
   }
 
-  /** What does not match steps back. */
+  /** Dims everything that does not match. */
   search(text: string): void {
     this.#search = text.trim().toLowerCase();
     this.#emphasize();
   }
 
-  /** In a crowd: the chosen one and its neighbours, large enough to read. */
+  /** In a large graph, zooms to the selected node and its neighbours so that they are readable. */
   #frame(id: string | undefined): void {
     if (id === undefined || this.#layout?.nodes.has(id) !== true) {
       this.#viewport.fit();
@@ -188,7 +192,7 @@ export class GraphDrawing {
     });
   }
 
-  /** The selected node and its neighbours, or what is searched for, stand out. */
+  /** Highlights the selected node and its neighbours, or the search matches. */
   #emphasize(): void {
     const { nodes = [], edges = [] } = this.#graph ?? {};
     const found = nodes.filter((node) =>

@@ -1,4 +1,4 @@
-// The layout without a browser: places of services, whatever the order they are told in.
+// Tests the graph layout without a browser: the positions of services, lines and labels.
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import type { EdgeView, GraphView, NodeView } from "../../../../agent/api/session/edges.ts";
@@ -57,7 +57,7 @@ const STAGES = [
   { width: 2_000, height: 9_000 },
 ];
 
-/** From texts like `a>b`. The first word of a name is its namespace. */
+/** Builds a graph from strings like `a>b`. The first word of a name is its namespace. */
 function graphOf(calls: readonly string[]): GraphView {
   const edges = calls.map((call) => edge(...(call.split(">") as [string, string, "tcp"?])));
   const ids = new Set(edges.flatMap(({ source, destination }) => [source, destination]));
@@ -81,7 +81,7 @@ function pointsOn(line: Line): Point[] {
   return points;
 }
 
-/** From the border of a box. Negative: inside. */
+/** Distance from the border of a box. Negative inside the box. */
 const distance = (point: Point, centre: Point, { width, height }: Size): number =>
   Math.max(Math.abs(point.x - centre.x) - width / 2, Math.abs(point.y - centre.y) - height / 2);
 
@@ -90,7 +90,8 @@ function faultsOf(
   { nodes, edges, card, isCompact: isCrowded }: Layout,
   calls: readonly EdgeView[],
 ): string[] {
-  // A group's pile juts out by 5 pixels. In a crowd, labels have no room of their own.
+  // A group's stack of cards extends 5 pixels further. In a crowded graph, no space is reserved for
+  // labels.
   const boxes = [
     ...[...nodes].map(([id, at]) => ({ id, at, size: card, gap: 7 })),
     ...[...(isCrowded ? [] : edges)].map(([id, one]) => ({
@@ -111,7 +112,7 @@ function faultsOf(
         x: Math.max(left, Math.min(right, at.x)),
         y: Math.max(top, Math.min(bottom, at.y)),
       };
-      // A card's second call to itself passes the label of its first.
+      // A card's second self-loop passes the label of its first.
       const isOwn =
         source === destination ? other.startsWith(`${source}>${source}>`) : other === id;
       if (isOwn || distance(nearest, at, size) >= gap) return false;
@@ -144,7 +145,7 @@ describe("a line joins its own cards, and passes behind no other card or label",
 
   test("in a shop", () => expect(faultsOn(graphOf(SHOP.split(" ")))).toEqual([]));
 
-  test("with circles, two protocols and calls to oneself", () => {
+  test("with cycles, two protocols and self-loops", () => {
     const calls = "a>b a>b>tcp b>a a>c a>d b>b b>b>tcp c>c c>e e>a d>e".split(" ");
     expect(faultsOn(graphOf(calls))).toEqual([]);
   });
@@ -175,7 +176,7 @@ describe("a line joins its own cards, and passes behind no other card or label",
 });
 
 describe("the layout", () => {
-  test("is the same whatever the order in which services and edges are told", () => {
+  test("does not depend on the order of services and edges", () => {
     const ids = ["a", "b", "c", "d"];
     const edges = [edge("a", "b"), edge("a", "c"), edge("c", "d")];
     const one = layoutOf(graph(ids, edges), STAGE);
@@ -183,7 +184,7 @@ describe("the layout", () => {
     for (const id of ids) expect(other.nodes.get(id)).toEqual(one.nodes.get(id) as never);
   });
 
-  test("takes the direction that is drawn larger on this stage", () => {
+  test("uses the direction that fits the viewport at the larger scale", () => {
     const chain = graph(["a", "b", "c", "d"], [edge("a", "b"), edge("b", "c"), edge("c", "d")]);
     const flat = layoutOf(chain, { width: 2000, height: 200 });
     const tall = layoutOf(chain, { width: 300, height: 1000 });
@@ -215,7 +216,7 @@ describe("the layout", () => {
       }
   });
 
-  test("puts the labels of a caller in the order of its callees, so that its lines do not cross", () => {
+  test("orders a service's labels like its destinations, so that its lines do not cross", () => {
     const { nodes, edges } = layoutOf(graphOf(SHOP.split(" ")), STAGE);
     const isLeft = (a?: Point, b?: Point): boolean => (a?.x ?? 0) < (b?.x ?? 0);
     const labelTo = (callee: string) => edges.get(`cart>${callee}>http`)?.label;
@@ -224,7 +225,7 @@ describe("the layout", () => {
     );
   });
 
-  test("lists what no edge touches, and draws circles and calls to oneself", () => {
+  test("lists services without edges separately, and draws cycles and self-loops", () => {
     const { nodes, edges, quiet } = layoutOf(
       graph(["a", "b", "alone"], [edge("a", "b"), edge("b", "a"), edge("a", "a")]),
       STAGE,

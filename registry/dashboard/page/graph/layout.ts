@@ -1,5 +1,5 @@
-// Where nodes, edges and their labels stand: dagre decides. Callers stand above, or to the left of, what they call, whichever is
-// drawn larger.
+// Lays out nodes, edges and labels with dagre. Clients go above or to the left of their upstreams,
+// whichever direction allows the larger zoom.
 import { layout as arrange, Graph } from "@dagrejs/dagre";
 import type { EdgeView, GraphView, NodeView } from "../../../../agent/api/session/edges.ts";
 import { nameOf } from "../ui/format.ts";
@@ -8,37 +8,43 @@ import { GROUP } from "./graph-scope.ts";
 
 export const NODE = { width: 190, height: 64 } as const;
 export const PILL = { width: 170, height: 24 } as const;
-/** Above this, labels of edges that are well are hidden until asked for, and get no room of their own. */
+/**
+ * With more edges than this, the labels of healthy edges are shown only on demand and get no space
+ * of their own.
+ */
 export const LABELLED_EDGES_MAX = 40;
 const MARGIN = 24;
-/** In a crowd, the room for a call to oneself. */
+/** The space for a self-loop in a compact layout. */
 const LOOP = { width: 16, height: 16 } as const;
 /** Below this zoom the figures on cards and labels are too small to read. */
 const LABELLED_ZOOM_MIN = 0.55;
 export const NAME_CHARS_MAX = 20;
-/** A narrower stage is a phone's. */
+/** A narrower stage is treated as a phone. */
 export const NARROW_WIDTH = 600;
 
 export interface Layout {
   readonly width: number;
   readonly height: number;
   readonly rankdir: "LR" | "TB";
-  /** Cards hold only a name, and labels have no room of their own. */
+  /** Compact layout: cards show only a name, and labels have no space of their own. */
   readonly isCompact: boolean;
   readonly card: Size;
-  /** Centres. */
+  /** The centre of each node. */
   readonly nodes: ReadonlyMap<string, Point>;
   readonly edges: ReadonlyMap<string, { readonly line: Line; readonly label: Point }>;
-  /** Services that no edge touches: listed, not drawn. */
+  /** Services without any edge. They are listed, not drawn. */
   readonly quiet: readonly NodeView[];
 }
 
-/** The same nodes and edges have the same text: then nothing moves. */
+/** A key that is equal for graphs with the same nodes and edges, which need no new layout. */
 export const shapeOf = ({ nodes, edges }: GraphView): string =>
   JSON.stringify([nodes.map(({ id }) => id), edges.map(({ id }) => id).sort()]);
 
-/** Of both directions the one that fits the stage better; a crowd is laid out once and by the quicker ranking (half a second for a
- *  hundred services, of which a browser shows nothing else meanwhile). */
+/**
+ * Lays the graph out in the direction that fits the stage better. A large graph is laid out only
+ * once, with the faster ranker. Even that blocks the browser for half a second with a hundred
+ * services.
+ */
 export function layoutOf(graph: GraphView, stage: Size): Layout {
   const zoomOf = ({ width, height }: Layout): number =>
     Math.min(stage.width / width, stage.height / height);
@@ -50,12 +56,15 @@ export function layoutOf(graph: GraphView, stage: Size): Layout {
   return larger(compactAcross(), layoutTowards("TB", graph, 48));
 }
 
-/** The same services stand in the same places, whatever is busiest or broken now. `crowdedGap`: between the ranks of a crowded layout. */
+/**
+ * Sorts by id, so that positions do not depend on current traffic or health. `compactGap` is the
+ * gap between ranks, and selects the compact layout.
+ */
 function layoutTowards(rankdir: Layout["rankdir"], view: GraphView, compactGap?: number): Layout {
   const nodes = [...view.nodes].sort(byId);
   const edges = [...view.edges].sort(byId);
   const touched = new Set(edges.flatMap(({ source, destination }) => [source, destination]));
-  // A group is drawn even if all its calls stay inside it.
+  // A group is drawn even if all its traffic stays inside it.
   for (const { id } of nodes) if (id.startsWith(GROUP)) touched.add(id);
   const isCompact = compactGap !== undefined;
   const chars = Math.max(
@@ -90,13 +99,16 @@ function layoutTowards(rankdir: Layout["rankdir"], view: GraphView, compactGap?:
   };
 }
 
-/** The room that dagre keeps free in the middle of an edge. */
+/** The space that dagre reserves in the middle of an edge. */
 function labelSpaceOf({ source, destination }: EdgeView, isCompact: boolean): object {
   if (isCompact && source !== destination) return {};
   return { ...(isCompact ? LOOP : PILL), labelpos: "c" };
 }
 
-/** dagre's order, and then the labels between two ranks of cards in the order of their ends. dagre leaves needless crossings there. */
+/**
+ * Runs dagre's ordering, then sorts the labels between two ranks of cards by their ends. dagre
+ * leaves needless crossings there.
+ */
 function untangle(graph: Graph, order: (graph: Graph) => void): void {
   order(graph);
   const positionOf = (id = "") => graph.node(id) as { rank: number; order: number; dummy?: string };

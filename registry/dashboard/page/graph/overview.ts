@@ -1,4 +1,5 @@
-// The side panel as long as nothing is chosen: what is wrong, by name, and every edge in a table that tells all the drawing does.
+// The side panel when nothing is selected: a list of problems, and a table of edges with the same
+// information as the drawing.
 import type {
   EdgeView,
   GraphView,
@@ -71,7 +72,10 @@ export class Overview {
     );
   }
 
-  /** `edges`: those in the scope of the drawing, the worst and busiest first. Troubles are those of the whole mesh. */
+  /**
+   * `edges` are those in the drawing's scope, worst and busiest first. The problem list covers the
+   * whole mesh.
+   */
   show({ graph, rollouts }: LiveView, edges: readonly EdgeView[]): void {
     this.#rollouts.show(rollouts);
     this.#nodes = new Map(graph.nodes.map((node) => [node.id, node]));

@@ -1,4 +1,5 @@
-// Rollouts above the table of traffic: how far each has come, how both versions do, and why it stands where it does.
+// Shows Rollouts above the traffic table: progress, the figures of both versions, and the reason
+// for the current state.
 import type { RolloutView, VersionFigures } from "../../../../agent/api/ironmesh/rollout-status.ts";
 import { h, KeyedChildren, setAttribute, setText } from "../ui/dom.ts";
 import { msText, successText } from "../ui/format.ts";

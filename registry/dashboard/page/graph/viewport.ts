@@ -1,9 +1,10 @@
-// Moving and zooming the drawing: drag, wheel, pinch by the browser's wheel events, keys and buttons. Fits by itself until moved.
+// Pans and zooms the drawing by drag, wheel, pinch (as wheel events), keys and buttons. Fits the
+// drawing automatically until the user moves it.
 import { h, setAttribute, svg } from "../ui/dom.ts";
 
 const ZOOM_MAX = 2.5;
 const ZOOM_MIN = 0.02;
-/** Not larger than life: two services must not fill the wall. */
+/** Limits the automatic zoom, so that two services do not fill the screen. */
 const FIT_ZOOM_MAX = 1.15;
 const STEP = 60;
 
@@ -43,7 +44,7 @@ export class Viewport {
     return { width: clientWidth || innerWidth, height: clientHeight || innerHeight };
   }
 
-  /** Size of what is drawn. */
+  /** Sets the size of the drawing. */
   show(width: number, height: number): void {
     this.#width = Math.max(1, width);
     this.#height = Math.max(1, height);
@@ -56,7 +57,7 @@ export class Viewport {
     this.#apply();
   }
 
-  /** Brings this part of the drawing into the middle, as large as fits. */
+  /** Centres this rectangle of the drawing, as large as fits. */
   frame(x: number, y: number, width: number, height: number): void {
     const { clientWidth, clientHeight } = this.root;
     const zoom = Math.min(clientWidth / width, clientHeight / height, FIT_ZOOM_MAX);
@@ -67,7 +68,7 @@ export class Viewport {
     this.#apply();
   }
 
-  /** Moves the drawing so that this part of it is in the middle, unless it is visible. */
+  /** Pans to centre this element, unless it is already visible. */
   reveal(part: Element): void {
     const [inner, outer] = [part.getBoundingClientRect(), this.root.getBoundingClientRect()];
     const isAcross = inner.left >= outer.left && inner.right <= outer.right;

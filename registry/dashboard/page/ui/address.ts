@@ -1,5 +1,6 @@
-// The page's address: `#/VIEW?NAME=VALUE`. It is the only state of a view, so reload, Back and a shared link show the same thing.
-// Browsers never send the fragment, so service names stay out of the logs of proxies.
+// Reads and builds the dashboard's URL: `#/VIEW?NAME=VALUE`. It holds all view state, so reload,
+// Back and shared links work. Browsers never send the fragment, so service names stay out of proxy
+// logs.
 import { type Child, h } from "./dom.ts";
 
 /** An undefined or empty value removes the parameter. */
@@ -32,7 +33,9 @@ export function addressWith(changes: Params): string {
 export const link = (href: string, ...children: readonly Child[]): HTMLAnchorElement =>
   h("a", { href }, ...children);
 
-/** Shows `href` at once. `replace` adds no entry to the history: use it while the user types. */
+/**
+ * Navigates to `href` synchronously. `replace` adds no history entry: use it while the user types.
+ */
 export function go(href: string, how: "push" | "replace" = "push"): void {
   if (href === (location.hash || "#/")) return;
   try {

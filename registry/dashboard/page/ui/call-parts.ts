@@ -1,4 +1,4 @@
-// Parts that the views of recordings and of refused calls share.
+// UI parts shared by the views of recordings and of denied requests.
 import type { HostGap } from "../../../../agent/api/session/recordings.ts";
 import { type Child, h } from "./dom.ts";
 import { withCode } from "./parts.ts";
@@ -11,14 +11,14 @@ const times = new Intl.DateTimeFormat("en", {
 /** In the browser's time zone, on one line. */
 export const timeText = (atMs: number): string => times.format(atMs).replaceAll(" ", "\u00a0");
 
-/** A table breaks words anywhere, so its times need an element that stays whole. */
+/** Tables break words anywhere, so a time needs an element that does not wrap. */
 export const timeCell = (atMs: number): HTMLElement =>
   h("span", { class: "whole" }, timeText(atMs));
 
 export const twoLines = (first: Child, second: Child): HTMLElement =>
   h("span", { class: "two-lines" }, first, second && h("span", { class: "notes" }, second));
 
-/** Something is missing, or needs care. */
+/** A caution note, for example about missing data. */
 export const note = (text: string): HTMLElement => h("p", { class: "caution" }, ...withCode(text));
 
 export const gapNotes = (gaps: readonly HostGap[]): HTMLElement[] =>
@@ -34,7 +34,10 @@ export const facts = (pairs: { readonly [name: string]: Child }): HTMLElement =>
     ),
   );
 
-/** Returns the earlier element while the new one equals it, so that a refresh keeps the focus and the selection. */
+/**
+ * Returns a function that reuses the previous element while the new one equals it, so that a
+ * refresh preserves focus and selection.
+ */
 export function reuseIfEqual(): (made: HTMLElement) => HTMLElement {
   let previous: HTMLElement | undefined;
   return (made) => {

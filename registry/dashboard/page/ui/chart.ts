@@ -1,4 +1,5 @@
-// One chart of a time series, drawn by uPlot on a canvas. It follows its box and the colour scheme.
+// A time series chart, drawn by uPlot on a canvas. It adapts to its box's size and to the colour
+// scheme.
 import type uPlot from "uplot";
 import type { Measure, SeriesView } from "../../../../agent/api/operator/series.ts";
 import { h, setText } from "./dom.ts";
@@ -7,7 +8,7 @@ const HEIGHT = 190;
 
 export interface ChartShape {
   readonly title: string;
-  /** `colour` names a custom property of page.css. Dashes tell the lines apart without colour. */
+  /** `colour` names a custom property of page.css. Dashes distinguish the lines without colour. */
   readonly lines: readonly { measure: Measure; label: string; colour: string; dash?: number[] }[];
   text(value: number): string;
   /** The axis reaches at least this value, so that noise does not look like a peak. */
@@ -63,7 +64,7 @@ export class Chart {
     const times = timesOf(series);
     this.#span = span;
     this.#data = [times, ...lines.map(({ measure }) => [...series.values[measure]])];
-    // The sentence is the chart for screen readers.
+    // This sentence is the text alternative for screen readers.
     const peaks = lines.flatMap(({ measure, label }) => {
       const values = times.map((at, i) =>
         at < span[0] || at > span[1] ? 0 : (series.values[measure][i] ?? 0),

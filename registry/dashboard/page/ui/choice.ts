@@ -1,8 +1,11 @@
-// A drop-down list whose value is a parameter of the address.
+// A drop-down list bound to a URL parameter.
 import { addressWith, go, type Params } from "./address.ts";
 import { h } from "./dom.ts";
 
-/** `options` maps values to their text. The first is the default. `also` changes with every choice. */
+/**
+ * `options` maps values to their text; the first is the default. Every selection also sets the
+ * parameters in `also`.
+ */
 export function choice(
   name: string,
   label: string,

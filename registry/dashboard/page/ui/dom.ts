@@ -1,4 +1,5 @@
-// Elements made by code: nothing here ever parses HTML, so what a host or an operator named cannot become markup.
+// DOM construction helpers. Nothing here parses HTML, so a name chosen by a host or operator cannot
+// inject markup.
 export type Child = Node | string | undefined;
 type Attributes = { readonly [name: string]: string | number | boolean | undefined };
 
@@ -31,7 +32,7 @@ function filled<E extends Element>(
   return element;
 }
 
-/** Changes what differs only: screen readers and selections are not disturbed. */
+/** Writes only if the text differs, so that screen readers and selections are not disturbed. */
 export function setText(element: Element, text: string): void {
   if (element.textContent !== text) element.textContent = text;
 }
@@ -39,7 +40,10 @@ export function setAttribute(element: Element, name: string, value: string): voi
   if (element.getAttribute(name) !== value) element.setAttribute(name, value);
 }
 
-/** Children in the order of the items, each kept as long as its item stays, so that focus and scrolling survive. */
+/**
+ * Reconciles an element's children with a keyed list. Each child lives as long as its item, so
+ * focus and scroll position survive.
+ */
 export class KeyedChildren<T, E extends Element> {
   readonly #parent: Element;
   readonly #make: (item: T) => { readonly element: E; update(item: T): void };

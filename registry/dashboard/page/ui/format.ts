@@ -1,4 +1,4 @@
-// Figures as people read them; the same words as meshctl prints.
+// Formats figures for display, with the same wording as meshctl.
 import type { EdgeView, Figures, Health, NodeView } from "../../../../agent/api/session/edges.ts";
 
 const decimal = (value: number): string => {
@@ -12,7 +12,7 @@ export function bytesText(bytes: number): string {
   return `${(bytes / 1_000_000).toFixed(1)} MB`;
 }
 
-/** Requests a second; bytes where there are only connections. */
+/** Requests per second, or bytes per second if there are only connections. */
 export function rateText({
   requestsPerSecond,
   sentBytesPerSecond,
@@ -22,7 +22,7 @@ export function rateText({
   return `${bytesText(sentBytesPerSecond + receivedBytesPerSecond)}/s`;
 }
 
-/** Never rounded up to 100 %: a single failure shows. */
+/** Never rounds up to 100 %, so that a single failure is visible. */
 export function successText({ successRatio }: Pick<Figures, "successRatio">): string {
   if (successRatio === undefined) return "–";
   if (successRatio === 1) return "100 %";
@@ -30,21 +30,21 @@ export function successText({ successRatio }: Pick<Figures, "successRatio">): st
   return `${percent >= 99 ? percent.toFixed(2) : percent.toFixed(1)} %`;
 }
 
-/** Neither a success nor a failure. */
+/** The share of denied requests, which count as neither success nor failure. */
 export function refusedText({ refusedRatio = 0 }: Figures): string {
   if (refusedRatio === 0) return "–";
   const percent = Math.round(refusedRatio * 1_000) / 10;
   return percent === 0 ? "<0.1 %" : `${percent} %`;
 }
 
-/** Success, and what was refused; one of them may be all there is. */
+/** The success ratio and the denied ratio. Either may be absent. */
 export const outcomeText = (figures: Figures): string =>
   [
     ...(figures.successRatio === undefined ? [] : [successText(figures)]),
     ...(figures.refusedRatio ? [`${refusedText(figures)} refused`] : []),
   ].join(", ") || "–";
 
-/** No request, and no connection that began or broke. */
+/** True if there was no request, and no connection started or failed. */
 export const isQuiet = ({ successRatio, refusedRatio }: Figures): boolean =>
   successRatio === undefined && !refusedRatio;
 
@@ -61,7 +61,7 @@ export const HEALTH_LABELS: Readonly<Record<Health, string>> = {
   idle: "no traffic",
 };
 
-/** For sorting: the worst is first. */
+/** Sort order of health states, worst first. */
 export const HEALTH_ORDER = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
 
 export const counted = (count: number, noun: string): string =>
@@ -85,7 +85,7 @@ export function agoText(atMs: number, nowMs: number): string {
 export const shortened = (text: string, charsMax: number): string =>
   text.length <= charsMax ? text : `${text.slice(0, charsMax - 1)}…`;
 
-/** Keeps the end too, because names of one team often differ only there. */
+/** Shortens in the middle, because one team's names often differ only at the end. */
 export const shortenedName = (name: string, charsMax: number): string =>
   name.length <= charsMax ? name : `${name.slice(0, charsMax - 7)}…${name.slice(-6)}`;
 

@@ -1,4 +1,5 @@
-// The lock of an edge: shut where all of it went by mutual TLS, open where some or none did, nothing where nothing was sent.
+// The lock icon of an edge: closed if all traffic used mutual TLS, open if some or none did, hidden
+// without traffic.
 import type { EdgeView } from "../../../../agent/api/session/edges.ts";
 import { setAttribute, svg } from "./dom.ts";
 import { MTLS_LABELS } from "./format.ts";
@@ -6,7 +7,7 @@ import { MTLS_LABELS } from "./format.ts";
 const SHUT = "M3.5 6V4.2a2.5 2.5 0 0 1 5 0V6";
 const OPEN = "M3.5 6V3.6a2.5 2.5 0 0 1 4.9-.7";
 
-/** 12 by 14. */
+/** The icon as an SVG group, 12 by 14 pixels. */
 export function lock(): { readonly element: SVGGElement; show(mtls: EdgeView["mtls"]): void } {
   const bow = svg("path", { class: "bow" });
   const element = svg(
@@ -25,7 +26,7 @@ export function lock(): { readonly element: SVGGElement; show(mtls: EdgeView["mt
   };
 }
 
-/** The same beside text. */
+/** The icon as a standalone SVG element, for use beside text. */
 export function lockIcon(): {
   readonly element: SVGSVGElement;
   show(mtls: EdgeView["mtls"]): void;

@@ -1,4 +1,4 @@
-// The parts that the views of hosts, policies, certificates and changes share.
+// UI parts shared by the views of hosts, policies, certificates and changes.
 import type { Author, NamesPage, ResourceName } from "../../../../agent/api/operator/page-views.ts";
 import { addressOf, link } from "./address.ts";
 import { type Child, h, setText } from "./dom.ts";
@@ -6,7 +6,7 @@ import { agoText } from "./format.ts";
 import { get } from "./server.ts";
 import { loadedView, type Source, type View } from "./view.ts";
 
-/** A list can show this many links. The rest is counted. */
+/** Limit on the links in a list. The rest is only counted. */
 const LINKS_MAX = 200;
 
 /** The path of a view's data. Empty values are left out. */
@@ -15,7 +15,10 @@ export const dataUrl = (route: string, query: Record<string, string | null> = {}
   return `/dashboard/views/${route}?${new URLSearchParams(pairs)}`;
 };
 
-/** Without an answer the lists are empty: the search and the form work without them. */
+/**
+ * Fetches the mesh's names. On failure the lists are empty, because the search and the form work
+ * without them.
+ */
 export async function knownNames(closed?: AbortSignal): Promise<NamesPage> {
   const page = await get<NamesPage>(dataUrl("names"), closed);
   return typeof page === "string" ? { names: [], hosts: [], resources: [] } : page;
@@ -37,7 +40,7 @@ export function listOrDetail<List extends object, Detail extends object>(
     {
       ...detail,
       url: (params) => (params.has(key) ? detail.url(params) : undefined),
-      // Unchanged parts stay, so that a refresh keeps the focus and the selection.
+      // Reuse unchanged parts, so that a refresh preserves focus and selection.
       show: (data, params) => {
         rendered = detail.show(data, params).map((now, i) => {
           const before = rendered[i];
@@ -69,11 +72,11 @@ export function listOrDetail<List extends object, Detail extends object>(
 export const backLink = (path: string, text: string): HTMLElement =>
   h("p", {}, link(addressOf(path), `← ${text}`));
 
-/** Sets the parts in backquotes as code. */
+/** Renders the parts in backquotes as code. */
 export const withCode = (text: string): Child[] =>
   text.split("`").map((part, i) => (i % 2 === 0 ? part : h("code", {}, part)));
 
-/** Undefined: there is no text. */
+/** A list of notes. Undefined if all texts are empty. */
 export const remarks = (texts: readonly (string | undefined)[], health = "idle"): Child => {
   const items = texts.flatMap((text) => (text ? h("li", {}, ...withCode(text)) : []));
   return items.length === 0
@@ -84,7 +87,7 @@ export const remarks = (texts: readonly (string | undefined)[], health = "idle")
 export const badge = (text: string, health: string): HTMLElement =>
   h("span", { class: "mark", "data-health": health }, text);
 
-/** A cell with a second, quieter line. */
+/** A cell with a second, muted line. */
 export const twoLines = (first: Child, ...second: readonly Child[]): HTMLElement =>
   h(
     "span",
@@ -93,7 +96,7 @@ export const twoLines = (first: Child, ...second: readonly Child[]): HTMLElement
     second.some(Boolean) ? h("small", {}, ...second) : undefined,
   );
 
-/** Relative to the server's clock. The exact time is in the title. */
+/** A time relative to the server's clock. The exact time is in the tooltip. */
 export function when(atMs: number, nowMs: number): HTMLElement {
   const exact = new Date(atMs).toISOString();
   const text =
@@ -114,7 +117,7 @@ export const facts = (terms: { readonly [term: string]: Child }): HTMLElement =>
     ),
   );
 
-/** Undefined: the list is empty. */
+/** A list of links. Undefined if there are no items. */
 export function links<T>(items: readonly T[], linkOf: (item: T) => Child): Child {
   if (items.length === 0) return undefined;
   const more =
@@ -139,7 +142,7 @@ export const resourceLink = (
     text ?? `${kind} ${namespace}/${name}`,
   );
 
-/** `place`: `NAMESPACE/NAME` */
+/** A link to a resource. `qualifiedName` is `NAMESPACE/NAME`. */
 export const namedResourceLink = (kind: string, qualifiedName: string): HTMLElement =>
   link(addressOf("policies", { resource: `${kind}/${qualifiedName}` }), qualifiedName);
 

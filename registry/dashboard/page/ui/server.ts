@@ -1,4 +1,5 @@
-// What the page asks the server: who is logged in, one service, and the live view, which comes again by itself after a break.
+// The dashboard's API client: session, data requests, and the live WebSocket, which reconnects
+// automatically.
 import type { EdgeView, LiveView, ServiceView } from "../../../../agent/api/session/edges.ts";
 import type { ExplainResponse } from "../../../../agent/api/session/explain.ts";
 
@@ -8,14 +9,14 @@ export interface Session {
   readonly expiresAtMs: number;
 }
 
-/** `undefined`: nobody is logged in. */
+/** Fetches the current session. Undefined: the user is not logged in. */
 export async function session(): Promise<Session | undefined> {
   const response = await fetch("/dashboard/session");
   if (response.status >= 500) throw new Error(`the server answered ${response.status}`);
   return response.ok ? ((await response.json()) as Session) : undefined;
 }
 
-/** The answer, or the text of the error. Never rejects. */
+/** Resolves with the JSON body, or with an error message. Never rejects. */
 export async function get<T extends object>(
   path: string,
   signal?: AbortSignal,
@@ -29,7 +30,7 @@ export async function get<T extends object>(
 
 async function bodyOf<T extends object>(response: Response, withNext = false): Promise<T | string> {
   if (response.ok) return (await response.json()) as T;
-  // A reverse proxy answers its own errors in HTML.
+  // A reverse proxy sends its own errors as HTML.
   const body = (await response.json().catch(() => ({}))) as {
     error?: { message: string; next?: string };
   };
@@ -37,7 +38,7 @@ async function bodyOf<T extends object>(response: Response, withNext = false): P
   return withNext && next !== undefined ? `${message}; ${next}` : message;
 }
 
-/** The answer, or the server's words when it refuses. */
+/** Resolves with the JSON body, or with the server's error message. */
 export async function post<T extends object>(path: string, sent: object): Promise<T | string> {
   const response = await fetch(path, {
     method: "POST",
@@ -62,7 +63,7 @@ export async function service(host: string): Promise<ServiceView | undefined> {
   return (await response.json()) as ServiceView;
 }
 
-/** Why calls of an edge are refused; the server's words if it cannot tell. */
+/** Fetches why an edge's requests are denied. A string is an error message. */
 export const explain = (
   edge: NonNullable<EdgeView["explain"]>,
 ): Promise<ExplainResponse | string> =>
@@ -70,9 +71,12 @@ export const explain = (
 
 export interface LiveEvents {
   onView(view: LiveView): void;
-  /** The server does not answer; it is asked again. `isBlocked`: it answers requests, but the WebSocket fails. */
+  /**
+   * The connection is lost and will be retried. `isBlocked`: HTTP requests work, but the WebSocket
+   * fails.
+   */
   onLost(isBlocked: boolean): void;
-  /** The session is over. */
+  /** The session has ended. */
   onLoggedOut(): void;
 }
 
@@ -97,7 +101,10 @@ export class LiveConnection {
     this.#connect();
   }
 
-  /** `window`: in seconds. `resting`: the page shows no live figures, so the server pushes the graph less often. */
+  /**
+   * Sets the subscription. `window` is in seconds. `resting`: no live figures are visible, so the
+   * server pushes the graph less often.
+   */
   subscribe(window: number, resting: boolean): void {
     if (window === this.#subscription.window && resting === this.#subscription.resting) return;
     this.#subscription = { window, resting };
@@ -137,7 +144,10 @@ export class LiveConnection {
     socket.addEventListener("close", ({ code }) => end(code), { signal });
   }
 
-  /** A refused upgrade does not tell its reason to scripts: ask whether the session still stands. */
+  /**
+   * Reconnects with backoff. Scripts cannot see why an upgrade was rejected, so this first checks
+   * that the session is still valid.
+   */
   #reconnect(isBlocked = false): void {
     this.#events.onLost(isBlocked);
     setTimeout(() => {
@@ -149,7 +159,7 @@ export class LiveConnection {
             this.#events.onLoggedOut();
             return;
           }
-          this.#csrf = found.csrf; // another tab may have logged in anew
+          this.#csrf = found.csrf; // another tab may have logged in again
           this.#connect();
         },
         () => this.#isClosed || this.#reconnect(),

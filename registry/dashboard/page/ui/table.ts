@@ -1,4 +1,5 @@
-// A table that sorts, filters and pages. Its order and filter live in the address. On a phone each row becomes a card.
+// A table with sorting, filtering and paging. The order and filter are stored in the URL. On a
+// phone each row becomes a card.
 import { addressWith, currentAddress, go } from "./address.ts";
 import { type Child, h, KeyedChildren, setAttribute, setText } from "./dom.ts";
 import { emptyState } from "./view.ts";
@@ -23,7 +24,7 @@ export interface TableShape<T> {
   keyOf(row: T): string;
   /** The text that the filter searches. Without it the table has no filter. */
   textOf?(row: T): string;
-  /** Marks the row's edge with a colour; a cell must give the same in words. */
+  /** Colours the row's border. A cell must state the same in text. */
   healthOf?(row: T): "ok" | "degraded" | "failing" | "idle";
   /** Shown instead of a table without rows. */
   readonly empty: string;
@@ -127,7 +128,7 @@ function rowOf<T>({ columns, healthOf }: TableShape<T>) {
       class: column.isNumeric ? "numeric" : undefined,
       "data-title": column.title,
     }),
-    // A copy, because the user may change the shown node, for example by opening a <details>.
+    // A copy, because the user may change the displayed node, for example by opening a <details>.
     last: null as Node | null,
   }));
   const element = h("tr", {}, ...cells.map((cell) => cell.element));

@@ -1,5 +1,6 @@
-// The shape of a view, and the common case: a view that loads JSON and has states for loading and for errors.
-// To add a view, export a ViewKind and list it in registry/dashboard/page/navigation.ts. Every *.css file of this directory is bundled.
+// The interface of a view, and the common implementation: a view that loads JSON, with loading and
+// error states. To add a view, export a ViewKind and list it in
+// registry/dashboard/page/navigation.ts. Every *.css file in registry/dashboard/page is bundled.
 import type { LiveView } from "../../../../agent/api/session/edges.ts";
 import { type Child, h, setText } from "./dom.ts";
 import { get } from "./server.ts";
@@ -13,7 +14,10 @@ export interface ViewKind {
   readonly about?: string;
   /** `closed` aborts when the user leaves the view or logs out. */
   open(closed: AbortSignal): View;
-  /** The things of this view that the search offers. Called when the search takes the focus; never rejects. */
+  /**
+   * The items that this view contributes to the search. Called when the search gains focus; never
+   * rejects.
+   */
   find?(): Promise<readonly Found[]>;
 }
 
@@ -38,13 +42,19 @@ export interface View {
 }
 
 export interface Source<T> {
-  /** The path to fetch. It is fetched anew when the result changes. Undefined: show only `controls`. */
+  /**
+   * The path to fetch. It is refetched whenever this result changes. Undefined: show only
+   * `controls`.
+   */
   url(params: URLSearchParams): string | undefined;
   /** Fetch again this often while the tab is visible. Default: never. */
   readonly everyMs?: number;
   /** Visible in every state, above the content: a form, for example. */
   readonly controls?: HTMLElement;
-  /** Called when the data or the address changed. Return the same elements (a Table's) to keep the focus. */
+  /**
+   * Called when the data or the URL changes. Return the same elements (such as a Table's) to
+   * preserve the focus.
+   */
   show(data: T, params: URLSearchParams): readonly Child[];
 }
 
@@ -54,7 +64,10 @@ export const isResting = (): boolean =>
 
 const RETRY_MS = 5_000;
 
-/** A failed refresh keeps the last data on screen, below the error. */
+/**
+ * A view that fetches JSON from `source`. After a failed refresh, the last data stays on screen
+ * below the error.
+ */
 export function loadedView<T extends object>(
   source: Source<T>,
   closed: AbortSignal,
@@ -102,7 +115,7 @@ export function loadedView<T extends object>(
   return { element, showParams };
 }
 
-/** Leaves the children that stay where they are, so that they keep the focus. */
+/** Replaces the children without moving the unchanged ones, so that they retain the focus. */
 function setChildren(parent: Element, children: readonly Child[]): void {
   const nodes = children.flatMap((one) => (typeof one === "string" ? new Text(one) : (one ?? [])));
   for (const old of [...parent.childNodes]) if (!nodes.includes(old)) old.remove();
@@ -110,6 +123,6 @@ function setChildren(parent: Element, children: readonly Child[]): void {
     if (parent.childNodes[i] !== node) parent.insertBefore(node, parent.childNodes[i] ?? null);
 }
 
-/** The empty state: what is missing, and the command that changes it. */
+/** The empty state: a text about what is missing, and the command that adds it. */
 export const emptyState = (text: string, command?: string): HTMLElement =>
   h("div", { class: "nothing" }, h("p", {}, text), command && h("code", {}, command));

@@ -1,4 +1,4 @@
-// `meshctl explain` as a form. The address holds the question, under the names of the command's options.
+// `meshctl explain` as a form. The URL holds the query, under the names of the command's options.
 
 import type { ExplainPage } from "../../../../agent/api/operator/page-views.ts";
 import type { ExplainStep, RuleTrace } from "../../../../agent/api/session/explain.ts";
@@ -26,7 +26,10 @@ const MORE = [
 ] as const;
 const OPTIONS = [...MAIN, ...MORE].map(([name]) => name);
 const isList = (name: string): boolean => name === "header" || name === "claim";
-/** The address is in the browser's history and in shared links, so it never gets the value of such a header. */
+/**
+ * Matches headers with credentials. Their values never go into the URL, which ends up in the
+ * browser history and in shared links.
+ */
 const CREDENTIAL = /^([^=:\n]*(?:auth|cookie|token|secret|key|password|session)[^=:\n]*)[=:].*$/gim;
 const HIDDEN = "(hidden)";
 const CREDENTIAL_NOTE =
@@ -47,7 +50,7 @@ function openExplain(closed: AbortSignal): View {
   let requestId = 0;
   const view = loadedView<ExplainPage>(
     {
-      // The fragment is never sent. It makes the view ask the same question again.
+      // The fragment is never sent. Changing it makes the view repeat the same query.
       url: (params) =>
         params.get("from") && params.get("to")
           ? `${dataUrl("explain")}${queryOf(params)}#${requestId}`

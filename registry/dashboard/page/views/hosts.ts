@@ -1,4 +1,4 @@
-// The view of hosts, the troubled ones first, and of one host.
+// The list of hosts, unhealthy ones first, and the detail view of one host.
 import type { HostPage, HostRow, HostsPage } from "../../../../agent/api/operator/page-views.ts";
 import { type Child, h } from "../ui/dom.ts";
 import { agoText, bytesText } from "../ui/format.ts";

@@ -1,4 +1,5 @@
-// The view of policies and routes, and of one resource with its text, reach and history.
+// The list of policies and routes, and the detail view of one resource with its YAML, scope and
+// history.
 import type {
   Author,
   PoliciesPage,

@@ -1,4 +1,5 @@
-// The proposal of `meshctl adopt`: each Workload with its ports and callers, the evidence for them, the steps so far, and the same as YAML.
+// Shows the proposal of `meshctl adopt`: each Workload with its ports, clients and evidence, the
+// steps so far, and the YAML.
 
 import type {
   ProposalPage,
@@ -21,7 +22,7 @@ export const PROPOSAL: ViewKind = {
     let rendered = "";
     const show = (page: ProposalPage): HTMLElement[] => {
       const text = `${page.adopted.join()} ${page.yaml}`;
-      // An unchanged proposal keeps the reader's selection.
+      // Do not redraw an unchanged proposal, so that the user's text selection survives.
       if (text !== rendered)
         body.replaceChildren(...(page.observed.length === 0 ? nothingYet() : parts(page)));
       rendered = text;

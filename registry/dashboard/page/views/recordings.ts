@@ -1,4 +1,5 @@
-// The flight recorder: the periods in which an edge was red, and the calls that the server kept of one (`id`, or the newest of `edge`).
+// The flight recorder view: the periods in which an edge was red, and one period's recorded
+// requests (by `id`, or the newest for `edge`).
 import type { EdgeView } from "../../../../agent/api/session/edges.ts";
 import type {
   FailedCallView,
@@ -41,7 +42,7 @@ export const RECORDINGS: ViewKind = {
   },
 };
 
-/** To the edge's newest recording. An edge that is green again may have one too. */
+/** Links to the edge's newest recording. An edge that has recovered may have one too. */
 export const recordingLink = ({ id }: EdgeView): HTMLElement =>
   link(addressOf("recordings", { edge: id }), "Recorded calls");
 

@@ -1,4 +1,5 @@
-// Refused calls: those of the last hour, and one of them (`id`) with the edit that would admit it.
+// The view of denied requests: the list for the last hour, and one denial (`id`) with the policy
+// edit that would allow it.
 import type {
   RefusalPage,
   RefusalRow,
@@ -53,7 +54,7 @@ function finder(): HTMLElement {
 
 type Refusal = Omit<RefusalRow, "role">;
 
-/** `NAMESPACE/ACCOUNT`, or what is known instead. */
+/** The client as `NAMESPACE/ACCOUNT`, or its address if it has no identity. */
 function callerText({ identity, call }: Refusal): string {
   if (identity !== undefined) return identity.replace(/^.*?\/ns\/([^/]+)\/sa\//, "$1/");
   return call?.fromAddress ? `${call.fromAddress} (no identity)` : "no identity";

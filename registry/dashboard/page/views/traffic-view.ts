@@ -1,5 +1,5 @@
-// Requests, errors and latency over time, and every service in a table.
-// Parameters of the address: `service` (its host), `range` (hour or day), `from` and `to` (seconds since the epoch).
+// Charts of requests, errors and latency over time, and a table of all services. URL parameters:
+// `service` (its host), `range` (hour or day), `from` and `to` (Unix seconds).
 
 import type { SeriesView } from "../../../../agent/api/operator/series.ts";
 import type { LiveView, NodeView } from "../../../../agent/api/session/edges.ts";
@@ -130,7 +130,7 @@ class Traffic implements View {
     const [first = 0, last = 1] = [times[0], times.at(-1)];
     const [from, to] = [Number(params.get("from")), Number(params.get("to"))];
     const isZoomed = from < to && from < last && to > first;
-    // A young server's few steps get the whole width.
+    // If the server started recently, its few points use the whole width.
     const known = Math.min(Math.max(first, series.sinceMs / 1_000), last - series.stepMs / 100);
     const span: Span = isZoomed ? [Math.max(from, first), Math.min(to, last)] : [known, last];
     for (const chart of this.#charts) chart.show(series, span);

@@ -1,4 +1,5 @@
-// Described and applied by `meshctl adopt` from what it saw, not by hand: every caller that was seen gets the same answers as before.
+// Probes with resources that `meshctl adopt` generated from observed traffic. Every observed client
+// must get the same results as before.
 import { PROGRAMS } from "../programs.ts";
 import { probe } from "../suite.ts";
 

@@ -1,4 +1,5 @@
-// Beside the usual few: a program whose port the firewall keeps closed. Declaring it must not let anybody in.
+// The usual few programs, plus one whose port the firewall blocks. Declaring that port must not
+// open it.
 import { FEW } from "../habit.ts";
 import type { Program } from "../probe.ts";
 

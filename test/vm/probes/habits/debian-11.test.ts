@@ -1,4 +1,4 @@
-// Debian 11.
+// Runs the probes on Debian 11.
 import { probe } from "../suite.ts";
 
 probe({

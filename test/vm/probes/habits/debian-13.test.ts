@@ -1,4 +1,4 @@
-// Debian 13.
+// Runs the probes on Debian 13.
 import { probe } from "../suite.ts";
 
 probe({

@@ -1,4 +1,5 @@
-// `meshctl adopt` finds containers by itself: as servers behind published ports, and as callers.
+// Tests that `meshctl adopt` discovers containers, both as servers behind published ports and as
+// clients.
 import { DOCKER } from "../docker.ts";
 import { probe } from "../suite.ts";
 

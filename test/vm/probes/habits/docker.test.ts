@@ -1,4 +1,4 @@
-// Debian's Docker as it comes, with Workloads that are written by hand.
+// Runs the probes with Debian's stock Docker and hand-written Workloads.
 import { DOCKER } from "../docker.ts";
 import { probe } from "../suite.ts";
 

@@ -1,4 +1,4 @@
-// firewalld with its stock zone, public, and the ports of services open in it.
+// Runs the probes with firewalld's stock zone `public`, in which the services' ports are open.
 import { probe } from "../suite.ts";
 import { BEHIND_FIREWALL } from "./closed-port.ts";
 

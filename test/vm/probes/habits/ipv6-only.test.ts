@@ -1,4 +1,4 @@
-// Hosts without any IPv4 address but loopback's.
+// Runs the probes on hosts that have no IPv4 address except loopback.
 import { ADDRESS6 } from "../../../support/hosts/hosts.ts";
 import { probe } from "../suite.ts";
 

@@ -1,4 +1,5 @@
-// Debian's nftables service with a closed input chain: ports of services are open, and what answers a connection that this host began.
+// Runs the probes with Debian's nftables service and a default-drop input chain. It allows only the
+// services' ports and established connections.
 import { probe } from "../suite.ts";
 import { BEHIND_FIREWALL } from "./closed-port.ts";
 

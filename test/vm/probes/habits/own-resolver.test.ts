@@ -1,4 +1,5 @@
-// Hosts that are their own resolver: dnsmasq on loopback, and on the apps' host a DNS server that other hosts may ask as well.
+// Runs the probes on hosts with their own resolver: dnsmasq on loopback, and on the apps' host a
+// DNS server that other hosts can query too.
 import { ADDRESS } from "../../../support/hosts/hosts.ts";
 import { NAMES } from "../names.ts";
 import { programs } from "../programs.ts";

@@ -1,5 +1,5 @@
-// systemd-resolved, as Ubuntu has it: the apps' host asks it by its own protocol (nss-resolve), the others as a DNS server on loopback (its stub).
-// The apps' host has its DNS server from its link, as DHCP gives it.
+// Runs the probes with systemd-resolved, as on Ubuntu. The apps' host uses nss-resolve and gets its
+// DNS server per link, as from DHCP. The other hosts use the stub resolver on loopback.
 import { FEW } from "../habit.ts";
 import { NAMES } from "../names.ts";
 import { probe } from "../suite.ts";

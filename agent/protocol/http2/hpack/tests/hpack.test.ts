@@ -1,3 +1,4 @@
+// Tests HPACK encoding and decoding (RFC 7541).
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { bytesOf, readLatin1 } from "../../../../base/bytes.ts";
@@ -96,7 +97,7 @@ describe("the examples of RFC 7541 appendix C", () => {
     ]);
   });
 
-  test("C.5 and C.6: responses in a table of 256 bytes, from which entries leave", () => {
+  test("C.5 and C.6: responses with evictions from a table of 256 bytes", () => {
     checkSteps(
       [
         {
@@ -136,18 +137,18 @@ describe("the examples of RFC 7541 appendix C", () => {
   });
 });
 
-describe("what is no header block", () => {
+describe("a header block is rejected for", () => {
   const refused = (block: string): void =>
     expect(decoded(new HpackDecoder(), hex(block))).toBe(false);
 
-  test("an index that no table has (RFC 7541 2.3.3), zero (6.1)", () => {
+  test("an index beyond the tables (RFC 7541 2.3.3), or zero (6.1)", () => {
     refused("80");
     refused("be");
     refused("ff20");
     refused("7f40");
   });
 
-  test("a string that is longer than its block, a number that is cut short or means too much (5.1)", () => {
+  test("a string longer than its block, or a truncated or overflowing integer (5.1)", () => {
     refused("4003616263");
     refused("400a6162");
     refused("ff");
@@ -156,14 +157,14 @@ describe("what is no header block", () => {
     refused("40");
   });
 
-  test("Huffman padding that is too long, or not of ones, and EOS within (5.2)", () => {
+  test("Huffman padding that is too long or not all ones, or an embedded EOS (5.2)", () => {
     refused("0f2f 81 ff ff");
     refused("00 81 1f 81 00");
     refused("00 82 1fff 00");
     refused("00 84 ffffffff 00");
   });
 
-  test("a table size above the one we allow (6.3), or behind a field, or a third one (4.2)", () => {
+  test("a table size update above the limit (6.3), after a field, or for the third time (4.2)", () => {
     refused("3fe21f");
     refused("8220");
     refused("202020");
@@ -171,7 +172,7 @@ describe("what is no header block", () => {
   });
 });
 
-test("a smaller table loses its oldest entries at once, and one too large for it leaves it empty", () => {
+test("shrinking the table evicts its oldest entries, and an oversized entry empties it", () => {
   const decoder = new HpackDecoder();
   decoded(decoder, hex("40016101620001630164 40016501 66"));
   expect(decoder.table).toMatchObject({ count: 2, size: 68 });
@@ -181,7 +182,7 @@ test("a smaller table loses its oldest entries at once, and one too large for it
   expect(decoder.table).toMatchObject({ count: 0, size: 0 });
 });
 
-test("bytes at random are Huffman or are refused, and what they mean stays within its room", () => {
+test("random bytes decode as Huffman within the output buffer, or are rejected", () => {
   const out = new Uint8Array(32);
   fc.assert(
     fc.property(fc.uint8Array({ minLength: 1, maxLength: 40 }), (bytes) => {
@@ -190,7 +191,7 @@ test("bytes at random are Huffman or are refused, and what they mean stays withi
     }),
     { numRuns: 2_000, seed: 1 },
   );
-  const longest = new Uint8Array(21).fill(0); // "0" is five zero bits: 33 of them, and padding
+  const longest = new Uint8Array(21).fill(0); // "0" is five zero bits. This input has 33 of them, plus padding.
   longest[20] = 7;
   expect(decodeHuffman(longest, 0, 20, out, 0)).toBe(32);
   expect(decodeHuffman(longest, 0, 21, out, 0)).toBe(-2);
@@ -199,7 +200,7 @@ test("bytes at random are Huffman or are refused, and what they mean stays withi
 const token = fc.stringMatching(/^[a-z0-9!#$%&'*+.^_|~-]{1,40}$/);
 const text = fc.stringMatching(/^[\x20-\x7e]{0,90}$/);
 
-test("what the encoder writes the decoder reads, in any case of letters, and nothing enters a table", () => {
+test("encoded fields decode with lower-case names, and nothing enters the dynamic table", () => {
   const decoder = new HpackDecoder();
   fc.assert(
     fc.property(fc.array(fc.tuple(token, text), { minLength: 1, maxLength: 20 }), (fields) => {
@@ -247,7 +248,7 @@ test("garbage is decoded or refused, within bounds, and never throws", () => {
   );
 });
 
-test("a small block that means much is forgotten at the bound, and both tables stay the same", () => {
+test("a small block that expands beyond the limit is dropped, and the dynamic table stays in sync", () => {
   const decoder = new HpackDecoder();
   const value = "62".repeat(126);
   expect(decoded(decoder, hex(`400161 7e ${value}`))).toHaveLength(1);
@@ -258,7 +259,7 @@ test("a small block that means much is forgotten at the bound, and both tables s
   expect(decoded(decoder, hex("be"))).toHaveLength(1);
 });
 
-test("a string longer than any list is refused by its list, not by the connection", () => {
+test("an oversized string fails its header list, not the connection", () => {
   const decoder = new HpackDecoder();
   const length = FIELD_BYTES_MAX + 2_000;
   const block = new Uint8Array(length + 8).fill(0x61);

@@ -1,4 +1,4 @@
-// When connections between agents are made, replaced and given up.
+// Tests when connections between agents are opened, replaced and closed.
 import { expect, test } from "bun:test";
 import {
   CONFIG,
@@ -10,7 +10,7 @@ import {
 } from "../../../../../test/support/network/mux-pair.ts";
 import type { Stream } from "../../../../base/net/net.ts";
 
-test("a draining server's peers open new streams elsewhere, and what is under way ends in order", () => {
+test("peers of a draining server open new streams on other connections, and open streams finish", () => {
   const w = streamWorld(7);
   w.serve(echo);
   const before = talk(w, 1, 2_000_000);
@@ -28,7 +28,7 @@ test("a draining server's peers open new streams elsewhere, and what is under wa
   expect(w.sessions.length).toBeGreaterThan(1);
 });
 
-test("a draining server has drained when its peers have ended what they dialled", () => {
+test("a server has drained when its peers have closed their connections", () => {
   const w = streamWorld(11);
   w.serve(echo);
   talk(w, 1, 1_000);
@@ -41,7 +41,7 @@ test("a draining server has drained when its peers have ended what they dialled"
   expect(w.accepting.isDrained).toBe(true);
 });
 
-test("a draining server waits a second for a peer that ends nothing", () => {
+test("a draining server waits one second for a peer that does not close", () => {
   const w = streamWorld(12);
   w.serve(echo);
   const peer = w.network.dial({ ...TARGET, alpn: CONFIG.sessionAlpn }, quiet);
@@ -71,7 +71,7 @@ test("a renewed certificate ends no stream, and new ones use a new connection as
   expect(w.sessions.map((one) => one.isOpen)).toEqual([false, true]);
 });
 
-test("a connection that cannot be replaced is given up once that is known, and no later one with it", () => {
+test("a connection is retired as soon as its replacement fails, and later connections are unaffected", () => {
   const w = streamWorld(13);
   w.serve(echo);
   const before = talk(w, 1, 900_000);
@@ -90,7 +90,7 @@ test("a connection that cannot be replaced is given up once that is known, and n
   expect(w.sessions).toHaveLength(2);
 });
 
-test("a connection that is dialled ahead and never answered is given up after 5 s", () => {
+test("a replacement connection that never opens is abandoned after 5 s", () => {
   const w = streamWorld(16);
   w.serve(echo);
   const before = talk(w, 1, 900_000);
@@ -103,7 +103,7 @@ test("a connection that is dialled ahead and never answered is given up after 5 
   expect(before.stream.isRetiring).toBe(true);
 });
 
-test("a crowded connection is joined by another, for which no stream waits while there is room", () => {
+test("a busy connection gets a second one, and no stream waits while capacity is left", () => {
   const w = streamWorld(14);
   const streams: Stream[] = [];
   const dial = (): Stream => {
@@ -124,7 +124,7 @@ test("a crowded connection is joined by another, for which no stream waits while
   expect(w.sessions.map((one) => one.isOpen)).toEqual([false, false]);
 });
 
-test("a connection without streams is kept for the next for a minute, and then closed", () => {
+test("an idle connection is kept for a minute, then closed", () => {
   const w = streamWorld(9);
   w.serve(echo);
   talk(w, 1, 10);
@@ -136,7 +136,7 @@ test("a connection without streams is kept for the next for a minute, and then c
   expect(w.sessions.map((one) => one.isOpen)).toEqual([false]);
 });
 
-test("who dials again as its stream ends, just before it hears that the server drains, is answered", () => {
+test("a stream opened just before the drain notice arrives is still served", () => {
   for (let seed = 1; seed <= 20; seed++) {
     const w = streamWorld(seed);
     let isFirst = true;

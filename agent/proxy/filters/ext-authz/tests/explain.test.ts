@@ -1,4 +1,5 @@
-// Whatever the policies, the call and what outside authorities answer: an agent asks those that `explain` names, and admits what it says.
+// Property test: for any policies, call and provider responses, the agent checks the providers that
+// `explain` names and reaches its verdict.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
@@ -34,7 +35,7 @@ const BEHAVIOURS = {
 };
 type Behaviours = Readonly<Record<string, keyof typeof BEHAVIOURS>>;
 const behaviour = fc.constantFrom<keyof typeof BEHAVIOURS>("allows", "allows", "denies", "fails");
-/** Without an end user: that would take a token. */
+/** Excludes requests with an end user, which would need a token. */
 const requests = anyRequest.filter((one) => one !== OPAQUE && one.user === undefined);
 
 const textOf = ({ method, path, authority, header }: RequestView): string => {
@@ -45,7 +46,9 @@ const textOf = ({ method, path, authority, header }: RequestView): string => {
   return `${method} ${path} HTTP/1.1\r\nhost: ${authority}\r\n${fields.join("")}\r\n`;
 };
 
-/** Whom the agent asks, by what `explain` says, and what its client gets then. */
+/**
+ * Predicts from `explain` which providers the agent checks, and the status that the client gets.
+ */
 function predicted({ verdict, notes }: ReturnType<typeof explain>, behaviours: Behaviours) {
   const names: string[] = [];
   for (const { name, failsOpen } of PROVIDERS) {
@@ -59,7 +62,7 @@ function predicted({ verdict, notes }: ReturnType<typeof explain>, behaviours: B
   return { names, status: verdict === "allowed" ? 200 : 403 };
 }
 
-test("whatever the policies, the call and the authorities' answers, explain says what the agent does", () => {
+test("for any policies, call and provider responses, explain predicts the agent's behaviour", () => {
   const seen = { passed: 0, refused: 0, unasked: 0 };
   let behaviours: Behaviours = {};
   const names: string[] = [];

@@ -1,4 +1,4 @@
-// Bodies that an authority wants to see, and what clients and authorities do wrong.
+// Tests ext_authz with request bodies, and with clients and providers that misbehave.
 import { expect, test } from "bun:test";
 import type { TextEnd } from "../../../../../test/support/base/text-stream.ts";
 import { bytesOfLatin1 } from "../../../../../test/support/http/naive-http1.ts";
@@ -17,7 +17,7 @@ import {
 import { SeededRandom } from "../../../../base/clock.ts";
 import { PENDING_CHECKS_MAX } from "../client.ts";
 
-test("a denial too long to be told denies, also where the authority fails open", () => {
+test("an oversized denial still denies, even if the provider fails open", () => {
   const length = 300_000;
   const long = `HTTP/1.1 403 no\r\ncontent-length: ${length}\r\n\r\n${"x".repeat(length)}`;
   const { hop } = withExtAuthz(long, httpProvider("gate", { failsOpen: true }));
@@ -26,7 +26,7 @@ test("a denial too long to be told denies, also where the authority fails open",
   hop.expectNothingLeft();
 });
 
-test("nobody gets by an authority that fails open with a head that has no room in the question", () => {
+test("a head too large for the check request is rejected, even if the provider fails open", () => {
   const grpc = { ...COMMON, name: "opa", host: "gate.default.mesh", form: "grpc" } as const;
   const { hop } = withExtAuthz(undefined, { ...grpc, statusOnError: 403, failsOpen: true });
   hop.send(`GET / HTTP/1.1\r\nhost: a\r\nx: ${"\xff".repeat(50_000)}\r\n\r\n`);
@@ -34,7 +34,7 @@ test("nobody gets by an authority that fails open with a head that has no room i
   hop.expectNothingLeft();
 });
 
-test("what it allows with changes that have no room is refused, also where it fails open", () => {
+test("an allowed request with oversized header changes is denied, even if the provider fails open", () => {
   const { hop } = withExtAuthz(
     allows(`x-a: ${"a".repeat(7_000)}\r\n`),
     httpProvider("gate", { failsOpen: true }),
@@ -43,7 +43,7 @@ test("what it allows with changes that have no room is refused, also where it fa
   expect([hop.statuses, hop.seen]).toEqual([[403], ""]);
 });
 
-test("an authority that gives no answer refuses, or lets pass where it fails open", () => {
+test("a provider without a usable response denies, or allows if it fails open", () => {
   const unusable = [undefined, "HTTP/1.1 500 x\r\ncontent-length: 0\r\n\r\n", "SSH-2.0-x\r\n\r\n"];
   for (const response of unusable) {
     for (const [more, status] of [
@@ -58,13 +58,13 @@ test("an authority that gives no answer refuses, or lets pass where it fails ope
       hop.expectNothingLeft();
     }
   }
-  const { hop } = withExtAuthz(allows(), httpProvider("gate", { port: 9001 })); // no service has it
+  const { hop } = withExtAuthz(allows(), httpProvider("gate", { port: 9001 })); // No service has this port.
   hop.send(GET);
   expect(hop.statuses).toEqual([403]);
   expect(hop.mesh.server.warnings).toHaveLength(1);
 });
 
-test("one that is dead does not take the room of all requests that wait", () => {
+test("a dead provider does not use up the capacity for waiting requests", () => {
   const { hop } = withExtAuthz(
     undefined,
     httpProvider("gate", { failsOpen: true, timeoutMs: 3_000 }),
@@ -72,16 +72,16 @@ test("one that is dead does not take the room of all requests that wait", () => 
   const clients = Array.from({ length: PENDING_CHECKS_MAX + 1 }, () => hop.dial());
   for (const client of clients) client.send(bytesOfLatin1(GET));
   hop.pass(500);
-  expect(clients.some(({ text }) => text !== "")).toBe(false); // it may be slow: a crowd does not get by it
+  expect(clients.some(({ text }) => text !== "")).toBe(false); // The provider may only be slow, so many requests at once do not bypass it.
   hop.pass(1_000).send(GET);
   expect(hop.statuses).toEqual([200]);
   hop.pass(3_000).send(GET).pass(100);
-  expect(hop.statuses).toEqual([200]); // it is asked again
+  expect(hop.statuses).toEqual([200]); // The provider is checked again.
 });
 
 const PARTIAL = /x-envoy-auth-partial-body: (\w+)\r\ncontent-length: (\d+)\r\n[\s\S]*\r\n\r\n(.*)$/;
 
-test("an authority that wants the body sees it, however it comes, and the app gets it too", () => {
+test("a provider that wants the body gets it in any framing, and so does the app", () => {
   const chunks = "3\r\nabc\r\n5;a=b\r\ndefgh\r\n0\r\n\r\n";
   for (const [fields, body] of [
     ["content-length: 8", "abcdefgh"],
@@ -98,7 +98,7 @@ test("an authority that wants the body sees it, however it comes, and the app ge
       expect(hop.statuses).toEqual([200]);
       expect(hop.seen).toContain("x-role: guest");
       expect(hop.seen).toEndWith(body);
-      hop.send(GET); // which has none
+      hop.send(GET); // A request without a body.
       expect(
         checkText(checks)
           .match(/content-length: \d/g)
@@ -110,7 +110,7 @@ test("an authority that wants the body sees it, however it comes, and the app ge
   }
 });
 
-test("a longer body is refused, or seen as far as wanted", () => {
+test("a body beyond the limit is rejected, or checked partially if that is allowed", () => {
   const chunked = post("transfer-encoding: chunked", "9\r\nabcdefghi\r\n");
   for (const text of [post("content-length: 9", "abcdefghi"), chunked]) {
     const refused = withExtAuthz(allows(), providerWithBody());
@@ -126,7 +126,7 @@ test("a longer body is refused, or seen as far as wanted", () => {
   }
 });
 
-test("a body that is wanted after its client was paused for something else comes on", () => {
+test("the body of a pipelined request is read after its client was paused", () => {
   const { hop, checks } = withExtAuthz(allows(), providerWithBody());
   hop.send(GET + post("content-length: 2", "a")).send("b");
   expect([hop.statuses, checkText(checks).match(/GET|POST/g)]).toEqual([
@@ -136,7 +136,7 @@ test("a body that is wanted after its client was paused for something else comes
   hop.expectNothingLeft();
 });
 
-test("who waits to be told sends his body, and who never sends it is not waited for", () => {
+test("Expect: 100-continue is answered before the check, and a body that never arrives times out", () => {
   const { hop, checks } = withExtAuthz(allows(), providerWithBody());
   hop.send(post("content-length: 2\r\nexpect: 100-continue"));
   expect(hop.client.text).toBe("HTTP/1.1 100 Continue\r\n\r\n");
@@ -148,7 +148,7 @@ test("who waits to be told sends his body, and who never sends it is not waited 
   expect(slow.hop.mesh.server.plane.context.pausedBytes).toBe(0);
 });
 
-test("no answer follows half an interim one", () => {
+test("no response follows a partly written interim response", () => {
   const { hop } = withExtAuthz(allows(), providerWithBody());
   let writes = 0;
   hop.mesh.fabric.faultAt = (_stream, step) =>
@@ -158,7 +158,7 @@ test("no answer follows half an interim one", () => {
   hop.expectNothingLeft();
 });
 
-test("the bodies of one caller leave room for those of another", () => {
+test("buffered bodies of one caller leave capacity for another", () => {
   const mebibyte = 1_048_576;
   const body = { bytesMax: mebibyte, allowsPartial: false, isRaw: false };
   const { hop, checks } = withExtAuthz(allows(), httpProvider("gate", { body }));
@@ -177,7 +177,9 @@ test("the bodies of one caller leave room for those of another", () => {
   expect([modest.text.slice(0, 12), checks.length]).toEqual(["HTTP/1.1 200", 1]);
 });
 
-/** Allows what asks for /yes, if it answers properly at all. */
+/**
+ * A provider that sometimes misbehaves. Otherwise it allows requests for /yes and denies the rest.
+ */
 function misbehave(check: TextEnd, hop: Hop, random: SeededRandom): void {
   const request = check.take();
   const faults = [
@@ -193,7 +195,7 @@ function misbehave(check: TextEnd, hop: Hop, random: SeededRandom): void {
   if (request.includes("POST")) (faults[Math.floor(random.unit() * 20)] ?? well)();
 }
 
-test("whatever clients and authorities do, only what was allowed passes, and nothing is left", () => {
+test("with misbehaving clients and providers only allowed requests pass, and nothing leaks", () => {
   const bodies = [
     "content-length: 12\r\n\r\nabcdefghijkl",
     "content-length: 0\r\n\r\n",

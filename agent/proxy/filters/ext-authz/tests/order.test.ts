@@ -1,4 +1,5 @@
-// What outside authorities see of a request: what its app would get, with the changes of those that were asked before.
+// Tests how ext_authz providers see a request: as its app would get it, with the changes of earlier
+// providers.
 import { expect, test } from "bun:test";
 import protobuf from "protobufjs";
 import { TextEnd } from "../../../../../test/support/base/text-stream.ts";
@@ -28,7 +29,7 @@ const roleIs = (value: string): AuthorizationRule => ({
   when: [{ key: { is: "header", name: "x-role" }, values: [value] }],
 });
 
-/** Authorities by name, each with the rule that asks it and with its answer. */
+/** Sets up providers by name, each with the rule that triggers it and its response. */
 function withProviders(by: Record<string, readonly [AuthorizationRule, string]>) {
   const outside = Object.entries(by).map(([name, [rule]]) => ({
     provider: httpProvider(name, {
@@ -46,7 +47,7 @@ function withProviders(by: Record<string, readonly [AuthorizationRule, string]>)
   return withExtAuthz(respond, undefined, { outside });
 }
 
-test("the second authority sees the request as the first one left it, and so do its rules", () => {
+test("the second provider and its rules see the request as the first one changed it", () => {
   const { hop, checks } = withProviders({
     a: [
       roleIs("admin"),
@@ -67,7 +68,7 @@ test("the second authority sees the request as the first one left it, and so do 
   hop.expectNothingLeft();
 });
 
-test("a rule that holds only for what a later authority wrote asks nobody", () => {
+test("a rule that matches only a later provider's change triggers no check", () => {
   const { hop, checks } = withProviders({
     a: [roleIs("guest"), "HTTP/1.1 500 never asked\r\n\r\n"],
     b: [roleIs("admin"), allows("x-role: guest\r\n")],
@@ -76,12 +77,12 @@ test("a rule that holds only for what a later authority wrote asks nobody", () =
   expect([hop.statuses, checkText(checks).match(/(?<=x-asked-as: )./g)]).toEqual([[200], ["b"]]);
 });
 
-test("what the agent adds can be replaced and removed like what the client sent", () => {
+test("headers that the agent adds can be replaced and removed like the client's", () => {
   for (const [fields, seen] of [
     ["", ["x-forwarded-for: 10.0.0.7"]],
     [`${TO_REMOVE}: x-forwarded-for\r\n`, null],
     ["x-forwarded-for: 192.0.2.1\r\n", ["x-forwarded-for: 192.0.2.1"]],
-    // Envoy removes last, and keeps the last of several.
+    // Envoy applies removals last, and keeps the last of several values.
     [`x-role: a\r\n${TO_REMOVE}: x-role, x-forwarded-for\r\n`, null],
     ["x-forwarded-for: a\r\nx-forwarded-for: b\r\n", ["x-forwarded-for: b"]],
   ] as const) {
@@ -93,7 +94,7 @@ test("what the agent adds can be replaced and removed like what the client sent"
   }
 });
 
-test("a client cannot write a header that its authority replaces or removes in another way", () => {
+test("a client cannot smuggle a replaced or removed header under another spelling", () => {
   const response = allows(`x-role: guest\r\n${TO_REMOVE}: x-secret\r\n`);
   const { hop, checks } = withProviders({ a: [MATCH_ALL, response], b: [MATCH_ALL, allows()] });
   const forged = "X_Role: admin\r\nx.role: admin\r\nx_secret: 1\r\nx_other: 2\r\n";
@@ -102,7 +103,7 @@ test("a client cannot write a header that its authority replaces or removes in a
   expect(hop.seen.match(/^.*(role|secret|other).*$/gm)).toEqual(["x_other: 2", "x-role: guest"]);
 });
 
-test("changes of the query hold for the app, for policies and for the next authority", () => {
+test("query changes reach the app and the next provider", () => {
   for (const [target, set, remove, becomes] of [
     ["/a?x=1&key=2", [["lang", "en"]], ["key"], "/a?x=1&lang=en"],
     ["/a?%6bey=2&key&key=3", [], ["key"], "/a"],
@@ -140,7 +141,7 @@ test("changes of the query hold for the app, for policies and for the next autho
   hop.expectNothingLeft();
 });
 
-test("by gRPC it sees in x-forwarded-client-cert who calls, as the app does", () => {
+test("a gRPC provider sees the caller in x-forwarded-client-cert, as the app does", () => {
   const { root } = protobuf.parse(
     `syntax = "proto3"; message Http { map<string, string> headers = 3; } message Request { Http http = 2; }
     message Attributes { Request request = 4; } message Check { Attributes attributes = 1; }`,
