@@ -1,20 +1,14 @@
 import { expect, test } from "bun:test";
-import { existsSync, readFileSync } from "node:fs";
+import { FILES, textOf } from "./pages.ts";
 
-const ROOT = new URL("../../", import.meta.url).pathname;
-
-test("every test that docs/reference/security-guarantees.md names exists, and says those words", () => {
-  const page = readFileSync(`${ROOT}docs/reference/security-guarantees.md`, "utf8");
-  const rows = page
-    .slice(page.indexOf("| who |"))
+test("every security guarantee quotes a test that exists", () => {
+  const rows = textOf("docs/reference/security-guarantees.md")
     .split("\n")
-    .slice(2)
-    .filter((line) => line.startsWith("|"));
+    .filter((line) => line.startsWith("|") && !/^\| (Actor|---) \|/.test(line));
   expect(rows.length).toBeGreaterThan(10);
-  const missing = rows.flatMap((row) => {
-    const [, file = "", words = ""] = /`([^`]+\.test\.ts)`: (.+?) \|$/.exec(row) ?? [];
-    const text = existsSync(ROOT + file) && file !== "" ? readFileSync(ROOT + file, "utf8") : "";
-    return words !== "" && text.includes(words) ? [] : [row];
+  const missing = rows.filter((row) => {
+    const [, file = "", quotation = ""] = /`([^`]+\.test\.ts)`: (.+?) \|$/.exec(row) ?? [];
+    return !FILES.includes(file) || !textOf(file).includes(quotation);
   });
   expect(missing).toEqual([]);
 });

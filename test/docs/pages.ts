@@ -1,0 +1,18 @@
+// Lists the repository's files and documentation pages, for the tests of the docs.
+import { readFileSync } from "node:fs";
+
+const ROOT = new URL("../../", import.meta.url).pathname;
+
+/** Paths from the repository's root, including new files that git does not ignore. */
+export const FILES: readonly string[] = Bun.spawnSync(
+  ["git", "ls-files", "--cached", "--others", "--exclude-standard"],
+  { cwd: ROOT },
+)
+  .stdout.toString()
+  .trim()
+  .split("\n");
+
+/** The Markdown files in the root and in `docs/`. */
+export const PAGES = FILES.filter((file) => /^(docs\/.*|[^/]+)\.md$/.test(file));
+
+export const textOf = (file: string): string => readFileSync(ROOT + file, "utf8");
