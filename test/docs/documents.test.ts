@@ -1,19 +1,9 @@
 // What the documents name exists: files, names of the code, commands with their options, npm scripts. Only what can be told apart from
 // names of other programs is looked at.
 import { expect, test } from "bun:test";
-import { readFileSync } from "node:fs";
+import { readResources } from "../../agent/api/read-yaml.ts";
 import { meshctl } from "../support/base/cli-terminal.ts";
-
-const ROOT = new URL("../../", import.meta.url).pathname;
-const FILES = Bun.spawnSync(["git", "ls-files", "--cached", "--others", "--exclude-standard"], {
-  cwd: ROOT,
-})
-  .stdout.toString()
-  .trim()
-  .split("\n");
-const textOf = (file: string): string => readFileSync(ROOT + file, "utf8");
-/** Entries of CHANGELOG.md are of their day. */
-const PAGES = FILES.filter((one) => /^(docs\/.*|README|STYLE|CONTRIBUTING)\.md$/.test(one));
+import { FILES, PAGES, textOf } from "./pages.ts";
 
 /** Names of other programs, and of files that only a build or an example has. */
 const FOREIGN = new Set([
@@ -152,4 +142,14 @@ test("every npm script that a document names exists", () => {
     [...text.matchAll(/\bnpm run ([\w:-]+)/g)].some(([, name = ""]) => !(name in scripts)),
   );
   expect(missing.map(told)).toEqual([]);
+});
+
+test("every complete resource in a page's YAML blocks is valid", () => {
+  const results = PAGES.flatMap((page) =>
+    [...textOf(page).matchAll(/^```yaml\n(apiVersion:[\s\S]*?)^```/gm)].map(([, yaml = ""]) =>
+      readResources(yaml, page),
+    ),
+  );
+  expect(results.length).toBeGreaterThan(5);
+  expect(results.flatMap(({ problems }) => problems)).toEqual([]);
 });

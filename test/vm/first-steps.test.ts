@@ -1,10 +1,11 @@
 // The README's first steps on hosts of one's own, as a newcomer takes them: every line of its code, on machines that boot. Then what else may
 // happen to a server that is a service.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { copyFileSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { copyFileSync, mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { README_WALK } from "../docs/readme.ts";
 import { type HostName, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { slowNetwork } from "./support/mesh.ts";
@@ -12,11 +13,10 @@ import { slowNetwork } from "./support/mesh.ts";
 setDefaultTimeout(900_000); // the first hook may make the base image
 const isHere = canBoot("first steps", ["dpkg-deb", "rpmbuild"]);
 const PLACES: Readonly<Record<string, HostName>> = { "the server": "c", vm1: "a", vm2: "b" };
-const [, STEPS = ""] = readFileSync("README.md", "utf8").split("## On hosts of your own");
-const BLOCKS = [
-  ...(STEPS.split("\n## ")[0] ?? "").matchAll(/^```sh\n# on (.*)\n([\s\S]*?)^```$/gm),
-].flatMap(([, place = "", script = ""]) =>
-  (place === "each machine" ? Object.keys(PLACES) : [place]).map((one) => [one, script] as const),
+const BLOCKS = README_WALK.flatMap(({ machine, commands }) =>
+  (machine === "each machine" ? Object.keys(PLACES) : [machine]).map(
+    (one) => [one, commands] as const,
+  ),
 );
 
 let hosts: Hosts;
@@ -59,10 +59,10 @@ function filledIn(script: string, place: string): string {
 
 test.skipIf(!isHere)("every line of the README's first steps does what it says", async () => {
   const outcomes: string[] = [];
-  for (const [place, script] of BLOCKS) {
+  for (const [place, commands] of BLOCKS) {
     const machine = machines.get(PLACES[place] as HostName) as Machine;
     // A newcomer types one command after the other.
-    for (const command of script.split(/\n(?=\S)(?![\s\S]*^END$)/m)) {
+    for (const command of commands) {
       const ran = await machine.exec("bash", "-c", `cd /root; ${filledIn(command, place)}`);
       expect({ command, code: ran.code, stderr: ran.stderr }).toMatchObject({ code: 0 });
       said.push(ran.stdout, ran.stderr);

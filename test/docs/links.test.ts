@@ -1,0 +1,85 @@
+// Checks the links between pages, the pages that the code names, and the indexes.
+import { expect, test } from "bun:test";
+import { dirname, join } from "node:path";
+import { FILES, PAGES, textOf } from "./pages.ts";
+
+const withoutCodeBlocks = (text: string): string => text.replace(/^ *```[\s\S]*?^ *```/gm, "");
+
+const headingsOf = (page: string): string[] =>
+  [...withoutCodeBlocks(textOf(page)).matchAll(/^#+ (.+)$/gm)].map(([, heading = ""]) => heading);
+
+/** Follows GitHub's rules: a repeated heading gets the suffix -1, -2, and so on. */
+function anchorsOf(page: string): string[] {
+  const slugs = headingsOf(page).map((heading) =>
+    heading
+      .toLowerCase()
+      .replace(/[^\p{L}\p{N}_ -]/gu, "")
+      .replaceAll(" ", "-"),
+  );
+  return slugs.map((slug, i) => {
+    const earlier = slugs.slice(0, i).filter((other) => other === slug).length;
+    return earlier === 0 ? slug : `${slug}-${earlier}`;
+  });
+}
+
+/** `target` is a file or folder from the repository's root, with an optional `#anchor`. */
+function exists(target: string): boolean {
+  const [path = "", anchor] = target.split("#");
+  if (anchor !== undefined) return FILES.includes(path) && anchorsOf(path).includes(anchor);
+  return FILES.some((file) => file === path || file.startsWith(join(path, "/")));
+}
+
+/** The targets of a page's links and images, from the repository's root. Omits URLs. */
+function linksOf(page: string): string[] {
+  const prose = withoutCodeBlocks(textOf(page)).replace(/`[^`\n]*`/g, "");
+  return [...prose.matchAll(/\]\(([^)\s]+)\)/g)]
+    .map(([, link = ""]) => link)
+    .filter((link) => !/^[a-z]+:/.test(link))
+    .map((link) => (link.startsWith("#") ? page + link : join(dirname(page), link)));
+}
+
+test("every link in a page leads to an existing file and heading", () => {
+  const links = PAGES.flatMap((page) => linksOf(page).map((target) => ({ page, target })));
+  expect(links.length).toBeGreaterThan(300);
+  expect(links.filter(({ target }) => !exists(target))).toEqual([]);
+});
+
+test("every page and section that code, units or examples name exists", () => {
+  // test/documents holds other projects' YAML, and the corpus is binary.
+  const sources = FILES.filter(
+    (file) => !/^test\/(documents|fuzz\/corpus)\/|^node_modules|\.(md|png)$/.test(file),
+  );
+  // A section follows as `#anchor`, or as words that end a message: "see PAGE: Heading".
+  const reference =
+    /\b(docs\/[\w/-]+\.(?:md|yaml|yml|json)\b(?:#[\w-]+)?)(?:[:,] ([A-Za-z ]+)[")])?/g;
+  const references = sources.flatMap((file) =>
+    [
+      ...textOf(file)
+        .replace(/https?:\/\/\S+/g, "")
+        .matchAll(reference),
+    ].map(([, target = "", section]) => ({ file, target, section })),
+  );
+  expect(references.length).toBeGreaterThan(50);
+  const broken = references.filter(
+    ({ target, section }) =>
+      !exists(target) ||
+      (section !== undefined && !headingsOf(target).some((heading) => heading.includes(section))),
+  );
+  expect(broken).toEqual([]);
+});
+
+test("an index links to every page", () => {
+  const indexed = ["docs/README.md", "docs/decisions/README.md"].flatMap(linksOf);
+  const pages = PAGES.filter((page) => page.startsWith("docs/") && page !== "docs/README.md");
+  expect(pages.filter((page) => !indexed.includes(page))).toEqual([]);
+});
+
+test("no page for users cites a decision record, an issue or a commit", () => {
+  const forContributors =
+    /^(CONTRIBUTING|STYLE)\.md$|^docs\/(decisions\/|design\/|development\/|architecture\.md|next\.md)/;
+  const citation = /\b(?:(?:records?|ADR|issues?) \d+|commit [0-9a-f]{7})|decisions\/\d/gi;
+  const citations = PAGES.filter((page) => !forContributors.test(page)).flatMap((page) =>
+    (textOf(page).match(citation) ?? []).map((text) => `${page}: ${text}`),
+  );
+  expect(citations).toEqual([]);
+});

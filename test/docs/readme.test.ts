@@ -1,0 +1,74 @@
+// Runs the README's server commands through a shell, against a real config server on loopback.
+// test/vm/first-steps.test.ts runs the whole walk-through on booted machines, in the full tier.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { SILENT_LOG } from "../../agent/base/log.ts";
+import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
+import { TRUST_DOMAIN_DEFAULT } from "../../registry/main.ts";
+import { type Registry, startRegistry } from "../../registry/registry.ts";
+import { README_BLOCKS, README_WALK } from "./readme.ts";
+
+const MAIN = new URL("../../cli/main.ts", import.meta.url).pathname;
+const directory = mkdtempSync(join(tmpdir(), "ironmesh-readme-"));
+let server: Registry;
+
+beforeAll(async () => {
+  server = await startRegistry(
+    {
+      stateDir: join(directory, "server"),
+      listen: { address: "127.0.0.1", port: 0 },
+      advertise: ["127.0.0.1"],
+      trustDomain: TRUST_DOMAIN_DEFAULT,
+    },
+    { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
+  );
+});
+afterAll(async () => {
+  await server.close();
+  rmSync(directory, { recursive: true });
+});
+
+async function shell(command: string) {
+  const script = `meshctl() { "${process.execPath}" "${MAIN}" "$@"; }\n${command}`;
+  const child = Bun.spawn(["bash", "-c", script], {
+    env: { ...process.env, IRONMESH_CONFIG: join(directory, "contexts.json") },
+    stderr: "pipe",
+  });
+  const [out, err, code] = await Promise.all([
+    child.stdout.text(),
+    child.stderr.text(),
+    child.exited,
+  ]);
+  return { command, out, err, code };
+}
+
+test("the README's only commands outside the walk-through are npm start and npm test", () => {
+  const commands = README_BLOCKS.filter(({ machine }) => machine === undefined).flatMap(
+    (block) => block.commands,
+  );
+  expect(commands.map((command) => command.replace(/#.*/, "").trim())).toEqual([
+    "npm start",
+    "npm test",
+  ]);
+});
+
+test("the README's server commands succeed, and its policy allows only shop", async () => {
+  const commands = README_WALK.filter(({ machine }) => machine === "the server")
+    .flatMap((block) => block.commands)
+    // This one needs root and systemd. The server above replaces it.
+    .filter((command) => !command.startsWith("meshctl server install"));
+  for (const command of commands) {
+    const filledIn = command
+      .replace("https://10.0.0.5:15010", server.url)
+      .replace("HASH", server.caSha256)
+      .replace("/var/lib/ironmesh/server/operator-token", server.operatorTokenFile);
+    expect(await shell(filledIn)).toMatchObject({ code: 0 });
+  }
+  expect(await shell("meshctl explain --from shop --to hello")).toMatchObject({ code: 0 });
+  expect(await shell("meshctl explain --from hello --to hello")).toMatchObject({
+    code: 1,
+    out: expect.stringContaining("hello-callers"),
+  });
+});
