@@ -1,4 +1,4 @@
-# Every call as JSON in a file. Failed and slow calls also go to the host's syslog. See docs/tasks/logs.md.
+# Logs every request as JSON to a file. Failed and slow requests also go to the host's syslog. See docs/tasks/logs.md.
 apiVersion: ironmesh.dev/v1
 kind: MeshConfig
 metadata: { name: mesh, namespace: istio-system }

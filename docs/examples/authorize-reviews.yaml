@@ -1,4 +1,4 @@
-# Only productpage may read reviews. Everybody else gets 403, from wherever they call.
+# Allows only GET requests from productpage to reviews. All other requests get 403.
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata:

@@ -1,5 +1,5 @@
-# Besides gateway-api.yaml: the gateway calls a server outside of the mesh by TLS, and believes only the authorities of credential
-# `partner-ca`: `meshctl secret create partner-ca --ca partner-root.pem`.
+# Extends gateway-api.yaml: the gateway connects to an external server by TLS, and trusts only the CAs in `partner-ca`.
+# Create that secret first: `meshctl secret create partner-ca --ca partner-root.pem`.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

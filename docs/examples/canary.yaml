@@ -1,4 +1,4 @@
-# A canary: nine of ten requests for reviews stay on v1, one goes to v3. Change the weights and apply again to go on.
+# Sends 90 % of the requests for reviews to v1, and 10 % to v3. Change the weights and apply again to continue.
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata:

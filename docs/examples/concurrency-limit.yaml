@@ -1,4 +1,4 @@
-# reviews answers 32 requests at once on each of its hosts. When more come, its callers take turns: checkout gets three times the share of any other.
+# Limits reviews to 32 concurrent requests per host. Further requests queue, and checkout gets three times the share of other clients.
 apiVersion: ironmesh.dev/v1
 kind: ConcurrencyLimit
 metadata:

@@ -1,5 +1,4 @@
-# Orders are for end users who are logged in, and refunds for those of the group `support`. Tokens come from one issuer; its keys are found
-# by its own discovery document.
+# Requires a valid JWT for orders, and the group `support` for refunds. The agent finds the issuer's keys by OpenID discovery.
 apiVersion: security.istio.io/v1
 kind: RequestAuthentication
 metadata:

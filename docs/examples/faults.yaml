@@ -1,4 +1,4 @@
-# What do callers do when ratings is slow or broken? One in ten requests waits 2 seconds, one in a hundred gets 500.
+# Injects faults into requests for ratings: 10 % are delayed by 2 seconds, and 1 % get 500.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

@@ -1,6 +1,6 @@
-# The same as gateway.yaml, as Kubernetes' Gateway API writes it: host edge-1 takes clients from outside on port 80, and sends nine of ten
-# requests for shop.example.com to service web, the others to web-next. Grant the host its account first:
-# `meshctl grant add edge-1 istio-system/edge`.
+# The Gateway API form of gateway.yaml. Host edge-1 accepts external clients on port 80.
+# It sends 90 % of the requests for shop.example.com to the service web, and 10 % to web-next.
+# Grant the service account first: `meshctl grant add edge-1 istio-system/edge`.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

@@ -1,5 +1,5 @@
-# Host edge-1 serves shop.example.com by HTTPS, as gateway.yaml has it by HTTP. Its certificate is `shop`: give it to the config server by
-# `meshctl secret create shop --cert fullchain.pem --key privkey.pem`, or let the server get it: `meshctl secret order shop --agree-to-terms`.
+# The HTTPS form of gateway.yaml. Upload the certificate with `meshctl secret create shop --cert fullchain.pem --key privkey.pem`,
+# or order it by ACME with `meshctl secret order shop --agree-to-terms`.
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata:
@@ -9,7 +9,7 @@ spec:
     istio: ingressgateway
   servers:
     - port:
-        number: 80 # authorities ask here, everybody else is sent to HTTPS
+        number: 80 # serves ACME challenges, and redirects all other requests to HTTPS
         name: http
         protocol: HTTP
       hosts: ["shop.example.com"]

@@ -1,5 +1,5 @@
-# Host edge-1 takes clients from outside on port 80, and leads those of shop.example.com to service web. Its agent does it: no other proxy
-# is needed. Grant the host its account first: `meshctl grant add edge-1 istio-system/edge`.
+# An ingress gateway: host edge-1 accepts external clients on port 80, and routes shop.example.com to the service web.
+# Grant the service account first: `meshctl grant add edge-1 istio-system/edge`.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

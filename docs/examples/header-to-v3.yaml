@@ -1,4 +1,4 @@
-# One user sees v3, everybody else v1. Needs the subsets that canary.yaml declares.
+# Routes one user to v3 by header, and all others to v1. Needs the subsets in canary.yaml.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

@@ -1,4 +1,4 @@
-# What `npm run local` runs without root: two programs call `hello`, and only one may. Change a rule and save: the next request obeys it.
+# The mesh of `npm run local`: two clients connect to `hello`, and the policy allows one. Saved changes apply to the next request.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

@@ -1,4 +1,4 @@
-# Calls to hosts that the mesh does not know are refused, from every host of the mesh. `//` and `%2F` in a path are read as `/`.
+# Rejects traffic to unknown destinations, on every host. Normalizes `//` and `%2F` in paths to `/`.
 apiVersion: ironmesh.dev/v1
 kind: MeshConfig
 metadata:

@@ -1,5 +1,5 @@
-# Open Policy Agent decides about every request to reviews, beside the policies of the mesh. It runs on host-1 with its Envoy plugin
-# (`opa_envoy`, gRPC on port 9191). While it does not answer, requests get 403.
+# Open Policy Agent authorizes every request to reviews, in addition to the mesh's policies.
+# It runs on host-1 with its Envoy plugin (`opa_envoy`, gRPC on port 9191). While it is down, requests get 403.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:
@@ -37,4 +37,4 @@ spec:
   provider:
     name: opa
   rules:
-    - {} # every request; `to` and `from` would ask about some
+    - {} # every request; `to` and `from` would select some

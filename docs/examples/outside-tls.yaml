@@ -1,4 +1,4 @@
-# Apps call http://api.example.com, and the agent speaks TLS to it: the certificate is verified, and policies, retries and metrics hold.
+# Apps connect to http://api.example.com, and the agent originates TLS and verifies the certificate. Policies, retries and metrics apply.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: { name: api-example }

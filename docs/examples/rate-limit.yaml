@@ -1,5 +1,5 @@
-# reviews takes 200 requests a second on each of its hosts, and of each caller 50; asking for one review more than ten times in a
-# minute is too much of one user. What is beyond gets 429 and says when to come again.
+# Limits reviews on each host to 200 requests per second in total, and 50 per client. Each user can read ten reviews per minute.
+# Further requests get 429 with a retry-after header.
 apiVersion: ironmesh.dev/v1
 kind: RateLimit
 metadata:

@@ -1,5 +1,5 @@
-# reviews v3 takes over from v1: first 1 % of the requests, then 10 %, then half, then all. If it fails more than v1 or is slower, v1 has them all
-# again. The subsets are those of canary.yaml. `meshctl rollout status` shows how it goes.
+# Shifts reviews from v1 to v3 in steps: 1 %, 10 %, 50 % and 100 %. It rolls back if v3 fails more often or is slower.
+# Needs the subsets in canary.yaml. `meshctl rollout status` shows the progress.
 apiVersion: ironmesh.dev/v1
 kind: Rollout
 metadata:

@@ -1,4 +1,4 @@
-# Workloads of namespace default see the services of their own namespace and one outside, and reach nothing else.
+# Workloads in the namespace default can reach only their own namespace's services and one external service.
 apiVersion: networking.istio.io/v1
 kind: Sidecar
 metadata: { name: default, namespace: default }

@@ -1,4 +1,4 @@
-# In namespace default only callers who prove who they are: plaintext is refused.
+# Requires mTLS for all workloads in the namespace default, and rejects plaintext.
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata:

@@ -1,5 +1,5 @@
-# Two sites with a firewall or NAT between them. Hosts of one site call each other directly, and those of the other site by its gateway, gate-south or
-# gate-north. Only port 15443 of these two is open between the sites. Grant both their account first: `meshctl grant add gate-south istio-system/east-west`.
+# Two sites behind a firewall or NAT. Hosts reach the other site through its gateway, gate-south or gate-north, on port 15443.
+# Grant the service account to both gateways first: `meshctl grant add gate-south istio-system/east-west`.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:
@@ -47,7 +47,7 @@ spec:
         mode: AUTO_PASSTHROUGH
       hosts: ["*.local"]
 ---
-# The label of any of its Workloads says where a host is.
+# A host belongs to the network that any of its Workloads names in this label.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

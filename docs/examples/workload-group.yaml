@@ -1,4 +1,4 @@
-# Every host that joins with the service account `default/reviews` is a server of reviews.example.com, as soon as its health page answers:
+# Every host that joins with the service account `default/reviews` serves reviews.example.com once its readiness probe passes:
 #   meshctl token create --host vm-7 --service-account default/reviews
 apiVersion: networking.istio.io/v1
 kind: WorkloadGroup

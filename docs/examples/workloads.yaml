@@ -1,5 +1,4 @@
-# The bookstore of the demo: who the processes are, and which services they back. A Workload is ours; everything that
-# routes or guards these services (the other files here) is written as for Istio.
+# The demo's bookstore: its processes, their identities and their services. Workload is an Ironmesh kind, in place of pods and Services.
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:
@@ -8,9 +7,9 @@ metadata:
 spec:
   hosts: [host-1]
   serviceAccount: productpage # its identity: spiffe://TRUST_DOMAIN/ns/default/sa/productpage
-  process: { user: productpage } # whatever this user runs on host-1
+  process: { user: productpage } # all processes of this user on host-1
   services:
-    - name: productpage # called as http://productpage:9080
+    - name: productpage # reachable at http://productpage:9080
       ports: [{ port: 9080, protocol: HTTP }]
 ---
 apiVersion: ironmesh.dev/v1
