@@ -6,9 +6,11 @@ import { parseArgs } from "node:util";
 import { METRICS_PORT } from "../../agent/api/schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
 import { ADMIN_SOCKET, LOG_DIR } from "../../agent/api/session/admin.ts";
+import type { DemoHostConfig } from "../../agent/base/net/demo-address.ts";
 import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { usage } from "../base/failure.ts";
 import { wordsOfConfigFile } from "./config-file.ts";
+import { parseDemoHost } from "./demo-host.ts";
 
 export const STATE_DIR = "/var/lib/ironmesh/agent";
 const CONTAINERS_SOCKET = "/run/ironmesh-containers.sock";
@@ -50,6 +52,7 @@ export interface AgentOptions {
   readonly excludePorts: readonly number[];
   readonly execProbes: boolean;
   readonly takesFaults: boolean;
+  readonly demo?: DemoHostConfig | undefined;
 }
 
 interface About {
@@ -175,6 +178,16 @@ const ABOUT: Readonly<Record<string, About>> = {
     value: "<n>",
     prose: "for tests: how long fewer threads must have been enough before some end (default 300)",
   },
+  "insecure-demo-address": {
+    isHidden: true,
+    value: "<address>",
+    prose: "for the rootless demo: the loopback address of this host",
+  },
+  "insecure-demo-port": {
+    isHidden: true,
+    value: "<port=target>",
+    prose: "for the rootless demo: a port that replaces a redirect rule; may be repeated",
+  },
   "test-faults": {
     isHidden: true,
     value: "",
@@ -214,7 +227,7 @@ export function parseAgentOptions(words: readonly string[]): AgentOptions {
   return options;
 }
 
-/** Throws what the agent would throw; says nothing of the host. */
+/** Validates a configuration file with the parser that the agent's start uses. It does not inspect the host. */
 export const checkAgentConfig = (path: string): void => void parseAgentOptions(["--config", path]);
 
 function withConfig(words: readonly string[]): Given {
@@ -285,16 +298,25 @@ function parseGiven(given: Given): Omit<AgentOptions, "words"> {
     ),
     execProbes: given.flags.has("exec-probes"),
     takesFaults: given.flags.has("test-faults"),
+    demo: parseDemoHost(given.values),
   };
 }
 
 const placesOf = (one: (name: string) => string | undefined) => ({
   stateDir: one("state-dir") ?? STATE_DIR,
-  adminSocket: one("admin-socket") ?? ADMIN_SOCKET,
-  containersSocket: one("containers-socket") ?? CONTAINERS_SOCKET,
+  adminSocket: socketPath("admin-socket", one("admin-socket") ?? ADMIN_SOCKET),
+  containersSocket: socketPath("containers-socket", one("containers-socket") ?? CONTAINERS_SOCKET),
   adminGroup: one("admin-group"),
   logDir: one("log-dir") ?? LOG_DIR,
 });
+
+/** The size of sun_path without its terminating zero (unix(7)). */
+const SOCKET_PATH_BYTES_MAX = 107;
+
+function socketPath(name: string, path: string): string {
+  if (path !== "" && Buffer.byteLength(path) <= SOCKET_PATH_BYTES_MAX) return path;
+  throw usage(`--${name} must be a path of 1 to ${SOCKET_PATH_BYTES_MAX} bytes`);
+}
 
 function httpOptions(one: (name: string) => string | undefined): AgentOptions["http"] {
   const within = (name: string, usual: number, min: number, max: number): number =>
@@ -355,8 +377,8 @@ function oneOf<const T extends string>(name: string, text: string, known: readon
 function parseAddressPort(text = `127.0.0.1:${METRICS_PORT}`): [address: string, port: number] {
   const [, host6, host, port] = /^(?:\[([^\]]+)\]|([^:]+)):([0-9]{1,5})$/.exec(text) ?? [];
   const address = host6 ?? host;
-  if (address === undefined || port === undefined)
-    throw usage(`--metrics must be ADDRESS:PORT, not ${JSON.stringify(text)}`);
+  if (address === undefined || port === undefined || ipFamily(address) === 0)
+    throw usage(`--metrics must be ADDRESS:PORT with an IP address, not ${JSON.stringify(text)}`);
   return [address, number("metrics", port, 0, 65_535)];
 }
 
