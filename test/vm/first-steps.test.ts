@@ -1,10 +1,11 @@
 // Runs every command of the README's section "On hosts of your own" on booted machines, as a
 // newcomer would. Then tests the config server as a systemd service.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { copyFileSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { copyFileSync, mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { runOrThrow } from "../../cli/demo/lab/shell.ts";
+import { README_WALK } from "../docs/readme.ts";
 import { type HostName, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { slowNetwork } from "./support/mesh.ts";
@@ -12,11 +13,10 @@ import { slowNetwork } from "./support/mesh.ts";
 setDefaultTimeout(900_000); // the first hook may build the base image
 const isHere = canBoot("first steps", ["dpkg-deb", "rpmbuild"]);
 const MACHINES: Readonly<Record<string, HostName>> = { "the server": "c", vm1: "a", vm2: "b" };
-const [, STEPS = ""] = readFileSync("README.md", "utf8").split("## On hosts of your own");
-const BLOCKS = [
-  ...(STEPS.split("\n## ")[0] ?? "").matchAll(/^```sh\n# on (.*)\n([\s\S]*?)^```$/gm),
-].flatMap(([, label = "", script = ""]) =>
-  (label === "each machine" ? Object.keys(MACHINES) : [label]).map((one) => [one, script] as const),
+const BLOCKS = README_WALK.flatMap(({ machine, commands }) =>
+  (machine === "each machine" ? Object.keys(MACHINES) : [machine]).map(
+    (one) => [one, commands] as const,
+  ),
 );
 
 let hosts: Hosts;
@@ -59,10 +59,10 @@ function filledIn(script: string, label: string): string {
 
 test.skipIf(!isHere)("every command of the README's first steps works", async () => {
   const outcomes: string[] = [];
-  for (const [label, script] of BLOCKS) {
+  for (const [label, commands] of BLOCKS) {
     const machine = machines.get(MACHINES[label] as HostName) as Machine;
-    // Runs the commands one at a time, as a newcomer would.
-    for (const command of script.split(/\n(?=\S)(?![\s\S]*^END$)/m)) {
+    // A newcomer types one command after the other.
+    for (const command of commands) {
       const ran = await machine.exec("bash", "-c", `cd /root; ${filledIn(command, label)}`);
       expect({ command, code: ran.code, stderr: ran.stderr }).toMatchObject({ code: 0 });
       outputs.push(ran.stdout, ran.stderr);

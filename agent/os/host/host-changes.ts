@@ -80,7 +80,7 @@ export class HostChanges implements Watcher {
   readonly #descriptors: readonly number[];
   readonly #files: number;
   #reportedMs = Number.NEGATIVE_INFINITY;
-  #isGathering = false;
+  #isBatching = false;
   #isClosed = false;
 
   constructor(loop: Loop, report: () => void) {
@@ -98,8 +98,8 @@ export class HostChanges implements Watcher {
   }
 
   onReady(): void {
-    if (this.#isGathering || this.#isClosed) return;
-    this.#isGathering = true;
+    if (this.#isBatching || this.#isClosed) return;
+    this.#isBatching = true;
     const { wheel } = this.#loop;
     for (const fd of this.#descriptors) {
       this.#loop.unwatch(fd);
@@ -112,7 +112,7 @@ export class HostChanges implements Watcher {
   /** Drains the queues before reporting, so that later events cause another report. */
   #reportAll(): void {
     if (this.#isClosed) return;
-    this.#isGathering = false;
+    this.#isBatching = false;
     this.#reportedMs = this.#loop.nowMs();
     for (const fd of this.#descriptors) this.#drain(fd);
     this.#watchFiles();
