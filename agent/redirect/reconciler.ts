@@ -360,7 +360,7 @@ export class RedirectReconciler {
       });
     this.conflicts = resolved.conflicts;
     if (before === undefined) this.#probed = undefined;
-    const able = await this.#withinAbilities(resolved.input);
+    const able = await this.#restrictToSupported(resolved.input);
     const plan = PlannedRedirect.of(able.input, snapshot, resolved.input.workloads);
     if (!plan.ok) return plan;
     const done = await withRedirectLock(this.#guardOwner, () =>
@@ -374,7 +374,7 @@ export class RedirectReconciler {
   }
 
   /** The probes start two programs, so a version that changes only endpoints reuses them. */
-  async #withinAbilities({ endpoints, ...rest }: RedirectInput): Promise<SupportedInput> {
+  async #restrictToSupported({ endpoints, ...rest }: RedirectInput): Promise<SupportedInput> {
     const key = `${this.#owners} ${JSON.stringify(rest)}`;
     const known = this.#probed?.key === key ? this.#probed.able : undefined;
     if (known !== undefined) return { input: { ...known.input, endpoints } };

@@ -177,7 +177,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     if (result === NOT_RUN) {
       this.#isReadable = true;
       this.#queue();
-    } else if (result <= 0) this.#readNothing(-result);
+    } else if (result <= 0) this.#onEmptyRead(-result);
     else if (this.#reading === "paused") this.#bufferUndelivered(at, result);
     else {
       this.#isReadable = result === SLOT_BYTES;
@@ -225,7 +225,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
     const { libc, arena } = this.#loop;
     const count = libc.recv(this.fd, arena.base + RECEIVE_AT, READ_BYTES, 0);
     if (count <= 0) {
-      this.#readNothing(count === 0 ? 0 : this.#loop.errno());
+      this.#onEmptyRead(count === 0 ? 0 : this.#loop.errno());
       return false;
     }
     this.#reading = count < SLOT_BYTES ? "shared" : "alone";
@@ -258,7 +258,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   }
 
   /** `code`: 0 for the end of the stream, else an errno. */
-  #readNothing(code: number): void {
+  #onEmptyRead(code: number): void {
     this.#isReadable = false;
     if (code === 0 && this.#writing !== "failed") {
       const wasDelivered = this.#peerEnd === "told";

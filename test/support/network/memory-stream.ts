@@ -166,10 +166,10 @@ export class MemoryStream implements Stream {
       this.#fabric.later(() => peer.die({ is: "failed", code: "ECONNRESET" }));
     } else if (fault.is === "peer_resets") peer.reset();
     else if (fault.is === "peer_ends") peer.endWrite();
-    else if (fault.is === "peer_falls_silent") peer.#fallSilent();
+    else if (fault.is === "peer_falls_silent") peer.#stopTraffic();
   }
 
-  #fallSilent(): void {
+  #stopTraffic(): void {
     this.#isPaused = true;
     this.resume = () => {};
     this.write = () => 0;
