@@ -50,7 +50,11 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
     kernel: {
       packets: (counters) =>
         counters.map(({ table, name }) =>
-          name === "forgotten" ? kernel.forgotten : table === "ironmesh_guard" ? kernel.refused : 0,
+          name === "unknown_flow"
+            ? kernel.forgotten
+            : table === "ironmesh_guard"
+              ? kernel.refused
+              : 0,
         ),
       chainState: ({ table, name }: NftObject) => {
         if (table.startsWith("ironmesh_guard"))

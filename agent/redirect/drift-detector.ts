@@ -83,7 +83,7 @@ const CLIENTS_LOGGED_MAX = 5;
 const REDIRECT = NFT_TABLE.replace("inet ", "");
 const GUARD = "ironmesh_guard";
 const COPY = "ironmesh_guard_copy";
-const UNTRACKED_COUNTER = { family: "inet", table: GUARD, name: "forgotten" } as const;
+const UNTRACKED_COUNTER = { family: "inet", table: GUARD, name: "unknown_flow" } as const;
 
 /** Packet counts of the guards. */
 interface Counts {
@@ -471,8 +471,8 @@ const textOf = ({ family, table, name }: NftObject): string => `${family} ${tabl
 
 /** The plain guard has the same name as the owned one, and no additional chain. */
 const guardChainObjects = (plan: RedirectPlan): NftObject[] =>
-  (["held", "copy"] as const).flatMap((form) => {
-    const table = form === "held" ? GUARD : COPY;
+  (["owned", "copy"] as const).flatMap((form) => {
+    const table = form === "owned" ? GUARD : COPY;
     return guardChains(plan, form).map(({ name }) => ({ family: "inet" as const, table, name }));
   });
 

@@ -119,8 +119,8 @@ function suite(backend: Backend): void {
     for (const protocol of ["tcp", "udp"])
       await lab.runner.run(
         backend.backend === "nft"
-          ? ["nft", "flush", "set", "inet", "ironmesh", `arrives_${protocol}_ip`]
-          : ["ipset", "flush", `ironmesh_arrives_${protocol}_ip`],
+          ? ["nft", "flush", "set", "inet", "ironmesh", `probe_ok_${protocol}_ip`]
+          : ["ipset", "flush", `ironmesh_probe_ok_${protocol}_ip`],
       );
     const results = [await resolveName("example.org"), await resolveName("example.org")];
     expect(results[1]).toBe(ORDINARY);

@@ -1,6 +1,6 @@
 // Opens UDP sockets to local apps with the client's address as the source
 // (agent/os/tcp/transparent-dial.ts). The app replies to the client's address. Where the agent must
-// see those replies, the redirect routes them back to this host (`callers` in
+// see those replies, the redirect routes them back to this host (`clients` in
 // agent/redirect/plan/udp.ts).
 import type { AppCall, DatagramEvents, DatagramSocket } from "../../base/net/datagrams.ts";
 import { isLoopback } from "../../base/net/ip-text.ts";

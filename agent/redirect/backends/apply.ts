@@ -107,9 +107,9 @@ const isQueueError = (error: string): boolean =>
 
 /** Adds the queue rule as an iptables target over netlink, if nft could not add its own. */
 function queueByTarget(plan: RedirectPlan): void {
-  const [line = ""] = nftChains(plan).find(({ name }) => name === "held")?.lines ?? [];
+  const [line = ""] = nftChains(plan).find(({ name }) => name === "nfqueue")?.lines ?? [];
   const [, comment = ""] = /comment "(.*)"$/.exec(line) ?? [];
-  addQueueRule(NFT_TABLE.replace("inet ", ""), "held", comment);
+  addQueueRule(NFT_TABLE.replace("inet ", ""), "nfqueue", comment);
 }
 
 async function applyRules(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, string>> {

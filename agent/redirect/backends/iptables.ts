@@ -127,7 +127,7 @@ function matchText(match: Match, family: Family): string {
       return "-m tcp --tcp-flags SYN,ACK SYN";
     case "synack":
       return "-m tcp --tcp-flags FIN,SYN,RST,ACK SYN,ACK";
-    case "forgotten":
+    case "unknown_flow":
       return "-m tcp --tcp-flags SYN,RST NONE -m conntrack --ctstate INVALID,NEW";
     case "handshake":
       return "-m tcp --tcp-flags FIN,SYN,RST SYN";
@@ -218,7 +218,7 @@ function verdictText(verdict: Verdict, family: Family): string {
     case "tproxy":
       return `-j TPROXY --on-port ${verdict.port} --on-ip ${family === "ip" ? "127.0.0.1" : "::1"} --tproxy-mark 0x0/0x0`;
     case "remember":
-      return `-j SET --add-set ${setName("callers", family)} ${verdict.side === "from" ? "src,src" : "dst,dst"} --exist`;
+      return `-j SET --add-set ${setName("clients", family)} ${verdict.side === "from" ? "src,src" : "dst,dst"} --exist`;
     case "learn":
       return `-j SET --add-set ${memorySet(verdict.set, family)} src --exist`;
     case "forget":
@@ -260,7 +260,7 @@ export const createSets = (plan: RedirectPlan, family: Family): string[] => {
   const endpoints = `create ${setName("endpoints", family)} hash:ip,port family ${inet} maxelem 65536`;
   const dns = `create ${setName("dns", family)} hash:ip,port family ${inet} timeout 1`;
   const up = `create ${setName("up", family)} hash:ip,port family ${inet} timeout 1`;
-  const callers = `create ${setName("callers", family)} hash:ip,port family ${inet} timeout ${CALLERS_SECONDS} maxelem ${CALLERS_MAX}`;
+  const callers = `create ${setName("clients", family)} hash:ip,port family ${inet} timeout ${CALLERS_SECONDS} maxelem ${CALLERS_MAX}`;
   const memories = dynamicSetsOf(plan).map(
     ({ set, seconds }) =>
       `create ${memorySet(set, family)} hash:ip family ${inet} netmask ${family === "ip" ? 24 : 64} maxelem 4096 timeout ${seconds}`,

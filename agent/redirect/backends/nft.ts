@@ -131,7 +131,7 @@ function matchText(match: Match, family: Family): string {
       return "tcp flags & (syn | ack) == syn";
     case "synack":
       return "tcp flags & (fin | syn | rst | ack) == (syn | ack)";
-    case "forgotten":
+    case "unknown_flow":
       return "tcp flags & (syn | rst) == 0 ct state new,invalid";
     case "handshake":
       return "tcp flags & (fin | syn | rst) == syn";
@@ -243,7 +243,7 @@ function verdictText(verdict: Exclude<Verdict, { readonly is: "tproxy" }>, famil
     case "keep_destination":
       return `meta nfproto ipv${family === "ip" ? 4 : 6} dnat ${family} to ${family} daddr`;
     case "remember":
-      return `update @${nftSet("callers", family)} { ${endText(family, verdict.side)} }`;
+      return `update @${nftSet("clients", family)} { ${endText(family, verdict.side)} }`;
     case "note_up":
       return `add @${nftSet("up", family)} { ${family} daddr . meta l4proto . th dport }`;
     case "learn":
@@ -285,7 +285,7 @@ function setText(plan: RedirectPlan, set: SetName, family: Family, leased: Lease
   const type = `type ${family === "ip" ? "ipv4_addr" : "ipv6_addr"} . inet_proto . inet_service;`;
   if (set === "dns")
     return `  set ${name} { ${type} flags timeout; timeout 1s;${elementsText([...(leased.get(name) ?? [])])} }`;
-  if (set === "callers")
+  if (set === "clients")
     return `  set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s;${elementsText([...(leased.get(name) ?? [])])} }`;
   if (set === "up")
     return `  set ${name} { ${type} size 65536; flags dynamic,timeout; timeout 1s; }`;
@@ -312,7 +312,7 @@ export function nftText(plan: RedirectPlan, leased = NOTHING_LEASED): string {
     "endpoints",
     "up",
     ...(plan.resolvers.length > 0 ? (["dns"] as const) : []),
-    ...(plan.guard.udpPorts.length > 0 ? (["callers"] as const) : []),
+    ...(plan.guard.udpPorts.length > 0 ? (["clients"] as const) : []),
   ];
   const called = nftChains(plan);
   return [

@@ -11,11 +11,13 @@ export async function listPortConflicts(runner: Runner): Promise<readonly string
   const { code } = await probeBoundSockets(runner);
   if (code === 127) return []; // no nft, and iptables always supports the match
   if (code !== 0) return undefined;
-  const view = await readTable(runner, GUARD_TABLE.held);
+  const view = await readTable(runner, GUARD_TABLE.owned);
   if (!view.ok || view.value === undefined) return [];
   const { sets } = view.value;
-  return [...(sets.get("taken_ip") ?? []), ...(sets.get("taken_ip6") ?? [])].map((element) => {
-    const [address = "", protocol, port] = element.split(" . ");
-    return formatListenAddress(address, Number(port), protocol === "udp");
-  });
+  return [...(sets.get("conflicts_ip") ?? []), ...(sets.get("conflicts_ip6") ?? [])].map(
+    (element) => {
+      const [address = "", protocol, port] = element.split(" . ");
+      return formatListenAddress(address, Number(port), protocol === "udp");
+    },
+  );
 }

@@ -22,7 +22,7 @@ const ADMITTED_SECONDS = 10;
 const ADMITTED_MAX = 65_536;
 
 export const TPROXY_SETS = {
-  asked_ports: "type inet_service;",
+  tproxy_ports: "type inet_service;",
   bridges: "type ifname;",
 } as const;
 
@@ -65,20 +65,20 @@ export function tproxyChains(
   const toAgent = FAMILIES.map(({ ip, version, loopback }) =>
     rule(
       `meta nfproto ${version} meta l4proto tcp tproxy ${ip} to ${loopback}:${inbound} ct label set ${TPROXY_LABEL} accept`,
-      "as it is",
+      "no NAT",
     ),
   );
-  const later = `ct label ${TPROXY_LABEL} ct direction original meta l4proto tcp goto asked`;
+  const later = `ct label ${TPROXY_LABEL} ct direction original meta l4proto tcp goto tproxy_agent`;
   const untracked = rule("ct state untracked tcp dport @tcp_ports goto untracked", "");
   const isRefused = rule(
     `meta mark { ${hex(REFUSED_MARK)}, ${hex(UNREACHABLE_MARK)} } return`,
-    "nobody is there",
+    "connect check failed",
   );
   const ofContainers = rule("iifname @bridges return", "containers");
-  const give = rule("fib daddr type local goto asked", "");
+  const give = rule("fib daddr type local goto tproxy_agent", "");
   return [
     {
-      name: "asked",
+      name: "tproxy_agent",
       hook: "",
       rules: [
         ...toAgent,
@@ -90,18 +90,18 @@ export function tproxyChains(
     },
     { name: "untracked", hook: "", rules: [...skipConflicts, ofContainers, isRefused, give] },
     {
-      name: "ask_bridged",
+      name: "tproxy_bridged",
       hook: `type filter hook prerouting priority ${FIRST}; policy accept;`,
-      rules: [rule('iif "lo" return', ""), rule(later, "the uplink is a bridge"), untracked],
+      rules: [rule('iif "lo" return', ""), rule(later, "bridged uplink"), untracked],
     },
     {
-      name: "ask",
+      name: "tproxy_in",
       hook: `type filter hook prerouting priority ${AFTER_MANGLE}; policy accept;`,
       rules: [
         rule('iif "lo" return', ""),
         rule(later, ""),
         untracked,
-        rule("tcp dport != @asked_ports return", ""),
+        rule("tcp dport != @tproxy_ports return", ""),
         ...skipConflicts,
         ofContainers,
         isRefused,
@@ -118,12 +118,12 @@ export function tproxyChains(
  */
 export const pinTproxyDestination = (rule: MakeRule): string[] =>
   FAMILIES.map(({ ip, version }) =>
-    rule(`meta nfproto ${version} ct label ${TPROXY_LABEL} dnat ${ip} to ${ip} daddr`, "as it is"),
+    rule(`meta nfproto ${version} ct label ${TPROXY_LABEL} dnat ${ip} to ${ip} daddr`, "no NAT"),
   );
 
 export const allowTproxied = (rule: MakeRule): string[] =>
   [`ct label ${TPROXY_LABEL}`, "meta l4proto tcp ct state untracked"].map((given) =>
-    rule(`${given} socket transparent 1 return`, "given to the agent"),
+    rule(`${given} socket transparent 1 return`, "TPROXY"),
   );
 
 export const admit = (rule: MakeRule): string[] =>

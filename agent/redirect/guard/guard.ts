@@ -67,7 +67,7 @@ export const narrowGuard = (
 
 /** Port conflicts are exempt from the guard, so adding one narrows it. */
 const narrows = (command: string): boolean =>
-  command.startsWith("delete element ") !== / taken_ip6? \{/.test(command);
+  command.startsWith("delete element ") !== / conflicts_ip6? \{/.test(command);
 
 async function reconcileAll(
   plan: RedirectPlan,
@@ -97,13 +97,13 @@ async function reconcileAll(
   // The copy comes first, so that it protects while the owned table is recreated.
   const copy = await reconcileForm("copy");
   if (!copy.ok) return copy;
-  const owned = await reconcileForm("held");
+  const owned = await reconcileForm("owned");
   if (owned.ok) return ok({ hasChanged: copy.value || owned.value, weakness: undefined });
   const plain = await applyPlain(owned.error);
   if (plain.ok) return plain;
   // A slow owner process may have created its table meanwhile, and no other process may change that
   // table.
-  const late = await reconcileForm("held");
+  const late = await reconcileForm("owned");
   return late.ok ? ok({ hasChanged: true, weakness: undefined }) : plain;
 }
 
@@ -123,7 +123,7 @@ export async function updateGuard(
   if (result.code !== 0 || !isOwned) return ok(undefined);
   const sent = await sendToGuardOwner(
     guardOwner,
-    endpointCommands(verb, endpoints, "held"),
+    endpointCommands(verb, endpoints, "owned"),
     runner,
   );
   // Wait, because an endpoint that is no longer redirected must not be rejected even briefly.
@@ -134,7 +134,7 @@ export async function updateGuard(
 async function untilGone(endpoints: readonly AddressPort[], runner: Runner): Promise<void> {
   // The last element that was sent to the owner process.
   const last = endpoints.findLast(([address]) => isIpv6Text(address)) ?? endpoints.at(-1);
-  const [command = ""] = endpointCommands("add", last === undefined ? [] : [last], "held");
+  const [command = ""] = endpointCommands("add", last === undefined ? [] : [last], "owned");
   const argv = ["nft", command.replace("add", "get")];
   const startMs = performance.now();
   while (performance.now() - startMs < TIMEOUT_MS && (await runner.run(argv)).code === 0)
@@ -194,7 +194,7 @@ async function reconcileTable(
   const commands = await remaining();
   if (!commands.ok) return commands;
   if (commands.value.length === 0) return ok(false);
-  if (form !== "held") {
+  if (form !== "owned") {
     const argv = ["nft", "-f", "-"];
     const result = await runner.run(argv, `${commands.value.join("\n")}\n`);
     return result.code === 0 ? ok(true) : err(describeFailure(argv, result));
@@ -238,7 +238,7 @@ export async function guardDifferences(
   const found: string[] = [];
   const { code } = await probeOwners(runner);
   if (code === 127 || isByIptables(plan)) return ok([]);
-  const forms: readonly GuardForm[] = code === 0 ? ["copy", "held"] : ["plain"];
+  const forms: readonly GuardForm[] = code === 0 ? ["copy", "owned"] : ["plain"];
   for (const form of forms) {
     const view = await readTable(runner, GUARD_TABLE[form]);
     if (!view.ok) return view;
@@ -265,7 +265,7 @@ export async function removeGuard(
 ): Promise<Result<void, string>> {
   const ended = await stopGuardOwner(guardOwner, runner);
   if (!ended.ok) return ended;
-  for (const form of ["held", "copy"] as const) {
+  for (const form of ["owned", "copy"] as const) {
     const removed = await removeTable(GUARD_TABLE[form], runner);
     if (!removed.ok) return removed;
   }

@@ -18,7 +18,7 @@ const ORIG_DST_END_PRIORITY = 98;
  * Name prefix of these chains. They use no set, and are in place immediately when the guard is
  * recreated.
  */
-export const ORIG_DST_PREFIX = "shown";
+export const ORIG_DST_PREFIX = "orig_dst";
 
 /**
  * The host's filter rules refer to the address and port that the client dialled, not the agent's. A
@@ -33,13 +33,13 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
   const toOriginal = ["ip", "ip6"].map((ip) =>
     rule(
       `tcp dport ${listeners} ${original} ${ip} daddr set ct original ${ip} daddr tcp dport set ct original proto-dst`,
-      "the port asked for",
+      "original destination",
     ),
   );
   const toRedirected = ["ip", "ip6"].map((ip) =>
     rule(
       `${original} meta l4proto tcp ct reply proto-src ${all} ${ip} daddr set ct reply ${ip} saddr tcp dport set ct reply proto-src`,
-      "the port redirected to",
+      "redirected destination",
     ),
   );
   // Firewalls drop packets for another machine's address. ufw does so before it evaluates any user
@@ -52,7 +52,7 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
       rule(`${called} tcp dport set ct original proto-dst`, ""),
     ];
   });
-  const byLoopback = rule('iif "lo" return', "judged on its way out");
+  const byLoopback = rule('iif "lo" return', "checked on output");
   const otherwise = rule("ct status & dnat == 0 return", "all other packets");
   const chain = (name: string, hook: string, priority: number, rules: string[]): GuardChain => ({
     name: `${ORIG_DST_PREFIX}_${name}`,

@@ -43,7 +43,7 @@ const many = Array.from(
 
 test("every command fits in one pipe write, for any number of ports and endpoints", () => {
   const ports = Array.from({ length: 1_500 }, (_, i) => 20_000 + i);
-  for (const form of ["held", "copy", "plain"] as GuardForm[]) {
+  for (const form of ["owned", "copy", "plain"] as GuardForm[]) {
     const commands = guardCommands(planOf(many, ports), form, undefined);
     for (const [i, command] of commands.entries()) {
       if (i > 0) expect(command.length).toBeLessThan(COMMAND_BYTES_MAX);
@@ -58,7 +58,7 @@ test("every command fits in one pipe write, for any number of ports and endpoint
 
 test("a difference only in set elements is repaired without replacing the table", () => {
   const plan = planOf([["10.0.0.1", 80]], [8080, 9090]);
-  const skeleton = guardCommands(plan, "held", undefined).slice(0, 2).join(" ");
+  const skeleton = guardCommands(plan, "owned", undefined).slice(0, 2).join(" ");
   const chains = new Map<string, string[]>();
   for (const [, chain = "", rules = ""] of skeleton.matchAll(/chain (\w+) \{ (.*?"); \}/g))
     chains.set(
@@ -69,17 +69,17 @@ test("a difference only in set elements is repaired without replacing the table"
     ["tcp_ports", new Set(["8080", "22"])],
     ["udp_ports", new Set(["8080", "9090"])],
     ["endpoints_ip", new Set(["10.0.0.1 . tcp . 80"])],
-    ["taken_ip", new Set(["10.0.0.20 . tcp . 8080"])],
+    ["conflicts_ip", new Set(["10.0.0.20 . tcp . 8080"])],
   ]);
-  const bases = new Map(guardChains(plan, "held").map(({ name, hook }) => [name, baseIn(hook)]));
+  const bases = new Map(guardChains(plan, "owned").map(({ name, hook }) => [name, baseIn(hook)]));
   const view = { isDormant: false, bases, chains, sets };
-  expect(guardCommands(plan, "held", view)).toEqual([
+  expect(guardCommands(plan, "owned", view)).toEqual([
     "add element inet ironmesh_guard tcp_ports { 9090 }",
     "delete element inet ironmesh_guard tcp_ports { 22 }",
   ]);
   const isReplaced = (hook: string, isDormant = false): boolean | undefined => {
     const changed = { ...view, isDormant, bases: new Map(bases).set("hook_in", baseIn(hook)) };
-    return guardCommands(plan, "held", changed)[0]?.startsWith("delete table");
+    return guardCommands(plan, "owned", changed)[0]?.startsWith("delete table");
   };
   expect(isReplaced("type filter hook input priority -310;")).toBe(false);
   expect(isReplaced("type filter hook input priority raw - 10; policy accept;")).toBe(false);
@@ -87,7 +87,7 @@ test("a difference only in set elements is repaired without replacing the table"
   expect(isReplaced("type filter hook input priority 0; policy accept;")).toBe(true);
   // A foreign rule, or one of another version, causes the whole table to be replaced.
   chains.get("hook_in")?.push("foreign");
-  expect(guardCommands(plan, "held", view)[0]).toStartWith(
+  expect(guardCommands(plan, "owned", view)[0]).toStartWith(
     "delete table inet ironmesh_guard; table inet ironmesh_guard { flags owner; ",
   );
 });
@@ -95,6 +95,6 @@ test("a difference only in set elements is repaired without replacing the table"
 test("the guard's caller sets are as large as the redirect's, so no reply leaves in plaintext", () => {
   const plan = planOf([], [8080]);
   const sizes = (text: string): readonly string[] =>
-    [...text.matchAll(/set callers_\w+ \{[^}]*size (\d+)/g)].map(([, size = ""]) => size);
-  expect(sizes(guardCommands(plan, "held", undefined).join())).toEqual(sizes(nftText(plan)));
+    [...text.matchAll(/set clients_\w+ \{[^}]*size (\d+)/g)].map(([, size = ""]) => size);
+  expect(sizes(guardCommands(plan, "owned", undefined).join())).toEqual(sizes(nftText(plan)));
 });

@@ -31,14 +31,14 @@ import { sessionChains } from "./udp-sessions.ts";
 
 /**
  * The forms of the guard table:
- *   held   owned by the process that created it (`flags owner`, Linux 5.12), so `nft flush ruleset` does not remove it
+ *   owned  belongs to the process that created it (`flags owner`, Linux 5.12), so `nft flush ruleset` does not remove it
  *   copy   a backup in case that process dies; uses nat hooks, so it sees only first packets, plus apps' UDP replies
  *   plain  replaces both if the kernel or nft does not support owned tables
  */
-export type GuardForm = "held" | "copy" | "plain";
+export type GuardForm = "owned" | "copy" | "plain";
 
 export const GUARD_TABLE: Record<GuardForm, string> = {
-  held: "inet ironmesh_guard",
+  owned: "inet ironmesh_guard",
   copy: "inet ironmesh_guard_copy",
   plain: "inet ironmesh_guard",
 };
@@ -60,8 +60,8 @@ export const GUARD_SETS = {
   udp_ports: "type inet_service;",
   endpoints_ip: "type ipv4_addr . inet_proto . inet_service; size 65536;",
   endpoints_ip6: "type ipv6_addr . inet_proto . inet_service; size 65536;",
-  taken_ip: "type ipv4_addr . inet_proto . inet_service;",
-  taken_ip6: "type ipv6_addr . inet_proto . inet_service;",
+  conflicts_ip: "type ipv4_addr . inet_proto . inet_service;",
+  conflicts_ip6: "type ipv6_addr . inet_proto . inet_service;",
   ...TPROXY_SETS,
 } as const;
 export type GuardSet = keyof typeof GUARD_SETS;
@@ -79,8 +79,8 @@ export const REFUSED_SETS = {
  * back to the agent. Without its rules they would leave in plaintext.
  */
 const CALLER_SETS = {
-  callers_ip: "type ipv4_addr . inet_service;",
-  callers_ip6: "type ipv6_addr . inet_service;",
+  clients_ip: "type ipv4_addr . inet_service;",
+  clients_ip6: "type ipv6_addr . inet_service;",
 } as const;
 
 /** Lifetime of an entry in REFUSED_SETS. */
@@ -96,7 +96,7 @@ const REFUSALS_MAX = 1_000;
  * A quota that notifies the agent of a rejection. The first packet exhausts it, and the kernel
  * reports that. After a reset it reports the next one.
  */
-export const NOTIFY_QUOTA = "bell";
+export const NOTIFY_QUOTA = "notify";
 
 /**
  * Conntrack label (one of 128) on connections to a declared port of this host, set before any
@@ -107,7 +107,7 @@ const LABEL = 97;
 
 /** The copy runs right after the redirect, before the connection is confirmed in conntrack. */
 const HOOKS: Record<GuardForm, readonly [input: string, output: string]> = {
-  held: hooksOf("filter", GUARD_PRIORITY),
+  owned: hooksOf("filter", GUARD_PRIORITY),
   plain: hooksOf("filter", GUARD_PRIORITY),
   copy: hooksOf("nat", { input: 99, output: -99 }),
 };
@@ -127,19 +127,19 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
   const conntrack = form === "copy" ? [rule("ct state established return", "keeps conntrack")] : [];
   const udp = plan.guard.hasUdp ? udpRules(plan, form, rule) : undefined;
   return [
-    ...(form === "copy" ? [] : [repeatChain(rule)]),
+    ...(form === "copy" ? [] : [unknownFlowDropChain(rule)]),
     {
       name: "refuse",
       hook: "",
       rules: [
-        ...(form === "copy" ? [] : [rule("tcp flags & syn == 0 goto repeat", "")]),
+        ...(form === "copy" ? [] : [rule("tcp flags & syn == 0 goto unknown_flow_drop", "")]),
         rule(
           `counter name refused limit rate over ${REFUSALS_MAX}/second burst ${REFUSALS_MAX} packets drop`,
-          "a flood",
+          "rate limit",
         ),
         rule(`quota name ${NOTIFY_QUOTA}`, "wakes the agent"),
-        rule("update @refused_ip { ip saddr . th dport }", "who"),
-        rule("update @refused_ip6 { ip6 saddr . th dport }", "who"),
+        rule("update @refused_ip { ip saddr . th dport }", "record the client"),
+        rule("update @refused_ip6 { ip6 saddr . th dport }", "record the client"),
         rule("meta l4proto tcp reject with tcp reset", "not redirected"),
         rule("drop", ""),
       ],
@@ -148,10 +148,10 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     { name: "local", hook: "", rules: localRules(plan, form, rule) },
     ...(form === "copy" ? copyReplyChains(plan, rule) : unknownFlowChains(plan, rule)),
     ...(udp?.called ?? []),
-    ...(plan.resolvers.length > 0 ? [namesChain(rule)] : []),
+    ...(plan.resolvers.length > 0 ? [dnsChain(rule)] : []),
     ...(form === "copy" ? [] : [...containerChains(plan, rule), ...origDstChains(plan, rule)]),
     ...(form === "copy" ? [] : tproxyChains(plan, rule, conflictRules(plan, rule, "return"))),
-    ...(form === "held" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
+    ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
     {
       name: "hook_out",
       hook: output,
@@ -166,12 +166,12 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
       name: "hook_in",
       hook: input,
       rules: [
-        ...conflictRules(plan, rule, "goto taken"),
+        ...conflictRules(plan, rule, "goto port_conflict"),
         // Loopback traffic was already checked on output, where its sender is known.
         rule('iif "lo" meta l4proto tcp return', ""),
         ...allowTproxied(rule),
         rule(`iif != "lo" ${OPENS} tcp dport @tcp_ports goto refuse`, "workloads"),
-        ...(plan.resolvers.length > 0 ? [rule(NAMES, "names")] : []),
+        ...(plan.resolvers.length > 0 ? [rule(NAMES, "dns")] : []),
         ...(udp?.input ?? []),
       ],
     },
@@ -189,7 +189,7 @@ const DROP_QUOTING_ICMP = `meta l4proto { icmp, icmpv6 } ct label ${REPLIED_LABE
 /** Matches only the original direction, not replies. */
 const LABELLED_DATAGRAM = `meta l4proto udp ct label ${LABEL} ct direction original goto refuse`;
 
-const NAMES = `meta l4proto udp iif "lo" th dport 53 meta mark ${hex(DNS_MARK)} goto names`;
+const NAMES = `meta l4proto udp iif "lo" th dport 53 meta mark ${hex(DNS_MARK)} goto dns`;
 
 /**
  * Matches port conflicts: addresses where another program listens on a workload's port. Older
@@ -199,7 +199,7 @@ const conflictRules = ({ guard }: RedirectPlan, rule: MakeRule, verdict: string)
   guard.portConflicts.length === 0
     ? []
     : ["ip", "ip6"].map((family) =>
-        rule(`${family} daddr . meta l4proto . th dport @taken_${family} ${verdict}`, ""),
+        rule(`${family} daddr . meta l4proto . th dport @conflicts_${family} ${verdict}`, ""),
       );
 
 /**
@@ -211,7 +211,7 @@ const conflictChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] =>
     ? []
     : [
         {
-          name: "taken",
+          name: "port_conflict",
           hook: "",
           rules: [
             rule("socket wildcard 0 return", "another program"),
@@ -225,10 +225,10 @@ const conflictChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] =>
  * Drops queries while the DNS lease of a dead agent is still active. A client retries a dropped
  * query, but not a rejected one.
  */
-const namesChain = (rule: MakeRule): GuardChain => ({
-  name: "names",
+const dnsChain = (rule: MakeRule): GuardChain => ({
+  name: "dns",
   hook: "",
-  rules: [rule("socket transparent 1 return", "the agent answers"), rule("drop", "it is gone")],
+  rules: [rule("socket transparent 1 return", "the agent replies"), rule("drop", "no agent")],
 });
 
 /** Traffic that the host only forwards for others gets no label. */
@@ -261,7 +261,7 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
       rules: [
         rule(`${OPENS} ct label ${LABEL} goto refuse`, "containers"),
         ...(guard.hasUdp
-          ? [rule(LABELLED_DATAGRAM, "containers"), rule(DROP_QUOTING_ICMP, "quotes an answer")]
+          ? [rule(LABELLED_DATAGRAM, "containers"), rule(DROP_QUOTING_ICMP, "quotes a reply")]
           : []),
       ],
     },
@@ -272,7 +272,7 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
  * Mid-connection packets without a conntrack entry, which are not redirected. A reset may pass,
  * because it carries no data.
  */
-const UNKNOWN_FLOW = "tcp flags & (syn | rst) == 0 ct state new,invalid goto forgotten";
+const UNKNOWN_FLOW = "tcp flags & (syn | rst) == 0 ct state new,invalid goto unknown_flow";
 
 /**
  * These packets are dropped rather than rejected. The agent restores the conntrack entry
@@ -283,18 +283,21 @@ function unknownFlowChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[
   const listeners = portsText(guard.listenerPorts.slice(0, -1));
   return [
     {
-      name: "forgotten",
+      name: "unknown_flow",
       hook: "",
-      rules: [rule(`tcp sport ${listeners} goto repeat`, "the agent"), rule("goto local", "")],
+      rules: [
+        rule(`tcp sport ${listeners} goto unknown_flow_drop`, "the agent"),
+        rule("goto local", ""),
+      ],
     },
   ];
 }
 
-const repeatChain = (rule: MakeRule): GuardChain => ({
-  name: "repeat",
+const unknownFlowDropChain = (rule: MakeRule): GuardChain => ({
+  name: "unknown_flow_drop",
   hook: "",
   rules: [
-    rule("counter name forgotten", ""),
+    rule("counter name unknown_flow", ""),
     rule(`quota name ${NOTIFY_QUOTA}`, "wakes the agent"),
     rule("drop", ""),
   ],
@@ -307,11 +310,11 @@ function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string
     rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
     rule(
       `${OPENS} meta mark ${hex(UNREACHABLE_MARK)} reject with icmpx type host-unreachable`,
-      "the host called is away",
+      "destination host is unreachable",
     ),
     // An app's socket for a connection from the agent inherits the agent's mark. Once disconnected
     // (connect(2), AF_UNSPEC), it could reach any port of this host through a non-local address.
-    rule(`${OPENS} meta mark ${hex(APP_MARK)} goto refuse`, "used again"),
+    rule(`${OPENS} meta mark ${hex(APP_MARK)} goto refuse`, "reused app socket"),
     ...conflictRules(plan, rule, "return"),
     ...(form === "copy" ? [] : [rule(container, "containers")]),
     rule("tcp dport @tcp_ports fib daddr type local goto refuse", "workloads"),
@@ -326,10 +329,10 @@ function replyRules({ guard, families }: RedirectPlan, rule: MakeRule): string[]
   const mark = hex(APP_MARK);
   const byAgent = `meta skuid ${guard.agentUid} meta mark ${mark}`;
   return families.flatMap((ip) => [
-    rule(`${byAgent} update @callers_${ip} { ${ip} saddr . th sport }`, "callers"),
+    rule(`${byAgent} update @clients_${ip} { ${ip} saddr . th sport }`, "clients"),
     rule(
-      `udp sport @udp_ports meta mark != ${mark} ${ip} daddr . th dport @callers_${ip} drop`,
-      "answers to callers",
+      `udp sport @udp_ports meta mark != ${mark} ${ip} daddr . th dport @clients_${ip} drop`,
+      "replies to clients",
     ),
   ]);
 }
@@ -341,7 +344,7 @@ const copyReplyChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] =>
   plan.guard.hasUdp
     ? [
         {
-          name: "answers",
+          name: "udp_replies",
           hook: hooksOf("filter", GUARD_PRIORITY)[1],
           rules: [rule("meta l4proto != udp return", ""), ...replyRules(plan, rule)],
         },
@@ -364,15 +367,15 @@ function udpRules(
       ? []
       : [
           ...replyRules(plan, rule),
-          rule(`meta mark ${hex(REPLY_MARK)} ct label set ${REPLIED_LABEL}`, "answers to programs"),
+          rule(`meta mark ${hex(REPLY_MARK)} ct label set ${REPLIED_LABEL}`, "replies to programs"),
         ]),
     rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
     ...conflictRules(plan, rule, "return"),
     rule(`${marked} return`, "redirected"),
     // A user's tools may set marks (mtr, ping -m), so this mark is accepted only where the chain
-    // `names` checks again.
+    // `dns` checks again.
     ...(resolvers.length > 0
-      ? [rule(`th dport 53 meta mark ${hex(DNS_MARK)} return`, "redirected names")]
+      ? [rule(`th dport 53 meta mark ${hex(DNS_MARK)} return`, "redirected DNS")]
       : []),
     ...(form === "copy" ? [] : [rule(LABELLED_DATAGRAM, "containers")]),
     rule("udp dport @udp_ports fib daddr type local goto refuse", "workloads"),
@@ -385,20 +388,20 @@ function udpRules(
   const arrived = [
     rule("socket transparent 1 return", "redirected"),
     rule(`iifname "lo" ${marked} goto refuse`, "half of the redirect is gone"),
-    rule('iifname "lo" return', "judged on its way out"),
-    rule("ct direction reply return", "answers to workloads"),
+    rule('iifname "lo" return', "checked on output"),
+    rule("ct direction reply return", "replies to workloads"),
     rule("udp dport @udp_ports goto refuse", "workloads"),
   ];
   return {
     called: [
-      { name: "udp_sent", hook: "", rules: sent },
-      { name: "udp_arrived", hook: "", rules: arrived },
+      { name: "udp_out", hook: "", rules: sent },
+      { name: "udp_in", hook: "", rules: arrived },
     ],
     output: [
-      rule("meta l4proto udp goto udp_sent", ""),
-      ...(form === "copy" ? [] : [rule(DROP_QUOTING_ICMP, "quotes an answer")]),
+      rule("meta l4proto udp goto udp_out", ""),
+      ...(form === "copy" ? [] : [rule(DROP_QUOTING_ICMP, "quotes a reply")]),
     ],
-    input: [rule("meta l4proto udp goto udp_arrived", "")],
+    input: [rule("meta l4proto udp goto udp_in", "")],
   };
 }
 
@@ -408,7 +411,7 @@ function udpRules(
  */
 function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[] {
   const table = GUARD_TABLE[form];
-  const flags = form === "held" ? ["flags owner"] : [];
+  const flags = form === "owned" ? ["flags owner"] : [];
   // A chain must be declared before another one refers to it.
   const chains = guardChains(plan, form);
   const isEntered = ({ name, hook }: GuardChain): boolean =>
@@ -416,7 +419,11 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
   const textOf = ({ name, hook, rules }: GuardChain): string =>
     `chain ${name} { ${hook} ${rules.join("; ")}; }`;
   const called = [
-    ...["counter refused { }", "counter forgotten { }", `quota ${NOTIFY_QUOTA} { over 1 bytes }`],
+    ...[
+      "counter refused { }",
+      "counter unknown_flow { }",
+      `quota ${NOTIFY_QUOTA} { over 1 bytes }`,
+    ],
     ...Object.entries(GUARD_SETS).map(([name, type]) => `set ${name} { ${type} }`),
     ...Object.entries(REFUSED_SETS).map(
       ([name, type]) =>
@@ -454,9 +461,9 @@ function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]
     udp_ports: plan.guard.udpPorts.map((port) => `${port}`),
     endpoints_ip: elementsOf(plan.endpoints, false),
     endpoints_ip6: elementsOf(plan.endpoints, true),
-    taken_ip: elementsOf(plan.guard.portConflicts, false),
-    taken_ip6: elementsOf(plan.guard.portConflicts, true),
-    asked_ports: plan.guard.tproxyPorts.map((port) => `${port}`),
+    conflicts_ip: elementsOf(plan.guard.portConflicts, false),
+    conflicts_ip6: elementsOf(plan.guard.portConflicts, true),
+    tproxy_ports: plan.guard.tproxyPorts.map((port) => `${port}`),
     bridges: plan.guard.containerBridges,
   };
 }

@@ -50,7 +50,7 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
   const names: Rule = {
     matches: [udp, dnsPorts, { is: "in_set", set: "dns" }],
     verdict: { is: "return" },
-    why: "names are the chain dns_containers",
+    why: "DNS: see chain dns_containers",
   };
   const toOthers = { is: "call", chain: "udp_containers_in" } as const;
   return [
@@ -73,7 +73,7 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
       ],
     },
     {
-      name: "udp_arrivals",
+      name: "udp_probe_result",
       table: "last",
       entry: { hook: "input", matches: [udp, { is: "not_in_loopback" }] },
       rules: arrivalRules("datagrams", [udp, { is: "marked", mark: markOf(input) }]),

@@ -29,16 +29,16 @@ const ofBridges = (
     why: "containers",
   }));
 
-/** Rules for the chain `hold_in`. */
+/** Rules for the chain `nfqueue_in`. */
 export const holdContainers = (input: RedirectInput): Rule[] =>
-  ofBridges(input, { is: "call", chain: "hold_containers" });
+  ofBridges(input, { is: "call", chain: "nfqueue_containers" });
 
 /**
  * Records a probe before a refusal, because a firewall that drops input drops the refused packet
  * too.
  */
 export const probeRefusals = (input: RedirectInput): Rule[] =>
-  ofBridges(input, { is: "learn", set: "tried_tcp" }, { is: "marked", mark: REFUSED_MARK });
+  ofBridges(input, { is: "learn", set: "probed_tcp" }, { is: "marked", mark: REFUSED_MARK });
 
 /**
  * Captures the same destinations for containers as `out` does for the host's own programs. Other
@@ -63,17 +63,17 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
       rules: [...toOthers(input, verdict), ...(apps.length > 0 ? toApps(apps, verdict) : [])],
     },
     {
-      name: "hold_containers",
+      name: "nfqueue_containers",
       table: "mangle",
       entry: undefined,
       rules: [
         {
           // These networks bypass the mesh.
-          matches: [tcp, { is: "from_remembered", set: "tried_tcp" }],
+          matches: [tcp, { is: "from_remembered", set: "probed_tcp" }],
           verdict: { is: "return" },
           why: "a firewall drops it",
         },
-        ...toOthers(input, { is: "call", chain: "held" }),
+        ...toOthers(input, { is: "call", chain: "nfqueue" }),
       ],
     },
     ...planUnknownFlows(input, apps),
@@ -87,16 +87,16 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
  * queued to the agent, which recognizes its own connections (agent/os/container-conntrack.ts).
  */
 function planUnknownFlows(input: RedirectInput, apps: readonly PortRange[]): Chain[] {
-  const hold = { is: "call", chain: "held" } as const;
+  const hold = { is: "call", chain: "nfqueue" } as const;
   const toOwn: readonly Match[] = [{ is: "to_ports", ports: apps }, local];
   const { containerPort } = input;
   return [
     {
-      name: "forgotten_in",
+      name: "unknown_flow_in",
       table: "mangle",
       entry: {
         hook: "prerouting",
-        matches: [tcp, { is: "not_in_loopback" }, { is: "forgotten" }],
+        matches: [tcp, { is: "not_in_loopback" }, { is: "unknown_flow" }],
       },
       rules: [
         ...(apps.length > 0 ? ofBridges(input, hold, ...toOwn) : []),
@@ -104,14 +104,14 @@ function planUnknownFlows(input: RedirectInput, apps: readonly PortRange[]): Cha
       ],
     },
     {
-      name: "forgotten_out",
+      name: "unknown_flow_out",
       table: "mangle",
       entry: {
         hook: "output",
         matches: [
           tcp,
           { is: "from_ports", ports: [[containerPort, containerPort]] },
-          { is: "forgotten" },
+          { is: "unknown_flow" },
         ],
       },
       rules: [{ matches: [tcp], verdict: hold, why: "the agent, to containers" }],
@@ -200,17 +200,17 @@ export function probeRules(of: ProbeKind, take: Verdict, notes: readonly Rule[] 
   return [
     ...notes.map((note) => ({
       ...note,
-      matches: [...note.matches, { is: "from_remembered", set: `arrives_${of}` } as const],
+      matches: [...note.matches, { is: "from_remembered", set: `probe_ok_${of}` } as const],
     })),
-    { matches: from(`arrives_${of}`), verdict: take, why: "what arrives" },
-    { matches: from(`arrives_${of}`), verdict: leave, why: "" },
-    { matches: from(`tried_${of}`), verdict: leave, why: "a firewall drops it" },
+    { matches: from(`probe_ok_${of}`), verdict: take, why: "network passed the probe" },
+    { matches: from(`probe_ok_${of}`), verdict: leave, why: "" },
+    { matches: from(`probed_${of}`), verdict: leave, why: "a firewall drops it" },
     {
       // Only a new flow is a probe. For a known flow, conntrack and therefore every firewall has
       // already decided.
       matches: [any, { is: "new" }],
-      verdict: { is: "learn", set: `tried_${of}` },
-      why: "one is tried",
+      verdict: { is: "learn", set: `probed_${of}` },
+      why: "send one probe",
     },
     ...notes,
     { matches: [any], verdict: take, why: "" },
@@ -222,14 +222,14 @@ export function probeRules(of: ProbeKind, take: Verdict, notes: readonly Rule[] 
  * agent's port.
  */
 export const arrivalRules = (of: ProbeKind, matches: readonly Match[]): Rule[] => [
-  ...(["tried", "arrives"] as const).map(
+  ...(["probed", "probe_ok"] as const).map(
     (known): Rule => ({
       matches: [...matches, { is: "from_remembered", set: `${known}_${of}` }],
-      verdict: { is: "learn", set: `arrives_${of}` },
-      why: "it arrives",
+      verdict: { is: "learn", set: `probe_ok_${of}` },
+      why: "probe arrived",
     }),
   ),
-  { matches, verdict: { is: "forget", set: `tried_${of}` }, why: "" },
+  { matches, verdict: { is: "forget", set: `probed_${of}` }, why: "" },
 ];
 
 /** Runs after every firewall's rules. */
@@ -241,7 +241,7 @@ function planArrivals({ containerPort, listenerRange }: RedirectInput, withDns: 
     { is: "transparent_socket" },
   ];
   return {
-    name: "arrivals",
+    name: "probe_result",
     table: "nat",
     entry: { hook: "input", matches: [{ is: "not_in_loopback" }] },
     rules: [

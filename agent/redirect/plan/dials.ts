@@ -10,7 +10,7 @@ import type { Chain } from "./rules.ts";
  * that the agent uses towards the app on its behalf.
  */
 const dials = (): Chain => ({
-  name: "dials",
+  name: "app_zone",
   table: "raw",
   entry: { hook: "output", matches: [{ is: "marked", mark: APP_MARK }] },
   rules: [
@@ -18,13 +18,13 @@ const dials = (): Chain => ({
       matches: [tcp],
       // As in published-ports.ts, some of whose connections also pass here.
       verdict: { is: "zone", zone: APP_ZONE, direction: "original" },
-      why: "apps as their callers",
+      why: "agent to app, from the client address",
     },
     {
       // Replies to the client's own datagrams look the same, so the zone covers both directions.
       matches: [udp],
       verdict: { is: "zone", zone: APP_ZONE },
-      why: "apps as their callers",
+      why: "agent to app, from the client address",
     },
   ],
 });
@@ -34,10 +34,12 @@ const dials = (): Chain => ({
  * another device, so the app would see the host as its client.
  */
 const pastNat = (): Chain => ({
-  name: "dials_past_nat",
+  name: "app_skip_snat",
   table: "nat",
   entry: { hook: "postrouting", matches: [{ is: "marked", mark: APP_MARK }] },
-  rules: [{ matches: [], verdict: { is: "keep_source" }, why: "apps as their callers" }],
+  rules: [
+    { matches: [], verdict: { is: "keep_source" }, why: "agent to app, from the client address" },
+  ],
 });
 
 /**
@@ -46,10 +48,12 @@ const pastNat = (): Chain => ({
  * outgoing packets.
  */
 const marked = (): Chain => ({
-  name: "dials_marked",
+  name: "app_save_mark",
   table: "mangle",
   entry: { hook: "output", matches: [{ is: "marked", mark: APP_MARK }, { is: "new" }] },
-  rules: [{ matches: [], verdict: { is: "save_mark" }, why: "apps as their callers" }],
+  rules: [
+    { matches: [], verdict: { is: "save_mark" }, why: "agent to app, from the client address" },
+  ],
 });
 
 export const planDials = (): Chain[] => [dials(), pastNat(), marked()];

@@ -39,8 +39,8 @@ export function planGuard(input: RedirectInput, withDns: boolean): Chain {
       ...listenerPorts(input).map(
         (range): Rule => ({
           matches: [tcp, { is: "syn" }, { is: "led_to", range }],
-          verdict: { is: "call", chain: "callers" },
-          why: "who goes to a listener",
+          verdict: { is: "call", chain: "clients" },
+          why: "redirected to a listener",
         }),
       ),
       {
@@ -85,10 +85,10 @@ export function planCallers(input: RedirectInput): Chain {
     ],
   );
   rules.push(
-    { matches: [tcp, to(input.hostListenerPort)], verdict: leave, why: "everybody else" },
+    { matches: [tcp, to(input.hostListenerPort)], verdict: leave, why: "other processes" },
     { matches: [tcp], verdict: { is: "reset" }, why: others },
   );
-  return { name: "callers", table: "filter", entry: undefined, rules };
+  return { name: "clients", table: "filter", entry: undefined, rules };
 }
 
 /**
@@ -103,7 +103,7 @@ export function planRefusals(
   const verdict = { is: "reset" } as const;
   const out: Rule[] = [
     exempt(input),
-    { matches: [tcp, { is: "marked", mark: APP_MARK }], verdict, why: "used again" },
+    { matches: [tcp, { is: "marked", mark: APP_MARK }], verdict, why: "reused app socket" },
     ...skipPortConflicts(input, "tcp"),
     { matches: [tcp, { is: "in_set", set: "endpoints" }], verdict, why: "mesh endpoints" },
     { matches: [tcp, { is: "to", cidr: input.vip4 }], verdict, why: "virtual IPs" },
@@ -148,7 +148,7 @@ function planUdpRefusals(input: RedirectInput, withDns: boolean): Chain[] {
           {
             matches: [udp, dnsPorts, { is: "marked", mark: DNS_MARK }],
             verdict: leave,
-            why: "redirected names",
+            why: "redirected DNS",
           } as const,
         ]
       : []),
@@ -162,8 +162,8 @@ function planUdpRefusals(input: RedirectInput, withDns: boolean): Chain[] {
       verdict,
       why: "only half of the redirect is there",
     },
-    { matches: [udp, { is: "in_loopback" }], verdict: leave, why: "judged on its way out" },
-    { matches: [udp, { is: "reply" }], verdict: leave, why: "answers to a workload" },
+    { matches: [udp, { is: "in_loopback" }], verdict: leave, why: "checked on output" },
+    { matches: [udp, { is: "reply" }], verdict: leave, why: "replies to a workload" },
   ];
   if (ports.length > 0) {
     out.push(

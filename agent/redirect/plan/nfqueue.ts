@@ -1,8 +1,8 @@
 // Queues a connection's SYN until the agent has checked that a server listens at its destination
 // (ADR 50). connect() therefore fails when and how it would without a mesh. A success is cached for
 // one second.
-//   hold_out, hold_in   SYNs to the mesh -> held; those of containers through hold_containers (containers.ts)
-//   held                -> the agent's queue (agent/os/netlink/nfqueue.ts); without an agent the packet passes
+//   nfqueue_{out,in}    SYNs to the mesh -> nfqueue; containers use nfqueue_containers
+//   nfqueue             -> the agent's queue (agent/os/netlink/nfqueue.ts); without an agent the packet passes
 //   owner, in           a packet marked REFUSED_MARK -> a closed port, for which the kernel sends the reset
 //   guard               a packet marked UNREACHABLE_MARK -> "host unreachable"
 
@@ -11,12 +11,12 @@ import type { RedirectInput } from "./input.ts";
 import { local, rangesOf, skipPortConflicts, tcp } from "./parts.ts";
 import type { Chain, Match, Rule } from "./rules.ts";
 
-const hold = { is: "call", chain: "held" } as const;
+const hold = { is: "call", chain: "nfqueue" } as const;
 const leave = { is: "return" } as const;
 const known: Rule = {
   matches: [tcp, { is: "in_set", set: "up" }],
   verdict: leave,
-  why: "answered a moment ago",
+  why: "recently reachable",
 };
 
 const appsOf = (input: RedirectInput): Match[] => [
@@ -40,13 +40,13 @@ export function planHolds(
   const why = "workloads of this host";
   return [
     {
-      name: "held",
+      name: "nfqueue",
       table: "mangle",
       entry: undefined,
-      rules: [{ matches: [tcp], verdict: { is: "hold" }, why: "the agent decides" }],
+      rules: [{ matches: [tcp], verdict: { is: "hold" }, why: "connect check by the agent" }],
     },
     {
-      name: "hold_out",
+      name: "nfqueue_out",
       table: "mangle",
       isLate: true,
       entry: { hook: "output", matches: [tcp, syn] },
@@ -60,7 +60,7 @@ export function planHolds(
       ],
     },
     {
-      name: "hold_in",
+      name: "nfqueue_in",
       table: "mangle",
       isLate: true,
       entry: { hook: "prerouting", matches: [tcp, { is: "not_in_loopback" }, syn] },
@@ -82,7 +82,7 @@ const hasApps = ({ workloads }: RedirectInput): boolean =>
 export const noteUp: Rule = {
   matches: [tcp, { is: "marked", mark: 0 }],
   verdict: { is: "note_up" },
-  why: "the agent lets it in",
+  why: "connect check passed",
 };
 /** The same, for chains that connections to other ports pass too. */
 export const noteApps = (input: RedirectInput): Rule[] =>
@@ -92,7 +92,7 @@ export const noteApps = (input: RedirectInput): Rule[] =>
 export const unreachable: Rule = {
   matches: [tcp, { is: "marked", mark: UNREACHABLE_MARK }],
   verdict: { is: "unreachable" },
-  why: "the host called is away",
+  why: "destination host is unreachable",
 };
 
 /** Adds the rule that redirects a SYN refused by the agent to a closed port. */
@@ -106,12 +106,12 @@ export const withRefused = (
     // The ICMP error must refer to the dialled address. For a redirected packet it would not reach
     // the client.
     ...(chain.name === "owner"
-      ? [{ matches: unreachable.matches, verdict: leave, why: "the guard answers" }]
+      ? [{ matches: unreachable.matches, verdict: leave, why: "the guard rejects it" }]
       : []),
     {
       matches: [tcp, { is: "marked", mark: REFUSED_MARK }],
       verdict: { is: "redirect", port: listenerRange[1] },
-      why: "nobody listens there",
+      why: "no listener at the destination",
     },
     ...notes,
     ...chain.rules,
@@ -120,4 +120,4 @@ export const withRefused = (
 
 /** For kernels that do not support the queue rule. */
 export const withoutHolds = (chains: readonly Chain[]): Chain[] =>
-  chains.map((chain) => (chain.name === "held" ? { ...chain, rules: [] } : chain));
+  chains.map((chain) => (chain.name === "nfqueue" ? { ...chain, rules: [] } : chain));

@@ -11,11 +11,11 @@
 //   udp_in          packets with such a mark -> the client's listener; other hosts' datagrams to a workload -> inbound listener
 //   udp_containers  containers' datagrams to declared UDP ports -> the container listener's mark, for udp_in
 //   guard           other users' SYN-ACKs from our ports -> reset, so that taking a dead agent's port gains nothing
-//   dials           the agent's traffic to apps on behalf of clients -> a separate conntrack zone
-//   dials_marked    the same traffic and its replies -> conntrack saves the mark
+//   app_zone        the agent's traffic to apps on behalf of clients -> a separate conntrack zone
+//   app_save_mark   the same traffic and its replies -> conntrack saves the mark
 //   published_*     the same traffic to containers' published ports -> their replies return to the agent
-//   hold_out, hold_in  see nfqueue.ts
-//   callers         connections that a stale conntrack entry sends to another workload's listener -> reset
+//   nfqueue_out, nfqueue_in  see nfqueue.ts
+//   clients         connections that a stale conntrack entry sends to another workload's listener -> reset
 import { err, ok, type Problem, type Result } from "../../base/result.ts";
 import { DNS_MARK, DNS_TABLE, type Family } from "../../os/sys/marks.ts";
 import {
@@ -315,7 +315,7 @@ function planOwner(input: RedirectInput): Chain {
   rules.push({
     matches: [tcp],
     verdict: { is: "redirect", port: input.hostListenerPort },
-    why: "everybody else is the host",
+    why: "other processes use the host identity",
   });
   return { name: "owner", table: "nat", entry: undefined, rules };
 }
@@ -381,7 +381,7 @@ const planDnsIn = ({ dnsPort }: RedirectInput): Chain => ({
     {
       matches: [udp],
       verdict: { is: "tproxy", port: dnsPort },
-      why: "the agent answers; if it is gone the sender asks again",
+      why: "the agent replies, or the client retries",
     },
   ],
 });

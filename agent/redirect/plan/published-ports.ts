@@ -27,7 +27,7 @@ export const planPublished = (input: RedirectInput): Chain[] =>
     ? []
     : [
         {
-          name: "published_dials",
+          name: "published_zone",
           table: "raw",
           entry: { hook: "output", matches: [marked] },
           rules: [
@@ -36,7 +36,7 @@ export const planPublished = (input: RedirectInput): Chain[] =>
               // Original direction only. The replies arrive on another path, where no rule could
               // assign them to this zone.
               verdict: { is: "zone", zone: APP_ZONE, direction: "original" },
-              why: "published ports as their callers",
+              why: "agent to published port, from the client address",
             },
           ],
         },
@@ -48,7 +48,7 @@ export const planPublished = (input: RedirectInput): Chain[] =>
             {
               matches: [],
               verdict: { is: "mark_connection", mark: PUBLISHED_MARK },
-              why: "to know the answers by",
+              why: "identifies the replies",
             },
           ],
         },
@@ -60,7 +60,7 @@ export const planPublished = (input: RedirectInput): Chain[] =>
             {
               matches: [{ is: "connection_marked", mark: PUBLISHED_MARK }],
               verdict: { is: "mark", mark: APP_MARK },
-              why: "answers of containers",
+              why: "replies from containers",
             },
             ...input.containerBridges.map(
               (name): Rule => ({
@@ -77,7 +77,7 @@ export const planPublished = (input: RedirectInput): Chain[] =>
         {
           // TCP replies get the mark automatically. This chain runs last so that the mark is not
           // saved to conntrack, whose own mark identifies the next replies.
-          name: "published_back",
+          name: "published_reply",
           table: "mangle",
           isLate: true,
           entry: { hook: "output", matches: [udp, { is: "reply" }] },
@@ -85,12 +85,12 @@ export const planPublished = (input: RedirectInput): Chain[] =>
             {
               matches: [udp, { is: "connection_marked", mark: PUBLISHED_MARK }],
               verdict: { is: "mark", mark: APP_MARK },
-              why: "answers of programs of this host",
+              why: "replies from local programs",
             },
           ],
         },
         {
-          name: "published_here",
+          name: "published_local",
           table: "mangle",
           // In `output` the kernel still reports the device chosen before NAT.
           entry: { hook: "postrouting", matches: [marked, { is: "out_loopback" }] },
@@ -103,14 +103,14 @@ export const planPublished = (input: RedirectInput): Chain[] =>
           ],
         },
         {
-          name: "published_near",
+          name: "published_masq",
           table: "nat",
           entry: { hook: "postrouting", matches: [{ is: "marked", mark: NEIGHBOUR_MARK }] },
           rules: [
             {
               matches: [],
               verdict: { is: "masquerade" },
-              why: "it would answer its neighbour past this host",
+              why: "the reply would bypass this host",
             },
           ],
         },

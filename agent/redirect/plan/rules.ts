@@ -13,18 +13,18 @@ export type PortRange = readonly [first: number, last: number];
  *   callers    clients on whose behalf the agent recently sent datagrams to apps; filled by the rules
  *   up         destinations that had a listener within the last second; filled by the rules
  */
-export type SetName = "endpoints" | "dns" | "callers" | "up";
+export type SetName = "endpoints" | "dns" | "clients" | "up";
 
 /**
  * Kernel sets of source networks (/24 for IPv4, /64 for IPv6), filled by the rules. They record
  * that a network's packets are known to arrive, or that a probe was sent.
  */
-export type DynamicSetName = `${"arrives" | "tried"}_${"tcp" | "udp" | "datagrams"}`;
+export type DynamicSetName = `${"probe_ok" | "probed"}_${"tcp" | "udp" | "datagrams"}`;
 /**
  * Lifetime of an entry after its last packet. A firewall that was opened or closed is detected
  * within that time.
  */
-export const REMEMBERED_SECONDS = { arrives: 10, tried: 600 } as const;
+export const REMEMBERED_SECONDS = { probe_ok: 10, probed: 600 } as const;
 
 export type Match =
   | { readonly is: "protocol"; readonly protocol: "tcp" | "udp" }
@@ -38,7 +38,7 @@ export type Match =
   /** A listener's reply. */
   | { readonly is: "synack" }
   /** A mid-connection packet without a conntrack entry. */
-  | { readonly is: "forgotten" }
+  | { readonly is: "unknown_flow" }
   /** A SYN or a SYN-ACK. */
   | { readonly is: "handshake" }
   | { readonly is: "owner"; readonly owner: Owner }
@@ -98,7 +98,7 @@ export type Verdict =
    */
   | { readonly is: "tproxy"; readonly port: number }
   /**
-   * Adds or renews the packet's source or destination in `callers`. Evaluation continues with the
+   * Adds or renews the packet's source or destination in `clients`. Evaluation continues with the
    * next rule.
    */
   | { readonly is: "remember"; readonly side: "from" | "to" }
@@ -134,7 +134,7 @@ export type ChainName =
   | "in"
   | "containers"
   | "containers_in"
-  | "arrivals"
+  | "probe_result"
   | "dns"
   | "dns_in"
   | "dns_containers"
@@ -145,27 +145,27 @@ export type ChainName =
   | "udp_in"
   | "udp_bridged"
   | "udp_containers"
-  | "udp_kept_in"
-  | "udp_kept_out"
+  | "udp_pin_dst_in"
+  | "udp_pin_dst_out"
   | "udp_containers_in"
-  | "udp_arrivals"
-  | "dials"
-  | "dials_past_nat"
-  | "dials_marked"
-  | "published_dials"
+  | "udp_probe_result"
+  | "app_zone"
+  | "app_skip_snat"
+  | "app_save_mark"
+  | "published_zone"
   | "published_out"
   | "published_in"
-  | "published_back"
-  | "published_here"
-  | "published_near"
-  | "held"
-  | "hold_out"
-  | "hold_in"
-  | "hold_containers"
-  | "forgotten_in"
-  | "forgotten_out"
+  | "published_reply"
+  | "published_local"
+  | "published_masq"
+  | "nfqueue"
+  | "nfqueue_out"
+  | "nfqueue_in"
+  | "nfqueue_containers"
+  | "unknown_flow_in"
+  | "unknown_flow_out"
   | "guard"
-  | "callers"
+  | "clients"
   | "refuse_out"
   | "refuse_in"
   | "refuse_udp_out"
@@ -180,7 +180,7 @@ export function dynamicSetsOf({ chains }: { readonly chains: readonly Chain[] })
   const sets = verdicts.flatMap((verdict) => (verdict.is === "learn" ? [verdict.set] : []));
   return [...new Set(sets)].map((set) => ({
     set,
-    seconds: REMEMBERED_SECONDS[set.startsWith("tried") ? "tried" : "arrives"],
+    seconds: REMEMBERED_SECONDS[set.startsWith("probed") ? "probed" : "probe_ok"],
   }));
 }
 

@@ -27,7 +27,7 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
     rules.push({
       matches: [udp, dnsPorts, { is: "in_set", set: "dns" }],
       verdict: { is: "return" },
-      why: "names are the chain dns",
+      why: "DNS: see chain dns",
     });
   rules.push({
     matches: [udp, { is: "in_set", set: "endpoints" }],
@@ -37,13 +37,17 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
   const mark = (port: number): Verdict => ({ is: "mark", mark: UDP_MARK + port });
   // Setting a mark does not end the chain. The last matching rule wins, so the order is reversed.
   const owners: Rule[] = [
-    { matches: [udp], verdict: mark(input.hostListenerPort), why: "everybody else is the host" },
+    {
+      matches: [udp],
+      verdict: mark(input.hostListenerPort),
+      why: "other processes use the host identity",
+    },
     ...ownerRules(input, udp, mark).reverse(),
     { matches: [udp], verdict: { is: "save_mark" }, why: "see dials.ts" },
   ];
   const listeners = [
     ...input.workloads.map(({ name, outboundPort }) => ({ name, port: outboundPort })),
-    { name: "everybody else", port: input.hostListenerPort },
+    { name: "other processes", port: input.hostListenerPort },
   ];
   const ofContainers = fromContainers(input);
   const arrivals = [
@@ -68,14 +72,14 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
       arrivals.push({
         matches: [udp, { is: "not_in_loopback" }, { is: "marked", mark: SESSION_MARK }],
         verdict: { is: "return" },
-        why: "the agent has it",
+        why: "delivered to the agent",
       });
     arrivals.push(
       ...skipPortConflicts(input, "udp", { is: "not_in_loopback" }),
       {
         matches: [...fromOthers, { is: "reply" }],
         verdict: { is: "return" },
-        why: "answers to what a workload asked from its own port",
+        why: "replies to requests that a workload sent from its own port",
       },
       {
         matches: [...fromOthers, local],
@@ -88,7 +92,7 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
   arrivals.push({
     matches: [udp, { is: "to_ports", ports: [[0, 0]] }],
     verdict: { is: "drop" },
-    why: "no agent takes it", // see verdictTexts() in agent/redirect/backends/nft.ts
+    why: "no agent socket", // see verdictTexts() in agent/redirect/backends/nft.ts
   });
   return [
     ...(ports.length + ofContainers.length > 0 ? [planBridged(input, ports, ofContainers)] : []),
@@ -123,13 +127,13 @@ function planKeepDestination(input: RedirectInput, ports: readonly PortRange[]):
   const redirected = { is: "marked", mark: UDP_MARK, mask: UDP_MASK } as const;
   return [
     {
-      name: "udp_kept_out",
+      name: "udp_pin_dst_out",
       table: "nat",
       entry: { hook: "output", matches: [udp, redirected] },
       rules: [{ matches: [udp], verdict, why }],
     },
     {
-      name: "udp_kept_in",
+      name: "udp_pin_dst_in",
       table: "nat",
       entry: { hook: "prerouting", matches: [udp, { is: "not_in_loopback" }] },
       rules: [
@@ -174,17 +178,17 @@ const planBridged = (
  * that address and port belong to the agent's socket.
  */
 function callerRules({ agentUid }: RedirectInput): Rule[] {
-  const why = "apps as their callers";
+  const why = "agent to app, from the client address";
   const sent: readonly Match[] = [
     udp,
     { is: "marked", mark: APP_MARK },
     { is: "owner", owner: { is: "uid", uid: agentUid } },
   ];
-  const known: Match = { is: "in_set", set: "callers", side: "from" };
+  const known: Match = { is: "in_set", set: "clients", side: "from" };
   return [
     { matches: sent, verdict: { is: "remember", side: "from" }, why },
     { matches: [...sent, known], verdict: { is: "return" }, why },
-    { matches: sent, verdict: { is: "drop" }, why: "no room: its answer would leave the host" },
+    { matches: sent, verdict: { is: "drop" }, why: "set is full: the reply would leave the host" },
   ];
 }
 
@@ -194,11 +198,11 @@ function callerRules({ agentUid }: RedirectInput): Rule[] {
  * because the agent's reply to the client belongs to the same connection.
  */
 function replyRules(ports: readonly PortRange[]): Rule[] {
-  const why = "answers to callers";
+  const why = "replies to clients";
   const replies: readonly Match[] = [
     udp,
     { is: "from_ports", ports },
-    { is: "in_set", set: "callers" },
+    { is: "in_set", set: "clients" },
   ];
   return [
     { matches: replies, verdict: { is: "remember", side: "to" }, why },
