@@ -196,7 +196,7 @@ test("repairs slow down if a program keeps removing the rules", async () => {
   const repairs = events.filter((line) => line === "repaired").length;
   expect(repairs).toBeGreaterThan(15);
   expect(repairs).toBeLessThan(30);
-  expect(events.join()).toContain("again and again");
+  expect(events.join()).toContain("keeps changing");
 });
 
 test("lost conntrack entries are restored as soon as the guard drops one of their packets", async () => {

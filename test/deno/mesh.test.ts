@@ -24,7 +24,7 @@ function underDeno(runtime: string): void {
    * if any fails or is skipped.
    */
   function suite(name: string, pattern = "."): number {
-    const args = ["test", "--timeout", "180000", `test/e2e/${name}.test.ts`, "-t", pattern];
+    const args = ["test", "--timeout", "180000", `./test/e2e/${name}.test.ts`, "-t", pattern];
     const { status, stdout, stderr } = spawnSync(process.execPath, args, {
       encoding: "utf8",
       env: { ...process.env, IRONMESH_EXECUTABLE: launcher.path, IRONMESH_PATIENCE: "6" },
@@ -35,27 +35,27 @@ function underDeno(runtime: string): void {
   }
 
   test("requests of every shape pass between two hosts, by redirect, name and mTLS", () => {
-    expect(suite("http", "^(requests|bodies|ends)")).toBeGreaterThanOrEqual(8);
+    expect(suite("traffic/http", "^(requests|bodies|ends)")).toBeGreaterThanOrEqual(8);
   });
 
   test("a gateway terminates client TLS and forwards over mTLS", () => {
-    expect(suite("gateways", "^an agent at the edge (serves|ends|carries)")).toBe(3);
+    expect(suite("gateways/gateways", "^an agent at the edge (serves|ends|carries)")).toBe(3);
   });
 
   test("datagrams reach a service outside the mesh (only encrypted ones are unsupported under Deno)", () => {
-    expect(suite("http", "^datagrams to a service outside")).toBe(1);
+    expect(suite("traffic/http", "^datagrams to a service outside the mesh")).toBe(1);
   });
 
   test("name resolution, live sessions and a host without its server survive an agent crash", () => {
-    expect(suite("life")).toBeGreaterThanOrEqual(3);
+    expect(suite("lifecycle/lifecycle")).toBeGreaterThanOrEqual(3);
   });
 
   test("traces, metrics and logs reach a collector behind TLS, a file and `meshctl logs`", () => {
-    expect(suite("telemetry")).toBe(4);
+    expect(suite("observability/telemetry")).toBe(4);
   });
 
   test("an agent shuts down cleanly and reports a port that it cannot bind", () => {
-    expect(suite("start-and-stop")).toBeGreaterThanOrEqual(5);
+    expect(suite("lifecycle/start-and-stop")).toBeGreaterThanOrEqual(5);
   });
 
   test("the demo's check holds in its first five steps", () => {

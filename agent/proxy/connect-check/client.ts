@@ -115,7 +115,7 @@ class CheckConnection extends ErrorBoundary {
       report("up");
       return;
     }
-    if (this.#waiting.push({ report, retry }) === 1) this.#setTimeout(PROBE_TIMEOUT_MS);
+    if (this.#waiting.push({ report, retry }) === 1) this.#armTimeout(PROBE_TIMEOUT_MS);
     this.#unsent++;
     this.#send();
   }
@@ -125,7 +125,7 @@ class CheckConnection extends ErrorBoundary {
       this.#unsent--;
   }
 
-  #setTimeout(ms: number): void {
+  #armTimeout(ms: number): void {
     this.#deadline.set(this.context.nowMs() + ms);
   }
 
@@ -139,7 +139,7 @@ class CheckConnection extends ErrorBoundary {
     this.#hasReplied = true;
     for (const reply of bytes.slice(start, end))
       this.#waiting.shift()?.report(CONNECT_RESULTS[reply] ?? "up");
-    this.#setTimeout(this.#waiting.length === 0 ? IDLE_MS : PROBE_TIMEOUT_MS);
+    this.#armTimeout(this.#waiting.length === 0 ? IDLE_MS : PROBE_TIMEOUT_MS);
   }
 
   protected override writable(): void {
@@ -169,7 +169,7 @@ class CheckConnection extends ErrorBoundary {
       for (const query of pending) query.retry();
     } else {
       this.#isUnsupported = true;
-      this.#setTimeout(UNSUPPORTED_RETRY_MS);
+      this.#armTimeout(UNSUPPORTED_RETRY_MS);
       for (const { report } of pending) report("up");
     }
   }

@@ -32,7 +32,7 @@ if (isFull)
       const { vip4 } = await mesh.vipOf("web.default.mesh");
       mesh.startCopy("b");
       const refusals = () =>
-        mesh.log("server-2").split("another machine shows this host's").length - 1;
+        mesh.log("server-2").split("another machine presents this host's").length - 1;
       const codes = new Set<string>();
       await eventually(
         "both servers refuse it",

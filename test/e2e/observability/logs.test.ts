@@ -167,7 +167,7 @@ test("debug logs trace a request, and the log level can change at run time", asy
   for (const message of ["outbound connection accepted", "endpoint chosen"])
     await eventually(message, () => mesh.log("agent-a").includes(message));
   for (const message of [
-    "request answered",
+    "request handled",
     "agent session opened",
     "agent acknowledged a version",
   ])

@@ -269,7 +269,7 @@ describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`
       expect(loggedClients("a").join()).toContain(caller);
     expect(loggedClients("b").join()).toContain(`${ADDRESS.c} (outside of the mesh)`);
     expect(loggedClients("b").join()).toContain(`host ${ADDRESS.c} (spiffe://`);
-    expect(mesh.log("agent-a")).not.toContain("a bug of ours");
-    expect(mesh.log("agent-b")).not.toContain("a bug of ours");
+    expect(mesh.log("agent-a")).not.toContain("internal error");
+    expect(mesh.log("agent-b")).not.toContain("internal error");
   });
 });
