@@ -1,7 +1,14 @@
 // Steps 2 and 5 for the rootless mode, which can neither capture packets nor run programs as different users.
 import { agentMembers, agentMetrics } from "../../cli/demo/lab/agents.ts";
 import { until } from "../../cli/demo/lab/until.ts";
-import { ECHO_PORT, HOSTS, HTTP_PORT, hostOf, UID } from "../../cli/demo/parts/layout.ts";
+import {
+  type DemoHost,
+  ECHO_PORT,
+  HOSTS,
+  HTTP_PORT,
+  hostOf,
+  UID,
+} from "../../cli/demo/parts/layout.ts";
 import { productpageMayOnlyGet, refusalIsExplained } from "./checks/authorization.ts";
 import { applyEverywhere } from "./checks/canary.ts";
 import {
@@ -39,16 +46,18 @@ export const rootlessMtls: Step = {
     holds(echoed.last.body === echo.text, () => `the TCP echo gave ${shown(echoed.outcomes)}`);
     const received = await requestsByMtls();
     await dashboardShowsTraffic(context);
-    await until("five gossip members at every agent", 15_000, async () => {
-      const all = await Promise.all(HOSTS.map(agentMembers));
-      return all.every(
-        (one) =>
-          (one?.members ?? []).filter(({ status }) => status === "alive").length >= HOSTS.length,
-      );
-    });
+    await until("gossip between all agents", 15_000, async () =>
+      (await Promise.all(HOSTS.map(seesOthersAlive))).every(Boolean),
+    );
     return `${TIMES} pages and an echo; details received ${received} requests, all by mTLS from productpage`;
   },
 };
+
+async function seesOthersAlive(host: DemoHost): Promise<boolean> {
+  const { members = [] } = (await agentMembers(host)) ?? {};
+  const alive = members.filter(({ status }) => status === "alive").map(({ name }) => name);
+  return HOSTS.every((other) => other === host || alive.includes(other.name));
+}
 
 /** Returns the number of requests that the agent of details received. Throws unless all came from productpage by mTLS. */
 async function requestsByMtls(): Promise<number> {
