@@ -138,7 +138,9 @@ test("200 requests at once with content and trailers come to the app and back, w
   }
 });
 
-test.skipIf(isSkipped("curl as a client", needsProgram("curl")))(
+const curlTest = test.skipIf(isSkipped("curl as a client", needsProgram("curl")));
+
+curlTest(
   "curl is answered over HTTP/1.1 and HTTP/2, by apps of either, also with much content",
   async () => {
     for (const [kind, spoken] of [
@@ -174,7 +176,7 @@ test.skipIf(isSkipped("curl as a client", needsProgram("curl")))(
   },
 );
 
-test("HEAD, and requests that the grammar refuses, are answered", async () => {
+curlTest("HEAD, and requests that the grammar refuses, are answered", async () => {
   const url = `http://127.0.0.1:${port.http1}/big/100`;
   const head = await output("curl", ["-s", "--http2-prior-knowledge", "-I", url]);
   expect(head).toStartWith("HTTP/2 200");
