@@ -1,9 +1,9 @@
 // The resources that a writer of a namespace may create, change and delete. A kind without a rule here needs an admin.
-// Pure: Mesh calls the check with the state that it is about to change. docs/operators.md has the table.
+// Pure: Mesh calls the check with the state that it is about to change. docs/operations/operators.md has the table.
 import type { TrafficPolicySpec } from "../../agent/api/networking/destination-rule.ts";
 import { isAdmin, isRole, type Role, writerOf, writtenBy } from "../../agent/api/operator/roles.ts";
 import { isKind, type Kind, kindOf, type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
-import type { ResourceDocument } from "../../agent/api/session/session.ts";
+import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";
 import type { Edit, EditCheck } from "../model/edits.ts";

@@ -1,7 +1,7 @@
 // Step 2: pages come, and between the hosts there is TLS 1.3, sealed gossip, and nothing else. The capture began before the first
 // agent did.
-import { GOSSIP_PORT, SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
-import { MESH_PORT } from "../../../agent/api/session/mesh-wire.ts";
+import { SERVER_GOSSIP_PORT } from "../../../agent/api/session/gossip.ts";
+import { GOSSIP_PORT, MESH_PORT } from "../../../agent/api/schema/constants.ts";
 import { askOnce } from "../../../cli/demo/parts/http-client.ts";
 import {
   ECHO_PORT,
