@@ -1,5 +1,5 @@
 // The demo's rootless mode: each host is a loopback address, and explicit ports of its agent replace the redirect.
-import { METRICS_PORT } from "../../../agent/api/session/admin.ts";
+import { METRICS_PORT } from "../../../agent/api/schema/constants.ts";
 import { addressOf, type DemoHost, ECHO_PORT, HTTP_PORT, UID } from "../parts/layout.ts";
 import { IS_ROOTLESS, MISSING_PRIVILEGES } from "../parts/privileges.ts";
 
