@@ -4,7 +4,7 @@ import { createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { isSkipped, NEEDS_ROOT } from "../../test/support/base/skip.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "../../test/support/base/skip.ts";
 import type { Finding } from "../host/finding.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-facts-"));
@@ -46,7 +46,7 @@ for (const [what, answer] of [
   });
 
 // Others are told that only root may.
-test.skipIf(isSkipped("inspecting the redirect", NEEDS_ROOT))(
+test.skipIf(isSkipped("inspecting the redirect", NEEDS_PRIVILEGES))(
   "a look at the redirect that fails is a finding too",
   async () => {
     const findings = await findingsWith((socket) => socket.end());
