@@ -1,3 +1,5 @@
+// Tests listing the listening sockets of the host.
+
 import { afterAll, expect, test } from "bun:test";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
@@ -14,7 +16,7 @@ afterAll(() => {
 const ssTest = test.skipIf(isSkipped("listening sockets", needsProgram("ss")));
 
 ssTest(
-  "the kernel's list and that of ss name who listens, and a socket for one address is told from one for all",
+  "the kernel and ss list listening sockets, and distinguish specific from wildcard addresses",
   async () => {
     const kernel = new ListeningSockets();
     await once(one.listen(0, "127.0.0.9"), "listening");
