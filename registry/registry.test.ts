@@ -347,7 +347,9 @@ test("a dry run reports the changes and stores nothing; a resource is deleted by
 test("a kind that a connected agent cannot run is rejected with the host's name, unless forced", async () => {
   const agent = new TestAgent(registry, await joined("vm-old", []));
   await agent.opened();
-  agent.hello("vm-old", { runs: SUPPORTED_KINDS.filter((kind) => !kind.endsWith("/Workload")) });
+  agent.hello("vm-old", {
+    capabilities: SUPPORTED_KINDS.filter((kind) => !kind.endsWith("/Workload")),
+  });
   const { manifest } = await agent.manifest();
   agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
   const refused = await operate("POST", "/v1/apply", { documents: [workload("new", "vm-1")] });

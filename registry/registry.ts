@@ -6,7 +6,7 @@ import { chmodSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { REGISTRY_SOURCE } from "../agent/api/operator/discovered.ts";
 import { ROOT_NAMESPACE } from "../agent/api/schema/constants.ts";
-import { SERVER_MEMBER, speaksMembers } from "../agent/api/session/gossip.ts";
+import { SERVER_MEMBER } from "../agent/api/session/gossip.ts";
 import type { MeshSettings } from "../agent/api/session/session.ts";
 import { type Clock, SeededRandom, type Timer, type Timers } from "../agent/base/clock.ts";
 import type { Log } from "../agent/base/log.ts";
@@ -153,8 +153,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   });
   const store = await openStore(config, deps, issuer);
   try {
-    const ownsStore = config.consul === undefined;
-    const operatorTokenFile = await ensureTokenFile(config.stateDir, ownsStore, {
+    const operatorTokenFile = await ensureTokenFile(config.stateDir, {
       store,
       clock,
       log,
@@ -453,9 +452,9 @@ async function joinPool(
   );
   hub.gossip.addServer();
   const list = new PoolList({}, { ...deps, onChange: (pool) => session.update(pool) });
-  const feed = hub.gossip.feedFor(SERVER_MEMBER, undefined, [speaksMembers(undefined)]);
+  const feed = hub.gossip.feedFor(SERVER_MEMBER, undefined);
   hub.gossip.onMembers = () => {
-    const message = feed?.();
+    const message = feed();
     if (message?.type === "members") list.apply(message);
   };
   hub.gossip.onMembers();

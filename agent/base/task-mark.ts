@@ -1,6 +1,5 @@
 // The label and annotation that mark a Workload generated for a task by the config server
-// (registry/model/task-members.ts). Older agents ignore this metadata and identify the task by
-// `spec.process` alone (ADR 82).
+// (registry/model/task-members.ts). See ADR 82.
 import { CGROUPS_MAX, isCgroupPath } from "./net/cgroup-path.ts";
 import { isContainerName } from "./net/containers-line.ts";
 

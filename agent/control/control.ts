@@ -134,7 +134,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     {
       host: host.host,
       agentVersion: config.agentVersion,
-      runs: ANNOUNCED,
+      capabilities: ANNOUNCED,
       servers: host.servers,
     },
     {
@@ -144,10 +144,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       credentials,
       choice,
       onExpelled: () => void noteExpulsion(config.stateDir, host, deps.log),
-      verify: async (signed) => {
-        const { verifyManifest } = await import("./session/manifest.ts"); // lazy: keeps ASN.1 out of startup
-        return verifyManifest(signed, host.host, trust, deps.clock.wallMs());
-      },
+      // Loaded lazily, to keep ASN.1 out of startup.
       verifySigned: async (signed) =>
         (await import("./session/manifest.ts")).verifySigned(signed, trust, deps.clock.wallMs()),
     },

@@ -10,8 +10,7 @@ const READINGS_MAX = 32;
 /** Lifetime of a reading. In a calm pool, a member probes one other member every ten seconds. */
 const READING_TTL_MS = 300_000;
 /**
- * The clock travels as a claim about this name, which no host can have. Older versions therefore
- * ignore it.
+ * The clock travels as a claim about this name, which no host can have.
  */
 const CLOCK_NAME = "_clock";
 
@@ -22,7 +21,7 @@ export const clockClaim = (self: string, wallMs: number): Claim => ({
   by: self,
 });
 
-/** The sender's wall clock, or undefined in a packet from an older version. */
+/** The sender's wall clock, or undefined if the packet has none. */
 export const wallMsIn = (claims: readonly Claim[], from: string): number | undefined => {
   const claim = claims.find(({ name, by }) => name === CLOCK_NAME && by === from);
   return claim === undefined ? undefined : claim.incarnation * 1_000;

@@ -313,8 +313,7 @@ export class Swim {
     const table = this.#table;
     const isRumour = message.is === "gossip";
     for (const claim of claims) {
-      // An older agent's exchange lists all members. A sparse table must not create a record for
-      // each.
+      // An exchange may list all members. A sparse table must not create a record for each.
       const isPlain = claim.status === "alive" && !isRumour;
       const member = isPlain ? table.peek(claim.name) : table.get(claim.name);
       if (member !== undefined) this.#onClaim(member, claim, isRumour);

@@ -205,8 +205,7 @@ export interface InboundPort {
   /** Always strict for UDP. */
   readonly mtls: "strict" | "permissive" | "disable";
   /**
-   * The PeerAuthentication that sets the mode. Absent: there is none, or an older agent wrote the
-   * snapshot to disk.
+   * The PeerAuthentication that sets the mode. Absent: there is none.
    */
   readonly mtlsBy?: MtlsSource | undefined;
   /** Indices into Snapshot.services that this port backs, with the service's own port. */

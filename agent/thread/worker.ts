@@ -5,12 +5,8 @@ import type { PublicKey } from "../api/security/jwks.ts";
 import {
   MESH_ALPN_DATAGRAMS,
   MESH_ALPN_HBONE,
-  MESH_ALPN_HTTP,
   MESH_ALPN_OPAQUE,
-  MESH_ALPN_OPAQUE_FRAMED,
-  MESH_ALPN_OPAQUE_RESUMABLE,
   MESH_ALPN_STREAMS,
-  MESH_ALPN_STREAMS_RESUMABLE,
   MESH_ALPNS,
 } from "../api/session/mesh-wire.ts";
 import { SeededRandom } from "../base/clock.ts";
@@ -53,6 +49,7 @@ import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
 import { namesOf } from "../proxy/dns/server.ts";
 import type { RelayMover } from "../proxy/handover/relay-mover.ts";
+import { ALPN_HTTP } from "../proxy/upstream/mesh-alpn.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
 import type { ThreadConnectCheck } from "./connect-check.ts";
 import { DemoPorts } from "./demo-ports.ts";
@@ -125,26 +122,11 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     send,
   });
   const opaque = new OpaqueStreams(
-    {
-      alpn: MESH_ALPN_OPAQUE,
-      framedAlpn: MESH_ALPN_OPAQUE_FRAMED,
-      linkAlpn: MESH_ALPN_OPAQUE_RESUMABLE,
-    },
-    {
-      network: crossNetwork,
-      links: handover.links,
-      timers: loop.wheel,
-      soon,
-      onCut: () => metrics.counter("ironmesh_mesh_opaque_cut_total").add(),
-      onOldPeer: () => metrics.counter("ironmesh_mesh_old_wire_total").add(),
-    },
+    { alpn: MESH_ALPN_OPAQUE },
+    { network: crossNetwork, links: handover.links },
   );
   const streams = new MuxPool(
-    {
-      alpn: MESH_ALPN_HTTP,
-      sessionAlpn: MESH_ALPN_STREAMS,
-      linkedAlpn: MESH_ALPN_STREAMS_RESUMABLE,
-    },
+    { alpn: ALPN_HTTP, sessionAlpn: MESH_ALPN_STREAMS },
     {
       network: opaque,
       timers: loop.wheel,
@@ -584,8 +566,7 @@ function drainOf(
     },
     poll(): void {
       if (state !== "draining" || !telemetry.finish() || plane.openConnections > 0) return;
-      if (loop.lingeringStreams > 0 || !streams.isDrained || !opaque.isDrained || !mover.isDrained)
-        return;
+      if (loop.lingeringStreams > 0 || !streams.isDrained || !mover.isDrained) return;
       if (meshTls.handshakes > 0 && !streams.hasWaited) return;
       state = "drained";
       send({ type: "drained", resources: threadResources() });

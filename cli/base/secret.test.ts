@@ -61,7 +61,7 @@ beforeAll(async () => {
     ["ungranted", "10.0.0.2", "web"],
     ["inner", "10.0.0.3", "web"],
   ] as const) {
-    await mesh.joinAs(host, address, { speaks: ["credentials"], runs: ANNOUNCED }, account);
+    await mesh.joinAs(host, address, { capabilities: ANNOUNCED }, account);
     mesh.agent(host).socket.on("message", (data) => {
       const message = JSON.parse(String(data)) as ServerMessage;
       if (message.type === "credentials") received.set(host, message.credentials);

@@ -17,13 +17,7 @@ export async function logInByProvider(
   client: ServerClient,
   isPasted: boolean,
 ): Promise<LoggedIn> {
-  const started = await client.startLogin({ isPasted }).catch((error: unknown) => {
-    if (!(error instanceof Refusal) || error.code !== "unauthorized") throw error;
-    throw new CommandFailure(
-      `the config server at ${client.server} is too old for a login by OpenID Connect`,
-      "upgrade it, or log in with an operator token",
-    );
-  });
+  const started = await client.startLogin({ isPasted });
   terminal.err(`Open this in a browser, on any machine:\n\n  ${clean(started.url)}\n`);
   if (started.device !== undefined)
     return confirmed(terminal, client, started.handle, started.device);

@@ -231,7 +231,7 @@ async function joinedAgent(host: string, hello: object = {}): Promise<TestAgent>
 test("apply names the host and field that an agent cannot enforce; after --force, status shows it as fail-closed", async () => {
   const lacking = "PeerAuthentication.mtls.mode=STRICT";
   const runs = ENFORCED_BY_ALL.filter((word) => word !== lacking);
-  const agent = await joinedAgent("vm-old", { runs });
+  const agent = await joinedAgent("vm-old", { capabilities: runs });
   const everywhere = join(directory, "strict.yaml");
   const strict = readFileSync(join(examples, "strict-mtls.yaml"), "utf8");
   writeFileSync(

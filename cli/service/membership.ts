@@ -36,7 +36,7 @@ export async function readMembership(stateDir: string): Promise<Membership> {
   return { is: wasExpelled(stateDir) ? "expelled" : "removed", host, reason: `${refusal.reason}` };
 }
 
-/** Resolves to undefined if the server is unreachable, untrusted, or too old for this request. */
+/** Resolves to undefined if the server is unreachable or untrusted, or rejects the request. */
 async function queryServer(server: string, { rootsPem, own }: HostFiles) {
   if (own === undefined) return undefined;
   try {

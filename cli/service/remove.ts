@@ -40,7 +40,7 @@ export async function stopAgent(options: AgentOptions, terminal: Terminal): Prom
       if (run("systemctl", "cat", unit).code !== 0) continue;
       runOrFail(hint, "systemctl", "disable", "--quiet", "--now", unit);
     }
-    run("systemctl", "stop", ...UNDO_UNITS); // fails where an earlier version installed the units
+    run("systemctl", "stop", ...UNDO_UNITS); // fails if the units are not installed
     run("systemctl", "reset-failed", JOIN_UNIT, AGENT_UNIT, REDIRECT_UNIT); // fails when none had failed
     return true;
   }

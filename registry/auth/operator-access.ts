@@ -1,7 +1,7 @@
 // Computes changes to operators and join tokens: create, set roles, extend, revoke. Pure: the store
 // calls these functions inside its transaction.
 import type { RevokedGroupTokens } from "../../agent/api/operator/operator-api.ts";
-import { isAdmin, type Role } from "../../agent/api/operator/roles.ts";
+import { isAdmin, normalizeRoles, type Role } from "../../agent/api/operator/roles.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import {
   type Access,
@@ -11,7 +11,7 @@ import {
   TOKEN_ID_CHARS,
   type TokenRecord,
 } from "../store/store.ts";
-import { isExpired, rolesOf, tokenFields, tokenHashOf } from "./operator-token.ts";
+import { isExpired } from "./operator-token.ts";
 
 export const OPERATORS_MAX = 1_000;
 export const OPERATOR_TTL_DEFAULT_MS = 90 * 86_400_000;
@@ -52,16 +52,17 @@ export const createOperator =
       return err("operator_exists");
     if (before === undefined && operators.length - dead.length >= OPERATORS_MAX)
       return err("too_many_operators");
-    const roles = wanted.roles ?? (replaces && before !== undefined ? rolesOf(before) : ["admin"]);
+    const roles = wanted.roles ?? (replaces && before !== undefined ? before.roles : ["admin"]);
     const operator: OperatorRecord = {
       name,
-      ...tokenFields(secretSha256, roles),
+      secretSha256,
+      roles: normalizeRoles(roles),
       createdAtMs: atMs,
       expiresAtMs: atMs + wanted.ttlMs,
       createdBy: who,
     };
     const verb = before === undefined ? "create operator" : "replace the token of operator";
-    const limits = isAdmin(roles) ? "" : ` (${rolesOf(operator).join(", ")})`;
+    const limits = isAdmin(roles) ? "" : ` (${operator.roles.join(", ")})`;
     // An admin's group tokens survive, because routine rotation must not stop a fleet from scaling.
     // After a leak, revoke the operator instead.
     const joinTokens = joinTokensCreatedBy(name, tokens, atMs).filter(
@@ -86,10 +87,9 @@ export const setRoles =
   ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
     const before = operators.find((one) => one.name === name);
     if (before === undefined) return err("not_found");
-    const { readOnlySha256: _hash, writes: _writes, taps: _taps, ...rest } = before;
-    const operator = { ...rest, ...tokenFields(tokenHashOf(before), roles) };
+    const operator = { ...before, roles: normalizeRoles(roles) };
     const joinTokens = isAdmin(roles) ? [] : joinTokensCreatedBy(name, tokens, atMs);
-    const [old, now] = [before, operator].map((one) => rolesOf(one).join(", "));
+    const [old, now] = [before, operator].map((one) => one.roles.join(", "));
     return ok({
       ...NOTHING,
       putOperators: [operator],

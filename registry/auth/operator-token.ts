@@ -15,37 +15,8 @@ import type { OperatorRecord, Store } from "../store/store.ts";
 
 export type OperatorRefusal = "unknown" | "expired";
 
-export const tokenHashOf = ({ secretSha256, readOnlySha256 }: OperatorRecord): string =>
-  readOnlySha256 ?? secretSha256;
-
-export const rolesOf = ({ readOnlySha256, writes = [], taps = [] }: OperatorRecord): Role[] =>
-  readOnlySha256 === undefined
-    ? ["admin"]
-    : normalizeRoles(["read", ...writes.map(writerOf), ...taps.map(tapperOf)]);
-
-/**
- * The stored form of a token with these roles. An older server treats a writer's token as
- * read-only.
- */
-export function tokenFields(
-  sha256: string,
-  roles: readonly Role[],
-): Pick<OperatorRecord, "secretSha256" | "readOnlySha256" | "writes" | "taps"> {
-  if (isAdmin(roles)) return { secretSha256: sha256 };
-  const [writes, taps] = [
-    writableNamespaces(normalizeRoles(roles)),
-    tappableNamespaces(normalizeRoles(roles)),
-  ];
-  return {
-    secretSha256: "",
-    readOnlySha256: sha256,
-    ...(writes.length === 0 ? {} : { writes }),
-    ...(taps.length === 0 ? {} : { taps }),
-  };
-}
-
 export const isExpired = ({ expiresAtMs }: OperatorRecord, wallMs: number): boolean =>
-  expiresAtMs !== undefined && wallMs >= expiresAtMs;
+  wallMs >= expiresAtMs;
 
 /**
  * Finds the operator for a token. Called on every request, so revocation and expiry take effect at
@@ -59,7 +30,7 @@ export async function operatorOf(
   if (secret === undefined || secret === "") return err("unknown");
   const hash = hashOfSecret(secret);
   const operators = await store.operators();
-  const [operator] = operators.filter((one) => areEqualHashes(tokenHashOf(one), hash));
+  const [operator] = operators.filter((one) => areEqualHashes(one.secretSha256, hash));
   if (operator === undefined) return err("unknown");
   return isExpired(operator, wallMs) ? err("expired") : ok(operator);
 }

@@ -1,5 +1,5 @@
 // Stores the OpenID provider's settings, role bindings and user sessions as sealed secrets. So all
-// servers share them, readers of Consul cannot see them, and an older server ignores them.
+// servers share them, and readers of Consul cannot see them.
 import type { Binding, ProviderRequest } from "../../agent/api/operator/oidc.ts";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";

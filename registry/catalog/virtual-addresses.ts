@@ -16,8 +16,7 @@ export interface Reservation {
   readonly index: number;
   readonly freedAtMs?: number;
   /**
-   * The discovery source of the service. Absent: a resource declared it, or an older server stored
-   * it.
+   * The discovery source of the service. Absent: a resource declared it.
    */
   readonly source?: string;
 }

@@ -35,7 +35,7 @@ export interface RecordedChange {
   readonly version: number;
   /** At least one. */
   readonly records: readonly AuditRecord[];
-  /** Empty: the change wrote no resource, is too large or too old, or was made by an older server. */
+  /** Empty: the change wrote no resource, or is too large or too old. */
   readonly edits: readonly Edit[];
 }
 

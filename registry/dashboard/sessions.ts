@@ -5,7 +5,7 @@
 import { createHash } from "node:crypto";
 import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
-import { isExpired, rolesOf, tokenHashOf } from "../auth/operator-token.ts";
+import { isExpired } from "../auth/operator-token.ts";
 import type { SessionStore } from "../auth/session-store.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
@@ -65,7 +65,7 @@ export class OperatorSessions {
       operator: operator.name,
       csrf: csrfOf(secret),
       expiresAtMs: this.#deps.clock.wallMs() + SESSION_LIFETIME_MS,
-      secretSha256: tokenHashOf(operator),
+      secretSha256: operator.secretSha256,
       usedAtMs: nowMs,
     };
     this.#sessions.set(hashOfSecret(secret), session);
@@ -85,13 +85,13 @@ export class OperatorSessions {
     const operators = await this.#deps.store.operators();
     const operator = operators.find(
       (one) =>
-        tokenHashOf(one) === entry.secretSha256 && !isExpired(one, this.#deps.clock.wallMs()),
+        one.secretSha256 === entry.secretSha256 && !isExpired(one, this.#deps.clock.wallMs()),
     );
     if (!this.#sessions.delete(hash)) return undefined; // logged out meanwhile
     if (operator === undefined || !this.#isAlive(entry, nowMs)) return undefined;
     entry.usedAtMs = nowMs;
     this.#sessions.set(hash, entry);
-    return { ...entry, roles: rolesOf(operator) };
+    return { ...entry, roles: operator.roles };
   }
 
   /** Ends a session. Rejects if it is in the store and the store is unavailable. */

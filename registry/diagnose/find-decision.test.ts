@@ -6,11 +6,7 @@ import type {
   MeshStatus,
   OperatorResponse,
 } from "../../agent/api/operator/operator-api.ts";
-import {
-  type DecisionResponse,
-  hostTag,
-  SPEAKS_DECISIONS,
-} from "../../agent/api/session/decisions.ts";
+import { type DecisionResponse, hostTag } from "../../agent/api/session/decisions.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { DenialLog } from "../../agent/observe/logs/denial-log.ts";
 import type { Authorization } from "../../agent/policy/authorization-rules.ts";
@@ -75,7 +71,7 @@ beforeAll(async () => {
   mesh = await ReportingMesh.start();
   await mesh.declare("vm1", "web");
   await mesh.declare("vm2", "shop");
-  await mesh.joinAs("vm1", "10.0.0.1", { speaks: [SPEAKS_DECISIONS] }, "web");
+  await mesh.join("vm1", "10.0.0.1", "web");
   // The first lookup creates a version for its audit record. It runs here, so that vm1 has the
   // newest version in the tests.
   await lookUpWith(replyOf("vm1", await position()));
@@ -164,10 +160,9 @@ test("the host's error for an expired decision is passed on, attributed to its a
   });
 });
 
-test("an invalid id, an unknown id and an agent that is too old each give a specific error", async () => {
+test("an invalid id and an unknown id each give a specific error", async () => {
   expect((await decision("nonsense")).body.error.code).toBe("invalid_id");
   expect((await decision("000000-0a1b2-c")).body.error.message).toContain("no host of this mesh");
-  expect((await decision(idOf("vm2"))).body.error.next).toContain("upgrade it");
 });
 
 test("only operators may look up a decision", async () => {

@@ -149,7 +149,6 @@ async function queryHost(
 ): Promise<Result<DecisionResponse, NotFound> | undefined> {
   const pending = hub.explain(host, id);
   if (pending === undefined) return undefined;
-  if (pending === "too_old") return err(tooOld(host));
   const found = await pending;
   // The host name comes from the session's certificate, not from the reply.
   if (found.ok && found.value.record.id === id) return ok({ ...found.value, host });
@@ -176,10 +175,4 @@ const hostDisconnected = (host: string): NotFound => ({
   code: "host_away",
   message: `host ${host} made that decision, and its agent is not connected`,
   next: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl status\` shows since when it is away`,
-});
-
-const tooOld = (host: string): NotFound => ({
-  code: "host_away",
-  message: `host ${host} made that decision, and its agent is too old to be asked`,
-  next: "upgrade it (`meshctl upgrade` there)",
 });

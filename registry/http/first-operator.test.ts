@@ -28,8 +28,7 @@ afterEach(async () => {
 const file = () => join(stateDir, "operator-token");
 const tokenInFile = (): string => readFileSync(file(), "utf8").trim();
 const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
-const start = (ownsStore = true) =>
-  ensureTokenFile(stateDir, ownsStore, { store, clock, log: SILENT_LOG });
+const start = () => ensureTokenFile(stateDir, { store, clock, log: SILENT_LOG });
 const nameOf = async (token: string): Promise<string> => {
   const operator = await operatorOf(store, token, nowMs);
   return operator.ok ? operator.value.name : operator.error;
@@ -41,14 +40,15 @@ const put = (operator: OperatorRecord, ...removeOperators: string[]) =>
       ...{ who: "", what: [], atMs: nowMs },
     }),
   );
-const ANN = { name: "ann", secretSha256: hashOfSecret("ann"), createdAtMs: 0 };
+const ADMIN = { roles: ["admin"], createdAtMs: 0, expiresAtMs: Number.MAX_SAFE_INTEGER } as const;
+const ANN = { name: "ann", secretSha256: hashOfSecret("ann"), ...ADMIN };
 
 test("the server creates an operator at start only if no valid one exists", async () => {
   await start();
   const first = tokenInFile();
   nowMs += OPERATOR_TTL_DEFAULT_MS;
   expect(await nameOf(first)).toBe("expired");
-  await put({ ...ANN, secretSha256: "", readOnlySha256: hashOfSecret("ann") });
+  await put({ ...ANN, roles: ["read"] });
   await start();
   const second = tokenInFile();
   expect(await Promise.all([first, second].map(nameOf))).toEqual(["unknown", "admin"]);
@@ -67,15 +67,15 @@ test("removing the file of a revoked token creates no new token", async () => {
 });
 
 test("a server that shares its store and never had a token file replaces no token", async () => {
-  await put({ name: "admin", secretSha256: hashOfSecret("first"), createdAtMs: 0 });
-  await start(false);
+  await put({ name: "admin", secretSha256: hashOfSecret("first"), ...ADMIN });
+  await start();
   expect(existsSync(file())).toBe(false);
   expect(await nameOf("first")).toBe("admin");
 });
 
 test("a server that crashed after storing the token, before renaming its file, recovers the token", async () => {
   writeFileSync(`${file()}.next`, "drafted\n");
-  await put({ name: "admin", secretSha256: hashOfSecret("drafted"), createdAtMs: 0 });
+  await put({ name: "admin", secretSha256: hashOfSecret("drafted"), ...ADMIN });
   await start();
   expect(tokenInFile()).toBe("drafted");
   expect(existsSync(`${file()}.next`)).toBe(false);

@@ -4,11 +4,12 @@
 import { existsSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { LOCAL_ACCESS_FILE, type LocalAccess } from "../../agent/api/operator/operator-api.ts";
+import { isAdmin } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok } from "../../agent/base/result.ts";
 import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
-import { isExpired, tokenHashOf } from "../auth/operator-token.ts";
+import { isExpired } from "../auth/operator-token.ts";
 import { writePrivateFile } from "../ca/ca-files.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
@@ -28,11 +29,9 @@ interface Deps {
 /**
  * Call at each start; returns the token file's path. Creates a token for a new mesh, if no valid
  * admin is left, or if the file was removed. In the last case the file's old token is revoked.
- * `ownsStore`: no other server stores operators in this store.
  */
 export async function ensureTokenFile(
   stateDir: string,
-  ownsStore: boolean,
   { store, clock, log }: Deps,
 ): Promise<string> {
   const file = join(stateDir, TOKEN_FILE);
@@ -49,12 +48,11 @@ export async function ensureTokenFile(
   }
   const fileHash = existsSync(file) ? hashOfSecret(readFileSync(file, "utf8").trim()) : undefined;
   const seen = existsSync(seenFile) ? readFileSync(seenFile, "utf8").trim() : undefined;
-  const removed = fileHash === undefined ? operators.find(isOf(seen, ownsStore)) : undefined;
-  const isValid = (one: OperatorRecord): boolean =>
-    one.readOnlySha256 === undefined && !isExpired(one, nowMs);
+  const removed =
+    fileHash === undefined ? operators.find((one) => one.secretSha256 === seen) : undefined;
+  const isValid = (one: OperatorRecord): boolean => isAdmin(one.roles) && !isExpired(one, nowMs);
   if (removed === undefined && operators.some(isValid)) {
     if (fileHash !== undefined && fileHash !== seen) writePrivateFile(seenFile, `${fileHash}\n`);
-    warnOfEndless(operators, log);
     return file;
   }
   const secret = makeSecret();
@@ -66,7 +64,13 @@ export async function ensureTokenFile(
       return err("made_by_another_server");
     return ok({
       putOperators: [
-        { name, secretSha256, createdAtMs: nowMs, expiresAtMs: nowMs + OPERATOR_TTL_DEFAULT_MS },
+        {
+          name,
+          secretSha256,
+          roles: ["admin"],
+          createdAtMs: nowMs,
+          expiresAtMs: nowMs + OPERATOR_TTL_DEFAULT_MS,
+        },
       ],
       removeOperators: [],
       removeTokens: [],
@@ -85,26 +89,6 @@ export async function ensureTokenFile(
   if (operators.length > 0)
     log.warn("created a new operator token; the old one is revoked", { operator: name, file });
   return file;
-}
-
-/**
- * Matches the token file's operator. Without a recorded hash (older versions), that is the only
- * operator there could be.
- */
-const isOf =
-  (seen: string | undefined, ownsStore: boolean) =>
-  (operator: OperatorRecord): boolean =>
-    seen === undefined
-      ? ownsStore && operator.name === FIRST_NAME && operator.expiresAtMs === undefined
-      : tokenHashOf(operator) === seen;
-
-function warnOfEndless(operators: readonly OperatorRecord[], log: Log): void {
-  for (const { name, expiresAtMs } of operators)
-    if (expiresAtMs === undefined)
-      log.warn("operator token never expires; it was created by an older version", {
-        operator: name,
-        next: `meshctl operator extend ${name}, which gives it an end`,
-      });
 }
 
 export interface LocalAccessFile {

@@ -53,7 +53,7 @@ const senderOf = (sender: Candidate) =>
 test("the host reports at once from any of its addresses, also from a new one", async () => {
   setActive(from(ORIGINAL[0], ORIGINAL));
   expect(await senderOf(from(ORIGINAL[0]))).toBe("host");
-  expect(await senderOf(from(ORIGINAL[1]))).toBe("host"); // An older agent lists no addresses.
+  expect(await senderOf(from(ORIGINAL[1]))).toBe("host");
   expect(await senderOf(from("10.0.9.9", [...ORIGINAL, "10.0.9.9"]))).toBe("host");
 });
 
@@ -109,15 +109,6 @@ test("behind NAT, a report from another address waits in case a clone opens a se
   await claim(from("192.0.2.3", COPY));
   clock.pass(CLONE_APPEARS_MS);
   expect([await pooled, await copy]).toEqual(["host", "copy"]);
-});
-
-test("an older agent with its session over IPv6 can report over IPv4 through NAT", async () => {
-  record = { ...record, addresses: [ORIGINAL[1]] };
-  setActive(from(ORIGINAL[1], ORIGINAL));
-  const [own, copy] = [senderOf(from(PUBLIC)), senderOf(from(COPY[0]))];
-  await claim(from(COPY[1], COPY));
-  clock.pass(CLONE_APPEARS_MS);
-  expect([await own, await copy]).toEqual(["host", "copy"]);
 });
 
 test("a host with a pinned address can report through a load balancer to a server without its session", async () => {

@@ -85,9 +85,6 @@ function machineOf(
   if (addressesOf(holder, home).includes(from)) return "same";
   if (ownAddresses?.includes(sessionAddress))
     return ownAddresses.includes(from) ? "same" : "unknown";
-  // An older agent lists no addresses, and its IPv4 is often behind NAT while its IPv6 is not.
-  if (ownAddresses === undefined && ipFamily(from) === 4 && ipFamily(sessionAddress) === 6)
-    return "unknown";
   return holder.ownAddresses?.includes(sessionAddress) === true ? "other" : "unknown";
 }
 

@@ -8,12 +8,7 @@ import type { Role } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
-import {
-  NEW_OPERATOR_TOKEN,
-  OPERATOR_REFUSALS,
-  operatorOf,
-  rolesOf,
-} from "../auth/operator-token.ts";
+import { NEW_OPERATOR_TOKEN, OPERATOR_REFUSALS, operatorOf } from "../auth/operator-token.ts";
 import type { SessionRefusal, SessionStore } from "../auth/session-store.ts";
 import { areEqualHashes, hashOfSecret } from "../ca/secrets.ts";
 import type { Store } from "../store/store.ts";
@@ -117,9 +112,9 @@ async function identify(
   const operator = await operatorOf(store, secret, clock.wallMs());
   if (operator.ok) {
     const { name, expiresAtMs } = operator.value;
-    if (expiresAtMs !== undefined && expiresAtMs - clock.wallMs() < WARNED_BEFORE_MS)
+    if (expiresAtMs - clock.wallMs() < WARNED_BEFORE_MS)
       c.header(EXPIRES_FIELD, `${name} ${new Date(expiresAtMs).toISOString()}`);
-    return ok({ operator: name, roles: rolesOf(operator.value), expiresAtMs });
+    return ok({ operator: name, roles: operator.value.roles, expiresAtMs });
   }
   if (operator.error === "expired") return err(OPERATOR_REFUSALS.expired);
   const session = await userSessions.find(secret, false);

@@ -30,7 +30,7 @@ import { editsOf } from "./edits.ts";
 
 /** Time for the host to record its baseline probe results and arm its dead-man's switch. */
 export const PREPARES_MAX_MS = 60_000;
-/** Client hosts that are not ready by then do not probe, because their agents may be too old. */
+/** Client hosts that are not ready by then do not probe. */
 const CALLERS_READY_MAX_MS = 25_000;
 
 export type StepHost = HostRecord & { readonly step: StepRecord };
@@ -137,7 +137,6 @@ export function laterUndo(
 
 function concerns(document: ResourceDocument, { put, remove, content }: StepRecord): boolean {
   const { kind, metadata, spec } = document;
-  if (content === undefined) return kind !== "Rollout";
   if ([...put.map(keyOf), ...remove].map(keyText).includes(keyText(keyOf(document)))) return true;
   if (kind !== "AuthorizationPolicy" && kind !== "PeerAuthentication") return false;
   const { selector } = spec as { selector?: { matchLabels?: Record<string, string> } };
@@ -154,7 +153,7 @@ function concerns(document: ResourceDocument, { put, remove, content }: StepReco
 /** Notes that explain why the step timed out. */
 export function overdueNotes({ name, step }: StepHost): readonly string[] {
   if (step.phase === "preparing")
-    return [`${name} did not arm its dead-man's switch: its agent is not connected, or too old`];
+    return [`${name} did not arm its dead-man's switch: its agent is not connected`];
   const silent = callersOf(step).filter((one) => !step.passed.includes(one));
   const others = silent.length === 0 ? "" : `, and no result came from ${silent.join(", ")}`;
   return [`${name} did not confirm the step in time${others}`, ...step.notes].slice(0, NOTES_MAX);

@@ -1,9 +1,11 @@
 // Tests how the server handles agents that cannot enforce a field: it rejects the change, or sends
 // a fail-closed form.
+
 import { beforeEach, expect, test } from "bun:test";
 import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { UnitBody } from "../../agent/api/session/session.ts";
+import { SESSION_PROTOCOL } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import {
   ANNOUNCED,
@@ -43,12 +45,14 @@ beforeEach(async () => {
  * Opens a session with these capabilities. Resolves once the host's previous session has been
  * replaced.
  */
-async function connect(host: string, runs: readonly string[]): Promise<void> {
+async function connect(host: string, capabilities: readonly string[]): Promise<void> {
   const answers = () => Promise.resolve(false);
   const socket = { send: () => Promise.resolve(), close: () => undefined, isAlive: answers };
   const session = hub.connect({ host, remoteAddress: undefined }, socket);
-  const none = { epoch: 0, version: 0, units: [] };
-  session?.receive(JSON.stringify({ type: "hello", agentVersion: "1", host, runs, ...none }));
+  const none = { epoch: 0, version: 0, chunks: [], features: [SESSION_PROTOCOL] };
+  session?.receive(
+    JSON.stringify({ type: "hello", agentVersion: "1", host, capabilities, ...none }),
+  );
   for (let i = 0; i < 20; i++) await Promise.resolve();
 }
 
@@ -65,7 +69,7 @@ const sentTo = (host: string) =>
   (hub.latest?.unitsFor(host) ?? []).flatMap(({ body }) => {
     const unit = JSON.parse(body) as UnitBody;
     if (unit.is !== "resource") return [];
-    const { creationTimestamp: _, ...metadata } = unit.resource.metadata; // It varies between runs.
+    const { creationTimestamp: _, ...metadata } = unit.resource.metadata; // It varies between capabilities.
     return { ...unit.resource, metadata };
   });
 const hashesOf = (host: string) => hub.latest?.unitsFor(host).map(({ hash }) => hash);

@@ -36,13 +36,13 @@ export class HostCapabilities {
    * Records the capabilities from an agent's hello. If `mayBeNew` returns false, a set that no host
    * has reported yet is ignored, and the host retains its previous one.
    */
-  record(host: string, runs: readonly string[], mayBeNew: () => boolean = () => true): void {
-    const key = sha256Hex(runs.join("\n"));
+  record(host: string, announced: readonly string[], mayBeNew: () => boolean = () => true): void {
+    const key = sha256Hex(announced.join("\n"));
     if (!this.#byKey.has(key) && !mayBeNew()) return;
     const known = this.#byKey.get(key) ?? {
       key,
-      capabilities: new Capabilities(withBaseline(runs)),
-      kinds: new Set(runs),
+      capabilities: new Capabilities(withBaseline(announced)),
+      kinds: new Set(announced),
       hosts: new Set<string>(),
     };
     this.forget(host);
@@ -109,11 +109,11 @@ const isKind = (entry: string): boolean => entry.includes("/");
  * under-reports. Its claim affects only what it receives and what the operator sees; it cannot
  * withhold a policy from other hosts.
  */
-function withBaseline(runs: readonly string[]): string[] {
+function withBaseline(announced: readonly string[]): string[] {
   const kindOf = (field: string): string => field.split(".", 1)[0] ?? "";
-  const kindsWithFields = new Set(runs.filter((entry) => !isKind(entry)).map(kindOf));
+  const kindsWithFields = new Set(announced.filter((entry) => !isKind(entry)).map(kindOf));
   return [
-    ...runs,
+    ...announced,
     ...ENFORCED_BY_ALL.filter((entry) => isKind(entry) || !kindsWithFields.has(kindOf(entry))),
   ];
 }

@@ -43,7 +43,6 @@ export class Segment {
   readonly units: readonly ConfigUnit[];
   #edits: WeakMap<Segment, Edit> | undefined;
   #chunks: readonly Run[] | undefined;
-  #quoted: string | undefined;
 
   constructor(key: string, units: readonly ConfigUnit[]) {
     this.key = key;
@@ -54,12 +53,6 @@ export class Segment {
   get chunks(): readonly Run[] {
     this.#chunks ??= splitChunks(this.units, ({ hash }) => hash).map((units) => new Run(units));
     return this.#chunks;
-  }
-
-  /** The hashes as items of a JSON array. */
-  get quoted(): string {
-    this.#quoted ??= JSON.stringify(hashesOf(this.units)).slice(1, -1);
-    return this.#quoted;
   }
 
   editFrom(base: Segment): Edit {
@@ -116,11 +109,6 @@ export class HostView {
     return this.#shared.hash().update(hashesOf(this.#own.units).join("")).digest("hex");
   }
 
-  /** The hashes as a JSON array. */
-  get quoted(): string {
-    return `[${this.#segments.flatMap(({ quoted }) => quoted || []).join()}]`;
-  }
-
   editFrom(base: HostView): Edit {
     const pieces: Piece[] = [];
     const added: Run[] = [];
@@ -157,18 +145,6 @@ export class HostView {
       if (from === undefined) added.push(...runs);
     }
     return { pieces, added, isEmpty: isWhole(pieces, length) };
-  }
-
-  /**
-   * The delta for an agent that uses flat manifests. Such an agent finds units by hash, so the
-   * delta has no pieces.
-   */
-  editFromHashes(hashes: readonly string[]): Edit {
-    const known = new Set(hashes);
-    const { units } = this;
-    const added = units.filter(({ hash }) => !known.has(hash));
-    const isEmpty = added.length === 0 && units.length === known.size;
-    return { pieces: [], added: [new Run(added)], isEmpty };
   }
 
   /** Each chunk of the whole list, as its parts in the segments. */

@@ -1,12 +1,10 @@
 // Batches and compresses config units for the wire. Each pack is compressed once and shared by all
 // hosts that need it.
 import { deflateRawSync } from "node:zlib";
-import {
-  type ConfigUnit,
-  UNIT_BYTES_MAX,
-  UNITS_PER_MESSAGE_MAX,
-} from "../../agent/api/session/session.ts";
+import { type ConfigUnit, UNIT_BYTES_MAX } from "../../agent/api/session/session.ts";
 import { digestOf } from "../../agent/pki/version-digest.ts";
+
+const BATCH_ITEMS_MAX = 256;
 
 /**
  * Keyed by a run's first unit, so an entry is collected with that unit. It references no other
@@ -34,7 +32,7 @@ export function packsOf(units: readonly ConfigUnit[]): readonly string[] {
 }
 
 /** Bounded in count and bytes, so that no message comes near MESSAGE_BYTES_MAX. */
-export const unitBatches = (units: readonly ConfigUnit[]): ConfigUnit[][] =>
+const unitBatches = (units: readonly ConfigUnit[]): ConfigUnit[][] =>
   batches(units, ({ body }) => body.length, UNIT_BYTES_MAX);
 
 /** Splits items into batches. An item larger than `charsMax` gets a batch of its own. */
@@ -48,8 +46,7 @@ export function batches<T>(
   for (const item of items) {
     const last = all.at(-1);
     chars += charsOf(item);
-    if (last !== undefined && last.length < UNITS_PER_MESSAGE_MAX && chars <= charsMax)
-      last.push(item);
+    if (last !== undefined && last.length < BATCH_ITEMS_MAX && chars <= charsMax) last.push(item);
     else {
       all.push([item]);
       chars = charsOf(item);

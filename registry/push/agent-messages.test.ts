@@ -7,7 +7,7 @@ import { parseAgentMessage } from "./agent-messages.ts";
 const isRead = (message: object): boolean => parseAgentMessage(JSON.stringify(message)).ok;
 
 test("an agent cannot put free text in its version or its response flags", () => {
-  const none = { epoch: 0, version: 0, units: [], runs: [] };
+  const none = { epoch: 0, version: 0, chunks: [], capabilities: [], features: [] };
   const hello = (agentVersion: string) => ({ type: "hello", host: "vm-1", agentVersion, ...none });
   expect(["0.0.0-dev", "1.2.3+4", "1.2: run `x`"].map((one) => isRead(hello(one)))).toEqual([
     true,

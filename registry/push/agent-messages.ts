@@ -2,6 +2,7 @@
 // no coercion.
 
 import * as z from "zod";
+import { isPoolTag } from "../../agent/api/session/gossip.ts";
 import type { AgentMessage } from "../../agent/api/session/session.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { decisionReply } from "./decision-message.ts";
@@ -11,7 +12,7 @@ import { rolloutReport } from "./rollout-message.ts";
 import { upgradeReply } from "./upgrade-message.ts";
 import { watchReply } from "./watch-message.ts";
 
-/** Large enough for a hello with UNITS_KNOWN_MAX hashes. */
+/** Large enough for a hello with UNITS_KNOWN_MAX chunks. */
 export const AGENT_MESSAGE_BYTES_MAX = 2_097_152;
 export const UNITS_KNOWN_MAX = 25_000;
 /** Limit on a hello's capabilities: kinds, and the fields of the kinds that restrict traffic. */
@@ -21,16 +22,18 @@ const FEATURES_MAX = 32;
 export const NACK_REASONS_MAX = 32;
 export const NACK_REASON_CHARS_MAX = 1024;
 
+const poolTag = z.string().refine(isPoolTag);
 const position = { epoch: z.int().nonnegative(), version: z.int().nonnegative() };
 const message = z.discriminatedUnion("type", [
   z.strictObject({
     type: z.literal("hello"),
     agentVersion: z.string().regex(/^[\w.+-]{0,64}$/),
     host: z.string().max(128),
-    runs: z.array(z.string().max(128)).max(CAPABILITIES_MAX),
+    capabilities: z.array(z.string().max(128)).max(CAPABILITIES_MAX),
     ...position,
-    units: z.array(z.string().length(64)).max(UNITS_KNOWN_MAX),
-    speaks: z.array(z.string().max(64)).max(FEATURES_MAX).default([]),
+    chunks: z.array(z.string().length(64)).max(UNITS_KNOWN_MAX),
+    features: z.array(z.string().max(64)).max(FEATURES_MAX),
+    members: z.strictObject({ list: poolTag, access: poolTag }).optional(),
   }),
   z.strictObject({ type: z.literal("ack"), ...position }),
   edgeReport,

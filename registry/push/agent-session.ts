@@ -11,23 +11,22 @@
 // slow agent buffers at most one.
 
 import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
-import { SPEAKS_CREDENTIALS } from "../../agent/api/session/credentials.ts";
-import { type DecisionResponse, SPEAKS_DECISIONS } from "../../agent/api/session/decisions.ts";
+import type { DecisionResponse } from "../../agent/api/session/decisions.ts";
 import type { EdgeReport } from "../../agent/api/session/edges.ts";
-import { type HostReport, SPEAKS_REPORTS } from "../../agent/api/session/host-report.ts";
+import type { HostReport } from "../../agent/api/session/host-report.ts";
 import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
-import { type ServerList, SPEAKS_SERVERS } from "../../agent/api/session/server-list.ts";
+import type { ServerList } from "../../agent/api/session/server-list.ts";
 import type { AgentMessage, ServerMessage } from "../../agent/api/session/session.ts";
-import { CLONE_CLOSE_CODE, NOT_ENTITLED_CLOSE_CODE } from "../../agent/api/session/session.ts";
 import {
-  SPEAKS_UPGRADES,
-  type UpgradeOrder,
-  type UpgradeReport,
-} from "../../agent/api/session/upgrades.ts";
-import { SPEAKS_WATCHES, type Watch, type WatchResult } from "../../agent/api/session/watches.ts";
-import type { Timer, Timers } from "../../agent/base/clock.ts";
+  CLONE_CLOSE_CODE,
+  NOT_ENTITLED_CLOSE_CODE,
+  SESSION_PROTOCOL,
+} from "../../agent/api/session/session.ts";
+import type { UpgradeOrder, UpgradeReport } from "../../agent/api/session/upgrades.ts";
+import type { Watch, WatchResult } from "../../agent/api/session/watches.ts";
+import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
-import { err, type Result } from "../../agent/base/result.ts";
+import type { Result } from "../../agent/base/result.ts";
 import type { Edit, HostView } from "../model/host-view.ts";
 import type { Publication } from "../model/units.ts";
 import type { HostRecord, Position, SealedSecret } from "../store/store.ts";
@@ -62,6 +61,8 @@ export const CLOSE = {
   copy: CLONE_CLOSE_CODE,
 } as const;
 
+const UNSUPPORTED_PROTOCOL = `unsupported session protocol: this server supports only ${SESSION_PROTOCOL}; upgrade the server`;
+
 /** A close frame holds 123 bytes (RFC 6455 5.5). Reasons may quote the agent, which chooses their length and characters. */
 const closeReason = (reason: string): string => reason.replaceAll(/[^ -~]/g, "?").slice(0, 120);
 
@@ -92,6 +93,7 @@ export interface SessionDeps extends FeedDeps {
   /** When `latest` was published, on the monotonic clock. */
   publishedAtMs(): number;
   readonly socket: SessionSocket;
+  readonly clock: Clock;
   readonly timers: Timers;
   readonly log: Log;
   latest(): Publication | undefined;
@@ -99,10 +101,10 @@ export interface SessionDeps extends FeedDeps {
   mayLag?(): boolean;
   /** The host's record as of `latest`. */
   recordOf(host: string): HostRecord | undefined;
-  /** Whether the hub is about to offer a version to all sessions of this kind (flat or delta). */
-  isOfferDue(isFlat: boolean): boolean;
+  /** Whether the hub is about to offer a version to all sessions. */
+  isOfferDue(): boolean;
   /** Records the hello's capabilities, which determine what `latest` contains for this host. */
-  recordCapabilities(runs: readonly string[]): void;
+  recordCapabilities(capabilities: readonly string[]): void;
   readonly onEdgeReport?: (host: string, report: EdgeReport) => void;
   readonly onRolloutReport?: (host: string, report: RolloutReport) => void;
   readonly gossip: GossipPool;
@@ -157,21 +159,15 @@ export class AgentSession {
   #nack: Nack | undefined;
   #agentVersion = "";
   #members: MemberFeed | undefined;
-  #supportsDecisions = false;
-  #supportsCredentials = false;
   readonly #credentials = new CredentialOffer();
   readonly #decisions: PendingRequests<DecisionResponse>;
-  #supportsUpgrades = false;
-  #supportsServers = false;
-  #supportsReports = false;
   /** Created at the first query. */
   #reports: PendingRequests<HostReport> | undefined;
   #isCatchingUp = false;
   readonly #throttle = new PushThrottle();
   #isThrottled = false;
   readonly #upgrades: PendingRequests<UpgradeReport>;
-  /** Undefined: the agent does not support taps. */
-  #watches: PendingRequests<WatchResult> | undefined;
+  readonly #watches: PendingRequests<WatchResult>;
 
   constructor(peer: AgentPeer, deps: SessionDeps) {
     this.host = peer.host;
@@ -181,6 +177,7 @@ export class AgentSession {
     this.#deps = deps;
     this.#decisions = new PendingRequests(deps.timers);
     this.#upgrades = new PendingRequests(deps.timers);
+    this.#watches = new PendingRequests(deps.timers);
     this.#deadline = deps.timers.after(HELLO_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "no hello in time"),
     );
@@ -216,7 +213,7 @@ export class AgentSession {
     else if (message.value.type === "decision") this.#decisions.onReply(message.value);
     else if (message.value.type === "report") this.#reports?.onReply(message.value);
     else if (message.value.type === "upgrade") this.#upgrades.onReply(message.value);
-    else if (message.value.type === "watch") this.#watches?.onReply(message.value);
+    else if (message.value.type === "watch") this.#watches.onReply(message.value);
     else this.#onAckOrNack(message.value);
   }
 
@@ -225,11 +222,6 @@ export class AgentSession {
     else if (this.#state === "claiming") return;
     else if (report.type === "edges") this.#deps.onEdgeReport?.(this.host, report);
     else this.#deps.onRolloutReport?.(this.host, report);
-  }
-
-  /** True if the agent does not support deltas. */
-  get isFlat(): boolean {
-    return this.#feed?.isFlat === true;
   }
 
   /**
@@ -289,7 +281,7 @@ export class AgentSession {
   offerCredentials(): void {
     const { latest, openSecret } = this.#deps;
     const publication = latest();
-    if (!this.#isAdmitted || !this.#supportsCredentials || !publication || !openSecret) return;
+    if (!this.#isAdmitted || !publication || !openSecret) return;
     const secrets = publication.secretsFor(this.host);
     for (const message of this.#credentials.due(secrets, openSecret)) {
       // Force a version, because its acknowledgement proves that the agent has read the credentials
@@ -299,13 +291,8 @@ export class AgentSession {
     }
   }
 
-  /** True if the agent receives the server list, so it can fail over. */
-  get canMove(): boolean {
-    return this.#supportsServers;
-  }
-
   offerServers(list: ServerList | undefined): void {
-    if (this.#isAdmitted && this.#supportsServers && list !== undefined) this.#post(list);
+    if (this.#isAdmitted && list !== undefined) this.#post(list);
   }
 
   get #isAdmitted(): boolean {
@@ -342,37 +329,32 @@ export class AgentSession {
     this.#decisions.end();
     this.#reports?.end();
     this.#upgrades.end();
-    this.#watches?.end();
+    this.#watches.end();
     this.#deps.log.debug("agent session ended", { host: this.host });
     this.#deps.changed(this);
   }
 
-  /**
-   * Queries the agent for a decision. Undefined: the agent is too old, or the session is closed.
-   */
+  /** Queries the agent for a decision. Undefined: the session is closed. */
   explain(id: string): Promise<DecisionFound> | undefined {
-    if (!this.#supportsDecisions || this.#state === "closed") return undefined;
+    if (this.#state === "closed") return undefined;
     return this.#decisions.request((turn) => this.#post({ type: "decision", turn, id }));
   }
 
   async report(): Promise<Result<HostReport, string>> {
-    if (!this.#supportsReports) return err("its agent is too old to report: upgrade it");
     this.#reports ??= new PendingRequests(this.#deps.timers);
     return this.#reports.request((turn) => this.#post({ type: "report", turn }));
   }
 
   async upgrade(order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
-    if (!this.#supportsUpgrades) return err("its agent is too old: run `meshctl upgrade` there");
     return this.#upgrades.request((turn) => this.#post({ type: "upgrade", turn, order }));
   }
 
   async watch(watch: Watch | RecordingQuery): Promise<Result<WatchResult, string>> {
-    const pending = this.#watches?.request((turn) => this.#post({ type: "watch", turn, watch }));
-    return pending ?? err("its agent is too old: run `meshctl upgrade` there");
+    return this.#watches.request((turn) => this.#post({ type: "watch", turn, watch }));
   }
 
   get watchReplyCount(): number {
-    return this.#watches?.replyCount ?? 0;
+    return this.#watches.replyCount;
   }
 
   #greet(hello: Extract<AgentMessage, { type: "hello" }>): void {
@@ -384,16 +366,13 @@ export class AgentSession {
       this.close(CLOSE.notEntitled, "hello names another host than the certificate");
       return;
     }
-    this.#capabilities = hello.runs;
+    if (!hello.features.includes(SESSION_PROTOCOL)) {
+      this.close(CLOSE.badMessage, UNSUPPORTED_PROTOCOL);
+      return;
+    }
+    this.#capabilities = hello.capabilities;
     this.#agentVersion = hello.agentVersion;
-    this.#members = this.#deps.gossip.feedFor(this.host, this.#localAddress, hello.speaks ?? []);
-    this.#supportsDecisions = hello.speaks?.includes(SPEAKS_DECISIONS) ?? false;
-    this.#supportsCredentials = hello.speaks?.includes(SPEAKS_CREDENTIALS) ?? false;
-    this.#supportsReports = hello.speaks?.includes(SPEAKS_REPORTS) ?? false;
-    this.#supportsServers = hello.speaks?.includes(SPEAKS_SERVERS) ?? false;
-    this.#supportsUpgrades = hello.speaks?.includes(SPEAKS_UPGRADES) ?? false;
-    if (hello.speaks?.includes(SPEAKS_WATCHES))
-      this.#watches = new PendingRequests(this.#deps.timers);
+    this.#members = this.#deps.gossip.feedFor(this.host, this.#localAddress, hello.members);
     const { host, agentVersion, version } = hello;
     this.#deps.log.debug("agent session opened", {
       host,
@@ -522,6 +501,6 @@ export class AgentSession {
 
   #endThrottle(): void {
     this.#isThrottled = false;
-    if (!this.#deps.isOfferDue(this.isFlat)) this.offer();
+    if (!this.#deps.isOfferDue()) this.offer();
   }
 }

@@ -1,9 +1,9 @@
 // Tests the gossip keys and member lists that the server sends to agents.
+
 import { beforeEach, expect, test } from "bun:test";
 import { NETWORK } from "../../agent/api/networks.ts";
-import { GOSSIP_PORT } from "../../agent/api/schema/constants.ts";
-import { SERVER_GOSSIP_PORT, SPEAKS_GOSSIP } from "../../agent/api/session/gossip.ts";
 import type { ServerMessage } from "../../agent/api/session/session.ts";
+import { SESSION_PROTOCOL } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { HostNetworks } from "../model/network-gateways.ts";
@@ -13,7 +13,6 @@ const host = (name: string, address?: string) => ({
   name,
   addresses: address === undefined ? [] : [address],
 });
-const peer = (name: string, address: string) => ({ name, address, port: GOSSIP_PORT });
 
 let clock: VirtualClock;
 let hub: Hub;
@@ -28,7 +27,7 @@ beforeEach(() => {
 });
 
 /** Opens an agent's session. Returns the list that collects the messages sent to it. */
-function session(name: string, speaks: readonly string[] | undefined) {
+function session(name: string) {
   const sent: ServerMessage[] = [];
   const socket = {
     send: (text: string) => {
@@ -39,48 +38,50 @@ function session(name: string, speaks: readonly string[] | undefined) {
     isAlive: () => Promise.resolve(false),
   };
   const client = { host: name, remoteAddress: undefined, localAddress: "10.0.0.9" };
-  const hello = { type: "hello", agentVersion: "1", host: name, runs: [], epoch: 0, version: 0 };
-  hub.connect(client, socket)?.receive(JSON.stringify({ ...hello, units: [], speaks }));
+  const hello = {
+    type: "hello",
+    agentVersion: "1",
+    host: name,
+    capabilities: [],
+    epoch: 0,
+    version: 0,
+  };
+  hub
+    .connect(client, socket)
+    ?.receive(JSON.stringify({ ...hello, chunks: [], features: [SESSION_PROTOCOL] }));
   return sent;
 }
 
-test("an agent's member list has the other hosts with an address, and the server at the address that it dialled", () => {
+test("an agent's member list has the hosts with an address, and the server at the address that it dialled", () => {
   hub.gossip.addServer();
-  expect(session("a", [SPEAKS_GOSSIP])).toEqual([
+  expect(session("a")).toMatchObject([
     {
-      type: "gossip",
-      gossip: {
-        keys: ["k1"],
-        members: [
-          peer("b", "10.0.0.2"),
-          { name: "_config-server", address: "10.0.0.9", port: SERVER_GOSSIP_PORT },
-        ],
-      },
+      type: "members",
+      put: ["a 10.0.0.1", "b 10.0.0.2"],
+      access: { keys: ["k1"], server: "10.0.0.9" },
     },
   ]);
 });
 
-test("no gossip message goes to an agent without the feature, or before keys exist", () => {
-  expect(session("a", [])).toEqual([]);
-  expect(session("b", undefined)).toEqual([]);
+test("no member list is sent before keys exist", () => {
   hub = new Hub({
     signer: { sign: () => Promise.reject(new Error("nothing to sign")) },
     ...{ clock, timers: clock, log: SILENT_LOG },
   });
-  expect(session("a", [SPEAKS_GOSSIP])).toEqual([]);
+  expect(session("a")).toEqual([]);
 });
 
 test("changes of keys and hosts are sent promptly and coalesced, and unchanged state is not resent", () => {
-  const sent = session("a", [SPEAKS_GOSSIP]);
+  const sent = session("a");
   clock.pass(COALESCE_MS * 2);
   hub.gossip.setHosts([host("a", "10.0.0.1"), host("b", "10.0.0.3")]);
   clock.pass(COALESCE_MS * 2);
-  expect(sent.at(-1)).toMatchObject({ gossip: { members: [peer("b", "10.0.0.3")] } });
+  expect(sent.at(-1)).toMatchObject({ put: ["b 10.0.0.3"], remove: [] });
   const before = sent.length;
   hub.gossip.setKeys(["k1", "k2"]);
   hub.gossip.setKeys(["k2", "k1"]);
   clock.pass(COALESCE_MS * 2);
-  expect(sent.at(-1)).toMatchObject({ gossip: { keys: ["k2", "k1"] } });
+  expect(sent.at(-1)).toMatchObject({ access: { keys: ["k2", "k1"] } });
   const after = sent.length;
   expect(after - before).toBeLessThanOrEqual(2);
   hub.gossip.setKeys(["k2", "k1"]);
@@ -101,17 +102,18 @@ test("a host's member list has only directly reachable members, and is resent wh
   const resources = [inNetwork("a", "south"), inNetwork("b", "north")];
   const gateway = { network: "north", host: "b", address: "10.0.0.2", port: 15_443, services: [] };
   const hosts = [host("a", "10.0.0.1"), host("b", "10.0.0.2"), host("c", "10.0.0.3")];
-  const sent = session("a", [SPEAKS_GOSSIP]);
+  const sent = session("a");
   const membersNow = (networks: HostNetworks) => {
     hub.gossip.setHosts(hosts, networks);
     clock.pass(COALESCE_MS * 2);
     return sent.at(-1);
   };
-  const [b, c] = [peer("b", "10.0.0.2"), peer("c", "10.0.0.3")];
   expect(membersNow(new HostNetworks({ resources }))).toMatchObject({
-    gossip: { members: [b, c] },
+    put: ["c 10.0.0.3"],
+    remove: [],
   });
   expect(membersNow(new HostNetworks({ resources }, [gateway]))).toMatchObject({
-    gossip: { members: [c] },
+    put: [],
+    remove: ["b"],
   });
 });

@@ -1,16 +1,7 @@
 // Distributes the gossip pool to agents: the keys, every joined host's address, and this server at
 // the address that the agent connected to. Changes are batched into rounds, and each round sends a
 // delta to every agent (ADR 85).
-import {
-  type GossipPeer,
-  type PoolAccess,
-  type PoolTags,
-  peerOfEntry,
-  poolTagsIn,
-  SERVER_GOSSIP_PORT,
-  SERVER_MEMBER,
-  SPEAKS_GOSSIP,
-} from "../../agent/api/session/gossip.ts";
+import type { PoolAccess, PoolTags } from "../../agent/api/session/gossip.ts";
 import type { ServerMessage } from "../../agent/api/session/session.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -40,12 +31,8 @@ export interface GossipPoolDeps {
 /** A round costs one message per host, so the pause after it grows with the pool. */
 const PAUSE_MS_PER_HOST = 1;
 const PAUSE_MAX_MS = 2_000;
-/**
- * Older agents need full lists. Together they get about 2 MB per second, and each waits at most 30
- * s.
- */
-const WHOLE_ENTRIES_PER_MS = 32;
-const WHOLE_PAUSE_MAX_MS = 30_000;
+/** An empty tag matches no list. */
+const NO_TAGS: PoolTags = { list: "", access: "" };
 
 export class GossipPool {
   /** Called after each change, for this server's own pool membership. */
@@ -66,11 +53,6 @@ export class GossipPool {
   /** The newest hosts, while they wait for the next round. */
   #gathered: { readonly hosts: readonly ListedHost[]; readonly networks: HostNetworks } | undefined;
   #pause: Timer | undefined;
-  /**
-   * State of the full-list rounds: the round number, the entries sent in it, and whether a change
-   * waits for the next.
-   */
-  readonly #whole = { round: 0, entries: 0, isDue: false, pause: undefined as Timer | undefined };
   #isFull = false;
 
   constructor(deps: GossipPoolDeps) {
@@ -78,17 +60,20 @@ export class GossipPool {
   }
 
   /**
-   * Creates a session's feed. `features` come from the agent's hello, and `serverAddress` is where
-   * it reached this server. Undefined: the agent does not support gossip.
+   * Creates a session's feed. `tags` come from the agent's hello, and `serverAddress` is where it
+   * reached this server.
    */
-  feedFor(
-    host: string,
-    serverAddress: string | undefined,
-    features: readonly string[],
-  ): MemberFeed | undefined {
-    const agentTags = poolTagsIn(features);
-    if (agentTags !== undefined) return this.#deltaFeed(host, serverAddress, agentTags);
-    return features.includes(SPEAKS_GOSSIP) ? this.#wholeFeed(host, serverAddress) : undefined;
+  feedFor(host: string, serverAddress: string | undefined, tags?: PoolTags): MemberFeed {
+    let agentTags = tags ?? NO_TAGS;
+    return () => {
+      if (this.#keys.length === 0) return undefined;
+      const [list, access] = [this.#listFor(host), this.#accessAt(serverAddress)];
+      if (list.tag === agentTags.list && access.tag === agentTags.access) return undefined;
+      const change = this.#lists.change(agentTags.list, list);
+      const hasAccess = change.from !== undefined && access.tag === agentTags.access;
+      agentTags = { list: list.tag, access: access.tag };
+      return { type: "members", ...change, ...(hasAccess ? {} : { access }) };
+    };
   }
 
   setKeys(keys: readonly string[]): void {
@@ -113,7 +98,6 @@ export class GossipPool {
 
   stop(): void {
     this.#pause?.cancel();
-    this.#whole.pause?.cancel();
   }
 
   #release(): void {
@@ -141,52 +125,7 @@ export class GossipPool {
     this.#byNetwork.clear();
     this.#accesses.clear();
     this.onMembers?.();
-    this.#whole.isDue = true;
-    if (this.#whole.pause === undefined) this.#releaseWhole();
-    else this.#deps.onChange();
-  }
-
-  #releaseWhole(): void {
-    const whole = this.#whole;
-    const pauseMs = Math.min(WHOLE_PAUSE_MAX_MS, Math.floor(whole.entries / WHOLE_ENTRIES_PER_MS));
-    whole.pause = undefined;
-    if (!whole.isDue) return;
-    whole.entries = 0;
-    whole.round++;
-    whole.isDue = false;
-    // The last round's size predicts this one's.
-    if (pauseMs > 0) whole.pause = this.#deps.timers.after(pauseMs, () => this.#releaseWhole());
     this.#deps.onChange();
-  }
-
-  #deltaFeed(host: string, serverAddress: string | undefined, first: PoolTags): MemberFeed {
-    let agentTags = first;
-    return () => {
-      if (this.#keys.length === 0) return undefined;
-      const [list, access] = [this.#listFor(host), this.#accessAt(serverAddress)];
-      if (list.tag === agentTags.list && access.tag === agentTags.access) return undefined;
-      const change = this.#lists.change(agentTags.list, list);
-      const hasAccess = change.from !== undefined && access.tag === agentTags.access;
-      agentTags = { list: list.tag, access: access.tag };
-      return { type: "members", ...change, ...(hasAccess ? {} : { access }) };
-    };
-  }
-
-  #wholeFeed(host: string, serverAddress: string | undefined): MemberFeed {
-    let round = -1;
-    return () => {
-      if (this.#keys.length === 0 || round === this.#whole.round) return undefined;
-      round = this.#whole.round;
-      const { keys, server } = this.#accessAt(serverAddress);
-      const members = this.#listFor(host).entries.flatMap((entry): GossipPeer | [] => {
-        const { name, address, port } = peerOfEntry(entry);
-        return name === host ? [] : { name, address, port };
-      });
-      if (server !== undefined)
-        members.push({ name: SERVER_MEMBER, address: server, port: SERVER_GOSSIP_PORT });
-      this.#whole.entries += members.length;
-      return { type: "gossip", gossip: { keys, members } };
-    };
   }
 
   #listFor(host: string): MemberList {

@@ -1,13 +1,21 @@
 // Tests how the hub pushes configuration versions over agents' sessions: coalescing, ACK and NACK,
 // timeouts and throttling.
+
 import { beforeEach, expect, test } from "bun:test";
+import { randomBytes } from "node:crypto";
+import { inflateRawSync } from "node:zlib";
 import {
   EDGES_FORMAT,
   type EdgeReport,
   FAILURES_PER_EDGE_MAX,
 } from "../../agent/api/session/edges.ts";
-import { CLONE_CLOSE_CODE, type ServerMessage } from "../../agent/api/session/session.ts";
+import {
+  CLONE_CLOSE_CODE,
+  SESSION_PROTOCOL,
+  type ServerMessage,
+} from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
+import { chunksOf } from "../../agent/pki/version-digest.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { sample } from "../../test/support/server/reporting-mesh.ts";
 import { Publication, sha256Hex } from "../model/units.ts";
@@ -48,12 +56,12 @@ class TestSocket {
     return Promise.resolve(this.isThere);
   }
   get versions(): number[] {
-    return this.sent.flatMap((message) =>
-      message.type === "manifest" ? JSON.parse(message.manifest.payload).version : [],
-    );
+    return this.sent.flatMap((message) => (message.type === "delta" ? message.version : []));
   }
   get bodies(): string[] {
-    return this.sent.flatMap((m) => (m.type === "units" ? m.units.map((u) => u.body) : []));
+    return this.sent
+      .flatMap((message) => ("packs" in message ? message.packs : []))
+      .flatMap((pack) => inflateRawSync(Buffer.from(pack, "base64")).toString().split("\n"));
   }
 }
 
@@ -78,8 +86,8 @@ const connect = (host: string, to: TestSocket): AgentSession => {
   return made;
 };
 const hello = (parts: object = {}) => {
-  const none = { epoch: 0, version: 0, units: [] };
-  const fixed = { type: "hello", agentVersion: "1", host: "a", runs: ["k"] };
+  const none = { epoch: 0, version: 0, chunks: [], features: [SESSION_PROTOCOL] };
+  const fixed = { type: "hello", agentVersion: "1", host: "a", capabilities: ["k"] };
   session.receive(JSON.stringify({ ...fixed, ...none, ...parts }));
 };
 const reply = (type: "ack" | "nack", version: number, parts: object = {}) =>
@@ -138,18 +146,20 @@ test("an agent busy with a version gets the newest after its ACK, skipping those
 });
 
 test("config units are sent once, but those of a rejected version are sent again", async () => {
-  hub.publish(publication(1, ["x", "y"]));
-  hello({ units: [sha256Hex("x")] });
+  hub.publish(publication(1, ["x"]));
+  hello({ epoch: 1, version: 1, chunks: chunksOf([sha256Hex("x")]) });
+  clock.pass(COALESCE_MS);
+  hub.publish(publication(2, ["x", "y"]));
   await settle();
   expect(socket.bodies).toEqual(["y"]);
-  reply("ack", 1);
+  reply("ack", 2);
   clock.pass(COALESCE_MS);
-  hub.publish(publication(2, ["x", "y", "z"]));
+  hub.publish(publication(3, ["x", "y", "z"]));
   await settle();
   expect(socket.bodies).toEqual(["y", "z"]);
-  reply("nack", 2, { reasons: ["z is wrong"] });
+  reply("nack", 3, { reasons: ["z is wrong"] });
   clock.pass(COALESCE_MS);
-  hub.publish(publication(3, ["x", "y", "z", "w"]));
+  hub.publish(publication(4, ["x", "y", "z", "w"]));
   await settle();
   expect(socket.bodies).toEqual(["y", "z", "z", "w"]);
 });
@@ -186,7 +196,7 @@ test("a NACK leaves the status once a later version is ACKed", async () => {
 
 test("an agent that has all of the newest version is sent nothing and counts as running it", async () => {
   hub.publish(publication(4, ["x"]));
-  hello({ epoch: 1, version: 4, units: [sha256Hex("x")] });
+  hello({ epoch: 1, version: 4, chunks: chunksOf([sha256Hex("x")]) });
   await settle();
   expect(socket.sent).toEqual([]);
   expect(hub.statuses()[0]?.acked).toEqual({ epoch: 1, version: 4 });
@@ -194,7 +204,7 @@ test("an agent that has all of the newest version is sent nothing and counts as 
 
 test("an agent that stops reading is dropped with a reason, and at most one message is queued for it", async () => {
   socket.isBlocked = true;
-  const bodies = Array.from({ length: 600 }, (_, i) => `unit ${i}`);
+  const bodies = Array.from({ length: 600 }, () => randomBytes(256).toString("hex"));
   hub.publish(publication(1, bodies));
   hello();
   await settle();
@@ -259,7 +269,7 @@ test("a responsive session stays; the second machine is closed as a clone and ge
   const copy = new TestSocket();
   const first = session;
   session = connect("a", copy);
-  hello({ runs: [] });
+  hello({ capabilities: [] });
   await settle();
   expect(copy.closed?.code).toBe(CLONE_CLOSE_CODE);
   expect(hub.capabilities.without("k")).toEqual([]); // The clone's capabilities are ignored.
@@ -362,16 +372,27 @@ test("a server that does not catch up eventually sends its older version, so tha
   expect(socket.versions).toEqual([3]);
 });
 
-test("only agents that support server lists get the list, and are handed over", () => {
-  const old = socket;
-  hello();
+test("a hello with only unknown protocol versions is refused with the next action", () => {
+  hello({ features: ["session/2"] });
+  expect(socket.closed).toEqual({
+    code: 4400,
+    reason: "unsupported session protocol: this server supports only session/1; upgrade the server",
+  });
+});
+
+test("a hello that also lists unknown features is accepted", () => {
+  hello({ features: ["session/2", SESSION_PROTOCOL] });
+  expect(hub.connectedHosts).toEqual(["a"]);
+});
+
+test("agents get the server list, and are handed over", () => {
   socket = new TestSocket();
   session = connect("b", socket);
-  hello({ host: "b", speaks: ["servers/1"] });
+  hello({ host: "b" });
   hub.publishServers(TWO_SERVERS);
-  expect([old.sent, socket.sent]).toEqual([[], [TWO_SERVERS]]);
+  expect(socket.sent).toEqual([TWO_SERVERS]);
   expect(hub.handOver()).toBe(1);
-  expect([old.closed, socket.closed?.code]).toEqual([undefined, 1013]);
+  expect(socket.closed?.code).toBe(1013);
   expect([hub.isHandedOver("a"), hub.isHandedOver("b")]).toEqual([false, true]);
   clock.pass(HANDED_OVER_MS);
   expect(hub.isHandedOver("b")).toBe(false);

@@ -1,7 +1,6 @@
 // Tracks all connected agents and pushes the newest config version to them. A single change is
 // pushed at once. Each push is followed by a pause that grows with its cost, and all changes during
-// the pause share the next push. Agents without delta support are expensive, so they are debounced
-// separately.
+// the pause share the next push.
 
 import type { RolloutReport } from "../../agent/api/ironmesh/rollout-status.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
@@ -39,13 +38,8 @@ import type { DecisionFound } from "./pending-requests.ts";
 export const COALESCE_MS = 10;
 /** The longest pause, and so the most delay that churn adds to a change. */
 export const GATHER_MAX_MS = 250;
-/** The same for agents without delta support. */
-export const FLAT_GATHER_MAX_MS = 2_000;
-/**
- * Pause added per session that a push checks, per version that it sends, and per hash in a flat
- * manifest.
- */
-const PAUSE_MS = { session: 0.05, version: 0.2, hash: 0.001 };
+/** Pause added per session that a push checks, and per version that it sends. */
+const PAUSE_MS = { session: 0.05, version: 0.2 };
 /**
  * Rate limit on a host reporting capabilities that no other host has, which rescans all policies.
  * An upgrade does this once.
@@ -106,15 +100,13 @@ export class Hub {
   readonly #handedOver = new Set<string>();
   readonly #batchSigner: BatchSigner;
   readonly #pushes: Debouncer;
-  readonly #flatPushes: Debouncer;
 
   constructor(deps: HubDeps) {
     this.#deps = deps;
     this.#batchSigner = new BatchSigner(deps);
-    this.#pushes = new Debouncer(() => this.#push(false), deps);
-    this.#flatPushes = new Debouncer(() => this.#push(true), deps);
+    this.#pushes = new Debouncer(() => this.#push(), deps);
     this.#newCapabilities = new KeyedRateLimiter(NEW_CAPABILITIES, deps.clock);
-    this.gossip = new GossipPool({ ...deps, onChange: () => this.#flushSoon() });
+    this.gossip = new GossipPool({ ...deps, onChange: () => this.#pushes.request() });
     this.cloneDetector = new CloneDetector({
       ...deps,
       holderOf: (host) => this.#sessions.get(host),
@@ -141,7 +133,7 @@ export class Hub {
       publishedAtMs: () => this.#publishedAtMs,
       mayLag: () => this.hasPeers,
       recordOf: (host) => this.#hosts.get(host),
-      isOfferDue: (isFlat) => (isFlat ? this.#flatPushes : this.#pushes).isPending,
+      isOfferDue: () => this.#pushes.isPending,
       recordCapabilities: (capabilities) =>
         this.capabilities.record(
           peer.host,
@@ -203,12 +195,12 @@ export class Hub {
     for (const { name } of gone)
       this.#forget(name, absent?.has(name) ? CLOSE.wasAbsent : CLOSE.notEntitled);
     this.gossip.setHosts(publication.hosts, publication.networks);
-    this.#flushSoon();
+    this.#pushes.request();
   }
 
-  /** Ends the sessions of agents that can fail over to another server, and returns their number. */
+  /** Ends all sessions, so that agents fail over to another server. Returns their number. */
   handOver(): number {
-    const moving = [...this.#sessions.values()].filter(({ canMove }) => canMove);
+    const moving = [...this.#sessions.values()];
     for (const session of moving) session.close(1013, "this server cannot reach Consul");
     for (const { host } of moving) this.#handedOver.add(host);
     this.#deps.timers.after(HANDED_OVER_MS, () => {
@@ -266,11 +258,6 @@ export class Hub {
     for (const session of sessions) session?.close(closeCode, "this host is not a member any more");
   }
 
-  #flushSoon(): void {
-    this.#pushes.request();
-    this.#flatPushes.request();
-  }
-
   /** The connected hosts whose agents do not support this `APIVERSION/KIND`. */
   hostsThatCannotRun(kind: string): string[] {
     return this.#greeted(this.capabilities.without(kind));
@@ -292,14 +279,11 @@ export class Hub {
     return hosts.filter(isGreeted).sort();
   }
 
-  /**
-   * Queries a host's agent for a decision. Undefined: it is not connected. `too_old`: it does not
-   * support the query.
-   */
-  explain(host: string, id: string): Promise<DecisionFound> | "too_old" | undefined {
+  /** Queries a host's agent for a decision. Undefined: it is not connected. */
+  explain(host: string, id: string): Promise<DecisionFound> | undefined {
     const session = this.#sessions.get(host);
     if (session === undefined || session.state === "greeting") return undefined;
-    return session.explain(id) ?? "too_old";
+    return session.explain(id);
   }
 
   /**
@@ -358,23 +342,20 @@ export class Hub {
   close(): void {
     this.gossip.stop();
     this.#pushes.stop();
-    this.#flatPushes.stop();
     for (const session of [...this.#waiting, ...this.#sessions.values()])
       session.close(1001, "server is stopping");
   }
 
-  /** Pushes to all flat or all delta sessions, and returns the pause in milliseconds. */
-  #push(isFlat: boolean): number {
-    const hashes = isFlat ? (this.#latest?.unitCount ?? 0) : 0;
+  /** Pushes to all sessions, and returns the pause in milliseconds. */
+  #push(): number {
     let pauseMs = 0;
     for (const session of [...this.#sessions.values()]) {
-      if (session.isFlat !== isFlat) continue;
       session.offerCredentials();
       pauseMs += PAUSE_MS.session;
-      if (session.offer()) pauseMs += PAUSE_MS.version + hashes * PAUSE_MS.hash;
+      if (session.offer()) pauseMs += PAUSE_MS.version;
       else session.offerGossip();
     }
-    return Math.min(Math.max(COALESCE_MS, pauseMs), isFlat ? FLAT_GATHER_MAX_MS : GATHER_MAX_MS);
+    return Math.min(Math.max(COALESCE_MS, pauseMs), GATHER_MAX_MS);
   }
 
   #onSessionChanged(session: AgentSession): void {

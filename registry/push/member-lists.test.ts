@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { SERVER_MEMBER, SPEAKS_GOSSIP, speaksMembers } from "../../agent/api/session/gossip.ts";
+import { SERVER_MEMBER } from "../../agent/api/session/gossip.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { PoolList } from "../../agent/control/gossip/member-list.ts";
@@ -46,9 +46,8 @@ class Agent {
     });
   }
 
-  connect(to: ReturnType<typeof serverWith>, at = "10.9.9.1", isOld = false): this {
-    const speaks = [SPEAKS_GOSSIP, ...(isOld ? [] : [speaksMembers(this.list.tags)])];
-    this.#feed = to.pool.feedFor("vm-0", at, speaks);
+  connect(to: ReturnType<typeof serverWith>, at = "10.9.9.1"): this {
+    this.#feed = to.pool.feedFor("vm-0", at, this.list.tags);
     to.agents.push(this);
     this.texts.length = 0;
     this.pull();
@@ -61,7 +60,6 @@ class Agent {
     this.texts.push(JSON.stringify(sent));
     const parsed = parseServerMessage(JSON.stringify(sent));
     if (!parsed.ok) throw new Error(parsed.error);
-    if (parsed.value.type === "gossip") this.list.replace(parsed.value.gossip);
     if (parsed.value.type === "members") expect(this.list.apply(parsed.value).ok).toBe(true);
   }
 
@@ -161,24 +159,6 @@ test("malformed changes are rejected", () => {
     { access: { tag: "t", keys: [], server: "example.com" } },
   ])
     expect(parseServerMessage(JSON.stringify({ ...good, ...bad })).ok).toBe(false);
-});
-
-test("older agents get whole lists at a bounded rate, and end with the newest", () => {
-  const server = serverWith(hostsUpTo(200));
-  const agents = Array.from({ length: 160 }, () => ({
-    feed: server.pool.feedFor("vm-0", undefined, [SPEAKS_GOSSIP]),
-    sizes: [] as number[],
-  }));
-  for (let step = 0; step < 40; step++) {
-    for (const { feed, sizes } of agents) {
-      const message = feed?.();
-      if (message?.type === "gossip") sizes.push(message.gossip.members.length);
-    }
-    server.pool.setHosts(hostsUpTo(201 + Math.min(step, 19)));
-    server.clock.pass(100);
-  }
-  expect(agents[0]?.sizes.length).toBeLessThanOrEqual(5);
-  expect(agents[0]?.sizes.at(-1)).toBe(219);
 });
 
 test("a full pool displaces no member", () => {

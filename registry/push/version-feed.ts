@@ -1,22 +1,17 @@
-// Builds the messages that bring one agent to a config version: a delta, or units and a flat
-// manifest for an older agent. The base is the version that the agent last acknowledged, or else
-// the list in its hello. A rejected version is never a base.
-import { SPEAKS_CHUNKS, SPEAKS_DELTAS } from "../../agent/api/session/deltas.ts";
+// Builds the delta that brings one agent to a config version. The base is the version that the
+// agent last acknowledged, or else the chunks in its hello. A rejected version is never a base.
 import type { ServerMessage } from "../../agent/api/session/session.ts";
-import type { Clock } from "../../agent/base/clock.ts";
-import { chunksOf, versionLeaf } from "../../agent/pki/version-digest.ts";
+import { versionLeaf } from "../../agent/pki/version-digest.ts";
 import { type Edit, HostView } from "../model/host-view.ts";
-import { batches, unitBatches } from "../model/unit-packs.ts";
+import { batches } from "../model/unit-packs.ts";
 import type { Position } from "../store/store.ts";
-import type { BatchSigner, ManifestSigner } from "./batch-signer.ts";
+import type { BatchSigner } from "./batch-signer.ts";
 
 /** Limit on the packs in one message. A slow agent pins one message in the server's memory. */
 const PACKS_CHARS_MAX = 65_536;
 
 export interface FeedDeps {
-  readonly signer: ManifestSigner;
   readonly batchSigner: BatchSigner;
-  readonly clock: Clock;
 }
 
 export interface Transfer {
@@ -27,29 +22,21 @@ export interface Transfer {
 }
 
 export class VersionFeed {
-  /** The agent does not support deltas, so each version costs the whole list of hashes. */
-  readonly isFlat: boolean;
   readonly #host: string;
   readonly #deps: FeedDeps;
-  /** Before the first acknowledgement: the hello's hashes if `isFlat`, or else its chunks. */
+  /** Before the first acknowledgement: the hello's chunks. */
   #base: HostView | readonly string[];
   #certificates: readonly string[] | undefined;
 
-  constructor(
-    hello: { host: string; units: readonly string[]; speaks?: readonly string[] },
-    deps: FeedDeps,
-  ) {
-    const { host, units, speaks = [] } = hello;
-    this.#host = host;
+  constructor(hello: { host: string; chunks: readonly string[] }, deps: FeedDeps) {
+    this.#host = hello.host;
     this.#deps = deps;
-    this.isFlat = !speaks.includes(SPEAKS_DELTAS);
-    this.#base = this.isFlat || speaks.includes(SPEAKS_CHUNKS) ? units : chunksOf(units);
+    this.#base = hello.chunks;
   }
 
   editTo(view: HostView): Edit {
     const base = this.#base;
-    if (base instanceof HostView) return view.editFrom(base);
-    return this.isFlat ? view.editFromHashes(base) : view.editFromChunks(base);
+    return base instanceof HostView ? view.editFrom(base) : view.editFromChunks(base);
   }
 
   /** Makes this list the base for later deltas. */
@@ -60,11 +47,7 @@ export class VersionFeed {
   /**
    * Builds and signs the messages. `edit` is the result of editTo(view). Rejects if signing fails.
    */
-  transfer(position: Position, view: HostView, edit: Edit): Promise<Transfer> {
-    return this.isFlat ? this.#flat(position, view, edit) : this.#delta(position, view, edit);
-  }
-
-  async #delta(position: Position, view: HostView, { pieces, added }: Edit): Promise<Transfer> {
+  async transfer(position: Position, view: HostView, { pieces, added }: Edit): Promise<Transfer> {
     const { digest } = view;
     const leaf = versionLeaf(this.#host, position, digest);
     const {
@@ -93,16 +76,6 @@ export class VersionFeed {
         signature,
         certificates,
       },
-    };
-  }
-
-  async #flat({ epoch, version }: Position, view: HostView, { added }: Edit): Promise<Transfer> {
-    const head = JSON.stringify({ epoch, version, host: this.#host }).slice(0, -1);
-    const payload = `${head},"units":${view.quoted},"issuedAtMs":${Math.floor(this.#deps.clock.wallMs())}}`;
-    const units = added.flatMap((run) => run.units);
-    return {
-      ahead: unitBatches(units).map((some) => ({ type: "units", units: some })),
-      last: { type: "manifest", manifest: await this.#deps.signer.sign(payload) },
     };
   }
 }

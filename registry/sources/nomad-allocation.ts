@@ -200,7 +200,7 @@ function processOf(id: string, found: Group | undefined, cgroupRoot: string): Ta
   const containers = [...(hasPause ? [`nomad_init_${id}`] : []), ...inContainers.map(nameOf)]
     .filter(isContainerName)
     .slice(0, CGROUPS_MAX);
-  // Older agents support only one container, and only if Docker gave it an address.
+  // The main container is one to which Docker gave an address.
   const bridged = inContainers.filter(
     (task) => isOnHost && task.Config?.network_mode !== "host" && !task.Lifecycle,
   );

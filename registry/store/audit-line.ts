@@ -1,6 +1,5 @@
 // Encodes an audit record as one string: its summary, and on a second line its changed fields as
-// JSON. A single string leaves both stores' formats unchanged, so an older server can still read
-// and show the record.
+// JSON. Both stores save that string.
 import * as z from "zod";
 import type { AuditRecord, FieldChange } from "../../agent/api/operator/audit.ts";
 

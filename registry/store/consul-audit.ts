@@ -3,7 +3,7 @@
 // which the record then references.
 //
 // Operators' records are copied under a second prefix, where churn of hosts and tasks cannot evict
-// them. Older servers ignore the copies. The resources saved for undo have a third prefix, so that
+// them. The resources saved for undo have a third prefix, so that
 // reading the audit log does not load them.
 import * as z from "zod";
 import { matchesAuditFilter } from "../../agent/api/operator/audit.ts";

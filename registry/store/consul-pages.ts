@@ -26,7 +26,6 @@ export type Table =
   | "token"
   | "operator"
   | "discovered"
-  | "source_service"
   | "task"
   | "secret";
 /** Table, key, value. */

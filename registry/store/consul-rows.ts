@@ -15,7 +15,6 @@ import {
   keyText,
   type MeshState,
   type TokenRecord,
-  tableOfService,
 } from "./store.ts";
 
 /** Removals come first, because a later row with the same key wins. */
@@ -32,7 +31,7 @@ export function rowsOfCommit(change: Commit, before: MeshTables, version: number
     if (given.has(index)) rows.push(["allocation", service, undefined]);
   for (const allocation of change.putAllocations)
     rows.push(["allocation", allocation.service, allocation]);
-  for (const key of change.removeDiscovered) rows.push([tableOfService(key), key, undefined]);
+  for (const key of change.removeDiscovered) rows.push(["discovered", key, undefined]);
   for (const service of change.putDiscovered) rows.push(rowOfService(service));
   for (const key of change.removeTasks ?? []) rows.push(["task", key, undefined]);
   for (const task of change.putTasks ?? []) rows.push(["task", taskKey(task), task]);
@@ -41,7 +40,7 @@ export function rowsOfCommit(change: Commit, before: MeshTables, version: number
 
 function rowOfService(service: DiscoveredService): RowChange {
   const key = serviceKey(service);
-  return [tableOfService(key), key, service];
+  return ["discovered", key, service];
 }
 
 /** All rows of a mesh that is imported from another store. */

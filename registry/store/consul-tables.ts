@@ -43,7 +43,7 @@ export function tablesOf(buckets: Iterable<Bucket>): MeshTables {
     hosts,
     hostsByName: new Map(hosts.map((host) => [host.name, host])),
     allocations: [...values<Allocation>("allocation")].sort((a, b) => a.index - b.index),
-    discovered: values<DiscoveredService>("discovered", "source_service"),
+    discovered: values<DiscoveredService>("discovered"),
     tasks: values<DiscoveredTask>("task"),
     operators: values<OperatorRecord>("operator"),
     tokens: new Map(all<TokenRecord>("token")),

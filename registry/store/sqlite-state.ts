@@ -32,16 +32,15 @@ export class SqliteState {
   constructor(db: DatabaseSync) {
     this.#db = db;
     db.exec("pragma temp_store = memory");
-    this.#resources = this.#mirror(["resource"], "key", resourceOf, ({ document }) =>
+    this.#resources = this.#mirror("resource", "key", resourceOf, ({ document }) =>
       keyText(keyOf(document)),
     );
-    this.#hosts = this.#mirror(["host"], "name", recordOf<HostRecord>, ({ name }) => name);
-    this.#allocations = this.#mirror(["allocation"], "idx", allocationOf, ({ index }) =>
+    this.#hosts = this.#mirror("host", "name", recordOf<HostRecord>, ({ name }) => name);
+    this.#allocations = this.#mirror("allocation", "idx", allocationOf, ({ index }) =>
       padded(index),
     );
-    const services = ["discovered", "source_service"];
-    this.#discovered = this.#mirror(services, "name", recordOf<DiscoveredService>, serviceKey);
-    this.#tasks = this.#mirror(["task"], "name", recordOf<DiscoveredTask>, taskKey);
+    this.#discovered = this.#mirror("discovered", "name", recordOf<DiscoveredService>, serviceKey);
+    this.#tasks = this.#mirror("task", "name", recordOf<DiscoveredTask>, taskKey);
   }
 
   /** Call it outside of transactions. All callers share the rows, and must not modify them. */
@@ -57,27 +56,22 @@ export class SqliteState {
 
   /** Returns a reader of the tables' rows, sorted by `column`. `keyOfRow` gives that column's value as text. */
   #mirror<T>(
-    tables: readonly string[],
+    table: string,
     column: string,
     parse: (row: Row) => T,
     keyOfRow: (row: T) => string,
   ): () => readonly T[] {
-    const changed = `changed_${tables[0]}`;
+    const changed = `changed_${table}`;
     this.#db.exec(`create temp table ${changed} (id)`);
-    for (const table of tables) {
-      this.#db.exec(`insert into ${changed} select ${column} from ${table}`);
-      for (const [event, ids] of Object.entries(EVENTS))
-        this.#db.exec(
-          `create temp trigger ${table}_${event} after ${event} on ${table} begin
-             insert into ${changed} values ${ids.map((id) => `(${id}.${column})`).join()}; end`,
-        );
-    }
-    const selects = tables.map(
-      (table) => `select * from ${table} ${JOINS[table] ?? ""} where ${column} in ${changed}`,
-    );
+    this.#db.exec(`insert into ${changed} select ${column} from ${table}`);
+    for (const [event, ids] of Object.entries(EVENTS))
+      this.#db.exec(
+        `create temp trigger ${table}_${event} after ${event} on ${table} begin
+           insert into ${changed} values ${ids.map((id) => `(${id}.${column})`).join()}; end`,
+      );
     const [readIds, readRows, clear] = [
       this.#db.prepare(`select distinct id from ${changed}`),
-      this.#db.prepare(selects.join(" union all ")),
+      this.#db.prepare(`select * from ${table} where ${column} in ${changed}`),
       this.#db.prepare(`delete from ${changed}`),
     ];
     let rows: readonly T[] = [];
@@ -93,10 +87,6 @@ export class SqliteState {
   }
 }
 
-/** An older server may have given the index to another service. A source is written only together with its allocation. */
-const JOINS: { readonly [table: string]: string } = {
-  allocation: "left join allocation_source using (idx, service)",
-};
 const EVENTS = { insert: ["new"], update: ["old", "new"], delete: ["old"] };
 
 const padded = (index: number): string => String(index).padStart(10, "0");

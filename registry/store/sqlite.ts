@@ -29,21 +29,14 @@ import type {
   TokenRefusal,
   TokenUse,
 } from "./store.ts";
-import {
-  DEAD_TOKEN_RETENTION_MS,
-  hostOfUse,
-  keyOf,
-  keyText,
-  tableOfService,
-  UNDO_CHANGES_MAX,
-} from "./store.ts";
+import { DEAD_TOKEN_RETENTION_MS, hostOfUse, keyOf, keyText, UNDO_CHANGES_MAX } from "./store.ts";
 
 /**
  * The store retains this many audit lines, rounded up to whole versions, plus as many of operators'
  * lines.
  */
 export const AUDIT_RECORDS_MAX = 10_000;
-const SCHEMA_VERSION = 2;
+const SCHEMA_VERSION = 3;
 
 const SCHEMA = `
 create table position (id integer primary key check (id = 0), epoch integer not null, version integer not null) strict;
@@ -52,40 +45,21 @@ create table host (name text primary key, record text not null) strict, without 
 create table token (secret_sha256 text primary key, record text not null, expires_at_ms integer not null,
   used_at_ms integer) strict, without rowid;
 create table operator (name text primary key, record text not null) strict, without rowid;
-create table allocation (service text primary key, idx integer not null unique, freed_at_ms integer) strict, without rowid;
+create table allocation (service text primary key, idx integer not null unique, freed_at_ms integer,
+  source text) strict, without rowid;
 create table audit (id integer primary key autoincrement, version integer not null, at_ms integer not null,
   who text not null, what text not null) strict;
-`;
-const SCHEMA_SINCE_2 =
-  "create table discovered (name text primary key, record text not null) strict, without rowid;";
-/**
- * Older servers ignore this table, so the schema version is unchanged and an upgrade can be rolled
- * back.
- */
-const SECRETS =
-  "create table if not exists secret (name text primary key, sealed text not null) strict, without rowid;";
-
-/** Each join counts its group's members. SQLite maintains the index under older servers too. */
-const GROUP_INDEX =
-  "create index if not exists host_group on host (json_extract(record, '$.group.name'))";
-
-/** Older servers ignore these too. */
-const SOURCES = `
-create table if not exists source_service (name text primary key, record text not null) strict, without rowid;
-create table if not exists allocation_source (idx integer primary key, service text not null, source text not null) strict;
-create table if not exists task (name text primary key, record text not null) strict, without rowid;
-`;
-/** A copy of the operators' lines, which churn of hosts cannot evict. Older servers ignore it. */
-const OPERATORS_AUDIT = `create table if not exists operators_audit (id integer primary key autoincrement, version integer not null,
-  at_ms integer not null, who text not null, what text not null) strict;`;
-/**
- * Older servers ignore the table and maintain the indexes. The indexes save each read a scan and a
- * sort of the whole audit log.
- */
-const UNDO_TABLES = `
-create table if not exists kept_edits (version integer primary key, sealed text not null) strict;
-create index if not exists audit_version on audit (version);
-create index if not exists operators_audit_version on operators_audit (version);
+create index audit_version on audit (version);
+-- A copy of the operators' lines, which churn of hosts cannot evict.
+create table operators_audit (id integer primary key autoincrement, version integer not null,
+  at_ms integer not null, who text not null, what text not null) strict;
+create index operators_audit_version on operators_audit (version);
+create table kept_edits (version integer primary key, sealed text not null) strict;
+create table discovered (name text primary key, record text not null) strict, without rowid;
+create table task (name text primary key, record text not null) strict, without rowid;
+create table secret (name text primary key, sealed text not null) strict, without rowid;
+-- Each join counts its group's members.
+create index host_group on host (json_extract(record, '$.group.name'));
 `;
 /** In the statements below, ?1 is CHANGES_START, and ?2 is 1 if the changed fields are wanted. */
 const SUMMARY = "substr(what, 1, instr(what || ?1, ?1) - 1)";
@@ -116,7 +90,7 @@ export class SqliteStore implements Store {
 
   /**
    * `path` may be ":memory:". `epoch` is used only if the file is new, or if `replaceEpoch` marks
-   * it as restored. Throws if another process has the file open, or a newer meshctl wrote it.
+   * it as restored. Throws if another process has the file open, or its schema version is unknown.
    */
   constructor(config: {
     readonly path: string;
@@ -134,9 +108,9 @@ export class SqliteStore implements Store {
   #open(epoch: number, replaceEpoch: boolean): void {
     this.#transaction(() => {
       const found = this.#one<{ user_version: number }>("pragma user_version")?.user_version ?? 0;
-      if (found > SCHEMA_VERSION) {
+      if (found !== 0 && found !== SCHEMA_VERSION) {
         throw new Error(
-          `the store has schema ${found} and this meshctl knows ${SCHEMA_VERSION}: run the newer meshctl that wrote it`,
+          `the store has schema ${found}, and this meshctl supports only ${SCHEMA_VERSION}: run the meshctl that wrote it`,
         );
       }
       if (found === 0) {
@@ -145,12 +119,6 @@ export class SqliteStore implements Store {
       } else if (replaceEpoch) {
         this.#run("update position set epoch = max(epoch + 1, ?)", [epoch]);
       }
-      if (found < 2) this.#db.exec(SCHEMA_SINCE_2);
-      this.#db.exec(SECRETS);
-      this.#db.exec(SOURCES);
-      this.#db.exec(OPERATORS_AUDIT);
-      this.#db.exec(UNDO_TABLES);
-      this.#db.exec(GROUP_INDEX);
       this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
     });
   }
@@ -203,14 +171,8 @@ export class SqliteStore implements Store {
       this.#run("delete from allocation where service = ? or idx = ?", [service, index]);
     }
     for (const { service, index, freedAtMs, source } of allocations) {
-      if (source === undefined) this.#run("delete from allocation_source where idx = ?", [index]);
-      else
-        this.#run("insert or replace into allocation_source values (?, ?, ?)", [
-          index,
-          service,
-          source,
-        ]);
-      this.#run("insert into allocation values (?, ?, ?)", [service, index, freedAtMs ?? null]);
+      const row = [service, index, freedAtMs ?? null, source ?? null];
+      this.#run("insert into allocation values (?, ?, ?, ?)", row);
     }
   }
 
@@ -218,9 +180,8 @@ export class SqliteStore implements Store {
     const { putDiscovered, removeDiscovered, putTasks = [], removeTasks = [] } = change;
     const put = (table: string, key: string, record: object): void =>
       this.#run(`insert or replace into ${table} values (?, ?)`, [key, JSON.stringify(record)]);
-    for (const key of removeDiscovered)
-      this.#run(`delete from ${tableOfService(key)} where name = ?`, [key]);
-    for (const one of putDiscovered) put(tableOfService(serviceKey(one)), serviceKey(one), one);
+    for (const key of removeDiscovered) this.#run("delete from discovered where name = ?", [key]);
+    for (const one of putDiscovered) put("discovered", serviceKey(one), one);
     for (const key of removeTasks) this.#run("delete from task where name = ?", [key]);
     for (const task of putTasks) put("task", taskKey(task), task);
   }

@@ -6,6 +6,7 @@
 import type { AuditFilter, AuditRecord } from "../../agent/api/operator/audit.ts";
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
+import type { Role } from "../../agent/api/operator/roles.ts";
 import { groupOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
@@ -79,7 +80,7 @@ export interface HostRecord extends HostSettings {
   readonly joinedAtMs: number;
   /**
    * Its certificates are issued at or after this time: see memberSince(). Rejoining does not change
-   * it. Absent in records from older servers.
+   * it.
    */
   readonly memberSinceMs?: number;
   /** Absent: it joined with a single-host token. */
@@ -95,8 +96,7 @@ export interface StepRecord {
   readonly by: string;
   readonly phase: StepPhase;
   readonly checks: StepChecks;
-  /** Absent: an older server started the step. */
-  readonly content?: StepContent;
+  readonly content: StepContent;
   /** See PendingStep. */
   readonly isLocating?: boolean;
   /** Both are empty once the step has ended. */
@@ -148,18 +148,10 @@ export interface TokenRecord extends HostSettings {
 export interface OperatorRecord {
   readonly name: string;
   readonly secretSha256: string;
-  /**
-   * Hash of a reader's or writer's token. `secretSha256` is then empty, so that an older server
-   * never treats the token as an admin's.
-   */
-  readonly readOnlySha256?: string;
-  /** Namespaces that the token may write. Absent: none. */
-  readonly writes?: readonly string[];
-  /** Namespaces that the token may tap, or `*`. Absent: none. Older servers ignore it. */
-  readonly taps?: readonly string[];
+  /** As normalizeRoles() returns them. */
+  readonly roles: readonly Role[];
   readonly createdAtMs: number;
-  /** Absent: never expires, as with tokens from older versions. */
-  readonly expiresAtMs?: number;
+  readonly expiresAtMs: number;
   /** The operator who created it. Absent: the server itself. */
   readonly createdBy?: string;
 }
@@ -256,13 +248,6 @@ export interface DiscoveredChange {
   /** By taskKey(). */
   readonly removeTasks?: readonly string[];
 }
-
-/**
- * Older servers read every row of `discovered` as a Consul service, so other sources use a separate
- * table.
- */
-export const tableOfService = (key: string) =>
-  key.includes("/") ? "source_service" : "discovered";
 
 export interface Commit extends DiscoveredChange {
   /** The version the change was computed from. */

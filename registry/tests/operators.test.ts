@@ -78,31 +78,6 @@ test("removing the token file revokes its token at the next start, which writes 
   expect(statSync(server.operatorTokenFile).mode & 0o777).toBe(0o600);
 });
 
-test("a state directory of an earlier version keeps its operator, by name, until the token file is removed", async () => {
-  await server.close();
-  rmSync(stateDir, { recursive: true });
-  stateDir = mkdtempSync(join(tmpdir(), "ironmesh-operators-"));
-  const before = "t".repeat(43);
-  const old = { name: "admin", secretSha256: hashOfSecret(before), createdAtMs: 5 };
-  const store = new SqliteStore({ path: join(stateDir, "store.sqlite"), epoch: 1 });
-  await store.changeAccess(() =>
-    ok({
-      ...{ putOperators: [old], removeOperators: [], removeTokens: [] },
-      ...{ who: "", what: [], atMs: 5 },
-    }),
-  );
-  await store.close();
-  const file = join(stateDir, "operator-token");
-  writeFileSync(file, `${before}\n`, { mode: 0o600 });
-  await start();
-  const { body } = await as<OperatorsResponse>(before, "GET", "/v1/operators");
-  expect(body.operators).toEqual([{ name: "admin", isReadOnly: false, createdAtMs: 5 }]);
-  rmSync(file);
-  await restart();
-  expect(await statusOf(before)).toBe(401);
-  expect(await statusOf(fileToken())).toBe(200);
-});
-
 test("revoking an operator takes effect at once, revokes its unused join tokens, and is audited", async () => {
   const admin = fileToken();
   const ann = await make(admin, "ann");

@@ -8,7 +8,6 @@ import type {
 } from "../../agent/api/operator/operator-api.ts";
 import { apiRequest } from "../../test/support/server/config-server-client.ts";
 import { ReportingMesh } from "../../test/support/server/reporting-mesh.ts";
-import { tokenFields } from "../auth/operator-token.ts";
 import { hashOfSecret } from "../ca/secrets.ts";
 
 /**
@@ -209,14 +208,6 @@ test("changed roles apply at once, and a replaced token keeps its roles", async 
     ["root"],
   ])
     expect((await mesh.request("PUT", "/v1/operators/ann/roles", { roles })).status).toBe(400);
-});
-
-test("a writer's token is stored where an older server finds read-only tokens", () => {
-  const hash = hashOfSecret("token");
-  expect(tokenFields(hash, ["write:shop"])).toMatchObject({
-    secretSha256: "",
-    readOnlySha256: hash,
-  });
 });
 
 test("a writer that floods the audit is rate limited, and other operators are not", async () => {

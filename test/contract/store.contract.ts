@@ -264,7 +264,13 @@ function commitContract(): void {
 }
 
 function accessContract(): void {
-  const operator = (name: string, secretSha256: string) => ({ name, secretSha256, createdAtMs: 1 });
+  const operator = (name: string, secretSha256: string) => ({
+    name,
+    secretSha256,
+    createdAtMs: 1,
+    roles: ["admin"] as const,
+    expiresAtMs: 8,
+  });
   const changed = (parts: Partial<AccessChange> = {}): AccessChange => ({
     ...{ putOperators: [], removeOperators: [], removeTokens: [] },
     ...{ who: "ann", what: [], atMs: 1000, ...parts },

@@ -311,12 +311,12 @@ test("after a crash the agent serves the last appended version, never the older 
   expect(existsSync(log)).toBe(false);
 });
 
-test("a security policy change rewrites the full files, which an older agent can read", async () => {
+test("a security policy change survives a crash", async () => {
   const { host, stateDir } = await storedThree();
-  for (const [at, more] of [[DENY_ALL], []].entries()) {
-    await host.store(4 + at, unitsAt(3, ...more));
-    expect(existsSync(`${stateDir}/snapshot/changes.log`)).toBe(false);
-  }
+  await host.store(4, unitsAt(3, DENY_ALL));
+  const next = await new Host(0, diskAt(stateDir)).boot();
+  expect(next.plane.unitHashes).toEqual(host.plane.unitHashes);
+  await next.plane.flush();
 });
 
 test.each([
@@ -366,7 +366,7 @@ test("a clean shutdown leaves full files, which the same build loads and another
   expect(contentOf(same.snapshot)).toEqual(contentOf(host.snapshot));
   slotOwners(same.snapshot);
   for (const one of [host, same]) await one.plane.flush();
-  // An older agent rewrites the full files and leaves the stale changes.log in place.
+  // A crash after a rewrite of the full files leaves the stale changes.log in place.
   cpSync(log, `${stateDir}/snapshot/changes.log`);
   const other = await new Host(Number.POSITIVE_INFINITY, diskAt(stateDir, "other")).boot();
   expect(contentOf(other.snapshot)).toEqual(contentOf(host.snapshot));

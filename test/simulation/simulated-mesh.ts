@@ -12,7 +12,6 @@ import type {
   SnapshotStore,
   Sources,
 } from "../../agent/control/config/snapshot-store.ts";
-import { parseManifest } from "../../agent/control/session/manifest.ts";
 import { ServerSession } from "../../agent/control/session/server-session.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
@@ -190,16 +189,16 @@ export class SimulatedAgent {
       },
     );
     const session = new ServerSession(
-      { host: this.host, agentVersion: "test", runs: SUPPORTED_KINDS, servers: ["https://server"] },
+      {
+        host: this.host,
+        agentVersion: "test",
+        capabilities: SUPPORTED_KINDS,
+        servers: ["https://server"],
+      },
       {
         transport: network.transport(this.host),
         applier: plane,
-        verify: async (signed) => {
-          const manifest: Manifest | undefined = parseManifest(signed.payload);
-          return manifest?.host === this.host ? ok(manifest) : err("not for this host");
-        },
-        // Every second agent reads only flat manifests, like an older version.
-        verifySigned: /[02468]$/.test(this.host) ? async ({ payload }) => ok(payload) : undefined,
+        verifySigned: async ({ payload }) => ok(payload),
         clock,
         timers: clock,
         random,

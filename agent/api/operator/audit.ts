@@ -16,8 +16,7 @@ export interface AuditRecord {
   /** E.g. `apply VirtualService default/reviews`. */
   readonly what: string;
   /**
-   * The changed fields of a resource. Absent: the record is not about a resource, or an older
-   * server wrote it.
+   * The changed fields of a resource. Absent: the record is not about a resource.
    */
   readonly changes?: readonly FieldChange[];
 }

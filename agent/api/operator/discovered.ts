@@ -6,8 +6,7 @@ import type { TaskLocations } from "../../base/task-mark.ts";
 type Labels = { readonly [name: string]: string };
 
 /**
- * The source name of the Consul that is also the registry. Its services have no `source` field,
- * because older servers stored none.
+ * The source name of the Consul that is also the registry. Its services have no `source` field.
  */
 export const REGISTRY_SOURCE = "consul";
 
@@ -77,8 +76,7 @@ export interface DiscoveredTask {
   /** The task's Docker container name. */
   readonly container?: string;
   /**
-   * Further ways to find the task's processes. Older agents and servers support only `cgroups` and
-   * `container`.
+   * Further ways to find the task's processes.
    */
   readonly moreSelectors?: TaskLocations;
 }

@@ -188,16 +188,11 @@ export interface OperatorsResponse {
 }
 export interface OperatorView {
   readonly name: string;
-  readonly isReadOnly: boolean;
-  /** Namespaces of a writer. Absent: a reader or an admin. */
-  readonly writes?: readonly string[];
-  /** Namespaces of its `tap:` roles. Absent: none. */
-  readonly taps?: readonly string[];
+  readonly roles: readonly Role[];
   readonly createdAtMs: number;
   /** Absent: the server itself. */
   readonly createdBy?: string;
-  /** Absent: never expires. This includes tokens created by earlier versions. */
-  readonly expiresAtMs?: number;
+  readonly expiresAtMs: number;
 }
 
 /** POST /v1/operators */
@@ -217,8 +212,7 @@ export interface OperatorResponse extends RevokedGroupTokens {
   /** Returned once. Only its hash is stored. */
   readonly token: string;
   readonly expiresAtMs: number;
-  /** Absent: an older server. */
-  readonly roles?: readonly Role[];
+  readonly roles: readonly Role[];
 }
 
 /** Part of every response to a change that can revoke an operator's join tokens. */
@@ -347,9 +341,8 @@ export interface SeenAt {
 /** POST /v1/login: checks that the token belongs to an operator. */
 export interface LoginResponse {
   readonly operator: string;
-  /** Absent: an older server. */
-  readonly roles?: readonly Role[];
-  /** Absent: never, or an older server. */
+  readonly roles: readonly Role[];
+  /** Absent: the access does not expire. */
   readonly expiresAtMs?: number | undefined;
   /** For an OpenID Connect login, the user's subjects that bindings can match (oidc.ts). */
   readonly subjects?: readonly string[];

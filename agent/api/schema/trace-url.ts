@@ -19,8 +19,7 @@ export function traceUrlProblem(template: string): string | undefined {
 }
 
 /**
- * Returns undefined if the template or the id is absent or invalid. An older server may have stored
- * the template unchecked.
+ * Returns undefined if the template or the id is absent or invalid.
  */
 export function traceUrlOf(template = "", traceId = ""): string | undefined {
   const isValid = TRACE_ID.test(traceId) && traceUrlProblem(template) === undefined;

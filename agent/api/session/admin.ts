@@ -17,7 +17,7 @@ export const ISTIO_METRICS_PATH = "/stats/prometheus";
 
 export interface AgentStatus {
   readonly agentVersion: string;
-  /** Absent: the agent was not installed from a package, or is older. */
+  /** Absent: the agent was not installed from a package. */
   readonly builds?: HostBuilds | undefined;
   readonly host: string;
   readonly pid: number;
@@ -33,19 +33,16 @@ export interface AgentStatus {
     readonly lastError: string | undefined;
   };
   readonly workers: number;
-  /**
-   * Maximum number of data threads under load. Absent: an older agent, which always runs all of
-   * them.
-   */
-  readonly workersMax?: number;
+  /** Maximum number of data threads under load. */
+  readonly workersMax: number;
   /** Data threads that died or stalled and were replaced, since start. */
   readonly threadsReplaced: number;
   /** Includes the connections of old processes. */
   readonly openConnections: number;
-  /** Processes that upgrades replaced and that still run, oldest first. Absent: an older agent. */
-  readonly oldProcesses?: readonly OldProcessStatus[];
+  /** Processes that upgrades replaced and that still run, oldest first. */
+  readonly oldProcesses: readonly OldProcessStatus[];
   /** `--upgrade-processes-max`. */
-  readonly oldProcessesMax?: number;
+  readonly oldProcessesMax: number;
   /** The I/O backend for small socket calls. */
   readonly io: "io_uring" | "epoll";
   readonly redirect: {
@@ -53,35 +50,28 @@ export interface AgentStatus {
     readonly mode: string;
     readonly isApplied: boolean;
     readonly problem: string | undefined;
-    /** The last change of the rules failed. Absent: `problem` names a limit of this host, or the agent is older. */
+    /** The last change of the rules failed. Absent: `problem` names a limit of this host. */
     readonly hasFailed?: true;
-    /**
-     * One sentence for each Workload whose user or slice does not exist on this host yet. Absent:
-     * an older agent.
-     */
-    readonly missing?: readonly string[];
+    /** One sentence for each Workload whose user or slice does not exist on this host yet. */
+    readonly missing: readonly string[];
     /**
      * One sentence for each Workload whose user conflicts or whose port cannot be redirected.
-     * Absent: an older agent.
      */
-    readonly conflicts?: readonly string[];
-    /** Workloads (`NAMESPACE/NAME`) whose addresses on a container bridge the agent found in the kernel; absent: an older agent. */
-    readonly bridged?: readonly string[];
-    /**
-     * Connections rejected because they did not arrive through the redirect. Absent: an older
-     * agent.
-     */
-    readonly refused?: number;
+    readonly conflicts: readonly string[];
+    /** Workloads (`NAMESPACE/NAME`) whose addresses on a container bridge the agent found in the kernel. */
+    readonly bridged: readonly string[];
+    /** Connections rejected because they did not arrive through the redirect. */
+    readonly refused: number;
   };
   /** Why the last config version was rejected. */
   readonly problems: readonly string[];
   /**
    * Resources that run in a stricter, fail-closed form, because this agent does not support all
-   * their fields. Absent: none, or an older agent.
+   * their fields. Absent: none.
    */
   readonly failClosed?: readonly FailClosedResource[] | undefined;
-  /** Other warnings about this host's membership in the mesh. Absent: an older agent. */
-  readonly warnings?: readonly AgentWarning[];
+  /** Other warnings about this host's membership in the mesh. */
+  readonly warnings: readonly AgentWarning[];
 }
 export interface OldProcessStatus {
   readonly pid: number;

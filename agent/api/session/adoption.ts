@@ -70,7 +70,7 @@ export interface StepRequest extends StepChecks {
   readonly remove: readonly string[];
 }
 
-/** Details that the server derives from a step's resources. Older servers do not send them. */
+/** Details that the server derives from a step's resources. */
 export interface StepContent {
   /** The process selector and address of the step's Workload. */
   readonly app?: Pick<WorkloadSpec, "process" | "address"> | undefined;
@@ -92,7 +92,7 @@ export interface PendingStep extends StepChecks {
   readonly isConfirmed: boolean;
   /** Probing clients wait, because the host has not yet reported where its app listens. */
   readonly isLocating?: boolean | undefined;
-  readonly content?: StepContent | undefined;
+  readonly content: StepContent;
 }
 
 /** `running` lets any host query the remaining time, and changes nothing. */

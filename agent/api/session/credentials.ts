@@ -1,8 +1,6 @@
 // Types for the gateway certificates that the config server stores: the operator API, and the
 // messages to the hosts that need them.
 
-/** Feature in an agent's hello: the agent stores credentials that the server sends. */
-export const SPEAKS_CREDENTIALS = "credentials";
 /** Valid values of a Gateway's `credentialName`, which is also used as a directory name. */
 export const CREDENTIAL_NAME = /^[a-z0-9][a-z0-9.-]{0,252}$/;
 export const CREDENTIALS_MAX = 1_000;

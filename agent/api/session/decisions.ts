@@ -3,8 +3,6 @@
 // stays on the denying host (agent/observe/logs/denial-log.ts).
 import type { Explanation } from "./explain.ts";
 
-/** Feature in an agent's hello: the agent can be queried about decisions. */
-export const SPEAKS_DECISIONS = "decisions/1";
 /** Maximum length of a response as JSON. A longer one is sent with fewer rules. */
 export const DECISION_RESPONSE_CHARS_MAX = 262_144;
 

@@ -3,14 +3,6 @@
 // from new units. The server signs the result, never the edit, so a wrong base or a truncated delta
 // cannot produce an accepted version.
 
-/** The agent accepts `packs` and `delta`. */
-export const SPEAKS_DELTAS = "deltas/1";
-/**
- * The hello's `units` are chunks (pki/version-digest.ts), not hashes. An older server recognises
- * none of them and sends every unit.
- */
-export const SPEAKS_CHUNKS = "chunks/1";
-
 /** Maximum number of units in one version. */
 export const UNITS_MAX = 25_000;
 /** Maximum number of hashes in a Merkle proof, enough for a million hosts. */

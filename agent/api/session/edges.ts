@@ -135,7 +135,7 @@ export interface Figures {
   readonly successRatio: number | undefined;
   /**
    * Share of all calls that got 401, 403 or 429, which count as neither success nor failure.
-   * Undefined: no traffic, or an older server.
+   * Undefined: no traffic.
    */
   readonly refusedRatio?: number | undefined;
   /**

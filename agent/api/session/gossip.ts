@@ -8,11 +8,6 @@ import { GOSSIP_PORT } from "../schema/constants.ts";
 export const SERVER_GOSSIP_PORT = 15947;
 /** The config server's member name. It is not a valid host name. */
 export const SERVER_MEMBER = "_config-server";
-/** Feature in an agent's hello: the agent takes part in gossip. */
-export const SPEAKS_GOSSIP = "gossip/1";
-
-/** The agent accepts MemberChange. */
-const SPEAKS_MEMBERS = "members/1";
 
 export const GOSSIP_KEYS_MAX = 4;
 export const GOSSIP_MEMBERS_MAX = 10_000;
@@ -64,21 +59,6 @@ export interface PoolTags {
 export const isPoolTag = (value: unknown): value is string =>
   typeof value === "string" && /^[\w-]{1,24}$/.test(value);
 
-/**
- * Builds the feature string for the hello. It carries the tags, because older servers reject a
- * hello with an unknown field.
- */
-export const speaksMembers = (tags: PoolTags | undefined): string =>
-  tags === undefined ? SPEAKS_MEMBERS : `${SPEAKS_MEMBERS}=${tags.list}.${tags.access}`;
-
-/** The inverse of speaksMembers(). Undefined: the agent needs whole lists. An empty tag matches no list. */
-export function poolTagsIn(speaks: readonly string[]): PoolTags | undefined {
-  const feature = speaks.find((one) => one.split("=")[0] === SPEAKS_MEMBERS);
-  if (feature === undefined) return undefined;
-  const [list = "", access = ""] = feature.slice(SPEAKS_MEMBERS.length + 1).split(".");
-  return { list, access };
-}
-
 /** Reads an entry of MemberChange.put. Does not validate it. */
 export function peerOfEntry(entry: string): GossipPeer {
   const [name = "", address = "", generation] = entry.split(" ");
@@ -97,8 +77,8 @@ export interface MemberReport {
   readonly isDown: boolean;
   readonly rttMs: number | undefined;
   /**
-   * The member's clock skew against the majority of the pool, rounded to seconds. Absent: an older
-   * version.
+   * The member's clock skew against the majority of the pool, rounded to seconds. Absent: the member has
+   * not reported its clock.
    */
   readonly clockAheadMs?: number;
 }

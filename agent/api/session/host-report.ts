@@ -1,8 +1,6 @@
 // An agent's report about itself. The server requests it only while an operator has a view of hosts
 // or certificates open (ADR 92).
 
-/** Feature in an agent's hello: the agent replies to `report` messages. */
-export const SPEAKS_REPORTS = "reports";
 export const REPORT_TEXT_CHARS_MAX = 400;
 export const REPORT_PROBLEMS_MAX = 8;
 /** The host's own certificate, and one for each workload. */

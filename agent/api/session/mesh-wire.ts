@@ -6,32 +6,15 @@ import { hostTag } from "./decisions.ts";
 /** The protocol inside the TLS connection. */
 export type MeshAlpn =
   | "ironmesh/2+streams"
-  | "ironmesh/1+streams"
-  | "ironmesh/1+http/1.1"
   | "ironmesh/3+opaque"
   | "ironmesh/3+resume"
-  | "ironmesh/2+opaque"
-  | "ironmesh/1+opaque"
   | "ironmesh/1+datagrams"
-  | "ironmesh/1+standing"
+  | "ironmesh/1+connect-check"
   | "h2";
-/** Multiplexed HTTP/1.1 streams (ADR 13). */
-export const MESH_ALPN_STREAMS: MeshAlpn = "ironmesh/1+streams";
-/** Multiplexed streams with resumable tunnels. Agents dial this version. */
-export const MESH_ALPN_STREAMS_RESUMABLE: MeshAlpn = "ironmesh/2+streams";
-export const MESH_ALPN_HTTP: MeshAlpn = "ironmesh/1+http/1.1";
-/**
- * Unframed opaque bytes. An on-path attacker can forge the end of the stream. Used only with agents
- * that support nothing newer.
- */
-export const MESH_ALPN_OPAQUE: MeshAlpn = "ironmesh/1+opaque";
-/** Framed opaque bytes with an explicit end of stream (ADR 24). */
-export const MESH_ALPN_OPAQUE_FRAMED: MeshAlpn = "ironmesh/2+opaque";
-/**
- * Framed opaque bytes with control frames, so that the stream can be resumed (ADR 73). Agents dial
- * this version.
- */
-export const MESH_ALPN_OPAQUE_RESUMABLE: MeshAlpn = "ironmesh/3+opaque";
+/** Multiplexed HTTP/1.1 streams, with resumable tunnels (ADR 13). */
+export const MESH_ALPN_STREAMS: MeshAlpn = "ironmesh/2+streams";
+/** One TCP connection in frames, with an explicit end (ADR 24) and resumption (ADR 73). */
+export const MESH_ALPN_OPAQUE: MeshAlpn = "ironmesh/3+opaque";
 /** A new connection that resumes such a stream. */
 export const MESH_ALPN_RESUME: MeshAlpn = "ironmesh/3+resume";
 /**
@@ -39,18 +22,14 @@ export const MESH_ALPN_RESUME: MeshAlpn = "ironmesh/3+resume";
  */
 export const MESH_ALPN_DATAGRAMS: MeshAlpn = "ironmesh/1+datagrams";
 /** Connect check: tests whether the app is listening (ADR 50). */
-export const MESH_ALPN_CONNECT_CHECK: MeshAlpn = "ironmesh/1+standing";
+export const MESH_ALPN_CONNECT_CHECK: MeshAlpn = "ironmesh/1+connect-check";
 /** HBONE, from and to peers that are not agents (ADR 30). */
 export const MESH_ALPN_HBONE: MeshAlpn = "h2";
 /** The accepted protocols, in order of preference. */
 export const MESH_ALPNS: readonly MeshAlpn[] = [
-  MESH_ALPN_STREAMS_RESUMABLE,
   MESH_ALPN_STREAMS,
-  MESH_ALPN_HTTP,
-  MESH_ALPN_OPAQUE_RESUMABLE,
-  MESH_ALPN_RESUME,
-  MESH_ALPN_OPAQUE_FRAMED,
   MESH_ALPN_OPAQUE,
+  MESH_ALPN_RESUME,
   MESH_ALPN_DATAGRAMS,
   MESH_ALPN_CONNECT_CHECK,
   MESH_ALPN_HBONE,

@@ -1,8 +1,6 @@
 // The list of config servers that a server sends to its agents, for failover (ADR 86).
 import { err, ok, type Result } from "../../base/result.ts";
 
-/** The agent accepts ServerList. */
-export const SPEAKS_SERVERS = "servers/1";
 /** Maximum number of servers in a list, and of URLs per server. */
 export const SERVERS_MAX = 16;
 export const SPREAD_MS_MAX = 8_192;

@@ -9,7 +9,7 @@ import type { AcmeChallenge, HostCredential } from "./credentials.ts";
 import type { DecisionResponse } from "./decisions.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { EdgeReport } from "./edges.ts";
-import type { GossipView, MemberChange } from "./gossip.ts";
+import type { MemberChange, PoolTags } from "./gossip.ts";
 import type { ReportReply } from "./host-report.ts";
 import type { ServerList } from "./server-list.ts";
 import type { UpgradeOrder, UpgradeReply } from "./upgrades.ts";
@@ -17,14 +17,17 @@ import type { WatchReply } from "./watches.ts";
 
 export const SERVER_PORT = 15010;
 export const UNIT_BYTES_MAX = 1_048_576;
-export const UNITS_PER_MESSAGE_MAX = 256;
+/**
+ * The feature that names this version of the protocol. The server closes a session whose hello
+ * lacks it.
+ */
+export const SESSION_PROTOCOL = "session/1";
 export const MESSAGE_BYTES_MAX = 8_388_608;
 /**
  * WebSocket close code (RFC 6455 7.4.2) for a clone, a second machine that presents a host's
  * certificate. Sent with cloneReason().
  */
 export const CLONE_CLOSE_CODE = 4410;
-/** Older agents display this text verbatim. */
 export const cloneReason = (first: string): string =>
   `a copy of the machine at ${first}: join here with a token of its own`;
 export const originalInCloneReason = (reason: string): string | undefined =>
@@ -62,11 +65,8 @@ export interface AddressesResponse {
 export interface ReadinessRequest {
   readonly ready: readonly string[];
   readonly unready: readonly string[];
-  /**
-   * All addresses of the host, so that the server can distinguish it from a clone. Older agents
-   * send none.
-   */
-  readonly addresses?: readonly string[] | undefined;
+  /** All addresses of the host, so that the server can distinguish it from a clone. */
+  readonly addresses: readonly string[];
 }
 /** The maximum number of workloads on a host. */
 export const READY_MAX = 99;
@@ -179,9 +179,9 @@ export interface CatalogEndpoint {
   readonly calledAs?: string;
 }
 
-/** The server signs the exact bytes of `payload`, so any entitled peer may relay it. */
+/** The server signs the exact bytes of `payload`. */
 export interface SignedManifest {
-  /** JSON of a Manifest. */
+  /** JSON of a SignedBatch on the wire, and of a Manifest on the agent's disk. */
   readonly payload: string;
   /** base64 ECDSA P-256 / SHA-256 (IEEE P1363) by the key of `certificates[0]`. */
   readonly signature: string;
@@ -205,22 +205,21 @@ export type AgentMessage =
       readonly host: string;
       /**
        * The agent's capabilities: `APIVERSION/KIND`, `KIND.FIELD` and `KIND.FIELD=WORD`
-       * (agent/policy/fail-closed/enforced-fields.ts). They share one list, because a 0.1.0 server
-       * rejects a hello with an unknown field. 0.1.0 lists only kinds.
+       * (agent/policy/fail-closed/enforced-fields.ts).
        */
-      readonly runs: readonly string[];
+      readonly capabilities: readonly string[];
       /**
-       * The version that the agent already has, so that a resume sends only missing units. With
-       * SPEAKS_CHUNKS, `units` names chunks.
+       * The protocol versions and extensions that the agent supports, such as SESSION_PROTOCOL. A
+       * newer agent may list several, and the server uses those that it supports.
        */
+      readonly features: readonly string[];
+      /** The version that the agent already has, so that a resume sends only missing units. */
       readonly epoch: number;
       readonly version: number;
-      readonly units: readonly string[];
-      /**
-       * Optional protocol features that the agent supports, such as SPEAKS_GOSSIP. The server sends
-       * no messages for other features.
-       */
-      readonly speaks?: readonly string[];
+      /** That version's units, as chunk names (agent/pki/version-digest.ts). */
+      readonly chunks: readonly string[];
+      /** The gossip member list that the agent already has. Absent: none. */
+      readonly members?: PoolTags | undefined;
     }
   | { readonly type: "ack"; readonly epoch: number; readonly version: number }
   | {
@@ -250,22 +249,14 @@ export interface DecisionReply {
 }
 
 export type ServerMessage =
-  /**
-   * Missing units are sent first, in one or more `units` messages. The manifest then activates
-   * them.
-   */
-  | { readonly type: "units"; readonly units: readonly ConfigUnit[] }
-  | { readonly type: "manifest"; readonly manifest: SignedManifest }
-  /** These replace `units` and `manifest` for agents that support deltas. See deltas.ts. */
+  /** Missing units are sent first. The delta then activates them. See deltas.ts. */
   | PacksMessage
   | DeltaMessage
-  /** Sent at any time to agents that support gossip. Replaces the previous view. */
-  | { readonly type: "gossip"; readonly gossip: GossipView }
-  /** Replaces `gossip` for agents that support member deltas. */
+  /** Sent at any time. See gossip.ts. */
   | ({ readonly type: "members" } & MemberChange)
   /**
-   * The host's complete set of credentials, in one or more messages. Sent to agents that support
-   * it, before the version that needs them.
+   * The host's complete set of credentials, in one or more messages. Sent before the version that
+   * needs them.
    */
   | {
       readonly type: "credentials";
@@ -275,16 +266,16 @@ export type ServerMessage =
       readonly isLast: boolean;
     }
   | ServerList
-  /** Only for agents that support it. See host-report.ts. */
+  /** See host-report.ts. */
   | { readonly type: "report"; readonly turn: number }
-  /** Only for agents that support it. See upgrades.ts. */
+  /** See upgrades.ts. */
   | { readonly type: "upgrade"; readonly turn: number; readonly order: UpgradeOrder }
   /**
-   * Only for agents that support it. Carries a Watch (watches.ts) or a RecordingQuery
+   * Carries a Watch (watches.ts) or a RecordingQuery
    * (recordings.ts), which the agent validates when it replies.
    */
   | { readonly type: "watch"; readonly turn: number; readonly watch: unknown }
-  /** Queries why a call was denied. Only for agents that support it. */
+  /** Queries why a call was denied. */
   | { readonly type: "decision"; readonly turn: number; readonly id: string };
 
 /** POST /v1/join, TLS verified against the CA that the token pins. */
@@ -296,7 +287,7 @@ export interface JoinRequest {
   readonly csr: string;
   /**
    * The host's wall clock. The server responds 403 `wrong_clock` if certificates would be invalid
-   * at that time. Older agents omit it.
+   * at that time. Absent: the server skips this check.
    */
   readonly wallMs?: number | undefined;
 }
@@ -312,7 +303,7 @@ export interface JoinResponse {
 /** POST /v1/certificates over the host's own mTLS: one CSR for each identity; the host identity may be among them. */
 export interface CertificateRequest {
   readonly csrs: readonly string[];
-  /** The host's own certificate also gets the DNS name METRICS_SERVER_NAME. Older servers ignore this. */
+  /** The host's own certificate also gets the DNS name METRICS_SERVER_NAME. */
   readonly isForMetrics?: boolean | undefined;
 }
 /** Prometheus verifies DNS names and no SPIFFE IDs. RFC 6761 reserves `.invalid`, so no other server has this name. */

@@ -2,9 +2,6 @@
 // config server, and the agents' replies. An order names no path and carries no code. It selects
 // among the builds that root has installed on the host.
 
-/** In an agent's hello: the agent accepts upgrade orders. */
-export const SPEAKS_UPGRADES = "upgrades";
-
 /** The package's version and eight digits of the executable's SHA-256: `0.1.0+20261224131601-1f0c9a77`. */
 export const isBuildName = (text: string): boolean => /^[0-9][0-9A-Za-z.+~-]{0,95}$/.test(text);
 
@@ -60,8 +57,7 @@ export interface UpgradesResponse {
   readonly hosts: readonly HostUpgrade[];
 }
 /**
- * The `error` of a host that has no session with the queried server. Older servers send the same
- * text.
+ * The `error` of a host that has no session with the queried server.
  */
 export const NOT_CONNECTED = "not connected to this config server";
 

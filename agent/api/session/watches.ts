@@ -3,7 +3,6 @@
 // to it. Only agents keep state, and only for WATCH_LEASE_MS after the last poll.
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 
-export const SPEAKS_WATCHES = "watches";
 /** An agent drops a watch that is not polled for this long. */
 export const WATCH_LEASE_MS = 15_000;
 /** Maximum watches per agent. At the limit, the operator with the most watches loses one. */
@@ -50,8 +49,8 @@ export interface WatchResponse {
   /** The target's full name. */
   readonly target: string;
   readonly side: WatchSide;
-  /** Probable mistakes in the filters. An older server sends none. */
-  readonly warnings?: readonly string[] | undefined;
+  /** Probable mistakes in the filters. */
+  readonly warnings: readonly string[];
   /** The URLs of each other server. */
   readonly servers: readonly (readonly string[])[];
 }

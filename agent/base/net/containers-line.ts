@@ -6,7 +6,7 @@ export interface ContainersLine {
   readonly containers: readonly (readonly [name: string, address: string])[];
   /**
    * Cgroups of running containers without an address, which use the host's or another container's
-   * network. Absent if there are none, or the helper is older.
+   * network. Absent if there are none.
    */
   readonly cgroups?: readonly (readonly [name: string, path: string])[];
 }

@@ -250,10 +250,6 @@ export interface MeshTarget {
   /** Empty: no SNI is sent. */
   readonly serverName: string;
   readonly alpn: string;
-  /**
-   * Also offered, for peers that are not upgraded yet. MeshPeer.alpn has the negotiated protocol.
-   */
-  readonly olderAlpns?: readonly string[] | undefined;
   /** The peer must prove one of these identities before any request byte is sent. */
   readonly peers: readonly string[];
   /**

@@ -19,7 +19,7 @@ import type { IssuedIdentity } from "../identity/identity-files.ts";
 
 export interface RedirectView {
   readonly settings: RedirectSettings;
-  readonly status: AgentStatus["redirect"];
+  readonly status: Omit<AgentStatus["redirect"], "bridged">;
 }
 
 export interface StepDeps {

@@ -87,9 +87,8 @@ export class Steps {
    */
   async #enforceDeadline(run: StepRun): Promise<void> {
     const { clock, client } = this.#deps;
-    const { id, withinMs, content } = run.step;
+    const { id, withinMs } = run.step;
     const fullMs = undoAfterMs(run.step);
-    if (content === undefined) return this.#undoIn(fullMs, id); // an older server does not support the request
     const knownMs = (this.#preparingAtMs ?? Number.NEGATIVE_INFINITY) + fullMs - clock.nowMs();
     this.#undoIn(Math.max(knownMs, withinMs - fullMs), undefined);
     for (;;) {

@@ -337,7 +337,7 @@ export class ConfigApplier {
     });
   }
 
-  /** Resolves when all writes are done and the files are also usable by an older agent. */
+  /** Resolves when all writes are done and the full files contain the last version. */
   flush(): Promise<void> {
     // Otherwise the compiled version would go live and be written after a successor has read the
     // files.

@@ -63,24 +63,6 @@ test("an agent of another build loads the sources but not the compiled snapshot"
   expect(await updated.loadSources()).toEqual(sources);
 });
 
-test("a pre-Telemetry agent reads a MeshConfig without telemetry fields, and a newer agent reads all of it", async () => {
-  const guard = { pathNormalization: { normalization: "STRICT" } };
-  const spec = { accessLogFile: "/dev/stdout", defaultProviders: { tracing: ["otel"] }, ...guard };
-  const body = JSON.stringify({ is: "resource", resource: { kind: "MeshConfig", spec } });
-  const hash = sha256Hex(body);
-  const manifest = { ...sources.manifest, payload: JSON.stringify({ units: ["h", hash] }) };
-  const version = { manifest, units: [...sources.units, { hash, body }] };
-  await store.save(version, compiled);
-  expect(await open().loadSources()).toEqual(version);
-  const older: Sources = JSON.parse(
-    readFileSync(path("sources.json"), "utf8").split("\n")[1] ?? "",
-  );
-  const seen = older.units[1]?.body ?? "";
-  expect(JSON.parse(seen).resource.spec).toEqual(guard);
-  expect(older.units.map((unit) => unit.hash)).toEqual(["h", sha256Hex(seen)]);
-  expect(JSON.parse(older.manifest.payload).units).toEqual(["h", sha256Hex(seen)]);
-});
-
 test("an agent upgrade keeps the workloads' ports, which the kernel rules still use", async () => {
   expect(await store.loadPorts()).toEqual([]);
   const workloads = [

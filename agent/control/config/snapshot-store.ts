@@ -23,7 +23,6 @@ import {
 import { sha256Hex } from "../../pki/sha256.ts";
 import { type PackedTable, sharedCopy } from "../../policy/packed-table.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import { forOlderAgents, originalSources, type StoredSources } from "./older-sources.ts";
 import type { PackedSources } from "./unit-cache.ts";
 import { type ListPiece, listOf } from "./unit-list.ts";
 
@@ -111,7 +110,7 @@ export class DiskSnapshotStore implements SnapshotStore {
     if (this.#isReadOnly) return;
     // Yield, so that the pending ack is sent first.
     await new Promise((resolve) => setImmediate(resolve));
-    await writeDurably(this.#path(SOURCES), seal(SOURCES, this.#build, forOlderAgents(sources)));
+    await writeDurably(this.#path(SOURCES), seal(SOURCES, this.#build, sources));
     const stored = withBuffers(compiled, (bytes) => Buffer.from(bytes).toString("base64"));
     await writeDurably(this.#path(COMPILED), seal(COMPILED, this.#build, stored));
     if (this.#hasChanges) await removeDurably(this.#path(CHANGES));
@@ -149,8 +148,7 @@ export class DiskSnapshotStore implements SnapshotStore {
 
   async loadSources(): Promise<Sources | undefined> {
     if (!this.#isReadOnly) await removeDrafts(this.#directory);
-    const stored = (await this.#load(SOURCES)) as StoredSources | undefined;
-    const saved = stored && originalSources(stored);
+    const saved = (await this.#load(SOURCES)) as Sources | undefined;
     if (saved !== undefined && !this.#hasChanges) this.#knownState = this.#fileState;
     return saved && this.#hasChanges ? withChanges(saved, await this.#loadChanges()) : saved;
   }
@@ -220,10 +218,7 @@ const CHANGES = "changes.log";
 type StoredFile = typeof SOURCES | typeof COMPILED;
 const FORMAT = "ironmesh/1";
 
-/**
- * Ignores changes with a different base. A crash or an older agent left them behind after a newer
- * save.
- */
+/** Ignores changes with a different base. A crash left them behind after a newer save. */
 function withChanges(saved: Sources, all: readonly StoredChange[]): Sources {
   const base = hashOfManifest(saved.manifest);
   const changes = all.filter((change) => change.base === base);

@@ -4,7 +4,6 @@
 import type { ConfigUnit } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
-import { isMeshConfig } from "./older-sources.ts";
 import { hashOfManifest, type SnapshotStore, type StoredChange } from "./snapshot-store.ts";
 import { cachedUnit, openSources, type SlotEntry, type UnitCache, unitsOf } from "./unit-cache.ts";
 import { type CompactManifest, changeBetween } from "./unit-list.ts";
@@ -59,8 +58,8 @@ export class VersionWriter {
   }
 
   /**
-   * Resolves when the full files contain the last version, or a write failed. Older agents read
-   * only those files.
+   * Resolves when the full files contain the last version, or a write failed. The next start then
+   * needs no compile.
    */
   async complete(): Promise<void> {
     for (;;) {
@@ -103,9 +102,7 @@ export class VersionWriter {
     const isFull = before.appended >= APPENDED_MAX || before.chars > APPENDED_CHARS_MAX;
     if (isFull || store.append === undefined) return undefined;
     const { units, ...manifest } = now.manifest.parsed;
-    const { pieces, added: hashes, removed } = changeBetween(old.manifest.parsed.units, units);
-    // An older agent that starts after a crash reads only the full files.
-    if (hasSecurityPolicy(now, hashes) || hasSecurityPolicy(old, removed)) return undefined;
+    const { pieces, added: hashes } = changeBetween(old.manifest.parsed.units, units);
     const added = hashes.map((hash) => cachedUnit(now.cache, hash) as ConfigUnit);
     const change: StoredChange = { base: before.base, manifest, pieces, added };
     if (!(await store.append(change))) return undefined;
@@ -128,12 +125,6 @@ export class VersionWriter {
     return { version, base, appended: 0, chars: 0 };
   }
 }
-
-/** Bodies are canonical JSON, and these resources are always in the core. */
-const hasSecurityPolicy = ({ cache }: RunningVersion, hashes: readonly string[]): boolean =>
-  hashes
-    .flatMap((hash) => cache.core.get(hash) ?? [])
-    .some((unit) => unit.body.includes('"apiVersion":"security.istio.io/') || isMeshConfig(unit));
 
 /** All units of the version, in manifest order. */
 export function unitsIn(

@@ -8,14 +8,13 @@ import type { ConfigUnit, UnitBody } from "../../api/session/session.ts";
 
 /**
  * `settled` holds the last units without the step. Returns undefined if only the step differs from
- * them, or for an older server, which undoes the step at any change.
+ * them.
  */
 export function withoutStep(
   step: PendingStep,
   pending: readonly ConfigUnit[],
   settled: readonly ConfigUnit[],
 ): readonly ConfigUnit[] | undefined {
-  if (step.content === undefined) return undefined;
   const [added, gone] = [onlyIn(pending, settled), onlyIn(settled, pending)];
   const changed = [...added, ...gone];
   const keys = new Set(changed.flatMap(({ body }) => (isOfStep(body, step) ? keyOf(body) : [])));
@@ -45,11 +44,11 @@ function isOfStep(body: UnitBody, { host, workload, content }: PendingStep): boo
   const isGranted = (namespace: string, serviceAccount: string): boolean =>
     namespace === workload.namespace && serviceAccount === workload.serviceAccount;
   const isOwn = (service: string): boolean =>
-    content?.services.some((name) => service.startsWith(`${name}.${workload.namespace}.`)) === true;
+    content.services.some((name) => service.startsWith(`${name}.${workload.namespace}.`));
   switch (body.is) {
     case "resource": {
       const { kind, metadata, spec } = body.resource;
-      if (content?.resources.includes(refOf(body.resource))) return true;
+      if (content.resources.includes(refOf(body.resource))) return true;
       if (kind !== "Workload") return false;
       const { hosts, serviceAccount } = spec as WorkloadSpec;
       return hosts?.includes(host) === true && isGranted(metadata.namespace, serviceAccount);

@@ -9,6 +9,7 @@ import { freePort } from "../../../test/support/base/free-port.ts";
 import type { GossipPeer } from "../../api/session/gossip.ts";
 import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
+import { Roster } from "../../membership/roster.ts";
 import { systemClock, systemTimers } from "../../os/sys/clock.ts";
 import { GossipSession } from "./gossip-session.ts";
 import { PoolList } from "./member-list.ts";
@@ -65,7 +66,7 @@ async function listOf(session: GossipSession, stateDir?: string): Promise<PoolLi
 function introduce(nodes: readonly Node[], keys: readonly string[] = [KEY]): void {
   for (const one of nodes) {
     const members = nodes.filter((other) => other !== one).map(({ peer }) => peer);
-    one.list.replace({ keys, members });
+    one.list.set({ keys, roster: Roster.of(members) });
   }
 }
 
@@ -100,7 +101,7 @@ test("keys rotate without an outage, and a member without a valid key is ignored
   introduce([a, b]);
   await until(() => knowsAll([a, b]));
   for (const keys of [[KEY, NEXT_KEY], [NEXT_KEY, KEY], [NEXT_KEY]]) introduce([a, b], keys);
-  staleMember.list.replace({ keys: [KEY], members: [a.peer, b.peer] });
+  staleMember.list.set({ keys: [KEY], roster: Roster.of([a.peer, b.peer]) });
   await new Promise((resolve) => setTimeout(resolve, 1_500));
   expect(a.down.size + b.down.size).toBe(0);
   expect(staleMember.session.members.map(({ status }) => status)).toEqual(["unheard", "unheard"]);
@@ -162,7 +163,7 @@ test("keys and members persist across a restart in a private file, and a damaged
   expect(statSync(file).mode & 0o777).toBe(0o600);
   expect(JSON.parse(readFileSync(file, "utf8"))).toEqual({ keys: [KEY], members: [b.peer] });
   const again = await node("a", directory);
-  b.list.replace({ keys: [KEY], members: [again.peer] });
+  b.list.set({ keys: [KEY], roster: Roster.of([again.peer]) });
   await until(() => again.session.members[0]?.status === "alive");
   writeFileSync(file, '{"keys":["short"]');
   expect((await node("a", directory)).session.members).toEqual([]);

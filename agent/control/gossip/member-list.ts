@@ -4,7 +4,6 @@
 import { join } from "node:path";
 import {
   GOSSIP_MEMBERS_MAX,
-  type GossipView,
   isPoolTag,
   type MemberChange,
   type PoolAccess,
@@ -40,7 +39,7 @@ const WRITE_PAUSE_MS_PER_MEMBER = 5;
 export class PoolList {
   /** Undefined until received from the server or loaded from disk. */
   pool: Pool | undefined;
-  /** Undefined if there is no list, or an older server sent it in full. */
+  /** Undefined if there is no list, or the last delta did not apply. */
   tags: PoolTags | undefined;
   readonly #path: string | undefined;
   readonly #deps: PoolListDeps;
@@ -66,10 +65,6 @@ export class PoolList {
     return this.#loaded;
   }
 
-  replace({ keys, members }: GossipView): void {
-    this.#use({ keys, roster: Roster.of(members) }, undefined);
-  }
-
   /** Applies a delta. On error, the pool is unchanged and the tags are cleared. */
   apply({ from, to, put, remove, access }: MemberChange): Result<void, string> {
     const base = from !== undefined && from === this.tags?.list ? this.pool : undefined;
@@ -81,7 +76,7 @@ export class PoolList {
     const hosts = base?.roster.changed(peers, remove) ?? Roster.of(peers);
     const roster = access === undefined ? hosts : withServer(hosts, access);
     if (roster.size > GOSSIP_MEMBERS_MAX) return this.#reject("the member list is too long");
-    this.#use({ keys, roster }, { list: to, access: accessTag });
+    this.set({ keys, roster }, { list: to, access: accessTag });
     return ok(undefined);
   }
 
@@ -98,7 +93,8 @@ export class PoolList {
     return err(reason);
   }
 
-  #use(pool: Pool, tags: PoolTags | undefined): void {
+  /** Replaces the pool, stores it, and reports the change. */
+  set(pool: Pool, tags?: PoolTags): void {
     const hasNewKeys = pool.keys.join() !== this.pool?.keys.join();
     this.pool = pool;
     this.tags = tags;
@@ -116,7 +112,6 @@ export class PoolList {
     });
   }
 
-  /** Older agents read the same file, and ignore the tags. */
   async #write(): Promise<void> {
     const { pool, tags } = this;
     if (!this.#isUnsaved || pool === undefined || this.#path === undefined) return;

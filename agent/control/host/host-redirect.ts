@@ -101,7 +101,7 @@ export class HostRedirect {
   get settings(): RedirectSettings {
     return this.#reconciler.settings;
   }
-  get status(): AgentStatus["redirect"] {
+  get status(): Omit<AgentStatus["redirect"], "bridged"> {
     const { backend, isApplied, problem, missing, conflicts, refused } = this.#reconciler;
     const { mode } = this.settings;
     const isWithheld = this.#isWanted && this.#reconciler.isWithheld;

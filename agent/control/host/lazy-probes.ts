@@ -1,13 +1,14 @@
 // Lazy wrapper: loads readiness.ts and run-probe.ts when a local workload first has a readiness
 // probe.
 import type { AgentWarning } from "../../api/session/admin.ts";
-import { ADDRESSES_MAX } from "../../api/session/session.ts";
+import { ADDRESSES_MAX, type ReadinessRequest } from "../../api/session/session.ts";
 import type { Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Readiness, ReadinessDeps } from "./readiness.ts";
 
-export interface ProbesDeps extends Pick<ReadinessDeps, "report"> {
+export interface ProbesDeps {
+  report(request: ReadinessRequest): ReturnType<ReadinessDeps["report"]>;
   readonly timers: Timers;
   readonly log: Log;
   hostAddresses(): readonly string[];

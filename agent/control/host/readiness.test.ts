@@ -10,7 +10,7 @@ import { REPEAT_MS, RETRY_MS, Readiness } from "./readiness.ts";
 
 function appWith(probe: ReadinessProbe) {
   const clock = new VirtualClock();
-  const reports: ReadinessRequest[] = [];
+  const reports: Omit<ReadinessRequest, "addresses">[] = [];
   const app = { isReady: true, probes: 0, timeoutMs: 0 };
   const server = { isReachable: true };
   const readiness = new Readiness({

@@ -19,7 +19,7 @@ export interface ReadinessDeps {
   readonly timers: Timers;
   readonly log: Log;
   readonly runProbe: RunProbe;
-  report(request: ReadinessRequest): Promise<Result<unknown, RequestFailure>>;
+  report(request: Omit<ReadinessRequest, "addresses">): Promise<Result<unknown, RequestFailure>>;
 }
 
 export class Readiness {

@@ -1,17 +1,12 @@
 // Tests reading and verifying delta config updates.
 import { expect, test } from "bun:test";
 import { deflateRawSync } from "node:zlib";
-import {
-  type DeltaMessage,
-  SPEAKS_CHUNKS,
-  SPEAKS_DELTAS,
-  UNITS_MAX,
-} from "../../api/session/deltas.ts";
+import { type DeltaMessage, UNITS_MAX } from "../../api/session/deltas.ts";
 import { MESSAGE_BYTES_MAX } from "../../api/session/session.ts";
 import { err, ok } from "../../base/result.ts";
 import { merkleTree } from "../../pki/merkle-tree.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
-import { digestOf, versionLeaf } from "../../pki/version-digest.ts";
+import { chunksOf, digestOf, versionLeaf } from "../../pki/version-digest.ts";
 import { DeltaReader, parseDeltaMessage, unpack } from "./delta-reader.ts";
 
 const packOf = (...bodies: string[]): string =>
@@ -74,15 +69,14 @@ test("a delta is refused for another host, version, epoch, base or content", asy
   expect((await readerOf().read(DELTA, BASE.toReversed())).ok).toBe(false);
 });
 
-test("the hello lists all hashes after a flat manifest, and requests one after two failed deltas", async () => {
+test("the hello requests all units after two failed deltas, until a delta applies", async () => {
   const reader = readerOf();
-  expect(reader.startSession(BASE).speaks).toEqual([SPEAKS_DELTAS, SPEAKS_CHUNKS]);
-  for (let i = 0; i < 2; i++) await reader.read(DELTA, []);
-  expect(reader.startSession(BASE)).toEqual({ units: BASE, speaks: [] });
-  reader.onFlatManifest();
-  expect(reader.startSession(BASE)).toEqual({ units: BASE, speaks: [SPEAKS_DELTAS] });
+  await reader.read(DELTA, []);
+  expect(reader.startSession(BASE)).toEqual(chunksOf(BASE));
+  await reader.read(DELTA, []);
+  expect(reader.startSession(BASE)).toEqual([]);
   await reader.read(DELTA, BASE);
-  expect(reader.startSession(BASE).speaks).toContain(SPEAKS_CHUNKS);
+  expect(reader.startSession(BASE)).toEqual(chunksOf(BASE));
 });
 
 test("packs and pieces beyond their bounds are refused", () => {

@@ -1,6 +1,5 @@
 // Applies configuration deltas (agent/api/session/deltas.ts): rebuilds the full version and
-// verifies it against the server's signature. The result is a flat manifest, so ConfigApplier and
-// the stored files handle both forms alike.
+// verifies it against the server's signature.
 import {
   applyPieces,
   type DeltaMessage,
@@ -8,8 +7,6 @@ import {
   type Piece,
   PROOF_HASHES_MAX,
   type SignedBatch,
-  SPEAKS_CHUNKS,
-  SPEAKS_DELTAS,
   UNITS_MAX,
 } from "../../api/session/deltas.ts";
 import {
@@ -25,11 +22,9 @@ import { rootOf } from "../../pki/merkle-tree.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { chunksOf, digestOf, versionLeaf } from "../../pki/version-digest.ts";
 
-/** Size limit for units that arrive before their manifest or delta. */
-export const ARRIVED_BYTES_MAX = 256 * 1_048_576;
-/**
- * After this many consecutive deltas that did not apply, the next session requests flat manifests.
- */
+/** Size limit for units that arrive before their delta. */
+const ARRIVED_BYTES_MAX = 256 * 1_048_576;
+/** After this many consecutive deltas that did not apply, the next session requests all units. */
 const MISMATCHES_MAX = 2;
 
 /** Verifies the signer and the signature, and returns the payload. */
@@ -49,7 +44,6 @@ export class DeltaReader {
   #added: ConfigUnit[] = [];
   #addedBytes = 0;
   #certificates: readonly string[] = [];
-  #isServerFlat = false;
   #mismatches = 0;
 
   constructor(host: string, verify: VerifySigned) {
@@ -57,22 +51,11 @@ export class DeltaReader {
     this.#verify = verify;
   }
 
-  /** Starts a session. Returns the hello's `units`, and the features to announce in it. */
-  startSession(hashes: readonly string[]): { units: readonly string[]; speaks: string[] } {
+  /** Starts a session. Returns the hello's `chunks`. */
+  startSession(hashes: readonly string[]): readonly string[] {
     this.#takeAdded();
     this.#certificates = [];
-    if (this.#mismatches >= MISMATCHES_MAX) return { units: hashes, speaks: [] };
-    if (this.#isServerFlat) return { units: hashes, speaks: [SPEAKS_DELTAS] };
-    return { units: chunksOf(hashes), speaks: [SPEAKS_DELTAS, SPEAKS_CHUNKS] };
-  }
-
-  /**
-   * Call when the server sends a flat manifest. It may not support chunks, so the next hello lists
-   * all hashes.
-   */
-  onFlatManifest(): void {
-    this.#isServerFlat = true;
-    this.#mismatches = 0;
+    return this.#mismatches >= MISMATCHES_MAX ? [] : chunksOf(hashes);
   }
 
   /** Buffers new units for the next delta. Returns the error, if any. */
@@ -114,7 +97,6 @@ export class DeltaReader {
       return err(`the delta of version ${version} does not fit the running version`);
     }
     this.#mismatches = 0;
-    this.#isServerFlat = false;
     const manifest = { epoch, version, host, units, issuedAtMs: batch.issuedAtMs };
     // Only the payload is needed, because a stored version is not verified again.
     const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };

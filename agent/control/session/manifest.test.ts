@@ -1,7 +1,6 @@
 // Tests verification of signed manifests and of the server's identity.
 import { beforeAll, expect, test } from "bun:test";
 import { hostIdentity, serverIdentity } from "../../api/schema/spiffe.ts";
-import { UNITS_MAX } from "../../api/session/deltas.ts";
 import type { SignedManifest } from "../../api/session/session.ts";
 import { openSigningKey, signText } from "../../pki/signature.ts";
 import type { CaKeyPair } from "../../pki/x509.ts";
@@ -13,7 +12,7 @@ import {
   readCsr,
 } from "../../pki/x509.ts";
 import { serverTls, uriIn } from "../client/server-tls.ts";
-import { parseManifest, verifyManifest } from "./manifest.ts";
+import { verifySigned } from "./manifest.ts";
 
 const NOW = 1_800_000_000_000;
 const HOUR = 3_600_000;
@@ -39,14 +38,14 @@ async function signedBy(identity: string, payload = PAYLOAD): Promise<SignedMani
   return { payload, signature, certificates: [leaf, intermediate.certificatePem] };
 }
 const reasonFor = async (signed: SignedManifest, nowMs = NOW): Promise<string> => {
-  const verified = await verifyManifest(signed, "vm-1", trust, nowMs);
+  const verified = await verifySigned(signed, trust, nowMs);
   return verified.ok ? "believed" : verified.error;
 };
 
-test("a manifest signed by the config server for this host is accepted", async () => {
-  expect(await verifyManifest(await signedBy(SERVER), "vm-1", trust, NOW)).toEqual({
+test("a manifest signed by the config server is accepted", async () => {
+  expect(await verifySigned(await signedBy(SERVER), trust, NOW)).toEqual({
     ok: true,
-    value: MANIFEST,
+    value: PAYLOAD,
   });
 });
 
@@ -67,32 +66,13 @@ test("an altered manifest or a wrong signature is rejected", async () => {
   expect(await reasonFor({ ...signed, signature })).toContain("does not hold");
 });
 
-test("a manifest for another host, by an expired certificate, or without a chain is refused", async () => {
-  const other = await signedBy(SERVER, JSON.stringify({ ...MANIFEST, host: "vm-2" }));
-  expect(await reasonFor(other)).toContain("another host, vm-2");
+test("a manifest signed by an expired certificate or without a chain is refused", async () => {
   const signed = await signedBy(SERVER);
   expect(await reasonFor(signed, NOW + 2 * HOUR)).toContain("expired");
   expect(await reasonFor({ ...signed, certificates: [] })).toContain("no_certificate");
   expect(await reasonFor({ ...signed, certificates: signed.certificates.slice(0, 1) })).toContain(
     "untrusted_issuer",
   );
-});
-
-test("a malformed payload is not parsed as a manifest", () => {
-  for (const change of [
-    { epoch: -1 },
-    { version: 1.5 },
-    { host: 7 },
-    { units: ["x"] },
-    { units: "a" },
-    { issuedAtMs: null },
-  ]) {
-    expect(parseManifest(JSON.stringify({ ...MANIFEST, ...change }))).toBeUndefined();
-  }
-  const units = Array.from({ length: UNITS_MAX + 1 }, () => "a".repeat(64));
-  expect(parseManifest(JSON.stringify({ ...MANIFEST, units }))).toBeUndefined();
-  expect(parseManifest("rubbish")).toBeUndefined();
-  expect(parseManifest("null")).toBeUndefined();
 });
 
 test("only the SPIFFE ID identifies the server, regardless of other SANs and its address", () => {

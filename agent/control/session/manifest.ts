@@ -1,32 +1,11 @@
-// Verifies a manifest: it must be signed by the config server's identity, chain to the trust
-// domain's roots, and be addressed to this host.
+// Verifies that the config server signed a payload.
 
 import { serverIdentity } from "../../api/schema/spiffe.ts";
-import { UNITS_MAX } from "../../api/session/deltas.ts";
-import type { Manifest, SignedManifest } from "../../api/session/session.ts";
+import type { SignedManifest } from "../../api/session/session.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import { isSignedBy } from "../../pki/signature.ts";
 import type { TrustRoots } from "../../pki/trust-bundle.ts";
 import { verifyChain } from "../../pki/verify-chain.ts";
-import { isCount, isHash, isList } from "./delta-reader.ts";
-
-/**
- * The error names the failed check. Stored manifests are not passed here: they were verified on
- * arrival.
- */
-export async function verifyManifest(
-  signed: SignedManifest,
-  host: string,
-  trust: TrustRoots,
-  nowMs: number,
-): Promise<Result<Manifest, string>> {
-  const payload = await verifySigned(signed, trust, nowMs);
-  if (!payload.ok) return payload;
-  const manifest = parseManifest(payload.value);
-  if (manifest === undefined) return err("the manifest is not of a form this agent knows");
-  if (manifest.host !== host) return err(`the manifest is made for another host, ${manifest.host}`);
-  return ok(manifest);
-}
 
 /** Returns the payload if a config server of this trust domain signed it. */
 export async function verifySigned(
@@ -42,18 +21,4 @@ export async function verifySigned(
   if (!(await isSignedBy(leaf, signed.payload, signed.signature)))
     return err("the manifest's signature does not hold");
   return ok(signed.payload);
-}
-
-export function parseManifest(payload: string): Manifest | undefined {
-  let value: unknown;
-  try {
-    value = JSON.parse(payload);
-  } catch {
-    return undefined; // Not JSON.
-  }
-  if (typeof value !== "object" || value === null) return undefined;
-  const { epoch, version, host, units, issuedAtMs } = value as { [name: string]: unknown };
-  if (!isCount(epoch) || !isCount(version) || !isCount(issuedAtMs)) return undefined;
-  if (typeof host !== "string" || !isList(units, UNITS_MAX, isHash)) return undefined;
-  return { epoch, version, host, units, issuedAtMs };
 }

@@ -1,14 +1,6 @@
-// Parses and validates the config server's session messages: size limits, known shapes, and a
-// matching hash for every unit's body.
+// Parses and validates the config server's session messages: size limits and known shapes.
 import { parseServerList } from "../../api/session/server-list.ts";
-import {
-  type ConfigUnit,
-  MESSAGE_BYTES_MAX,
-  type ServerMessage,
-  type SignedManifest,
-  UNIT_BYTES_MAX,
-  UNITS_PER_MESSAGE_MAX,
-} from "../../api/session/session.ts";
+import { MESSAGE_BYTES_MAX, type ServerMessage } from "../../api/session/session.ts";
 import {
   CANARY_SECONDS_MAX,
   CANARY_SECONDS_MIN,
@@ -16,9 +8,7 @@ import {
   type UpgradeOrder,
 } from "../../api/session/upgrades.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { CHAIN_LENGTH_MAX } from "../../pki/chain-length.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
-import { parseGossipView, parseMemberChange } from "../gossip/gossip-view.ts";
+import { parseMemberChange } from "../gossip/gossip-view.ts";
 import { parseCredentials } from "../identity/gateway-secrets.ts";
 import { parseDeltaMessage } from "./delta-reader.ts";
 
@@ -33,17 +23,9 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
   if (typeof value !== "object" || value === null) return err("message is not an object");
   const message = value as { readonly [name: string]: unknown };
   switch (message["type"]) {
-    case "units":
-      return parseUnits(message["units"]);
-    case "manifest":
-      return parseSigned(message["manifest"]);
     case "packs":
     case "delta":
       return parseDeltaMessage(message);
-    case "gossip": {
-      const gossip = parseGossipView(message["gossip"]);
-      return gossip.ok ? ok({ type: "gossip", gossip: gossip.value }) : gossip;
-    }
     case "members": {
       const change = parseMemberChange(message);
       return change.ok ? ok({ type: "members", ...change.value }) : change;
@@ -104,34 +86,3 @@ function parseDecisionRequest({
     return err("a decision without its id");
   return ok({ type: "decision", turn: requestId, id });
 }
-
-function parseUnits(value: unknown): Result<ServerMessage, string> {
-  if (!Array.isArray(value) || value.length > UNITS_PER_MESSAGE_MAX)
-    return err("too many units at once");
-  const units: ConfigUnit[] = [];
-  for (const entry of value) {
-    const { hash, body } = (entry ?? {}) as { readonly [name: string]: unknown };
-    if (typeof hash !== "string" || typeof body !== "string")
-      return err("a unit without hash or body");
-    const bytes = Buffer.from(body, "utf8");
-    if (bytes.length > UNIT_BYTES_MAX) return err("a unit is too large");
-    if (sha256Hex(bytes) !== hash) return err("a unit's body does not match its hash");
-    units.push({ hash, body });
-  }
-  return ok({ type: "units", units });
-}
-
-function parseSigned(value: unknown): Result<ServerMessage, string> {
-  const { payload, signature, certificates } = (value ?? {}) as {
-    readonly [name: string]: unknown;
-  };
-  if (typeof payload !== "string" || typeof signature !== "string" || !isTexts(certificates))
-    return err("a manifest without payload, signature or certificates");
-  const manifest: SignedManifest = { payload, signature, certificates };
-  return ok({ type: "manifest", manifest });
-}
-
-const isTexts = (value: unknown): value is readonly string[] =>
-  Array.isArray(value) &&
-  value.length <= CHAIN_LENGTH_MAX &&
-  value.every((text) => typeof text === "string");

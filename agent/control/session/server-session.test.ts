@@ -1,21 +1,24 @@
 // Tests the agent's session with the config server: hello, ack and nack, keepalive and reconnects.
 import { beforeEach, expect, spyOn, test } from "bun:test";
 import { createHash } from "node:crypto";
+import { deflateRawSync } from "node:zlib";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
 import {
   type AgentMessage,
   CLONE_CLOSE_CODE,
+  type ConfigUnit,
   cloneReason,
   MESSAGE_BYTES_MAX,
-  UNITS_PER_MESSAGE_MAX,
+  SESSION_PROTOCOL,
 } from "../../api/session/session.ts";
 import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { err, ok } from "../../base/result.ts";
+import { merkleTree } from "../../pki/merkle-tree.ts";
+import { chunksOf, digestOf, versionLeaf } from "../../pki/version-digest.ts";
 import { compile } from "../../policy/compile/compile.ts";
 import { ConfigApplier } from "../config/applier.ts";
 import { CONNECT_TIMEOUT_MS, RECONNECT_BASE_MS, RECONNECT_MAX_MS } from "../state/server-choice.ts";
-import { parseManifest } from "./manifest.ts";
 import { parseServerMessage } from "./server-messages.ts";
 import { type ConnectionEvents, ServerSession } from "./server-session.ts";
 
@@ -64,7 +67,12 @@ class World {
     },
   );
   readonly session = new ServerSession(
-    { host: "vm-1", agentVersion: "1", runs: ["a/b"], servers: ["https://one", "https://two"] },
+    {
+      host: "vm-1",
+      agentVersion: "1",
+      capabilities: ["a/b"],
+      servers: ["https://one", "https://two"],
+    },
     {
       applier: this.applier,
       transport: {
@@ -80,12 +88,8 @@ class World {
           };
         },
       },
-      verify: async (signed) => {
-        const manifest = parseManifest(signed.payload);
-        return manifest !== undefined && this.isSigned
-          ? ok(manifest)
-          : err("the signature does not hold");
-      },
+      verifySigned: async ({ payload }) =>
+        this.isSigned ? ok(payload) : err("the signature does not hold"),
       explain: async (id) => {
         if (id === "bug") throw new Error("a bug");
         return err(`gone: ${id}`);
@@ -108,12 +112,20 @@ class World {
     await settled();
   }
 
-  receiveManifest(version: number, units: readonly string[]): Promise<void> {
-    const payload = JSON.stringify({ epoch: 1, version, host: "vm-1", units, issuedAtMs: 0 });
-    return this.receive({
-      type: "manifest",
-      manifest: { payload, signature: "", certificates: [] },
-    });
+  /** Receives the units, ahead of their delta. */
+  receiveUnits(units: readonly ConfigUnit[]): Promise<void> {
+    const pack = deflateRawSync(units.map(({ body }) => body).join("\n")).toString("base64");
+    return this.receive({ type: "packs", packs: [pack] });
+  }
+
+  /** Receives a delta whose list consists only of the units that came ahead of it. */
+  receiveDelta(version: number, hashes: readonly string[]): Promise<void> {
+    const [position, digest] = [{ epoch: 1, version }, digestOf(hashes)];
+    const { root } = merkleTree([versionLeaf("vm-1", position, digest)]);
+    const payload = JSON.stringify({ root, issuedAtMs: 0 });
+    const signed = { proof: [], payload, signature: "", certificates: [] };
+    const pieces = [hashes.length];
+    return this.receive({ type: "delta", ...position, digest, pieces, packs: [], ...signed });
   }
 }
 
@@ -125,25 +137,25 @@ beforeEach(() => {
 
 test("a session sends a hello with its capabilities, and acks an accepted version", async () => {
   world.last.events.onOpen();
-  await world.receive({ type: "units", units: [MESH] });
-  await world.receiveManifest(4, [MESH.hash]);
+  await world.receiveUnits([MESH]);
+  await world.receiveDelta(4, [MESH.hash]);
   expect(world.last.sent).toEqual([
     {
-      speaks: ["decisions/1"],
+      features: [SESSION_PROTOCOL],
       type: "hello",
       agentVersion: "1",
       host: "vm-1",
-      runs: ["a/b"],
+      capabilities: ["a/b"],
       epoch: 0,
       version: 0,
-      units: [],
+      chunks: [],
     },
     { type: "ack", epoch: 1, version: 4 },
   ]);
   world.last.events.onClose("cut");
   world.clock.pass(RECONNECT_BASE_MS);
   world.last.events.onOpen();
-  expect(world.last.sent[0]).toMatchObject({ epoch: 1, version: 4, units: [MESH.hash] });
+  expect(world.last.sent[0]).toMatchObject({ epoch: 1, version: 4, chunks: chunksOf([MESH.hash]) });
 });
 
 test("the debug log has each message of the server, and each version with its compile time", async () => {
@@ -154,16 +166,16 @@ test("the debug log has each message of the server, and each version with its co
     return accept(...version);
   };
   world.last.events.onOpen();
-  await world.receive({ type: "units", units: [MESH] });
-  await world.receiveManifest(4, [MESH.hash]);
-  await world.receiveManifest(5, []);
+  await world.receiveUnits([MESH]);
+  await world.receiveDelta(4, [MESH.hash]);
+  await world.receiveDelta(5, []);
   const received = (type: string) =>
     ["message from the config server", { type, chars: expect.any(Number) }] as const;
   expect<unknown>(debug.mock.calls).toEqual([
-    received("units"),
-    received("manifest"),
+    received("packs"),
+    received("delta"),
     ["version compiled", { version: 4, newUnits: 1, isAccepted: true, ms: 7 }],
-    received("manifest"),
+    received("delta"),
     ["version compiled", { version: 5, newUnits: 0, isAccepted: false, ms: 7 }],
   ]);
 });
@@ -171,19 +183,19 @@ test("the debug log has each message of the server, and each version with its co
 test("units of a rejected version are not kept", async () => {
   world.last.events.onOpen();
   // A version without the mesh settings is rejected, regardless of its other units.
-  await world.receive({ type: "units", units: [unitOf({ is: "quota" }), MESH] });
-  await world.receiveManifest(4, [unitOf({ is: "quota" }).hash]);
+  await world.receiveUnits([unitOf({ is: "quota" })]);
+  await world.receiveDelta(4, [unitOf({ is: "quota" }).hash]);
   expect(world.last.sent[1]).toMatchObject({ type: "nack", epoch: 1, version: 4 });
   expect(world.session.status.lastNack?.[0]).toContain("no mesh settings");
-  await world.receiveManifest(5, [MESH.hash]);
+  await world.receiveDelta(5, [unitOf({ is: "quota" }).hash]);
   expect(world.last.isClosed).toBe(true);
 });
 
 test("a manifest with a bad signature closes the connection and changes nothing", async () => {
   world.last.events.onOpen();
   world.isSigned = false;
-  await world.receive({ type: "units", units: [MESH] });
-  await world.receiveManifest(4, [MESH.hash]);
+  await world.receiveUnits([MESH]);
+  await world.receiveDelta(4, [MESH.hash]);
   expect(world.last.isClosed).toBe(true);
   expect(world.applier.snapshot).toBeUndefined();
   expect(world.session.status).toMatchObject({
@@ -194,7 +206,7 @@ test("a manifest with a bad signature closes the connection and changes nothing"
 
 test("a decision query gets a reply with its request id, even if the lookup fails", async () => {
   world.last.events.onOpen();
-  expect(world.last.sent[0]).toMatchObject({ type: "hello", speaks: ["decisions/1"] });
+  expect(world.last.sent[0]).toMatchObject({ type: "hello", features: [SESSION_PROTOCOL] });
   await world.receive({ type: "decision", turn: 7, id: "3h7k2q-0a1b2-c" });
   await world.receive({ type: "decision", turn: 8, id: "bug" });
   expect(world.last.sent.slice(1)).toEqual([
@@ -273,28 +285,23 @@ test("a stopped session does not reconnect", async () => {
   world.last.events.onOpen();
   world.session.stop();
   expect(world.last.isClosed).toBe(true);
-  await world.receive({ type: "units", units: [MESH] });
+  await world.receiveUnits([MESH]);
   world.last.events.onClose("late");
   world.clock.pass(60_000);
   expect(world.dialled).toHaveLength(1);
 });
 
-test("oversized messages, unknown types and altered units are rejected", () => {
+test("oversized messages, unknown types and malformed packs are rejected", () => {
   const reasonOf = (message: unknown): string => {
     const parsed = parseServerMessage(
       typeof message === "string" ? message : JSON.stringify(message),
     );
-    return parsed.ok ? "taken" : parsed.error;
+    return parsed.ok ? "accepted" : parsed.error;
   };
-  expect(reasonOf({ type: "units", units: [MESH] })).toBe("taken");
-  expect(reasonOf({ type: "units", units: [{ ...MESH, body: `${MESH.body} ` }] })).toContain(
-    "does not match",
-  );
-  const many = Array.from({ length: UNITS_PER_MESSAGE_MAX + 1 }, () => MESH);
-  expect(reasonOf({ type: "units", units: many })).toContain("too many");
-  expect(reasonOf({ type: "units", units: [null] })).toContain("without hash");
+  expect(reasonOf({ type: "packs", packs: [] })).toBe("accepted");
+  expect(reasonOf({ type: "packs", packs: [null] })).toContain("without its packs");
   expect(reasonOf({ type: "run", command: "x" })).toContain("unknown type");
-  expect(reasonOf({ type: "manifest", manifest: { payload: 1 } })).toContain("without payload");
+  expect(reasonOf({ type: "delta", packs: [] })).toContain("without version");
   expect(reasonOf("rubbish")).toContain("not JSON");
   expect(reasonOf("null")).toContain("not an object");
   expect(reasonOf(" ".repeat(MESSAGE_BYTES_MAX + 1))).toContain("too large");
@@ -314,6 +321,6 @@ test("an agent rejected as a clone warns with a hint, retries slowly, and clears
   world.clock.pass(1);
   world.last.events.onOpen();
   expect(world.session.warning).toBeDefined();
-  await world.receive({ type: "units", units: [MESH] });
+  await world.receiveUnits([MESH]);
   expect(world.session.warning).toBeUndefined();
 });

@@ -5,47 +5,34 @@
 //      ^----- onClose, timeout, invalid message (backoff, next server) -----/
 //
 // Sockets, clock and randomness are injected, so that test/simulation runs it unchanged. Messages
-// go to the ConfigApplier in order: a manifest is verified and compiled before the next message is
+// go to the ConfigApplier in order: a delta is verified and compiled before the next message is
 // handled.
 
 import type { RolloutReport } from "../../api/ironmesh/rollout-status.ts";
 import type { AgentWarning } from "../../api/session/admin.ts";
-import { SPEAKS_CREDENTIALS } from "../../api/session/credentials.ts";
-import { type DecisionResponse, SPEAKS_DECISIONS } from "../../api/session/decisions.ts";
+import type { DecisionResponse } from "../../api/session/decisions.ts";
 import type { DeltaMessage } from "../../api/session/deltas.ts";
 import type { EdgeReport } from "../../api/session/edges.ts";
-import { type MemberChange, SPEAKS_GOSSIP, speaksMembers } from "../../api/session/gossip.ts";
-import { type HostReport, SPEAKS_REPORTS } from "../../api/session/host-report.ts";
-import { SPEAKS_SERVERS } from "../../api/session/server-list.ts";
+import type { MemberChange } from "../../api/session/gossip.ts";
+import type { HostReport } from "../../api/session/host-report.ts";
 import {
   type AgentMessage,
   CLONE_CLOSE_CODE,
-  type ConfigUnit,
-  type Manifest,
   NOT_ENTITLED_CLOSE_CODE,
   originalInCloneReason,
+  SESSION_PROTOCOL,
   type ServerMessage,
-  type SignedManifest,
 } from "../../api/session/session.ts";
-import {
-  SPEAKS_UPGRADES,
-  type UpgradeOrder,
-  type UpgradeReport,
-} from "../../api/session/upgrades.ts";
-import { SPEAKS_WATCHES, type WatchResult } from "../../api/session/watches.ts";
+import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
+import type { WatchResult } from "../../api/session/watches.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
-import { ok, type Result } from "../../base/result.ts";
+import type { Result } from "../../base/result.ts";
 import { type ConfigApplier, isAbandoned, reasonsOf } from "../config/applier.ts";
 import type { PoolList } from "../gossip/member-list.ts";
 import type { GatewaySecrets } from "../identity/gateway-secrets.ts";
 import { RECONNECT_MAX_MS, ServerChoice } from "../state/server-choice.ts";
-import {
-  ARRIVED_BYTES_MAX,
-  type ArrivedVersion,
-  DeltaReader,
-  type VerifySigned,
-} from "./delta-reader.ts";
+import { type ArrivedVersion, DeltaReader, type VerifySigned } from "./delta-reader.ts";
 import { parseServerMessage } from "./server-messages.ts";
 
 export interface Connection {
@@ -74,7 +61,7 @@ export interface SessionConfig {
   readonly host: string;
   readonly agentVersion: string;
   /** This agent's capabilities. See the hello message. */
-  readonly runs: readonly string[];
+  readonly capabilities: readonly string[];
   /** https URLs, tried in order. */
   readonly servers: readonly string[];
 }
@@ -82,12 +69,10 @@ export interface SessionConfig {
 export interface SessionDeps {
   readonly transport: Transport;
   readonly applier: ConfigApplier;
-  verify(signed: SignedManifest): Promise<Result<Manifest, string>>;
-  /** If undefined, this agent requests flat manifests. */
-  readonly verifySigned?: VerifySigned | undefined;
-  /** If undefined, the hello does not announce gossip support. */
-  readonly pool?: Pick<PoolList, "tags" | "replace" | "apply"> | undefined;
-  /** Explains one of this host's denials. If undefined, the hello does not announce the feature. */
+  readonly verifySigned: VerifySigned;
+  /** If undefined, this agent ignores gossip member lists. */
+  readonly pool?: Pick<PoolList, "tags" | "apply"> | undefined;
+  /** Explains one of this host's denials. */
   explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
   /** Serves `meshctl tap` and `meshctl logs`. If undefined, they are unsupported. */
   watch?: ((watch: unknown) => Promise<Result<WatchResult, string>>) | undefined;
@@ -95,7 +80,7 @@ export interface SessionDeps {
   ownReport?: (() => Promise<HostReport>) | undefined;
   /** If undefined, this agent accepts no upgrade orders. */
   upgrade?: ((order: UpgradeOrder) => Result<UpgradeReport, string>) | undefined;
-  /** Stores gateway secrets. If undefined, the hello does not announce the feature. */
+  /** Stores gateway secrets. */
   readonly credentials?: Pick<GatewaySecrets, "receive" | "discardPartial"> | undefined;
   /** If undefined, this agent uses only its configured servers. */
   readonly choice?: ServerChoice | undefined;
@@ -113,7 +98,6 @@ export const PING_INTERVAL_MS = 1_000;
  * detection takes at most 3 s.
  */
 export const SILENCE_MAX_MS = 2_000;
-const UNEXPECTED_DELTA = "the server sent a delta that this agent did not ask for";
 const NACK_REASONS_MAX = 32;
 const NACK_REASON_CHARS_MAX = 1_024;
 
@@ -136,8 +120,6 @@ export interface SessionStatus {
  */
 interface Attempt {
   connection: Connection | undefined;
-  readonly arrived: Map<string, ConfigUnit>;
-  arrivedBytes: number;
   receivedAtMs: number;
   work: Promise<void>;
 }
@@ -146,7 +128,7 @@ export class ServerSession {
   readonly #config: SessionConfig;
   readonly #deps: SessionDeps;
   readonly #choice: ServerChoice;
-  readonly #deltas: DeltaReader | undefined;
+  readonly #deltas: DeltaReader;
   #attempt: Attempt | undefined;
   #timer: Timer | undefined;
   #status: SessionStatus = {
@@ -161,7 +143,7 @@ export class ServerSession {
   constructor(config: SessionConfig, deps: SessionDeps) {
     this.#config = config;
     this.#deps = deps;
-    this.#deltas = deps.verifySigned && new DeltaReader(config.host, deps.verifySigned);
+    this.#deltas = new DeltaReader(config.host, deps.verifySigned);
     this.#choice = deps.choice ?? new ServerChoice(config, deps);
   }
 
@@ -204,8 +186,6 @@ export class ServerSession {
     const nowMs = this.#deps.clock.nowMs();
     const attempt: Attempt = {
       connection: undefined,
-      arrived: new Map(),
-      arrivedBytes: 0,
       receivedAtMs: nowMs,
       work: Promise.resolve(),
     };
@@ -231,27 +211,22 @@ export class ServerSession {
 
   #sendHello(attempt: Attempt): void {
     if (this.#attempt !== attempt) return;
-    const { host, agentVersion, runs } = this.#config;
-    const { applier, clock, log } = this.#deps;
+    const { host, agentVersion, capabilities } = this.#config;
+    const { applier, clock, credentials, log, pool } = this.#deps;
     this.#setStatus({ state: "open", server: this.#status.server, lastError: undefined });
     log.info("connected to the config server", { server: this.#status.server });
     attempt.receivedAtMs = clock.nowMs();
-    const greeting = this.#deltas?.startSession(applier.unitHashes);
-    const units = greeting?.units ?? applier.unitHashes;
-    const { pool, explain, credentials } = this.#deps;
     credentials?.discardPartial();
-    const speaks = [
-      ...(greeting?.speaks ?? []),
-      ...(pool === undefined ? [] : [SPEAKS_GOSSIP, speaksMembers(pool.tags)]),
-      ...(explain === undefined ? [] : [SPEAKS_DECISIONS]),
-      ...(credentials === undefined ? [] : [SPEAKS_CREDENTIALS]),
-      ...(this.#deps.ownReport === undefined ? [] : [SPEAKS_REPORTS]),
-      ...(this.#deps.upgrade === undefined ? [] : [SPEAKS_UPGRADES]),
-      ...(this.#deps.watch === undefined ? [] : [SPEAKS_WATCHES]),
-      ...(this.#deps.choice === undefined ? [] : [SPEAKS_SERVERS]),
-    ];
-    const hello = { type: "hello", agentVersion, host, runs, ...applier.position, units } as const;
-    this.#send(attempt, speaks.length === 0 ? hello : { ...hello, speaks });
+    this.#send(attempt, {
+      type: "hello",
+      agentVersion,
+      host,
+      capabilities,
+      features: [SESSION_PROTOCOL],
+      ...applier.position,
+      chunks: this.#deltas.startSession(applier.unitHashes),
+      members: pool?.tags,
+    });
     this.#keepAlive(attempt);
   }
 
@@ -319,11 +294,8 @@ export class ServerSession {
   }
 
   async #handle(attempt: Attempt, message: ServerMessage): Promise<void> {
-    if (message.type === "units") this.#gather(attempt, message.units);
-    else if (message.type === "manifest") await this.#readManifest(attempt, message.manifest);
-    else if (message.type === "packs") this.#gatherPacks(attempt, message.packs);
+    if (message.type === "packs") this.#gatherPacks(attempt, message.packs);
     else if (message.type === "delta") await this.#readDelta(attempt, message);
-    else if (message.type === "gossip") this.#deps.pool?.replace(message.gossip);
     else if (message.type === "members") this.#changeMembers(attempt, message);
     else if (message.type === "servers") this.#choice.update(message);
     else if (message.type === "credentials") await this.#deps.credentials?.receive(message);
@@ -386,37 +358,14 @@ export class ServerSession {
     }
   }
 
-  #gather(attempt: Attempt, units: readonly ConfigUnit[]): void {
-    for (const unit of units) {
-      if (attempt.arrived.has(unit.hash)) continue;
-      attempt.arrived.set(unit.hash, unit);
-      attempt.arrivedBytes += unit.body.length;
-    }
-    if (attempt.arrivedBytes > ARRIVED_BYTES_MAX) this.#fail(attempt, "units without end");
-  }
-
   #gatherPacks(attempt: Attempt, packs: readonly string[]): void {
-    const failure = this.#deltas === undefined ? UNEXPECTED_DELTA : this.#deltas.gather(packs);
+    const failure = this.#deltas.gather(packs);
     if (failure !== undefined) this.#fail(attempt, failure);
   }
 
   async #readDelta(attempt: Attempt, delta: DeltaMessage): Promise<void> {
-    if (this.#deltas === undefined) this.#fail(attempt, UNEXPECTED_DELTA);
-    else
-      await this.#applyVersion(
-        attempt,
-        await this.#deltas.read(delta, this.#deps.applier.unitHashes),
-      );
-  }
-
-  async #readManifest(attempt: Attempt, signed: SignedManifest): Promise<void> {
-    const verified = await this.#deps.verify(signed);
-    if (verified.ok) this.#deltas?.onFlatManifest();
-    const { arrived } = attempt;
-    await this.#applyVersion(
-      attempt,
-      verified.ok ? ok({ manifest: verified.value, signed, arrived }) : verified,
-    );
+    const verified = await this.#deltas.read(delta, this.#deps.applier.unitHashes);
+    await this.#applyVersion(attempt, verified);
   }
 
   async #applyVersion(attempt: Attempt, verified: Result<ArrivedVersion, string>): Promise<void> {
@@ -445,8 +394,6 @@ export class ServerSession {
       this.#fail(attempt, `${accepted.error.count} units of version ${version} are missing`);
       return;
     }
-    attempt.arrived.clear();
-    attempt.arrivedBytes = 0;
     if (accepted.ok) {
       this.#choice.succeeded();
       this.#status = { ...this.#status, lastNack: undefined };

@@ -165,7 +165,7 @@ export class ReplacedProcess {
 
   #awaitAgent(): void {
     this.#unattended = this.#deps.timers.after(UNATTENDED_MS, () =>
-      this.#cut("no agent sent its configuration for 15 minutes", "it is down, or an older build"),
+      this.#cut("no agent sent its configuration for 15 minutes", "it is down"),
     );
   }
 

@@ -27,7 +27,6 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_log_lines_dropped_total: "Log lines that a slow or failed output lost.",
   ironmesh_lookups_total: "DNS lookups of endpoints' host names.",
   ironmesh_mesh_handshakes_total: "Accepted mesh handshakes.",
-  ironmesh_mesh_old_wire_total: "Opaque connections over the old wire protocol.",
   ironmesh_mesh_opaque_cut_total: "Opaque connections between agents that ended without a close.",
   ironmesh_mesh_refused_total: "Refused mesh handshakes.",
   ironmesh_mesh_resumed_total: "Mesh handshakes that resumed a session.",

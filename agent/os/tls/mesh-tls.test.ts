@@ -9,7 +9,7 @@ import {
   testCa,
   testLeaf,
 } from "../../../test/support/security/test-pki.ts";
-import { MESH_ALPN_HTTP, MESH_ALPN_OPAQUE, MESH_ALPNS } from "../../api/session/mesh-wire.ts";
+import { MESH_ALPN_OPAQUE, MESH_ALPN_STREAMS, MESH_ALPNS } from "../../api/session/mesh-wire.ts";
 import type {
   CloseReason,
   MeshRefusal,
@@ -118,7 +118,7 @@ function dialBy(mesh: MeshTls, port: number, over: Partial<MeshTarget> & { as: s
     address: "127.0.0.1",
     port,
     serverName: NAME,
-    alpn: MESH_ALPN_HTTP,
+    alpn: MESH_ALPN_STREAMS,
     peers: [B],
     ...over,
   };
@@ -158,11 +158,11 @@ test("both ends learn each other's SPIFFE ID, the server name and the protocol, 
   const { text, stream, reason } = await dial(server.port, a);
   expect(reason).toBeUndefined();
   expect(text).toBe("hello");
-  expect(stream.mesh).toEqual({ identity: B, serverName: NAME, alpn: MESH_ALPN_HTTP });
+  expect(stream.mesh).toEqual({ identity: B, serverName: NAME, alpn: MESH_ALPN_STREAMS });
   expect(server.accepted[0]?.mesh).toEqual({
     identity: A,
     serverName: NAME,
-    alpn: MESH_ALPN_HTTP,
+    alpn: MESH_ALPN_STREAMS,
     as: B,
     at: "127.0.0.1",
   });
@@ -265,7 +265,7 @@ const ours = () => ({ key: a.keyPem, cert: a.certificates[0] ?? "" });
 
 test("a client without a certificate is refused", async () => {
   const refused = await refusedBy((s) =>
-    plainTls(s.port, { servername: NAME, ALPNProtocols: [MESH_ALPN_HTTP] }),
+    plainTls(s.port, { servername: NAME, ALPNProtocols: [MESH_ALPN_STREAMS] }),
   );
   expect(refused).toEqual(["no_certificate"]);
 });
@@ -305,7 +305,7 @@ test("an HBONE client without SNI is rejected if there are several identities or
 
 test("a mesh client without SNI is rejected", async () => {
   const refused = await refusedBy((s) =>
-    plainTls(s.port, { ...ours(), servername: "", ALPNProtocols: [MESH_ALPN_HTTP] }),
+    plainTls(s.port, { ...ours(), servername: "", ALPNProtocols: [MESH_ALPN_STREAMS] }),
   );
   expect(refused).toEqual(["no_server_name"]);
 });
@@ -315,7 +315,7 @@ test("a client that names an unknown server is refused", async () => {
     plainTls(s.port, {
       ...ours(),
       servername: "1.x.y.z.ironmesh",
-      ALPNProtocols: [MESH_ALPN_HTTP],
+      ALPNProtocols: [MESH_ALPN_STREAMS],
     }),
   );
   expect(refused).toEqual(["unknown_server_name"]);
@@ -341,7 +341,7 @@ describe("a second connection to the same target", () => {
     await dialBy(mesh, server.port, { as: A });
     const { stream, text } = await dialBy(mesh, server.port, { as: A });
     expect(text).toBe("hello");
-    expect(stream.mesh).toEqual({ identity: B, serverName: NAME, alpn: MESH_ALPN_HTTP });
+    expect(stream.mesh).toEqual({ identity: B, serverName: NAME, alpn: MESH_ALPN_STREAMS });
     expect([callers(server), server.resumed]).toEqual([[A, A], 1]);
     server.stop();
   });

@@ -285,8 +285,7 @@ export class MeshTls {
     stream.peerPort = target.port;
     const context = this.#contexts.get(target.as);
     if (context === undefined) return this.#failSoon(stream, "no_certificate");
-    if (!offersOf(target).every((alpn) => this.#alpns.includes(alpn)))
-      return this.#failSoon(stream, "no_alpn");
+    if (!this.#alpns.includes(target.alpn)) return this.#failSoon(stream, "no_alpn");
     const key = this.#sessionKey(target);
     stream.dialling = { target, key, session: this.#sessions.find(key), issued: undefined };
     const begin = (): boolean => this.#connect(stream, target, context);
@@ -323,7 +322,7 @@ export class MeshTls {
         tls: {
           secureContext: context.context,
           serverName: target.serverName,
-          ALPNProtocols: wireAlpn(offersOf(target)),
+          ALPNProtocols: wireAlpn([target.alpn]),
           rejectUnauthorized: false,
         },
         socket: this.#dialHandlers,
@@ -396,7 +395,7 @@ export class MeshTls {
 
   #dialRefusal(socket: RawSocket, target: MeshTarget): MeshPeer | MeshRefusal {
     const alpn = socket.alpnProtocol;
-    if (typeof alpn !== "string" || !offersOf(target).includes(alpn)) return "no_alpn";
+    if (alpn !== target.alpn) return "no_alpn";
     const certificate = socket.getPeerX509Certificate();
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(certificate)) return "expired";
@@ -414,11 +413,6 @@ function refuseHandshake(stream: TlsStream, acceptor: MeshAcceptor): void {
   acceptor.onRefusedPeer("overloaded", stream.peerAddress, "");
   stream.reset();
 }
-
-const offersOf = ({ alpn, olderAlpns = [] }: MeshTarget): readonly string[] => [
-  alpn,
-  ...olderAlpns,
-];
 
 /** Checks a client without SNI, which was presented `fallback`. */
 function namelessRefusal(

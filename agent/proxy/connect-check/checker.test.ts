@@ -228,12 +228,3 @@ test("a check is retried if the remote agent resets before replying", () => {
   expect(check(mesh, new ConnectChecker(mesh.client.plane))).toBe("refused");
   expect(connections).toBe(2);
 });
-
-test("apps behind an older agent without connect checks count as up", () => {
-  const mesh = new MeshFixture({ oldWire: ["10.0.0.2"] });
-  const ports = service().ports.map((port) => ({ ...port, protocol: "tcp" as const }));
-  mesh.swapClient({ services: [service({ ports })] });
-  mesh.swapServer({ workloads: [serverWorkload()] });
-  const checker = new ConnectChecker(mesh.client.plane);
-  expect([check(mesh, checker), check(mesh, checker)]).toEqual(["up", "up"]);
-});

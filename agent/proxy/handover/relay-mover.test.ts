@@ -365,23 +365,6 @@ describe("a reset ends", () => {
   });
 });
 
-test.each(["mesh", "websocket"] as const)(
-  "with an older peer a connection of kind %s stays in the old process",
-  (kind) => {
-    for (const [older, newer] of [
-      ["10.0.0.1", "called"],
-      ["10.0.0.2", "caller"],
-    ] as const) {
-      const mesh = new MovingMesh({ protocol: kind === "mesh" ? "tcp" : "http", noLinks: [older] });
-      const pair = mesh.connect(kind);
-      mesh[newer].upgrade();
-      mesh.pass(5_000);
-      expectAlive(mesh, pair);
-      expect([openIn(mesh[newer], 0), openIn(mesh[newer], 1)]).toEqual([1, 0]);
-    }
-  },
-);
-
 test("a link whose peer declines to pause continues in the old process", () => {
   const mesh = meshFor("mesh");
   const pair = mesh.connect("mesh");

@@ -2,8 +2,9 @@
 // agent/api/session/mesh-wire.ts, which this folder may not import. mesh-alpn.test.ts keeps the two
 // in sync.
 
-export const ALPN_HTTP = "ironmesh/1+http/1.1";
-export const ALPN_OPAQUE = "ironmesh/1+opaque";
+/** A stream of a mux session reports this name. It never appears in a TLS handshake. */
+export const ALPN_HTTP = "ironmesh/http";
+export const ALPN_OPAQUE = "ironmesh/3+opaque";
 export const ALPN_DATAGRAMS = "ironmesh/1+datagrams";
-export const ALPN_CONNECT_CHECK = "ironmesh/1+standing";
+export const ALPN_CONNECT_CHECK = "ironmesh/1+connect-check";
 export const ALPN_HBONE = "h2";

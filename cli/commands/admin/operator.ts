@@ -185,7 +185,7 @@ async function create(cli: CommandContext, name: string, options: CreateOptions)
   const context = contextFor(cli, options);
   terminal.err(
     [
-      ...(made.roles === undefined ? [] : [`${name} has the roles ${made.roles.join(", ")}`]),
+      `${name} has the roles ${made.roles.join(", ")}`,
       `${name}'s token, valid until ${day(made.expiresAtMs)}; it is not shown again. Next, then paste it:`,
       `  meshctl login ${context.server} --ca-sha256 ${caSha256Of(context)}`,
     ].join("\n"),
@@ -199,8 +199,7 @@ async function list(cli: CommandContext, options: TargetOptions & OutputOptions)
     columns: ["name", "roles", "made by", "made", "token ends"],
     rows: operators.map((one) => [
       one.name,
-      [...(one.taps ?? []).map(tapperOf), ...(one.writes ?? []).map(writerOf)].join(", ") ||
-        (one.isReadOnly ? "read" : "admin"),
+      one.roles.join(", "),
       one.createdBy ?? "server",
       day(one.createdAtMs),
       endOf(one, nowMs),
@@ -210,7 +209,6 @@ async function list(cli: CommandContext, options: TargetOptions & OutputOptions)
 }
 
 function endOf({ expiresAtMs }: OperatorView, nowMs: number): string {
-  if (expiresAtMs === undefined) return "never: `meshctl operator extend` gives it an end";
   if (expiresAtMs <= nowMs) return `has ended on ${day(expiresAtMs)}`;
   return `${day(expiresAtMs)} (in ${shortDuration(expiresAtMs - nowMs)})`;
 }

@@ -37,7 +37,7 @@ export const addLogout: AddCommand = (program, cli) => {
 
 async function whoami(cli: CommandContext, options: ServerOptions & OutputOptions): Promise<void> {
   const self = await clientOf(cli, options).login();
-  const { operator, roles = [], expiresAtMs, subjects = [] } = self;
+  const { operator, roles, expiresAtMs, subjects = [] } = self;
   await print(cli.terminal, options.output, self, () => ({
     columns: [],
     rows: [

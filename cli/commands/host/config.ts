@@ -83,9 +83,7 @@ async function show(
 ): Promise<void> {
   const admin = new AdminClient(options.admin);
   const snapshot = await admin.snapshot();
-  // Request names only if there are any, because an older agent lacks the endpoint.
-  const hasNames = snapshot.endpoints.some(({ lookup }) => lookup !== undefined);
-  const names = hasNames ? await admin.names() : [];
+  const names = await admin.names();
   await print(terminal, options.output, view.pick(snapshot, names), () =>
     view.draw(snapshot, names),
   );

@@ -66,8 +66,7 @@ async function audit(cli: CommandContext, options: AuditOptions): Promise<void> 
   const sinceMs = since === undefined ? undefined : parseSince(since, cli.terminal.nowMs());
   const filter = { who, text, sinceMs };
   const response = await clientOf(cli, options).audit(options.limit, filter);
-  // An older server ignores the filter.
-  const records = response.records.filter((record) => matchesAuditFilter(record, filter));
+  const { records } = response;
   await print(cli.terminal, options.output, records, () => ({
     columns: ["time", "version", "who", "what"],
     rows: records.flatMap(({ atMs, version, who, what, changes = [] }) => [

@@ -27,9 +27,22 @@ const status: AgentStatus = {
   server: { url: "https://mesh-1:15010", isConnected: false, lastError: "timed out" },
   workers: 2,
   io: "io_uring",
+  workersMax: 2,
+  oldProcesses: [],
+  oldProcessesMax: 4,
+  warnings: [],
   threadsReplaced: 0,
   openConnections: 3,
-  redirect: { backend: "nft", mode: "declared", isApplied: true, problem: undefined },
+  redirect: {
+    backend: "nft",
+    mode: "declared",
+    isApplied: true,
+    problem: undefined,
+    missing: [],
+    conflicts: [],
+    bridged: [],
+    refused: 0,
+  },
   problems: [],
 };
 let snapshot: Snapshot | undefined;

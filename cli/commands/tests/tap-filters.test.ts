@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { SPEAKS_WATCHES, type Watch } from "../../../agent/api/session/watches.ts";
+import type { Watch } from "../../../agent/api/session/watches.ts";
 import { AccessOutputs } from "../../../agent/observe/logs/access-outputs.ts";
 import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
@@ -60,7 +60,7 @@ function makeCalls(): void {
 
 /** Joins a host that responds to the first poll of each tap with its records of `makeCalls`. */
 async function join(name: string, address: string, account: string, host: Host): Promise<void> {
-  await control.joinAs(name, address, { speaks: [SPEAKS_WATCHES] }, account);
+  await control.join(name, address, account);
   const { clock } = planes;
   const { accessLog } = host.plane.deps;
   const outputs = new AccessOutputs({ accessLog, clock, timers: clock, write() {} });

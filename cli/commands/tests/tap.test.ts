@@ -8,11 +8,7 @@ import type {
   ListResponse,
   OperatorResponse,
 } from "../../../agent/api/operator/operator-api.ts";
-import {
-  SPEAKS_WATCHES,
-  type Watch,
-  type WatchResponse,
-} from "../../../agent/api/session/watches.ts";
+import type { Watch, WatchResponse } from "../../../agent/api/session/watches.ts";
 import { compileCallFilter } from "../../../agent/api/telemetry/call-filter.ts";
 import { recordedCall } from "../../../agent/base/format/logged-call.ts";
 import { UNKNOWN_PARTY } from "../../../agent/observe/metrics/request-metrics.ts";
@@ -36,8 +32,13 @@ beforeAll(async () => {
   await meshctl("login", url, "--ca-sha256", caSha256, "--token-file", operatorTokenFile);
   await mesh.declare("vm1", "web");
   await mesh.declare("vm2", "old");
-  await mesh.joinAs("vm1", "10.0.0.1", { speaks: [SPEAKS_WATCHES] }, "web");
+  await mesh.join("vm1", "10.0.0.1", "web");
   await mesh.join("vm2", "10.0.0.2", "old");
+  const failing = mesh.agent("vm2");
+  failing.socket.on("message", (data) => {
+    const { type, turn } = JSON.parse(String(data));
+    if (type === "watch") failing.send({ type, turn, error: "see its log" });
+  });
   const agent = mesh.agent("vm1");
   agent.socket.on("message", (data) => {
     const { type, turn, watch } = JSON.parse(String(data));
@@ -104,7 +105,7 @@ test("--method, --min-duration and --rate reach the agent", async () => {
 test("the output names the hosts that it does not cover", async () => {
   const { exitCode, err } = await meshctl("logs", "web", "--callers");
   expect(exitCode).toBe(1);
-  expect(err).toContain("covering 1 of 2 hosts\nvm2: not covered: its agent is too old");
+  expect(err).toContain("covering 1 of 2 hosts\nvm2: not covered: its agent says: see its log");
   expect(await meshctl("tap", "webb")).toMatchObject({
     exitCode: 1,
     err: expect.stringContaining("did you mean web"),

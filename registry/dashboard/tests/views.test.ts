@@ -56,7 +56,10 @@ test("hosts show their reports and traffic, and an old agent's figures are absen
   });
   expect(vm1?.calls?.outbound).toBeCloseTo(10, 1);
   expect(vm2).toMatchObject({ health: "failing", problems: [expect.stringContaining("redirect")] });
-  expect([vm3?.report, vm3?.noReport]).toEqual([undefined, expect.stringContaining("too old")]);
+  expect([vm3?.report, vm3?.noReport]).toEqual([
+    undefined,
+    expect.stringContaining("its agent says"),
+  ]);
   const { host } = (await view<HostPage>("host?name=vm2")).body;
   expect(host.problems).toContain("the agent reports: <img src=x onerror=alert(1)>\\u202egnp");
 });

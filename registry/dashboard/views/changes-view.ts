@@ -118,7 +118,7 @@ function undoOf(change: RecordedChange, state: MeshState): Pick<ChangePage, "und
   const { id, edits, records } = change;
   if (edits.length === 0) {
     const reason = records.some(({ what }) => RESOURCE_LINE.test(what))
-      ? "The server has not kept the resources of this change: it is too large or too old, or an older server made it. Apply your earlier files."
+      ? "The server has not kept the resources of this change: it is too large or too old. Apply your earlier files."
       : "`meshctl undo` restores resources, and this change wrote none.";
     return { notes: [reason] };
   }

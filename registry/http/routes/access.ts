@@ -1,4 +1,5 @@
 // API routes that create, list, extend and revoke operators, and set their roles.
+
 import { Hono } from "hono";
 import * as z from "zod";
 import {
@@ -11,6 +12,7 @@ import {
   type RolesResponse,
 } from "../../../agent/api/operator/operator-api.ts";
 import {
+  isAdmin,
   isRole,
   normalizeRoles,
   ROLES_MAX,
@@ -29,7 +31,7 @@ import {
   revokeOperator,
   setRoles,
 } from "../../auth/operator-access.ts";
-import { isExpired, rolesOf } from "../../auth/operator-token.ts";
+import { isExpired } from "../../auth/operator-token.ts";
 import type { Issuer } from "../../ca/issuer.ts";
 import { hashOfSecret, makeSecret } from "../../ca/secrets.ts";
 import type { Mesh } from "../../changes/mesh.ts";
@@ -107,7 +109,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
           ...(surviving.length === 0 ? {} : { keptGroupTokens: surviving }),
           token,
           expiresAtMs,
-          roles: created.value.putOperators.flatMap(rolesOf),
+          roles: created.value.putOperators.flatMap(({ roles }) => roles),
         } satisfies OperatorResponse);
       }
       if (created.error === "too_many_operators")
@@ -156,7 +158,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
         ...revokedGroupTokens(tokens, revoked.value),
         uninvited: tokens.filter((one) => gone.has(one.secretSha256)).map(({ host }) => host),
         made: left.filter(({ createdBy }) => createdBy === name).map((one) => one.name),
-        left: left.filter(({ readOnlySha256 }) => readOnlySha256 === undefined).length,
+        left: left.filter(({ roles }) => isAdmin(roles)).length,
       } satisfies RevokeResponse);
     });
 }
@@ -166,15 +168,16 @@ const noOperator = (name: string): [message: string, more: { readonly next: stri
   { next: "`meshctl operator list` shows them" },
 ];
 
-const viewOf = (operator: OperatorRecord): OperatorView => {
-  const { name, createdAtMs, createdBy, expiresAtMs, readOnlySha256, writes, taps } = operator;
-  return {
-    name,
-    isReadOnly: readOnlySha256 !== undefined && writes === undefined,
-    ...(writes === undefined ? {} : { writes }),
-    ...(taps === undefined ? {} : { taps }),
-    createdAtMs,
-    ...(createdBy === undefined ? {} : { createdBy }),
-    ...(expiresAtMs === undefined ? {} : { expiresAtMs }),
-  };
-};
+const viewOf = ({
+  name,
+  roles,
+  createdAtMs,
+  createdBy,
+  expiresAtMs,
+}: OperatorRecord): OperatorView => ({
+  name,
+  roles,
+  createdAtMs,
+  ...(createdBy === undefined ? {} : { createdBy }),
+  expiresAtMs,
+});

@@ -89,7 +89,7 @@ const workloadNames = z
 const readinessBody: z.ZodType<ReadinessRequest> = z.object({
   ready: workloadNames,
   unready: workloadNames,
-  addresses: ownAddresses.optional(),
+  addresses: ownAddresses,
 });
 
 export function agentRoutes(deps: AgentRoutesDeps) {

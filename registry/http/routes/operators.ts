@@ -27,7 +27,6 @@ import {
 import { withoutProviderHeaders } from "../../../agent/api/telemetry/provider-headers.ts";
 import { escalationCheck } from "../../auth/escalation-check.ts";
 import { isUsable } from "../../auth/operator-access.ts";
-import { rolesOf } from "../../auth/operator-token.ts";
 import { writerCheck } from "../../auth/writer-rules.ts";
 import type { ApplyRequest, Refusal } from "../../changes/mesh.ts";
 import { readChange, revealsSecrets } from "../../changes/undo-log.ts";
@@ -106,7 +105,10 @@ async function checkFor(
 ): Promise<EditCheck | undefined> {
   if (!isAdmin(roles)) return writerCheck(roles);
   const bindings = (await userSessions.provider())?.bindings ?? [];
-  const all = [...(await store.operators()).map(rolesOf), ...bindings.map((one) => one.roles)];
+  const all = [
+    ...(await store.operators()).map((one) => one.roles),
+    ...bindings.map((one) => one.roles),
+  ];
   const written = new Set(all.flatMap(writableNamespaces));
   return written.size === 0 ? undefined : escalationCheck(written);
 }
@@ -285,7 +287,7 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "failClosed">
 }
 
 const NOT_KEPT =
-  "it changed no resource, is too large or too old, or was made by an older server: see `meshctl audit --changes`";
+  "it changed no resource, or is too large or too old: see `meshctl audit --changes`";
 const REVEALS =
   "nothing was undone: it would restore values that the audit hides, such as headers. A writer may do that only for its own changes of the last hour";
 const EXCEEDS = "nothing was changed: resources that writers control depend on it";

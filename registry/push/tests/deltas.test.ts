@@ -12,7 +12,7 @@ import { setReadyWorkloads, setServiceAccounts } from "../../changes/host-change
 import { SqliteStore } from "../../store/sqlite.ts";
 import { keyOf } from "../../store/store.ts";
 
-const HOSTS = ["a", "b", "c", "old"];
+const HOSTS = ["a", "b", "c", "d"];
 let world: PushedMesh;
 let agents: PushedAgent[];
 
@@ -50,7 +50,7 @@ beforeEach(async () => {
   for (const [i, host] of HOSTS.entries())
     await world.join(host, ["shop/app", "bank/app"], `10.0.0.${i + 1}`);
   await apply(WEB, route(1));
-  agents = HOSTS.map((host) => new PushedAgent(host, { isFlat: host === "old" }));
+  agents = HOSTS.map((host) => new PushedAgent(host));
   for (const agent of agents) agent.connect(world.hub);
   await world.settle();
 });
@@ -58,14 +58,15 @@ beforeEach(async () => {
 afterEach(() => expect(agents.flatMap(({ faults }) => faults)).toEqual([]));
 
 test("a first version is compressed, and a small change is a small delta under one signature", async () => {
-  const [first = "", , , firstFlat = ""] = drainBytes();
-  expect(first.length).toBeLessThan(firstFlat.length / 8);
+  const [first = ""] = drainBytes();
+  const units = world.hub.latest?.viewFor("a").units ?? [];
+  expect(units.length).toBeGreaterThan(600);
+  expect(first.length).toBeLessThan(JSON.stringify(units).length / 8);
   world.signatures = 0;
   await apply(route(2));
-  const [delta = "", , , flat = ""] = drainBytes();
+  const [delta = ""] = drainBytes();
   expect(delta.length).toBeLessThan(1_000);
-  expect(flat.length).toBeGreaterThan(600 * 64);
-  expect(world.signatures).toBe(2); // One for all deltas, and one for the flat manifest.
+  expect(world.signatures).toBe(1);
   expect(acked()).toEqual(allCurrent());
 });
 
@@ -133,7 +134,7 @@ test("reports of several hosts share one version, and an unknown host fails alon
   expect(world.hub.latest?.facts.endpointsOf("web.shop.mesh")).toHaveLength(HOSTS.length);
   expect((await world.store.audit(1))[0]).toMatchObject({
     who: "host/*",
-    what: "shop/web is ready on host old",
+    what: "shop/web is ready on host d",
   });
 });
 

@@ -275,7 +275,7 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++)
     for (const [i, host] of HOSTS.entries()) await world.join(host, ACCOUNTS, `10.0.0.${i + 1}`);
     for (let i = 0; i < (seed % 2 === 0 ? 60 : 20); i++) await world.apply([randomDocument(dice)]);
     expect((await world.apply([fillerOf(101)])).ok).toBe(true);
-    const agents = HOSTS.map((host, i) => new PushedAgent(host, { isFlat: i === 3 }));
+    const agents = HOSTS.map((host) => new PushedAgent(host));
     for (const agent of agents) agent.connect(world.hub);
     let oracle = await freshServer(world);
     let refusals = 0;

@@ -33,7 +33,11 @@ export async function smallChanges(fleets: Fleets, rounds: number): Promise<Figu
   });
   const endpoints = await inTurns(fleets, rounds, (fleet, round) => {
     const [ready, unready] = round % 2 === 0 ? [[PROBED], []] : [[], [PROBED]];
-    const request = { method: "POST", path: "/v1/readiness", body: { ready, unready } };
+    const request = {
+      method: "POST",
+      path: "/v1/readiness",
+      body: { ready, unready, addresses: [] },
+    };
     return fleet.measure(() => askAsHost(fleet.server, 0, fleet.mesh.hosts[0], request));
   });
   return Object.entries({ "one route": routes, "one endpoint": endpoints }).flatMap(

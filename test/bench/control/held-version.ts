@@ -6,7 +6,6 @@ import {
   type DeltaMessage,
   type PacksMessage,
 } from "../../../agent/api/session/deltas.ts";
-import type { Manifest } from "../../../agent/api/session/session.ts";
 import { unpack } from "../../../agent/control/session/delta-reader.ts";
 import type { Position } from "../../../registry/store/store.ts";
 
@@ -19,8 +18,6 @@ const hashesOfPacks = new Map<string, readonly string[]>();
 
 export class HeldVersion {
   position: Position = { epoch: 0, version: 0 };
-  /** The last version came as a flat manifest. */
-  isFlat = false;
   #hashes: readonly string[] = [];
   #packs: Pieces[] = [];
   #unread: (() => void)[] = [];
@@ -28,14 +25,12 @@ export class HeldVersion {
   /** `head`: the message's first bytes. Returns true for a message that completes a version. */
   hear(type: string, head: string, message: Pieces): boolean {
     if (type === "packs") this.#packs.push(message);
-    if (type !== "manifest" && type !== "delta") return false;
-    const [, epoch, version] = /epoch\\?":(\d+),\\?"version\\?":(\d+)/.exec(head) ?? [];
+    if (type !== "delta") return false;
+    const [, epoch, version] = /epoch":(\d+),"version":(\d+)/.exec(head) ?? [];
     if (version === undefined) throw new Error(`a ${type} does not begin with its version`);
     this.position = { epoch: Number(epoch), version: Number(version) };
-    this.isFlat = type === "manifest";
     const packs = this.#packs.splice(0);
-    if (this.isFlat) this.#unread = [() => this.#readManifest(message)];
-    else this.#unread.push(() => this.#readDelta(packs, message));
+    this.#unread.push(() => this.#readDelta(packs, message));
     return true;
   }
 
@@ -47,11 +42,6 @@ export class HeldVersion {
   get hashes(): readonly string[] {
     for (const read of this.#unread.splice(0)) read();
     return this.#hashes;
-  }
-
-  #readManifest(message: Pieces): void {
-    const { payload } = parsed<{ manifest: { payload: string } }>(message).manifest;
-    this.#hashes = (JSON.parse(payload) as Manifest).units;
   }
 
   #readDelta(before: readonly Pieces[], message: Pieces): void {

@@ -1,16 +1,9 @@
 // A light stand-in for one agent: a real session with the host's own certificate and address. It acknowledges each version at once.
 // After goLive() it also pings, reports traffic, gives up on a silent server and reconnects, all with the agent's own timing.
 import { createSecureContext, type SecureContext } from "node:tls";
-import { SPEAKS_CREDENTIALS } from "../../../agent/api/session/credentials.ts";
-import { SPEAKS_CHUNKS, SPEAKS_DELTAS } from "../../../agent/api/session/deltas.ts";
 import { EDGE_REPORT_INTERVAL_MS, type EdgeReport } from "../../../agent/api/session/edges.ts";
-import {
-  type MemberChange,
-  type PoolTags,
-  SPEAKS_GOSSIP,
-  speaksMembers,
-} from "../../../agent/api/session/gossip.ts";
-import { SPEAKS_SERVERS } from "../../../agent/api/session/server-list.ts";
+import type { MemberChange, PoolTags } from "../../../agent/api/session/gossip.ts";
+import { SESSION_PROTOCOL } from "../../../agent/api/session/session.ts";
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import { PING_INTERVAL_MS, SILENCE_MAX_MS } from "../../../agent/control/session/server-session.ts";
 import { ServerChoice } from "../../../agent/control/state/server-choice.ts";
@@ -120,15 +113,17 @@ export class StandIn {
     }, afterMs);
   }
 
-  /** Servers ignore announced features that they do not support. */
   #hello(): object {
-    const { hashes, position, isFlat } = this.held;
-    const deltas = isFlat ? [SPEAKS_DELTAS] : [SPEAKS_DELTAS, SPEAKS_CHUNKS];
-    const pool = [SPEAKS_GOSSIP, speaksMembers(this.#pool)];
+    const { hashes, position } = this.held;
     return {
-      ...{ type: "hello", agentVersion: "0.1.0", host: hostName(this.index), runs: ANNOUNCED },
-      ...{ ...position, units: isFlat ? hashes : chunksOf(hashes) },
-      speaks: [SPEAKS_CREDENTIALS, SPEAKS_SERVERS, ...pool, ...deltas],
+      type: "hello",
+      agentVersion: "0.1.0",
+      host: hostName(this.index),
+      capabilities: ANNOUNCED,
+      features: [SESSION_PROTOCOL],
+      ...position,
+      chunks: chunksOf(hashes),
+      members: this.#pool,
     };
   }
 

@@ -2,9 +2,9 @@
 // that accept every write at once. `bun test/bench/micro/script-cost.ts` prints nanoseconds a
 // request, for the client's agent in plaintext and for the server's agent.
 
-import { MESH_ALPN_HTTP } from "../../../agent/api/session/mesh-wire.ts";
 import type { MeshPeer, StreamHandler } from "../../../agent/base/net/net.ts";
 import { compileTokenRules } from "../../../agent/policy/compile/workloads/request-authentication.ts";
+import { ALPN_HTTP } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import {
   CLIENT_ID,
   endpoint,
@@ -59,7 +59,7 @@ measure("caller's agent, plaintext", REQUEST, (stream) =>
   caller.acceptOutbound(stream, original, undefined),
 );
 const server = planeOf("server", { workloads: [serverWorkload()] }, (handler) => taking(handler));
-const peer = { identity: CLIENT_ID, serverName: SERVER_NAME, alpn: MESH_ALPN_HTTP };
+const peer = { identity: CLIENT_ID, serverName: SERVER_NAME, alpn: ALPN_HTTP };
 measure("server's agent, behind mTLS", TRACED, (stream) => server.acceptMesh(stream), peer);
 
 // An end user's JWT, which is cached after the first request. Its length is typical of Keycloak's.

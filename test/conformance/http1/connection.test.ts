@@ -301,7 +301,7 @@ describe("RFC 9110 7.6.1: hop-by-hop fields", () => {
     const mesh = {
       identity: "spiffe://mesh/ns/default/sa/client",
       serverName: "8080.server.server.default.ironmesh",
-      alpn: "ironmesh/1+http/1.1",
+      alpn: "ironmesh/http",
     };
     const hop = new Hop(respondEach(OK), { way: "inbound" });
     const caller = hop.dial();

@@ -1,13 +1,12 @@
 // Tests connections across upgrades (ADR 80). Relays of gateways and containers move to the new
 // process, and all other streams stay in old processes. The tests build on each other.
-// IRONMESH_HOLD_SECONDS=960 holds the streams beyond the 15-minute limit of earlier versions.
+// IRONMESH_HOLD_SECONDS=960 holds the streams for 16 minutes, to show that no time limit ends them.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { chmodSync, copyFileSync, readdirSync, readlinkSync, renameSync } from "node:fs";
 import { isRunning } from "../../../cli/demo/lab/daemon.ts";
 import { fullTierTest } from "../../support/base/full-tier.ts";
 import { writeCredential } from "../../support/gateway/credential-files.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "../../support/hosts/hosts.ts";
-import { BEFORE_LINKS, olderExecutable } from "../../support/hosts/older-executable.ts";
 import { testCa } from "../../support/security/test-pki.ts";
 import type { HeldStream } from "../programs/held-streams.ts";
 import { addContainer, type Container } from "../support/container.ts";
@@ -236,22 +235,11 @@ test("old processes exit when their streams end, which frees their share of maxC
   }
 });
 
-test("a connection to an older agent version survives upgrades, and old processes stop with the serving agent", async () => {
-  const current = `${mesh.hosts.directory}/meshctl-current`;
-  copyFileSync(mesh.executable ?? "", current);
-  const { pid } = await mesh.untilServing("b");
-  process.kill(pid, "SIGTERM");
-  await untilEnded(pid);
-  install(await olderExecutable(BEFORE_LINKS));
-  mesh.startAgent("b");
-  expect((await mesh.untilServing("b")).oldProcesses).toBeUndefined();
-  install(current);
-  await eventually("b answers", async () => (await mesh.curl("http://web/")).code === "200");
-  const holder = await hold("a", { name: "older peer", ...TO_ECHO });
+test("old processes stop with the serving agent", async () => {
+  const holder = await hold("a", { name: "last", kind: "http", host: "web", port: 80 });
   const old = await upgrade("a");
   await untilEnded(await upgrade("a"));
   await untilOld("a", old);
-  await upgrade("b");
   await holder.expectAlive();
   process.kill((await mesh.untilServing("a")).pid, "SIGTERM");
   await untilEnded(old);

@@ -166,10 +166,6 @@ test("debug logs trace a request, and the log level can change at run time", asy
   await mesh.curl("http://web/status/200");
   for (const message of ["outbound connection accepted", "endpoint chosen"])
     await eventually(message, () => mesh.log("agent-a").includes(message));
-  for (const message of [
-    "request handled",
-    "agent session opened",
-    "agent acknowledged a version",
-  ])
+  for (const message of ["request handled", "agent session opened", "agent acknowledged a version"])
     expect(mesh.log("server")).toContain(message);
 });

@@ -2,10 +2,7 @@
 // connections than the agent allows cannot lock out other clients. Their existing connections
 // survive, even idle ones.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import {
-  MESH_ALPN_OPAQUE_FRAMED,
-  MESH_ALPN_STREAMS,
-} from "../../../agent/api/session/mesh-wire.ts";
+import { MESH_ALPN_OPAQUE, MESH_ALPN_STREAMS } from "../../../agent/api/session/mesh-wire.ts";
 import { ADDRESS, canRun } from "../../support/hosts/hosts.ts";
 import type { Remote } from "../../support/hosts/remote.ts";
 import { type Member, Mesh } from "../support/mesh.ts";
@@ -222,7 +219,7 @@ describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`
     ]));
 
   inFull("of a joined host keep no other host out", () =>
-    expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_OPAQUE_FRAMED), [client]),
+    expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_OPAQUE), [client]),
   );
 
   inFull("of a joined host that never asks for a stream keep no other host out", () =>

@@ -1,6 +1,12 @@
 // A small in-memory mesh of two hosts, each with its own data plane. `client` on 10.0.0.1 connects
 // through the virtual IP 240.240.0.1:80 to `server` on 10.0.0.2, whose app listens on 8080. Tests
 // change the snapshots for anything else.
+import {
+  MESH_ALPN_DATAGRAMS,
+  MESH_ALPN_RESUME,
+  MESH_ALPN_STREAMS,
+  MESH_ALPNS,
+} from "../../../agent/api/session/mesh-wire.ts";
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import { type LogFields, SILENT_LOG } from "../../../agent/base/log.ts";
 import type {
@@ -35,12 +41,7 @@ import {
 import { DataPlane } from "../../../agent/proxy/data-plane.ts";
 import { RelayMover, type RelayMoverDeps } from "../../../agent/proxy/handover/relay-mover.ts";
 import { serveHbone } from "../../../agent/proxy/inbound/hbone.ts";
-import {
-  ALPN_CONNECT_CHECK,
-  ALPN_HBONE,
-  ALPN_HTTP,
-  ALPN_OPAQUE,
-} from "../../../agent/proxy/upstream/mesh-alpn.ts";
+import { ALPN_HBONE, ALPN_HTTP, ALPN_OPAQUE } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
 import {
@@ -207,15 +208,11 @@ export interface FixtureOptions {
   readonly buckets?: KeyedBuckets;
   /** The uid that owns a local program's connection. Default: unknown. */
   readonly userOf?: (from: OriginalDestination) => number | undefined;
-  /** Hosts whose agents support only the old, unframed wire protocol. Default: none. */
-  readonly oldWire?: readonly string[];
   /**
    * Multiplexes HTTP streams between agents over shared connections, as the real agent does.
    * Default: a connection for each.
    */
   readonly sharesConnections?: boolean;
-  /** Hosts whose agents support framing, but no resumable streams. Default: none. */
-  readonly noLinks?: readonly string[];
   /**
    * The process in which the data plane is a thread. Default: a process whose relays cannot move.
    */
@@ -226,13 +223,6 @@ export interface FixtureOptions {
   };
 }
 
-const CARRIER_ALPN = "ironmesh/1+streams";
-const OPAQUE = { alpn: ALPN_OPAQUE, framedAlpn: "ironmesh/2+opaque" };
-const LINKED = {
-  carrier: "ironmesh/2+streams",
-  opaque: "ironmesh/3+opaque",
-  resume: "ironmesh/3+resume",
-};
 const STAYING: Omit<RelayMoverDeps, "links"> = {
   openSocket: () => fail("a relay came to a process that parks none"),
   park: () => fail("a relay was parked without a process"),
@@ -250,7 +240,7 @@ function linksOf(
   onCut: () => void,
 ): ResumableStreams {
   return new ResumableStreams(
-    { resumeAlpn: LINKED.resume },
+    { resumeAlpn: MESH_ALPN_RESUME },
     {
       network,
       timers: fabric.clock,
@@ -262,11 +252,6 @@ function linksOf(
     },
   );
 }
-
-const opaqueConfig = (hasLinks: boolean) =>
-  hasLinks ? { ...OPAQUE, linkAlpn: LINKED.opaque } : OPAQUE;
-const knowsLinks = (address: string, { oldWire = [], noLinks = [] }: FixtureOptions): boolean =>
-  ![...oldWire, ...noLinks].includes(address);
 
 /** One host with its agent's data plane. */
 export class Host {
@@ -293,13 +278,11 @@ export class Host {
   readonly #metrics: SeriesTable;
   readonly #accessLog: AccessLog;
   readonly #verifications: Promise<boolean>[] = [];
-  /** Undefined: the host uses the old wire protocol. */
-  readonly opaque: OpaqueStreams | undefined;
+  readonly opaque: OpaqueStreams;
   /** Undefined: each HTTP stream has its own connection. */
   readonly streams: MuxPool | undefined;
   readonly tunnels: HboneDialer;
-  /** Undefined: the host does not support resumable streams. */
-  readonly mover: RelayMover | undefined;
+  readonly mover: RelayMover;
 
   constructor(fabric: MemoryFabric, address: string, options: FixtureOptions, bugs: unknown[]) {
     this.network = fabric.host(address);
@@ -338,21 +321,11 @@ export class Host {
     const { process } = options;
     const sockets = process?.network ?? this.network;
     const links = linksOf(fabric, sockets, process, count("ironmesh_mesh_opaque_cut_total"));
-    const hasLinks = knowsLinks(address, options);
-    this.opaque = options.oldWire?.includes(address)
-      ? undefined
-      : new OpaqueStreams(opaqueConfig(hasLinks), {
-          network: sockets,
-          links,
-          timers: fabric.clock,
-          soon: (task) => void fabric.clock.after(0, task),
-          onCut: count("ironmesh_mesh_opaque_cut_total"),
-          onOldPeer: count("ironmesh_mesh_old_wire_total"),
-        });
+    this.opaque = new OpaqueStreams({ alpn: ALPN_OPAQUE }, { network: sockets, links });
     if (options.sharesConnections === true) {
-      const config = { alpn: ALPN_HTTP, sessionAlpn: CARRIER_ALPN };
-      this.streams = new MuxPool(hasLinks ? { ...config, linkedAlpn: LINKED.carrier } : config, {
-        network: this.opaque ?? this.network,
+      const config = { alpn: ALPN_HTTP, sessionAlpn: MESH_ALPN_STREAMS };
+      this.streams = new MuxPool(config, {
+        network: this.opaque,
         timers: fabric.clock,
         soon: (task) => void fabric.clock.after(0, task),
         bug: (error) => bugs.push(error),
@@ -361,7 +334,7 @@ export class Host {
         stage: this.network.stage,
       });
     }
-    const network: Network = this.streams ?? this.opaque ?? this.network;
+    const network: Network = this.streams ?? this.opaque;
     this.tunnels = new HboneDialer(network, http2);
     this.plane = new DataPlane(
       { ...DATA_PLANE_DEFAULTS, poisonsBuffers: true, ...options.config },
@@ -392,7 +365,7 @@ export class Host {
         bug: (error) => bugs.push(error),
       },
     );
-    if (hasLinks) this.mover = new RelayMover(this.plane, { ...(process ?? STAYING), links });
+    this.mover = new RelayMover(this.plane, { ...(process ?? STAYING), links });
   }
 
   /** Signatures are verified on another thread, in real time. Resolves when the data plane has all pending verdicts. */
@@ -405,26 +378,15 @@ export class Host {
 
   /** The ALPN protocols that its mesh listener offers. */
   get alpns(): readonly string[] {
-    if (this.opaque === undefined) return [ALPN_HTTP, ALPN_OPAQUE];
-    const linked = this.mover === undefined ? [] : Object.values(LINKED);
-    return [
-      ...linked,
-      CARRIER_ALPN,
-      ALPN_HTTP,
-      OPAQUE.framedAlpn,
-      ALPN_OPAQUE,
-      ALPN_CONNECT_CHECK,
-      ALPN_HBONE,
-    ];
+    return [...MESH_ALPNS.filter((alpn) => alpn !== MESH_ALPN_DATAGRAMS), ALPN_HTTP];
   }
 
   acceptMesh(stream: Stream): void {
     const take = (one: Stream): void => this.plane.acceptMesh(one);
     if (stream.mesh?.alpn === ALPN_HBONE)
       this.plane.acceptTunnels(stream, (peer) => serveHbone(this.plane, stream, peer));
-    else if (this.streams?.accept(stream, take) === true || this.mover?.accept(stream) === true)
-      return;
-    else if (this.opaque?.accept(stream, take) !== true) take(stream);
+    else if (this.streams?.accept(stream, take) === true || this.mover.accept(stream)) return;
+    else if (!this.opaque.accept(stream, take)) take(stream);
   }
 
   /**

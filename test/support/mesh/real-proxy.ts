@@ -19,6 +19,7 @@ import { AppConnections } from "../../../agent/protocol/http2/pools/app-connecti
 import { sharedByThread } from "../../../agent/protocol/http2/thread-state.ts";
 import { DATA_PLANE_DEFAULTS } from "../../../agent/proxy/connection/config.ts";
 import { DataPlane } from "../../../agent/proxy/data-plane.ts";
+import { ALPN_HTTP } from "../../../agent/proxy/upstream/mesh-alpn.ts";
 import { bucketMemory, KeyedBuckets } from "../../../agent/resilience/keyed-buckets.ts";
 import { snapshot } from "./mesh-fixture.ts";
 
@@ -47,7 +48,7 @@ export function realPlane(
   writeAccess?: (lines: string) => void,
   credentialDirs?: readonly string[],
 ): RealPlane {
-  const meshTls = new MeshTls(loop, MESH_ALPNS);
+  const meshTls = new MeshTls(loop, [...MESH_ALPNS, ALPN_HTTP]);
   const sockets = new OsNetwork(
     loop,
     meshTls,

@@ -177,9 +177,8 @@ export class MemoryNetwork implements Network {
     const identity = listener.identityOf(target.serverName);
     if (identity === undefined) return "unknown_server_name";
     if (!target.peers.includes(identity)) return "wrong_identity";
-    const offers = [target.alpn, ...(target.olderAlpns ?? [])];
-    const alpn = (listener.alpns ?? [target.alpn]).find((one) => offers.includes(one));
-    if (alpn === undefined) return "no_alpn";
+    const { alpn } = target;
+    if (listener.alpns?.includes(alpn) === false) return "no_alpn";
     local.mesh = { identity, serverName: target.serverName, alpn };
     const as = target.serverName === "" ? { as: identity } : {};
     const { serverName, address: at } = target;

@@ -3,12 +3,16 @@ import type { IncomingHttpHeaders } from "node:http";
 import { type Agent, request } from "node:https";
 import { WebSocket } from "ws";
 import { SUPPORTED_KINDS } from "../../../agent/api/resource.ts";
-import type {
-  ApiError,
-  Manifest,
-  ServerMessage,
-  SignedManifest,
+import {
+  type AgentMessage,
+  type ApiError,
+  type Manifest,
+  SESSION_PROTOCOL,
+  type ServerMessage,
+  type SignedManifest,
 } from "../../../agent/api/session/session.ts";
+import { ok } from "../../../agent/base/result.ts";
+import { DeltaReader } from "../../../agent/control/session/delta-reader.ts";
 
 export interface ServerAddress {
   readonly url: string;
@@ -65,11 +69,18 @@ export function apiRequest<T>(
     outgoing.end(body === undefined ? undefined : JSON.stringify(body));
   });
 }
+type HelloParts = Partial<Extract<AgentMessage, { type: "hello" }>> & { units?: readonly string[] };
+
 /** An agent's end of the session. Queues the server's messages, which a test awaits in order. */
 export class TestAgent {
   readonly socket: WebSocket;
   readonly #queue: ServerMessage[] = [];
   #wake: (() => void) | undefined;
+  #reader: DeltaReader | undefined;
+  #signed: SignedManifest | undefined;
+  /** Unit hashes of the last acknowledged version, and of the last received one. */
+  #base: readonly string[] = [];
+  #received: readonly string[] = [];
   closed: { code: number; reason: string } | undefined;
 
   constructor(
@@ -100,20 +111,28 @@ export class TestAgent {
     });
   }
 
-  hello(host: string, parts: object = {}): void {
+  /** `units` are the hashes of the version that the agent has. Other parts replace fields. */
+  hello(host: string, { units = [], ...parts }: HelloParts = {}): void {
+    this.#reader = new DeltaReader(host, async (signed) => {
+      this.#signed = signed;
+      return ok(signed.payload);
+    });
+    this.#base = units;
     this.send({
       type: "hello",
       agentVersion: "0.1.0",
       host,
-      runs: SUPPORTED_KINDS,
+      capabilities: SUPPORTED_KINDS,
+      features: [SESSION_PROTOCOL],
       epoch: 0,
       version: 0,
-      units: [],
+      chunks: this.#reader.startSession(units),
       ...parts,
     });
   }
 
   send(message: object): void {
+    if ("type" in message && message.type === "ack") this.#base = this.#received;
     this.socket.send(JSON.stringify(message));
   }
 
@@ -126,17 +145,22 @@ export class TestAgent {
     return this.#queue.shift();
   }
 
-  /** Waits for the next manifest. Returns it with the config units that came before it. */
+  /** Waits for the next version. Returns its manifest, its signed batch and its new units. */
   async manifest(): Promise<{ bodies: string[]; signed: SignedManifest; manifest: Manifest }> {
-    const bodies: string[] = [];
     for (;;) {
       const message = await this.next();
       if (message === undefined) throw new Error(`closed: ${this.closed?.reason}`);
-      if (message.type === "units") bodies.push(...message.units.map((unit) => unit.body));
-      else if (message.type === "manifest") {
-        const signed = message.manifest;
-        return { bodies, signed, manifest: JSON.parse(signed.payload) as Manifest };
-      }
+      if (message.type === "packs") this.#reader?.gather(message.packs);
+      if (message.type !== "delta") continue;
+      const read = await this.#reader?.read(message, this.#base);
+      if (!read?.ok || this.#signed === undefined) throw new Error(JSON.stringify(read));
+      const { manifest, arrived } = read.value;
+      this.#received = manifest.units;
+      return {
+        bodies: [...arrived.values()].map(({ body }) => body),
+        signed: this.#signed,
+        manifest,
+      };
     }
   }
 }

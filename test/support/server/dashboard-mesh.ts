@@ -68,8 +68,8 @@ export async function viewedMesh(): Promise<ReportingMesh> {
     "vm2",
     reportOf("vm2", { orders: 2, cart: -1 }, { redirect, problems: [HOSTILE_TEXT] }),
   );
-  await mesh.joinAs("vm1", "10.0.0.1", { speaks: ["reports"], agentVersion: "1.10.0" }, "cart");
-  await mesh.joinAs("vm2", "10.0.0.2", { speaks: ["reports"], agentVersion: "1.9.0" }, "orders");
+  await mesh.joinAs("vm1", "10.0.0.1", { agentVersion: "1.10.0" }, "cart");
+  await mesh.joinAs("vm2", "10.0.0.2", { agentVersion: "1.9.0" }, "orders");
   await mesh.joinAs("vm3", "10.0.0.3", { agentVersion: "0.1.0" });
   const { certificates, keyPem: key } = await testLeaf(
     await testCa(),

@@ -1,5 +1,9 @@
 // A config server's mesh and hub in memory, with agents that build their versions as real ones do. Signatures are not checked.
-import type { Manifest, ServerMessage } from "../../../agent/api/session/session.ts";
+import {
+  type Manifest,
+  SESSION_PROTOCOL,
+  type ServerMessage,
+} from "../../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../../agent/base/log.ts";
 import { ok } from "../../../agent/base/result.ts";
 import { DeltaReader } from "../../../agent/control/session/delta-reader.ts";
@@ -8,7 +12,7 @@ import { ANNOUNCED } from "../../../agent/policy/fail-closed/enforced-fields.ts"
 import { EmbeddedCatalog } from "../../../registry/catalog/embedded.ts";
 import { Mesh } from "../../../registry/changes/mesh.ts";
 import type { AgentSession } from "../../../registry/push/agent-session.ts";
-import { FLAT_GATHER_MAX_MS, Hub } from "../../../registry/push/hub.ts";
+import { GATHER_MAX_MS, Hub } from "../../../registry/push/hub.ts";
 import type { Store } from "../../../registry/store/store.ts";
 import { VirtualClock } from "../base/virtual-clock.ts";
 
@@ -59,7 +63,7 @@ export class PushedMesh {
   /** Advances time until all debounce delays have ended and all agents have replied. */
   async settle(): Promise<void> {
     for (let round = 0; round < 2; round++) {
-      this.clock.pass(FLAT_GATHER_MAX_MS);
+      this.clock.pass(GATHER_MAX_MS);
       await new Promise((resolve) => setImmediate(resolve));
     }
   }
@@ -73,15 +77,14 @@ export class PushedAgent {
   #received: string[] = [];
   isRefusing = false;
   readonly faults: string[] = [];
-  readonly #reader: DeltaReader | undefined;
-  readonly #runs: readonly string[];
-  readonly #arrived = new Set<string>();
+  readonly #reader: DeltaReader;
+  readonly #capabilities: readonly string[];
   #session: AgentSession | undefined;
 
-  constructor(host: string, { isFlat = false, runs = ANNOUNCED } = {}) {
+  constructor(host: string, { capabilities = ANNOUNCED } = {}) {
     this.host = host;
-    this.#runs = runs;
-    this.#reader = isFlat ? undefined : new DeltaReader(host, async ({ payload }) => ok(payload));
+    this.#capabilities = capabilities;
+    this.#reader = new DeltaReader(host, async ({ payload }) => ok(payload));
   }
 
   connect(hub: Hub): void {
@@ -101,13 +104,12 @@ export class PushedAgent {
       },
     );
     this.#session = session;
-    const { units, speaks } = this.#reader?.startSession(this.running.units) ?? {
-      ...this.running,
-      speaks: [],
-    };
+    const chunks = this.#reader.startSession(this.running.units);
     const { epoch, version } = this.running;
-    const hello = { type: "hello", agentVersion: "1", host: this.host, runs: this.#runs };
-    session?.receive(JSON.stringify({ ...hello, epoch, version, units, speaks }));
+    const hello = { type: "hello", agentVersion: "1", host: this.host, epoch, version, chunks };
+    session?.receive(
+      JSON.stringify({ ...hello, capabilities: this.#capabilities, features: [SESSION_PROTOCOL] }),
+    );
   }
 
   disconnect(): void {
@@ -122,18 +124,11 @@ export class PushedAgent {
   }
 
   async #read(message: ServerMessage): Promise<void> {
-    if (message.type === "units") for (const { hash } of message.units) this.#arrived.add(hash);
-    else if (message.type === "packs") this.#reader?.gather(message.packs);
-    else if (message.type === "manifest") {
-      const manifest = JSON.parse(message.manifest.payload) as Manifest;
-      const held = new Set([...this.running.units, ...this.#arrived]);
-      if (!manifest.units.every((hash) => held.has(hash))) this.faults.push("a unit is missing");
-      this.#arrived.clear();
-      this.#reply(manifest);
-    } else if (message.type === "delta") {
-      const read = await this.#reader?.read(message, this.running.units);
-      if (read?.ok) this.#reply(read.value.manifest);
-      else this.faults.push(read?.error ?? "an unasked delta");
+    if (message.type === "packs") this.#reader.gather(message.packs);
+    else if (message.type === "delta") {
+      const read = await this.#reader.read(message, this.running.units);
+      if (read.ok) this.#reply(read.value.manifest);
+      else this.faults.push(read.error);
     }
   }
 

@@ -13,7 +13,7 @@ import {
 } from "../../../agent/api/session/edges.ts";
 import type { HostReport } from "../../../agent/api/session/host-report.ts";
 import { parseJoinToken } from "../../../agent/api/session/join-token.ts";
-import type { JoinResponse, Manifest, ServerMessage } from "../../../agent/api/session/session.ts";
+import type { JoinResponse, ServerMessage } from "../../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../../agent/os/sys/clock.ts";
 import { createCsr } from "../../../agent/pki/x509.ts";
@@ -198,8 +198,8 @@ export class ReportingMesh {
       const message = await agent.next();
       if (message?.type === "decision") this.#decisionWaiters.get(host)?.(message);
       if (message?.type === "report") agent.send({ ...message, answer: this.reports.get(host) });
-      if (message?.type !== "manifest") continue;
-      const { epoch, version } = JSON.parse(message.manifest.payload) as Manifest;
+      if (message?.type !== "delta") continue;
+      const { epoch, version } = message;
       agent.send({ type: "ack", epoch, version });
     }
   }

@@ -8,7 +8,6 @@ import {
   type RecordingQuery,
 } from "../../../agent/api/session/recordings.ts";
 import type { ServerMessage } from "../../../agent/api/session/session.ts";
-import { SPEAKS_WATCHES } from "../../../agent/api/session/watches.ts";
 import { ReportingMesh, sample, TRUST_DOMAIN } from "../server/reporting-mesh.ts";
 
 const MINUTE_MS = 60_000;
@@ -72,7 +71,7 @@ async function start(calls: readonly Call[], minutes: number): Promise<Showcase>
   await mesh.apply([...names.map(workloadOf), ...policiesOf(calls)]);
   const hosts = Map.groupBy(names, hostOf);
   for (const [i, [host, own]] of [...hosts].entries()) {
-    await mesh.joinAs(host, `10.0.0.${i + 1}`, { speaks: [SPEAKS_WATCHES] }, ...own);
+    await mesh.join(host, `10.0.0.${i + 1}`, ...own);
     const agent = mesh.agent(host);
     agent.socket.on("message", (data) => {
       const message = JSON.parse(String(data)) as ServerMessage;

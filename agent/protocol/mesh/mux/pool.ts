@@ -44,8 +44,6 @@ export interface MuxPoolConfig {
    */
   readonly alpn: string;
   readonly sessionAlpn: string;
-  /** Preferred over `sessionAlpn`. Tunnels in such a session are resumable. */
-  readonly linkedAlpn?: string;
   /** Default ACCEPTED_MAX. */
   readonly acceptedMax?: number;
 }
@@ -153,9 +151,7 @@ export class MuxPool implements Network {
     const session = new MuxSession(this.#sessionDeps, events);
     sessions.push(session);
     this.#setIdleTimer(session, AHEAD_MS);
-    const { sessionAlpn, linkedAlpn } = this.#config;
-    const olderAlpns = linkedAlpn === undefined ? [] : [sessionAlpn];
-    const to = { ...target, alpn: linkedAlpn ?? sessionAlpn, olderAlpns };
+    const to = { ...target, alpn: this.#config.sessionAlpn };
     session.connecting(this.#deps.network.dial(to, session), target);
     return session;
   }
@@ -180,8 +176,8 @@ export class MuxPool implements Network {
 
   get #sessionDeps() {
     const { soon, bug, stage } = this.#deps;
-    const { alpn, linkedAlpn } = this.#config;
-    return { soon, bug, stage, blockPool: this.#blockPool, alpn, linkedAlpn };
+    const { alpn } = this.#config;
+    return { soon, bug, stage, blockPool: this.#blockPool, alpn };
   }
 
   /**
@@ -190,8 +186,7 @@ export class MuxPool implements Network {
    */
   accept(stream: Stream, onStream: (stream: Stream) => void): boolean {
     const peer: MeshPeer | undefined = stream.mesh;
-    const { sessionAlpn, linkedAlpn } = this.#config;
-    if (peer === undefined || (peer.alpn !== sessionAlpn && peer.alpn !== linkedAlpn)) return false;
+    if (peer === undefined || peer.alpn !== this.#config.sessionAlpn) return false;
     const { peerAddress } = stream;
     const capacity = this.#accepted.admit(peerAddress, ({ isUsed }) => !isUsed);
     if (capacity === "none") {

@@ -54,8 +54,6 @@ export interface MuxSessionDeps {
   bug(error: unknown): void;
   /** The ALPN that the streams report for their content. */
   readonly alpn: string;
-  /** The ALPN of connections that support the `link` frame. */
-  readonly linkedAlpn?: string | undefined;
 }
 
 export interface MuxSessionEvents {
@@ -117,11 +115,6 @@ export class MuxSession implements StreamHandler, FrameEvents {
   connecting(stream: Stream, target?: MeshTarget): void {
     this.#stream = stream;
     this.#target = target;
-  }
-
-  get #supportsLinkFrame(): boolean {
-    const { linkedAlpn } = this.#deps;
-    return linkedAlpn !== undefined && this.#stream?.mesh?.alpn === linkedAlpn;
   }
 
   get isConnecting(): boolean {
@@ -244,10 +237,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
   sendReset(id: number): void {
     this.#append(FRAME.reset, id);
   }
-  /** Returns false if the peer does not support this frame. */
-  sendLink(id: number): boolean {
-    if (this.#supportsLinkFrame) this.#append(FRAME.link, id);
-    return this.#supportsLinkFrame;
+  sendLink(id: number): void {
+    this.#append(FRAME.link, id);
   }
   sendCredit(id: number, bytes: number): void {
     if (!this.#mayAppend()) return;
@@ -416,7 +407,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   }
 
   #onLinkFrame(stream: MuxStream | undefined): void {
-    if (!this.#isDialled || !this.#supportsLinkFrame) this.reset();
+    if (!this.#isDialled) this.reset();
     else if (stream !== undefined) stream.linkTarget = this.#target;
   }
 

@@ -78,7 +78,9 @@ export class MuxStream implements Stream {
   }
 
   announceLink(): boolean {
-    return this.#state === "open" && this.#session.sendLink(this.id);
+    if (this.#state !== "open") return false;
+    this.#session.sendLink(this.id);
+    return true;
   }
 
   pause(): void {

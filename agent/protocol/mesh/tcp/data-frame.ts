@@ -30,16 +30,11 @@ export class OpaqueFrameReader {
   hasEnded = false;
   /** Control frames read so far. The caller removes them. */
   controls: Control[] | undefined;
-  readonly #takesControls: boolean;
   /** Remaining bytes of the current frame. */
   #left = 0;
   #length = 0;
   #headerBytes = 0;
   #control: Control | undefined;
-
-  constructor(takesControls = false) {
-    this.#takesControls = takesControls;
-  }
 
   get isInFrame(): boolean {
     return this.#left > 0 || this.#headerBytes > 0;
@@ -83,7 +78,6 @@ export class OpaqueFrameReader {
   }
 
   #takeHeaderByte(byte: number): boolean {
-    if (this.hasEnded && !this.#takesControls) return false;
     const length = (this.#length << 8) | byte;
     this.#length = length;
     if (++this.#headerBytes < HEADER_BYTES) return true;
@@ -97,7 +91,7 @@ export class OpaqueFrameReader {
   }
 
   #beginControl(header: number): boolean {
-    const control = this.#takesControls ? controlOf(header) : undefined;
+    const control = controlOf(header);
     if (control === undefined) return false;
     this.#control = control;
     this.#left = control.body.length;

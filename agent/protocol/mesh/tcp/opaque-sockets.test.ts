@@ -1,16 +1,12 @@
 // Tests opaque streams on real sockets and the runtime's TLS. A man in the middle can end either
 // direction with a FIN.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { createHash } from "node:crypto";
+import { createHash, randomBytes } from "node:crypto";
 import { once } from "node:events";
 import net from "node:net";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { type TestLeaf, testCa, testLeaf } from "../../../../test/support/security/test-pki.ts";
-import {
-  MESH_ALPN_OPAQUE,
-  MESH_ALPN_OPAQUE_FRAMED,
-  MESH_ALPNS,
-} from "../../../api/session/mesh-wire.ts";
+import { MESH_ALPN_OPAQUE, MESH_ALPNS } from "../../../api/session/mesh-wire.ts";
 import type { Stream } from "../../../base/net/net.ts";
 import { Loop } from "../../../os/loop/loop.ts";
 import { listenTcp, localEnd } from "../../../os/loop/socket.ts";
@@ -18,6 +14,7 @@ import { OsNetwork } from "../../../os/network.ts";
 import { AppDials } from "../../../os/tcp/transparent-dial.ts";
 import { MeshTls } from "../../../os/tls/mesh-tls.ts";
 import { OpaqueStreams } from "./opaque-streams.ts";
+import { ResumableStreams } from "./resumable-streams.ts";
 
 const A = "spiffe://test.mesh/ns/default/sa/a";
 const B = "spiffe://test.mesh/ns/default/sa/b";
@@ -36,19 +33,23 @@ afterAll(() => {
   loop.stop();
 });
 
-const counts = { cut: 0, old: 0 };
+const counts = { cut: 0 };
 
 function streamsOf(mesh: MeshTls): OpaqueStreams {
-  return new OpaqueStreams(
-    { alpn: MESH_ALPN_OPAQUE, framedAlpn: MESH_ALPN_OPAQUE_FRAMED },
+  const network = new OsNetwork(loop, mesh, new AppDials(loop, false));
+  const links = new ResumableStreams(
+    { resumeAlpn: "resume" },
     {
-      network: new OsNetwork(loop, mesh, new AppDials(loop, false)),
+      network,
       timers: loop.wheel,
       soon: (task) => loop.again({ onReady: task }),
+      randomBytes,
       onCut: () => counts.cut++,
-      onOldPeer: () => counts.old++,
+      onResumed() {},
+      onNotResumed() {},
     },
   );
+  return new OpaqueStreams({ alpn: MESH_ALPN_OPAQUE }, { network, links });
 }
 
 async function until(holds: () => boolean, what: string): Promise<void> {
@@ -87,10 +88,9 @@ async function startMiddlebox(
   };
 }
 
-async function connected(alpns: readonly string[] = MESH_ALPNS) {
+async function connected() {
   counts.cut = 0;
-  counts.old = 0;
-  const mesh = new MeshTls(loop, alpns);
+  const mesh = new MeshTls(loop, MESH_ALPNS);
   mesh.setKeys({ identities: [keys.b], trustBundle: keys.trustBundle });
   const accepting = streamsOf(mesh);
   const server = new TextEnd();
@@ -140,7 +140,7 @@ test("each direction half-closes independently and in order", async () => {
   await until(() => client.closed !== undefined && server.closed !== undefined, "both ends");
   expect(client.text).toBe("late answer");
   expect([client.closed, server.closed]).toEqual([{ is: "ended" }, { is: "ended" }]);
-  expect(counts).toEqual({ cut: 0, old: 0 });
+  expect(counts).toEqual({ cut: 0 });
 });
 
 describe("a FIN that neither agent sent is a reset", () => {
@@ -212,14 +212,4 @@ test("megabytes in both directions arrive intact at readers that pause", async (
   expect([client.bytesReceived, server.bytesReceived]).toEqual([payload.length, payload.length]);
   expect(hashes.map((hash) => hash.digest("hex"))).toEqual([hashOf(payload), hashOf(payload)]);
   expect([client.closed, server.closed]).toEqual([{ is: "ended" }, { is: "ended" }]);
-});
-
-test("a peer with only the older wire format is served in that format", async () => {
-  const old = MESH_ALPNS.filter((alpn) => alpn !== MESH_ALPN_OPAQUE_FRAMED);
-  const { client, server } = await connected(old);
-  server.send("answer");
-  await until(() => client.text === "answer", "the answer");
-  client.stream?.close();
-  expect(client.stream?.mesh?.alpn).toBe(MESH_ALPN_OPAQUE);
-  expect(counts).toEqual({ cut: 0, old: 2 });
 });

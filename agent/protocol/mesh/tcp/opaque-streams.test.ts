@@ -1,5 +1,6 @@
 // Tests opaque streams between agents on an in-memory network: half-close, truncation and draining.
 import { describe, expect, test } from "bun:test";
+import { randomBytes } from "node:crypto";
 import { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { VirtualClock } from "../../../../test/support/base/virtual-clock.ts";
 import { MemoryFabric } from "../../../../test/support/network/memory-network.ts";
@@ -7,8 +8,9 @@ import type { MemoryStream } from "../../../../test/support/network/memory-strea
 import { SeededRandom } from "../../../base/clock.ts";
 import type { MeshTarget } from "../../../base/net/net.ts";
 import { OpaqueStreams } from "./opaque-streams.ts";
+import { ResumableStreams } from "./resumable-streams.ts";
 
-const CONFIG = { alpn: "opaque", framedAlpn: "framed" };
+const CONFIG = { alpn: "opaque" };
 const TARGET: MeshTarget = {
   is: "mesh",
   address: "10.0.0.2",
@@ -27,21 +29,29 @@ function pair(
   const clock = new VirtualClock();
   const random = new SeededRandom(options.seed ?? 1);
   const fabric = new MemoryFabric({ splits: options.splits ?? false }, { clock, random });
-  const counts = { cut: 0, old: 0 };
-  const streamsOf = (address: string): OpaqueStreams =>
-    new OpaqueStreams(CONFIG, {
-      network: fabric.host(address),
-      timers: clock,
-      soon: (task) => void clock.after(0, task),
-      onCut: () => counts.cut++,
-      onOldPeer: () => counts.old++,
-    });
-  const dialling = streamsOf("10.0.0.1");
-  const accepting = streamsOf("10.0.0.2");
+  const counts = { cut: 0 };
+  const streamsOf = (address: string) => {
+    const network = fabric.host(address);
+    const links = new ResumableStreams(
+      { resumeAlpn: "resume" },
+      {
+        network,
+        timers: clock,
+        soon: (task) => void clock.after(0, task),
+        randomBytes,
+        onCut: () => counts.cut++,
+        onResumed() {},
+        onNotResumed() {},
+      },
+    );
+    return [new OpaqueStreams(CONFIG, { network, links }), links] as const;
+  };
+  const [dialler, dialling] = streamsOf("10.0.0.1");
+  const [accepting] = streamsOf("10.0.0.2");
   const server = new TextEnd();
   let under: MemoryStream | undefined;
   fabric.host("10.0.0.2").listenMesh(15008, {
-    alpns: options.serverAlpns ?? ["framed", "opaque"],
+    alpns: options.serverAlpns ?? ["opaque"],
     identityOf: () => "spiffe://mesh/b",
     accept: (stream) => {
       under = stream as MemoryStream;
@@ -50,7 +60,7 @@ function pair(
     },
   });
   const client = new TextEnd();
-  client.stream = dialling.dial(TARGET, client);
+  client.stream = dialler.dial(TARGET, client);
   /** Forges a FIN to one of the two ends, as an on-path attacker could. */
   const forgeEnd = (of: "client" | "server"): void => {
     if (under === undefined) throw new Error("nothing was accepted yet");
@@ -62,7 +72,7 @@ function pair(
   return { clock, client, server, counts, dialling, accepting, forgeEnd, settle };
 }
 
-test("each end sees the peer's identity and the unframed ALPN", () => {
+test("each end sees the peer's identity and the ALPN", () => {
   const { client, server } = pair();
   const serverName = "5432.db";
   expect(client.stream?.mesh).toEqual({ identity: "spiffe://mesh/b", serverName, alpn: "opaque" });
@@ -81,7 +91,7 @@ test("a half-close leaves the other direction open, and both together close clea
   settle();
   expect(client.text).toBe("late answer");
   expect([client.closed, server.closed]).toEqual([{ is: "ended" }, { is: "ended" }]);
-  expect(counts).toEqual({ cut: 0, old: 0 });
+  expect(counts).toEqual({ cut: 0 });
 });
 
 test("bytes in any pieces arrive intact in both directions at slow readers, followed by both ends", () => {
@@ -211,18 +221,22 @@ test("a closed stream's end goes out as soon as the peer reads, and a drain wait
   server.stream?.resume();
   settle();
   expect([server.bytesReceived, server.hasEnded]).toEqual([piece.length, true]);
+  server.end();
+  settle();
   expect(dialling.isDrained).toBe(true);
 });
 
-test("a closed stream whose peer never reads is reset after 5 s", () => {
+test("a closed stream whose peer never reads is reset after 30 s", () => {
   const { client, server, dialling, settle } = pair();
   server.stream?.pause();
   client.send(new Uint8Array(65_536 - 3));
   client.stream?.close();
-  settle(4_900);
+  settle(29_900);
   expect(dialling.isDrained).toBe(false);
   settle(200);
   expect(dialling.isDrained).toBe(true);
+  server.stream?.resume();
+  settle();
   expect(server.hasEnded).toBe(false);
   expect(server.closed?.is).toBe("failed");
 });
@@ -236,18 +250,8 @@ test("a peer that sends invalid frames loses its connection", () => {
   expect(counts.cut).toBe(0);
 });
 
-test("a connection to a peer with the older wire format is unframed and counted", () => {
-  const { client, server, counts, settle } = pair({ serverAlpns: ["opaque"] });
-  client.send("question");
-  client.end();
-  settle();
-  server.send("answer");
-  server.end();
-  settle();
-  expect([server.text, client.text, client.hasEnded || client.closed?.is]).toEqual([
-    "question",
-    "answer",
-    "ended",
-  ]);
-  expect(counts).toEqual({ cut: 0, old: 2 });
+test("a peer that offers only another protocol version is refused", () => {
+  const { client, server } = pair({ serverAlpns: ["opaque/2"] });
+  expect(client.closed).toEqual({ is: "connect_failed", code: "no_alpn" });
+  expect(server.stream).toBeUndefined();
 });

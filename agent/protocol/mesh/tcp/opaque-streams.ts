@@ -1,98 +1,113 @@
-// A Network for opaque connections between agents, whose end is signalled by a frame, and the
-// accepting side of those. During a mesh upgrade it falls back to an older peer's protocol. TLS
-// authenticates the ALPN negotiation, so an attacker cannot force that downgrade.
-import type { Timers } from "../../../base/clock.ts";
-import type { DialTarget, Network, Scratch, Stream, StreamHandler } from "../../../base/net/net.ts";
-import { stageForOpaque } from "./data-frame.ts";
-import { OpaqueStream, type OpaqueStreamDeps } from "./opaque-stream.ts";
+// A Network for opaque TCP connections between agents, and the accepting side of those. Each becomes
+// a resumable stream, whose end is signalled by a frame. Anyone on the path can forge a TCP FIN, and
+// the runtime does not distinguish it from TLS's close_notify.
+import type {
+  CloseReason,
+  DialTarget,
+  MeshPeer,
+  MeshTarget,
+  Network,
+  Scratch,
+  Stream,
+  StreamHandler,
+} from "../../../base/net/net.ts";
 import type { ResumableStreams } from "./resumable-streams.ts";
-
-export interface OpaqueStreamsConfig {
-  /** The ALPN that the data plane uses, which is also that of the older, unframed protocol. */
-  readonly alpn: string;
-  readonly framedAlpn: string;
-  /** The ALPN of resumable streams. Requires `links`. */
-  readonly linkAlpn?: string;
-}
 
 export interface OpaqueStreamsDeps {
   readonly network: Network;
-  readonly timers: Timers;
-  readonly links?: ResumableStreams;
-  /** Runs the task after the current events, before the thread sleeps. */
-  soon(task: () => void): void;
-  /**
-   * Called if a connection ended without its end frame, because the peer's agent died or something
-   * on the path closed it.
-   */
-  onCut(): void;
-  /** Called for each connection with a peer that uses the older protocol. */
-  onOldPeer(): void;
+  readonly links: ResumableStreams;
 }
 
 export class OpaqueStreams implements Network {
   readonly scratch: Scratch;
-  readonly #config: OpaqueStreamsConfig;
-  readonly #network: Network;
-  readonly #deps: OpaqueStreamDeps;
-  /**
-   * Closed streams whose end frame is unsent. There is at most one per connection, for a few
-   * seconds.
-   */
-  readonly #leaving = new Set<OpaqueStream>();
-  #stage: Uint8Array | undefined;
+  readonly #alpn: string;
+  readonly #deps: OpaqueStreamsDeps;
 
-  constructor(config: OpaqueStreamsConfig, deps: OpaqueStreamsDeps) {
-    this.#config = config;
-    this.#network = deps.network;
+  constructor({ alpn }: { readonly alpn: string }, deps: OpaqueStreamsDeps) {
+    this.#alpn = alpn;
+    this.#deps = deps;
     this.scratch = deps.network.scratch;
-    this.#deps = {
-      ...config,
-      timers: deps.timers,
-      soon: deps.soon,
-      onCut: deps.onCut,
-      onOldPeer: deps.onOldPeer,
-      stage: () => {
-        this.#stage ??= stageForOpaque();
-        return this.#stage;
-      },
-      makeResumable: (inner, target) =>
-        inner.mesh !== undefined && inner.mesh.alpn === config.linkAlpn
-          ? deps.links?.open(inner, { ...inner.mesh, alpn: config.alpn }, target)
-          : undefined,
-      onLeaving: (stream) => this.#leaving.add(stream),
-      onLeft: (stream) => this.#leaving.delete(stream),
-    };
   }
 
   dial(target: DialTarget, handler: StreamHandler): Stream {
-    const { alpn, framedAlpn, linkAlpn } = this.#config;
-    if (target.is !== "mesh" || target.alpn !== alpn) return this.#network.dial(target, handler);
-    const stream = new OpaqueStream(this.#deps, handler);
-    const olderAlpns = linkAlpn === undefined ? [alpn] : [framedAlpn, alpn];
-    const to = { ...target, alpn: linkAlpn ?? framedAlpn, olderAlpns };
-    stream.connecting(this.#network.dial(to, stream), target);
-    return stream;
+    const isOpaque = target.is === "mesh" && target.alpn === this.#alpn;
+    if (!isOpaque) return this.#deps.network.dial(target, handler);
+    return new ConnectingStream(target, handler, this.#deps);
   }
 
   /**
-   * Takes over the connection if it uses a framed protocol, passes the wrapped stream to
-   * `onStream`, and returns true.
+   * Takes over the connection if it is an opaque one, passes the resumable stream to `onStream`, and
+   * returns true.
    */
   accept(stream: Stream, onStream: (stream: Stream) => void): boolean {
-    const alpn = stream.mesh?.alpn;
-    if (alpn === this.#config.alpn) this.#deps.onOldPeer();
-    const link = this.#deps.makeResumable(stream, undefined);
-    if (link !== undefined) onStream(link);
-    if (alpn !== this.#config.framedAlpn) return link !== undefined;
-    const framed = new OpaqueStream(this.#deps, stream.handler);
-    framed.accepted(stream);
-    onStream(framed);
+    if (stream.mesh?.alpn !== this.#alpn) return false;
+    onStream(this.#deps.links.open(stream, stream.mesh, undefined));
     return true;
   }
+}
 
-  /** True if no closed stream still has to send its end frame. */
-  get isDrained(): boolean {
-    return this.#leaving.size === 0;
+/**
+ * The owner's handle during the TLS handshake. onOpen() gives the owner the resumable stream, which
+ * replaces this handle.
+ */
+class ConnectingStream implements Stream, StreamHandler {
+  handler: StreamHandler;
+  readonly isOpen = false;
+  readonly mesh = undefined;
+  readonly #target: MeshTarget;
+  readonly #links: ResumableStreams;
+  #inner: Stream;
+  #isClosed = false;
+
+  constructor(target: MeshTarget, handler: StreamHandler, { network, links }: OpaqueStreamsDeps) {
+    this.handler = handler;
+    this.#target = target;
+    this.#links = links;
+    this.#inner = network.dial(target, this);
   }
+
+  get localEnd(): string | undefined {
+    return this.#inner.localEnd;
+  }
+  get peerAddress(): string {
+    return this.#inner.peerAddress;
+  }
+  get peerPort(): number {
+    return this.#inner.peerPort;
+  }
+
+  write(): number {
+    return 0;
+  }
+  endWrite(): void {}
+  pause(): void {
+    this.#inner.pause();
+  }
+  resume(): void {
+    this.#inner.resume();
+  }
+  close(): void {
+    this.reset();
+  }
+  reset(): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    this.#inner.reset();
+  }
+
+  onOpen(inner: Stream): void {
+    if (this.#isClosed) return;
+    this.#inner = this.#links.open(inner, inner.mesh as MeshPeer, this.#target);
+    this.#inner.handler = this.handler;
+    this.handler.onOpen(this.#inner);
+  }
+  onClose(_inner: Stream, reason: CloseReason): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    this.handler.onClose(this, reason);
+  }
+  // A connection has none of these events before onOpen().
+  onData(): void {}
+  onWritable(): void {}
+  onEnd(): void {}
 }

@@ -55,8 +55,7 @@ export class ResumableStreams {
       stage: () => (stage ??= stageForOpaque()),
       backlogStage: () => (backlogStage ??= stageForBacklog()),
       newId: () => readId(deps.randomBytes(ID_BYTES)),
-      dialResume: (target, handler) =>
-        deps.network.dial({ ...target, alpn: resumeAlpn, olderAlpns: undefined }, handler),
+      dialResume: (target, handler) => deps.network.dial({ ...target, alpn: resumeAlpn }, handler),
       watchStall: (receiver) => this.#watchStall(receiver),
       onFinishing: (transport, limitMs) => this.#linger(transport, limitMs),
       onFinished: (transport) => {

@@ -39,7 +39,7 @@ export class Transport implements StreamHandler {
   events: TransportEvents;
   readonly inner: Stream;
   readonly #deps: TransportDeps;
-  readonly #reader = new OpaqueFrameReader(true);
+  readonly #reader = new OpaqueFrameReader();
   readonly #writer = new OpaqueFrameWriter();
   #state: "open" | "finishing" | "aborting" | "closed" = "open";
   /** Bytes already offered to the connection, which expects the same bytes again. */

@@ -16,8 +16,8 @@ import type { Protocol } from "../../../policy/local-workload.ts";
 
 const TO = { address: VIP, port: 80 };
 
-function meshOf(protocol: Protocol, config = {}, oldWire: readonly string[] = []): MeshFixture {
-  const mesh = new MeshFixture({ config, oldWire });
+function meshOf(protocol: Protocol, config = {}): MeshFixture {
+  const mesh = new MeshFixture({ config });
   const ports = service().ports.map((port) => ({ ...port, protocol }));
   mesh.swapClient({ services: [service({ ports })] });
   const inbound = serverWorkload().ports.map((port) => ({ ...port, protocol }));
@@ -240,8 +240,8 @@ describe("a forged FIN", () => {
    * Opens a connection between the two agents. `forge` ends one of its directions, as an on-path
    * attacker could.
    */
-  const watched = (oldWire: readonly string[] = []) => {
-    const mesh = meshOf("tcp", {}, oldWire);
+  const watched = () => {
+    const mesh = meshOf("tcp");
     const listener = mesh.fabric.mesh.get("10.0.0.2:15008");
     if (listener === undefined) throw new Error("the fixture listens");
     let under: MemoryStream | undefined;
@@ -293,19 +293,6 @@ describe("a forged FIN", () => {
     settle(mesh);
     forge("client");
     expect([client.closed, client.hasEnded]).toEqual([CUT, false]);
-  });
-
-  test("is undetectable with a peer on the older wire format, which is counted", () => {
-    for (const old of ["10.0.0.1", "10.0.0.2"]) {
-      const { mesh, client, app: end, forge } = watched([old]);
-      end.send("answer");
-      settle(mesh);
-      expect(client.text).toBe("answer");
-      forge("client");
-      expect(client.hasEnded).toBe(true);
-      const upgraded = old === "10.0.0.1" ? mesh.server : mesh.client;
-      expect(upgraded.count("ironmesh_mesh_old_wire_total")).toBe(1);
-    }
   });
 });
 
