@@ -243,7 +243,7 @@ test("a reader that exhausts the query limit leaves no gap in the series", async
 
 test("a host with many large edges does not push other hosts out of a response", () => {
   const edgeOf = (host: string, fields: number) => ({
-    ...{ host, facts: { padding: "x".repeat(4_000) }, answersSince: () => [] },
+    ...{ host, facts: { padding: "x".repeat(4_000) }, failedResponsesSince: () => [] },
     sum: (into: Float64Array) => into.fill(1, 0, fields),
   });
   const records = [...Array(EDGES_PER_HOST_MAX).fill(edgeOf("vm1", FIELDS)), edgeOf("vm2", 1)];

@@ -61,7 +61,7 @@ for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
     expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
     const known = { plan, own: [HOST.ip], knows: true };
     const result = await agent.send<unknown>({ act: "remind", ...known });
-    expect(result).toEqual({ ok: true, value: { told: 4, cut: 0 } });
+    expect(result).toEqual({ ok: true, value: { redirected: 4, cut: 0 } });
     expect(await replies()).toEqual(wanted);
 
     // Here the connections cannot be distinguished, so only those that conntrack still tracks
@@ -69,13 +69,13 @@ for (const backend of canRun("forgotten connections") ? BACKENDS_TRIED : []) {
     const unknown = { ...known, knows: false };
     expect(await agent.send<unknown>({ act: "remind", ...unknown })).toEqual({
       ok: true,
-      value: { told: 0, cut: 0 },
+      value: { redirected: 0, cut: 0 },
     });
     expect(await replies()).toEqual(wanted);
     expect(await agent.send<string>({ act: "flushConntrack" })).toBe("flushed");
     expect(await agent.send<unknown>({ act: "remind", ...unknown })).toEqual({
       ok: true,
-      value: { told: 0, cut: 4 },
+      value: { redirected: 0, cut: 4 },
     });
     expect(await exchange("stranger", `${UNDECLARED_PORT}`, "a")).toBe("a");
     for (const [user, port] of all.slice(0, 4)) expect(await call(user, port)).toBe("connected");

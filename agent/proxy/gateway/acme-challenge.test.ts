@@ -31,8 +31,8 @@ spec: {}
 
 function worldOf(yaml: string): GatewayMesh {
   const world = new GatewayMesh(yaml);
-  const challengeAnswer = (token: string) => (token === TOKEN ? `${TOKEN}.proof` : undefined);
-  Object.assign(world.mesh.client.plane.deps, { challengeAnswer });
+  const challengeResponse = (token: string) => (token === TOKEN ? `${TOKEN}.proof` : undefined);
+  Object.assign(world.mesh.client.plane.deps, { challengeResponse });
   return world;
 }
 const challengeRequest = (token: string, host: string): string =>

@@ -338,7 +338,7 @@ test("an ext_authz provider sees the claim headers but not the token, like the a
   const rule = { issuer: ISSUER, jwks: keySetOf(signer), fromParams: ["key"] };
   const outputClaimToHeaders = [{ header: "x-sub", claim: "sub" }];
   const tokenRules = rulesOf({ ...rule, outputClaimToHeaders });
-  const gate = httpProvider("gate", { shown: ["x-sub"] } as never);
+  const gate = httpProvider("gate", { includedHeaders: ["x-sub"] } as never);
   const { hop, checks } = withExtAuthz(allows(), gate, {}, { tokenRules });
   hop.send(`GET /a?x=1&key=${await alice()}&y=2 HTTP/1.1\r\nhost: shop\r\nx-sub: root\r\n\r\n`);
   await settle(hop);

@@ -34,7 +34,7 @@ function withProviders(by: Record<string, readonly [AuthorizationRule, string]>)
   const outside = Object.entries(by).map(([name, [rule]]) => ({
     provider: httpProvider(name, {
       host: "gate.default.mesh",
-      shown: ["x-role", "x-forwarded-for", "authorization", "x-why"],
+      includedHeaders: ["x-role", "x-forwarded-for", "authorization", "x-why"],
       added: [["x-asked-as", name]],
       toClientOnAllow: ["x-told"],
     } as never),
