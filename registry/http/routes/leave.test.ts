@@ -48,7 +48,7 @@ async function leave(server: Server, remoteAddress: string | undefined): Promise
   const deps = {
     issuer: { trustDomain: "mesh.test" },
     store: { host: async () => record },
-    hub: { seats: clones, recordOf: () => record },
+    hub: { cloneDetector: clones, recordOf: () => record },
     mesh: {
       removeHost: async () => {
         record = undefined;
