@@ -293,7 +293,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       isReady: () => presence.isReady,
       members: () => gossip?.members ?? [],
       rollouts: () => rollouts?.views() ?? [],
-      restless: (host) => addresses?.restless(host),
+      flappingAddress: (host) => addresses?.flappingAddress(host),
       sources: (state) => sources.statuses(state),
       isElsewhere,
       absent,
@@ -319,7 +319,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         ...{ store, mesh, hub, traffic, others, issuer, secrets, vault, reports, clock, changes },
         sessions: operators,
         members: () => gossip?.members ?? [],
-        restless: (host) => addresses?.restless(host),
+        flappingAddress: (host) => addresses?.flappingAddress(host),
         seenByOthers: async () => (await catalogLink?.seenByOthers()) ?? [],
         serverCertificate: () => ({
           name: names.urls(port)[0] ?? "",
@@ -350,7 +350,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     );
     const sessionFacts = {
       ...{ hub, reports, members: () => gossip?.members ?? [] },
-      restless: (host: string) => addresses?.restless(host),
+      flappingAddress: (host: string) => addresses?.flappingAddress(host),
     };
     const topics = {
       ...recorderTopics(recorder),

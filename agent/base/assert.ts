@@ -1,5 +1,5 @@
 // Assertions for internal errors. A failed assertion closes its connection, counts in
-// ironmesh_bugs_total and fails any test.
+// ironmesh_internal_errors_total and fails any test.
 
 export class Bug extends Error {
   override readonly name = "Bug";

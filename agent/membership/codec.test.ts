@@ -31,7 +31,7 @@ const message: fc.Arbitrary<Message> = fc.oneof(
     from: name,
     to: name,
   }),
-  fc.record({ is: fc.constant("no_answer" as const), nonce, from: name, to: name }),
+  fc.record({ is: fc.constant("no_response" as const), nonce, from: name, to: name }),
   fc.record({ is: fc.constant("ack" as const), nonce, from: name, isLeaving: fc.boolean() }),
   fc.record({ is: fc.constantFrom("gossip" as const, "exchange" as const), from: name }),
 );

@@ -35,7 +35,12 @@ export type Message =
       readonly to: string;
     }
   | { readonly is: "relayed"; readonly nonce: number; readonly from: string; readonly to: string }
-  | { readonly is: "no_answer"; readonly nonce: number; readonly from: string; readonly to: string }
+  | {
+      readonly is: "no_response";
+      readonly nonce: number;
+      readonly from: string;
+      readonly to: string;
+    }
   | { readonly is: "gossip"; readonly from: string }
   /** Streams only: the sender's full state. The reply is the receiver's. */
   | { readonly is: "exchange"; readonly from: string }
@@ -57,7 +62,7 @@ export interface GossipPacket {
 export const NONCE_BYTES = 6;
 
 const KINDS = [
-  ...(["ping", "ack", "ping_for_me", "relayed", "no_answer", "gossip", "exchange"] as const),
+  ...(["ping", "ack", "ping_for_me", "relayed", "no_response", "gossip", "exchange"] as const),
   "heartbeats_wanted",
 ] as const;
 const NAME = /^[A-Za-z0-9._-]+$/;
@@ -125,7 +130,7 @@ function readMessage(reader: Reader): Message | undefined {
     case "ping":
     case "ping_for_me":
     case "relayed":
-    case "no_answer":
+    case "no_response":
       return { is, nonce: reader.nonce(), from: reader.name(), to: reader.name() };
     case "ack": {
       const [nonce, from, leaving] = [reader.nonce(), reader.name(), reader.u8()];

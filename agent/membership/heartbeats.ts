@@ -49,7 +49,7 @@ export interface HeartbeatsDeps {
 interface Awaited {
   readonly name: string;
   readonly token: Uint8Array;
-  state: "new" | "heard" | "late" | "missed";
+  state: "new" | "received" | "late" | "missed";
 }
 
 export class Heartbeats {
@@ -108,23 +108,23 @@ export class Heartbeats {
     this.#awaited.forEach((one, i) => {
       if ((arrived & (1 << i)) !== 0) this.#received(one);
       else if (one.state === "late") this.#missed(one, wasStalled);
-      else if (one.state === "heard" && wasPeriod) {
+      else if (one.state === "received" && wasPeriod) {
         one.state = "late";
         this.#isInGrace = true;
       }
     });
-    const allArrive = this.#awaited.every(({ state }) => state === "heard");
+    const allArrive = this.#awaited.every(({ state }) => state === "received");
     this.#allArrivedMask = allArrive ? (1 << this.#awaited.length) - 1 : -1;
   }
 
   #received(one: Awaited): void {
     const isNews = one.state === "new" || one.state === "missed";
-    one.state = "heard";
+    one.state = "received";
     if (isNews) this.#deps.onReceived(one.name);
   }
 
   #missed(one: Awaited, wasStalled: boolean): void {
-    one.state = wasStalled ? "heard" : "missed";
+    one.state = wasStalled ? "received" : "missed";
     if (!wasStalled) this.#deps.onMissed(one.name);
   }
 }

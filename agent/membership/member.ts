@@ -7,8 +7,8 @@ import type { MemberAddress } from "./roster.ts";
 import type { Suspicion } from "./suspicion.ts";
 
 export interface MemberView extends MemberAddress {
-  /** `unheard`: there is no claim about it yet. */
-  readonly status: Status | "unheard";
+  /** `unknown`: there is no claim about it yet. */
+  readonly status: Status | "unknown";
   readonly incarnation: number;
   readonly sinceMs: number;
   /** By this member's own observation, no traffic should go there. */
@@ -122,7 +122,7 @@ export class Member {
       name,
       address,
       port,
-      status: known?.status ?? "unheard",
+      status: known?.status ?? "unknown",
       incarnation: known?.incarnation ?? 0,
       sinceMs: known?.sinceMs ?? 0,
       isDown,

@@ -170,7 +170,7 @@ export class Prober {
    * Handles an ack, and returns the kind of ping that it matches, or undefined. No member can
    * influence when it gets a round-robin probe, whereas others' claims can trigger a verification.
    */
-  onAck(nonce: number, from: Member, isLeaving: boolean): "in_turn" | "look" | undefined {
+  onAck(nonce: number, from: Member, isLeaving: boolean): "scheduled" | "extra" | undefined {
     const pending = this.#pending.get(nonce);
     if (pending === undefined || pending.member !== from || pending.helper !== undefined)
       return undefined;
@@ -184,7 +184,7 @@ export class Prober {
       this.#deps.send(by, { is: "relayed", nonce, from: this.#deps.table.self, to: from.name });
     }
     this.#recordReply(from, this.#now - pending.sentMs, isLeaving);
-    return pending.isScheduled ? "in_turn" : "look";
+    return pending.isScheduled ? "scheduled" : "extra";
   }
 
   /** Handles a helper's result of one of our indirect probes. */
@@ -203,7 +203,7 @@ export class Prober {
   probeFor(by: Member, to: Member, nonce: number): void {
     const { table, send } = this.#deps;
     const reportMiss = (): void =>
-      send(by, { is: "no_answer", nonce, from: table.self, to: to.name });
+      send(by, { is: "no_response", nonce, from: table.self, to: to.name });
     // Thousands may send this request at once after a death, and this member has already verified
     // it.
     if (table.isLarge && to.isUnreachable && to.isGivenUp) reportMiss();

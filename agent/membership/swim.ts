@@ -270,7 +270,7 @@ export class Swim {
         return;
       }
       case "relayed":
-      case "no_answer": {
+      case "no_response": {
         const to = this.#table.get(message.to);
         if (to !== undefined) {
           this.#prober.onIndirectResult(message.nonce, from, to, message.is === "relayed");
@@ -293,14 +293,14 @@ export class Swim {
   #readClock(
     from: Member,
     claims: readonly Claim[],
-    pingKind: "in_turn" | "look" | undefined,
+    pingKind: "scheduled" | "extra" | undefined,
   ): void {
     const wallMs = wallMsIn(claims, from.name);
     if (wallMs === undefined || pingKind === undefined) return;
     from.wall = { wallMs, atMs: this.#deps.clock.nowMs() };
     // An attacker can get members verified more often by accusing them. They must not outvote the
     // others that way.
-    if (pingKind === "look") return;
+    if (pingKind === "extra") return;
     const wasOff = this.#clock.isOff;
     this.#clock.record(from.name, from.wall);
     if (this.#clock.isOff === wasOff) return;

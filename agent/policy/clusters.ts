@@ -57,14 +57,14 @@ export interface Cluster {
   /** Slow start for new endpoints. */
   readonly warmup?: Warmup | undefined;
   /** Size of the consistent-hash table, a power of two. Absent: the default. */
-  readonly hashPlaces?: number | undefined;
+  readonly hashTableSize?: number | undefined;
   /**
    * Upstream protocol for endpoints without an agent: HTTP/2, or the client's protocol. Absent: the
    * port's protocol.
    */
-  readonly speaks?: "http2" | "client" | undefined;
+  readonly wireProtocol?: "http2" | "client" | undefined;
   readonly http2?: Http2Options | undefined;
-  readonly greeting?: Preamble | undefined;
+  readonly preamble?: Preamble | undefined;
   readonly limits: ClusterLimits;
   readonly outlier: OutlierPolicy | undefined;
   readonly slots: ClusterSlots;
@@ -140,7 +140,7 @@ export interface ClusterLimits {
 export interface AppPool {
   readonly limits: Partial<ClusterLimits>;
   /** The app receives HTTP/2, regardless of its port's protocol. */
-  readonly speaks?: "http2" | undefined;
+  readonly wireProtocol?: "http2" | undefined;
   readonly http2?: Http2Options | undefined;
   /** Shared by all callers. */
   readonly slots: ClusterSlots;

@@ -84,7 +84,7 @@ export interface ConcurrencyLimit {
    * (agent/resilience/fair-shares.ts).
    */
   readonly slot: number;
-  readonly places: readonly number[];
+  readonly callerSlots: readonly number[];
 }
 
 /**
@@ -183,7 +183,7 @@ export interface InboundPort {
   readonly pool?: AppPool | undefined;
   readonly protocol: Protocol;
   /** An `http` app receives cleartext HTTP/2 with prior knowledge. Absent: HTTP/1.1. */
-  readonly speaks?: "http2" | undefined;
+  readonly wireProtocol?: "http2" | undefined;
   /** Declared GRPC-WEB: gRPC-Web calls are translated to gRPC for the app. */
   readonly takesGrpcWeb?: true | undefined;
   /** A container may be behind the port: the host forwards its traffic to another address. */

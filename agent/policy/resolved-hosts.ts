@@ -3,7 +3,7 @@
 
 export type ResolutionEvent =
   | {
-      readonly is: "answered";
+      readonly is: "resolved";
       readonly name: string;
       /** IPv4 first, each family in the order of its response. Empty: the name has no addresses. */
       readonly addresses: readonly string[];

@@ -132,7 +132,7 @@ export interface ServicePort {
   readonly name: string;
   readonly protocol: Protocol;
   /** As in InboundPort, for endpoints without an agent. */
-  readonly speaks?: "http2" | undefined;
+  readonly wireProtocol?: "http2" | undefined;
   /** As in InboundPort. */
   readonly takesGrpcWeb?: true | undefined;
   /**

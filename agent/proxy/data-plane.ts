@@ -111,7 +111,7 @@ export class DataPlane implements ProxyContext {
         else stream.reset();
       },
     });
-    this.directConnections = deps.metrics.counter("ironmesh_listener_dialled_total");
+    this.directConnections = deps.metrics.counter("ironmesh_listener_direct_connections_total");
   }
 
   get openConnections(): number {
@@ -244,7 +244,7 @@ export class DataPlane implements ProxyContext {
    */
   #rejectDirectConnection(stream: Stream, destination: OriginalDestination | undefined): void {
     this.directConnections.add();
-    this.#cut(stream, "listener_dialled", { destination: destination ?? NO_DESTINATION });
+    this.#cut(stream, "direct_to_listener", { destination: destination ?? NO_DESTINATION });
   }
 
   /** Port 15006: accepts plaintext to a declared app port, from another host or from this one. */
@@ -375,7 +375,8 @@ export class DataPlane implements ProxyContext {
     caller: Share = this.#callerOf(stream),
   ): MeshView | undefined {
     if (this.view === undefined) this.refuse(stream, "no_snapshot", { destination });
-    else if (!this.context.claimCapacity(caller)) this.refuse(stream, "too_many", { destination });
+    else if (!this.context.claimCapacity(caller))
+      this.refuse(stream, "connection_limit", { destination });
     else return this.view;
     return undefined;
   }

@@ -36,7 +36,8 @@ const runner = {
     stderr: "",
   }),
   detach: () => {
-    for (const one of readRecords(stateDir)) if (one.state === "asked") transition(one, "armed");
+    for (const one of readRecords(stateDir))
+      if (one.state === "requested") transition(one, "armed");
   },
 } as unknown as Runner;
 

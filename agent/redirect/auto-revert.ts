@@ -200,7 +200,7 @@ export class RedirectCommand {
           await wait(RETRY_MS);
         }
       } else if (leftMs(record) === 0 || hasEnded(record.pid)) transition(record, "undoing");
-      else if (record.state === "asked") transition(record, "armed");
+      else if (record.state === "requested") transition(record, "armed");
       else await wait(Math.min(POLL_EVERY_MS, leftMs(record)));
     }
     return done("no change is pending");

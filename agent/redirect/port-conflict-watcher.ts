@@ -208,7 +208,7 @@ export class PortConflictWatcher {
       this.#deps.log.info(
         "port conflict: another program listens on a declared port at its own address",
         {
-          left_alone: added,
+          excluded: added,
         },
       );
     this.#portConflicts = new Set(portConflicts);

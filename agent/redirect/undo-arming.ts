@@ -63,7 +63,7 @@ export async function arm(arming: Arming, runner: Runner): Promise<Result<UndoRe
 async function untilClaimed(stateDir: string, record: UndoRecord): Promise<UndoRecord | undefined> {
   for (let waitedMs = 0; ; waitedMs += POLL_MS) {
     const now = reread(stateDir, record);
-    if (now?.state !== "asked" || waitedMs >= STARTS_WITHIN_MS) return now;
+    if (now?.state !== "requested" || waitedMs >= STARTS_WITHIN_MS) return now;
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }
 }

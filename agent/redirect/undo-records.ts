@@ -34,7 +34,7 @@ export interface RuleOptions {
 
 /** `redirect`: by `meshctl redirect apply --confirm-within`. `step`: by `meshctl adopt --apply`. */
 export type UndoKind = "redirect" | "step";
-export type UndoState = "asked" | "armed" | "kept" | "undoing" | "undone";
+export type UndoState = "requested" | "armed" | "kept" | "undoing" | "undone";
 
 export interface UndoOrder {
   /** The undo applies the stored snapshot with these options. Absent: it removes all rules. */
@@ -138,8 +138,8 @@ export function writeRecord(
   const times = { bootId: isByUnit ? undefined : bootId(), sinceMs, dueMs: sinceMs + withinMs };
   const content = { ...order, ...times };
   const path = `${state.stateDir}/undo-${kind}-${crypto.randomUUID().slice(0, 8)}`;
-  writeJson(state, `${path}.asked`, content);
-  return { ...content, path, kind, state: "asked" };
+  writeJson(state, `${path}.requested`, content);
+  return { ...content, path, kind, state: "requested" };
 }
 
 /** Returns the record in its new state. Undefined: another process changed the state first. */

@@ -17,7 +17,7 @@ export interface BalancerConfig {
   readonly balancer: Cluster["balancer"];
   readonly endpoints: readonly Endpoint[];
   readonly outlier: Cluster["outlier"];
-  readonly hashPlaces?: Cluster["hashPlaces"];
+  readonly hashTableSize?: Cluster["hashTableSize"];
   /** `since`: when each endpoint was added; -Infinity for long ago. */
   readonly warmup?: (Warmup & { readonly since: readonly number[] }) | undefined;
 }
@@ -67,7 +67,7 @@ export class Balancer {
     this.#up = new Int32Array(count);
     this.#healthGeneration = this.#slots.read(HEALTH_GENERATION_SLOT);
     if (config.balancer === "consistent_hash")
-      this.#rendezvous = new Rendezvous(config.endpoints, config.hashPlaces);
+      this.#rendezvous = new Rendezvous(config.endpoints, config.hashTableSize);
     this.#findUp();
     this.#available = new Int32Array(count);
     this.#credit = new Float64Array(count);

@@ -21,7 +21,7 @@ export function startConnectCheck(
 ): ThreadConnectCheck {
   const checker = new ConnectChecker(plane);
   const failed = (result: string) =>
-    plane.deps.metrics.counter("ironmesh_connects_failed_total", { standing: result });
+    plane.deps.metrics.counter("ironmesh_connect_failures_total", { reason: result });
   const forgotten = new ConntrackRestorer(loop, containerPort, threads);
   const calls = new ConnectQueue(
     loop,

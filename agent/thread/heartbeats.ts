@@ -56,7 +56,7 @@ export class HeartbeatSender implements Upkeep {
     return new Heartbeats({
       clock: this.#loop,
       net: sockets,
-      onReceived: (name) => emit({ is: "heard", name }),
+      onReceived: (name) => emit({ is: "received", name }),
       onMissed: (name) => emit({ is: "missed", name }),
       onClockSet: () => emit({ is: "clock_set" }),
     });

@@ -22,7 +22,7 @@ export function startLookups(
     {
       lookUp: (question, done) =>
         lookUp(question, config.resolvers, deps, (outcome) => {
-          metrics.counter("ironmesh_lookups_total", { outcome: outcome.is }).add();
+          metrics.counter("ironmesh_dns_lookups_total", { outcome: outcome.is }).add();
           done(outcome);
         }),
       timers: loop.wheel,

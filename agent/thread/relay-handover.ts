@@ -57,7 +57,7 @@ export class RelayHandover {
         timers: loop.wheel,
         soon: (task) => loop.again({ onReady: task }),
         randomBytes: (count) => crypto.getRandomValues(new Uint8Array(count)),
-        onCut: () => metrics.counter("ironmesh_mesh_opaque_cut_total").add(),
+        onCut: () => metrics.counter("ironmesh_mesh_tcp_truncated_total").add(),
         onResumed: () => metrics.counter("ironmesh_connections_resumed_total").add(),
         onNotResumed: (reason) => this.#countLost(reason, 1),
       },

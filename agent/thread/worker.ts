@@ -89,7 +89,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   });
   const logs = new ThreadLogs(config.accessLog, { loop, send, fail });
   const { log, access: accessLog } = logs;
-  const bugs = metrics.counter("ironmesh_bugs_total");
+  const bugs = metrics.counter("ironmesh_internal_errors_total");
   const bug = (error: unknown): void => {
     bugs.add();
     send({
@@ -132,7 +132,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       timers: loop.wheel,
       soon,
       bug,
-      refuse: (stream) => plane.refuse(stream, "too_many", {}),
+      refuse: (stream) => plane.refuse(stream, "connection_limit", {}),
       onRetiring: () => plane.closeRetiring(),
       stage: sockets.stage,
     },
@@ -306,11 +306,11 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
   const logExports = () => telemetry.logExports();
   const take = (piece: SnapshotPiece): void => {
     const whole = assembly.add(piece);
-    if (whole === undefined) send({ type: "taken" });
+    if (whole === undefined) send({ type: "chunk_ack" });
     else
       logs.update(whole, logExports, () => {
         serve(whole);
-        send({ type: "taken" });
+        send({ type: "chunk_ack" });
       });
   };
   loop.start().catch(bug);
@@ -341,7 +341,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       case "metric":
         telemetry.exportMetric(message).catch(bug);
         return;
-      case "look_up":
+      case "resolve":
         lookups.update(message.names, message.dropped);
         return;
       case "names":
@@ -350,7 +350,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       case "issuer_keys":
         plane.endUsers.onKeys(message.keys);
         return;
-      case "forgotten":
+      case "unknown_flow":
         calls.container.restore(message.container);
         return;
       case "whose_call": {
@@ -468,7 +468,7 @@ function lazyConnectCheck(
         .waitFor(import("./connect-check.ts"))
         .then(({ startConnectCheck: startHeldCalls }) =>
           startHeldCalls(loop, plane, containerPort, {
-            onSent: (container) => send({ type: "forgotten", container }),
+            onSent: (container) => send({ type: "unknown_flow", container }),
             queryThreads: (requestId, call) => send({ type: "whose_call", requestId, call }),
           }),
         );

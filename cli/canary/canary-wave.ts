@@ -56,7 +56,7 @@ export class CanaryWave {
     const tried = await this.#order((build) => ({
       action: "try",
       build,
-      trialSeconds: canarySeconds,
+      canarySeconds,
     }));
     let reasons = errorsOf(tried);
     if (reasons.length === 0) reasons = await this.#awaitStart();
@@ -145,7 +145,7 @@ export class CanaryWave {
         (_, host) => ({ action: ordered.has(host) ? "revert" : "report" }),
         left,
       );
-      const inCanary = hosts.filter(({ report }) => report?.trialSecondsLeft !== undefined);
+      const inCanary = hosts.filter(({ report }) => report?.canarySecondsLeft !== undefined);
       for (const { host, report } of inCanary)
         if (report?.failure !== undefined) stuck.set(host, report.failure);
       ordered = new Set(inCanary.map(({ host }) => host).filter((host) => !ordered.has(host)));

@@ -102,7 +102,7 @@ async function upgrade(
       const report = {
         running: "2",
         installed: "2",
-        trialSecondsLeft: 60,
+        canarySecondsLeft: 60,
         failure: "no old build",
       };
       return { host, services: [], report: { ...report, trouble: "sick" } };
@@ -110,8 +110,8 @@ async function upgrade(
     if (action === "try") triedAtMs.set(host, nowMs);
     if (action !== "report") states[host] = AFTER[action];
     const running = states[host] === "old" ? "1" : "2";
-    const trialSecondsLeft = states[host] === "trial" ? 99 : undefined;
-    return { host, services: [], report: { running, installed: "2", trialSecondsLeft } };
+    const canarySecondsLeft = states[host] === "trial" ? 99 : undefined;
+    return { host, services: [], report: { running, installed: "2", canarySecondsLeft } };
   };
   const rowOf = (host: string): TrafficRow =>
     row(
@@ -179,7 +179,7 @@ test("an upgrade order that every server denies fails with that error", async ()
   } as unknown as CanaryDeps["client"];
   const send = (order: UpgradeOrder) =>
     severalServers([server, server]).orderUpgrades({ orders: [{ host: "a", order }] });
-  await expect(send({ action: "try", build: "2", trialSeconds: 60 })).rejects.toBe(refusal);
+  await expect(send({ action: "try", build: "2", canarySeconds: 60 })).rejects.toBe(refusal);
   expect((await send({ action: "revert" })).hosts).toMatchObject([{ error: refusal.message }]);
 });
 

@@ -51,7 +51,7 @@ export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<voi
 }
 
 function refuseRunningCanary(hosts: readonly HostUpgrade[]): void {
-  const inCanary = hosts.filter(({ report }) => report?.trialSecondsLeft !== undefined);
+  const inCanary = hosts.filter(({ report }) => report?.canarySecondsLeft !== undefined);
   if (inCanary.length === 0) return;
   const stuck = inCanary.filter(({ report }) => report?.failure !== undefined);
   if (stuck.length > 0)
@@ -59,7 +59,7 @@ function refuseRunningCanary(hosts: readonly HostUpgrade[]): void {
       `${namesOf(stuck)} cannot revert from an earlier canary upgrade`,
       "read `journalctl -u ironmesh-agent` there; `meshctl upgrade` on the host keeps its installed build",
     );
-  const seconds = Math.max(...inCanary.map(({ report }) => report?.trialSecondsLeft ?? 0));
+  const seconds = Math.max(...inCanary.map(({ report }) => report?.canarySecondsLeft ?? 0));
   throw new CommandFailure(
     `another canary upgrade is running on ${namesOf(inCanary)}`,
     `wait: if it was interrupted, these hosts revert within ${shortDuration(seconds * 1_000)}`,

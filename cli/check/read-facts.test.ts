@@ -41,7 +41,7 @@ for (const [what, response] of [
     expect(findings.length).toBeGreaterThan(10);
     expect(findings.find(({ check }) => check === "running")).toMatchObject({
       ...{ group: "agent", level: "warning" },
-      found: expect.stringContaining("the agent could not be looked at: "),
+      message: expect.stringContaining("the agent could not be looked at: "),
       next: expect.stringContaining("meshctl check"),
     });
   });
@@ -52,7 +52,7 @@ test.skipIf(isSkipped("inspecting the redirect", NEEDS_PRIVILEGES))(
   async () => {
     const findings = await findingsWith((socket) => socket.end());
     expect(findings.filter(({ group }) => group === "redirect")).toMatchObject([
-      { found: expect.stringContaining("not in this test"), level: "warning" },
+      { message: expect.stringContaining("not in this test"), level: "warning" },
     ]);
   },
 );

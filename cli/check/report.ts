@@ -23,9 +23,9 @@ export async function reportText(
     if (ofGroup.length === 0) return [];
     return [
       bold(group),
-      ...ofGroup.flatMap(({ level, found, next }) => [
-        `  ${paint[level](LEVEL_LABELS[level].padEnd(8))}${clean(found)}`,
-        ...(next === undefined ? [] : [`  ${" ".repeat(8)}next: ${clean(next)}`]),
+      ...ofGroup.flatMap(({ level, message, hint }) => [
+        `  ${paint[level](LEVEL_LABELS[level].padEnd(8))}${clean(message)}`,
+        ...(hint === undefined ? [] : [`  ${" ".repeat(8)}next: ${clean(hint)}`]),
       ]),
     ];
   });

@@ -44,7 +44,7 @@ export class AdminClient {
     return this.#get(`${ADMIN_PATHS.decisions}${encodeURIComponent(id)}`);
   }
 
-  renew(): Promise<{ readonly asked: number }> {
+  renew(): Promise<{ readonly requested: number }> {
     return this.#request("PUT", ADMIN_PATHS.renew);
   }
 

@@ -60,11 +60,11 @@ function logIn(name: string, ...words: string[]) {
   });
 }
 
-async function startLogin(name: string): Promise<{ handle: string; answer: string }> {
+async function startLogin(name: string): Promise<{ handle: string; redirectUrl: string }> {
   const { body } = await apiRequest<StartResponse>(mesh.registry, "POST", "/v1/oidc/start", {
     isPasted: true,
   });
-  return { handle: body.handle, answer: await browse(body.url, name, issuer.settings.caPem) };
+  return { handle: body.handle, redirectUrl: await browse(body.url, name, issuer.settings.caPem) };
 }
 const finish = (request: object) =>
   apiRequest<FinishResponse>(mesh.registry, "POST", "/v1/oidc/finish", request);
@@ -129,9 +129,9 @@ test("a user without a binding is denied and sees the received claims; an unveri
 test("an authorization response works once, and only with the handle of its own login", async () => {
   const [one, other] = [await startLogin("ann"), await startLogin("ann")];
   expect((await finish({ ...one, handle: other.handle })).body.error.code).toBe("other_login");
-  const stolen = new URL(one.answer);
-  stolen.searchParams.set("state", new URL(other.answer).searchParams.get("state") ?? "");
-  expect((await finish({ ...other, answer: stolen.href })).body.error.message).toContain(
+  const stolen = new URL(one.redirectUrl);
+  stolen.searchParams.set("state", new URL(other.redirectUrl).searchParams.get("state") ?? "");
+  expect((await finish({ ...other, redirectUrl: stolen.href })).body.error.message).toContain(
     "invalid_grant",
   );
   expect((await finish({ ...other, handle: `A${other.handle}` })).body.error.code).toBe(

@@ -28,7 +28,7 @@ export async function logInByProvider(
   const finished =
     pasted === ""
       ? undefined
-      : await client.finishLogin({ handle: started.handle, answer: pasted });
+      : await client.finishLogin({ handle: started.handle, redirectUrl: pasted });
   if (finished?.is === "done") return finished;
   throw new CommandFailure(
     "no answer was pasted",

@@ -193,19 +193,19 @@ export class ServerClient {
   }
 
   credentials(): Promise<CredentialsResponse> {
-    return this.#call("GET", "/v1/credentials");
+    return this.#call("GET", "/v1/secrets");
   }
 
   putCredential(name: string, request: CredentialRequest): Promise<CredentialResponse> {
-    return this.#call("PUT", `/v1/credentials/${encodeURIComponent(name)}`, request);
+    return this.#call("PUT", `/v1/secrets/${encodeURIComponent(name)}`, request);
   }
 
   orderCredential(name: string, request: OrderRequest): Promise<CredentialResponse> {
-    return this.#call("POST", `/v1/credentials/${encodeURIComponent(name)}/order`, request);
+    return this.#call("POST", `/v1/secrets/${encodeURIComponent(name)}/order`, request);
   }
 
   deleteCredential(name: string): Promise<unknown> {
-    return this.#call("DELETE", `/v1/credentials/${encodeURIComponent(name)}`);
+    return this.#call("DELETE", `/v1/secrets/${encodeURIComponent(name)}`);
   }
 
   operators(): Promise<OperatorsResponse> {
@@ -327,11 +327,11 @@ export class ServerClient {
   }
 
   startWatch(request: WatchRequest): Promise<WatchResponse> {
-    return this.#call("POST", "/v1/watches", request);
+    return this.#call("POST", "/v1/taps", request);
   }
 
   watchedCalls(ticket: string): Promise<WatchedCalls> {
-    return this.#call("POST", "/v1/watches/calls", { ticket });
+    return this.#call("POST", "/v1/taps/calls", { ticket });
   }
 
   decision(id: string): Promise<DecisionResponse> {

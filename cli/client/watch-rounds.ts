@@ -106,7 +106,7 @@ export class WatchRounds {
     try {
       const client = new ServerClient({ ...this.#context, server: url }, undefined, TIMEOUT_MS);
       const response = await client.watchedCalls(this.#ticket).catch(async (cause: unknown) => {
-        if (!(cause instanceof Refusal) || cause.code !== "watch_expired") throw cause;
+        if (!(cause instanceof Refusal) || cause.code !== "tap_expired") throw cause;
         return client.watchedCalls((await this.start(client)).ticket);
       });
       this.#responses.push(response);

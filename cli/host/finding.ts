@@ -26,9 +26,9 @@ export interface Finding {
   /** A stable id for programs, such as `table-full`. */
   readonly check: string;
   readonly level: Level;
-  readonly found: string;
+  readonly message: string;
   /** The remedy, as a command to paste where possible. Always present unless `level` is `ok`. */
-  readonly next?: string;
+  readonly hint?: string;
 }
 
 /** Why something could not be checked. */
@@ -38,22 +38,22 @@ export interface NotChecked {
 }
 
 export interface FindingFactory {
-  ok(check: string, found: string): Finding;
-  warning(check: string, found: string, next: string): Finding;
-  error(check: string, found: string, next: string): Finding;
+  ok(check: string, message: string): Finding;
+  warning(check: string, message: string, hint: string): Finding;
+  error(check: string, message: string, hint: string): Finding;
   unseen(check: string, subject: string, unseen: NotChecked): Finding;
 }
 
 export const findingsFor = (group: Group): FindingFactory => ({
-  ok: (check, found) => ({ group, check, level: "ok", found }),
-  warning: (check, found, next) => ({ group, check, level: "warning", found, next }),
-  error: (check, found, next) => ({ group, check, level: "error", found, next }),
+  ok: (check, message) => ({ group, check, level: "ok", message }),
+  warning: (check, message, hint) => ({ group, check, level: "warning", message, hint }),
+  error: (check, message, hint) => ({ group, check, level: "error", message, hint }),
   unseen: (check, subject, { why, next }) => ({
     group,
     check,
     level: "warning",
-    found: `${subject} could not be looked at: ${why}`,
-    next,
+    message: `${subject} could not be looked at: ${why}`,
+    hint: next,
   }),
 });
 

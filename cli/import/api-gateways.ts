@@ -192,7 +192,7 @@ const PROTECT_FIRST =
   "protect the gateway by a RequestAuthentication and policies, remove the field, and import again";
 const PROTECTION: Advice = [
   "refuses",
-  "checks of tokens and outside authorities at a gateway are not imported",
+  "checks of tokens and external authorization at a gateway are not imported",
   PROTECT_FIRST,
 ];
 const LISTENER_LEFT_OUT: Advice = [

@@ -33,7 +33,7 @@ const RECORD: DecisionResponse["record"] = {
   version: 1,
   from: { identity: "spiffe://mesh/ns/default/sa/client", address: "10.0.0.1" },
   to: { workload: "default/server", address: "10.0.0.2", port: 8080 },
-  request: { method: "GET", path: "/a\u001b[31m", host: "server", headers: [], notKept: [] },
+  request: { method: "GET", path: "/a\u001b[31m", host: "server", headers: [], notRecorded: [] },
 };
 const HEAD =
   "decision 3h7k2q-0a1b2-c of host north, 3 times, first 60s ago, last 10s ago, by version 1.1";

@@ -31,7 +31,7 @@ export async function explainResponseText(
   for (const alike of groupedResults(results)) {
     const [first, ...others] = alike;
     if (first === undefined) continue;
-    const also = others.map(({ explanation }) => explanation.asked.to.workload);
+    const also = others.map(({ explanation }) => explanation.query.to.workload);
     parts.push(await explanationText(first.explanation, also, colours));
   }
   return [...parts, ...notes.map((note) => `note: ${clean(note)}`)].join("\n\n");
@@ -93,7 +93,7 @@ export async function explanationText(
   also: readonly string[],
   colours: ExplainColours,
 ): Promise<string> {
-  const { verdict, reason, asked: query, steps, admit, notes } = explanation;
+  const { verdict, reason, query, steps, admit, notes } = explanation;
   const { red, green, bold } = colours;
   const word = verdict === "denied" ? red("DENIED") : green("ALLOWED");
   const lines = [`${bold(word)}  ${clean(callText(query, also))}`, clean(reason), ""];
@@ -136,7 +136,7 @@ function ruleLines({ path, outcome, clauses }: RuleTrace, { dim, bold }: Explain
   return clauses.map((clause) => `    ${path}${clauseText(clause, dim)}`);
 }
 
-function clauseText({ path, has, omitted, asked: query }: ClauseMiss, dim: Paint): string {
+function clauseText({ path, has, omitted, actual: query }: ClauseMiss, dim: Paint): string {
   const listed = has.map(clean).join(", ") || "nothing";
   const more = omitted > 0 ? dim(` and ${omitted} more`) : "";
   return `${path === "" ? "" : `.${clean(path)}`}: has ${listed}${more}; asked ${clean(query)}`;

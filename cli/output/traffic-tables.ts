@@ -130,7 +130,7 @@ const KINDS: Readonly<Record<NodeView["kind"], string>> = {
   service: "",
   workload: "",
   host: "host ",
-  outside: "",
+  external: "",
 };
 const nameOf = ({ kind, name, namespace }: NodeView): string =>
   `${KINDS[kind]}${name}${namespace === "" || namespace === "default" || name.includes(".") ? "" : `.${namespace}`}`;

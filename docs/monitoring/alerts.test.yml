@@ -149,8 +149,8 @@ tests:
   - name: a new bug or a lost thread fires; an old one does not
     interval: 1m
     input_series:
-      - { series: 'ironmesh_bugs_total{instance="a"}', values: "0x4 1x30" }
-      - { series: 'ironmesh_bugs_total{instance="b"}', values: "3x35" }
+      - { series: 'ironmesh_internal_errors_total{instance="a"}', values: "0x4 1x30" }
+      - { series: 'ironmesh_internal_errors_total{instance="b"}', values: "3x35" }
       - { series: 'ironmesh_data_threads_replaced_total{instance="c"}', values: "0x4 1x30" }
     alert_rule_test:
       - eval_time: 10m

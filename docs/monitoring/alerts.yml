@@ -85,7 +85,7 @@ groups:
         annotations:
           summary: The agent uses 90 % of --connections-max. Raise it, or find the caller that leaks connections.
       - alert: IronmeshAgentFault
-        expr: increase(ironmesh_bugs_total[15m]) > 0 or increase(ironmesh_data_threads_replaced_total[15m]) > 0
+        expr: increase(ironmesh_internal_errors_total[15m]) > 0 or increase(ironmesh_data_threads_replaced_total[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: The agent hit a bug or lost a data thread. Report it with the agent's log.

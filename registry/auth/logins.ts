@@ -116,7 +116,7 @@ export class Logins {
    * undefined for loopback.
    */
   async finish(
-    { handle: text, answer: callbackUrl = "" }: FinishRequest,
+    { handle: text, redirectUrl: callbackUrl = "" }: FinishRequest,
     isPage: boolean,
     from = "loopback",
   ): Promise<Result<FinishResponse, LoginFailure>> {

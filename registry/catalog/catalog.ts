@@ -15,7 +15,7 @@ export interface CatalogHost {
   readonly serviceAccounts: readonly string[];
   readonly addresses: readonly string[];
   /** See HostRecord. */
-  readonly taken?: readonly string[];
+  readonly portConflicts?: readonly string[];
   readonly ready?: readonly string[];
   readonly joinedAtMs?: number;
 }

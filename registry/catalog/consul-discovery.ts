@@ -99,7 +99,7 @@ class Discovery {
     if (wanted.length > DISCOVERED_SERVICES_MAX)
       log.warn("too many services in Consul; ignoring the excess", {
         services: wanted.length,
-        taken: DISCOVERED_SERVICES_MAX,
+        portConflicts: DISCOVERED_SERVICES_MAX,
       });
     const seen = new Map<string, DiscoveredService>();
     await forEachConcurrently(wanted.slice(0, DISCOVERED_SERVICES_MAX), async (name) => {

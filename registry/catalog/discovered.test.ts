@@ -70,12 +70,12 @@ test("a service that exists only in Consul is reachable on its port and on 80, i
 });
 
 test("a program on a workload's port at its own address is a separate instance", () => {
-  const host = { ...HOST, taken: ["10.9.9.9 9080", "10.9.9.9 22"] };
+  const host = { ...HOST, portConflicts: ["10.9.9.9 9080", "10.9.9.9 22"] };
   const { endpoints } = view([found("other", at("10.9.9.9", 9080))], [PAY], host);
   expect(endpoints.get("other.default.mesh")).toMatchObject([
     { address: "10.9.9.9", workload: "", hasAgent: false },
   ]);
-  expect(endpoints.get("pay.default.mesh")).toMatchObject([{ taken: ["10.9.9.9 9080"] }]);
+  expect(endpoints.get("pay.default.mesh")).toMatchObject([{ portConflicts: ["10.9.9.9 9080"] }]);
 });
 
 test("an instance on a workload's port, at any address of its host, gets that workload's identity", () => {

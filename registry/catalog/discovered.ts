@@ -75,7 +75,7 @@ function declaredAddresses(
       );
       for (const listenAddress of listenAddresses)
         if (
-          endpoint.taken?.includes(
+          endpoint.portConflicts?.includes(
             formatListenAddress(listenAddress.address, listenAddress.port),
           ) !== true
         )
@@ -104,7 +104,7 @@ function draftOf(
     host,
     name,
     namespace,
-    isFound: true,
+    isDiscovered: true,
     source: sourceOf(service),
     ...(service.source === undefined ? {} : { isForeign: true }),
     ports,

@@ -137,7 +137,7 @@ const serviceOf = (draft: Draft, index: number | undefined): CatalogService => (
   namespace: draft.namespace,
   vip4: index === undefined ? "" : vip4Of(index),
   vip6: index === undefined ? "" : vip6Of(index),
-  ...(draft.isFound === undefined ? {} : { isFound: draft.isFound }),
+  ...(draft.isDiscovered === undefined ? {} : { isDiscovered: draft.isDiscovered }),
   ...(draft.isForeign === undefined ? {} : { isForeign: draft.isForeign }),
   ports: [...draft.ports.values()]
     .sort((a, b) => a.port - b.port || Number(isUdpPort(a)) - Number(isUdpPort(b)))
@@ -314,13 +314,13 @@ function addSelected(
   for (const document of workloads) {
     const { metadata } = document;
     const spec = readWorkload(document);
-    const isFound = (spec.services ?? []).length > 0 && spec.ports === undefined;
+    const isDiscovered = (spec.services ?? []).length > 0 && spec.ports === undefined;
     const isPicked =
       metadata.namespace === entry.metadata.namespace &&
       Object.entries(workloadSelector.labels).every(
         ([name, value]) => metadata.labels?.[name] === value,
       );
-    if (isFound || !isPicked) continue;
+    if (isDiscovered || !isPicked) continue;
     const account = `${metadata.namespace}/${spec.serviceAccount}`;
     const ready = spec.hosts.filter(
       (name) =>
@@ -344,11 +344,11 @@ const canonicalHost = (written: string): string => written.toLowerCase().replace
 function portConflictsOf(
   host: CatalogHost | undefined,
   ports: readonly ListenedPort[],
-): Pick<CatalogEndpoint, "taken"> {
+): Pick<CatalogEndpoint, "portConflicts"> {
   const targets = new Set(ports.map(({ number, targetPort = number }) => targetPort));
   const taken =
-    host?.taken?.filter((conflict) => targets.has(parseListenAddress(conflict).port)) ?? [];
-  return taken.length === 0 ? {} : { taken };
+    host?.portConflicts?.filter((conflict) => targets.has(parseListenAddress(conflict).port)) ?? [];
+  return taken.length === 0 ? {} : { portConflicts: taken };
 }
 
 /** The reason why a workload has no endpoint on a host. Undefined: it can have one. */

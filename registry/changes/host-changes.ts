@@ -82,13 +82,13 @@ export const setOtherAddresses = (
       ...(addresses.join() === host.addresses.join()
         ? []
         : [`host ${name} is also at ${others.join(", ") || "no other"}`]),
-      ...(portConflicts.join() === (host.taken ?? []).join()
+      ...(portConflicts.join() === (host.portConflicts ?? []).join()
         ? []
         : [`host ${name} has other programs at ${portConflicts.join(", ") || "no declared port"}`]),
     ];
     return what.length === 0
       ? NOTHING
-      : { putHosts: [{ ...host, addresses, taken: portConflicts }], what };
+      : { putHosts: [{ ...host, addresses, portConflicts }], what };
   });
 
 /** Sets which of the host's workloads with a probe are ready. */

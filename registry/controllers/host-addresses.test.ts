@@ -73,7 +73,7 @@ test("a host's new address is stored at once, several times in a row", async () 
     await connect(address);
     expect(stored.addresses).toEqual([address]);
   }
-  expect(addresses.restless("a")).toBeUndefined();
+  expect(addresses.flappingAddress("a")).toBeUndefined();
 });
 
 test("a flapping host keeps its old address and is reported, until its address settles", async () => {
@@ -84,14 +84,14 @@ test("a flapping host keeps its old address and is reported, until its address s
     await pass(1_000);
   }
   expect(versions.length).toBe(MOVES.burst);
-  expect(addresses.restless("a")?.sinceMs).toBeLessThan(begunMs + 10_000);
-  expect(addresses.restless("a")?.address).not.toBe(stored.addresses[0]);
+  expect(addresses.flappingAddress("a")?.sinceMs).toBeLessThan(begunMs + 10_000);
+  expect(addresses.flappingAddress("a")?.address).not.toBe(stored.addresses[0]);
   await connect("10.0.0.9");
   await pass(SETTLED_MS - 2_000);
   expect(stored.addresses).not.toEqual(["10.0.0.9"]);
   await pass(4_000);
   expect(stored.addresses).toEqual(["10.0.0.9"]);
-  expect(addresses.restless("a")).toBeUndefined();
+  expect(addresses.flappingAddress("a")).toBeUndefined();
 });
 
 test("a host that moves each minute for an hour makes no more versions than its rate limit allows", async () => {

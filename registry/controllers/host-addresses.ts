@@ -94,7 +94,7 @@ export class HostAddresses {
   }
 
   /** The last seen address of a host whose address is flapping. */
-  restless(host: string): SeenAt | undefined {
+  flappingAddress(host: string): SeenAt | undefined {
     return this.#flapping.get(host);
   }
 
@@ -157,10 +157,10 @@ export class HostAddresses {
     if (stored !== undefined && !(await this.#hasLeft(moving, stored))) return;
     // The state may have changed during the await.
     if (this.#moving.get(host) !== moving || this.#storedAddress(host) !== stored) return;
-    const restless = this.#flapping.get(host);
-    const isSettled = restless === undefined || this.#nowMs - moving.sinceMs >= SETTLED_MS;
+    const flappingAddress = this.#flapping.get(host);
+    const isSettled = flappingAddress === undefined || this.#nowMs - moving.sinceMs >= SETTLED_MS;
     if (!isSettled || this.#moves.take(host) > 0) {
-      this.#markFlapping(moving, stored, restless);
+      this.#markFlapping(moving, stored, flappingAddress);
       return;
     }
     await this.#deps.move(host, moving.to);

@@ -34,7 +34,7 @@ export interface Round {
   /** Newest first. */
   readonly refusals: readonly Refusal[];
   readonly isCut: boolean;
-  readonly hostsAnswered: number;
+  readonly hostsResponded: number;
   readonly gaps: readonly HostGap[];
 }
 
@@ -115,7 +115,7 @@ export class DenialCollector {
     return {
       refusals: this.last,
       isCut: isCut || byHost.some(({ length }) => length >= linesMax),
-      hostsAnswered: replies.size - gaps.length,
+      hostsResponded: replies.size - gaps.length,
       gaps: gaps.slice(0, GAPS_MAX),
     };
   }

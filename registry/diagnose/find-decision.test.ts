@@ -57,8 +57,8 @@ const webPorts = serverWorkload().ports.map((port) => ({ ...port, appPort: 20_00
 /** Queries the server for the decision, and replies as the host. */
 async function lookUpWith(reply: DecisionResponse) {
   const pending = decision(idOf("vm1"));
-  const { turn } = await mesh.nextDecisionQuery("vm1");
-  mesh.agent("vm1").send({ type: "decision", turn, answer: reply });
+  const { requestId } = await mesh.nextDecisionQuery("vm1");
+  mesh.agent("vm1").send({ type: "decision", requestId, result: reply });
   return (await pending).body;
 }
 
@@ -144,16 +144,16 @@ test("no edit is suggested for a workload that the host does not run", async () 
 test("a reply for another decision is rejected", async () => {
   const reply = replyOf("vm1", await position());
   const pending = decision(idOf("vm1"));
-  const { turn } = await mesh.nextDecisionQuery("vm1");
+  const { requestId } = await mesh.nextDecisionQuery("vm1");
   const record = { ...reply.record, id: `${reply.record.id}d` };
-  mesh.agent("vm1").send({ type: "decision", turn, answer: { ...reply, record } });
+  mesh.agent("vm1").send({ type: "decision", requestId, result: { ...reply, record } });
   expect((await pending).body.error.next).toContain("for another decision");
 });
 
 test("the host's error for an expired decision is passed on, attributed to its agent", async () => {
   const pending = decision(idOf("vm1"));
-  const { turn } = await mesh.nextDecisionQuery("vm1");
-  mesh.agent("vm1").send({ type: "decision", turn, error: "gone: ask anew" });
+  const { requestId } = await mesh.nextDecisionQuery("vm1");
+  mesh.agent("vm1").send({ type: "decision", requestId, error: "gone: ask anew" });
   expect(await pending).toMatchObject({
     status: 404,
     body: { error: { code: "unknown_decision", next: "its agent says: gone: ask anew" } },
@@ -182,8 +182,8 @@ test("a decision needs the tap role of the destination's namespace, and the audi
     return async (record = reply.record) => {
       const path = `/v1/decisions/${idOf("vm1")}`;
       const pending = apiRequest(mesh.registry, "GET", path, undefined, { operator: token });
-      const { turn } = await mesh.nextDecisionQuery("vm1");
-      mesh.agent("vm1").send({ type: "decision", turn, answer: { ...reply, record } });
+      const { requestId } = await mesh.nextDecisionQuery("vm1");
+      mesh.agent("vm1").send({ type: "decision", requestId, result: { ...reply, record } });
       const { status, body } = await pending;
       return [status, JSON.stringify(body).includes('"/a"')];
     };
@@ -203,15 +203,15 @@ test("a decision needs the tap role of the destination's namespace, and the audi
 
 test("a malformed reply ends the session and the pending query, and the host is then unavailable", async () => {
   const pending = decision(idOf("vm1"));
-  const { turn } = await mesh.nextDecisionQuery("vm1");
+  const { requestId } = await mesh.nextDecisionQuery("vm1");
   mesh.agent("vm1").send({
     type: "decision",
-    turn,
-    answer: { ...replyOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
+    requestId,
+    result: { ...replyOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
   });
   expect((await pending).body.error.next).toContain("session ended meanwhile");
   expect((await decision(idOf("vm1"))).body.error).toMatchObject({
-    code: "host_away",
+    code: "host_disconnected",
     next: expect.stringContaining("ask on the host itself"),
   });
 });

@@ -13,7 +13,7 @@ import type { Position } from "../store/store.ts";
 import { meshDirectory } from "./explain-mesh.ts";
 
 export interface NotFound {
-  readonly code: "invalid_id" | "unknown_decision" | "host_away";
+  readonly code: "invalid_id" | "unknown_decision" | "host_disconnected";
   readonly message: string;
   readonly next: string;
 }
@@ -37,7 +37,7 @@ const decisionShare = z
         current: z.strictObject({ epoch: count, version: count }).optional(),
       }),
       z.strictObject({
-        code: z.enum(["unknown_decision", "host_away"]),
+        code: z.enum(["unknown_decision", "host_disconnected"]),
         message: advice,
         next: advice,
       }),
@@ -172,7 +172,7 @@ const NO_SUCH_HOST: NotFound = {
 };
 
 const hostDisconnected = (host: string): NotFound => ({
-  code: "host_away",
+  code: "host_disconnected",
   message: `host ${host} made that decision, and its agent is not connected`,
   next: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl status\` shows since when it is away`,
 });

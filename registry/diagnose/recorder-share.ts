@@ -24,7 +24,7 @@ const clamped = (atMs: number): number => Math.max(0, Math.min(atMs, 1e15));
 const edgeId = z.string().max(3_000);
 const node = z.strictObject({
   ...{ id: text, name: text, namespace: text },
-  kind: z.enum(["service", "workload", "host", "outside"]),
+  kind: z.enum(["service", "workload", "host", "external"]),
 });
 
 const recording = z.strictObject({
@@ -64,7 +64,7 @@ const refusal = z.strictObject({
 const roundShare = z.strictObject({
   refusals: z.array(refusal).max(REFUSALS_MAX),
   isCut: z.boolean(),
-  hostsAnswered: z.int().min(0).max(SHARED_HOSTS_MAX),
+  hostsResponded: z.int().min(0).max(SHARED_HOSTS_MAX),
   gaps: z.array(z.strictObject({ host: hostName, error: text })).max(GAPS_MAX),
 });
 export const refusalQuery = z.strictObject({ id: z.string().max(64) });
@@ -88,10 +88,10 @@ export function recordingShareOf({ all, isFull }: LocalRecordings, edge: string 
   return { recordings: fitting(recordings.reverse()), isFull };
 }
 
-export function roundShareOf({ refusals: all, isCut, hostsAnswered, gaps }: Round) {
+export function roundShareOf({ refusals: all, isCut, hostsResponded, gaps }: Round) {
   const refusals = fitting(all);
   return {
-    ...{ refusals, hostsAnswered, isCut: isCut || refusals.length < all.length },
+    ...{ refusals, hostsResponded, isCut: isCut || refusals.length < all.length },
     gaps: gaps.map(({ host, error }) => ({ host, error: error.slice(0, TEXT_CHARS_MAX) })),
   };
 }
@@ -174,10 +174,10 @@ export async function meshRefusals(own: Promise<Round>, others: OtherServers, hu
     for (const [host, list] of Map.groupBy(refusals, (one) => one.host))
       if (!byHost.has(host)) byHost.set(host, list);
   const { refusals, isCut } = mergedRound([...byHost.values()]);
-  const respondedCount = rounds.reduce((sum, one) => sum + one.hostsAnswered, 0);
+  const respondedCount = rounds.reduce((sum, one) => sum + one.hostsResponded, 0);
   return {
     ...{ refusals, missing, isCut: isCut || rounds.some((one) => one.isCut) },
-    hostsAnswered: Math.min(respondedCount, hub.latest?.facts.hostCount ?? 0),
+    hostsResponded: Math.min(respondedCount, hub.latest?.facts.hostCount ?? 0),
     gaps: rounds.flatMap(({ gaps }) => gaps).slice(0, GAPS_MAX),
   };
 }

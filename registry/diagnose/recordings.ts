@@ -104,7 +104,7 @@ export class Recordings {
    * is red.
    */
   onReport({ edges }: EdgeReport): void {
-    for (const { failed, broken, answers, service } of edges) {
+    for (const { failed, broken, failedResponses: answers, service } of edges) {
       if (failed + broken === 0 && !answers.some(({ status }) => DENIAL_STATUSES.includes(status)))
         continue;
       if (service !== UNKNOWN && this.#deps.hub.latest?.facts.services.has(service) !== true)

@@ -69,20 +69,20 @@ test.each([false, true])(
 
 test("a clone detected over IPv6 is a clone over IPv4 too, also while the original restarts", async () => {
   setActive(from(ORIGINAL[0], ORIGINAL));
-  expect(await claim(from(COPY[1], COPY))).toBe("copy");
-  expect(await senderOf(from(COPY[0], COPY))).toBe("copy");
+  expect(await claim(from(COPY[1], COPY))).toBe("clone");
+  expect(await senderOf(from(COPY[0], COPY))).toBe("clone");
   holder = undefined;
   clones.vacated("a");
-  expect(await claim(from(COPY[1], COPY))).toBe("copy");
-  expect(await senderOf(from(COPY[0], COPY))).toBe("copy");
+  expect(await claim(from(COPY[1], COPY))).toBe("clone");
+  expect(await senderOf(from(COPY[0], COPY))).toBe("clone");
 });
 
 test("a clone cannot lock the original out by listing the original's addresses", async () => {
   setActive(from(ORIGINAL[0], ORIGINAL));
-  expect(await claim(from(COPY[0], [...COPY, ...ORIGINAL]))).toBe("copy");
+  expect(await claim(from(COPY[0], [...COPY, ...ORIGINAL]))).toBe("clone");
   holder = undefined;
   clones.vacated("a");
-  for (const address of ORIGINAL) expect(await claim(from(address, ORIGINAL))).toBe("seated");
+  for (const address of ORIGINAL) expect(await claim(from(address, ORIGINAL))).toBe("active");
 });
 
 test("a clone cannot report through another server, with or without a session there", async () => {
@@ -108,7 +108,7 @@ test("behind NAT, a report from another address waits in case a clone opens a se
   const [pooled, copy] = [senderOf(from("192.0.2.2", ORIGINAL)), senderOf(from("192.0.2.3", COPY))];
   await claim(from("192.0.2.3", COPY));
   clock.pass(CLONE_APPEARS_MS);
-  expect([await pooled, await copy]).toEqual(["host", "copy"]);
+  expect([await pooled, await copy]).toEqual(["host", "clone"]);
 });
 
 test("a host with a pinned address can report through a load balancer to a server without its session", async () => {
@@ -146,7 +146,7 @@ test("a clone with the original's addresses behind NAT is detected once it opens
   const copy = senderOf(from(PUBLIC, ORIGINAL));
   await claim(from(PUBLIC, ORIGINAL));
   clock.pass(CLONE_APPEARS_MS);
-  expect(await copy).toBe("copy");
+  expect(await copy).toBe("clone");
 });
 
 test("the original can use the addresses of a clone that is long gone", async () => {

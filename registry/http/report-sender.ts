@@ -14,7 +14,7 @@ export const CLONE_APPEARS_MS = 3_000;
  * `unproven`: a clone, or the host at a new address that is not stored yet. Agents retry such a
  * report.
  */
-export type Sender = "host" | "copy" | "unproven";
+export type Sender = "host" | "clone" | "unproven";
 
 export interface SenderDeps {
   readonly cloneDetector: Pick<CloneDetector, "isCopy" | "holderOf">;
@@ -36,7 +36,7 @@ export async function senderOfReport(
   deps: SenderDeps,
 ): Promise<Sender> {
   const { cloneDetector, clock, startedMs, isElsewhere } = deps;
-  if (cloneDetector.isCopy(sender)) return "copy";
+  if (cloneDetector.isCopy(sender)) return "clone";
   const { host, remoteAddress, ownAddresses = [] } = sender;
   const [home = ""] = addresses;
   if (remoteAddress === undefined || addresses.includes(remoteAddress)) return "host";
@@ -66,7 +66,7 @@ async function senderBySession(
   if (machine === "other") return "unproven";
   if (machine === "unknown") {
     await new Promise<void>((resolve) => timers.after(CLONE_APPEARS_MS, resolve));
-    if (cloneDetector.isCopy(sender)) return "copy";
+    if (cloneDetector.isCopy(sender)) return "clone";
   }
   return addressesOf(holder, home).includes(home) ? "host" : undefined;
 }

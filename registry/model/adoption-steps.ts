@@ -182,7 +182,7 @@ export function applyStepReport(
   state: MeshState,
   host: StepHost,
   from: string,
-  { event, notes, places: listenAddresses = [] }: StepReport,
+  { event, notes, listenAddresses = [] }: StepReport,
   nowMs: number,
 ): StepChange {
   const { step } = host;
@@ -209,7 +209,10 @@ export function applyStepReport(
  * Records the app's addresses. Other hosts probe only addresses proven to be the host's, so a
  * hostile host cannot aim them at a third party.
  */
-function located(host: StepHost, listenAddresses: NonNullable<StepReport["places"]>): StepChange {
+function located(
+  host: StepHost,
+  listenAddresses: NonNullable<StepReport["listenAddresses"]>,
+): StepChange {
   const { checks } = host.step;
   const ports = checks.ports.map((one) => {
     const { address = host.addresses[0] ?? "" } =

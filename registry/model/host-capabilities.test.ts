@@ -162,8 +162,8 @@ test("a host that changes its capabilities in each session causes a bounded numb
   const capabilitiesOf = (i: number): string[] => [...NOW, `Kind.field${i}`];
   const distinct = new Set<unknown>();
   for (let i = 0; i < 30; i++) {
-    await connect("restless", capabilitiesOf(i));
-    distinct.add(hub.capabilities.capabilitiesOf("restless"));
+    await connect("flappingAddress", capabilitiesOf(i));
+    distinct.add(hub.capabilities.capabilitiesOf("flappingAddress"));
   }
   expect(distinct.size).toBe(8);
   await connect("other", capabilitiesOf(99));

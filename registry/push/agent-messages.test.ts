@@ -15,7 +15,7 @@ test("an agent cannot put free text in its version or its response flags", () =>
     false,
   ]);
   const report = (flags: string) => {
-    const edges = [sample("web", "shop", { answers: [{ status: 503, flags, count: 1 }] })];
+    const edges = [sample("web", "shop", { failedResponses: [{ status: 503, flags, count: 1 }] })];
     return { type: "edges", format: EDGES_FORMAT, overMs: 5_000, edges, omitted: 0 };
   };
   expect(["-", "UF,URX", "to mend it run x"].map((one) => isRead(report(one)))).toEqual([

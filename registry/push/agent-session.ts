@@ -1,6 +1,6 @@
 // The state machine of one connected agent's session, from its hello to its end.
 //
-//   greeting --hello--> claiming --admit()--> current <--ack, nack-- awaiting
+//   awaiting_hello --hello--> pending --admit()--> current <--ack, nack-- awaiting
 //                                                |                      ^
 //                                                +--offer--> sending ---+     any --timeout, bad message, replaced--> closed
 //
@@ -58,7 +58,7 @@ export const CLOSE = {
   wasAbsent: 4404,
   tooSlow: 4408,
   replaced: 4409,
-  copy: CLONE_CLOSE_CODE,
+  clone: CLONE_CLOSE_CODE,
 } as const;
 
 const UNSUPPORTED_PROTOCOL = `unsupported session protocol: this server supports only ${SESSION_PROTOCOL}; upgrade the server`;
@@ -76,7 +76,13 @@ export interface SessionSocket {
   isAlive(silenceMaxMs: number): Promise<boolean>;
 }
 
-export type SessionState = "greeting" | "claiming" | "current" | "sending" | "awaiting" | "closed";
+export type SessionState =
+  | "awaiting_hello"
+  | "pending"
+  | "current"
+  | "sending"
+  | "awaiting"
+  | "closed";
 
 /** Counts pushes, for the server's metrics. */
 export interface PushMeter {
@@ -138,7 +144,7 @@ export class AgentSession {
   readonly ownAddresses: readonly string[];
   readonly #localAddress: string | undefined;
   readonly #deps: SessionDeps;
-  #state: SessionState = "greeting";
+  #state: SessionState = "awaiting_hello";
   #deadline: Timer;
   #feed: VersionFeed | undefined;
   #capabilities: readonly string[] = [];
@@ -213,13 +219,13 @@ export class AgentSession {
     else if (message.value.type === "decision") this.#decisions.onReply(message.value);
     else if (message.value.type === "report") this.#reports?.onReply(message.value);
     else if (message.value.type === "upgrade") this.#upgrades.onReply(message.value);
-    else if (message.value.type === "watch") this.#watches.onReply(message.value);
+    else if (message.value.type === "tap") this.#watches.onReply(message.value);
     else this.#onAckOrNack(message.value);
   }
 
   #onReport(report: EdgeReport | RolloutReport): void {
-    if (this.#state === "greeting") this.close(CLOSE.badMessage, "traffic before hello");
-    else if (this.#state === "claiming") return;
+    if (this.#state === "awaiting_hello") this.close(CLOSE.badMessage, "traffic before hello");
+    else if (this.#state === "pending") return;
     else if (report.type === "edges") this.#deps.onEdgeReport?.(this.host, report);
     else this.#deps.onRolloutReport?.(this.host, report);
   }
@@ -296,7 +302,7 @@ export class AgentSession {
   }
 
   get #isAdmitted(): boolean {
-    return !["greeting", "claiming", "closed"].includes(this.#state);
+    return !["awaiting_hello", "pending", "closed"].includes(this.#state);
   }
 
   #post(message: ServerMessage): void {
@@ -308,7 +314,7 @@ export class AgentSession {
   close(code: number, reason: string): void {
     if (this.#state === "closed") return;
     // A clone reconnects every few seconds, and was already logged once (clone-detector.ts).
-    const level = code === CLOSE.copy ? "debug" : "warn";
+    const level = code === CLOSE.clone ? "debug" : "warn";
     const why = closeReason(reason);
     this.#deps.log[level]("agent session closed", { host: this.host, code, reason: why });
     this.#deps.socket.close(code, why);
@@ -337,20 +343,20 @@ export class AgentSession {
   /** Queries the agent for a decision. Undefined: the session is closed. */
   explain(id: string): Promise<DecisionFound> | undefined {
     if (this.#state === "closed") return undefined;
-    return this.#decisions.request((turn) => this.#post({ type: "decision", turn, id }));
+    return this.#decisions.request((requestId) => this.#post({ type: "decision", requestId, id }));
   }
 
   async report(): Promise<Result<HostReport, string>> {
     this.#reports ??= new PendingRequests(this.#deps.timers);
-    return this.#reports.request((turn) => this.#post({ type: "report", turn }));
+    return this.#reports.request((requestId) => this.#post({ type: "report", requestId }));
   }
 
   async upgrade(order: UpgradeOrder): Promise<Result<UpgradeReport, string>> {
-    return this.#upgrades.request((turn) => this.#post({ type: "upgrade", turn, order }));
+    return this.#upgrades.request((requestId) => this.#post({ type: "upgrade", requestId, order }));
   }
 
   async watch(watch: Watch | RecordingQuery): Promise<Result<WatchResult, string>> {
-    return this.#watches.request((turn) => this.#post({ type: "watch", turn, watch }));
+    return this.#watches.request((requestId) => this.#post({ type: "tap", requestId, tap: watch }));
   }
 
   get watchReplyCount(): number {
@@ -358,7 +364,7 @@ export class AgentSession {
   }
 
   #greet(hello: Extract<AgentMessage, { type: "hello" }>): void {
-    if (this.#state !== "greeting") {
+    if (this.#state !== "awaiting_hello") {
       this.close(CLOSE.badMessage, "a second hello");
       return;
     }
@@ -383,13 +389,13 @@ export class AgentSession {
     this.#feed = new VersionFeed(hello, this.#deps);
     this.#ran = { epoch: hello.epoch, version: hello.version };
     this.#deadline.cancel();
-    this.#state = "claiming";
+    this.#state = "pending";
     this.#deps.claim(this);
   }
 
   /** Makes this the active session of its host. */
   admit(): void {
-    if (this.#state !== "claiming") return;
+    if (this.#state !== "pending") return;
     this.#state = "current";
     this.#deps.recordCapabilities(this.#capabilities);
     this.#capabilities = [];

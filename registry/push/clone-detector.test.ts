@@ -55,13 +55,13 @@ const claim = (remoteAddress: string | undefined): Promise<Verdict> =>
 test("a host without a session becomes active synchronously", () => {
   const verdicts: Verdict[] = [];
   clones.claim(at(ORIGINAL), (verdict) => verdicts.push(verdict));
-  expect(verdicts).toEqual(["seated"]);
+  expect(verdicts).toEqual(["active"]);
 });
 
 test("an agent that lost its connection, moved or was restarted replaces its own silent session", async () => {
   for (const from of [ORIGINAL, COPY, undefined]) {
     setActive(ORIGINAL, false);
-    expect(await claim(from)).toBe("seated");
+    expect(await claim(from)).toBe("active");
   }
   expect(clones.copiesOf("a")).toEqual([]);
 });
@@ -76,11 +76,11 @@ test("a join learns the address that already uses its name, unless that session 
 
 test("a clone is denied while the original responds, which is probed once however often the clone retries", async () => {
   setActive(ORIGINAL);
-  expect(await claim(COPY)).toBe("copy");
+  expect(await claim(COPY)).toBe("clone");
   const sinceMs = clock.wallMs();
   for (let i = 0; i < 100; i++) {
     clock.pass(1_000);
-    expect(await claim(COPY)).toBe("copy");
+    expect(await claim(COPY)).toBe("clone");
   }
   expect(probes).toBe(1);
   expect(clones.copiesOf("a")).toEqual([{ address: COPY, sinceMs }]);
@@ -93,18 +93,18 @@ test("the original's name is reserved while it reboots, and released to the clon
   clones.vacated("a");
   for (let passedMs = 0; passedMs < RESERVATION_MS - 10_000; passedMs += 10_000) {
     clock.pass(10_000);
-    expect(await claim(COPY)).toBe("copy");
+    expect(await claim(COPY)).toBe("clone");
   }
-  expect(await claim(ORIGINAL)).toBe("seated");
+  expect(await claim(ORIGINAL)).toBe("active");
   clock.pass(10_000);
-  expect(await claim(COPY)).toBe("seated");
+  expect(await claim(COPY)).toBe("active");
 });
 
 test("if the clone connects first after a server restart, the machine at the stored address displaces it", async () => {
   setActive(COPY);
-  expect(await claim(ORIGINAL)).toBe("seated");
+  expect(await claim(ORIGINAL)).toBe("active");
   setActive(ORIGINAL);
-  expect(await claim(COPY)).toBe("copy");
+  expect(await claim(COPY)).toBe("clone");
   expect(probes).toBe(1);
 });
 
@@ -114,7 +114,7 @@ test("a machine that rejoined with a token for this host is not a clone", async 
   holder = undefined;
   clones.vacated("a");
   clones.forget("a");
-  expect(await claim(COPY)).toBe("seated");
+  expect(await claim(COPY)).toBe("active");
 });
 
 test("claims for one host are decided in order, their queue is bounded, and a known clone is denied at once", async () => {
@@ -129,7 +129,7 @@ test("claims for one host are decided in order, their queue is bounded, and a kn
   for (const from of ["10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6", "10.0.0.7", COPY])
     clones.claim(at(from), (verdict) => {
       verdicts.push(`${from} ${verdict}`);
-      if (verdict === "seated") setActive(from);
+      if (verdict === "active") setActive(from);
     });
   expect(verdicts).toEqual(["10.0.0.7 busy", `${COPY} copy`]);
   while (pendingProbes.length === 0) await Promise.resolve();

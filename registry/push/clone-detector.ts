@@ -42,7 +42,7 @@ export interface Holder extends Candidate {
   isAlive(silenceMaxMs: number): Promise<boolean>;
 }
 /** `busy`: too many sessions are already waiting. */
-export type Verdict = "seated" | "copy" | "busy";
+export type Verdict = "active" | "clone" | "busy";
 
 export interface CloneDetectorDeps {
   readonly clock: Clock;
@@ -207,27 +207,27 @@ export class CloneDetector {
     const holder = this.#deps.holderOf(candidate.host);
     if (this.isCopy(candidate)) {
       this.refuse(candidate, holder);
-      return "copy";
+      return "clone";
     }
-    return holder === undefined ? "seated" : undefined;
+    return holder === undefined ? "active" : undefined;
   }
 
   async #probeAndDecide(candidate: Candidate): Promise<Verdict> {
     const now = this.#decideWithoutProbe(candidate);
     if (now !== undefined) return now;
     const holder = this.#deps.holderOf(candidate.host);
-    if (holder === undefined) return "seated";
+    if (holder === undefined) return "active";
     const isLost =
       holder.remoteAddress === candidate.remoteAddress ||
       this.#deps.isSilent?.(candidate.host) === true;
     const silenceMaxMs = isLost ? SILENCE_WHEN_LOST_MAX_MS : SILENCE_MAX_MS;
-    if (!(await holder.isAlive(silenceMaxMs))) return "seated";
+    if (!(await holder.isAlive(silenceMaxMs))) return "active";
     if (this.#isAtStoredAddress(candidate) && !this.#isAtStoredAddress(holder)) {
       this.refuse(holder, candidate);
-      return "seated";
+      return "active";
     }
     this.refuse(candidate, holder);
-    return "copy";
+    return "clone";
   }
 
   #isAtStoredAddress({ host, remoteAddress }: Candidate): boolean {

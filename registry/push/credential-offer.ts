@@ -34,7 +34,7 @@ export class CredentialOffer {
       const text = open(secret);
       const [name, token] = [credentialOf(secret.name), tokenOf(secret.name)];
       if (text === undefined) continue;
-      if (token !== undefined) challenges.push({ token, answer: text });
+      if (token !== undefined) challenges.push({ token, keyAuthorization: text });
       else if (name !== undefined) given.push(...neededOf(name, text, part));
     }
     return messagesOf(given, challenges);

@@ -23,7 +23,7 @@ const clause = z.strictObject({
   path: name,
   has: z.array(text).max(LISTED_PATTERNS_MAX),
   omitted: count,
-  asked: text,
+  actual: text,
 });
 
 /** Covers the alternatives of operations, followed by conditions. */
@@ -58,7 +58,7 @@ const request = { method: name, path: text, host: name };
 const explanation = z.strictObject({
   verdict: z.enum(["allowed", "denied"]),
   reason: text,
-  asked: z.strictObject({
+  query: z.strictObject({
     from: z.strictObject({ identity: identity.optional(), address: name.optional() }),
     to: z.strictObject({
       workload: name,
@@ -103,7 +103,7 @@ export const decisionRecord = z.strictObject({
     .strictObject({
       ...request,
       headers: z.array(z.tuple([name, name])).max(NOTES_MAX),
-      notKept: z.array(name).max(NOTES_MAX * 2),
+      notRecorded: z.array(name).max(NOTES_MAX * 2),
     })
     .optional(),
 });
@@ -119,8 +119,8 @@ export const decisionResult = z.strictObject({
 
 export const decisionReply = z.strictObject({
   type: z.literal("decision"),
-  turn: count,
-  answer: decisionResult.optional(),
+  requestId: count,
+  result: decisionResult.optional(),
   /** Why there is no result, with a hint. */
   error: text.optional(),
 });

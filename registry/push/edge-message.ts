@@ -35,7 +35,7 @@ export const edgeSample = z.strictObject({
   security: z.enum(["mutual_tls", "none", "unknown"]),
   requests: count,
   failed: count,
-  answers: z
+  failedResponses: z
     .array(
       z.strictObject({
         status: z.int().min(0).max(999),

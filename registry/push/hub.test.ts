@@ -306,7 +306,7 @@ test("a traffic report before hello, or out of bounds, ends the session", () => 
     {
       edges: [
         sample("web", "shop", {
-          answers: Array.from({ length: FAILURES_PER_EDGE_MAX + 1 }, () => ({
+          failedResponses: Array.from({ length: FAILURES_PER_EDGE_MAX + 1 }, () => ({
             status: 500,
             flags: "-",
             count: 1,

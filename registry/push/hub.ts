@@ -151,7 +151,7 @@ export class Hub {
   #decide(session: AgentSession, verdict: Verdict): void {
     const before = this.#sessions.get(session.host);
     const first = before?.remoteAddress ?? this.#hosts.get(session.host)?.addresses[0];
-    if (verdict === "copy") session.close(CLOSE.copy, cloneReason(first ?? "another address"));
+    if (verdict === "clone") session.close(CLOSE.clone, cloneReason(first ?? "another address"));
     else if (verdict === "busy") session.close(1013, "several sessions of this host wait already");
     if (!this.#waiting.delete(session)) return; // it was closed meanwhile
     this.#sessions.set(session.host, session);
@@ -244,7 +244,7 @@ export class Hub {
       remoteAddress: first,
       ownAddresses: this.recordOf(host)?.addresses,
     });
-    session.close(CLOSE.copy, cloneReason(first));
+    session.close(CLOSE.clone, cloneReason(first));
   }
 
   /** Drops all state of a removed host, whichever server removed it. */
@@ -275,14 +275,14 @@ export class Hub {
 
   #greeted(hosts: readonly string[]): string[] {
     const isGreeted = (host: string): boolean =>
-      (this.#sessions.get(host)?.state ?? "greeting") !== "greeting";
+      (this.#sessions.get(host)?.state ?? "awaiting_hello") !== "awaiting_hello";
     return hosts.filter(isGreeted).sort();
   }
 
   /** Queries a host's agent for a decision. Undefined: it is not connected. */
   explain(host: string, id: string): Promise<DecisionFound> | undefined {
     const session = this.#sessions.get(host);
-    if (session === undefined || session.state === "greeting") return undefined;
+    if (session === undefined || session.state === "awaiting_hello") return undefined;
     return session.explain(id);
   }
 

@@ -9,6 +9,6 @@ test("a late reply counts as solicited, and a repeated one does not", async () =
   const pending = requests.request(() => undefined);
   clock.pass(10_000);
   expect((await pending).ok).toBe(false);
-  for (let i = 0; i < 3; i++) requests.onReply({ turn: 1, answer: "late" });
+  for (let i = 0; i < 3; i++) requests.onReply({ requestId: 1, result: "late" });
   expect(requests.replyCount).toBe(1);
 });

@@ -17,8 +17,8 @@ const OWED_MAX = 256;
 export type DecisionFound = Result<DecisionResponse, string>;
 
 interface Reply<T> {
-  readonly turn: number;
-  readonly answer?: T | undefined;
+  readonly requestId: number;
+  readonly result?: T | undefined;
   readonly error?: string | undefined;
 }
 
@@ -55,13 +55,13 @@ export class PendingRequests<T> {
     });
   }
 
-  onReply({ turn, answer, error }: Reply<T>): void {
+  onReply({ requestId, result, error }: Reply<T>): void {
     if (this.#owed > 0) {
       this.#owed--;
       this.replyCount++;
     }
     const why = `its agent says: ${error ?? "nothing"}`;
-    this.#settle(turn, answer === undefined ? err(why) : ok(answer));
+    this.#settle(requestId, result === undefined ? err(why) : ok(result));
   }
 
   /** Fails all pending requests when the session ends. */

@@ -28,7 +28,7 @@ export const hostReport = z.object({
 
 export const reportReply = z.strictObject({
   type: z.literal("report"),
-  turn: z.int().nonnegative(),
-  answer: hostReport.optional(),
+  requestId: z.int().nonnegative(),
+  result: hostReport.optional(),
   error: text.optional(),
 });

@@ -8,13 +8,13 @@ const text = z.string().max(UPGRADE_TEXT_CHARS_MAX);
 
 export const upgradeReply = z.strictObject({
   type: z.literal("upgrade"),
-  turn: z.int().nonnegative(),
-  answer: z
+  requestId: z.int().nonnegative(),
+  result: z
     .object({
       running: buildName,
       installed: buildName,
       previous: buildName.optional(),
-      trialSecondsLeft: z.int().nonnegative().optional(),
+      canarySecondsLeft: z.int().nonnegative().optional(),
       isSwitching: z.boolean().optional(),
       failure: text.optional(),
       trouble: text.optional(),

@@ -4,9 +4,9 @@ import { WATCH_CHARS_MAX, WATCH_RATE_MAX } from "../../agent/api/session/watches
 import { type AccessRecord, LINE_BYTES_MAX } from "../../agent/base/format/logged-call.ts";
 
 export const watchReply = z.strictObject({
-  type: z.literal("watch"),
-  turn: z.int().nonnegative(),
-  answer: z
+  type: z.literal("tap"),
+  requestId: z.int().nonnegative(),
+  result: z
     .strictObject({
       lines: z
         .array(z.string().max(LINE_BYTES_MAX))

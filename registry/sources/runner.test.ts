@@ -107,7 +107,7 @@ test("an outage changes nothing, and an empty response after it is trusted only 
   await pass(0);
   fail();
   await pass(10 * DISTRUST_EMPTY_MS);
-  expect(runner.status).toMatchObject({ state: "away", problem: "no route" });
+  expect(runner.status).toMatchObject({ state: "unreachable", problem: "no route" });
   report({});
   await pass(DISTRUST_EMPTY_MS - 1);
   expect(await stored()).toEqual(["a web 10.0.0.1"]);
@@ -122,7 +122,7 @@ test("a burst of changes makes one version, and a failed write is retried", asyn
   outage.isOn = true;
   for (let i = 1; i <= 100; i++) report({ services: [web(`10.0.0.${i}`)] });
   await pass(0);
-  expect(runner.status).toMatchObject({ state: "away", problem: "the store is away" });
+  expect(runner.status).toMatchObject({ state: "unreachable", problem: "the store is away" });
   outage.isOn = false;
   await pass(1_000);
   expect([await stored(), (await store.position()).version]).toEqual([["a web 10.0.0.100"], 1]);

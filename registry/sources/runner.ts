@@ -219,7 +219,7 @@ export class SourceRunner {
         ...{ source: this.source.name, cause: problem, ...next },
       });
     this.#health = {
-      ...{ state: "away", sinceMs: state === "away" ? sinceMs : clock.wallMs() },
+      ...{ state: "unreachable", sinceMs: state === "unreachable" ? sinceMs : clock.wallMs() },
       ...{ problem, ...next },
     };
   }

@@ -60,7 +60,7 @@ export class ConsulExchange {
     const session = isLive
       ? current
       : await consul.createSession({
-          name: "ironmesh config server's board",
+          name: "ironmesh config server's exchange",
           ttlMs: SESSION_TTL_MS,
           behavior: "delete",
         });

@@ -80,7 +80,7 @@ test("servers exchange their latest texts, ignoring closed servers and unsealed 
   expect(await first.exchange("c")).toEqual(["b"]);
   expect(await second.exchange("b")).toEqual(["c"]);
   const consul = new ConsulClient({ url: server.url });
-  await consul.putKey(`${prefix}/board/x`, "of a stranger");
+  await consul.putKey(`${prefix}/rollouts/x`, "of a stranger");
   expect(await second.exchange("b")).toEqual(["c"]);
   await first.close();
   expect(await second.exchange("b")).toEqual([]);

@@ -36,7 +36,7 @@ export class ConsulStore implements Store {
 
   private constructor(state: ConsulState, exchangeOf: (topic: ExchangeTopic) => ConsulExchange) {
     this.#state = state;
-    this.#exchanges = { board: exchangeOf("board"), servers: exchangeOf("servers") };
+    this.#exchanges = { rollouts: exchangeOf("rollouts"), servers: exchangeOf("servers") };
   }
 
   /**
@@ -171,7 +171,7 @@ export class ConsulStore implements Store {
     return this.#state.onForeignWrite(listener);
   }
 
-  exchange(text: string, topic: ExchangeTopic = "board"): Promise<readonly string[]> {
+  exchange(text: string, topic: ExchangeTopic = "rollouts"): Promise<readonly string[]> {
     return this.#exchanges[topic].exchange(text);
   }
 

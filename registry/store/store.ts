@@ -74,7 +74,7 @@ export interface HostRecord extends HostSettings {
    * Port conflicts that the agent reports: listen addresses of programs that are not its workloads
    * (agent/base/net/listen-address.ts). Absent: none. They can only remove endpoints from the host.
    */
-  readonly taken?: readonly string[];
+  readonly portConflicts?: readonly string[];
   /** Workloads with a probe (`NAMESPACE/NAME`) that the agent reports as ready. Absent: none. */
   readonly ready?: readonly string[];
   readonly joinedAtMs: number;
@@ -303,8 +303,8 @@ export class StoreUnavailable extends Error {
   }
 }
 
-/** `board`: Rollout counts. `servers`: the URLs of each server. */
-export type ExchangeTopic = "board" | "servers";
+/** `rollouts`: Rollout counts. `servers`: the URLs of each server. */
+export type ExchangeTopic = "rollouts" | "servers";
 
 /** Writes, and reads of data that is not in memory, reject with StoreUnavailable. */
 export interface Store {

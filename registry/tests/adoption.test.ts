@@ -151,7 +151,7 @@ test("a host cannot aim other hosts' probes at an address that is not its own", 
     id,
     event: "ready",
     notes: [],
-    places,
+    listenAddresses: places,
   });
   expect((await latest())?.notes).toEqual([expect.stringContaining("port 80 is not verified")]);
   expect(await report("web", id, "ready")).toMatchObject({ phase: "undone" }); // The host no longer takes part in the step.

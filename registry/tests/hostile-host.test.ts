@@ -70,8 +70,8 @@ const nested = (depth: number): string => "[".repeat(depth) + "]".repeat(depth);
 const replyWith = (value: string): string =>
   JSON.stringify({
     type: "decision",
-    turn: 1,
-    answer: {
+    requestId: 1,
+    result: {
       host: "vm-1",
       reason: "",
       record: {
@@ -80,7 +80,7 @@ const replyWith = (value: string): string =>
       },
       explanation: {
         ...{ verdict: "denied", reason: "", steps: [], notes: [] },
-        asked: { from: {}, to: { workload: "", port: 1 } },
+        query: { from: {}, to: { workload: "", port: 1 } },
         admit: [{ kind: "RateLimit", name: "", edit: "add", path: "", value: "VALUE" }],
       },
     },

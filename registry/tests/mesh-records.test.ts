@@ -134,7 +134,7 @@ test("denials from other servers count once and need the tap role, and forged on
   const roundOf = (...refusals: Refusal[]) => ({
     refusals,
     isCut: false,
-    hostsAnswered: 1,
+    hostsResponded: 1,
     gaps: [],
   });
   const real = { host: "vm2", record: refusalOf("GET", "/real", { times: 2 }) };
@@ -153,7 +153,7 @@ test("denials from other servers count once and need the tap role, and forged on
 
 test("an agent's huge counts do not make its server's whole response malformed", async () => {
   const huge = { host: "vm2", record: refusalOf("GET", "/", { times: Number.MAX_SAFE_INTEGER }) };
-  const round = { refusals: [], isCut: false, hostsAnswered: 1, gaps: [] };
+  const round = { refusals: [], isCut: false, hostsResponded: 1, gaps: [] };
   link.serve("b", { refusals: always(roundShareOf({ ...round, refusals: summed([huge, huge]) })) });
   const merged = await meshRefusals(Promise.resolve(round), link.othersOf("a"), mesh.hub);
   expect([merged.refusals.length, merged.missing]).toEqual([1, []]);
@@ -174,7 +174,7 @@ test("a frozen agent does not block the other denials of its server", async () =
     watch: (host) =>
       host === "vm1" ? new Promise(() => undefined) : Promise.resolve(ok({ lines } as never)),
   });
-  const none = { refusals: [], isCut: false, hostsAnswered: 0, gaps: [] };
+  const none = { refusals: [], isCut: false, hostsResponded: 0, gaps: [] };
   const pending = meshRefusals(Promise.resolve(none), link.othersOf("a"), mesh.hub);
   for (let halves = 0; halves < 2; halves++) {
     for (let iteration = 0; iteration < 8; iteration++)
@@ -183,7 +183,7 @@ test("a frozen agent does not block the other denials of its server", async () =
   }
   expect(await pending).toMatchObject({
     ...{ refusals: [{ host: "vm2" }], gaps: [{ host: "vm1" }] },
-    ...{ hostsAnswered: 1, missing: [] },
+    ...{ hostsResponded: 1, missing: [] },
   });
 });
 
@@ -200,6 +200,6 @@ test("a decision is found at the server that has its host's session", async () =
   expect(older).toMatchObject({ error: { code: "unknown_decision", next: "it is gone" } });
   link.handlers.delete("b");
   expect(await findDecision(deps, `${record.id}1`)).toMatchObject({
-    error: { code: "host_away", message: expect.stringContaining("b:15010") },
+    error: { code: "host_disconnected", message: expect.stringContaining("b:15010") },
   });
 });

@@ -178,7 +178,7 @@ test("an older or hostile server adds nothing, and none of its text is shown", a
   start("b");
   const { reporter, source, destination, service, protocol, security } = sample("web", "shop");
   const edgeSample = { reporter, source, destination, service, protocol, security };
-  const edge = { host: "vm2", facts: edgeSample, sum: [[0, 60]], answers: [] };
+  const edge = { host: "vm2", facts: edgeSample, sum: [[0, 60]], failedResponses: [] };
   const good = { edges: [edge], isCut: false, connected: [], omitted: 0, evicted: 0, refused: {} };
   const graphWith = async (response: Response) => {
     await link.pass(5);
@@ -197,7 +197,10 @@ test("an older or hostile server adds nothing, and none of its text is shown", a
     { ...good, edges: [{ ...edge, sum: [[FIELDS, 1]] }] },
     { ...good, edges: [{ ...edge, sum: [[0, -1]] }] },
     { ...good, edges: [{ ...edge, sum: [[0, 1e308]] }] },
-    { ...good, edges: [{ ...edge, answers: [{ status: 503, flags: "call us", count: 1 }] }] },
+    {
+      ...good,
+      edges: [{ ...edge, failedResponses: [{ status: 503, flags: "call us", count: 1 }] }],
+    },
     { ...good, refused: { "call us": 1 } },
   ])
     expect(await graphWith(responseOf(share))).toEqual([0, "its answer is malformed."]);

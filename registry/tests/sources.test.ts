@@ -72,7 +72,7 @@ test("the credential goes to no master that is not listed, and the error names t
   follower.leader = masters[1];
   leader.put(API);
   await restart({ sources: [mesos(masters.slice(0, 1))] });
-  const { next } = await until("mesos", ({ state }) => state === "away");
+  const { next } = await until("mesos", ({ state }) => state === "unreachable");
   expect(next).toBe(`add http://${masters[1]} to the source's addresses`);
   expect(leader.seen.calls).toBe(0);
 });
@@ -94,9 +94,9 @@ test("unavailable sources change nothing, also across a restart, and `meshctl st
   const { version } = await status();
   leader.isFrozen = true;
   write("services.yaml", "services:\n  - name: db\n    port: 5432\n");
-  await until("mesos", ({ state }) => state === "away");
+  await until("mesos", ({ state }) => state === "unreachable");
   await restart({ sources: [mesos(masters), FILE] });
-  for (const name of ["mesos", "legacy"]) await until(name, ({ state }) => state === "away");
+  for (const name of ["mesos", "legacy"]) await until(name, ({ state }) => state === "unreachable");
   expect((await status()).version).toBe(version);
   const env = { IRONMESH_CONFIG: `${directory}/contexts` };
   const { url = "", caSha256 = "", operatorTokenFile = "" } = registry ?? {};
@@ -140,7 +140,7 @@ if (process.env["IRONMESH_TIER"] === "full")
     } finally {
       await consul.stop();
     }
-    await until("dc2", ({ state, endpoints }) => state === "away" && endpoints === 1);
+    await until("dc2", ({ state, endpoints }) => state === "unreachable" && endpoints === 1);
   });
 
 test("`--check-config` names the line of a mistake in the sources file", async () => {

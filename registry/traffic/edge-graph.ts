@@ -249,7 +249,7 @@ class Naming {
   service(host: string): Node {
     const { name, namespace } = this.#facts.services.get(host) ?? { name: host, namespace: "" };
     const isOurs = host.endsWith(".mesh") || this.#facts.endpointsOf(host).some((e) => e.hasAgent);
-    return { id: `service/${host}`, name, namespace, kind: isOurs ? "service" : "outside" };
+    return { id: `service/${host}`, name, namespace, kind: isOurs ? "service" : "external" };
   }
 
   #workload(namespace: string, name: string): Node {
@@ -281,16 +281,16 @@ class Naming {
 }
 
 const CLIENTS: Node = {
-  id: "outside/clients",
+  id: "external/clients",
   name: "plaintext clients",
   namespace: "",
-  kind: "outside",
+  kind: "external",
 };
 const ELSEWHERE: Node = {
-  id: "outside/elsewhere",
+  id: "external/elsewhere",
   name: "outside the mesh",
   namespace: "",
-  kind: "outside",
+  kind: "external",
 };
 
 function nodeView(

@@ -112,7 +112,7 @@ describe("a host's traffic report", () => {
         .sort(),
     ).toEqual([
       ["host/vm1", "service/shop.default.mesh", "all"],
-      ["outside/clients", "service/web.default.mesh", "none"],
+      ["external/clients", "service/web.default.mesh", "none"],
       ["service/web.default.mesh", "service/shop.default.mesh", "all"],
     ]);
   });
@@ -222,7 +222,10 @@ describe("the graph", () => {
   test("uses the source's report where both ends reported, and otherwise the destination's", () => {
     const atDestination = { reporter: "destination", failed: 0 } as const;
     report("vm1", [
-      sample("web", "shop", { failed: 300, answers: [{ status: 503, flags: "UF", count: 300 }] }),
+      sample("web", "shop", {
+        failed: 300,
+        failedResponses: [{ status: 503, flags: "UF", count: 300 }],
+      }),
     ]);
     report("vm2", [sample("web", "shop", atDestination), sample("visitor", "shop", atDestination)]);
     clock.pass(10_000);
@@ -285,7 +288,7 @@ describe("the graph", () => {
   test("uses the destination's report of denied connections, since the client only sees them close", () => {
     const tcp = { protocol: "tcp", requests: 0, latencies: [], opened: 600 } as const;
     for (const broken of [0, 600]) {
-      const denied = { ...tcp, answers: [{ status: 403, flags: "-", count: 600 }] };
+      const denied = { ...tcp, failedResponses: [{ status: 403, flags: "-", count: 600 }] };
       report("vm1", [sample("web", "shop", { ...tcp, broken })]);
       report("vm2", [sample("web", "shop", { ...denied, reporter: "destination" })]);
       clock.pass(10_000);
@@ -302,7 +305,7 @@ describe("the graph", () => {
   });
 
   test("rates policy denials as degraded, and broken connections as failing", () => {
-    const refused = { answers: [{ status: 403, flags: "-", count: 600 }] };
+    const refused = { failedResponses: [{ status: 403, flags: "-", count: 600 }] };
     const broken = { protocol: "tcp", requests: 0, opened: 10, broken: 4, latencies: [] } as const;
     report("vm1", [sample("web", "shop", refused), sample("web", "shop", broken)]);
     clock.pass(10_000);

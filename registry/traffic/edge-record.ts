@@ -126,8 +126,8 @@ export class EdgeRecord {
     const amounts = amountsOf(sample);
     this.#fine.add(amounts, fromMs, toMs);
     this.#minutes.add(amounts, fromMs, toMs);
-    if (sample.answers.length === 0) return;
-    const timed = sample.answers.map((response) => ({ ...response, atMs: toMs }));
+    if (sample.failedResponses.length === 0) return;
+    const timed = sample.failedResponses.map((response) => ({ ...response, atMs: toMs }));
     this.#failedResponses = [...this.#failedResponses, ...timed].slice(-FAILED_RESPONSES_MAX);
   }
 
@@ -158,7 +158,7 @@ function amountsOf(sample: EdgeSample): Float64Array {
   ] as const) {
     amounts[FIELD[name]] = sample[name];
   }
-  amounts[FIELD.refused] = sample.answers
+  amounts[FIELD.refused] = sample.failedResponses
     .filter(({ status }) => DENIAL_STATUSES.includes(status))
     .reduce((sum, { count }) => sum + count, 0);
   for (const [bucket, count] of sample.latencies) {

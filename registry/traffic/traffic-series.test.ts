@@ -102,7 +102,7 @@ test("half a minute of failures is still visible after 23 hours, and denials are
   minutes(1, { vm1: [call("vm1", "shop", { failed: 300 })] });
   minutes(4, { vm1: [call("vm1", "shop")] });
   const answers = [{ status: 403, flags: "-", count: 150 }];
-  minutes(5, { vm1: [call("vm1", "shop", { answers })] });
+  minutes(5, { vm1: [call("vm1", "shop", { failedResponses: answers })] });
   passedMs += 23 * 60 * MINUTE_MS;
   minutes(5, { vm1: [call("vm1", "cart")] });
   const { failedRatio, refusedRatio } = valuesOf("day", "shop");
@@ -171,7 +171,7 @@ test("a service beyond the limit has no series but counts in the total, and gets
   ]);
   minutes(1, Object.fromEntries(reports));
   expect(valuesOf("hour").requestsPerSecond.at(-1)).toBe(10 * names.length);
-  expect(series.view("hour", hostOf(last)).isKept).toBe(false);
+  expect(series.view("hour", hostOf(last)).isRecorded).toBe(false);
   facts = factsOf(names.slice(1));
   expect(valuesOf("hour", last).requestsPerSecond.at(-1)).toBe(10);
 });

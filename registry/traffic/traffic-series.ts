@@ -122,14 +122,14 @@ export class TrafficSeries {
     const { stepMs, steps } = RINGS[range];
     const end = this.#draft(range);
     const series = service === undefined ? this.#mesh : this.#services.get(service);
-    const isKept = series !== undefined || this.#services.size < SERIES_MAX;
+    const isRecorded = series !== undefined || this.#services.size < SERIES_MAX;
     const { numbers } = series ?? newSeries();
     const column = (measure: number) =>
       Array.from({ length: steps }, (_, i) => {
         const step = end - steps + i;
         const slot = slotOf(range, step);
         const value = numbers[slot * MEASURES.length + measure] as number;
-        const isKnown = isKept && this.#stamps[slot] === step && !Number.isNaN(value);
+        const isKnown = isRecorded && this.#stamps[slot] === step && !Number.isNaN(value);
         return isKnown ? Number(value.toPrecision(5)) : null;
       });
     const columns = MEASURES.map((name, i) => [name, column(i)]);
@@ -139,7 +139,7 @@ export class TrafficSeries {
       .map((minute) => minute * MINUTE_MS)
       .filter((atMs) => atMs >= fromMs && atMs < end * stepMs);
     const partial = { minutes: times.length, lastAtMs: Math.max(...times) };
-    const view = { fromMs, stepMs, sinceMs: this.#sinceMs, isKept, values };
+    const view = { fromMs, stepMs, sinceMs: this.#sinceMs, isRecorded, values };
     return times.length === 0 ? view : { ...view, partial };
   }
 

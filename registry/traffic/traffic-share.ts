@@ -53,7 +53,9 @@ export const trafficShare = z.strictObject({
         host: hostName,
         facts: edgeFacts,
         sum: sparseSum,
-        answers: z.array(edgeSample.shape.answers.element).max(FAILED_RESPONSES_MAX),
+        failedResponses: z
+          .array(edgeSample.shape.failedResponses.element)
+          .max(FAILED_RESPONSES_MAX),
       }),
     )
     .max(EDGES_MAX),
@@ -96,7 +98,7 @@ export function trafficShareOf(
     const answers = record
       .failedResponsesSince(window.firstSlot * window.slotMs)
       .map(({ status, flags, count }) => ({ status, flags, count }));
-    return { host: record.host, facts: record.facts, sum: sparse(sum), answers };
+    return { host: record.host, facts: record.facts, sum: sparse(sum), failedResponses: answers };
   });
   const busy = all.filter(({ sum }) => sum.length > 0);
   const interleaved = interleave([...Map.groupBy(busy, ({ host }) => host).values()]);
@@ -108,7 +110,7 @@ export function trafficShareOf(
 
 /** These records cover only the window that was queried. */
 export const summedEdgesOf = ({ edges }: TrafficShare): SummedEdge[] =>
-  edges.map(({ host, facts, sum, answers }) => ({
+  edges.map(({ host, facts, sum, failedResponses: answers }) => ({
     ...{ host, facts },
     sum: (into) => void dense(sum, into as Float64Array<ArrayBuffer>),
     failedResponsesSince: () => answers,

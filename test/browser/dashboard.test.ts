@@ -56,7 +56,7 @@ describe("dashboard with six services", () => {
         sample("page", "cart"),
         sample("cart", "orders", {
           failed: 240,
-          answers: [{ status: 503, flags: "UF", count: 240 }],
+          failedResponses: [{ status: 503, flags: "UF", count: 240 }],
         }),
       ],
       stock: [sample("orders", "ledger", { security: "none" })],
@@ -88,7 +88,7 @@ describe("dashboard with six services", () => {
     const { page } = browser;
     expect(await textOf(page, ".sentence")).toBe("cart → orders is failing");
     expect(await page.title()).toBe("✕ cart → orders is failing");
-    expect(await textOf(page, ".troubles li")).toContain(
+    expect(await textOf(page, ".problems li")).toContain(
       "40 % failed, most by 503 UF (the endpoint could not be reached)",
     );
     expect(await page.locator(".label[data-health=failing] text").textContent()).toBe(

@@ -142,7 +142,7 @@ test(
     await page.context().clearCookies();
     await page.goto(started.body.url);
     await fillForms("ann");
-    const request = { handle: started.body.handle, answer: await page.inputValue("#answer") };
+    const request = { handle: started.body.handle, redirectUrl: await page.inputValue("#answer") };
     await picture("paste");
     const finished = await apiRequest<FinishResponse>(
       mesh.registry,

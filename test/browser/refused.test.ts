@@ -17,16 +17,16 @@ test("an edge with only denied requests shows no success rate and offers an expl
     spec: { action: "ALLOW", rules: [] },
   };
   await mesh.apply([denyAll]);
-  const denials = { answers: [{ status: 403, flags: "-", count: 600 }] };
+  const denials = { failedResponses: [{ status: 403, flags: "-", count: 600 }] };
   await mesh.steady({ vm1: [sample("cart", "orders", denials)] });
   const { page, close } = await openBrowser(mesh.registry);
   await page.goto(`${mesh.registry.url}/`);
   await page.fill("#token", mesh.operatorToken);
   await page.click("button[type=submit]");
-  await page.waitForSelector(".troubles li");
+  await page.waitForSelector(".problems li");
   const [from, to, , success, refused] = await page.locator(".edges tbody td").allInnerTexts();
   expect([from, to, success, refused]).toEqual(["cart", "orders", "–", "100 %"]);
-  await page.click(".troubles button");
+  await page.click(".problems button");
   await page.click("text=Why refused?");
   const why = page.locator(".calls .notes");
   await why.waitFor();

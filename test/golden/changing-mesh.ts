@@ -102,7 +102,7 @@ export class ChangingMesh {
     if (this.#rarely(true, 20)) ports.push({ port: 53, name: "dns", protocol: "UDP" });
     const last = host.startsWith("*") ? 0 : ++this.#addresses;
     const [vip4, vip6] = last === 0 ? ["", ""] : [`240.240.0.${last}`, `2001:2::${last}`];
-    const found = this.#rarely({ isFound: true } as const);
+    const found = this.#rarely({ isDiscovered: true } as const);
     const service: CatalogService = { host, name, namespace, vip4, vip6, ports, ...found };
     this.#bodies.set(`2 ${host}`, { is: "service", service });
   }

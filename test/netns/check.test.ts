@@ -44,7 +44,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     const { findings } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
     const all = findings.filter(isOfTheLab);
     // Retries, because a probe can time out on a busy machine.
-    if (triesLeft > 0 && all.some(({ found }) => found.includes("no answer within")))
+    if (triesLeft > 0 && all.some(({ message: found }) => found.includes("no answer within")))
       return check(first, triesLeft - 1);
     return { code, all, problems: all.filter(({ level }) => level !== "ok") };
   };
@@ -53,7 +53,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     const before = await lab.dump();
     const { problems, all } = await check();
     expect(problems).toEqual([]);
-    expect(all.find(({ check: name }) => name === "trial")?.found).toContain(
+    expect(all.find(({ check: name }) => name === "dry-run")?.message).toContain(
       "a redirect by iptables works",
     );
     expect(await lab.dump()).toBe(before);
@@ -72,7 +72,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     expect(code).toBe(1);
     expect(problems).toHaveLength(1);
     expect(problems[0]).toMatchObject({ group: "leftovers", level: "error" });
-    const [, command = ""] = /then: (.+)$/.exec(problems[0]?.next ?? "") ?? [];
+    const [, command = ""] = /then: (.+)$/.exec(problems[0]?.hint ?? "") ?? [];
     expect((await lab.runner.run(["sh", "-c", command])).code).toBe(0);
     expect((await check()).problems).toEqual([]);
     expect(await lab.dump()).toBe(before);
@@ -83,7 +83,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     const rule = "-p tcp -m tcp --dport 80 -j REDIRECT --to-ports 3128";
     await lab.runner.run(`iptables -t nat -I OUTPUT 1 ${rule}`.split(" "));
     const order = async () => (await check()).problems.filter((one) => one.check === "order");
-    expect((await order())[0]?.next).toEndWith(`iptables-nft -t nat -D OUTPUT ${rule}`);
+    expect((await order())[0]?.hint).toEndWith(`iptables-nft -t nat -D OUTPUT ${rule}`);
     await lab.runner.run(`iptables -t nat -D OUTPUT ${rule}`.split(" "));
     expect(await order()).toEqual([]);
     await removeRedirect(lab.runner);
@@ -91,7 +91,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     const table =
       "table ip other { chain out { type nat hook output priority -150; tcp dport 80 redirect to :3128; }; }\n";
     await lab.runner.run(["nft", "-f", "-"], table);
-    expect((await order())[0]?.next).toContain("nft delete chain ip other out");
+    expect((await order())[0]?.hint).toContain("nft delete chain ip other out");
     await lab.runner.run(["nft", "delete", "table", "ip", "other"]);
     await removeRedirect(lab.runner);
   });
@@ -99,7 +99,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
   test("finds leftover mesh rules on a host that is not a member", async () => {
     await applyRedirect(planned(BACKENDS[0]), lab.runner);
     const { problems } = await check();
-    expect(problems).toMatchObject([{ check: "own-rules", next: "meshctl redirect remove" }]);
+    expect(problems).toMatchObject([{ check: "own-rules", hint: "meshctl redirect remove" }]);
     await removeRedirect(lab.runner);
   });
 
@@ -109,9 +109,10 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     await holder.send({ act: "listenPlain", address: "::1", port: 15_001 });
     const { code, problems } = await check();
     expect(code).toBe(1);
-    expect(problems.map(({ check: name }) => name)).toEqual(["taken", "taken"]);
-    for (const { found } of problems) expect(found).toMatch(/pid \d+ \(\S+: .*actor.*\), uid/);
-    expect(problems[0]?.found).toContain(`uid ${UNMANAGED_UID}`);
+    expect(problems.map(({ check: name }) => name)).toEqual(["port-conflict", "port-conflict"]);
+    for (const { message: found } of problems)
+      expect(found).toMatch(/pid \d+ \(\S+: .*actor.*\), uid/);
+    expect(problems[0]?.message).toContain(`uid ${UNMANAGED_UID}`);
     holder.kill();
     await holder.ended;
   });
@@ -126,7 +127,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     const script = `mount --bind ${scratch}/max /proc/sys/net/netfilter/nf_conntrack_max && exec "$@"`;
     const { problems } = await check(["unshare", "--mount", "sh", "-c", script, "sh"]);
     expect(problems).toMatchObject([{ check: "table-full", level: "error" }]);
-    expect(problems[0]?.found).toMatch(/^\d\d of 21 places are taken/);
+    expect(problems[0]?.message).toMatch(/^\d\d of 21 places are taken/);
     expect((await check()).problems).toEqual([]);
   });
 
@@ -139,6 +140,6 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     ]);
     expect(code).toBe(0);
     expect(problems.every(({ level }) => level === "warning")).toBe(true);
-    expect(problems.map(({ check: name }) => name)).toEqual(["trial", "order", "chains"]);
+    expect(problems.map(({ check: name }) => name)).toEqual(["dry-run", "order", "chains"]);
   });
 });

@@ -94,7 +94,7 @@ class LoneMember {
       return encode({ is: "ack", nonce: message.nonce, from, isLeaving: false });
     if (message.is !== "ping_for_me") return undefined;
     const isMissed = this.dead.has(message.to) || this.liars.has(from);
-    return encode({ ...message, is: isMissed ? "no_answer" : "relayed", from });
+    return encode({ ...message, is: isMissed ? "no_response" : "relayed", from });
   }
 }
 

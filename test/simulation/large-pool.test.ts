@@ -78,7 +78,7 @@ if (isFull)
     for (const node of pool.nodes)
       node.onChange = (view) => {
         const subject = pool.nodeAt(view);
-        const isAccused = view.isDown || (view.status !== "alive" && view.status !== "unheard");
+        const isAccused = view.isDown || (view.status !== "alive" && view.status !== "unknown");
         if (subject.isUp && !starved.has(subject) && isAccused)
           mistakes.push(`${node.name}: ${view.name} is ${view.status}, down: ${view.isDown}`);
       };
@@ -132,7 +132,7 @@ test("a host that takes over a dead host's name starts clean", () => {
   expect(kill(pool, [victim])).toBeLessThan(2_000);
   listAs("2");
   expect(pool.nodes.flatMap(({ markedDown: lowered }) => [...lowered.keys()])).toEqual([]);
-  expect(pool.nodes[1]?.views.find(({ name }) => name === victim.name)?.status).toBe("unheard");
+  expect(pool.nodes[1]?.views.find(({ name }) => name === victim.name)?.status).toBe("unknown");
 });
 
 if (isFull) {

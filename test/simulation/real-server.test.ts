@@ -241,7 +241,7 @@ test("an expired token, a damaged token and another host's token are rejected wi
   });
   const stateDir = await joined("vm-f", []);
   const other = await joinHost(writeJoinToken(nowhere), stateDir, deps);
-  expect(other).toMatchObject({ error: { code: "joined_as_another" } });
+  expect(other).toMatchObject({ error: { code: "joined_under_other_name" } });
 });
 
 test("the join error names each server that is down or does not speak TLS", async () => {

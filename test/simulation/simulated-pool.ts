@@ -143,7 +143,7 @@ function isSame(one: Uint8Array, other: Uint8Array): boolean {
 }
 
 const isWrong = ({ status, isDown }: MemberView, isUp: boolean): boolean =>
-  isUp ? isDown || (status !== "alive" && status !== "unheard") : !isDown || status !== "dead";
+  isUp ? isDown || (status !== "alive" && status !== "unknown") : !isDown || status !== "dead";
 
 export class SimulatedNode implements GossipNet {
   readonly name: string;

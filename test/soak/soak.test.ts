@@ -110,7 +110,7 @@ if (process.env["IRONMESH_TIER"] === "full" || secondsFromEnv !== undefined) {
           () => mesh.descriptorsOf(host) <= kept,
           POOLS_END_MS,
         );
-        expect(await mesh.metric(host, "ironmesh_bugs_total")).toBe(0);
+        expect(await mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);
       }
       expect(outcome.wrong).toEqual([]);
       expect(outcome.wrongs).toBe(0);

@@ -201,8 +201,8 @@ test.skipIf(!isHere)("a published UDP port replies as before once it is declared
 
 test.skipIf(!isHere)("podman containers are identified by name too", async () => {
   await b.sh(`${LAYERS} | podman import - host`);
-  const isFound = async (): Promise<boolean> => (await call("podman", "first")) === "host.b";
-  await eventually("podman's new bridge is found", isFound);
+  const isDiscovered = async (): Promise<boolean> => (await call("podman", "first")) === "host.b";
+  await eventually("podman's new bridge is found", isDiscovered);
   expect(await call("podman", "jobs")).toBe("jobs");
   expect(await call("podman", "other")).toBe("host.b");
 });

@@ -39,7 +39,7 @@ async function problems(): Promise<readonly Finding[]> {
   // Ignores findings that depend on the test machine: its memory, its open file limit, its
   // read-only clock and its missing resolver.
   const isOurs = ({ group, check }: Finding): boolean =>
-    group !== "host" && check !== "daemon" && check !== "outside";
+    group !== "host" && check !== "daemon" && check !== "external-name";
   return findings.filter((one) => one.level !== "ok" && isOurs(one));
 }
 
@@ -47,7 +47,7 @@ async function problems(): Promise<readonly Finding[]> {
  * Runs a remedy as a user would: join gets a token, and operator commands run on the machine with
  * the operator's login.
  */
-async function carryOut({ found, next = "" }: Finding): Promise<void> {
+async function carryOut({ message: found, hint: next = "" }: Finding): Promise<void> {
   const command = next.split(" # ")[0] ?? "";
   console.log(`${found}\n  ${command}`);
   if (command.startsWith("meshctl join -"))
@@ -71,8 +71,8 @@ async function expectRemedyWorks(check: string, fault: Fault): Promise<void> {
     if (first === undefined) return;
     await carryOut(first);
     const isLeft = async (): Promise<boolean> =>
-      (await problems()).some(({ found }) => found === first.found);
-    await eventually(`"${first.next}" helps`, async () => !(await isLeft()), 30_000);
+      (await problems()).some(({ message: found }) => found === first.message);
+    await eventually(`"${first.hint}" helps`, async () => !(await isLeft()), 30_000);
   }
   expect(await problems()).toEqual([]);
 }

@@ -87,7 +87,9 @@ test.skipIf(!isHere)(
       const findings = await found();
       return findings.length > 0 && findings;
     });
-    expect(finding?.found).toMatch(/^perl \(pid \d+\) runs as uid 33 and calls 240\.240\.\S+:514 /);
+    expect(finding?.message).toMatch(
+      /^perl \(pid \d+\) runs as uid 33 and calls 240\.240\.\S+:514 /,
+    );
     expect(await received()).toBe("");
     c.write("etc/systemd/system/web.slice", "[Install]\nWantedBy=slices.target\n");
     c.write("etc/systemd/system/poller.service.d/slice.conf", "[Service]\nSlice=web.slice\n");

@@ -132,10 +132,10 @@ test.skipIf(!isHere)(
           ({ level, group, check: name }) =>
             level !== "ok" && group !== "host" && name !== "daemon",
         )
-        .map(({ group, check: name, found }) => `${group}/${name}: ${found}`);
+        .map(({ group, check: name, message: found }) => `${group}/${name}: ${found}`);
     for (const machine of [a, b]) {
       expect(await problems(machine)).toEqual([]);
-      const texts = (await check(machine)).map(({ found }) => found);
+      const texts = (await check(machine)).map(({ message: found }) => found);
       expect(texts).toContain("ironmesh-agent.service is active and enabled");
     }
     await b.sh("systemctl stop batch.slice");

@@ -70,7 +70,7 @@ export interface StartResponse {
 export interface FinishRequest {
   readonly handle: string;
   /** The browser's final URL. Absent in the device flow. */
-  readonly answer?: string | undefined;
+  readonly redirectUrl?: string | undefined;
 }
 export type FinishResponse =
   | { readonly is: "pending" | "slow_down" }

@@ -208,7 +208,7 @@ export interface OperatorRequest {
 }
 export interface OperatorResponse extends RevokedGroupTokens {
   /** Ids of the group tokens that the operator created before, and that stay valid. Absent: none. */
-  readonly keptGroupTokens?: readonly string[];
+  readonly remainingGroupTokens?: readonly string[];
   /** Returned once. Only its hash is stored. */
   readonly token: string;
   readonly expiresAtMs: number;
@@ -293,7 +293,7 @@ export interface SourceStatus {
    * In every state but `following`, the mesh uses the last stored data. `unfollowed`: the source
    * has stored data but is not configured on this server.
    */
-  readonly state: "starting" | "following" | "away" | "unfollowed";
+  readonly state: "starting" | "following" | "unreachable" | "unfollowed";
   /** Wall time at which the state began. */
   readonly sinceMs?: number;
   readonly problem?: string;
@@ -326,7 +326,7 @@ export interface HostStatus {
   /**
    * The latest address of a host whose address keeps changing. `address` is not updated meanwhile.
    */
-  readonly restless?: SeenAt;
+  readonly flappingAddress?: SeenAt;
   /**
    * The host's clock skew against the majority of the mesh. Set only if the host gets no traffic
    * because of it.

@@ -22,7 +22,7 @@ export interface HostRow {
    * `elsewhere`: connected to a config server that did not respond. `unseen`: not connected since
    * this server started.
    */
-  readonly session: "connected" | "elsewhere" | "away" | "unseen";
+  readonly session: "connected" | "elsewhere" | "disconnected" | "unseen";
   /** When the host connected or disconnected. */
   readonly sinceMs?: number | undefined;
   readonly agentVersion?: string | undefined;

@@ -23,7 +23,7 @@ export interface SeriesView {
   /** When this server began to count. Earlier steps are null. */
   readonly sinceMs: number;
   /** False: the server stores no series for this service, because the series limit is reached. */
-  readonly isKept: boolean;
+  readonly isRecorded: boolean;
   /** The minutes of this range that lack another config server's traffic, and the start of the last one. Absent: there are none. */
   readonly partial?: { readonly minutes: number; readonly lastAtMs: number };
   /** One value a step. Null: unknown, or a ratio or latency without calls. */

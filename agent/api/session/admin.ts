@@ -83,9 +83,21 @@ export interface OldProcessStatus {
   readonly residentBytes: number;
 }
 export interface AgentWarning {
-  readonly found: string;
+  /** A stable id for programs. */
+  readonly code:
+    | "access_log_failed"
+    | "app_not_ready"
+    | "certificate_write_failed"
+    | "clock_skew"
+    | "container_helper_unreachable"
+    | "container_runtime_unreachable"
+    | "host_is_clone"
+    | "jwks_fetch_failed"
+    | "metric_series_overflow"
+    | "metrics_certificate_failed";
+  readonly message: string;
   /** The action that the operator should take. */
-  readonly next: string;
+  readonly hint: string;
 }
 
 export interface AgentCertificate {

@@ -114,7 +114,7 @@ export interface StepReport {
   /** Results of probes, or the reason for a failure. */
   readonly notes: readonly string[];
   /** Where the app listens. Sent with the `ready` event of the step's host. */
-  readonly places?: readonly Pick<StepPort, "port" | "address">[] | undefined;
+  readonly listenAddresses?: readonly Pick<StepPort, "port" | "address">[] | undefined;
 }
 export interface StepReportResponse {
   readonly phase: StepPhase;

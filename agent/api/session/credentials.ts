@@ -24,10 +24,10 @@ export interface HostCredential {
  */
 export interface AcmeChallenge {
   readonly token: string;
-  readonly answer: string;
+  readonly keyAuthorization: string;
 }
 
-/** POST /v1/credentials/:name/order: the server gets the certificate by ACME, and renews it. */
+/** POST /v1/secrets/:name/order: the server gets the certificate by ACME, and renews it. */
 export interface OrderRequest {
   /** Absent: the hosts of the Gateways that reference the credential. */
   readonly hosts?: readonly string[] | undefined;
@@ -40,7 +40,7 @@ export interface OrderRequest {
 }
 export const LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory";
 
-/** PUT /v1/credentials/:name, with PEM values. Replaces an existing credential. */
+/** PUT /v1/secrets/:name, with PEM values. Replaces an existing credential. */
 export interface CredentialRequest {
   /** The server's certificate, followed by its chain. */
   readonly certificate?: string | undefined;
@@ -54,7 +54,7 @@ export interface CredentialResponse {
   readonly warnings: readonly string[];
 }
 
-/** GET /v1/credentials. Nothing here is secret. */
+/** GET /v1/secrets. Nothing here is secret. */
 export interface CredentialsResponse {
   readonly credentials: readonly CredentialView[];
 }

@@ -65,7 +65,7 @@ export interface DecisionRecord {
          * Names of those headers, or `:path` and `:authority`, whose values were not recorded: too
          * long, or named like a secret.
          */
-        readonly notKept: readonly string[];
+        readonly notRecorded: readonly string[];
       }
     | undefined;
 }

@@ -82,7 +82,7 @@ export interface EdgeSample {
   /** Requests that got a 5xx, or no response although the client waited. */
   readonly failed: number;
   /** Responses with status 400 or above, or no response (status 0), with Envoy's response flags. */
-  readonly answers: readonly FailedResponse[];
+  readonly failedResponses: readonly FailedResponse[];
   /** [index into HISTOGRAM_BOUNDS, count]; the index after the last bound is +Inf. */
   readonly latencies: readonly (readonly [bucket: number, count: number])[];
   /** Opaque connections opened. */
@@ -158,7 +158,7 @@ export interface NodeView {
    * `workload`: backs no service. `host`: processes of no workload. `outside`: external to the
    * mesh.
    */
-  readonly kind: "service" | "workload" | "host" | "outside";
+  readonly kind: "service" | "workload" | "host" | "external";
   /** Health of the node's inbound traffic. */
   readonly health: Health;
   readonly figures: Figures;

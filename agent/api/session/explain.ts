@@ -75,7 +75,7 @@ export interface Explanation {
   readonly verdict: "allowed" | "denied";
   /** The deciding factor, in one sentence. */
   readonly reason: string;
-  readonly asked: CallView;
+  readonly query: CallView;
   /** Every check, in evaluation order. */
   readonly steps: readonly ExplainStep[];
   /**
@@ -143,7 +143,7 @@ export interface ClauseMiss {
   readonly has: readonly string[];
   readonly omitted: number;
   /** The call's actual value, or why there is none: `no identity`, `absent`, `not kept`. */
-  readonly asked: string;
+  readonly actual: string;
 }
 
 /** One edit of a resource. */

@@ -69,8 +69,8 @@ export function peerOfEntry(entry: string): GossipPeer {
 export interface MemberReport {
   readonly name: string;
   readonly address: string;
-  /** The status according to gossip. `unheard`: no information yet. */
-  readonly status: "alive" | "suspect" | "dead" | "left" | "unheard";
+  /** The status according to gossip. `unknown`: no information yet. */
+  readonly status: "alive" | "suspect" | "dead" | "left" | "unknown";
   readonly sinceMs: number | undefined;
   readonly incarnation: number;
   /** Whether this member has stopped sending traffic there, based on its own observations. */

@@ -31,7 +31,7 @@ export interface HostReport {
 /** The reply to a server's `report` message. It echoes that message's request id. */
 export interface ReportReply {
   readonly type: "report";
-  readonly turn: number;
-  readonly answer?: HostReport | undefined;
+  readonly requestId: number;
+  readonly result?: HostReport | undefined;
   readonly error?: string | undefined;
 }

@@ -45,7 +45,10 @@ export function withoutParameters(record: DecisionRecord): DecisionRecord {
   const { request } = record;
   if (request?.path.includes(";") !== true) return record;
   const path = request.path.replace(/;.*/s, ";...");
-  return { ...record, request: { ...request, path, notKept: [...request.notKept, ":path"] } };
+  return {
+    ...record,
+    request: { ...request, path, notRecorded: [...request.notRecorded, ":path"] },
+  };
 }
 
 /**
@@ -170,7 +173,7 @@ export interface RefusalsPage {
   /** Some host has more denials than were requested, or the rows were truncated. */
   readonly isCut: boolean;
   readonly hosts: number;
-  readonly hostsAnswered: number;
+  readonly hostsResponded: number;
   /** A sentence for each other config server whose data is missing. */
   readonly missing: readonly string[];
   /** Only the first few gaps. */

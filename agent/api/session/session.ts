@@ -51,7 +51,7 @@ export interface AddressesRequest {
    * Port conflicts: listen addresses where another program holds a port that a workload declared
    * (agent/base/net/listen-address.ts). Connections to them are not mesh traffic.
    */
-  readonly taken?: readonly string[] | undefined;
+  readonly portConflicts?: readonly string[] | undefined;
 }
 export interface AddressesResponse {
   /** The host's addresses as now registered. */
@@ -136,7 +136,7 @@ export interface CatalogService {
    * The service was discovered, not declared. A bare name resolves to a declared service in the
    * host's namespaces first.
    */
-  readonly isFound?: true;
+  readonly isDiscovered?: true;
   /** Its source is not the registry's Consul, so it gets `NAME.service.consul` only if no other service has that name. */
   readonly isForeign?: true;
   readonly ports: readonly {
@@ -171,7 +171,7 @@ export interface CatalogEndpoint {
    * Port conflicts: those of these addresses and ports that another program on the host holds
    * (agent/base/net/listen-address.ts).
    */
-  readonly taken?: readonly string[];
+  readonly portConflicts?: readonly string[];
   /**
    * The service under which the endpoint's agent serves the port, if this list belongs to another
    * service (one found in Consul). Default: the list's service.
@@ -243,8 +243,8 @@ export type AgentMessage =
  */
 export interface DecisionReply {
   readonly type: "decision";
-  readonly turn: number;
-  readonly answer?: DecisionResponse | undefined;
+  readonly requestId: number;
+  readonly result?: DecisionResponse | undefined;
   readonly error?: string | undefined;
 }
 
@@ -267,16 +267,16 @@ export type ServerMessage =
     }
   | ServerList
   /** See host-report.ts. */
-  | { readonly type: "report"; readonly turn: number }
+  | { readonly type: "report"; readonly requestId: number }
   /** See upgrades.ts. */
-  | { readonly type: "upgrade"; readonly turn: number; readonly order: UpgradeOrder }
+  | { readonly type: "upgrade"; readonly requestId: number; readonly order: UpgradeOrder }
   /**
    * Carries a Watch (watches.ts) or a RecordingQuery
    * (recordings.ts), which the agent validates when it replies.
    */
-  | { readonly type: "watch"; readonly turn: number; readonly watch: unknown }
+  | { readonly type: "tap"; readonly requestId: number; readonly tap: unknown }
   /** Queries why a call was denied. */
-  | { readonly type: "decision"; readonly turn: number; readonly id: string };
+  | { readonly type: "decision"; readonly requestId: number; readonly id: string };
 
 /** POST /v1/join, TLS verified against the CA that the token pins. */
 export interface JoinRequest {

@@ -13,9 +13,9 @@ export type UpgradeOrder =
   | { readonly action: "report" }
   /**
    * Starts the installed build as a canary. It must be `build`. Without a `keep` order, the agent
-   * reverts after `trialSeconds`.
+   * reverts after `canarySeconds`.
    */
-  | { readonly action: "try"; readonly build: string; readonly trialSeconds: number }
+  | { readonly action: "try"; readonly build: string; readonly canarySeconds: number }
   /** Ends the canary of `build` and pins it, so that restarts and reboots run it from now on. */
   | { readonly action: "keep"; readonly build: string }
   /** Ends a canary and starts the pinned build. Does nothing if no canary is running. */
@@ -29,7 +29,7 @@ export interface HostBuilds {
   /** The build that `meshctl upgrade --rollback` starts. */
   readonly previous?: string | undefined;
   /** Present during a canary: the time until the agent reverts. */
-  readonly trialSecondsLeft?: number | undefined;
+  readonly canarySecondsLeft?: number | undefined;
   /** The agent is starting another build. */
   readonly isSwitching?: boolean | undefined;
   /** Why the last order did not start its build. */
@@ -44,8 +44,8 @@ export interface UpgradeReport extends HostBuilds {
 /** The reply to a server's `upgrade` message. It echoes that message's request id. */
 export interface UpgradeReply {
   readonly type: "upgrade";
-  readonly turn: number;
-  readonly answer?: UpgradeReport | undefined;
+  readonly requestId: number;
+  readonly result?: UpgradeReport | undefined;
   readonly error?: string | undefined;
 }
 

@@ -20,7 +20,7 @@ export type WatchKind = "tap" | "logs";
 /** `inbound`: calls that the target receives. `outbound`: calls that it makes. `callers`: calls to it, as the callers' agents see them. */
 export type WatchSide = "inbound" | "outbound" | "callers";
 
-/** POST /v1/watches. A call must match all filters. */
+/** POST /v1/taps. A call must match all filters. */
 export interface WatchRequest {
   readonly kind: WatchKind;
   /** A service or a workload. */
@@ -55,7 +55,7 @@ export interface WatchResponse {
   readonly servers: readonly (readonly string[])[];
 }
 
-/** POST /v1/watches/calls with `{ticket}`: the calls since the last poll. 409 `watch_expired`: start it again. */
+/** POST /v1/taps/calls with `{ticket}`: the calls since the last poll. 409 `tap_expired`: start it again. */
 export interface WatchedCalls {
   /** Every host that the watch concerns. */
   readonly hosts: readonly HostCalls[];
@@ -104,8 +104,8 @@ export interface WatchResult {
 
 /** The reply to a server's `watch` message. It echoes that message's request id. */
 export interface WatchReply {
-  readonly type: "watch";
-  readonly turn: number;
-  readonly answer?: WatchResult | undefined;
+  readonly type: "tap";
+  readonly requestId: number;
+  readonly result?: WatchResult | undefined;
   readonly error?: string | undefined;
 }

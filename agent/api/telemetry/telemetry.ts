@@ -80,7 +80,7 @@ const tracing = fields(
       .describe(
         "Percentage of requests that start a trace, among those without an earlier sampling decision. With 0, the agent only continues traces. Default 1.",
       ),
-    outsideTracesPerSecond: z
+    externalTracesPerSecond: z
       .int()
       .min(0)
       .max(1_000_000)

@@ -245,5 +245,5 @@ fullTierTest()("a syslog port that refuses datagrams is reported without a crash
     logs.writeAccess("a\nb\n", 0, to);
     return logs.warnings[0];
   });
-  expect(warning.found).toContain("ECONNREFUSED");
+  expect(warning.message).toContain("ECONNREFUSED");
 });

@@ -90,8 +90,9 @@ export class AgentLogs {
     return [...this.#sinks.values()]
       .filter(({ queue }) => queue.failure !== undefined)
       .map(({ name, queue }) => ({
-        found: `cannot write the access log to ${name}: ${queue.failure}`,
-        next: "check that destination; traffic is not affected, and `ironmesh_log_lines_dropped_total` counts the lost lines",
+        code: "access_log_failed",
+        message: `cannot write the access log to ${name}: ${queue.failure}`,
+        hint: "check that destination; traffic is not affected, and `ironmesh_log_lines_dropped_total` counts the lost lines",
       }));
   }
 

@@ -48,7 +48,7 @@ class Threads {
   readonly search = new DecisionSearch(this.clock);
   readonly queried: number[] = [];
   readonly all = [0, 1].map(() => ({
-    send: ({ requestId: turn }: { requestId: number }) => void this.queried.push(turn),
+    send: ({ requestId }: { requestId: number }) => void this.queried.push(requestId),
   }));
 }
 

@@ -126,7 +126,7 @@ test("a full table merges callers, keeps service and status, loses no count, and
   expect(text).toContain('ironmesh_mesh_refused_total{reason="expired"} 1\n');
   expect(text).toContain("\nironmesh_series_overflow 1\n");
   expect(warnings).toEqual([expect.stringContaining("table of metric series is full")]);
-  expect(metrics.warnings[0]?.next).toContain("meshctl upgrade");
+  expect(metrics.warnings[0]?.hint).toContain("meshctl upgrade");
   const { edges, omitted } = new EdgeSummary().take(tables);
   expect(edges.length + omitted).toBe(502);
   expect(edges.filter(({ source }) => source.workload === "unknown")).toEqual([]);
@@ -250,7 +250,7 @@ test("idle series are evicted for new ones, and an old counter never writes into
   const { table, tables, metrics, call, scrape, sweep } = agent();
   const oldCounter = table.counter("istio_tcp_sent_bytes_total", { reporter: "source" });
   oldCounter.add(7);
-  table.counter("ironmesh_bugs_total").add();
+  table.counter("ironmesh_internal_errors_total").add();
   for (let i = 0; i < 120; i++) call(`old-${i}`, "web");
   const graph = new EdgeSummary();
   graph.take(tables);

@@ -42,8 +42,9 @@ export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
 }
 
 const OVERFLOW: AgentWarning = {
-  found: 'the table of metric series is full: new series lose labels and get overflow="true"',
-  next: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see docs/tasks/metrics.md#cardinality",
+  code: "metric_series_overflow",
+  message: 'the table of metric series is full: new series lose labels and get overflow="true"',
+  hint: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see docs/tasks/metrics.md#cardinality",
 };
 
 /**
@@ -200,7 +201,7 @@ export class MetricsExport {
     if (this.#hasOverflowed || !isOverflow(labels)) return;
     this.#hasOverflowed = true;
     const service = labels["destination_service"];
-    this.#deps.log.warn(OVERFLOW.found, { metric: name, service, next: OVERFLOW.next });
+    this.#deps.log.warn(OVERFLOW.message, { metric: name, service, next: OVERFLOW.hint });
   }
 
   get warnings(): readonly (AgentWarning | undefined)[] {

@@ -62,9 +62,10 @@ export class MetricsTls {
   constructor(config: Config, deps: Deps) {
     this.#config = config;
     this.#deps = deps;
-    const warning = {
-      found: "cannot get a certificate for the metrics port",
-      next: "check the connection to the config server, and upgrade it if it is older than this agent",
+    const warning: AgentWarning = {
+      code: "metrics_certificate_failed",
+      message: "cannot get a certificate for the metrics port",
+      hint: "check the connection to the config server",
     };
     this.#renewal = new RetriedTask(warning, () => this.#renew(), deps);
   }

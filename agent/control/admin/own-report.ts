@@ -18,7 +18,7 @@ export function ownReport(
     ...(problem === undefined ? [] : [problem]),
     ...missing,
     ...conflicts,
-    ...(status.warnings ?? []).map(({ found, next }) => `${found}; next: ${next}`),
+    ...status.warnings.map(({ message, hint }) => `${message}; next: ${hint}`),
   ];
   return {
     uptimeSeconds: status.uptimeSeconds,

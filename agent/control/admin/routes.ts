@@ -148,7 +148,7 @@ function handleLogLevel(source: AdminSource, params: URLSearchParams): AdminResp
 }
 
 function handlePut(source: AdminSource, { pathname, searchParams }: URL): AdminResponse {
-  if (pathname === ADMIN_PATHS.renew) return json({ asked: source.renew() });
+  if (pathname === ADMIN_PATHS.renew) return json({ requested: source.renew() });
   if (pathname === ADMIN_PATHS.fault) return handleFault(source, searchParams);
   if (pathname === ADMIN_PATHS.logLevel) return handleLogLevel(source, searchParams);
   if (pathname !== ADMIN_PATHS.accessLog) return text(405, "GET only\n");

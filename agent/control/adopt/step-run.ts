@@ -78,14 +78,14 @@ export class StepRun {
   async sendReport(
     event: StepReport["event"],
     notes: readonly string[] = [],
-    appAddresses?: StepReport["places"],
+    appAddresses?: StepReport["listenAddresses"],
   ): Promise<StepReportResponse> {
     for (;;) {
       const response = await report(this.#deps.client, {
         id: this.step.id,
         event,
         notes,
-        places: appAddresses,
+        listenAddresses: appAddresses,
       });
       if (this.isOver || response?.phase === "undone") throw new StepOver();
       if (response !== undefined) return response;

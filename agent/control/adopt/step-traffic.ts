@@ -69,7 +69,7 @@ export class StepTraffic {
     // Probes arrive by mTLS and compare the app's responses themselves. A 403 or 500 may be the
     // app's normal response to a probe.
     const mayBeProbe = edge.reporter === "destination" && edge.security === "mutual_tls";
-    for (const { status, flags, count } of edge.answers) {
+    for (const { status, flags, count } of edge.failedResponses) {
       const isBad = status === 403 || status >= 500;
       if (edge.protocol !== "http") this.#deniedConnections += count;
       else if (isBad && (flags !== "-" || !mayBeProbe)) counts.failures += count;

@@ -41,5 +41,5 @@ test("a host with too many addresses reports only the first ones", async () => {
     clientFrom: () => ({ post }),
   }).start();
   clock.pass(POLL_INTERVAL_MS);
-  expect(bodies[0]).toEqual({ addresses: all.slice(0, -1), taken: [] });
+  expect(bodies[0]).toEqual({ addresses: all.slice(0, -1), portConflicts: [] });
 });

@@ -62,7 +62,7 @@ export class OwnAddresses {
       this.#polls = 0;
       const isAsKnown =
         addresses.length < 2 && portConflicts.length === 0 && !this.#hasPortConflicts;
-      const isReported = isAsKnown || (await this.#report({ addresses, taken: portConflicts }));
+      const isReported = isAsKnown || (await this.#report({ addresses, portConflicts }));
       this.#hasPortConflicts = portConflicts.length > 0 || !isReported;
       this.#reported = isReported ? text : "";
     }

@@ -104,7 +104,7 @@ test("keys rotate without an outage, and a member without a valid key is ignored
   staleMember.list.set({ keys: [KEY], roster: Roster.of([a.peer, b.peer]) });
   await new Promise((resolve) => setTimeout(resolve, 1_500));
   expect(a.down.size + b.down.size).toBe(0);
-  expect(staleMember.session.members.map(({ status }) => status)).toEqual(["unheard", "unheard"]);
+  expect(staleMember.session.members.map(({ status }) => status)).toEqual(["unknown", "unknown"]);
 }, 30_000);
 
 test("garbage on either socket is harmless, and a stream with an oversized length is closed", async () => {

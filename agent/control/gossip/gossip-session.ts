@@ -140,7 +140,7 @@ export class GossipSession {
         name,
         address,
         status,
-        sinceMs: status === "unheard" ? undefined : Math.round(sinceMs + offsetMs),
+        sinceMs: status === "unknown" ? undefined : Math.round(sinceMs + offsetMs),
         incarnation,
         isDown,
         rttMs: rttMs === undefined ? undefined : Math.round(rttMs * 100) / 100,
@@ -167,7 +167,7 @@ export class GossipSession {
       case "opened":
         this.#swim.heartbeatsMoved();
         return;
-      case "heard":
+      case "received":
         this.#swim.heartbeatReceived(event.name);
         return;
       case "missed":
@@ -220,8 +220,12 @@ export class GossipSession {
         ? "hosts refuse the certificates it signs"
         : "certificates do not hold here, and other hosts send it no traffic";
     const found = `this machine's clock is ${seconds} s ${aheadMs < 0 ? "behind" : "ahead of"} most of the mesh: ${meaning}`;
-    this.#warning = { found, next: "set it: timedatectl set-ntp true; chronyc makestep" };
-    log.error(found, { next: this.#warning.next });
+    this.#warning = {
+      code: "clock_skew",
+      message: found,
+      hint: "set it: timedatectl set-ntp true; chronyc makestep",
+    };
+    log.error(found, { next: this.#warning.hint });
   }
 }
 

@@ -55,7 +55,7 @@ test("a container that is not running and a runtime that does not respond are re
   expect(watched.warning).toBeUndefined();
   subscriptions[0]?.onReport({ runtimes: [], containers: [] });
   expect(updates.at(-1)?.isLive).toBe(false);
-  expect(watched.warning?.next).toContain("podman.socket");
+  expect(watched.warning?.hint).toContain("podman.socket");
 });
 
 test("container names are cleared when their source ends, and the watch reconnects", () => {
@@ -68,7 +68,7 @@ test("container names are cleared when their source ends, and the watch reconnec
   expect(subscriptions).toHaveLength(2);
   subscriptions[1]?.onEnd("ENOENT");
   expect(updates.at(-1)).toEqual({ containers: [], isLive: false });
-  expect(watched.warning?.found).toContain("ENOENT");
+  expect(watched.warning?.message).toContain("ENOENT");
   clock.pass(10);
   expect(subscriptions).toHaveLength(2);
   clock.pass(1_000);

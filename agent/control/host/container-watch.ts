@@ -106,13 +106,15 @@ export class ContainerWatch {
     const found = `containers that Workloads name (${names}) call as their host`;
     if (this.#code !== undefined)
       return {
-        found: `${found}: the agent cannot ask for names (ironmesh-containers.socket: ${this.#code})`,
-        next: "systemctl enable --now ironmesh-containers.socket # where it is not installed: docs/tasks/containers.md",
+        code: "container_helper_unreachable",
+        message: `${found}: the agent cannot ask for names (ironmesh-containers.socket: ${this.#code})`,
+        hint: "systemctl enable --now ironmesh-containers.socket # where it is not installed: docs/tasks/containers.md",
       };
     if (this.#lastReport?.runtimes.length !== 0) return undefined;
     return {
-      found: `${found}: neither Docker nor podman answers`,
-      next: "systemctl start docker, or: systemctl enable --now podman.socket",
+      code: "container_runtime_unreachable",
+      message: `${found}: neither Docker nor podman answers`,
+      hint: "systemctl start docker, or: systemctl enable --now podman.socket",
     };
   }
 }

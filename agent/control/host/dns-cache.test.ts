@@ -34,7 +34,7 @@ function setUp(lookup: NameLookup = LOOKUP) {
   cache.update({ endpoints: [endpoint(0, { id: `${NAME}:8080`, address: NAME, lookup })] });
   const resolveTo = (addresses: readonly string[], refused: readonly string[] = []): void =>
     cache.onLookupEvent({
-      is: "answered",
+      is: "resolved",
       name: NAME,
       addresses,
       refused,

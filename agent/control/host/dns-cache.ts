@@ -120,13 +120,13 @@ export class DnsCache {
       case "failed":
         this.#failed(event.name, entry, event.reason);
         break;
-      case "answered":
+      case "resolved":
         this.#resolved(entry, event);
     }
     this.#deps.publish([resolvedHostOf(event.name, entry)]);
   }
 
-  #resolved(entry: CacheEntry, event: Extract<ResolutionEvent, { readonly is: "answered" }>): void {
+  #resolved(entry: CacheEntry, event: Extract<ResolutionEvent, { readonly is: "resolved" }>): void {
     const { name, addresses, refused, ttlSeconds, resolver } = event;
     const { log } = this.#deps;
     if (entry.failure !== undefined) log.info("host name resolves again", { name });

@@ -73,7 +73,7 @@ test("by default a probe runs every 10 s, is ready at once, and is unready after
   expect([reports, readiness.warnings]).toEqual([[READY], []]);
   await pass(10);
   expect(reports).toEqual([READY, UNREADY]);
-  expect(readiness.warnings[0]?.found).toBe("the app of default/web is not ready: down");
+  expect(readiness.warnings[0]?.message).toBe("the app of default/web is not ready: down");
 });
 
 test("readiness reports are retried and repeated, and a removed workload is reported as unready", async () => {

@@ -40,8 +40,9 @@ export class Readiness {
       isReady === true || reason === undefined
         ? []
         : {
-            found: `the app of ${name} is not ready: ${reason}`,
-            next: "see why its probe fails; callers leave this host out until then",
+            code: "app_not_ready",
+            message: `the app of ${name} is not ready: ${reason}`,
+            hint: "see why its probe fails; callers leave this host out until then",
           },
     );
   }

@@ -54,7 +54,7 @@ test("an unused secret is kept for open connections, then removed", async () => 
 });
 
 test("ACME challenge responses are stored as files and removed when no longer needed", async () => {
-  const challenges = [{ token: "a-token_of-base64url", answer: "yes" }];
+  const challenges = [{ token: "a-token_of-base64url", keyAuthorization: "yes" }];
   await secrets.receive({ type: "credentials", credentials: [], challenges, isLast: true });
   const responseTo = (token: string) => readChallenge(join(stateDir, GIVEN_CHALLENGES), token);
   expect(responseTo("a-token_of-base64url")).toBe("yes");

@@ -120,7 +120,7 @@ export class GatewaySecrets {
 
   async #storeChallenges(challenges: readonly AcmeChallenge[]): Promise<void> {
     const before = await namesIn(this.#challenges);
-    for (const { token, answer: keyAuthorization } of challenges)
+    for (const { token, keyAuthorization } of challenges)
       if (!before.includes(token))
         await writeDurably(join(this.#challenges, token), keyAuthorization);
     const tokens = challenges.map(({ token }) => token);
@@ -169,7 +169,7 @@ const CHALLENGES_MAX = 1_000;
 const KEY_AUTHORIZATION_CHARS_MAX = 1_024;
 
 function isChallenge(value: unknown): value is AcmeChallenge {
-  const { token, answer: keyAuthorization } = isMapping(value) ? value : {};
+  const { token, keyAuthorization } = isMapping(value) ? value : {};
   return (
     typeof token === "string" &&
     CHALLENGE_TOKEN.test(token) &&

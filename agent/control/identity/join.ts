@@ -38,8 +38,8 @@ export interface JoinRefusal {
     | "bad_name"
     | "name_taken"
     | "group_full"
-    | "bad_answer"
-    | "joined_as_another";
+    | "bad_response"
+    | "joined_under_other_name";
   readonly message: string;
   /** The remedy for the user. */
   readonly next: string;
@@ -106,7 +106,7 @@ export async function joinHost(
   if (before !== undefined && before.host !== token.value.host) {
     const message = `this host joined as ${before.host}; the token is for ${token.value.host}`;
     const next = `use a token for ${before.host}, or remove ${stateDir} first`;
-    return err({ code: "joined_as_another", message, next });
+    return err({ code: "joined_under_other_name", message, next });
   }
   return joinByAny(token.value, stateDir, deps);
 }
@@ -222,7 +222,7 @@ async function joinBy(
   if (response === undefined || !checked.ok || response.host !== token.host || !hasPinned) {
     const why = checked.ok ? "of an unknown form" : checked.error;
     const message = `the server's answer is not what a config server gives: ${why}`;
-    return err({ code: "bad_answer", message, next: NEW_TOKEN });
+    return err({ code: "bad_response", message, next: NEW_TOKEN });
   }
   const { certificates } = response;
   const issuedAtMs = deps.wallMs();

@@ -85,7 +85,7 @@ describe("an unreachable issuer", () => {
     await settle();
     response = DOWN;
     await pass(REFRESH_MS);
-    expect([published.at(-1), refresher.warning?.found]).toEqual([
+    expect([published.at(-1), refresher.warning?.message]).toEqual([
       "a",
       "cannot fetch the keys of a token issuer: down",
     ]);

@@ -162,8 +162,9 @@ export class JwksRefresher {
     if (first === undefined) return undefined;
     const more = failed.length > 1 ? ` (and those of ${failed.length - 1} more)` : "";
     return {
-      found: `cannot fetch the keys of a token issuer${more}: ${first.failure}`,
-      next:
+      code: "jwks_fetch_failed",
+      message: `cannot fetch the keys of a token issuer${more}: ${first.failure}`,
+      hint:
         first.keys === undefined
           ? "its tokens are refused. Let this host or the config server reach that URL, or write the keys into the RequestAuthentication (`jwks`)"
           : "the last known keys are in use. Let this host or the config server reach that URL",

@@ -26,9 +26,10 @@ export class OutputCerts {
 
   constructor(wanted: Wanted, deps: { timers: Timers; log: Log }) {
     this.#wanted = wanted;
-    const warning = {
-      found: `cannot write the certificate of ${wanted.account} to ${wanted.directory}`,
-      next: "see docs/tasks/metrics.md#scraping-by-mtls",
+    const warning: AgentWarning = {
+      code: "certificate_write_failed",
+      message: `cannot write the certificate of ${wanted.account} to ${wanted.directory}`,
+      hint: "see docs/tasks/metrics.md#scraping-by-mtls",
     };
     this.#task = new RetriedTask(warning, () => this.#write(), deps);
   }

@@ -38,10 +38,10 @@ export class RetriedTask {
       await this.#run();
       this.warning = undefined;
     } catch (cause) {
-      const { found, next } = this.#template;
+      const { message, hint } = this.#template;
       const reason = cause instanceof Error ? cause.message : String(cause);
-      if (this.warning === undefined) this.#deps.log.warn(found, { reason, next });
-      this.warning = { found: `${found}: ${reason}`, next };
+      if (this.warning === undefined) this.#deps.log.warn(message, { reason, next: hint });
+      this.warning = { ...this.#template, message: `${message}: ${reason}` };
       if (!this.#isStopped) this.#retry = this.#deps.timers.after(RETRY_MS, () => this.request());
     }
   }

@@ -33,18 +33,18 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
     case "decision":
       return parseDecisionRequest(message);
     case "report":
-      return parseReport(message["turn"]);
+      return parseReport(message["requestId"]);
     case "upgrade": {
-      const { turn: requestId } = message;
+      const { requestId } = message;
       const order = parseOrder(message["order"]);
       if (!isRequestId(requestId) || !order) return err("an upgrade order is malformed");
-      return ok({ type: "upgrade", turn: requestId, order });
+      return ok({ type: "upgrade", requestId, order });
     }
-    case "watch": {
-      const { turn: requestId, watch } = message;
+    case "tap": {
+      const { requestId, tap: watch } = message;
       return isRequestId(requestId)
-        ? ok({ type: "watch", turn: requestId, watch })
-        : err("a watch without its turn");
+        ? ok({ type: "tap", requestId, tap: watch })
+        : err("a tap without its request id");
     }
     case "servers":
       return parseServerList(message);
@@ -60,29 +60,29 @@ const isRequestId = (requestId: unknown): requestId is number =>
 
 const parseReport = (requestId: unknown): Result<ServerMessage, string> =>
   isRequestId(requestId)
-    ? ok({ type: "report", turn: requestId })
-    : err("a report without its turn");
+    ? ok({ type: "report", requestId })
+    : err("a report without its request id");
 
 function parseOrder(value: unknown): UpgradeOrder | undefined {
-  const { action, build, trialSeconds } = (value ?? {}) as { readonly [name: string]: unknown };
+  const { action, build, canarySeconds } = (value ?? {}) as { readonly [name: string]: unknown };
   if (action === "report" || action === "revert") return { action };
   if (typeof build !== "string" || !isBuildName(build)) return undefined;
   if (action === "keep") return { action, build };
-  if (action !== "try" || typeof trialSeconds !== "number") return undefined;
-  const isBounded = trialSeconds >= CANARY_SECONDS_MIN && trialSeconds <= CANARY_SECONDS_MAX;
-  return isBounded ? { action, build, trialSeconds } : undefined;
+  if (action !== "try" || typeof canarySeconds !== "number") return undefined;
+  const isBounded = canarySeconds >= CANARY_SECONDS_MIN && canarySeconds <= CANARY_SECONDS_MAX;
+  return isBounded ? { action, build, canarySeconds } : undefined;
 }
 
 const DECISION_ID_CHARS_MAX = 64;
 
 function parseDecisionRequest({
-  turn: requestId,
+  requestId,
   id,
 }: {
   readonly [name: string]: unknown;
 }): Result<ServerMessage, string> {
-  if (!isRequestId(requestId)) return err("a decision without its turn");
+  if (!isRequestId(requestId)) return err("a decision without its request id");
   if (typeof id !== "string" || id.length > DECISION_ID_CHARS_MAX)
     return err("a decision without its id");
-  return ok({ type: "decision", turn: requestId, id });
+  return ok({ type: "decision", requestId, id });
 }

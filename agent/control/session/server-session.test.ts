@@ -207,13 +207,17 @@ test("a manifest with a bad signature closes the connection and changes nothing"
 test("a decision query gets a reply with its request id, even if the lookup fails", async () => {
   world.last.events.onOpen();
   expect(world.last.sent[0]).toMatchObject({ type: "hello", features: [SESSION_PROTOCOL] });
-  await world.receive({ type: "decision", turn: 7, id: "3h7k2q-0a1b2-c" });
-  await world.receive({ type: "decision", turn: 8, id: "bug" });
+  await world.receive({ type: "decision", requestId: 7, id: "3h7k2q-0a1b2-c" });
+  await world.receive({ type: "decision", requestId: 8, id: "bug" });
   expect(world.last.sent.slice(1)).toEqual([
-    { type: "decision", turn: 7, error: "gone: 3h7k2q-0a1b2-c" },
-    { type: "decision", turn: 8, error: "the agent failed at it: see its log" },
+    { type: "decision", requestId: 7, error: "gone: 3h7k2q-0a1b2-c" },
+    { type: "decision", requestId: 8, error: "the agent failed at it: see its log" },
   ]);
-  for (const invalid of [{ turn: -1, id: "a" }, { turn: 1 }, { turn: 1, id: "a".repeat(65) }])
+  for (const invalid of [
+    { requestId: -1, id: "a" },
+    { requestId: 1 },
+    { requestId: 1, id: "a".repeat(65) },
+  ])
     expect(parseServerMessage(JSON.stringify({ type: "decision", ...invalid })).ok).toBe(false);
 });
 
@@ -312,8 +316,9 @@ test("an agent rejected as a clone warns with a hint, retries slowly, and clears
   const closed = { code: CLONE_CLOSE_CODE, text: cloneReason("10.0.0.7") };
   world.last.events.onClose("closed", closed);
   expect(world.session.warning).toMatchObject({
-    found: expect.stringContaining("another machine serves as vm-1, at 10.0.0.7"),
-    next: expect.stringContaining("meshctl join"),
+    code: "host_is_clone",
+    message: expect.stringContaining("another machine serves as vm-1, at 10.0.0.7"),
+    hint: expect.stringContaining("meshctl join"),
   });
   const { length } = world.dialled;
   world.clock.pass(RECONNECT_MAX_MS - 1);

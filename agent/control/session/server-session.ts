@@ -268,11 +268,11 @@ export class ServerSession {
       return;
     }
     if (message.value.type === "report") {
-      void this.#reportOwn(attempt, message.value.turn);
+      void this.#reportOwn(attempt, message.value.requestId);
       return;
     }
-    if (message.value.type === "watch") {
-      void this.#watch(attempt, message.value.turn, message.value.watch);
+    if (message.value.type === "tap") {
+      void this.#watch(attempt, message.value.requestId, message.value.tap);
       return;
     }
     this.#deps.log.debug("message from the config server", {
@@ -299,9 +299,10 @@ export class ServerSession {
     else if (message.type === "members") this.#changeMembers(attempt, message);
     else if (message.type === "servers") this.#choice.update(message);
     else if (message.type === "credentials") await this.#deps.credentials?.receive(message);
-    else if (message.type === "upgrade") this.#upgrade(attempt, message.turn, message.order);
+    else if (message.type === "upgrade") this.#upgrade(attempt, message.requestId, message.order);
     // Not awaited, so that versions do not wait for an explanation.
-    else if (message.type === "decision") void this.#explain(attempt, message.turn, message.id);
+    else if (message.type === "decision")
+      void this.#explain(attempt, message.requestId, message.id);
   }
 
   /** After a failure, the next hello has no list tag, so the server sends the full list. */
@@ -319,16 +320,16 @@ export class ServerSession {
     });
     this.#send(attempt, {
       type: "report",
-      turn: requestId,
-      ...(hostReport ? { answer: hostReport } : { error: "see its log" }),
+      requestId,
+      ...(hostReport ? { result: hostReport } : { error: "see its log" }),
     });
   }
 
   #upgrade(attempt: Attempt, requestId: number, order: UpgradeOrder): void {
     const done = this.#deps.upgrade?.(order);
     if (done === undefined) return;
-    const reply = done.ok ? { answer: done.value } : { error: done.error };
-    this.#send(attempt, { type: "upgrade", turn: requestId, ...reply });
+    const reply = done.ok ? { result: done.value } : { error: done.error };
+    this.#send(attempt, { type: "upgrade", requestId, ...reply });
   }
 
   /** Runs independently of the queue of versions. */
@@ -337,8 +338,8 @@ export class ServerSession {
       this.#deps.log.error("internal error while serving a tap", { cause: String(cause) });
       return undefined;
     });
-    const reply = read?.ok ? { answer: read.value } : { error: read?.error ?? "see its log" };
-    this.#send(attempt, { type: "watch", turn: requestId, ...reply });
+    const reply = read?.ok ? { result: read.value } : { error: read?.error ?? "see its log" };
+    this.#send(attempt, { type: "tap", requestId, ...reply });
   }
 
   async #explain(attempt: Attempt, requestId: number, id: string): Promise<void> {
@@ -346,13 +347,13 @@ export class ServerSession {
     if (explain === undefined) return;
     try {
       const found = await explain(id);
-      const reply = found.ok ? { answer: found.value } : { error: found.error };
-      this.#send(attempt, { type: "decision", turn: requestId, ...reply });
+      const reply = found.ok ? { result: found.value } : { error: found.error };
+      this.#send(attempt, { type: "decision", requestId, ...reply });
     } catch (cause) {
       log.error("internal error while explaining a decision", { cause: String(cause) });
       this.#send(attempt, {
         type: "decision",
-        turn: requestId,
+        requestId,
         error: "the agent failed at it: see its log",
       });
     }
@@ -422,8 +423,8 @@ export class ServerSession {
     const isFirst = this.#status.copyOf === undefined;
     const copyOf = originalInCloneReason(reason) ?? "another address";
     this.#status = { ...this.#status, copyOf };
-    const { found, next } = cloneWarning(this.#config.host, copyOf);
-    if (isFirst) this.#deps.log.error(found, { next });
+    const { message, hint } = cloneWarning(this.#config.host, copyOf);
+    if (isFirst) this.#deps.log.error(message, { next: hint });
   }
 
   #fail(attempt: Attempt, reason: string): void {
@@ -453,6 +454,7 @@ export class ServerSession {
 }
 
 const cloneWarning = (host: string, first: string): AgentWarning => ({
-  found: `another machine serves as ${host}, at ${first}: this one is taken for a copy of it, and gets no configuration and no new certificates`,
-  next: "join here with a token of its own: `meshctl token create --host NAME`, then `meshctl join`",
+  code: "host_is_clone",
+  message: `another machine serves as ${host}, at ${first}: this one is taken for a copy of it, and gets no configuration and no new certificates`,
+  hint: "join here with a token of its own: `meshctl token create --host NAME`, then `meshctl join`",
 });

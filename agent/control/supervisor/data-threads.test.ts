@@ -114,7 +114,7 @@ class FakeThread implements ThreadHandle {
     for (const piece of queued > 0 ? pieces : []) {
       const whole = this.#assembly.add(structuredClone(piece));
       if (whole !== undefined) this.serve(whole.epoch, whole.version);
-      this.events.onMessage({ type: "taken" });
+      this.events.onMessage({ type: "chunk_ack" });
     }
     return queued;
   }
@@ -265,8 +265,8 @@ test("one thread resolves names for all, and its replacement receives the known 
   };
   const { threads, thread } = start(2, names);
   const nameMessages = (index: number): unknown[] =>
-    thread(index).received.filter(({ type }) => type === "look_up" || type === "names");
-  const lookUp = { type: "look_up", names: ["db.example"], dropped: [] };
+    thread(index).received.filter(({ type }) => type === "resolve" || type === "names");
+  const lookUp = { type: "resolve", names: ["db.example"], dropped: [] };
   expect([nameMessages(0), nameMessages(1)]).toEqual([
     [{ type: "names", names: received }, lookUp],
     [{ type: "names", names: received }],
@@ -274,7 +274,7 @@ test("one thread resolves names for all, and its replacement receives the known 
   thread(1).events.onMessage({ type: "name_used", name: "api.example" });
   threads.lookUp(used, []);
   expect(thread(0).received.at(-1)).toEqual({
-    type: "look_up",
+    type: "resolve",
     names: ["api.example"],
     dropped: [],
   });

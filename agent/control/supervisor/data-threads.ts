@@ -174,7 +174,7 @@ export class DataThreads {
     if (config.index === FIRST && this.#heartbeats !== undefined)
       handle.send({ type: "heartbeats", plan: this.#heartbeats });
     if (config.index === FIRST && wanted.length > 0)
-      handle.send({ type: "look_up", names: wanted, dropped: [] });
+      handle.send({ type: "resolve", names: wanted, dropped: [] });
     return thread;
   }
 
@@ -242,14 +242,14 @@ export class DataThreads {
         thread.series?.series.push(message.series);
         this.#deps.onSeries?.(message.series);
         return;
-      case "taken":
+      case "chunk_ack":
         thread.feed.onChunkAck();
         return;
       case "shed":
         for (const other of this.#threads)
           if (other !== thread) other.handle.send({ type: "shed" });
         return;
-      case "forgotten":
+      case "unknown_flow":
       case "whose_call":
         for (const { handle } of this.#threads) handle.send(message);
         return;
@@ -356,7 +356,7 @@ export class DataThreads {
   /** Starts and stops lookups on the one thread that resolves names for all. */
   lookUp(names: readonly string[], dropped: readonly string[]): void {
     const thread = this.#threads.find(({ config }) => config.index === FIRST);
-    thread?.handle.send({ type: "look_up", names, dropped });
+    thread?.handle.send({ type: "resolve", names, dropped });
   }
   /** Sends this host's current DNS settings. */
   useHostNames(names: ThreadNamesConfig): void {

@@ -118,7 +118,7 @@ export type ThreadFault = "throw" | "stall" | "toil";
  * destination in conntrack.
  */
 interface ConntrackEntryLost {
-  readonly type: "forgotten";
+  readonly type: "unknown_flow";
   /** The container's address and port, as the agent sees them. */
   readonly container: OriginalDestination;
 }
@@ -139,7 +139,7 @@ interface FlowOwnerReply {
 /** See membership/heartbeats.ts. */
 export type HeartbeatEvent =
   | { readonly is: "opened"; readonly ports: HeartbeatPorts }
-  | { readonly is: "heard"; readonly name: string }
+  | { readonly is: "received"; readonly name: string }
   | { readonly is: "missed"; readonly name: string }
   | { readonly is: "clock_set" };
 
@@ -177,7 +177,7 @@ export type ToThread =
    * resolving.
    */
   | {
-      readonly type: "look_up";
+      readonly type: "resolve";
       readonly names: readonly string[];
       readonly dropped: readonly string[];
     }
@@ -228,7 +228,7 @@ export type FromThread =
       readonly descriptors: LoopDescriptors;
     }
   | { readonly type: "series"; readonly series: SeriesAnnouncement }
-  | { readonly type: "taken" }
+  | { readonly type: "chunk_ack" }
   /**
    * The agent is over its connection limit, and this thread has no silent connection left to drop.
    * `shed` is forwarded to the others.

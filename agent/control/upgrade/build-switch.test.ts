@@ -93,7 +93,7 @@ class Host {
   /** Starts a canary. The returned function reports whether the old process may end. */
   async try(): Promise<() => boolean> {
     const old = this.agent;
-    expect(old.order({ action: "try", build: "2.0", trialSeconds: 10 }).ok).toBe(true);
+    expect(old.order({ action: "try", build: "2.0", canarySeconds: 10 }).ok).toBe(true);
     await this.wait(250);
     let hasEnded = false;
     void old.until(Promise.resolve()).then(() => {
@@ -107,12 +107,16 @@ test("a canary does not move the pin, and `keep` moves it and ends the old proce
   const host = new Host();
   const hasOldEnded = await host.try();
   await host.wait(1_000);
-  expect(host.agent.status).toMatchObject({ running: "2.0", previous: "1.0", trialSecondsLeft: 9 });
+  expect(host.agent.status).toMatchObject({
+    running: "2.0",
+    previous: "1.0",
+    canarySecondsLeft: 9,
+  });
   expect([host.pinned, hasOldEnded()]).toEqual(["1.0", false]);
   expect(host.agent.order({ action: "keep", build: "2.0" }).ok).toBe(true);
   await host.wait(60_000);
   expect([host.pinned, hasOldEnded(), host.killed]).toEqual(["2.0", true, []]);
-  expect(host.agent.status).toMatchObject({ running: "2.0", trialSecondsLeft: undefined });
+  expect(host.agent.status).toMatchObject({ running: "2.0", canarySecondsLeft: undefined });
 });
 
 test("an unconfirmed canary reverts at its deadline", async () => {
@@ -158,7 +162,7 @@ test("a process that does not serve yet rejects orders, and reports that it is s
 test("a canary needs a build to revert to", () => {
   const host = new Host();
   rmSync(host.pathOf("1.0"));
-  expect(host.agent.order({ action: "try", build: "2.0", trialSeconds: 10 })).toEqual(
+  expect(host.agent.order({ action: "try", build: "2.0", canarySeconds: 10 })).toEqual(
     err(expect.stringContaining("could not revert")),
   );
 });
@@ -193,16 +197,16 @@ test("a rollback pins the previous build, and a second one does not undo it", as
 test("a server can neither start another build than the installed one nor undo a kept one", async () => {
   const host = new Host();
   await host.agent.upgrade();
-  expect(host.agent.order({ action: "try", build: "1.0", trialSeconds: 10 }).ok).toBe(false);
+  expect(host.agent.order({ action: "try", build: "1.0", canarySeconds: 10 }).ok).toBe(false);
   expect(host.agent.order({ action: "keep", build: "1.0" }).ok).toBe(false);
   host.agent.order({ action: "revert" });
   await host.wait(1_000);
   expect([host.agent.status?.running, host.pinned]).toEqual(["2.0", "2.0"]);
   const parses = (order: object): boolean =>
-    parseServerMessage(JSON.stringify({ type: "upgrade", turn: 1, order })).ok;
-  expect(parses({ action: "try", build: "2.0", trialSeconds: 10 })).toBe(true);
-  expect(parses({ action: "try", build: "2/../../../tmp", trialSeconds: 10 })).toBe(false);
-  expect(parses({ action: "try", build: "2.0", trialSeconds: 1e12 })).toBe(false);
+    parseServerMessage(JSON.stringify({ type: "upgrade", requestId: 1, order })).ok;
+  expect(parses({ action: "try", build: "2.0", canarySeconds: 10 })).toBe(true);
+  expect(parses({ action: "try", build: "2/../../../tmp", canarySeconds: 10 })).toBe(false);
+  expect(parses({ action: "try", build: "2.0", canarySeconds: 1e12 })).toBe(false);
 });
 
 test("a link outside the builds directory selects nothing, and other executables have no builds", () => {

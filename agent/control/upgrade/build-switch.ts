@@ -177,7 +177,7 @@ export class BuildSwitch {
     builds: Builds,
   ): Result<void, string> {
     if (this.#isBusy) return err(BUSY);
-    if (order.action === "try") return this.#try(order.build, order.trialSeconds * 1_000, builds);
+    if (order.action === "try") return this.#try(order.build, order.canarySeconds * 1_000, builds);
     if (order.action === "keep") return this.#confirm(order.build, builds);
     if (this.#canary !== undefined) this.#afterReply(() => this.rollBack());
     return ok(undefined);
@@ -261,7 +261,7 @@ export class BuildSwitch {
       running: builds.running,
       installed: builds.installed,
       previous: this.#previous(builds),
-      trialSecondsLeft: leftMs === undefined ? undefined : Math.ceil(leftMs / 1_000),
+      canarySecondsLeft: leftMs === undefined ? undefined : Math.ceil(leftMs / 1_000),
       isSwitching: this.#isBusy,
       failure: this.#failure,
     };
@@ -275,7 +275,7 @@ export function healthProblemOf(status: AgentStatus): string | undefined {
   if (problems.length > 0) return `the agent rejected the configuration: ${problems[0]}`;
   if (redirect.hasFailed === true) return `the redirect failed: ${redirect.problem}`;
   // An old build that once lost a thread may still be upgraded.
-  const hasLostThreads = threadsReplaced > 0 && builds?.trialSecondsLeft !== undefined;
+  const hasLostThreads = threadsReplaced > 0 && builds?.canarySecondsLeft !== undefined;
   return hasLostThreads ? `${threadsReplaced} data threads crashed or stalled` : undefined;
 }
 

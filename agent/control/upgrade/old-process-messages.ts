@@ -43,7 +43,7 @@ export interface OldProcessReport {
   readonly connections: number;
   readonly residentBytes: number;
   /** Limit usage. Absent while relays are still being handed over. */
-  readonly held?: LimitUsage | undefined;
+  readonly limitUsage?: LimitUsage | undefined;
   /** Metric deltas since the previous report. */
   readonly series: readonly GrownSeries[];
 }

@@ -150,7 +150,7 @@ export class OldProcesses {
     old.silentPolls = 0;
     // Release first: a brief undercount rejects no client, but an overcount could.
     old.release?.();
-    old.release = message.held && this.#deps.usage.count(message.held);
+    old.release = message.limitUsage && this.#deps.usage.count(message.limitUsage);
     for (const grown of message.series) {
       this.#table ??= new GrownTable();
       this.#table.add(grown);

@@ -198,7 +198,7 @@ export class ReplacedProcess {
       ...facts(),
       replacedSeconds: Math.round((clock.nowMs() - this.#replacedMs) / 1_000),
       connections: isLast ? 0 : usage.connections,
-      held: this.#connections === "settled" ? usage.read() : undefined,
+      limitUsage: this.#connections === "settled" ? usage.read() : undefined,
       series: this.#growth.take(series()),
     });
   }

@@ -77,7 +77,7 @@ describe("a decision", () => {
           address: "10.0.0.2",
           port: 8080,
         },
-        request: { method: "GET", path: "/a", host: "server", headers: [], notKept: [] },
+        request: { method: "GET", path: "/a", host: "server", headers: [], notRecorded: [] },
       },
     });
     expect(denials.find(`${id}0`)).toBeUndefined();
@@ -119,11 +119,11 @@ describe("a recorded request", () => {
     const { record } = denials.find(denials.record(denial({ request: long }))) ?? {};
     expect(record?.request?.path).toHaveLength(512);
     expect(record?.request?.host).toHaveLength(256);
-    expect(record?.request?.notKept).toEqual([":path", ":authority"]);
+    expect(record?.request?.notRecorded).toEqual([":path", ":authority"]);
     const query = request(`/a?${"q".repeat(60_000)}`);
     expect(denials.find(denials.record(denial({ request: query })))?.record.request).toMatchObject({
       path: "/a",
-      notKept: [],
+      notRecorded: [],
     });
   });
 
@@ -141,7 +141,7 @@ describe("a recorded request", () => {
     const withHeaders = denial({ workload, request: request("/a", headers) });
     const found = denials.find(denials.record(withHeaders));
     expect(found?.record.request?.headers).toEqual([["x-team", "blue"]]);
-    expect(found?.record.request?.notKept).toEqual([
+    expect(found?.record.request?.notRecorded).toEqual([
       "authorization",
       "cookie",
       "x-api-key",

@@ -211,9 +211,9 @@ export class DenialLog {
     const { method, path, authority } = request;
     const query = path.indexOf("?");
     const length = query < 0 ? path.length : query;
-    const notKept: string[] = [];
-    if (length > PATH_CHARS_MAX) notKept.push(":path");
-    if (authority.length > HOST_CHARS_MAX) notKept.push(":authority");
+    const notRecorded: string[] = [];
+    if (length > PATH_CHARS_MAX) notRecorded.push(":path");
+    if (authority.length > HOST_CHARS_MAX) notRecorded.push(":authority");
     const headers: [string, string][] = [];
     for (const name of workload === undefined ? [] : this.#policyHeadersOf(workload)) {
       const value = request.header(name);
@@ -221,15 +221,15 @@ export class DenialLog {
       const isKept =
         headers.length < HEADERS_MAX && value.length <= VALUE_CHARS_MAX && !SECRET.test(name);
       if (isKept) headers.push([name, value]);
-      else notKept.push(name);
+      else notRecorded.push(name);
     }
-    recordClaims(request, workload, headers, notKept);
+    recordClaims(request, workload, headers, notRecorded);
     return {
       method: truncated(method, METHOD_CHARS_MAX),
       path: truncated(path, Math.min(length, PATH_CHARS_MAX)),
       host: truncated(authority, HOST_CHARS_MAX),
       headers,
-      notKept,
+      notRecorded,
     };
   }
 
@@ -280,12 +280,12 @@ function recordClaims(
   { user }: RequestView,
   workload: LocalWorkload | undefined,
   fields: [string, string][],
-  notKept: string[],
+  notRecorded: string[],
 ): void {
   if (user === undefined || workload === undefined) return;
   for (const [name, value] of claimsToRecord(workload.authorization, user).slice(0, CLAIMS_MAX))
     if (value.length <= CLAIM_CHARS_MAX) fields.push([name, value]);
-    else notKept.push(name);
+    else notRecorded.push(name);
 }
 
 /** Names of the headers that the rule depends on. */
@@ -348,7 +348,7 @@ function isSameRequest(a: RecordedRequest | undefined, b: RecordedRequest | unde
     a.method === b.method &&
     a.host === b.host &&
     a.headers.length === b.headers.length &&
-    a.notKept.length === b.notKept.length &&
+    a.notRecorded.length === b.notRecorded.length &&
     a.headers.every(([name, value], i) => b.headers[i]?.[0] === name && b.headers[i]?.[1] === value)
   );
 }

@@ -116,8 +116,8 @@ function fitted(original: DecisionRecord, wrap: (record: DecisionRecord) => obje
   const whole = JSON.stringify(wrap(record));
   const { request } = record;
   if (isShort(whole) || request === undefined) return [whole].filter(isShort);
-  const notKept = [...request.notKept, ...request.headers.map(([name]) => name)];
-  const less = { ...record, request: { ...request, headers: [], notKept } };
+  const notRecorded = [...request.notRecorded, ...request.headers.map(([name]) => name)];
+  const less = { ...record, request: { ...request, headers: [], notRecorded } };
   return [JSON.stringify(wrap(less))].filter(isShort);
 }
 

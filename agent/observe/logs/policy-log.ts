@@ -76,8 +76,8 @@ export class PolicyLog {
     if (verdict === undefined) return;
     const policy = (verdict.policy ?? "").slice(0, POLICY_CHARS_MAX);
     const would = verdict.allowed ? "allow" : "deny";
-    metrics.counter("ironmesh_dry_run_total", { workload, policy, would }).add();
-    this.#write({ dry_run_would: would, policy }, workload, query);
+    metrics.counter("ironmesh_dry_run_total", { workload, policy, result: would }).add();
+    this.#write({ dry_run_result: would, policy }, workload, query);
   }
 
   /** Uses the access log's field names, so that one search covers both. */

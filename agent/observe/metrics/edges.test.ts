@@ -60,7 +60,7 @@ describe("edges", () => {
         security: "mutual_tls",
         requests: 3,
         failed: 1,
-        answers: [{ status: 503, flags: "UF", count: 1 }],
+        failedResponses: [{ status: 503, flags: "UF", count: 1 }],
         latencies: [
           [0, 1],
           [HISTOGRAM_BOUNDS.indexOf(5), 1],
@@ -75,7 +75,11 @@ describe("edges", () => {
     expect(summary.take([one.view, two.view]).edges).toEqual([]);
     first.record(404, "-", 3, 10, 20);
     const [again] = summary.take([one.view, two.view]).edges;
-    expect(again).toMatchObject({ requests: 1, failed: 0, answers: [{ status: 404, count: 1 }] });
+    expect(again).toMatchObject({
+      requests: 1,
+      failed: 0,
+      failedResponses: [{ status: 404, count: 1 }],
+    });
   });
 
   test("a request without a response fails unless its client disconnected, and extreme latencies are kept", () => {
@@ -117,7 +121,7 @@ describe("edges", () => {
     expect(new EdgeSummary().take([view]).edges).toMatchObject([
       {
         ...{ requests: 4, failed: 1 },
-        answers: [
+        failedResponses: [
           { status: 403, count: 1 },
           { status: 503, count: 1 },
         ],
@@ -131,7 +135,7 @@ describe("edges", () => {
     family.denied();
     family.closed("-");
     expect(new EdgeSummary().take([view]).edges).toMatchObject([
-      { opened: 1, broken: 0, requests: 0, answers: [{ status: 403, count: 1 }] },
+      { opened: 1, broken: 0, requests: 0, failedResponses: [{ status: 403, count: 1 }] },
     ]);
   });
 
@@ -185,8 +189,8 @@ describe("edges", () => {
       for (let n = 0; n <= i; n++) family.record(400 + i, "-", 1, 1, 1);
     }
     const [edge] = new EdgeSummary().take([view]).edges;
-    expect(edge?.answers).toHaveLength(FAILURES_PER_EDGE_MAX);
-    expect(edge?.answers[0]).toEqual({
+    expect(edge?.failedResponses).toHaveLength(FAILURES_PER_EDGE_MAX);
+    expect(edge?.failedResponses[0]).toEqual({
       status: 400 + FAILURES_PER_EDGE_MAX,
       flags: "-",
       count: FAILURES_PER_EDGE_MAX + 1,

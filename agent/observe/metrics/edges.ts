@@ -257,7 +257,7 @@ class TrafficCounters {
       .slice(0, FAILURES_PER_EDGE_MAX);
     const requests = this.#requests;
     const failed = this.#failed;
-    const counts = { requests, failed, answers: failedResponses, latencies, opened, broken };
+    const counts = { requests, failed, failedResponses, latencies, opened, broken };
     return { ...this.#facts, ...counts, sentBytes, receivedBytes };
   }
 

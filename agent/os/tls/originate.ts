@@ -46,7 +46,7 @@ export class TlsOriginator {
   }
 
   dial(target: TlsOriginationTarget, handler: StreamHandler): Stream {
-    const stream = new TlsStream(this.#loop, this.#view, handler, "outside");
+    const stream = new TlsStream(this.#loop, this.#view, handler, "external");
     stream.peerAddress = target.address;
     stream.peerPort = target.port;
     const context = this.#files.contextOf(target.tls);

@@ -61,7 +61,7 @@ export class GatewayTls {
       client.refused("no_certificate");
       return;
     }
-    const stream = new TlsStream(this.#loop, this.#view, IGNORE, "outside");
+    const stream = new TlsStream(this.#loop, this.#view, IGNORE, "external");
     stream.peerAddress = tcp.peerAddress;
     stream.peerPort = tcp.peerPort;
     this.#waiting.set(stream, { settings, client });

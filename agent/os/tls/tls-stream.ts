@@ -97,7 +97,7 @@ export class TlsStream implements Stream, Watched {
     loop: Loop,
     view: Buffer,
     handler: StreamHandler,
-    peer: "agent" | "outside" = "agent",
+    peer: "agent" | "external" = "agent",
   ) {
     this.#isWatched = peer === "agent";
     this.#loop = loop;

@@ -331,7 +331,9 @@ describe("a port without a protocol", () => {
     const ports = [{ port: 8080 }, { port: 80, targetPort: 8080, protocol: "GRPC" }];
     for (const some of [ports, ports.toReversed()]) {
       const { problems, snapshot } = compile(inputWith(resourcesWith(...some)));
-      expect(snapshot.workloads[0]?.ports).toMatchObject([{ protocol: "http", speaks: "http2" }]);
+      expect(snapshot.workloads[0]?.ports).toMatchObject([
+        { protocol: "http", wireProtocol: "http2" },
+      ]);
       expect(problems.map(({ reason }) => reason)).toEqual([
         "speak both http2 and auto at port 8080; http2 holds",
       ]);

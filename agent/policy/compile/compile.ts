@@ -334,13 +334,13 @@ interface Views {
 }
 
 const compilePort = (
-  { port, name, protocol, speaks, takesGrpcWeb, isTls, takesAll }: PortSource,
+  { port, name, protocol, wireProtocol: speaks, takesGrpcWeb, isTls, takesAll }: PortSource,
   { common, own }: Views,
 ): ServicePort => ({
   port,
   name,
   protocol,
-  ...(speaks === undefined ? {} : { speaks }),
+  ...(speaks === undefined ? {} : { wireProtocol: speaks }),
   ...(takesGrpcWeb === undefined ? {} : { takesGrpcWeb }),
   ...(isTls === undefined ? {} : { isTls }),
   ...(takesAll === undefined ? {} : { takesAll }),

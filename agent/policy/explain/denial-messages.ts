@@ -6,16 +6,16 @@ type DenialMessage = Pick<DecisionResponse, "reason" | "next">;
 /** Returns the explanation and next step for a reason code. */
 export function denialMessage(code: string): DenialMessage {
   const [kind = "", name] = code.split(" ", 2);
-  if (name !== undefined && kind === "outside_too_long")
+  if (name !== undefined && kind === "ext_authz_body_too_large")
     return {
-      reason: `the outside authority ${name} wants to see the whole body, and takes none of this length`,
+      reason: `the ext_authz provider ${name} wants to see the whole body, and takes none of this length`,
       next: "raise `maxRequestBytes` of the provider in the MeshConfig, or set `allowPartialMessage`",
     };
-  if (name !== undefined && kind.startsWith("outside_"))
+  if (name !== undefined && kind.startsWith("ext_authz_"))
     return {
-      reason: `the outside authority ${name} ${kind === "outside_denied" ? "denied it" : "did not decide about it, and it does not fail open"}`,
+      reason: `the ext_authz provider ${name} ${kind === "ext_authz_denied" ? "denied it" : "did not decide about it, and it does not fail open"}`,
       next:
-        kind === "outside_denied"
+        kind === "ext_authz_denied"
           ? "ask whoever runs that authority: it saw the caller, the method, the path and the headers"
           : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig",
     };
@@ -114,7 +114,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
-    "too_many",
+    "connection_limit",
     {
       reason: "the agent had all the connections it may have, and this caller held most of them",
       next: "the agent's log names the caller once a minute; does it leak connections? otherwise raise `--connections-max`",
@@ -266,7 +266,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
-    "another_identity",
+    "identity_mismatch",
     {
       reason: "a peer of HBONE asked, speaking with one workload, for the port of another",
       next: "dial that one by a connection of its own, with its server name as SNI (docs/tasks/traffic.md, HBONE)",
@@ -294,7 +294,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
-    "listener_dialled",
+    "direct_to_listener",
     {
       reason:
         "a listener of the agent itself was dialled: a loop, or an attempt to borrow a workload's identity",

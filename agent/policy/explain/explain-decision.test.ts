@@ -16,7 +16,7 @@ const record = (changes: Partial<DecisionRecord> = {}): DecisionRecord => ({
   version: 1,
   from: { identity: "spiffe://mesh/ns/default/sa/client", address: "10.0.0.1" },
   to: { workload: "default/server", address: "10.0.0.2", port: 8080 },
-  request: { method: "GET", path: "/a", host: "server", headers: [], notKept: [] },
+  request: { method: "GET", path: "/a", host: "server", headers: [], notRecorded: [] },
   ...changes,
 });
 
@@ -34,7 +34,7 @@ test("a denial whose policies are no longer stored is explained by the current o
 test("a denial that depended on an unrecorded secret stays a denial with an unknown step", () => {
   const when = [{ key: { is: "header", name: "x-token" } as const, notValues: ["stolen"] }];
   const workload = withRules({ from: [], to: [], when });
-  const request = { method: "GET", path: "/a", host: "s", headers: [], notKept: ["x-token"] };
+  const request = { method: "GET", path: "/a", host: "s", headers: [], notRecorded: ["x-token"] };
   const result = explainDecision(
     { record: record({ request }), workload },
     snapshot("north", { workloads: [workload] }),
@@ -67,9 +67,9 @@ test("an explanation has a bounded size for policies of any size", () => {
 
 test("ext_authz and JWT denials come with a hint", () => {
   for (const [cause, by, next] of [
-    ["connection", "outside_too_long gate", "maxRequestBytes"],
-    ["connection", "outside_failed gate", "the agent's log"],
-    ["connection", "outside_denied gate", "whoever runs that authority"],
+    ["connection", "ext_authz_body_too_large gate", "maxRequestBytes"],
+    ["connection", "ext_authz_failed gate", "the agent's log"],
+    ["connection", "ext_authz_denied gate", "whoever runs that authority"],
     ["authentication", "Jwt header [alg] is not supported", "EdDSA"],
     ["authentication", "Jwt has more claims than fit into the headers that are asked for", "fewer"],
     ["authentication", "more than 8 tokens in one request", "jwtRules"],

@@ -74,7 +74,7 @@ function inputOf({ from, to, request }: DecisionRecord, port: InboundPort): Expl
     request: request && viewOf(request),
     service: to.service,
     serverName: to.serverName,
-    notKept: new Set(request?.notKept ?? []),
+    notRecorded: new Set(request?.notRecorded ?? []),
   };
 }
 

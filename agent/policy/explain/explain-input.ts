@@ -24,7 +24,7 @@ export interface ExplainInput extends AuthzInput {
   /** Canonical host of the target service. */
   readonly service?: string | undefined;
   /** Lower-case header names, PATH and AUTHORITY, whose values were not recorded. */
-  readonly notKept: ReadonlySet<string>;
+  readonly notRecorded: ReadonlySet<string>;
   /** Offer a new ALLOW rule for this call alone, rather than the smallest edit, which may admit a rule's other callers too. */
   readonly wantsOwnRule?: boolean | undefined;
 }
@@ -42,36 +42,38 @@ export function ruleOutcome(
   input: ExplainInput,
   action: Action,
 ): RuleOutcome {
-  const { notKept } = input;
-  const isUnsure = notKept.size > 0 && dependsOn(rule, notKept);
+  const { notRecorded } = input;
+  const isUnsure = notRecorded.size > 0 && dependsOn(rule, notRecorded);
   // Removing clauses only widens a rule, so a rule that fails without them also fails with them.
-  const part = ruleMiss(isUnsure ? without(rule, notKept) : rule, input, action);
+  const part = ruleMiss(isUnsure ? without(rule, notRecorded) : rule, input, action);
   if (part !== undefined) return { is: "no_match", part };
   return { is: isUnsure ? "unknown" : "match" };
 }
 
 type Names = ReadonlySet<string>;
 
-const dependsOn = ({ from, to, when }: AuthorizationRule, notKept: Names): boolean =>
-  from.some((source) => dependsOnForwarded(source, notKept)) ||
-  to.some((operation) => unrecordedField(operation, notKept) !== undefined) ||
-  when.some((condition) => isUnrecorded(condition, notKept));
+const dependsOn = ({ from, to, when }: AuthorizationRule, notRecorded: Names): boolean =>
+  from.some((source) => dependsOnForwarded(source, notRecorded)) ||
+  to.some((operation) => unrecordedField(operation, notRecorded) !== undefined) ||
+  when.some((condition) => isUnrecorded(condition, notRecorded));
 
-const dependsOnForwarded = ({ remoteIpBlocks, notRemoteIpBlocks }: SourceMatch, notKept: Names) =>
-  (remoteIpBlocks ?? notRemoteIpBlocks) !== undefined && notKept.has(FORWARDED_FOR);
+const dependsOnForwarded = (
+  { remoteIpBlocks, notRemoteIpBlocks }: SourceMatch,
+  notRecorded: Names,
+) => (remoteIpBlocks ?? notRemoteIpBlocks) !== undefined && notRecorded.has(FORWARDED_FOR);
 
-const without = ({ from, to, when }: AuthorizationRule, notKept: Names): AuthorizationRule => ({
+const without = ({ from, to, when }: AuthorizationRule, notRecorded: Names): AuthorizationRule => ({
   from: from.map((source) =>
-    dependsOnForwarded(source, notKept)
+    dependsOnForwarded(source, notRecorded)
       ? { ...source, remoteIpBlocks: undefined, notRemoteIpBlocks: undefined }
       : source,
   ),
   to: to.map((operation) => ({
     ...operation,
-    ...(notKept.has(PATH) ? { paths: undefined, notPaths: undefined } : {}),
-    ...(notKept.has(AUTHORITY) ? { hosts: undefined, notHosts: undefined } : {}),
+    ...(notRecorded.has(PATH) ? { paths: undefined, notPaths: undefined } : {}),
+    ...(notRecorded.has(AUTHORITY) ? { hosts: undefined, notHosts: undefined } : {}),
   })),
-  when: when.filter((condition) => !isUnrecorded(condition, notKept)),
+  when: when.filter((condition) => !isUnrecorded(condition, notRecorded)),
 });
 
 const FIELDS = [
@@ -84,11 +86,11 @@ const FIELDS = [
 /** Returns the operation's first field that depends on an unrecorded value. */
 export const unrecordedField = (
   operation: OperationMatch,
-  notKept: Names,
+  notRecorded: Names,
 ): (typeof FIELDS)[number][0] | undefined =>
-  FIELDS.find(([name, of]) => operation[name] !== undefined && notKept.has(of))?.[0];
+  FIELDS.find(([name, of]) => operation[name] !== undefined && notRecorded.has(of))?.[0];
 
-export const isUnrecorded = ({ key }: ConditionMatch, notKept: Names): boolean =>
-  (key.is === "header" && notKept.has(key.name)) ||
-  (key.is === "claim" && notKept.has(claimName(key.path))) ||
-  (key.is === "remote.ip" && notKept.has(FORWARDED_FOR));
+export const isUnrecorded = ({ key }: ConditionMatch, notRecorded: Names): boolean =>
+  (key.is === "header" && notRecorded.has(key.name)) ||
+  (key.is === "claim" && notRecorded.has(claimName(key.path))) ||
+  (key.is === "remote.ip" && notRecorded.has(FORWARDED_FOR));

@@ -47,7 +47,7 @@ describe("the first failing clause and the suggested edit", () => {
             path: "from[0].source.principals",
             has: ["*/sa/productpage"],
             omitted: 0,
-            asked: "lab/ns/shop/sa/curl",
+            actual: "lab/ns/shop/sa/curl",
           },
         ],
       },
@@ -71,7 +71,7 @@ describe("the first failing clause and the suggested edit", () => {
       explainQuery(PAGE, request({ method: "POST" })),
     );
     expect(found.steps[1]?.rules[0]?.clauses).toEqual([
-      { path: "to[0].operation.methods", has: ["GET"], omitted: 0, asked: "POST" },
+      { path: "to[0].operation.methods", has: ["GET"], omitted: 0, actual: "POST" },
     ]);
     expect(found.admit.map(({ path, value }) => [path, value])).toEqual([
       ["spec.rules[0].to[0].operation.methods", "POST"],
@@ -145,14 +145,14 @@ describe("the first failing clause and the suggested edit", () => {
         path: "when[0].values of request.headers[x-team]",
         has: ["blue"],
         omitted: 0,
-        asked: "red",
+        actual: "red",
       },
     ]);
     expect(red.admit.map(({ path, value }) => [path, value])).toEqual([
       ["spec.rules[0].when[0].values", "red"],
     ]);
     const none = explain(workloadWith(policies), PORT, explainQuery(PAGE));
-    expect(none.steps[1]?.rules[0]?.clauses[0]?.asked).toBe("absent");
+    expect(none.steps[1]?.rules[0]?.clauses[0]?.actual).toBe("absent");
     expect(none.admit[0]?.path).toBe("spec.rules");
   });
 
@@ -165,7 +165,7 @@ describe("the first failing clause and the suggested edit", () => {
     const input = explainQuery(PAGE, request(), new Set(["x-token"]));
     const found = explain(workloadWith(policies), PORT, input);
     expect(found.steps[1]).toMatchObject({ outcome: "unknown" });
-    expect(found.steps[1]?.rules[0]?.clauses[0]?.asked).toBe("a value that is not kept");
+    expect(found.steps[1]?.rules[0]?.clauses[0]?.actual).toBe("a value that is not kept");
     expect(found.admit[0]?.path).toBe("spec.rules");
   });
 
@@ -207,19 +207,19 @@ describe("the first failing clause and the suggested edit", () => {
     const found = explain(workloadWith(named), PORT, explainQuery(PAGE, OPAQUE));
     expect(found.verdict).toBe("denied");
     expect(found.steps[1]?.rules[0]?.clauses).toEqual([
-      { path: "when[0].values of connection.sni", has: ["a.example"], omitted: 0, asked: "blue" },
+      { path: "when[0].values of connection.sni", has: ["a.example"], omitted: 0, actual: "blue" },
     ]);
     expect(found.admit.map(({ path, value }) => [path, value])).toEqual([
       ["spec.rules[0].when[0].values", "blue"],
     ]);
     const nameless = { ...explainQuery(PAGE, OPAQUE), serverName: undefined };
     const refused = explain(workloadWith(named), PORT, nameless);
-    expect(refused.steps[1]?.rules[0]?.clauses[0]?.asked).toBe("no server name");
+    expect(refused.steps[1]?.rules[0]?.clauses[0]?.actual).toBe("no server name");
   });
 
   test("for an opaque connection, the clause that needs HTTP is named", () => {
     const found = explain(workloadWith(ONLY_PAGE), PORT, explainQuery(PAGE, OPAQUE));
-    expect(found.steps[1]?.rules[0]?.clauses[0]?.asked).toBe(OPAQUE);
+    expect(found.steps[1]?.rules[0]?.clauses[0]?.actual).toBe(OPAQUE);
     expect(found.admit[0]?.value).toEqual({
       from: [{ source: { principals: ["lab/ns/default/sa/productpage"] } }],
       to: [{ operation: { ports: ["9080"] } }],
@@ -243,8 +243,8 @@ describe("policies with ext_authz", () => {
       "default/c": customPolicy("open"),
     };
     expect(notesOf(twice)).toEqual([
-      "the outside authority gate is asked about it first, and may refuse; without an answer it is refused",
-      "the outside authority open is asked about it first, and may refuse; without an answer it passes",
+      "the ext_authz provider gate is asked about it first, and may refuse; without an answer it is refused",
+      "the ext_authz provider open is asked about it first, and may refuse; without an answer it passes",
     ]);
     expect(notesOf(twice, explainQuery(PAGE, request({ method: "POST" })))).toEqual([]);
   });
@@ -258,7 +258,7 @@ describe("policies with ext_authz", () => {
     expect([verdict, notes]).toEqual([
       "denied",
       [
-        "default/a asks the outside authority gone, which cannot be asked: look for it in extensionProviders of the MeshConfig",
+        "default/a asks the ext_authz provider gone, which cannot be asked: look for it in extensionProviders of the MeshConfig",
       ],
     ]);
   });

@@ -75,7 +75,7 @@ export function explain(
   return {
     verdict,
     reason,
-    asked: callView(workload, port, input),
+    query: callView(workload, port, input),
     steps: [peer, ...policies, ...listedLimits],
     admit: admit.changes,
     notes,
@@ -86,7 +86,7 @@ export function explain(
  * Evaluates the CUSTOM policies. Only requests go to the provider. A connection that they match is
  * denied.
  */
-const customPoliciesOf = ({ outside = [] }: Authorization, input: ExplainInput) =>
+const customPoliciesOf = ({ extAuthz: outside = [] }: Authorization, input: ExplainInput) =>
   outside.flatMap(({ provider, policies }) =>
     policies.map((policy) => ({
       provider,
@@ -103,14 +103,14 @@ function extAuthzNote({ name, failsOpen }: ExtAuthzProvider, { request }: Explai
   if (request === undefined)
     return `${name} is asked about HTTP alone, so a connection that its policies match is refused`;
   const otherwise = failsOpen ? "it passes" : "it is refused";
-  return `the outside authority ${name} is asked about it first, and may refuse; without an answer ${otherwise}`;
+  return `the ext_authz provider ${name} is asked about it first, and may refuse; without an answer ${otherwise}`;
 }
 
 const missingProviderNote = ({ policy: { policy, lacks }, outcome }: EvaluatedPolicy): string[] =>
   lacks === undefined || outcome !== "refuses"
     ? []
     : [
-        `${policy} asks the outside authority ${lacks}, which cannot be asked: look for it in extensionProviders of the MeshConfig`,
+        `${policy} asks the ext_authz provider ${lacks}, which cannot be asked: look for it in extensionProviders of the MeshConfig`,
       ];
 
 /** Evaluates the AUDIT policies, which never deny. */
@@ -213,7 +213,7 @@ function peerStep({ mtls, mtlsBy }: InboundPort, { caller }: ExplainInput): Expl
           {
             path: mtlsBy?.path ?? "spec.mtls.mode",
             outcome: "match",
-            clauses: [{ path: "", has: ["STRICT"], omitted: 0, asked: "plaintext" }],
+            clauses: [{ path: "", has: ["STRICT"], omitted: 0, actual: "plaintext" }],
           },
         ]
       : [],

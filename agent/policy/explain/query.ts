@@ -69,7 +69,7 @@ export function explainQuery(
       request: request.value && { ...request.value, authority },
       service,
       serverName: nameIn(query),
-      notKept: ALL_IS_KNOWN,
+      notRecorded: ALL_IS_KNOWN,
     };
     const { workload } = candidate.compiled;
     results.push({ hosts: candidate.known.hosts, explanation: explain(workload, found, input) });

@@ -71,21 +71,21 @@ const HTTP_ONLY: ClauseMiss = {
   path: "",
   has: ["a rule about HTTP requests"],
   omitted: 0,
-  asked: "an opaque connection",
+  actual: "an opaque connection",
 };
 
 const NOT_KEPT = "a value that is not kept";
 
 /** The clauses that depend on unrecorded values. */
-function unrecordedClauses(rule: AuthorizationRule, { notKept }: ExplainInput): ClauseMiss[] {
+function unrecordedClauses(rule: AuthorizationRule, { notRecorded }: ExplainInput): ClauseMiss[] {
   const operations = rule.to.flatMap((operation, i) => {
-    const name = unrecordedField(operation, notKept);
+    const name = unrecordedField(operation, notRecorded);
     return name === undefined
       ? []
       : clauseMiss(`to[${i}].operation.${name}`, operation[name] ?? [], NOT_KEPT);
   });
   const conditions = rule.when.flatMap((condition, i) => {
-    if (!isUnrecorded(condition, notKept)) return [];
+    if (!isUnrecorded(condition, notRecorded)) return [];
     const name = condition.values === undefined ? "notValues" : "values";
     const path = `when[${i}].${name} of ${keyText(condition.key)}`;
     return clauseMiss(path, condition[name] ?? [], NOT_KEPT);
@@ -137,7 +137,7 @@ function firstCondition(when: readonly ConditionMatch[], input: ExplainInput): C
   for (const [i, condition] of when.entries()) {
     const clause = conditionMiss(condition, input);
     if (clause === undefined) continue;
-    if (isUnrecorded(condition, input.notKept)) continue;
+    if (isUnrecorded(condition, input.notRecorded)) continue;
     const path = `when[${i}].${clause} of ${keyText(condition.key)}`;
     return [clauseMiss(path, condition[clause] ?? [], actualValueOf(condition.key, input))];
   }
@@ -195,7 +195,7 @@ const clauseMiss = (
   path,
   has: has.slice(0, LISTED_PATTERNS_MAX).map((one) => clipped(String(one))),
   omitted: Math.max(0, has.length - LISTED_PATTERNS_MAX),
-  asked: clipped(actual),
+  actual: clipped(actual),
 });
 
 const clipped = (text: string): string =>

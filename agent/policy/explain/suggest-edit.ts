@@ -43,7 +43,7 @@ export function suggestEdits(
   port: InboundPort,
   input: ExplainInput,
 ): Suggestion {
-  const { deny, allow, outside = [] } = workload.authorization;
+  const { deny, allow, extAuthz: outside = [] } = workload.authorization;
   // ext_authz checks only requests, so CUSTOM policies act as DENY for a connection.
   const customPolicies =
     input.request === undefined ? outside.flatMap(({ policies }) => policies) : [];
@@ -225,7 +225,8 @@ function byOperation(rule: AuthorizationRule, input: ExplainInput): Found | unde
     if (clause === undefined || !isAdditive(clause)) continue;
     if (operationMiss({ ...operation, [clause]: undefined }, input) !== undefined) continue;
     const value = valueFor(clause, input);
-    if (value === undefined || unrecordedField(operation, input.notKept) !== undefined) continue;
+    if (value === undefined || unrecordedField(operation, input.notRecorded) !== undefined)
+      continue;
     const widens = (path: string): string => `all callers that ${path} names, to the same`;
     return { path: `to[${i}].operation.${clause}`, value, widens };
   }
@@ -239,7 +240,7 @@ const isAdditive = (clause: keyof OperationMatch): clause is Additive =>
 
 function valueFor(
   clause: Additive,
-  { destination, request, notKept }: ExplainInput,
+  { destination, request, notRecorded }: ExplainInput,
 ): string | undefined {
   switch (clause) {
     case "ports":
@@ -247,7 +248,7 @@ function valueFor(
     case "methods":
       return literal(request?.method);
     case "paths":
-      return notKept.has(PATH) ? undefined : literal(request && barePath(request.path));
+      return notRecorded.has(PATH) ? undefined : literal(request && barePath(request.path));
     case "hosts":
       return literal(request?.authority);
   }
@@ -262,7 +263,7 @@ function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | unde
   const [first, ...more] = missing;
   if (first === undefined || more.length > 0) return undefined;
   const [condition, i] = first;
-  if (rule.when.some((one) => isUnrecorded(one, input.notKept))) return undefined;
+  if (rule.when.some((one) => isUnrecorded(one, input.notRecorded))) return undefined;
   if (conditionMiss(condition, input) !== "values") return undefined;
   if (conditionMiss({ ...condition, values: undefined }, input) !== undefined) return undefined;
   const value = literalConditionValue(condition, input);

@@ -112,7 +112,7 @@ describe("outbound", () => {
     }
     const reviews = endpoint("reviews", "10.0.0.2", 9080);
     const endpoints = new Map(input.endpoints).set("reviews.default.mesh", [
-      { ...reviews, host: "vm2", otherAddresses: ["10.0.0.22"], taken: ["10.0.0.22 9080"] },
+      { ...reviews, host: "vm2", otherAddresses: ["10.0.0.22"], portConflicts: ["10.0.0.22 9080"] },
     ]);
     const there = new Tables(compile({ ...input, endpoints }).snapshot);
     expect(there.endpointAt("10.0.0.2", 9080)).toBeDefined();

@@ -75,7 +75,10 @@ describe("DNS names of services", () => {
   });
 
   test("a Consul service does not take a bare name from a service declared in a local namespace", () => {
-    const services = [{ ...mesh("db", "default"), isFound: true as const }, mesh("db", "team-a")];
+    const services = [
+      { ...mesh("db", "default"), isDiscovered: true as const },
+      mesh("db", "team-a"),
+    ];
     const short = (namespaces: readonly string[]) =>
       dnsNames(services, namespaces).map((names) =>
         ["db", "db.service.consul"].filter((name) => names.includes(name)),
@@ -117,14 +120,14 @@ test("a port's protocol: declared, else by its name, else by its number, else by
     expect(portProtocol(undefined, name, 1).takesGrpcWeb).toBe(true);
   expect(portProtocol("", "https", 1).protocol).toBe("tcp");
   expect(portProtocol("mongo", "", 1).protocol).toBe("tcp");
-  expect(portProtocol("", "grpc-api", 1)).toEqual({ protocol: "http", speaks: "http2" });
-  expect(portProtocol("HTTP2", "", 1)).toEqual({ protocol: "http", speaks: "http2" });
+  expect(portProtocol("", "grpc-api", 1)).toEqual({ protocol: "http", wireProtocol: "http2" });
+  expect(portProtocol("HTTP2", "", 1)).toEqual({ protocol: "http", wireProtocol: "http2" });
   expect(portProtocol("", "", 3306).protocol).toBe("tcp");
   expect(portProtocol("", "httpish", 8080).protocol).toBe("auto");
 });
 
 test("a task takes no name from a declared service, in DNS or in rules", () => {
-  const task = { ...mesh("db", "default"), isFound: true, isForeign: true } as const;
+  const task = { ...mesh("db", "default"), isDiscovered: true, isForeign: true } as const;
   const services = [task, mesh("db", "team-a")];
   const holders = dnsNames(services, []).map((names) => names.includes("db.service.consul"));
   expect(holders).toEqual([false, true]);

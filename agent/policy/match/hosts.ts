@@ -7,7 +7,7 @@ interface Named {
   readonly name: string;
   readonly namespace: string;
   /** As in CatalogService. */
-  readonly isFound?: true | undefined;
+  readonly isDiscovered?: true | undefined;
   readonly isForeign?: true | undefined;
 }
 
@@ -47,9 +47,9 @@ export function dnsNames(
   const all = byPrecedence(services.map((s) => s.namespace));
   const others = all.filter((namespace) => !local.includes(namespace));
   const rank = new Map([...local, ...others].map((namespace, i) => [namespace, i]));
-  const rankOf = ({ namespace, isFound }: Named): number => {
+  const rankOf = ({ namespace, isDiscovered }: Named): number => {
     const position = rank.get(namespace) ?? rank.size;
-    if (isFound !== true) return position;
+    if (isDiscovered !== true) return position;
     // Within the local namespaces, and within the others, a discovered service ranks behind all
     // declared ones.
     return position < local.length ? local.length - 1 / (position + 2) : rank.size + position;
@@ -94,7 +94,7 @@ export class HostResolver {
 
   constructor(services: readonly Named[]) {
     this.#byHost = new Map(services.map(({ host }, i) => [host, i]));
-    this.#found = new Set(services.flatMap(({ host, isFound }) => (isFound ? host : [])));
+    this.#found = new Set(services.flatMap(({ host, isDiscovered }) => (isDiscovered ? host : [])));
     for (const service of withConsulName(services.filter(isMeshHost))) {
       const known = this.#namespacesOf.get(service.name);
       if (known === undefined) this.#namespacesOf.set(service.name, [service.namespace]);

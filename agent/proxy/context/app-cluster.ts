@@ -21,7 +21,7 @@ export function appCluster(
   const target = { ...appTarget(inbound, arrival, caller), ...(keepalive && { keepalive }) };
   const { identity, name, namespace, labels } = inbound.workload;
   const clusterName = appClusterName(port, inbound.workload);
-  const speaks = pool?.speaks ?? port.speaks;
+  const speaks = pool?.wireProtocol ?? port.wireProtocol;
   // Requests are always written as HTTP/1.1; the stream translates them if the app uses another
   // protocol.
   const http =

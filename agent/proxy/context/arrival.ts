@@ -211,7 +211,7 @@ const ownNamesOf = ({ view, at }: Pick<Inbound, "view" | "at">): readonly string
  * connections cannot be shared between protocols.
  */
 export const appClusterName = (
-  { appPort, appAddress, defaultEndpoint: leadsTo, speaks }: InboundPort,
+  { appPort, appAddress, defaultEndpoint: leadsTo, wireProtocol: speaks }: InboundPort,
   workload: Pick<LocalWorkload, "name" | "namespace">,
 ): string => {
   const address =

@@ -43,7 +43,16 @@ export function clusterView(
   part: Part = {},
 ): ClusterView {
   const { snapshot } = mesh;
-  const { name, balancer, hashPlaces, warmup, outlier, limits, slots, greeting } = cluster;
+  const {
+    name,
+    balancer,
+    hashTableSize: hashPlaces,
+    warmup,
+    outlier,
+    limits,
+    slots,
+    preamble: greeting,
+  } = cluster;
   const { endsWithHost } = cluster;
   const { only, variant } = part;
   const service = snapshot.services[cluster.service];
@@ -62,7 +71,18 @@ export function clusterView(
     clusterView(mesh, cluster, identity, hostNames, { ...part, ...changes });
   const lookups = names.length === 0 ? undefined : { names, renew: () => remake({}) };
   return {
-    ...{ name, service, balancer, hashKey, hashPlaces, outlier, limits, slots, targets, lookups },
+    ...{
+      name,
+      service,
+      balancer,
+      hashKey,
+      hashTableSize: hashPlaces,
+      outlier,
+      limits,
+      slots,
+      targets,
+      lookups,
+    },
     ...{ only, variant, warmup, groups, endsWithHost, serverName: by.plain.tls?.serverName },
     greetings: greeting && new UpstreamPreamble(greeting, hostAddress),
     differs: differsOf(cluster, (one) => remake({ variant: one })),
@@ -81,7 +101,7 @@ function instancesOf({ ports }: LocalWorkload, { services, clusters, endpoints }
 }
 
 function differsOf(
-  { tls, speaks, isOriginalDst, goesByName }: Cluster,
+  { tls, wireProtocol: speaks, isOriginalDst, goesByName }: Cluster,
   view: (variant: RequestVariant) => ClusterView,
 ): ClusterView["differs"] {
   const byHost = goesByName === true || (tls !== undefined && tls.serverName === undefined);
@@ -169,12 +189,19 @@ export function originalView(
 
 function dialSettings(
   { snapshot }: Mesh,
-  { service, port, limits: { keepalive, connectTimeoutMs }, http2, speaks: wanted, tls }: Cluster,
+  {
+    service,
+    port,
+    limits: { keepalive, connectTimeoutMs },
+    http2,
+    wireProtocol: wanted,
+    tls,
+  }: Cluster,
   identity: string,
   variant: RequestVariant = {},
 ): DialSettings {
   const { host = "", ports } = snapshot.services[service] ?? {};
-  const declared = ports?.find((one) => one.port === port && one.protocol !== "udp")?.speaks;
+  const declared = ports?.find((one) => one.port === port && one.protocol !== "udp")?.wireProtocol;
   const ofClient = variant.isHttp2 === true ? "http2" : undefined;
   const speaks = wanted === "client" ? ofClient : (wanted ?? declared);
   // A wildcard is not a valid SNI.

@@ -27,11 +27,11 @@ export type Refused = Partial<Omit<Denial, "request" | "caller">> & {
  */
 export type RefusalReason =
   | "no_snapshot"
-  | "too_many"
+  | "connection_limit"
   | "not_declared"
   | "no_service"
   | "authority_invalid"
-  | "another_identity"
+  | "identity_mismatch"
   | "plaintext_to_strict"
   | "declared_http"
   | "no_route"

@@ -19,7 +19,7 @@ export interface LookupDeps {
 }
 
 export type LookupOutcome =
-  | { readonly is: "answered"; readonly found: LookedUp; readonly resolver: string }
+  | { readonly is: "resolved"; readonly found: LookedUp; readonly resolver: string }
   /** All resolvers failed. `reason` describes the last failure. */
   | { readonly is: "failed"; readonly reason: string };
 
@@ -42,7 +42,7 @@ export function lookUp(
       next: () => tryResolver(index + 1, "udp", `${resolver} does not answer`),
       done: (message) => {
         const read = readLookup(message, name, type);
-        if (read.ok) done({ is: "answered", found: read.value, resolver });
+        if (read.ok) done({ is: "resolved", found: read.value, resolver });
         else if (read.error === "truncated" && transport === "udp")
           tryResolver(index, "tcp", reason);
         else tryResolver(index + 1, "udp", `${resolver} answers ${read.error}`);

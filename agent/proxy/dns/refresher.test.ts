@@ -90,7 +90,7 @@ test("a name is resolved at once and again when its TTL expires, but not on each
   queries[0]?.respond([a("db.example", "192.0.2.1", 30), a("db.example", "192.0.2.2", 40)]);
   expect(results).toEqual([
     {
-      is: "answered",
+      is: "resolved",
       name: "db.example",
       addresses: ["192.0.2.1", "192.0.2.2"],
       refused: [],
@@ -122,7 +122,7 @@ test("a TTL is clamped to a minimum and a maximum, and a negative result is retr
     always: (one) => one.respond([], { flags: 0x183, authorities }),
   });
   watch.want("x");
-  expect(results).toMatchObject([{ is: "answered", addresses: [], ttlSeconds: 60 }]);
+  expect(results).toMatchObject([{ is: "resolved", addresses: [], ttlSeconds: 60 }]);
 });
 
 test("a dual-stack host queries both families, IPv4 first, and one failure matters only without any address", () => {
@@ -134,7 +134,7 @@ test("a dual-stack host queries both families, IPv4 first, and one failure matte
   both.query[0]?.respond([a("x", "192.0.2.1")]);
   expect(both.results).toMatchObject([{ addresses: ["192.0.2.1", "2001:db8::2"] }]);
   for (const [answers, news] of [
-    [[a("x", "192.0.2.1")], { is: "answered", addresses: ["192.0.2.1"] }],
+    [[a("x", "192.0.2.1")], { is: "resolved", addresses: ["192.0.2.1"] }],
     [[], { is: "failed", reason: "10.0.0.54 answers SERVFAIL" }],
   ] as const) {
     const { watch, results } = watching({
@@ -162,7 +162,7 @@ test("a failing, silent or unreachable resolver is skipped, and a truncated resp
     "d udp",
     "d tcp",
   ]);
-  expect(results).toMatchObject([{ is: "answered", addresses: ["192.0.2.1"], resolver: "d" }]);
+  expect(results).toMatchObject([{ is: "resolved", addresses: ["192.0.2.1"], resolver: "d" }]);
   const alone = watching({ resolvers: [] });
   alone.watch.want("x");
   expect(alone.results).toEqual([
@@ -196,7 +196,7 @@ test("failed lookups are retried with bounded exponential backoff until one succ
   expect(waits.at(-1)).toBeGreaterThanOrEqual(30_000);
   works = true;
   clock.pass(60_000);
-  expect(results.at(-1)).toMatchObject({ is: "answered" });
+  expect(results.at(-1)).toMatchObject({ is: "resolved" });
 });
 
 test("a name unused for ten minutes is reported as unused and no longer resolved", () => {

@@ -148,7 +148,7 @@ export class DnsRefresher {
     name: string,
     outcomes: readonly LookupOutcome[],
   ): Exclude<ResolutionEvent, { readonly is: "unused" }> {
-    const responses = outcomes.filter((one) => one.is === "answered");
+    const responses = outcomes.filter((one) => one.is === "resolved");
     const found = responses.flatMap((one) => one.found.addresses);
     const failed = outcomes.find((one) => one.is === "failed");
     const [first] = responses;
@@ -166,9 +166,9 @@ export class DnsRefresher {
     const most = found.length === 0 ? ABSENT_TTL_SECONDS_MAX : LOOKUP_TTL_SECONDS_MAX;
     const ttlSeconds = Math.min(most, Math.max(LOOKUP_TTL_SECONDS_MIN, reportedTtl));
     const resolver = (relevant[0] ?? first).resolver;
-    return { is: "answered", name, addresses, refused, ttlSeconds, resolver };
+    return { is: "resolved", name, addresses, refused, ttlSeconds, resolver };
   }
 }
 
-const hasFound = (one: Extract<LookupOutcome, { readonly is: "answered" }>): boolean =>
+const hasFound = (one: Extract<LookupOutcome, { readonly is: "resolved" }>): boolean =>
   one.found.addresses.length > 0;

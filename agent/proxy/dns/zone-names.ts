@@ -84,7 +84,7 @@ export class ZoneNames {
 }
 
 function addressesIn(outcomes: readonly LookupOutcome[]): readonly string[] | undefined {
-  const found = outcomes.flatMap((one) => (one.is === "answered" ? one.found.addresses : []));
+  const found = outcomes.flatMap((one) => (one.is === "resolved" ? one.found.addresses : []));
   return found.length === 0 && outcomes.some(({ is }) => is === "failed") ? undefined : found;
 }
 

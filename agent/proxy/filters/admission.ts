@@ -149,7 +149,7 @@ export class Admission implements AdmissionSteps {
   }
 
   checkExtAuthz(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined {
-    const { outside: extAuthz } = this.#inbound.workload.authorization;
+    const { extAuthz } = this.#inbound.workload.authorization;
     if (extAuthz === undefined) return undefined;
     const finished = lastCheckIn(pause);
     // The policy that started the check may have been removed since.
@@ -183,7 +183,7 @@ export class Admission implements AdmissionSteps {
     const { bytesMax, allowsPartial } = provider.body;
     const wanted = bodyFor(provider, pause);
     if (!allowsPartial && (wanted?.state === "longer" || contentLength > bytesMax)) {
-      const by = `outside_too_long ${provider.name}`;
+      const by = `ext_authz_body_too_large ${provider.name}`;
       return this.#denied(
         localReply(FAILURES.ext_authz_too_long),
         { cause: "connection", by },
@@ -252,13 +252,13 @@ export class Admission implements AdmissionSteps {
       const failed = { ...localReply(FAILURES.ext_authz_failed), status: provider.statusOnError };
       return this.#denied(
         failed,
-        { cause: "connection", by: `outside_failed ${provider.name}` },
+        { cause: "connection", by: `ext_authz_failed ${provider.name}` },
         request,
       );
     }
     if (reply.value.is === "allowed") return undefined;
     const { status, body, fields } = reply.value;
-    const why = { cause: "connection", by: `outside_denied ${provider.name}` } as const;
+    const why = { cause: "connection", by: `ext_authz_denied ${provider.name}` } as const;
     const decision = this.#recordDenial(why, request);
     const denied = { ...localReply(FAILURES.ext_authz_denied), status, body, decision };
     return { ...denied, fields: [...fields, [DECISION_FIELD, decision]] };

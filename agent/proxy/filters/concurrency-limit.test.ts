@@ -21,7 +21,7 @@ const LIMIT: ConcurrencyLimit = {
   queueMs: 5_000,
   weights: [],
   slot: 500,
-  places: Array.from({ length: 16 }, (_, i) => 505 + 5 * i),
+  callerSlots: Array.from({ length: 16 }, (_, i) => 505 + 5 * i),
 };
 /** Enough slots that no two callers of a test share one. */
 const MANY_SLOTS = Array.from({ length: 61 }, (_, i) => 505 + 5 * i);
@@ -96,7 +96,7 @@ test("clients behind a trusted proxy each have a share despite forged entries, a
   const modestIsNext = (trustedProxies: number | undefined, claim: (i: number) => string) => {
     const { mesh } = serving();
     mesh.swapServer(
-      serverWith({ trustedProxies }, { concurrencyLimit: { ...LIMIT, places: MANY_SLOTS } }),
+      serverWith({ trustedProxies }, { concurrencyLimit: { ...LIMIT, callerSlots: MANY_SLOTS } }),
     );
     const greedy = Array.from({ length: 20 }, (_, i) => behindProxy(mesh, "192.0.2.1", claim(i)));
     settle(mesh, RESPONSE_MS / 2);
@@ -113,7 +113,7 @@ test("clients behind a trusted proxy each have a share despite forged entries, a
 test("a mesh workload is one caller regardless of x-forwarded-for, but a gateway's clients each have a share", () => {
   const modestIsNext = (gatewayIdentities: readonly string[]) => {
     const { mesh } = serving();
-    const limits = { concurrencyLimit: { ...LIMIT, places: MANY_SLOTS } };
+    const limits = { concurrencyLimit: { ...LIMIT, callerSlots: MANY_SLOTS } };
     mesh.swapServer({ ...serverWith({ trustedProxies: 1 }, limits), gatewayIdentities });
     const from = (client: string): TextEnd =>
       send(mesh, undefined, GET.replace("\r\n\r\n", `\r\nx-forwarded-for: ${client}\r\n\r\n`));

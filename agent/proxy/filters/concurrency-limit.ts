@@ -38,7 +38,7 @@ export class ConcurrencyLimiters {
     const known = this.#limits.get(key);
     if (known !== undefined) return known;
     const { slots, wheel, buckets, clock, random, http2 } = this.#deps;
-    const { maxRequests, queueRequests, queueMs, slot, places: callerSlots } = limit;
+    const { maxRequests, queueRequests, queueMs, slot, callerSlots } = limit;
     const measured = () => new AdaptiveLimit(slots, slot, clock, random.unit());
     const config = {
       limit: maxRequests ?? measured(),

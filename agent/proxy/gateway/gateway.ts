@@ -46,7 +46,7 @@ export function serveGateway(
     // the load balancer's share.
     else if (context.claimCapacity(externalCaller(context.shares, stream)))
       enter(proxy, now, stream, terminateTls);
-    else proxy.refuse(stream, "too_many", at(clientInfo.listenAddress));
+    else proxy.refuse(stream, "connection_limit", at(clientInfo.listenAddress));
   });
 }
 

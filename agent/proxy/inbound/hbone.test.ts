@@ -273,7 +273,7 @@ describe("an HBONE tunnel", () => {
     const mesh = opaqueMesh();
     const as = workload("other").identity;
     expect(connectFrames(mesh, connecting(APP), as)).toEqual(declined(400));
-    const reason = "another_identity";
+    const reason = "identity_mismatch";
     expect(mesh.server.count("ironmesh_connections_refused_total", { reason })).toBe(1);
   });
 });

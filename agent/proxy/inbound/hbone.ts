@@ -54,7 +54,7 @@ function serveTunnel(proxy: ProxyContext, tunnel: AcceptedTunnel, peer: MeshPeer
   const inbound = proxy.view && inboundFor(proxy.view, { is: "tunnel", ...to, as: undefined });
   const arrival: Arrival = { is: "tunnel", ...to, as: peer.as };
   if (inbound === undefined) refuse(NOT_FOUND, "not_declared", to);
-  else if (inbound.workload.identity !== peer.as) refuse(BAD_REQUEST, "another_identity", to);
+  else if (inbound.workload.identity !== peer.as) refuse(BAD_REQUEST, "identity_mismatch", to);
   else if (inbound.at.port.isTls === true) {
     tunnel.open(); // policy may need the SNI, which the client sends only once the tunnel is open
     relayInboundTls(proxy, inbound, arrival, caller, tunnel);

@@ -37,11 +37,11 @@ function continued(mesh: TracedMesh, way: "plaintext" | "gateway", times: number
 }
 
 test("samples forced by callers without an identity are rate limited, and those of mesh callers are not", () => {
-  const mesh = new TracedMesh(sampling(0, ", outsideTracesPerSecond: 1"));
+  const mesh = new TracedMesh(sampling(0, ", externalTracesPerSecond: 1"));
   expect(continued(mesh, "plaintext", 30)).toBe(10);
   mesh.clock.pass(2_000);
   expect(mesh.spans.splice(0)).toHaveLength(10);
-  mesh.apply(providerDocuments() + sampling(0, ", outsideTracesPerSecond: 1"));
+  mesh.apply(providerDocuments() + sampling(0, ", externalTracesPerSecond: 1"));
   expect(continued(mesh, "plaintext", 30)).toBe(2);
   mesh.request(SAMPLED, { times: 30 });
   expect(mesh.spans).toHaveLength(2 + 60);
@@ -60,5 +60,5 @@ test("a gateway limits forced samples by default, but not while all requests are
     return mesh;
   };
   expect(continued(gateway(sampling(0)), "gateway", 2_000)).toBeWithin(1_000, 1_900);
-  expect(continued(gateway(sampling(100, ", outsideTracesPerSecond: 0")), "gateway", 5)).toBe(5);
+  expect(continued(gateway(sampling(100, ", externalTracesPerSecond: 0")), "gateway", 5)).toBe(5);
 });

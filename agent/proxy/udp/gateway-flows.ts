@@ -62,7 +62,7 @@ export class GatewayFlows {
       return this.#refuse("no_route", about);
     }
     const share = externalCaller(proxy.context.shares, { peerAddress: from.address });
-    if (!claimFlow(this.#udp, share, this.#flows)) return this.#refuse("too_many", about);
+    if (!claimFlow(this.#udp, share, this.#flows)) return this.#refuse("connection_limit", about);
     if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, share);
       return this.#refuse("overflow", about);

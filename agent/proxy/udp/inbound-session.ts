@@ -108,7 +108,7 @@ export class InboundSession extends ErrorBoundary {
     }
     const id = this.#sealed?.flow ?? 0;
     const flow = this.flows.get(id) ?? this.#newFlow(id);
-    if (flow === undefined) this.#udp.drops.add("too_many");
+    if (flow === undefined) this.#udp.drops.add("connection_limit");
     else flow.take(bytes, start + PAYLOAD_AT, end - TAG_BYTES);
   }
 

@@ -59,7 +59,7 @@ export type DropReason =
   /** There is no snapshot yet. */
   | "no_snapshot"
   /** It was sent directly to one of our listeners. */
-  | "listener_dialled"
+  | "direct_to_listener"
   /** The destination is not declared for UDP. */
   | "not_declared"
   /**
@@ -68,7 +68,7 @@ export type DropReason =
   | "no_route"
   | "plaintext_to_strict"
   /** `--connections-max`, or the DestinationRule's maxConnections. */
-  | "too_many"
+  | "connection_limit"
   | "overflow"
   | "no_healthy_upstream"
   /** The peer's agent or the app's host is unreachable. */

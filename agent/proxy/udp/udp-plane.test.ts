@@ -386,5 +386,7 @@ test("at the connection limit a program's new flows evict its own idle ones, and
   const end = new TextEnd();
   mesh.client.dialOut({ address: VIP, port: 81 }, end, "none");
   mesh.settle(5);
-  expect(mesh.client.count("ironmesh_connections_refused_total", { reason: "too_many" })).toBe(0);
+  expect(
+    mesh.client.count("ironmesh_connections_refused_total", { reason: "connection_limit" }),
+  ).toBe(0);
 });

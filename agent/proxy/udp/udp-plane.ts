@@ -118,7 +118,7 @@ export class UdpPlane {
     const about = { destination: original, identity, address: from.address };
     if (plan === undefined) return this.#refuse("not_declared", about);
     const caller = callerOfProgram(this.#proxy.context.shares, client);
-    if (!claimFlow(this.#udp, caller, table)) return this.#refuse("too_many", about);
+    if (!claimFlow(this.#udp, caller, table)) return this.#refuse("connection_limit", about);
     if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, caller);
       return this.#refuse("overflow", about);
@@ -190,12 +190,12 @@ export class UdpPlane {
         address,
       });
     const flow = this.#plaintextFlows.begin(datagram, inbound, identity);
-    return flow ?? this.#refuse("too_many", { destination, address });
+    return flow ?? this.#refuse("connection_limit", { destination, address });
   }
 
   #rejectDirectDatagram({ from, to }: CapturedDatagram): undefined {
     this.#proxy.directConnections.add();
-    return this.#refuse("listener_dialled", { destination: to, address: from.address });
+    return this.#refuse("direct_to_listener", { destination: to, address: from.address });
   }
 
   /** Counts the drop and records the decision. */
@@ -224,12 +224,13 @@ export class UdpPlane {
     const capacity = this.#accepted.admit(peerAddress, ({ flows }) => flows.size === 0);
     const isFull = capacity === "none";
     if (inbound === undefined || isFull) {
-      const reason = inbound !== undefined ? "too_many" : view ? "not_declared" : "no_snapshot";
+      const reason =
+        inbound !== undefined ? "connection_limit" : view ? "not_declared" : "no_snapshot";
       this.#proxy.refuse(stream, reason, { destination: { address: serverName, port: 0 } });
       return;
     }
     if (typeof capacity === "object") {
-      this.#udp.drops.add("too_many");
+      this.#udp.drops.add("connection_limit");
       capacity.evict.end();
     }
     const session = new InboundSession(this.#udp, inbound, stream, {

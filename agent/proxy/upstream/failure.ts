@@ -61,14 +61,14 @@ export const FAILURES = {
     flag: "UAEX",
     details: "ext_authz_error",
     side: "policy",
-    body: "an outside authority decides about this request, and did not",
+    body: "external authorization (ext_authz) failed",
   },
   ext_authz_too_long: {
     status: 413,
     flag: "-",
     details: "request_payload_too_large",
     side: "policy",
-    body: "an outside authority decides about this request, and takes no body of this length",
+    body: "the request body is too large for external authorization (ext_authz)",
   },
   connect_failure: {
     status: 503,

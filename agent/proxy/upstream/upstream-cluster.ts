@@ -394,7 +394,7 @@ export class UpstreamCluster {
       balancer: view.balancer,
       endpoints,
       outlier: view.outlier,
-      hashPlaces: view.hashPlaces,
+      hashTableSize: view.hashTableSize,
       warmup: view.warmup && {
         ...view.warmup,
         since: view.targets.map(({ sinceMs }) => sinceMs),

@@ -28,7 +28,7 @@ export interface ClusterView {
   readonly balancer: Cluster["balancer"];
   /** Undefined unless consistent hashing is used. */
   readonly hashKey?: HashKey | undefined;
-  readonly hashPlaces?: Cluster["hashPlaces"];
+  readonly hashTableSize?: Cluster["hashTableSize"];
   readonly warmup?: Cluster["warmup"];
   /** Locality groups. Undefined if the client has no preference. */
   readonly groups?: readonly Group[] | undefined;

@@ -33,12 +33,12 @@ function running(facts: Facts): readonly Finding[] {
 }
 
 function version({ status }: AgentFacts, own: string): readonly Finding[] {
-  const { running, installed, trialSecondsLeft } = status.builds ?? {};
-  if (trialSecondsLeft !== undefined)
+  const { running, installed, canarySecondsLeft } = status.builds ?? {};
+  if (canarySecondsLeft !== undefined)
     return [
       warning(
         "version",
-        `build ${running} is on trial, and reverts in ${trialSecondsLeft} s unless the canary upgrade keeps it`,
+        `build ${running} is on trial, and reverts in ${canarySecondsLeft} s unless the canary upgrade keeps it`,
         "meshctl upgrade --rollback # to revert now",
       ),
     ];
@@ -112,7 +112,7 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
         "meshctl upgrade # with an executable that knows them",
       ),
     );
-  for (const { found, next } of status.warnings ?? []) findings.push(error("member", found, next));
+  for (const { message, hint } of status.warnings) findings.push(error("member", message, hint));
   if (status.threadsReplaced > 0)
     findings.push(
       warning(

@@ -25,7 +25,7 @@ export function checkGossip(facts: Facts): readonly Finding[] {
   const mayBeCrossNetwork = ({ name }: { readonly name: string }): boolean =>
     name === SERVER_MEMBER && facts.gateways.length > 0;
   const neverSeen = members
-    .filter((member) => member.status === "unheard" && !mayBeCrossNetwork(member))
+    .filter((member) => member.status === "unknown" && !mayBeCrossNetwork(member))
     .map(({ name }) => name);
   const wrong = members.filter((member) => wrongClockOf(member) !== undefined);
   const down = members
@@ -34,7 +34,7 @@ export function checkGossip(facts: Facts): readonly Finding[] {
   const open = `open ${GOSSIP_PORT} (a server's ${GOSSIP_PORT + 1}), UDP and TCP, between this host and them`;
   const findings = [
     ...(neverSeen.length > 0
-      ? [warning("unheard", `never heard of: ${named(neverSeen)}`, open)]
+      ? [warning("never-seen", `never heard of: ${named(neverSeen)}`, open)]
       : []),
     ...(wrong.length > 0
       ? [

@@ -49,9 +49,9 @@ const inContainers = (facts: Facts): readonly Finding[] =>
 /** Any response counts, even a refusal, because it passed through the capture. */
 const externalLookup = (resolver: string, result: LookupResult): Finding =>
   result.is === "answer"
-    ? ok("outside", `${resolver} answers`)
+    ? ok("external-name", `${resolver} answers`)
     : warning(
-        "outside",
+        "external-name",
         `the resolver ${resolver} does not answer: ${result.why}`,
         `dig @${resolver} . NS # mend it, or take it out of /etc/resolv.conf`,
       );

@@ -45,6 +45,6 @@ function refused(
       "own-programs",
       `${title} refuses programs of this host that no Workload names, health checks to 127.0.0.1 among them`,
     ),
-    next: `to admit them, and with them every user of this host, add to spec.rules of AuthorizationPolicy ${policy?.policy}: ${JSON.stringify(rule)}`,
+    hint: `to admit them, and with them every user of this host, add to spec.rules of AuthorizationPolicy ${policy?.policy}: ${JSON.stringify(rule)}`,
   };
 }

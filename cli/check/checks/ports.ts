@@ -48,7 +48,7 @@ function checkPort(wanted: AgentPort, facts: Facts): readonly Finding[] {
     return facts.agent === undefined
       ? [
           error(
-            "taken",
+            "port-conflict",
             `${title} is taken by a process of uid ${foreign.uid}`,
             "sudo meshctl check # names the process",
           ),
@@ -56,7 +56,7 @@ function checkPort(wanted: AgentPort, facts: Facts): readonly Finding[] {
       : [unseen("holder", `who holds ${title}`, AS_ROOT)];
   return [
     error(
-      "taken",
+      "port-conflict",
       `${title} is taken by ${holderText(foreign, facts.processes)}`,
       freeText(foreign),
     ),

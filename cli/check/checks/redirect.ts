@@ -48,20 +48,20 @@ const older = (warnings: readonly string[]): readonly Finding[] =>
 
 function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
   if (tried === undefined) return [];
-  if (!tried.ok) return [unseen("trial", "whether the redirect works here", tried.error)];
+  if (!tried.ok) return [unseen("dry-run", "whether the redirect works here", tried.error)];
   const { value } = tried;
   switch (value.is) {
     case "works":
       return [
         ok(
-          "trial",
+          "dry-run",
           `a redirect by ${value.backend} works on this kernel (tried in an empty network)`,
         ),
       ];
     case "fails":
       return [
         error(
-          "trial",
+          "dry-run",
           `the redirect does not work here: ${value.reason}`,
           "mend it before joining",
         ),
@@ -69,7 +69,7 @@ function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
     case "not_tried":
       return [
         warning(
-          "trial",
+          "dry-run",
           `whether the redirect works here could not be tried: ${value.reason}`,
           "join tells",
         ),

@@ -76,7 +76,7 @@ test("the server identifies a member by its certificate and reports its clock in
   const clock = server.outcome.is === "answered" ? server.outcome.clock : undefined;
   expect(Math.abs((clock?.aheadMs ?? 0) - 60_000)).toBeLessThanOrEqual((clock?.withinMs ?? 0) + 2);
   expect(clockGroup(server)).toMatchObject([
-    { level: "warning", found: expect.stringContaining("this clock is 60 s behind") },
+    { level: "warning", message: expect.stringContaining("this clock is 60 s behind") },
   ]);
   const trustFindings = checkTrust(
     healthyFacts({ nowMs: Date.now(), agent: undefined, files: { ok: true, value: files } }),
@@ -103,14 +103,14 @@ test("excessive clock skew is measured, or inferred from the certificate that TL
   const { rootsPem: roots, own } = files;
   const measured = await readServer({ url: behind.url, roots, own }, TIMES);
   expect(clockGroup(measured)).toMatchObject([
-    { level: "error", found: expect.stringContaining("600 s ahead of") },
+    { level: "error", message: expect.stringContaining("600 s ahead of") },
   ]);
   await open.pop()?.close();
   const ahead = await serverAhead(3_600_000);
   const refused = await readServer({ url: ahead.url, roots, own }, TIMES);
   expect(refused.outcome).toMatchObject({ is: "not_trusted", why: "CERT_NOT_YET_VALID" });
   expect(clockGroup(refused)).toMatchObject([{ level: "error" }]);
-  expect(clockGroup(refused)[0]?.found).toMatch(/at least 3[23]\d\d s behind/);
+  expect(clockGroup(refused)[0]?.message).toMatch(/at least 3[23]\d\d s behind/);
 });
 
 test("a stopped server is unreachable, and another mesh's server is not trusted", async () => {

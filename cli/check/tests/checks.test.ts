@@ -55,7 +55,7 @@ test("an unresponsive agent is not reported as a port conflict on its own ports"
   const gone = only(healthyFacts({ agent: undefined })); // The admin socket was removed from the disk.
   expect(gone).toMatchObject({
     check: "not-running",
-    next: expect.stringContaining("systemctl restart ironmesh-agent"),
+    hint: expect.stringContaining("systemctl restart ironmesh-agent"),
   });
 });
 
@@ -70,16 +70,16 @@ test("every warning and error has a next step", () => {
   });
   const found = problems(worst);
   expect(found.length).toBeGreaterThan(6);
-  for (const { next } of found) expect(next).not.toBeEmpty();
+  for (const { hint: next } of found) expect(next).not.toBeEmpty();
 });
 
 test("host checks: memory, memory limit, open files, disk, architecture", () => {
   expect(only(withHost({ memoryFreeBytes: 1e8 })).level).toBe("warning");
-  expect(only(withHost({ memoryLimitBytes: 1e8 })).next).toContain("MemoryMax=256M");
+  expect(only(withHost({ memoryLimitBytes: 1e8 })).hint).toContain("MemoryMax=256M");
   expect(only(withHost({ diskFreeBytes: 1e6 })).level).toBe("error");
-  expect(only(withHost({ architecture: "ppc64" })).found).toContain("ppc64");
-  expect(only(withHost({ files: { open: 95, max: 100 } })).next).toBe("sysctl -w fs.file-max=200");
-  expect(only(withAgent({ openFilesMax: 1_024 })).found).toContain("512 connections");
+  expect(only(withHost({ architecture: "ppc64" })).message).toContain("ppc64");
+  expect(only(withHost({ files: { open: 95, max: 100 } })).hint).toBe("sysctl -w fs.file-max=200");
+  expect(only(withAgent({ openFilesMax: 1_024 })).message).toContain("512 connections");
 });
 
 test("kernel checks: version, SYN cookies, io_uring, ephemeral ports that overlap the agent's", () => {
@@ -87,19 +87,19 @@ test("kernel checks: version, SYN cookies, io_uring, ephemeral ports that overla
   expect(only(withKernel({ release: "4.18.0-553.el8_10.x86_64" })).level).toBe("warning");
   const gap = { name: "table-owner", found: "no owners", next: "upgrade" };
   expect(only(healthyFacts({ gaps: { ok: true, value: [gap] } }))).toMatchObject({
-    ...{ check: "table-owner", level: "warning", found: "no owners", next: "upgrade" },
+    ...{ check: "table-owner", level: "warning", message: "no owners", hint: "upgrade" },
   });
   expect(only(withKernel({ release: "5.10.0-33-amd64" })).level).toBe("warning");
   expect(only(withKernel({ isSelinuxEnforcing: true })).level).toBe("warning");
-  expect(only(withKernel({ synCookies: 2 })).next).toContain("tcp_syncookies=1");
+  expect(only(withKernel({ synCookies: 2 })).hint).toContain("tcp_syncookies=1");
   expect(only(withKernel({ uringDisabled: 2 })).level).toBe("warning");
   const overlap = only(withKernel({ portRange: [1_024, 60_999], reservedPorts: "15000-15060,80" }));
-  expect(overlap.next).toStartWith(
+  expect(overlap.hint).toStartWith(
     "sysctl -w net.ipv4.ip_local_reserved_ports=15000-15060,80,15946,15101",
   );
-  expect(only(withKernel({ portRange: [50_000, 50_999] })).found).toContain("only 1000 ports");
+  expect(only(withKernel({ portRange: [50_000, 50_999] })).message).toContain("only 1000 ports");
   const hidden = { ...healthy.kernel, hidesCallers: ["net.ipv4.fwmark_reflect"] };
-  expect(only(healthyFacts({ kernel: hidden })).next).toStartWith(
+  expect(only(healthyFacts({ kernel: hidden })).hint).toStartWith(
     "sysctl -w net.ipv4.fwmark_reflect=1",
   );
   expect(problems(bareFacts({ kernel: hidden }))).toEqual([]); // Joining sets it.
@@ -110,8 +110,8 @@ test("conntrack checks: a table that is filling up, is full, or has dropped pack
     withKernel({ conntrack: { count, max: 1_000, dropped, evicted: forgotten } });
   expect(only(conntrack(750))).toMatchObject({ check: "table-full", level: "warning" });
   expect(only(conntrack(950))).toMatchObject({ check: "table-full", level: "error" });
-  expect(only(conntrack(950)).next).toContain("nf_conntrack_max=2000");
-  expect(only(conntrack(5, 3)).found).toContain("3 packets were dropped");
+  expect(only(conntrack(950)).hint).toContain("nf_conntrack_max=2000");
+  expect(only(conntrack(5, 3)).message).toContain("3 packets were dropped");
   expect(problems(withKernel({ conntrack: undefined }))).toEqual([]);
 });
 
@@ -123,17 +123,17 @@ test("a port conflict is reported with its owner, unless systemd holds the port 
       sockets: [listening(15_006, { uid: 33, pids: [77], ...more })],
     });
   const found = only(withListener({}));
-  expect(found).toMatchObject({ check: "taken", level: "error" });
-  expect(found.found).toContain(
+  expect(found).toMatchObject({ check: "port-conflict", level: "error" });
+  expect(found.message).toContain(
     "port 15006/tcp (inbound) is taken by pid 77 (nginx: nginx: master), uid 33",
   );
-  expect(found.next).toContain("systemctl status 77");
+  expect(found.hint).toContain("systemctl status 77");
   expect(problems(withListener({ pids: [1] }))).toEqual([]);
   expect(problems(bareFacts({ sockets: [listening(15_001, { address: "10.0.0.9" })] }))).toEqual(
     [],
   );
   expect(
-    only(bareFacts({ sockets: [listening(15_946, { protocol: "udp", pids: [90] })] })).found,
+    only(bareFacts({ sockets: [listening(15_946, { protocol: "udp", pids: [90] })] })).message,
   ).toContain("15946/udp (gossip) is taken by pid 90 (chronyd");
 });
 
@@ -141,7 +141,7 @@ test("port checks with a running agent: a second listener, and a missing listene
   const second = healthyFacts({
     sockets: [...healthy.sockets, listening(15_008, { uid: 33, pids: [90] })],
   });
-  expect(only(second).check).toBe("taken");
+  expect(only(second).check).toBe("port-conflict");
   const lacking = healthyFacts({ sockets: healthy.sockets.filter(({ port }) => port !== 15_008) });
   expect(only(lacking)).toMatchObject({ check: "not-listening", group: "ports" });
 });
@@ -151,20 +151,22 @@ test("agent checks: not running, version skew, no snapshot, rejected config, rep
   expect(none[0]).toMatchObject({ check: "not-running", level: "error" });
   const older = problems(withStatus({ agentVersion: "0.9.0" }));
   expect(older.map(({ group }) => group)).toEqual(["agent", "server"]);
-  expect(older[0]?.next).toContain("meshctl upgrade");
+  expect(older[0]?.hint).toContain("meshctl upgrade");
   expect(only(withAgent({ snapshot: undefined })).check).toBe("serving");
-  expect(only(withStatus({ problems: ["spec.http is odd"] })).found).toContain("spec.http is odd");
+  expect(only(withStatus({ problems: ["spec.http is odd"] })).message).toContain(
+    "spec.http is odd",
+  );
   expect(only(withStatus({ threadsReplaced: 2 })).level).toBe("warning");
   const closed = [{ document: "AuthorizationPolicy a/b", unknown: ["spec.x"] }];
-  expect(only(withStatus({ failClosed: closed })).found).toContain("does not know spec.x");
+  expect(only(withStatus({ failClosed: closed })).message).toContain("does not know spec.x");
   expect(only(withAgent({ uid: 0 })).level).toBe("error");
 });
 
 test("unit checks: failed, disabled, restarted", () => {
   const unit = (more: object) =>
     healthyFacts({ units: (healthy.units ?? []).map((one) => ({ ...one, ...more })) });
-  expect(only(unit({ active: "failed", result: "exit-code" })).found).toContain("exit-code");
-  expect(only(unit({ enabled: "disabled" })).next).toContain("systemctl enable");
+  expect(only(unit({ active: "failed", result: "exit-code" })).message).toContain("exit-code");
+  expect(only(unit({ enabled: "disabled" })).hint).toContain("systemctl enable");
   expect(only(unit({ restarts: 3 })).level).toBe("warning");
 });
 
@@ -175,7 +177,9 @@ test("units that run on demand need not be enabled, and are reported when they f
   ] as const) {
     const idle = { name, enabled, active: "inactive", result: "success", restarts: 0 };
     const failed = { ...idle, active: "failed", result: "exit-code" };
-    expect(only(healthyFacts({ units: [idle, failed] })).found).toBe(`${name} failed (exit-code)`);
+    expect(only(healthyFacts({ units: [idle, failed] })).message).toBe(
+      `${name} failed (exit-code)`,
+    );
   }
 });
 
@@ -184,20 +188,20 @@ test("server checks: unreachable, untrusted, host not a member, version skew, no
   const clock = { aheadMs: 0, withinMs: 1 };
   expect(only(withServer({ is: "unreachable", why: "ECONNREFUSED" }))).toMatchObject({
     level: "error",
-    next: expect.stringContaining("nc -vz 10.0.0.5 15010"),
+    hint: expect.stringContaining("nc -vz 10.0.0.5 15010"),
   });
   expect(
     only(withServer({ is: "not_trusted", why: "SELF_SIGNED", validMs: undefined })).level,
   ).toBe("error");
-  expect(only(withServer({ is: "answered", clock, ...refused })).found).toContain(
+  expect(only(withServer({ is: "answered", clock, ...refused })).message).toContain(
     "not a member any more",
   );
   const self = { host: "vm1", serviceAccounts: [], serverVersion: "0.9.0", wallMs: NOW_MS };
-  expect(only(withServer({ is: "answered", clock, self, refusal: undefined })).found).toContain(
+  expect(only(withServer({ is: "answered", clock, self, refusal: undefined })).message).toContain(
     "the server runs 0.9.0, this host 1.0.0",
   );
   const server = { url: URL_OF_SERVER, isConnected: false, lastError: "ETIMEDOUT" };
-  expect(only(withStatus({ server })).found).toContain("ETIMEDOUT");
+  expect(only(withStatus({ server })).message).toContain("ETIMEDOUT");
 });
 
 test("one unreachable server out of two is a warning", () => {
@@ -221,7 +225,7 @@ test("before joining, the token's server is checked and an expired token is repo
   } as const;
   expect(problems(bareFacts({ token, servers: [reachable] }))).toEqual([]);
   const late = bareFacts({ token: { ...token, expiresAtMs: NOW_MS - 1 }, servers: [reachable] });
-  expect(only(late).next).toContain("meshctl token create --host vm9");
+  expect(only(late).hint).toContain("meshctl token create --host vm9");
 });
 
 test("clock checks: small skew, skew beyond the certificates' tolerance, skew that fails TLS", () => {
@@ -233,13 +237,13 @@ test("clock checks: small skew, skew beyond the certificates' tolerance, skew th
       clock: { aheadMs, withinMs: 5 },
     });
   expect(only(off(60_000))).toMatchObject({ group: "clock", level: "warning" });
-  expect(only(off(60_000)).found).toContain("60 s behind");
+  expect(only(off(60_000)).message).toContain("60 s behind");
   expect(only(off(-400_000))).toMatchObject({ group: "clock", level: "error" });
-  expect(only(off(-400_000)).found).toContain("400 s ahead of");
+  expect(only(off(-400_000)).message).toContain("400 s ahead of");
   const validMs = [NOW_MS + HOUR_MS, NOW_MS + 25 * HOUR_MS] as const;
   const refused = problems(withServer({ is: "not_trusted", why: "CERT_NOT_YET_VALID", validMs }));
   expect(refused.map(({ group }) => group)).toEqual(["server", "clock"]);
-  expect(refused[1]?.found).toContain("at least 3600 s behind");
+  expect(refused[1]?.message).toContain("at least 3600 s behind");
   expect(
     only(healthyFacts({ processes: healthy.processes.filter(({ pid }) => pid !== 90) })),
   ).toMatchObject({
@@ -250,10 +254,10 @@ test("clock checks: small skew, skew beyond the certificates' tolerance, skew th
 
 test("trust checks: modes, owners, damaged files, roots, and expiring, invalid or missing certificates", () => {
   const path = "/var/lib/ironmesh/agent/host.json";
-  expect(only(withFiles({ files: [{ path, uid: AGENT.uid, mode: 0o644 }] })).next).toBe(
+  expect(only(withFiles({ files: [{ path, uid: AGENT.uid, mode: 0o644 }] })).hint).toBe(
     `chmod 600 ${path}`,
   );
-  expect(only(withFiles({ files: [{ path, uid: 0, mode: 0o600 }] })).next).toBe(
+  expect(only(withFiles({ files: [{ path, uid: 0, mode: 0o600 }] })).hint).toBe(
     `chown -h ${AGENT.uid} ${path}`,
   );
   expect(only(withFiles({ damaged: [path] })).check).toBe("damaged");
@@ -265,11 +269,11 @@ test("trust checks: modes, owners, damaged files, roots, and expiring, invalid o
     withFiles({
       certificates: certificates.map((one, i) => (i === 0 ? { ...one, ...more } : one)),
     });
-  expect(only(changed({ notAfterMs: NOW_MS - 1 })).found).toContain("expired");
+  expect(only(changed({ notAfterMs: NOW_MS - 1 })).message).toContain("expired");
   expect(only(changed({ notAfterMs: NOW_MS + HOUR_MS })).level).toBe("warning");
-  expect(only(changed({ notBeforeMs: NOW_MS + HOUR_MS })).found).toContain("valid only from");
+  expect(only(changed({ notBeforeMs: NOW_MS + HOUR_MS })).message).toContain("valid only from");
   expect(only(changed({ flaw: "its key is another one's" })).level).toBe("error");
-  expect(only(withFiles({ certificates: certificates.slice(0, 1) })).next).toContain(
+  expect(only(withFiles({ certificates: certificates.slice(0, 1) })).hint).toContain(
     "meshctl grant add vm1 default/reviews",
   );
 });
@@ -279,15 +283,15 @@ test("DNS checks: no resolver, an uncapturable one, a silent one, and a name tha
     healthyFacts({ names: { ...healthy.names, ...more } });
   const silence = { is: "silence", why: "no answer within 1200 ms" } as const;
   expect(only(names({ resolvers: [], external: [], mesh: undefined })).check).toBe("resolvers");
-  expect(only(names({ refusal: '"fe80::1%eth0" is no address' })).next).toContain("no-dns");
+  expect(only(names({ refusal: '"fe80::1%eth0" is no address' })).hint).toContain("no-dns");
   expect(only(names({ external: [{ resolver: "10.0.0.1", result: silence }] })).level).toBe(
     "warning",
   );
   const mesh = { name: "a.default.mesh", expected: "240.240.0.2" };
   const elsewhere = { is: "answer", code: "NXDOMAIN", addresses: [] } as const;
-  expect(only(names({ mesh: { ...mesh, result: elsewhere } })).found).toContain("is NXDOMAIN");
+  expect(only(names({ mesh: { ...mesh, result: elsewhere } })).message).toContain("is NXDOMAIN");
   expect(only(names({ mesh: { ...mesh, result: silence } })).level).toBe("error");
-  expect(only(names({ byResolved: { ...mesh, result: elsewhere } })).next).toContain("nsswitch");
+  expect(only(names({ byResolved: { ...mesh, result: elsewhere } })).hint).toContain("nsswitch");
 });
 
 test("DNS checks: container queries that the iptables redirect cannot capture", () => {
@@ -295,12 +299,16 @@ test("DNS checks: container queries that the iptables redirect cannot capture", 
   const { status } = agentFacts();
   const redirect = { ...status.redirect, backend: "iptables" };
   const agent = { ok: true, value: agentFacts({ status: { ...status, redirect } }) } as const;
-  expect(only(healthyFacts({ kernel, agent })).next).toContain("redirect nft");
+  expect(only(healthyFacts({ kernel, agent })).hint).toContain("redirect nft");
   expect(problems(healthyFacts({ kernel }))).toEqual([]);
 });
 
 test("a warning in the agent's status becomes an error with a next step", () => {
-  const trouble = { found: "this machine's clock is 600 s behind", next: "set it" };
+  const trouble = {
+    code: "clock_skew",
+    message: "this machine's clock is 600 s behind",
+    hint: "set it",
+  } as const;
   const status = { ...agentFacts().status, warnings: [trouble] };
   expect(only(withAgent({ status }))).toMatchObject({ level: "error", ...trouble });
 });
@@ -315,11 +323,11 @@ test("gossip checks: a member never seen and one that is down, except just after
         members: [{ ...(member as NonNullable<typeof member>), ...more }],
       },
     });
-  expect(only(pool({ status: "unheard" })).next).toContain("open 15946");
-  expect(only(pool({ status: "dead", isDown: true })).found).toContain("vm2");
+  expect(only(pool({ status: "unknown" })).hint).toContain("open 15946");
+  expect(only(pool({ status: "dead", isDown: true })).message).toContain("vm2");
   const slow = { status: "left", isDown: true, clockAheadMs: -600_000 };
-  expect(only(pool(slow)).found).toContain("vm2 (its clock is 10m behind)");
-  expect(problems(pool({ status: "unheard" }, 2))).toEqual([]);
+  expect(only(pool(slow)).message).toContain("vm2 (its clock is 10m behind)");
+  expect(problems(pool({ status: "unknown" }, 2))).toEqual([]);
 });
 
 test("redirect checks: drifted, failed, disabled, and the dry run before joining", () => {
@@ -327,11 +335,11 @@ test("redirect checks: drifted, failed, disabled, and the dry run before joining
     only(healthyFacts({ redirect: { ok: true, value } }));
   expect(redirect({ is: "differences", lines: ["chain out is missing"] })).toMatchObject({
     level: "error",
-    next: "meshctl redirect apply",
+    hint: "meshctl redirect apply",
   });
-  expect(redirect({ is: "failed", reason: "no such user" }).found).toContain("no such user");
+  expect(redirect({ is: "failed", reason: "no such user" }).message).toContain("no such user");
   const fails = { ok: true, value: { is: "fails", reason: "no nft" } } as const;
-  expect(only(bareFacts({ dryRun: fails })).found).toContain("no nft");
+  expect(only(bareFacts({ dryRun: fails })).message).toContain("no nft");
   const none = { ...healthy, options: parseAgentOptions(["--redirect", "none"]) };
   expect(problems({ ...none, redirect: undefined })).toEqual([]);
 });
@@ -353,7 +361,7 @@ const withRules = (...args: Parameters<typeof natOf>) =>
 test("only an earlier iptables rule that diverts connections is reported, with the command to remove it", () => {
   const docker = "! -d 127.0.0.0/8 -m addrtype --dst-type LOCAL -j DOCKER";
   const dnat = { DOCKER: ["-p tcp -m tcp --dport 8080 -j DNAT --to-destination 172.17.0.2:80"] };
-  expect(only(withRules([docker, ours], dnat)).next).toBe(
+  expect(only(withRules([docker, ours], dnat)).hint).toBe(
     `if nothing needs it: iptables-nft -t nat -D OUTPUT ${docker}`,
   );
   expect(problems(withRules([ours, docker], dnat))).toEqual([]);
@@ -377,7 +385,7 @@ test("another nft table whose NAT runs before our nft table is reported", () => 
         },
       },
     });
-  expect(only(nft(-150)).next).toContain("nft delete chain ip other out");
+  expect(only(nft(-150)).hint).toContain("nft delete chain ip other out");
   expect(problems(nft(-100))).toEqual([]);
   expect(problems(nft(-150, ["drop"]))).toEqual([]);
 });
@@ -387,22 +395,22 @@ test("leftover checks: other meshes' rules and programs, and our rules without a
     withRules([ours, "-p tcp -j ISTIO_OUTPUT"], { ISTIO_OUTPUT: ["-j ISTIO_REDIRECT"] }),
   );
   expect(active).toMatchObject({ group: "leftovers", level: "error" });
-  expect(active.found).toContain("Istio's rules are active in iptables-nft nat: ISTIO_OUTPUT");
-  expect(active.next).toContain("grep -v -e ':ISTIO_'");
+  expect(active.message).toContain("Istio's rules are active in iptables-nft nat: ISTIO_OUTPUT");
+  expect(active.hint).toContain("grep -v -e ':ISTIO_'");
   for (const chain of ["CONSUL_PROXY_OUTPUT", "KUMA_MESH_OUTBOUND", "PROXY_INIT_REDIRECT"])
     expect(only(withRules([], { [chain]: [] }))).toMatchObject({
       group: "leftovers",
       level: "warning",
     });
   const dataplane = { pid: 88, uid: 100, name: "consul-dataplan", args: [] };
-  expect(only(healthyFacts({ processes: [...healthy.processes, dataplane] })).found).toContain(
+  expect(only(healthyFacts({ processes: [...healthy.processes, dataplane] })).message).toContain(
     "Consul",
   );
   const orphan = bareFacts({
     firewall: { ok: true, value: { iptables: [natOf([ours], { IRONMESH_OUT: [] })], nft: [] } },
   });
-  expect(only(orphan).next).toBe("meshctl redirect remove");
-  expect(only(withHost({ namespaces: ["im-demo-web", "mine"] })).found).toEndWith(
+  expect(only(orphan).hint).toBe("meshctl redirect remove");
+  expect(only(withHost({ namespaces: ["im-demo-web", "mine"] })).message).toEndWith(
     "namespaces: im-demo-web",
   );
 });
@@ -416,14 +424,16 @@ test("workload checks: an app that is not listening, is on another address, or r
       ],
     });
   expect(only(app(undefined)).check).toBe("not-listening");
-  expect(only(app({ address: "127.0.0.1" })).next).toContain("address: loopback");
-  expect(only(app({ uid: 33 })).found).toContain("served by uid 33, and the Workload is uid 1001");
+  expect(only(app({ address: "127.0.0.1" })).hint).toContain("address: loopback");
+  expect(only(app({ uid: 33 })).message).toContain(
+    "served by uid 33, and the Workload is uid 1001",
+  );
   expect(problems(app({ address: "10.0.0.9" }))).toEqual([]);
   const missing = ["workload default/batch: this host has no slice batch.slice"];
   const { redirect } = agentFacts().status;
   expect(only(withStatus({ redirect: { ...redirect, missing } }))).toMatchObject({
     ...{ group: "workloads", check: "missing", level: "warning" },
-    found: expect.stringContaining("no slice batch.slice"),
+    message: expect.stringContaining("no slice batch.slice"),
   });
 });
 
@@ -436,8 +446,8 @@ test("workload checks: a port without a declared protocol is a warning", () => {
   const agent = agentFacts({ snapshot: snapshot && { ...snapshot, workloads } });
   expect(only(healthyFacts({ agent: { ok: true, value: agent } }))).toMatchObject({
     ...{ group: "workloads", check: "protocol", level: "warning" },
-    found: expect.stringContaining("port 9080 of default/reviews-v1 has no protocol"),
-    next: expect.stringContaining("`protocol: HTTP`"),
+    message: expect.stringContaining("port 9080 of default/reviews-v1 has no protocol"),
+    hint: expect.stringContaining("`protocol: HTTP`"),
   });
 });
 
@@ -468,8 +478,8 @@ test("a rule that allows local health checks is suggested where policies deny th
   };
   const [found] = findingsFor("mesh.test/ns/default/sa/client");
   expect(found?.level).toBe("ok");
-  expect(found?.next).toContain("AuthorizationPolicy default/web");
-  const rule = JSON.parse(/\{.*\}$/.exec(found?.next ?? "")?.[0] ?? "");
+  expect(found?.hint).toContain("AuthorizationPolicy default/web");
+  const rule = JSON.parse(/\{.*\}$/.exec(found?.hint ?? "")?.[0] ?? "");
   const [principal] = rule.from[0].source.principals;
   expect(principal).toBe("mesh.test/ns/ironmesh-system/sa/host.vm1");
   expect(rule.to).toEqual([{ operation: { ports: ["9080"] } }]);
@@ -481,10 +491,10 @@ test("client checks: units that cannot reach the agent, and connections made as 
   const call = { address: "240.240.0.1", port: 80, process, slices: ["web.slice"] };
   const withCallers = (callers: Partial<Facts["callers"]>) =>
     healthyFacts({ callers: { ...healthy.callers, ...callers } });
-  expect(only(withCallers({ confined: ["pay.service"] })).next).toStartWith(
+  expect(only(withCallers({ confined: ["pay.service"] })).hint).toStartWith(
     "systemctl set-property pay.service IPAddressAllow=",
   );
-  expect(only(withCallers({ rootCalls: [call] })).found).toContain("poller (pid 7)");
+  expect(only(withCallers({ rootCalls: [call] })).message).toContain("poller (pid 7)");
   expect(problems(withCallers({ rootCalls: [{ ...call, address: "192.0.2.1" }] }))).toEqual([]);
   const { snapshot } = agentFacts();
   const selector = { is: "slice", slice: "web.slice" } as const;
@@ -502,7 +512,7 @@ test("cross-network gateways are listed, and unresponsive ones are reported", ()
   const findingsFor = (...gateways: readonly ReturnType<typeof gateway>[]) =>
     findingsOf(healthyFacts({ gateways }))
       .filter(({ group }) => group === "networks")
-      .map(({ check, level, found }) => [check, level, found]);
+      .map(({ check, level, message: found }) => [check, level, found]);
   const [open, silent] = [gateway("203.0.113.1", true), gateway("203.0.113.2", false)];
   expect(findingsFor()).toEqual([]);
   expect(findingsFor(open, silent)).toEqual([

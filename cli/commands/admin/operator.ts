@@ -177,9 +177,9 @@ async function create(cli: CommandContext, name: string, options: CreateOptions)
   const table = () => ({ columns: [], rows: [], empty: made.token });
   await print(terminal, options.output, { name, ...made }, table);
   warnOfRevokedGroupTokens(terminal, made);
-  if (made.keptGroupTokens !== undefined)
+  if (made.remainingGroupTokens !== undefined)
     terminal.err(
-      `${name}'s group tokens stay valid: ${made.keptGroupTokens.join(", ")}. If the old token has leaked, run \`meshctl token revoke ID\` for each`,
+      `${name}'s group tokens stay valid: ${made.remainingGroupTokens.join(", ")}. If the old token has leaked, run \`meshctl token revoke ID\` for each`,
     );
   if (options.output !== "table") return;
   const context = contextFor(cli, options);

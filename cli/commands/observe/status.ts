@@ -108,26 +108,29 @@ async function printSources(
 
 function buildRows({ builds }: AgentStatus): [string, string][] {
   if (builds === undefined) return [];
-  const { running, installed, previous, trialSecondsLeft } = builds;
+  const { running, installed, previous, canarySecondsLeft } = builds;
   const parts = [
-    trialSecondsLeft === undefined ? running : `${running} on trial for ${trialSecondsLeft} s`,
+    canarySecondsLeft === undefined ? running : `${running} on trial for ${canarySecondsLeft} s`,
     ...(installed === running ? [] : [`installed: ${installed}`]),
     ...(previous === undefined ? [] : [`previous: ${previous}`]),
   ];
   return [["build", parts.join(", ")]];
 }
 
-function warningsOf({ copies = [], restless, clockAheadMs }: HostStatus, nowMs: number): string[] {
+function warningsOf(
+  { copies = [], flappingAddress, clockAheadMs }: HostStatus,
+  nowMs: number,
+): string[] {
   const ago = (sinceMs: number): string => `for ${shortDuration(nowMs - sinceMs)}`;
   return [
     ...copies.map(
       ({ address, sinceMs }) =>
         `a copy of this machine at ${address} is refused ${ago(sinceMs)}: \`meshctl join\` there, with a token of its own`,
     ),
-    ...(restless === undefined
+    ...(flappingAddress === undefined
       ? []
       : [
-          `keeps changing its address ${ago(restless.sinceMs)}, last seen at ${restless.address}: this one is kept`,
+          `keeps changing its address ${ago(flappingAddress.sinceMs)}, last seen at ${flappingAddress.address}: this one is kept`,
         ]),
     ...(clockAheadMs === undefined ? [] : [`gets no traffic: ${clockSkewText(clockAheadMs)}`]),
   ];
@@ -141,7 +144,7 @@ function versionOf(host: HostStatus, status: MeshStatus): string {
     ({ document, unknown }) => `${document} (${unknown.join(", ")})`,
   );
   const version = runningVersion(host, status);
-  return closed.length === 0 ? version : `${version}, CLOSED: ${closed.join("; ")}`;
+  return closed.length === 0 ? version : `${version}, FAIL-CLOSED: ${closed.join("; ")}`;
 }
 
 function runningVersion({ ackedVersion, nack }: HostStatus, { version }: MeshStatus): string {
@@ -194,10 +197,10 @@ function agentTable(status: AgentStatus): Table {
     ...(redirect.conflicts ?? []).map((one): [string, string] => ["PROBLEM", one]),
     ...status.problems.map((problem): [string, string] => ["PROBLEM", problem]),
     ...(status.failClosed ?? []).map(({ document, unknown }): [string, string] => [
-      "CLOSED",
+      "FAIL-CLOSED",
       `${document} refuses more than it says: this agent does not know ${unknown.join(", ")}; upgrade it`,
     ]),
-    ...(status.warnings ?? []).flatMap(({ found, next }): [string, string][] => [
+    ...status.warnings.flatMap(({ message: found, hint: next }): [string, string][] => [
       ["PROBLEM", found],
       ["next", next],
     ]),

@@ -73,7 +73,7 @@ describe("explain of a denied request", () => {
       hosts: ["vm2"],
       explanation: {
         verdict: "denied",
-        asked: { request: { method: "DELETE", path: "/a/1", host: "shop" } },
+        query: { request: { method: "DELETE", path: "/a/1", host: "shop" } },
         admit: [{ name: "default/shop-readers", path: "spec.rules[0].to[0].operation.methods" }],
       },
     });

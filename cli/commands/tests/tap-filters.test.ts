@@ -69,15 +69,15 @@ async function join(name: string, address: string, account: string, host: Host):
   agent.socket.on("message", (data) => {
     // The data planes' trust domain is `mesh`.
     const message = JSON.parse(String(data).replaceAll(`//${TRUST_DOMAIN}/`, "//mesh/"));
-    if (message.type !== "watch") return;
-    const watch: Watch = message.watch;
+    if (message.type !== "tap") return;
+    const watch: Watch = message.tap;
     const isNew = !polled.has(watch.id);
     polled.add(watch.id);
     outputs.read(watch);
     if (isNew) makeCalls();
     const { lines, skipped, isLogged } = outputs.read(watch);
     const reply = { lines, skipped, isLogged, isNew, unseenConnections: 0 };
-    agent.send({ type: "watch", turn: message.turn, answer: reply });
+    agent.send({ type: "tap", requestId: message.requestId, result: reply });
   });
 }
 

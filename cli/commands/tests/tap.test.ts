@@ -36,17 +36,17 @@ beforeAll(async () => {
   await mesh.join("vm2", "10.0.0.2", "old");
   const failing = mesh.agent("vm2");
   failing.socket.on("message", (data) => {
-    const { type, turn } = JSON.parse(String(data));
-    if (type === "watch") failing.send({ type, turn, error: "see its log" });
+    const { type, requestId } = JSON.parse(String(data));
+    if (type === "tap") failing.send({ type, requestId, error: "see its log" });
   });
   const agent = mesh.agent("vm1");
   agent.socket.on("message", (data) => {
-    const { type, turn, watch } = JSON.parse(String(data));
-    if (type !== "watch") return;
+    const { type, requestId, tap: watch } = JSON.parse(String(data));
+    if (type !== "tap") return;
     taps.push(watch);
     const lines = records.map((one) => JSON.stringify(one));
     const reply = { lines, skipped: 7, isNew: true, isLogged: true, unseenConnections: 0 };
-    agent.send({ type, turn, answer: reply });
+    agent.send({ type, requestId, result: reply });
   });
 });
 afterAll(async () => {
@@ -56,7 +56,7 @@ afterAll(async () => {
 
 const START = { kind: "tap", target: "web", nonce: "n", rate: 1, tail: 0 };
 const post = (operator: string, path: string, body: object) =>
-  apiRequest<WatchResponse>(mesh.registry, "POST", `/v1/watches${path}`, body, { operator });
+  apiRequest<WatchResponse>(mesh.registry, "POST", `/v1/taps${path}`, body, { operator });
 const operator = async (name: string, ...roles: string[]): Promise<string> =>
   (await mesh.request<OperatorResponse>("POST", "/v1/operators", { name, roles })).body.token;
 

@@ -38,7 +38,7 @@ test("before any traffic, edges explains its empty table and stat shows no rates
 });
 
 test("edges lists failing edges first, with the reason, and exits with 1", async () => {
-  const unreachable = { failed: 60, answers: [{ status: 503, flags: "UF", count: 60 }] };
+  const unreachable = { failed: 60, failedResponses: [{ status: 503, flags: "UF", count: 60 }] };
   const bytes = {
     protocol: "tcp",
     requests: 0,
@@ -131,7 +131,7 @@ test("a sample for another host's workload is rejected, counted and reported by 
 
 test("an edge with only denied requests has no success rate, and comes with an explain command", async () => {
   mesh.pass(120_000);
-  const refused = { answers: [{ status: 403, flags: "-", count: 600 }] };
+  const refused = { failedResponses: [{ status: 403, flags: "-", count: 600 }] };
   await mesh.steady({ vm1: [sample("web", "shop", refused)] });
   const edges = await meshctl("edges");
   expect(edges.exitCode).toBe(0);

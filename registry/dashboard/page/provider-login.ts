@@ -50,7 +50,7 @@ export function finishLogin(callbackUrl: URL): Promise<Session | string> {
   const handle = sessionStorage.getItem(HANDLE_KEY);
   sessionStorage.removeItem(HANDLE_KEY);
   if (handle === null) return Promise.resolve("This tab did not begin that login: log in again.");
-  return post<Session>("/dashboard/oidc/finish", { handle, answer: callbackUrl.href });
+  return post<Session>("/dashboard/oidc/finish", { handle, redirectUrl: callbackUrl.href });
 }
 
 /** The page that shows the callback URL for pasting into `meshctl login`. */

@@ -268,7 +268,10 @@ describe("watching", () => {
     expect(first.graph.nodes.map(({ name }) => name)).toEqual(["shop", "web"]);
     await mesh.steady({
       vm1: [
-        sample("web", "shop", { failed: 60, answers: [{ status: 503, flags: "UH", count: 60 }] }),
+        sample("web", "shop", {
+          failed: 60,
+          failedResponses: [{ status: 503, flags: "UH", count: 60 }],
+        }),
       ],
     });
     const busy = await watcher.until(({ graph }) => graph.edges.length > 0);
@@ -410,7 +413,7 @@ describe("a service", () => {
     const why = (query: string) => send("GET", `/dashboard/explain?${query}`, { cookie });
     const explained = await why("from=web.default.mesh&to=shop.default.mesh");
     expect(JSON.parse(explained.text)).toMatchObject({
-      results: [{ explanation: { asked: { to: { workload: "default/shop" } } } }],
+      results: [{ explanation: { query: { to: { workload: "default/shop" } } } }],
     });
     expect(await why("from=web")).toMatchObject({ status: 400 });
     expect(await why("from=web&to=nobody")).toMatchObject({ status: 404 });

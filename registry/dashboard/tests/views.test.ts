@@ -97,7 +97,7 @@ test("certificates are sorted by expiry, rated by their lifetime, and limited to
 test("a disconnected host keeps its certificate and loses its figures", async () => {
   mesh.agent("vm1").socket.terminate();
   const read = async () => (await view<HostPage>("host?name=vm1")).body;
-  await eventually("vm1 is away", async () => (await read()).host.session === "away");
+  await eventually("vm1 is away", async () => (await read()).host.session === "disconnected");
   const { host, certificates } = await read();
   expect([host.health, host.report, host.calls]).toEqual(["failing", undefined, undefined]);
   expect(certificates.map(({ kind }) => kind)).toEqual(["host"]);

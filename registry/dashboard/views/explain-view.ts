@@ -53,7 +53,7 @@ export function explainPage(
   const verdicts = groupedResults(results).flatMap((alike) =>
     alike.slice(0, 1).map(({ explanation }) => ({
       ...explanation,
-      workloads: alike.map((one) => one.explanation.asked.to.workload),
+      workloads: alike.map((one) => one.explanation.query.to.workload),
       steps: explanation.steps.map(withoutHeaderValues),
       admit: explanation.admit.map((change) => ({
         ...change,

@@ -29,7 +29,7 @@ const sharedHost = z.strictObject({
     ackedVersion: version.optional(),
     nack: z.strictObject({ version, reasons }).optional(),
     copies: z.array(seenAt).max(16).optional(),
-    restless: seenAt.optional(),
+    flappingAddress: seenAt.optional(),
   }),
   /** A string is the reason why there is no report. */
   report: z.union([hostReport, z.string().max(ERROR_CHARS_MAX)]),
@@ -80,7 +80,7 @@ export async function meshReports(
 }
 
 export async function hostShareOf(
-  deps: Pick<OperatorRoutesDeps, "hub" | "restless" | "members"> & {
+  deps: Pick<OperatorRoutesDeps, "hub" | "flappingAddress" | "members"> & {
     readonly reports: AgentReports;
   },
   only: string | undefined,
@@ -93,10 +93,10 @@ export async function hostShareOf(
   const all = statuses.flatMap(({ name, isConnected, ...status }) => {
     const reported = reports.get(name);
     if (!isConnected || reported === undefined) return [];
-    const { agentVersion, ackedVersion, nack, copies, restless } = status;
+    const { agentVersion, ackedVersion, nack, copies, flappingAddress } = status;
     return {
       ...{ name, sinceMs: since.get(name) ?? 0 },
-      status: { agentVersion, ackedVersion, nack, copies, restless },
+      status: { agentVersion, ackedVersion, nack, copies, flappingAddress },
       report: reported.ok ? reported.value : reported.error.slice(0, ERROR_CHARS_MAX),
     };
   });

@@ -29,7 +29,7 @@ const LISTED_CHARS_MAX = 200;
 
 export interface HostsDeps
   extends CertificatesDeps,
-    Pick<OperatorRoutesDeps, "traffic" | "members" | "restless"> {
+    Pick<OperatorRoutesDeps, "traffic" | "members" | "flappingAddress"> {
   /** Hosts with a session at another server. It may reject. */
   seenByOthers(): Promise<Iterable<string>>;
 }
@@ -92,7 +92,7 @@ async function rowsOf(
       return { ...known, session: "elsewhere", health: "idle", problems: [] };
     const reported = isConnected ? reports.get(name) : undefined;
     const certificates = certificatesOfHost(record, reported, deps);
-    const absence = since.has(name) ? "away" : "unseen";
+    const absence = since.has(name) ? "disconnected" : "unseen";
     return {
       ...{ ...known, agentVersion, configVersion, sinceMs: shared?.sinceMs ?? since.get(name) },
       session: isConnected ? "connected" : absence,
@@ -109,12 +109,12 @@ async function rowsOf(
 function withShared(status: HostStatus, shared: SharedStatus | undefined): HostStatus {
   if (shared === undefined) return status;
   const { nack: _, ...own } = status;
-  const { agentVersion, ackedVersion, nack, copies, restless } = shared;
+  const { agentVersion, ackedVersion, nack, copies, flappingAddress } = shared;
   return {
     ...{ ...own, isConnected: true, agentVersion, ackedVersion },
     ...(nack && { nack }),
     ...(copies && { copies }),
-    ...(restless && { restless }),
+    ...(flappingAddress && { flappingAddress }),
   };
 }
 
@@ -168,7 +168,7 @@ function warningsOf(status: HostStatus, report: HostReport | undefined, version:
     nack,
     failClosed: closed = [],
     copies = [],
-    restless,
+    flappingAddress,
   } = status;
   const isBehind = isConnected && nack === undefined && ackedVersion < version;
   return [
@@ -177,7 +177,9 @@ function warningsOf(status: HostStatus, report: HostReport | undefined, version:
       ({ document }) => `the agent cannot enforce all of ${document} and refuses more: upgrade it`,
     ),
     ...copies.map(({ address }) => `a copy of this machine at ${address} is refused`),
-    ...(restless ? [`the host keeps changing its address, last to ${restless.address}`] : []),
+    ...(flappingAddress
+      ? [`the host keeps changing its address, last to ${flappingAddress.address}`]
+      : []),
     ...(isBehind ? [`the agent has not acknowledged version ${version} yet`] : []),
   ];
 }

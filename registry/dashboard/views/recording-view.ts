@@ -38,7 +38,7 @@ export function summaryOf(recording: Recording, atMs: number): RecordingSummary 
 
 function nameOf({ kind, name, namespace }: Recording["edge"]["source"]): string {
   if (kind === "host") return `host ${name}`;
-  return kind === "outside" || namespace === "" ? name : `${name}.${namespace}`;
+  return kind === "external" || namespace === "" ? name : `${name}.${namespace}`;
 }
 
 export function recordingPage(

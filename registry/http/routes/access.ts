@@ -106,7 +106,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
         const surviving = groupTokensOf(wanted.name, (await store.access()).tokens, by.atMs);
         return c.json({
           ...revokedGroupTokens(tokens, created.value),
-          ...(surviving.length === 0 ? {} : { keptGroupTokens: surviving }),
+          ...(surviving.length === 0 ? {} : { remainingGroupTokens: surviving }),
           token,
           expiresAtMs,
           roles: created.value.putOperators.flatMap(({ roles }) => roles),

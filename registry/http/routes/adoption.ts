@@ -86,7 +86,7 @@ const reportBody: z.ZodType<StepReport> = z.object({
   id: z.string().max(64),
   event: z.enum(STEP_EVENTS),
   notes: z.array(note).max(NOTES_MAX),
-  places: z
+  listenAddresses: z
     .array(z.object({ port, address: z.string().max(64).optional() }))
     .max(PROBES_MAX)
     .optional(),
@@ -122,7 +122,7 @@ async function senderOf(
   const host = await hostOf(c.env.peer, issuer.trustDomain, store);
   if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error));
   return hub.cloneDetector.isCopy({ host: host.value.name, remoteAddress: c.env.remoteAddress })
-    ? err(refuse(c, 403, "machine_is_a_copy", "another machine serves as this host"))
+    ? err(refuse(c, 403, "host_is_clone", "another machine serves as this host"))
     : host;
 }
 

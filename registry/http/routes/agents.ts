@@ -77,7 +77,7 @@ const certificateBody: z.ZodType<CertificateRequest> = z.object({
 const ownAddresses = z.array(z.string().max(64)).max(ADDRESSES_MAX);
 const addressesBody: z.ZodType<AddressesRequest> = z.object({
   addresses: ownAddresses,
-  taken: z
+  portConflicts: z
     .array(z.string().regex(/^[0-9a-f.:]{2,45} [0-9]{1,5}(\/udp)?$/))
     .max(PORT_CONFLICTS_MAX)
     .optional(),
@@ -112,7 +112,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       if (!host.ok) return refuse(c, 401, "not_a_host", host.error, NEW_TOKEN);
       const { name } = host.value;
       if (hub.cloneDetector.isCopy({ host: name, remoteAddress: c.env.remoteAddress }))
-        return refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW);
+        return refuse(c, 403, "host_is_clone", A_COPY, JOIN_ANEW);
       const body = await readHostsBody(c, deps, certificateBody);
       if (!body.ok) return body.error;
       const { csrs } = body.value;
@@ -132,10 +132,10 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       });
       const [first = ""] = addresses;
       const own = new Set([first, ...others]);
-      const taken = (body.taken ?? [])
+      const taken = (body.portConflicts ?? [])
         .filter((conflict) => own.has(parseListenAddress(conflict).address))
         .sort();
-      const previousConflicts = host.taken ?? [];
+      const previousConflicts = host.portConflicts ?? [];
       if (others.join() === addresses.slice(1).join() && taken.join() === previousConflicts.join())
         return c.json({ addresses } satisfies AddressesResponse);
       const waitMs = deps.limits.addresses(name, remoteAddress);
@@ -179,7 +179,7 @@ async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
   });
   const host = await hostOf(peer, deps.issuer.trustDomain, deps.store); // Check again: see readHostsBody().
   if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error, NEW_TOKEN));
-  if (sender === "copy") return err(refuse(c, 403, "machine_is_a_copy", A_COPY, JOIN_ANEW));
+  if (sender === "clone") return err(refuse(c, 403, "host_is_clone", A_COPY, JOIN_ANEW));
   if (sender === "unproven") return err(refuse(c, 503, "unknown_address", UNPROVEN));
   return ok({ host: host.value, body: body.value });
 }

@@ -60,11 +60,11 @@ const NOTHING = { putOperators: [], removeOperators: [], removeTokens: [] };
 export function credentialRoutes(deps: CredentialRoutesDeps) {
   const { store, mesh, secrets: secretCodec, clock } = deps;
   return new Hono<OperatorEnv>()
-    .get("/v1/credentials", async (c) => {
+    .get("/v1/secrets", async (c) => {
       const credentials = secretCodec.views(await store.state(), clock.wallMs());
       return c.json({ credentials } satisfies CredentialsResponse);
     })
-    .put("/v1/credentials/:name", bounded(BODY_BYTES_MAX), async (c) => {
+    .put("/v1/secrets/:name", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, credentialBody);
       if (!body.ok) return body.error;
       const name = c.req.param("name");
@@ -86,8 +86,8 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
       if (credential === undefined) return refuse(c, 409, ...DELETED);
       return c.json({ credential, isNew: put.value, warnings } satisfies CredentialResponse);
     })
-    .post("/v1/credentials/:name/order", bounded(BODY_BYTES_MAX), (c) => order(c, deps))
-    .delete("/v1/credentials/:name", async (c) => {
+    .post("/v1/secrets/:name/order", bounded(BODY_BYTES_MAX), (c) => order(c, deps))
+    .delete("/v1/secrets/:name", async (c) => {
       const name = c.req.param("name");
       const by = { who: c.get("operator"), atMs: clock.wallMs() };
       const deleted = await mesh.changeAccess<"not_found">(({ secrets }) => {

@@ -58,7 +58,7 @@ export function issuerKeyRoutes({ store, issuer, clock }: IssuerKeysDeps) {
       if (!isNamed)
         return refuse(c, 404, "unknown_issuer", "no RequestAuthentication leads to that URL");
       const keys = await keysOf(url);
-      if (!keys.ok) return refuse(c, 502, "issuer_away", keys.error);
+      if (!keys.ok) return refuse(c, 502, "issuer_unavailable", keys.error);
       return c.json({ keys: keys.value });
     },
   );

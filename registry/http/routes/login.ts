@@ -19,7 +19,7 @@ export const OIDC_BODY_BYTES_MAX = 32_768;
 const startBody: z.ZodType<StartRequest> = z.strictObject({ isPasted: z.boolean() });
 export const finishBody: z.ZodType<FinishRequest> = z.strictObject({
   handle: z.string(),
-  answer: z.string().optional(),
+  redirectUrl: z.string().optional(),
 });
 
 export const withinLoginBudget = (limits: Limits) =>

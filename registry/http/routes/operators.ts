@@ -69,7 +69,7 @@ export interface OperatorRoutesDeps
   /** The gossip pool as this server sees it. */
   members(): readonly MemberReport[];
   /** The last seen address of a host whose address is flapping. */
-  restless(host: string): SeenAt | undefined;
+  flappingAddress(host: string): SeenAt | undefined;
   sources(state: MeshState): readonly SourceStatus[];
   readonly others: OtherServers;
 }
@@ -156,7 +156,9 @@ async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<
       next: "check the mesh with `meshctl whoami`, and the version with `meshctl audit`",
     });
   if (undoes.edits.length === 0)
-    return refuse(c, 409, "not_kept", `version ${version} cannot be undone`, { next: NOT_KEPT });
+    return refuse(c, 409, "not_undoable", `version ${version} cannot be undone`, {
+      next: NOT_KEPT,
+    });
   if (!isAdmin(c.get("roles")) && revealsSecrets(undoes, c.get("operator"), deps.clock.wallMs()))
     return refuse(c, 403, "forbidden", REVEALS, { next: "apply your own files, or ask an admin" });
   const documents = undoes.edits.flatMap(({ before }) => before ?? []);
@@ -255,7 +257,11 @@ async function statusOf(deps: OperatorRoutesDeps): Promise<MeshStatus> {
 
 export function hostStatuses(
   { epoch, hosts }: Pick<MeshState, "epoch" | "hosts">,
-  { hub, restless, members }: Pick<OperatorRoutesDeps, "hub" | "restless" | "members">,
+  {
+    hub,
+    flappingAddress,
+    members,
+  }: Pick<OperatorRoutesDeps, "hub" | "flappingAddress" | "members">,
 ): HostStatus[] {
   const clocks = new Map(members().map((member) => [member.name, wrongClockOf(member)]));
   const statuses = new Map(hub.statuses().map((status) => [status.host, status]));
@@ -263,7 +269,7 @@ export function hostStatuses(
     const status = statuses.get(name);
     const nack = status?.nack;
     const copies = hub.cloneDetector.copiesOf(name);
-    const seen = restless(name);
+    const seen = flappingAddress(name);
     const clockAheadMs = clocks.get(name);
     return {
       name,
@@ -275,7 +281,7 @@ export function hostStatuses(
       certificateExpiresAtMs: hub.certificateExpiryOf(name),
       ...closedAt(hub, name),
       ...(copies.length === 0 ? {} : { copies }),
-      ...(seen === undefined ? {} : { restless: seen }),
+      ...(seen === undefined ? {} : { flappingAddress: seen }),
       ...(clockAheadMs === undefined ? {} : { clockAheadMs }),
     };
   });

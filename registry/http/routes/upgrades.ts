@@ -35,7 +35,7 @@ const order = z.discriminatedUnion("action", [
   z.strictObject({
     action: z.literal("try"),
     build: buildName,
-    trialSeconds: z.int().min(CANARY_SECONDS_MIN).max(CANARY_SECONDS_MAX),
+    canarySeconds: z.int().min(CANARY_SECONDS_MIN).max(CANARY_SECONDS_MAX),
   }),
   z.strictObject({ action: z.literal("keep"), build: buildName }),
   z.strictObject({ action: z.literal("revert") }),

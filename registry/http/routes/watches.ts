@@ -80,7 +80,7 @@ const sealOf = (c: Context<OperatorEnv>): string => `watch of ${c.get("operator"
 export function watchRoutes(deps: WatchRoutesDeps) {
   const { hub, mesh, vault, limits, clock, otherServers } = deps;
   return new Hono<OperatorEnv>()
-    .post("/v1/watches", bounded(BODY_BYTES_MAX), async (c) => {
+    .post("/v1/taps", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, startBody);
       if (!body.ok) return body.error;
       const plan = permittedPlan(c, deps, body.value);
@@ -97,21 +97,15 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       const warnings = plan.value.warnings();
       return c.json({ ...response, warnings, servers: otherServers() } satisfies WatchResponse);
     })
-    .post("/v1/watches/calls", bounded(BODY_BYTES_MAX), async (c) => {
+    .post("/v1/taps/calls", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, pollBody);
       if (!body.ok) return body.error;
       const opened = vault.open(sealOf(c), body.value.ticket);
       const ticket = opened === undefined ? undefined : (JSON.parse(opened) as Ticket);
       if (ticket === undefined || ticket.untilMs <= clock.wallMs())
-        return refuse(
-          c,
-          409,
-          "watch_expired",
-          "this ticket has expired, or is another operator's",
-          {
-            next: "start the watch again",
-          },
-        );
+        return refuse(c, 409, "tap_expired", "this ticket has expired, or is another operator's", {
+          next: "start the watch again",
+        });
       const { request } = ticket;
       const waitMs = limits.poll(c.get("operator"));
       if (waitMs > 0) return tooSoon(c, waitMs, "too many watches by this operator");

@@ -101,7 +101,14 @@ export function edgeReportOf(host: number): EdgeReport {
     (n): EdgeSample => ({
       ...{ reporter: "source", source: endOf(host), destination: endOf(host + n + 1) },
       ...{ service: `web.${teamOf(host + n + 1)}.mesh`, protocol: "http", security: "mutual_tls" },
-      ...{ requests: 50, failed: 0, answers: [], latencies: [[2, 50]], opened: 0, broken: 0 },
+      ...{
+        requests: 50,
+        failed: 0,
+        failedResponses: [],
+        latencies: [[2, 50]],
+        opened: 0,
+        broken: 0,
+      },
       ...{ sentBytes: 50_000, receivedBytes: 10_000 },
     }),
   );

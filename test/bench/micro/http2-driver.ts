@@ -142,7 +142,7 @@ export function turnsOf(isCalls: boolean): () => void {
   const plane = planeOf(
     "client",
     {
-      services: [service({ ports: [{ ...PORT, speaks: "http2" }] })],
+      services: [service({ ports: [{ ...PORT, wireProtocol: "http2" }] })],
       endpoints: [endpoint(0, { mesh: undefined })],
     },
     (handler) => {

@@ -266,7 +266,7 @@ async function directDials(host: DemoHost): Promise<number> {
     .filter(({ name }) => name === DIRECT_DIALS)
     .reduce((sum, { value }) => sum + value, 0);
 }
-const DIRECT_DIALS = "ironmesh_listener_dialled_total";
+const DIRECT_DIALS = "ironmesh_listener_direct_connections_total";
 
 async function samplesOf(host: DemoHost): Promise<readonly Sample[]> {
   const text = await agentMetrics(host);

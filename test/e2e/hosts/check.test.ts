@@ -45,7 +45,7 @@ describe.skipIf(!can)("meshctl check", () => {
       expect(code).toBe(0);
       // The documented limit applies when tests run one at a time, as in the full tier.
       expect(tookMs).toBeLessThan(3_000 * PATIENCE);
-      const texts = all.map(({ found }) => found).join("\n");
+      const texts = all.map(({ message: found }) => found).join("\n");
       expect(texts).toContain(`knows this host as ${host}`);
       expect(texts).toMatch(/^\S+ is 240\.240\.\d+\.\d+$/m);
       expect(texts).toContain("the host is as planned");
@@ -56,7 +56,7 @@ describe.skipIf(!can)("meshctl check", () => {
   test("warns about a declared port without a listener", async () => {
     const { problems } = await check("b");
     expect(problems).toMatchObject([
-      { group: "workloads", check: "not-listening", found: expect.stringContaining("8090") },
+      { group: "workloads", check: "not-listening", message: expect.stringContaining("8090") },
     ]);
   });
 
@@ -66,7 +66,7 @@ describe.skipIf(!can)("meshctl check", () => {
     const { code, problems } = await check("a");
     chmodSync(path, 0o600);
     expect(code).toBe(1);
-    expect(problems).toMatchObject([{ check: "mode", next: `chmod 600 ${path}` }]);
+    expect(problems).toMatchObject([{ check: "mode", hint: `chmod 600 ${path}` }]);
   });
 
   test("reports an unreachable config server and the lost session", async () => {

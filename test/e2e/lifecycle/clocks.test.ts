@@ -104,7 +104,7 @@ if (isFull)
         expect(await calls(100)).toEqual({ codes: { "200": 100 }, byB: 0 });
         expect(await mesh.meshctl("status")).toContain(`gets no traffic: its clock is 10m ${side}`);
         const there = await mesh.status("b");
-        expect(there?.warnings?.[0]?.found).toMatch(
+        expect(there?.warnings?.[0]?.message).toMatch(
           new RegExp(`^this machine's clock is (599|600|601) s ${side}`),
         );
         // An agent that has just started does not report on other hosts yet.

@@ -88,7 +88,7 @@ test.skipIf(!can)(
           descriptorsOf((await mesh.untilServing(host)).pid) < QUIET / 2,
         20_000,
       );
-      expect(await mesh.metric(host, "ironmesh_bugs_total")).toBe(0);
+      expect(await mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);
     }
   },
 );

@@ -231,7 +231,7 @@ test("old processes exit when their streams end, which frees their share of maxC
   await mesh.accessOf("b", "/peer.Peer/Hold");
   for (const host of ["a", "b"] as const) {
     await untilOld(host);
-    expect(await mesh.metric(host, "ironmesh_bugs_total")).toBe(0);
+    expect(await mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);
   }
 });
 

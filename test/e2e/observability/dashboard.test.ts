@@ -93,8 +93,8 @@ spec: { action: DENY, rules: [{ to: [{ operation: { paths: [/closed] } }] }] }`)
     60_000,
   );
   expect(recording).toMatchObject({ missing: [], destination: "web.default" });
-  const { rows, hostsAnswered } = await second<RefusalsPage>("../refusals");
-  expect([rows[0]?.call?.path, hostsAnswered]).toEqual(["/closed", 2]);
+  const { rows, hostsResponded } = await second<RefusalsPage>("../refusals");
+  expect([rows[0]?.call?.path, hostsResponded]).toEqual(["/closed", 2]);
   const refusal = await second<RefusalPage>(`../refusal?id=${rows[0]?.call?.id}`);
   expect(refusal.call).toMatchObject({ host: "b", path: "/closed" });
   const { hosts } = await second<HostsPage>("hosts");

@@ -188,5 +188,5 @@ test("a collector with a certificate for another name gets nothing", async () =>
   await eventually("the warning", () => /OTLP export failed.*impostor/.test(mesh.log("agent-b")));
   expect(read("traces") + read("logs")).not.toContain("/secret");
   for (const host of ["a", "b"] as const)
-    expect(await mesh.metric(host, "ironmesh_bugs_total")).toBe(0);
+    expect(await mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);
 });

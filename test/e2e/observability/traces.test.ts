@@ -240,7 +240,7 @@ timed(can, "traces", () => {
     const id = await call("/meanwhile");
     await eventually("the warning", () => mesh.log("agent-b").includes("OTLP export failed"));
     for (const host of ["a", "b"] as const)
-      expect(await mesh.metric(host, "ironmesh_bugs_total")).toBe(0);
+      expect(await mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);
     startCollector();
     expect(await traceOf(id, 2)).toHaveLength(2);
   });

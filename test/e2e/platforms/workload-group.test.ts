@@ -83,7 +83,7 @@ describe.skipIf(!can)("a WorkloadGroup", () => {
     await mesh.apply(probing("grep -q 'CapEff:.*[^0[:space:]]' /proc/self/status"));
     const reason = "the app of default/vms is not ready: exit code 1";
     await eventually("a program that looks for privileges", async () =>
-      (await mesh.status("b"))?.warnings?.some(({ found }) => found === reason),
+      (await mesh.status("b"))?.warnings?.some(({ message: found }) => found === reason),
     );
     await untilStatus("503");
     await mesh.apply(probing("id -u | grep -qx " + UID.agent));

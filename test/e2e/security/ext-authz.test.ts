@@ -107,7 +107,7 @@ timed(can, "Istio's authority", () => {
     await eventually("its end", async () => (await get("/grpc/a")).code === "503");
     expect([(await get("/http/a")).code, (await get("/open/a")).code]).toEqual(["403", "200"]);
     expect(
-      await mesh.metric("b", "ironmesh_outside_checks_total", 'result="failed"'),
+      await mesh.metric("b", "ironmesh_ext_authz_checks_total", 'result="failed"'),
     ).toBeGreaterThan(2);
   });
 });

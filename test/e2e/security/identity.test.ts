@@ -140,7 +140,7 @@ describe.skipIf(!can)("identity", () => {
   });
 
   test("a direct connection to an agent's listener is rejected and counted, for every address and client", async () => {
-    const name = "ironmesh_listener_dialled_total";
+    const name = "ironmesh_listener_direct_connections_total";
     const listeners = [15_001, 15_006, 15_101];
     const before = await mesh.metric("a", name);
     let cut = 0;
@@ -212,7 +212,7 @@ describe.skipIf(!can)("meshctl explain", () => {
     expect(explanation).toMatchObject({
       verdict: "denied",
       reason: "AuthorizationPolicy default/forbidden denies it: spec.rules[1] matches",
-      asked: { to: { workload: "default/backend", port: BACKEND.echo } },
+      query: { to: { workload: "default/backend", port: BACKEND.echo } },
     });
   });
 
@@ -220,7 +220,7 @@ describe.skipIf(!can)("meshctl explain", () => {
     const call = ["--from", "client", "--to", "web", "--port", "80", "-o", "json"];
     const fine = JSON.parse(await mesh.meshctl("explain", ...call, "--path", "/fine"));
     expect(fine.results[0].explanation.verdict).toBe("allowed");
-    const identity = fine.results[0].explanation.asked.from.identity;
+    const identity = fine.results[0].explanation.query.from.identity;
     const there = await mesh.explainThere("b", ...call.with(1, identity), "--path", "/forbidden");
     expect(there.code).toBe(1);
     expect(JSON.parse(there.stdout).results[0].explanation).toMatchObject({

@@ -221,7 +221,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         const { explanation } = JSON.parse(await on.mesh.meshctl("explain", id, "-o", "json"));
         expect(explanation).toMatchObject({
           verdict: "denied",
-          asked: { to: { workload: "default/logs", port: DATAGRAMS.echo } },
+          query: { to: { workload: "default/logs", port: DATAGRAMS.echo } },
         });
         // An existing flow is re-evaluated, so the client needs no new socket.
         await on.mesh.meshctl("delete", "authorizationpolicy", "client-only");

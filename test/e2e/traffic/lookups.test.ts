@@ -160,8 +160,8 @@ if (can)
       );
       expect((await mesh.curl("http://nobody.lookup.test/")).body).toBe(ADDRESS.c);
       expect(mesh.log("agent-a")).toContain("cannot resolve a host name");
-      expect(await mesh.metric("a", "ironmesh_lookups_total", 'outcome="failed"')).toBeGreaterThan(
-        0,
-      );
+      expect(
+        await mesh.metric("a", "ironmesh_dns_lookups_total", 'outcome="failed"'),
+      ).toBeGreaterThan(0);
     });
   });

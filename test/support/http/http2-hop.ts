@@ -177,7 +177,7 @@ export class ClientHop extends Hop {
     const [port] = serverWorkload().ports;
     if (port === undefined) throw new Error("the fixture has a port");
     this.mesh.swapServer({
-      workloads: [serverWorkload({ ports: [{ ...port, speaks: "http2" }] })],
+      workloads: [serverWorkload({ ports: [{ ...port, wireProtocol: "http2" }] })],
     });
     this.mesh.server.network.listen(APP.port, (stream) => this.apps.push(makeApp().attach(stream)));
     this.client = this.dial();

@@ -320,7 +320,7 @@ export class Host {
     const count = (name: string) => (): void => this.#metrics.counter(name).add();
     const { process } = options;
     const sockets = process?.network ?? this.network;
-    const links = linksOf(fabric, sockets, process, count("ironmesh_mesh_opaque_cut_total"));
+    const links = linksOf(fabric, sockets, process, count("ironmesh_mesh_tcp_truncated_total"));
     this.opaque = new OpaqueStreams({ alpn: ALPN_OPAQUE }, { network: sockets, links });
     if (options.sharesConnections === true) {
       const config = { alpn: ALPN_HTTP, sessionAlpn: MESH_ALPN_STREAMS };
@@ -329,7 +329,7 @@ export class Host {
         timers: fabric.clock,
         soon: (task) => void fabric.clock.after(0, task),
         bug: (error) => bugs.push(error),
-        refuse: (stream) => this.plane.refuse(stream, "too_many", {}),
+        refuse: (stream) => this.plane.refuse(stream, "connection_limit", {}),
         onRetiring: () => this.plane.closeRetiring(),
         stage: this.network.stage,
       });

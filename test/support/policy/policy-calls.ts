@@ -91,13 +91,13 @@ export const OPAQUE = "an opaque connection";
 export const explainQuery = (
   caller: Caller,
   view: RequestView | typeof OPAQUE = request(),
-  notKept: ReadonlySet<string> = ALL_IS_KNOWN,
+  notRecorded: ReadonlySet<string> = ALL_IS_KNOWN,
 ): ExplainInput => ({
   caller,
   destination: reachedPort(PORT),
   request: view === OPAQUE ? undefined : view,
   serverName: view === OPAQUE ? "blue" : undefined,
-  notKept,
+  notRecorded,
 });
 
 const some = <T>(value: fc.Arbitrary<T>) => fc.option(value, { nil: undefined });

@@ -77,7 +77,7 @@ export async function viewedMesh(): Promise<ReportingMesh> {
     120 * HOUR_MS,
   );
   const authorities = (await testCa("clients")).pem;
-  await mesh.request("PUT", "/v1/credentials/shop", {
+  await mesh.request("PUT", "/v1/secrets/shop", {
     certificate: certificates.join("\n"),
     key,
     authorities,

@@ -61,6 +61,6 @@ export const refusalOf = (
   ...{ firstAtMs: 1, lastAtMs: 1, times: 1, epoch: 1, version: 1 },
   from: { identity: identityOf("shop/cart"), address: "10.0.0.1" },
   to: { workload: "bank/pay", service: "pay.bank.mesh", address: "10.0.0.2", port: 8_080 },
-  request: { method, path, host: "pay", headers: [], notKept: [] },
+  request: { method, path, host: "pay", headers: [], notRecorded: [] },
   ...changes,
 });

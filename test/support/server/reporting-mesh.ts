@@ -197,7 +197,7 @@ export class ReportingMesh {
     while (agent.closed === undefined) {
       const message = await agent.next();
       if (message?.type === "decision") this.#decisionWaiters.get(host)?.(message);
-      if (message?.type === "report") agent.send({ ...message, answer: this.reports.get(host) });
+      if (message?.type === "report") agent.send({ ...message, result: this.reports.get(host) });
       if (message?.type !== "delta") continue;
       const { epoch, version } = message;
       agent.send({ type: "ack", epoch, version });
@@ -266,7 +266,7 @@ export function sample(
     security: "mutual_tls",
     requests,
     failed: 0,
-    answers: [],
+    failedResponses: [],
     latencies: requests === 0 ? [] : [[3, requests]],
     opened: 0,
     broken: 0,

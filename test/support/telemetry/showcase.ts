@@ -75,12 +75,12 @@ async function start(calls: readonly Call[], minutes: number): Promise<Showcase>
     const agent = mesh.agent(host);
     agent.socket.on("message", (data) => {
       const message = JSON.parse(String(data)) as ServerMessage;
-      if (message.type !== "watch") return;
+      if (message.type !== "tap") return;
       const nowMs = Date.now() + minutes * MINUTE_MS;
-      const found = recalled(message.watch as RecordingQuery, calls, names, host, nowMs);
+      const found = recalled(message.tap as RecordingQuery, calls, names, host, nowMs);
       const rest = { skipped: 0, isNew: false, isLogged: false, unseenConnections: 0 };
       const reply = { ...rest, lines: found.map((one) => JSON.stringify(one)) };
-      agent.send({ type: "watch", turn: message.turn, answer: reply });
+      agent.send({ type: "tap", requestId: message.requestId, result: reply });
     });
   }
   const report = async (minutesAgo: number, overMs: number): Promise<void> => {
@@ -163,7 +163,7 @@ function recalled(
         ...{ firstAtMs: nowMs - MINUTE_MS, lastAtMs: nowMs - 1_000 * i, times: 1_200 >> (4 * i) },
         from: { identity: source.identity, address },
         to: { workload: call.to, service, address, port },
-        request: { method: "POST", path, host: destination.workload, headers: [], notKept: [] },
+        request: { method: "POST", path, host: destination.workload, headers: [], notRecorded: [] },
       };
       if (kind === "refusals") return decision;
       return {
@@ -197,7 +197,7 @@ function sampleOf(call: Call, minutesAgo: number, overMs: number): EdgeSample {
     ...{ source, destination, requests, failed },
     service: `${destination.workload}.${destination.namespace}.mesh`,
     security: call.trouble === "plaintext" ? "none" : "mutual_tls",
-    answers: [
+    failedResponses: [
       { status: 503, flags: "UF", count: failed },
       { status: 403, flags: "-", count: refused },
     ].filter(({ count }) => count > 0),

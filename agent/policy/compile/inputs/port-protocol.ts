@@ -5,7 +5,7 @@ import type { Protocol } from "../../local-workload.ts";
 
 export interface PortProtocol {
   readonly protocol: Protocol;
-  readonly speaks?: "http2";
+  readonly wireProtocol?: "http2";
   /** gRPC-Web calls are translated to gRPC. */
   readonly takesGrpcWeb?: true;
   /** With `tcp`: TLS that is not terminated here and can be routed by SNI. */
@@ -29,8 +29,8 @@ export function portProtocol(
 ): PortProtocol {
   const word = (wordOf(declared) ?? wordOf(nameOf(name))) || "";
   if (word === "HTTP") return { protocol: "http" };
-  if (word === "GRPC-WEB") return { protocol: "http", speaks: "http2", takesGrpcWeb: true };
-  if (HTTP2.has(word)) return { protocol: "http", speaks: "http2" };
+  if (word === "GRPC-WEB") return { protocol: "http", wireProtocol: "http2", takesGrpcWeb: true };
+  if (HTTP2.has(word)) return { protocol: "http", wireProtocol: "http2" };
   if (word === "UDP") return { protocol: "udp" };
   if (TLS.has(word)) return { protocol: "tcp", isTls: true };
   if (OPAQUE.has(word)) return { protocol: "tcp" };

@@ -251,7 +251,7 @@ export class Clusters {
     if (tls === undefined || client.isRefused) return undefined;
     const { certificate } = client;
     const clientTls = certificate === undefined ? tls : { ...tls, credential: certificate };
-    return { ...policy, tls: "outside", clientTls };
+    return { ...policy, tls: "external", clientTls };
   }
 
   /** Warns about hashing by header, cookie or parameter on a non-HTTP port. */
@@ -414,7 +414,7 @@ export class Clusters {
     { policy, rule }: { readonly policy: ClusterPolicy; readonly rule: MergedRule | undefined },
   ): { readonly mesh: MeshRoute | undefined } | "none" {
     const { problems } = this.#deps;
-    if (policy.tls !== "disable" && policy.tls !== "outside" && acceptsHbone(source)) {
+    if (policy.tls !== "disable" && policy.tls !== "external" && acceptsHbone(source)) {
       const useless = hboneProblem(source, port);
       if (useless === undefined) return { mesh: this.#tunnelRoute(source, id) };
       const reason = `leaves out ${id}, whose label ${TUNNEL_LABEL} says http: ${useless}`;
@@ -430,7 +430,7 @@ export class Clusters {
     }
     const warn = (field: string, what: string): void =>
       problems.warn(ruleTitle, `spec.trafficPolicy.tls.${field}`, what);
-    if (policy.tls === "outside" && source.hasAgent)
+    if (policy.tls === "external" && source.hasAgent)
       warn("mode", `calls ${id} past its agent, as nobody: write ISTIO_MUTUAL for workloads`);
     const mesh = this.#meshRoute(service, source, target, policy);
     if (policy.tls !== "mutual") return { mesh };
@@ -458,7 +458,7 @@ export class Clusters {
     port: number,
     { tls }: ClusterPolicy,
   ): MeshRoute | undefined {
-    if (!source.hasAgent || tls === "disable" || tls === "outside") return undefined;
+    if (!source.hasAgent || tls === "disable" || tls === "external") return undefined;
     const { peerAuthentications, trustDomain } = this.#deps;
     const { namespace, serviceAccount } = source;
     const mode = peerAuthentications.modeOf(namespace, source.labels, port);
@@ -559,8 +559,8 @@ function proxyHeaderProblem(
   { hasAgent }: EndpointSource,
   { protocol }: PortSource,
 ): string | undefined {
-  const acceptsHeader = !hasAgent || tls === "disable" || tls === "outside" || protocol === "tcp";
-  return options.greeting?.is !== "proxy_header" || acceptsHeader
+  const acceptsHeader = !hasAgent || tls === "disable" || tls === "external" || protocol === "tcp";
+  return options.preamble?.is !== "proxy_header" || acceptsHeader
     ? undefined
     : "whose agent reads requests: it tells the app itself";
 }
@@ -575,7 +575,7 @@ const labelOfSecured = ({ title, client: { certificate = "" } }: Secured): strin
 const labelOf = ({ port, protocol }: PortSource): string =>
   protocol === "udp" ? `${port}/udp` : `${port}`;
 function conflictsOf(
-  { taken = [] }: EndpointSource,
+  { portConflicts: taken = [] }: EndpointSource,
   port: number,
   isUdp: boolean,
 ): Pick<Endpoint, "conflictAddresses"> {

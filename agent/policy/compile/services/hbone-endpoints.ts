@@ -11,7 +11,7 @@ export const acceptsHbone = ({ hasAgent, labels }: EndpointSource): boolean =>
 /** Returns why the endpoint cannot be dialled with HBONE, or undefined if it can. */
 export function hboneProblem(
   { serviceAccount, lookup }: EndpointSource,
-  { protocol, speaks }: PortSource,
+  { protocol, wireProtocol: speaks }: PortSource,
 ): string | undefined {
   if (serviceAccount === "")
     return "without a serviceAccount nobody can tell whether it is who answers";

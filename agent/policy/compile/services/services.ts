@@ -24,7 +24,7 @@ export interface ServiceSource {
   readonly host: string;
   readonly name: string;
   readonly namespace: string;
-  readonly isFound: true | undefined;
+  readonly isDiscovered: true | undefined;
   readonly isForeign?: true | undefined;
   readonly vip4: string | undefined;
   readonly vip6: string | undefined;
@@ -65,7 +65,7 @@ export interface PortSource {
   readonly port: number;
   readonly name: string;
   readonly protocol: Protocol;
-  readonly speaks?: "http2";
+  readonly wireProtocol?: "http2";
   readonly takesGrpcWeb?: true;
   readonly isTls?: true;
   /** See ServicePort. */
@@ -145,7 +145,7 @@ function sourceOf(
     host,
     name: service.name,
     namespace: ownerOf(service, host, entry),
-    isFound: service.isFound,
+    isDiscovered: service.isDiscovered,
     isForeign: service.isForeign,
     vip4: service.vip4 || undefined,
     vip6: service.vip6 ? canonicalAddress(service.vip6) : undefined,

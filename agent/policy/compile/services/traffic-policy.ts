@@ -24,7 +24,7 @@ export interface ClusterPolicy {
   /** Optional cluster fields. */
   readonly options: Pick<
     Cluster,
-    "hashBy" | "hashPlaces" | "locality" | "warmup" | "speaks" | "http2" | "greeting"
+    "hashBy" | "hashTableSize" | "locality" | "warmup" | "wireProtocol" | "http2" | "preamble"
   >;
   /** Traffic goes to its original destination. */
   readonly passesThrough: boolean;
@@ -34,7 +34,7 @@ export interface ClusterPolicy {
    * Undefined: auto mTLS, wherever the endpoint supports it. `outside`: TLS origination with
    * `clientTls`.
    */
-  readonly tls: "disable" | "mutual" | "outside" | undefined;
+  readonly tls: "disable" | "mutual" | "external" | undefined;
   readonly clientTls: ClientTls | undefined;
   /** With `mutual`, the accepted identities. Undefined: each endpoint's own. */
   readonly peers: readonly string[] | undefined;
@@ -57,12 +57,12 @@ export function policyOf(
     balancer: balancerOf(sections),
     options: {
       ...withValue("hashBy", hashByOf(sections)),
-      ...withValue("hashPlaces", hashTableSizeOf(sections)),
+      ...withValue("hashTableSize", hashTableSizeOf(sections)),
       ...withValue("locality", localityPolicyOf(sections)),
       ...withValue("warmup", warmupOf(sections)),
-      ...withValue("speaks", speaksOf(sections)),
+      ...withValue("wireProtocol", speaksOf(sections)),
       ...withValue("http2", http2Of(sections)),
-      ...withValue("greeting", preamble),
+      ...withValue("preamble", preamble),
     },
     passesThrough: sections.loadBalancer?.simple === "PASSTHROUGH",
     limits: {
@@ -198,7 +198,7 @@ function hashTableSizeOf({ loadBalancer }: Sections): number | undefined {
 }
 
 /** As in Istio, useClientProtocol overrides h2UpgradePolicy. */
-function speaksOf({ connectionPool }: Sections): Cluster["speaks"] {
+function speaksOf({ connectionPool }: Sections): Cluster["wireProtocol"] {
   const { useClientProtocol, h2UpgradePolicy } = connectionPool?.http ?? {};
   if (useClientProtocol === true) return "client";
   return h2UpgradePolicy === "UPGRADE" ? "http2" : undefined;
@@ -219,7 +219,7 @@ function http2Of({ connectionPool }: Sections): Cluster["http2"] {
 /** Compiles the connection pool of a local app. Unset fields behave as for apps without limits. */
 export function appPoolOf(
   connectionPool: NonNullable<Sections["connectionPool"]>,
-): Pick<AppPool, "limits" | "speaks" | "http2"> {
+): Pick<AppPool, "limits" | "wireProtocol" | "http2"> {
   const { tcp, http } = connectionPool;
   const {
     connectTimeoutMs,
@@ -237,7 +237,7 @@ export function appPoolOf(
       ),
       ...withValue("idleTimeoutMs", hasIdleTimeout ? idleTimeoutMs : undefined),
     },
-    ...withValue("speaks", http?.h2UpgradePolicy === "UPGRADE" ? "http2" : undefined),
+    ...withValue("wireProtocol", http?.h2UpgradePolicy === "UPGRADE" ? "http2" : undefined),
     ...withValue("http2", http2Of({ connectionPool })),
   };
 }
@@ -356,5 +356,5 @@ function tlsOf({ tls }: Sections): Pick<ClusterPolicy, "tls" | "clientTls" | "pe
     ...withValue("keyFile", isMutual ? tls.privateKey : undefined),
     ...withValue("skipsVerification", tls.insecureSkipVerify || undefined),
   };
-  return { ...none, tls: "outside", clientTls };
+  return { ...none, tls: "external", clientTls };
 }

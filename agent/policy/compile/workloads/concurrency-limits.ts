@@ -54,6 +54,6 @@ export function compileConcurrencyLimit(
       principals: principals(named, { ...mesh, namespace: first.namespace }) ?? [],
     })),
     slot,
-    places: callerSlots,
+    callerSlots,
   };
 }

@@ -40,7 +40,7 @@ export function compileExtAuthzProviders(
     const named = config?.spec.extensionProviders?.find((one) => one.name === name);
     if (name === undefined || named?.envoyExtAuthzGrpc || named?.envoyExtAuthzHttp) continue;
     const reason = named
-      ? "is no outside authority"
+      ? "is not an ext_authz provider"
       : "is in no `extensionProviders` of the MeshConfig";
     problems.warn(
       title,
@@ -64,7 +64,7 @@ export function withoutLoops(
     hosts,
   }: { readonly extAuthzProviders: ExtAuthzProviders; readonly hosts: HostResolver },
 ): Authorization {
-  const { outside } = authorization;
+  const { extAuthz: outside } = authorization;
   if (outside === undefined) return authorization;
   const providerPorts = [...extAuthzProviders.values()].map(({ name, host, port }) => ({
     ...{ name, port },
@@ -91,7 +91,7 @@ export function withoutLoops(
     }));
     return { ...rules, policies };
   });
-  return { ...authorization, outside: restricted };
+  return { ...authorization, extAuthz: restricted };
 }
 
 export interface ProviderMesh {
@@ -159,7 +159,7 @@ export function findProviderPort(
   if (port === undefined) return `asks port ${spec.port}, which ${service.host} does not have`;
   if ((service.vip4 ?? service.vip6) === undefined)
     return `asks ${service.host}, which has no virtual address`;
-  const isRight = port.protocol === "http" && (!isGrpc || port.speaks === "http2");
+  const isRight = port.protocol === "http" && (!isGrpc || port.wireProtocol === "http2");
   return isRight
     ? { host: service.host, port: port.port }
     : `asks port ${spec.port} of ${service.host}, which must be of protocol ${isGrpc ? "GRPC" : "HTTP"}`;

@@ -69,7 +69,7 @@ function portWith(
     ...{ appAddress: deps.appAddress, appPort: number, protocol: "auto" as const, services: [] },
     ...deps.mtlsOf(number),
   };
-  const { speaks: _, isTls: __, takesGrpcWeb: ___, ...withoutProtocol } = base as InboundPort;
+  const { wireProtocol: _, isTls: __, takesGrpcWeb: ___, ...withoutProtocol } = base as InboundPort;
   const setsProtocol = declared === undefined || protocol !== undefined;
   const withProtocol = setsProtocol
     ? { ...withoutProtocol, ...portProtocol(protocol, name, number) }

@@ -51,7 +51,7 @@ function compileSide(
   const collector = providers.collector(name);
   if (provider === undefined || collector === undefined || last("disableSpanReporting") === true)
     return undefined;
-  const externalPerSecond = last("outsideTracesPerSecond");
+  const externalPerSecond = last("externalTracesPerSecond");
   return {
     side,
     collector,

@@ -339,7 +339,12 @@ function mergeProtocol(
   return { holds: second, other: first };
 }
 
-const protocolName = ({ protocol, speaks, isTls, takesGrpcWeb }: PortProtocol): string => {
+const protocolName = ({
+  protocol,
+  wireProtocol: speaks,
+  isTls,
+  takesGrpcWeb,
+}: PortProtocol): string => {
   if (takesGrpcWeb === true) return "grpc-web";
   return isTls === true ? "tls" : (speaks ?? protocol);
 };

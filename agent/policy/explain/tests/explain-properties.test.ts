@@ -35,7 +35,7 @@ function ruleMatches(
   path: string,
   call: ExplainInput,
 ): boolean {
-  const { deny, allow, outside = [], audit = [], dryRun } = workload.authorization;
+  const { deny, allow, extAuthz: outside = [], audit = [], dryRun } = workload.authorization;
   const isAllow = step.says.startsWith("ALLOW");
   const all = isAllow
     ? [...allow, ...(dryRun?.allow ?? [])]
@@ -121,9 +121,9 @@ test("with some values withheld, a rule's outcome is either correct or unknown",
     specs: Policies,
     peer: Caller,
     view: RequestView | typeof OPAQUE,
-    notKept: readonly string[],
+    notRecorded: readonly string[],
   ) => {
-    const withheld = explainQuery(peer, hidden(view, notKept), new Set(notKept));
+    const withheld = explainQuery(peer, hidden(view, notRecorded), new Set(notRecorded));
     for (const [rule, action] of rulesOf(specs)) {
       const { is } = ruleOutcome(rule, withheld, action);
       seen[is === "unknown" ? "unknown" : "known"]++;
@@ -148,15 +148,15 @@ function rulesOf(specs: Policies): (readonly [AuthorizationRule, Action])[] {
 /** Returns the request as a record would store it, with values truncated or absent. */
 const hidden = (
   view: RequestView | typeof OPAQUE,
-  notKept: readonly string[],
+  notRecorded: readonly string[],
 ): RequestView | typeof OPAQUE =>
   view === OPAQUE
     ? OPAQUE
     : {
         ...view,
-        path: notKept.includes(PATH) ? view.path.slice(0, 3) : view.path,
-        authority: notKept.includes(AUTHORITY) ? view.authority.slice(0, 2) : view.authority,
-        header: (name) => (notKept.includes(name) ? undefined : view.header(name)),
+        path: notRecorded.includes(PATH) ? view.path.slice(0, 3) : view.path,
+        authority: notRecorded.includes(AUTHORITY) ? view.authority.slice(0, 2) : view.authority,
+        header: (name) => (notRecorded.includes(name) ? undefined : view.header(name)),
       };
 
 function afterChanges(specs: Policies, changes: ReturnType<typeof explain>["admit"]): Policies {

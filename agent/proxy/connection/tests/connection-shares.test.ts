@@ -273,7 +273,9 @@ test("a caller with only active connections is rejected at the limit, while othe
   const [refused] = many(mesh, fromWorkload(1), 1);
   expect(refused?.closed).toEqual({ is: "failed", code: "ECONNRESET" });
   expect(request(mesh, fromWorkload(0))).toBe(ok());
-  expect(mesh.client.count("ironmesh_connections_refused_total", { reason: "too_many" })).toBe(2);
+  expect(
+    mesh.client.count("ironmesh_connections_refused_total", { reason: "connection_limit" }),
+  ).toBe(2);
   expect(mesh.client.warnings).toMatchObject([
     {
       text: "connection limit reached: refusing new connections of workload default/greedy",

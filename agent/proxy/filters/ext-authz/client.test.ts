@@ -66,9 +66,9 @@ test("a denied request gets the provider's response, and does not reach the app"
     response_flags: "UAEX",
     response_code_details: "ext_authz_denied",
   };
-  expect(
-    hop.mesh.server.records().filter(({ authority: provider }) => provider === "shop"),
-  ).toContainEqual(expect.objectContaining(record));
+  expect(hop.mesh.server.records().filter(({ provider }) => provider === "shop")).toContainEqual(
+    expect.objectContaining(record),
+  );
   hop.expectNothingLeft();
 });
 
@@ -133,7 +133,7 @@ test("two providers are checked in order, and both must allow", () => {
     } as never),
     policies: [policy],
   }));
-  const { hop, checks } = withExtAuthz(allows("x-by: one\r\n"), undefined, { outside: both });
+  const { hop, checks } = withExtAuthz(allows("x-by: one\r\n"), undefined, { extAuthz: both });
   hop.send(GET);
   expect(checkText(checks).match(/(?<=x-asked-as: )./g)).toEqual(["a", "b"]);
   expect(hop.seen.match(/x-by/g)).toHaveLength(1);
@@ -144,7 +144,7 @@ test("two providers are checked in order, and both must allow", () => {
 test("a request that then queues at a concurrency limit is not checked again, and keeps its changes", () => {
   const concurrencyLimit = {
     ...{ name: "default/one", maxRequests: 1, queueRequests: 9, queueMs: 5_000, weights: [] },
-    ...{ slot: 500, places: [505, 510, 515, 520] },
+    ...{ slot: 500, callerSlots: [505, 510, 515, 520] },
   };
   const { hop, checks } = withExtAuthz(
     allows("x-role: guest\r\n"),
@@ -171,10 +171,10 @@ const checkedProviders = (checks: readonly TextEnd[]) =>
   checkText(checks).match(/(?<=x-asked-as: )./g);
 
 test("policy changes apply to a waiting request, so every current provider is checked", () => {
-  const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providersNamed("b") });
+  const { hop, checks } = withExtAuthz(undefined, undefined, { extAuthz: providersNamed("b") });
   hop.send(GET);
   const swap = (...names: string[]) => {
-    const authorization = { deny: [], allow: [], outside: providersNamed(...names) };
+    const authorization = { deny: [], allow: [], extAuthz: providersNamed(...names) };
     const { services, clusters, endpoints } = hop.mesh.server.plane.view?.snapshot ?? {};
     const workloads = [serverWorkload({ authorization })];
     hop.mesh.swapServer({ version: 3, services, clusters, endpoints, workloads } as never);
@@ -194,13 +194,15 @@ test("policy changes apply to a waiting request, so every current provider is ch
 });
 
 test("a request stops waiting for a removed provider, and checks a changed one again", () => {
-  const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providersNamed("a") });
+  const { hop, checks } = withExtAuthz(undefined, undefined, { extAuthz: providersNamed("a") });
   const swap = (more: Partial<ExtAuthzProvider>, ...names: string[]) => {
     const outside = providersNamed(...names).map((one) => ({
       ...one,
       provider: { ...one.provider, ...more } as ExtAuthzProvider,
     }));
-    const workloads = [serverWorkload({ authorization: { deny: [], allow: [], outside } })];
+    const workloads = [
+      serverWorkload({ authorization: { deny: [], allow: [], extAuthz: outside } }),
+    ];
     hop.mesh.swapServer({ ...hop.mesh.server.plane.view?.snapshot, workloads } as never);
     hop.pass(1);
   };
@@ -263,7 +265,7 @@ test("two providers do not check each other in a loop", () => {
       { provider: httpProvider(name, own), policies: [policy] },
     ];
     outside.sort((one, other) => (one.provider.name < other.provider.name ? -1 : 1));
-    const { hop, checks } = withExtAuthz(allows(), undefined, { outside });
+    const { hop, checks } = withExtAuthz(allows(), undefined, { extAuthz: outside });
     hop.send(GET);
     expect([name, hop.statuses, checks.length]).toEqual([name, [200], count]);
   }

@@ -80,12 +80,10 @@ export class ExtAuthzClient {
   }
 
   update(workloads: readonly LocalWorkload[]): void {
-    this.#workloads = workloads.map(
-      ({ namespace, name, authorization: { outside: extAuthz = [] } }) => [
-        `${namespace}/${name}`,
-        extAuthz.map(({ provider }) => JSON.stringify(provider)),
-      ],
-    );
+    this.#workloads = workloads.map(({ namespace, name, authorization: { extAuthz = [] } }) => [
+      `${namespace}/${name}`,
+      extAuthz.map(({ provider }) => JSON.stringify(provider)),
+    ]);
   }
 
   nameOf(workload: number): string | undefined {
@@ -165,12 +163,12 @@ export class ExtAuthzClient {
   recordResult({ name }: ExtAuthzProvider, result: Result<CheckResult, string>): void {
     const { metrics, log, clock } = this.deps;
     const outcome = result.ok ? result.value.is : "failed";
-    metrics.counter("ironmesh_outside_checks_total", { authority: name, result: outcome }).add();
+    metrics.counter("ironmesh_ext_authz_checks_total", { provider: name, result: outcome }).add();
     const nowMs = clock.nowMs();
     if (result.ok || nowMs - (this.#warnedMs.get(name) ?? -WARN_EVERY_MS) < WARN_EVERY_MS) return;
     this.#warnedMs.set(name, nowMs);
     log.warn(`ext_authz check failed: the provider ${result.error}`, {
-      authority: name,
+      provider: name,
       next: "see docs/tasks/policies.md: External authorization",
     });
   }

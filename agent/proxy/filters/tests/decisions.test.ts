@@ -75,7 +75,7 @@ describe("a request", () => {
     });
     expect(explanation).toMatchObject({
       verdict: "denied",
-      asked: { request: { method: "GET", path: "/a", host: "server" } },
+      query: { request: { method: "GET", path: "/a", host: "server" } },
       admit: [{ path: "spec.rules[0].from[0].source.principals", value: CLIENT_ID.slice(9) }],
     });
     const again = sendRequest(mesh, "GET /a HTTP/1.1\r\nhost: server\r\n\r\n");
@@ -154,7 +154,7 @@ describe("a refused connection", () => {
     expect(ids[0]).toBe(ids[1] ?? "");
     const { explanation } = explained(mesh.server, ids[0] ?? "", changes);
     expect(explanation).toMatchObject({ verdict: "denied" });
-    expect(explanation?.asked.request).toBeUndefined();
+    expect(explanation?.query.request).toBeUndefined();
   });
 
   test("in plaintext to a STRICT port is explained by the PeerAuthentication", () => {
@@ -186,7 +186,7 @@ describe("a refused connection", () => {
     );
     expect(explanations.map(({ record }) => record.by)).toEqual([
       "not_declared",
-      "listener_dialled",
+      "direct_to_listener",
     ]);
     expect(explanations.map(({ explanation }) => explanation)).toEqual([undefined, undefined]);
     expect(explanations[0]?.next).toContain("declare it");

@@ -192,7 +192,9 @@ describe("limits", () => {
       return client;
     });
     expect(clients[2]?.closed?.is).toBe("failed");
-    expect(mesh.client.count("ironmesh_connections_refused_total", { reason: "too_many" })).toBe(1);
+    expect(
+      mesh.client.count("ironmesh_connections_refused_total", { reason: "connection_limit" }),
+    ).toBe(1);
   });
 
   test("an endpoint that keeps failing is ejected", () => {
@@ -360,7 +362,7 @@ describe("inbound access", () => {
       settle(mesh);
       expect(end.closed).toEqual({ is: "failed", code: "ECONNRESET" });
     }
-    expect(mesh.client.count("ironmesh_listener_dialled_total")).toBe(3);
+    expect(mesh.client.count("ironmesh_listener_direct_connections_total")).toBe(3);
   });
 
   test("a call to an endpoint's address gets the same mTLS and policy as one to its service", () => {

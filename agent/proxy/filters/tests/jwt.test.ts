@@ -197,7 +197,7 @@ test("a request that is verified again after a key change counts once against th
   const limits = {
     concurrencyLimit: {
       ...{ name: "default/one", maxRequests: 1, queueRequests: 9, queueMs: 5_000, weights: [] },
-      ...{ slot: 500, places: [505, 510, 515, 520] },
+      ...{ slot: 500, callerSlots: [505, 510, 515, 520] },
     },
     rateLimits: [
       {

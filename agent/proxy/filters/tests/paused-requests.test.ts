@@ -27,7 +27,7 @@ const tokenRules = compileTokenRules(
 );
 const limitOf = (maxRequests: number) => ({
   ...{ name: "default/one", maxRequests, queueRequests: 100, queueMs: 60_000, weights: [] },
-  ...{ slot: 500, places: [505, 510, 515, 520] },
+  ...{ slot: 500, callerSlots: [505, 510, 515, 520] },
 });
 const SLOTS = [500, 501, 505, 506, 510, 511, 515, 516, 520, 521];
 const WHOLE = /\r\n\r\n(x*END)?$/;
@@ -79,12 +79,16 @@ async function run(
     if (action < 4) clients.push(newClient(hop, tokens[pick(tokens.length)] ?? "", random));
     else if (action === 4) clients.splice(pick(clients.length), 1)[0]?.end.stream?.reset();
     else if (action === 5) {
-      const outside = authorization?.outside?.map((one) => ({
+      const outside = authorization?.extAuthz?.map((one) => ({
         ...one,
         provider: { ...one.provider, statusOnError: 500 + pick(2) }, // A changed provider is checked again.
       }));
       const concurrencyLimit = limitOf(1 + pick(3));
-      const changes = { ...more, authorization: { ...authorization, outside }, concurrencyLimit };
+      const changes = {
+        ...more,
+        authorization: { ...authorization, extAuthz: outside },
+        concurrencyLimit,
+      };
       const workloads = [serverWorkload(changes as never)];
       hop.mesh.swapServer({ ...snapshot, version: 3 + clients.length, workloads });
     }

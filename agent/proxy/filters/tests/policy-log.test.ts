@@ -36,7 +36,7 @@ function serving(authorization: Authorization): MeshFixture {
 }
 
 const counted = (mesh: MeshFixture, would: "deny" | "allow"): number =>
-  mesh.server.count("ironmesh_dry_run_total", { workload: "default/server", would });
+  mesh.server.count("ironmesh_dry_run_total", { workload: "default/server", result: would });
 
 test("a dry-run DENY lets the request pass, and logs that it would deny", () => {
   const mesh = serving({ ...OPEN, dryRun: { deny: [DENY_ALL], allow: [] } });
@@ -45,7 +45,7 @@ test("a dry-run DENY lets the request pass, and logs that it would deny", () => 
   expect(counted(mesh, "deny")).toBe(1);
   expect(mesh.server.records()).toEqual([
     expect.objectContaining({
-      dry_run_would: "deny",
+      dry_run_result: "deny",
       policy: "default/deny-all",
       path: "/a",
       request_id: "7",

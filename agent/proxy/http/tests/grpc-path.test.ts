@@ -36,7 +36,7 @@ function grpcMesh(options: FixtureOptions = {}): Call {
   const mesh = new MeshFixture(options);
   const [port] = serverWorkload().ports;
   if (port === undefined) throw new Error("the fixture has a port");
-  mesh.swapServer({ workloads: [serverWorkload({ ports: [{ ...port, speaks: "http2" }] })] });
+  mesh.swapServer({ workloads: [serverWorkload({ ports: [{ ...port, wireProtocol: "http2" }] })] });
   const apps: Http2End[] = [];
   mesh.server.network.listen(8080, (stream) => apps.push(new Http2End("server").attach(stream)));
   const client = new Http2End("client");
@@ -92,7 +92,7 @@ describe("the gRPC status", () => {
     denied.mesh.swapServer({
       workloads: [
         serverWorkload({
-          ports: [{ ...port, speaks: "http2" }],
+          ports: [{ ...port, wireProtocol: "http2" }],
           authorization: { deny: [], allow: [{ policy: "default/nobody", rules: [] }] },
         }),
       ],

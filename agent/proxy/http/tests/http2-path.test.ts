@@ -240,7 +240,9 @@ describe("an HTTP/2 app", () => {
     const mesh = new MeshFixture(options);
     const [port] = serverWorkload().ports;
     if (port === undefined) throw new Error("the fixture has a port");
-    mesh.swapServer({ workloads: [serverWorkload({ ports: [{ ...port, speaks: "http2" }] })] });
+    mesh.swapServer({
+      workloads: [serverWorkload({ ports: [{ ...port, wireProtocol: "http2" }] })],
+    });
     const apps: Http2End[] = [];
     mesh.server.network.listen(8080, (stream) => apps.push(new Http2End("server").attach(stream)));
     return { mesh, apps };
@@ -484,7 +486,7 @@ describe("an HTTP/2 app", () => {
     const base = mesh.client.plane.view?.snapshot.endpoints[0];
     if (base === undefined) throw new Error("the fixture has an endpoint");
     mesh.swapClient({
-      services: [service({ ports: [{ ...port, speaks: "http2" }] })],
+      services: [service({ ports: [{ ...port, wireProtocol: "http2" }] })],
       endpoints: [{ ...base, address: "10.0.0.9", mesh: undefined }],
     });
     dial(mesh).headers(1, GET_FIELDS);

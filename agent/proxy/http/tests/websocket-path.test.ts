@@ -70,7 +70,9 @@ describe("a WebSocket over HTTP/2", () => {
     const mesh = new MeshFixture();
     const [port] = serverWorkload().ports;
     if (port === undefined) throw new Error("the fixture has a port");
-    mesh.swapServer({ workloads: [serverWorkload({ ports: [{ ...port, speaks: "http2" }] })] });
+    mesh.swapServer({
+      workloads: [serverWorkload({ ports: [{ ...port, wireProtocol: "http2" }] })],
+    });
     const apps: Http2End[] = [];
     mesh.server.network.listen(8080, (stream) => {
       const end = new Http2End("server", true);

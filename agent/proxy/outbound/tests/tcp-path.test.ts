@@ -278,7 +278,7 @@ describe("a forged FIN", () => {
         false,
       ]);
       expect([client.closed, end.closed]).toEqual([CUT, CUT]);
-      const cut = "ironmesh_mesh_opaque_cut_total";
+      const cut = "ironmesh_mesh_tcp_truncated_total";
       expect(mesh.client.count(cut) + mesh.server.count(cut)).toBeGreaterThan(0);
       expect(mesh.client.plane.openConnections + mesh.server.plane.openConnections).toBe(0);
     });

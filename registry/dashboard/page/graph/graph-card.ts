@@ -62,7 +62,7 @@ const figuresLine = (node: NodeView, isCalling: boolean): string => {
   const { figures, health, versions } = node;
   const versionsText = versions.length > 1 ? ` · ${versions.length} versions` : "";
   if (health === "idle")
-    return node.kind === "host" || node.kind === "outside"
+    return node.kind === "host" || node.kind === "external"
       ? KIND_WORDS[node.kind]
       : `${isCalling ? "only calls others" : "no traffic"}${versionsText}`;
   // The card has space for only one of the two ratios.

@@ -96,9 +96,9 @@ function filtered(graph: GraphView, scope: Scope): Pick<GraphView, "nodes" | "ed
   );
   const ends = endsOf(edges);
   const hasQuiet = focus === undefined && show !== "problems" && show !== "plaintext";
-  const isKept = (id: string): boolean =>
+  const isRecorded = (id: string): boolean =>
     ends.has(id) || id === focus || (hasQuiet && named.has(id));
-  return { nodes: graph.nodes.filter(({ id }) => isKept(id)), edges };
+  return { nodes: graph.nodes.filter(({ id }) => isRecorded(id)), edges };
 }
 
 /**

@@ -39,7 +39,7 @@ export class Overview {
   #nodes = new Map<string, NodeView>();
 
   constructor(events: OverviewEvents) {
-    const list = h("ul", { class: "troubles" });
+    const list = h("ul", { class: "problems" });
     const body = h("tbody");
     const choose = (id: string): void => {
       const node = this.#nodes.get(id);

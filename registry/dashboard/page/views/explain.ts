@@ -160,7 +160,7 @@ function queryForm(closed: AbortSignal) {
 function verdictSection({
   verdict,
   reason,
-  asked,
+  query: asked,
   workloads,
   steps,
   admit,
@@ -214,9 +214,9 @@ function stepItem({ kind, name, says, outcome, rules, rulesOmitted }: ExplainSte
 
 function ruleLines({ path, outcome, clauses }: RuleTrace): string[] {
   if (outcome === "match" && clauses.length === 0) return [`${path} matches`];
-  return clauses.map(({ path: inner, has, omitted, asked }) => {
+  return clauses.map(({ path: inner, has, omitted, actual }) => {
     const listed = `${has.join(", ") || "nothing"}${omitted > 0 ? ` and ${omitted} more` : ""}`;
-    return `${path}${inner && `.${inner}`}: has ${listed}; asked ${asked}`;
+    return `${path}${inner && `.${inner}`}: has ${listed}; asked ${actual}`;
   });
 }
 

@@ -160,7 +160,7 @@ function hostList(): Source<HostsPage> {
 function sessionText({ session, sinceMs = 0 }: HostRow, nowMs: number): string {
   return {
     connected: `connected ${agoText(sinceMs, nowMs)}`,
-    away: `last seen ${agoText(sinceMs, nowMs)}`,
+    disconnected: `last seen ${agoText(sinceMs, nowMs)}`,
     unseen: "not seen since this server started",
     elsewhere: "at another config server, which did not report it",
   }[session];

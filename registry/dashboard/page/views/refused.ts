@@ -105,13 +105,13 @@ const refusalTable = () =>
     ],
   });
 
-function coverageOf({ hosts, hostsAnswered, gaps, isCut, missing }: RefusalsPage): HTMLElement {
+function coverageOf({ hosts, hostsResponded, gaps, isCut, missing }: RefusalsPage): HTMLElement {
   const cut = isCut ? " The list is cut: it has the newest calls of each caller and reason." : "";
-  const text = `${hostsAnswered} of ${hosts} hosts answered.${cut}`;
+  const text = `${hostsResponded} of ${hosts} hosts answered.${cut}`;
   return h(
     "div",
     { class: "subject" },
-    hostsAnswered < hosts ? note(text) : h("p", { class: "notes" }, text),
+    hostsResponded < hosts ? note(text) : h("p", { class: "notes" }, text),
     ...gapNotes(gaps),
     ...missing.map((one) => note(one)),
   );

@@ -145,8 +145,8 @@ class Traffic implements View {
 }
 
 function retentionText(series: SeriesView, isOutOfRange: boolean): string {
-  const { isKept, sinceMs, fromMs, stepMs, values, partial } = series;
-  if (!isKept)
+  const { isRecorded, sinceMs, fromMs, stepMs, values, partial } = series;
+  if (!isRecorded)
     return "The server has no room for the series of this service. It counts for the mesh.";
   const zone = new Intl.DateTimeFormat("en").resolvedOptions().timeZone;
   return [
