@@ -131,7 +131,7 @@ test("claims for one host are decided in order, their queue is bounded, and a kn
       verdicts.push(`${from} ${verdict}`);
       if (verdict === "active") setActive(from);
     });
-  expect(verdicts).toEqual(["10.0.0.7 busy", `${COPY} copy`]);
+  expect(verdicts).toEqual(["10.0.0.7 busy", `${COPY} clone`]);
   while (pendingProbes.length === 0) await Promise.resolve();
   pendingProbes[0]?.(false);
   while (verdicts.length < 6) await Promise.resolve();

@@ -58,7 +58,7 @@ function killed(): Promise<void> {
 const workload = (slot: number, sequence: number) => ({
   apiVersion: "ironmesh.dev/v1",
   kind: "Workload",
-  metadata: { name: `w${slot}`, namespace: "default", labels: { requestId: String(sequence) } },
+  metadata: { name: `w${slot}`, namespace: "default", labels: { turn: String(sequence) } },
   spec: { hosts: ["vm-1"], serviceAccount: "a", process: { uid: 1000 + slot } },
 });
 

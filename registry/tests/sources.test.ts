@@ -104,8 +104,8 @@ test("unavailable sources change nothing, also across a restart, and `meshctl st
     env,
   });
   const { out } = await meshctl(["status"], { env });
-  expect(out).toMatch(/^legacy +file +AWAY for \d+s +1 +1 +0$/m);
-  expect(out).toMatch(/^mesos +mesos +AWAY for \d+s +1 +1 +1$/m);
+  expect(out).toMatch(/^legacy +file +UNREACHABLE for \d+s +1 +1 +0$/m);
+  expect(out).toMatch(/^mesos +mesos +UNREACHABLE for \d+s +1 +1 +1$/m);
   expect(out).toContain("services.yaml:3: services[0].port is not a field here");
   expect(out).toContain("answered 503");
 });
