@@ -14,7 +14,7 @@ export interface RequestView {
    * RequestAuthentication applies.
    */
   readonly user?: EndUser | undefined;
-  /** Names of the headers that ext_authz providers added. */
+  /** Names of the headers that filters added. */
   readonly addedNames?: readonly string[] | undefined;
   /** Values of a repeated field joined with "," (RFC 9110 5.3); undefined when absent. */
   header(lowerCaseName: string): string | undefined;

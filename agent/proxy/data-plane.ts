@@ -5,7 +5,6 @@ import type { MeshPeer, OriginalDestination, Stream } from "../base/net/net.ts";
 import { PolicyLog } from "../observe/logs/policy-log.ts";
 import type { Counter } from "../observe/metrics/series.ts";
 import type { Cluster } from "../policy/clusters.ts";
-import { DEFAULT_RETRY } from "../policy/default-route.ts";
 import { isVirtual } from "../policy/match/address-block.ts";
 import { isViaGateway } from "../policy/networks.ts";
 import type { ResolvedHost } from "../policy/resolved-hosts.ts";
@@ -23,24 +22,22 @@ import {
   callerOf,
   deniedAt,
   destinationOf,
+  type Inbound,
   inboundFor,
   violatesStrictMtls,
 } from "./context/arrival.ts";
 import { clusterView, originalView } from "./context/cluster-view.ts";
 import { ContainerCallers } from "./context/container-callers.ts";
 import { entersDirectly, ownEndpointAt, resolveDestination } from "./context/destination.ts";
+import type { FilterChain } from "./context/http-filter.ts";
 import { type ClientView, ClusterCache, clusterKeyOf, MeshView } from "./context/mesh-view.ts";
-import { connectorToProvider } from "./context/provider-calls.ts";
 import type {
   ProxyContext,
   RefusalReason,
   Refused,
   TerminateTls,
 } from "./context/proxy-context.ts";
-import { ConcurrencyLimiters } from "./filters/concurrency-limit.ts";
-import { ExtAuthzClient } from "./filters/ext-authz/client.ts";
-import { createJwtAuthenticators, type JwtAuthenticators } from "./filters/jwt.ts";
-import { Mirror } from "./filters/mirror.ts";
+import { FilterChains, HTTP_FILTERS } from "./filters/chain.ts";
 import { HttpContext } from "./http/http-context.ts";
 import type { HeadView } from "./http/request/head-view.ts";
 import { serveInbound } from "./inbound/inbound.ts";
@@ -70,12 +67,8 @@ export class DataPlane implements ProxyContext {
   readonly clusters: ClusterCache;
   readonly apps: ClusterCache;
   readonly headView: HeadView;
-  readonly shares: ConcurrencyLimiters;
-  readonly endUsers: JwtAuthenticators;
   readonly containers: ContainerCallers;
   readonly policyLog: PolicyLog;
-  readonly extAuthz: ExtAuthzClient;
-  readonly mirror: Mirror;
   view: MeshView | undefined;
   /**
    * Handles connections to ports that this agent serves as a gateway. Undefined: the agent runs no
@@ -85,32 +78,20 @@ export class DataPlane implements ProxyContext {
   terminateTls: TerminateTls | undefined;
   /** True once a successor process accepts the new connections. */
   isReplaced = false;
+  readonly #filterChains: FilterChains;
   readonly #refused = new Map<RefusalReason, Counter>();
   readonly directConnections: Counter;
 
-  constructor(config: DataPlaneConfig, deps: DataPlaneDeps) {
+  constructor(config: DataPlaneConfig, deps: DataPlaneDeps, filters = HTTP_FILTERS) {
     this.config = config;
     this.deps = deps;
     this.context = new HttpContext(config, deps);
     this.clusters = new ClusterCache(this.context);
     this.apps = new ClusterCache(this.context, APP_POOLS_MAX);
-    this.shares = new ConcurrencyLimiters(deps);
     this.headView = this.context.headView;
-    this.endUsers = createJwtAuthenticators(deps);
     this.containers = new ContainerCallers(deps.wheel);
     this.policyLog = new PolicyLog(deps);
-    this.mirror = new Mirror(this.context);
-    this.extAuthz = new ExtAuthzClient({
-      ...deps,
-      responseHead: this.context.responseHead,
-      soon: (task) => deps.http2.soon(task),
-      connect: (stream, authority, workload) => {
-        const client = this.view?.client(workload);
-        const serve = client && connectorToProvider(this, client, authority, DEFAULT_RETRY);
-        if (typeof serve === "function") serve(stream);
-        else stream.reset();
-      },
-    });
+    this.#filterChains = new FilterChains(this, filters);
     this.directConnections = deps.metrics.counter("ironmesh_listener_dialled_total");
   }
 
@@ -137,13 +118,10 @@ export class DataPlane implements ProxyContext {
    */
   swap(snapshot: Snapshot): void {
     this.deps.decisions.update(snapshot.host.name, snapshot);
-    this.endUsers.update(
-      snapshot.workloads.flatMap(({ tokenRules }) => (tokenRules ? [tokenRules] : [])),
-    );
+    this.#filterChains.onSnapshot(snapshot);
     const view = new MeshView(snapshot, this.clusters);
     this.context.pathNormalization = snapshot.pathNormalization;
     this.view = view;
-    this.extAuthz.update(snapshot.workloads);
     for (const name of this.clusters.clusterNames) view.tables.openCluster(name);
     const clustersByKey = new Map(
       view.snapshot.clusters.map((cluster) => [clusterKeyOf(cluster), cluster]),
@@ -391,6 +369,10 @@ export class DataPlane implements ProxyContext {
   /** Drops silent connections, because another thread admitted a connection beyond the limit. */
   shed(): void {
     this.context.shares.shed();
+  }
+
+  filterChain(inbound: Inbound): FilterChain {
+    return this.#filterChains.of(inbound);
   }
 
   isListener(port: number): boolean {

@@ -52,6 +52,7 @@ import { OpaqueStreams } from "../protocol/mesh/tcp/opaque-streams.ts";
 import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
 import { namesOf } from "../proxy/dns/server.ts";
+import { jwtAuthenticators } from "../proxy/filters/jwt.ts";
 import type { RelayMover } from "../proxy/handover/relay-mover.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
 import type { ThreadConnectCheck } from "./connect-check.ts";
@@ -366,7 +367,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
         plane.onNamesResolved(message.names);
         return;
       case "issuer_keys":
-        plane.endUsers.onKeys(message.keys);
+        jwtAuthenticators(plane).onKeys(message.keys);
         return;
       case "forgotten":
         calls.container.restore(message.container);

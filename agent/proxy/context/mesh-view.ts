@@ -24,7 +24,6 @@ import { RolloutGuard, type VersionCount } from "../../resilience/rollout-guard.
 import { NO_WORKLOAD } from "../connection/callers.ts";
 import type { ResolvedHosts } from "../connection/resolved-hosts.ts";
 import type { ThreadContext } from "../connection/thread-context.ts";
-import type { RateLimiter } from "../filters/rate-limit.ts";
 import type { RequestHandler } from "../http/handler.ts";
 import { type ForwardPlan, forwardPlan } from "../http/request/traffic-plan.ts";
 import { UpstreamCluster } from "../upstream/upstream-cluster.ts";
@@ -146,7 +145,6 @@ export class MeshView {
   readonly #others: number | undefined;
   readonly #clients: (ClientView | undefined)[] = [];
   readonly #guards: (RolloutGuard | undefined)[] = [];
-  readonly #limiters: (RateLimiter | undefined)[] = [];
   readonly #requestHandlers = new Map<string, RequestHandler>();
   readonly #requestFamilies = new Map<string, RequestFamily>();
   readonly #connectionFamilies = new Map<string, ConnectionFamily>();
@@ -231,12 +229,6 @@ export class MeshView {
   /** Cached for all connections with the same key. */
   requestHandler(key: string, make: () => RequestHandler): RequestHandler {
     return cached(this.#requestHandlers, key, make);
-  }
-
-  /** Cached per workload that has rate limits. */
-  limiter(workload: number, make: () => RateLimiter): RateLimiter {
-    this.#limiters[workload] ??= make();
-    return this.#limiters[workload];
   }
 
   connectionFamily(key: string, make: () => ConnectionFamily): ConnectionFamily {

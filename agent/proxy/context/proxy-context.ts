@@ -7,14 +7,12 @@ import type { Counter } from "../../observe/metrics/series.ts";
 import type { Cluster } from "../../policy/clusters.ts";
 import type { DataPlaneConfig } from "../connection/config.ts";
 import type { DataPlaneDeps } from "../connection/deps.ts";
-import type { ConcurrencyLimiters } from "../filters/concurrency-limit.ts";
-import type { ExtAuthzClient } from "../filters/ext-authz/client.ts";
-import type { JwtAuthenticators } from "../filters/jwt.ts";
-import type { Mirror } from "../filters/mirror.ts";
 import type { HttpContext } from "../http/http-context.ts";
 import type { HeadView } from "../http/request/head-view.ts";
 import type { UpstreamCluster } from "../upstream/upstream-cluster.ts";
+import type { Inbound } from "./arrival.ts";
 import type { ContainerCallers } from "./container-callers.ts";
+import type { FilterChain } from "./http-filter.ts";
 import type { ClientView, ClusterCache, MeshView } from "./mesh-view.ts";
 
 /** Details of a rejected connection. Unknown fields are omitted. */
@@ -84,16 +82,14 @@ export interface ProxyContext {
   readonly apps: ClusterCache;
   /** The current request head, as policies see it. */
   readonly headView: HeadView;
-  readonly shares: ConcurrencyLimiters;
-  readonly endUsers: JwtAuthenticators;
   readonly containers: ContainerCallers;
   readonly policyLog: PolicyLog;
-  readonly extAuthz: ExtAuthzClient;
-  readonly mirror: Mirror;
   readonly directConnections: Counter;
   /** The current view. Undefined until the first snapshot. */
   readonly view: MeshView | undefined;
 
+  /** Returns the HTTP filters of an inbound or gateway port. */
+  filterChain(inbound: Inbound): FilterChain;
   /**
    * Rejects a connection with a reset and records the reason. The counter is raised before the
    * reset is sent, so a client that sees the reset can already read the new count.

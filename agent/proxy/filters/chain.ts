@@ -1,81 +1,66 @@
-// The filter chain: the fixed order in which the agent processes every request.
-//
-//   inbound or gateway      authenticate -> ext_authz -> authorize -> limit
-//   outbound or gateway     -> fault -> route -> balance
-import type { Stream } from "../../base/net/net.ts";
-import type { RequestView } from "../../policy/request-view.ts";
-import type { HttpRoute } from "../../policy/routing.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import type { Pause } from "../http/paused-request.ts";
-import type { ForwardPlan, LocalReply } from "../http/request/traffic-plan.ts";
+// The HTTP filter chain of inbound and gateway ports: its fixed order, and its construction for a
+// port. At a gateway the router (routing.ts) follows the chain.
+import type { InboundPort } from "../../policy/local-workload.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import type { Inbound } from "../context/arrival.ts";
+import type { FilterChain } from "../context/http-filter.ts";
+import type { MeshView } from "../context/mesh-view.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
+import { audit } from "./audit.ts";
+import { concurrencyLimit } from "./concurrency-limit.ts";
+import { extAuthz } from "./ext-authz/filter.ts";
+import type { FilterFactory } from "./factory.ts";
+import { jwt } from "./jwt.ts";
+import { peerAuthn } from "./peer-authn.ts";
+import { rateLimit } from "./rate-limit.ts";
+import { rbac } from "./rbac.ts";
 
-/**
- * A step returns undefined to continue, a LocalReply to reject, or a Pause to wait. `pause` is the
- * wait that the request has just finished, if any.
- */
-export interface AdmissionSteps {
-  /** Identifies the caller and its end user. */
-  authenticate(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined;
-  /** Consults the ext_authz providers that CUSTOM policies name. */
-  checkExtAuthz(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined;
-  /**
-   * Returns the request with the providers' mutations applied, as later steps and the app see it.
-   */
-  withMutations(request: RequestView, pause: Pause): RequestView;
-  /** Evaluates the mesh's own authorization policies. */
-  authorize(request: RequestView): LocalReply | undefined;
-  /** Logs matches of AUDIT and dry-run policies. Never denies. */
-  audit(request: RequestView, pause: Pause | undefined): void;
-  auditTunnel(request: RequestView): void;
-  /** Applies rate limits, then the caller's share of the concurrency limit. */
-  limit(request: RequestView, pause: Pause | undefined): LocalReply | Pause | undefined;
-}
+/** Requests pass the filters in this order, and responses in reverse order (ADR 57). */
+export const HTTP_FILTERS: readonly FilterFactory[] = [
+  peerAuthn,
+  jwt,
+  extAuthz,
+  audit,
+  rbac,
+  rateLimit,
+  concurrencyLimit,
+];
 
-export const admit = (
-  steps: AdmissionSteps,
-  request: RequestView,
-  pause: Pause | undefined,
-): LocalReply | Pause | undefined => {
-  const stopped = steps.authenticate(request, pause) ?? steps.checkExtAuthz(request, pause);
-  if (stopped !== undefined) return stopped;
-  const seen = pause === undefined ? request : steps.withMutations(request, pause);
-  steps.audit(seen, pause);
-  return steps.authorize(seen) ?? steps.limit(seen, pause);
-};
+/** The filter chains of one thread. Each is built on first use, once per port and snapshot. */
+export class FilterChains {
+  readonly #proxy: ProxyContext;
+  readonly #factories: readonly FilterFactory[];
+  /** The arrays are indexed like snapshot.workloads. */
+  readonly #chains = new WeakMap<MeshView, Map<InboundPort, FilterChain>[]>();
 
-/**
- * Checks a tunnel's original request again after a policy change. Limits are skipped, because they
- * have already counted it.
- */
-export function reauthorize(steps: AdmissionSteps, request: RequestView): boolean {
-  steps.auditTunnel(request);
-  return (
-    steps.authenticate(request, undefined) === undefined && steps.authorize(request) === undefined
-  );
-}
+  constructor(proxy: ProxyContext, factories: readonly FilterFactory[]) {
+    this.#proxy = proxy;
+    this.#factories = factories;
+  }
 
-export interface RoutingSteps {
-  /**
-   * Returns the matching route, or a plan if no route is needed. Returns a Pause while the end user
-   * is being verified.
-   */
-  find(head: RequestHead, pause: Pause | undefined): HttpRoute | ForwardPlan | LocalReply | Pause;
-  /** Applies fault injection. Returns a Pause if the abort is delayed. */
-  fault(httpRoute: HttpRoute): LocalReply | Pause | undefined;
-  /**
-   * Picks the route's destination, or returns the route's own reply. Returns a Pause if that reply
-   * is delayed.
-   */
-  balance(httpRoute: HttpRoute, head: RequestHead, from: Stream): ForwardPlan | LocalReply | Pause;
-}
+  onSnapshot(snapshot: Snapshot): void {
+    for (const factory of this.#factories) factory.onSnapshot?.(snapshot, this.#proxy);
+  }
 
-export function route(
-  steps: RoutingSteps,
-  head: RequestHead,
-  pause: Pause | undefined,
-  from: Stream,
-): ForwardPlan | LocalReply | Pause {
-  const found = steps.find(head, pause);
-  if (!("action" in found)) return found;
-  return steps.fault(found) ?? steps.balance(found, head, from);
+  of(inbound: Inbound): FilterChain {
+    const { view, at } = inbound;
+    const workloads = this.#chains.get(view) ?? [];
+    const ports = workloads[at.workload] ?? new Map<InboundPort, FilterChain>();
+    const known = ports.get(at.port);
+    if (known !== undefined) return known;
+    const chain = this.#build(inbound);
+    workloads[at.workload] = ports.set(at.port, chain);
+    this.#chains.set(view, workloads);
+    return chain;
+  }
+
+  #build({ workload, at }: Inbound): FilterChain {
+    const created = this.#factories.map((one) => one.create(workload, at.port, this.#proxy));
+    const filters = created.filter((filter) => filter !== undefined);
+    return {
+      filters,
+      afterRouting: filters.filter((filter) => filter.onRouted !== undefined),
+      byPosition: this.#factories.map((one, position) => created[position] ?? one.withoutPolicy),
+    };
+  }
 }

@@ -1,5 +1,6 @@
 // Concurrency limit filter: queues requests for an app that is at its limit, with fair shares per
-// caller (agent/resilience/fair-shares.ts). This is the last step of admission.
+// caller (agent/resilience/fair-shares.ts).
+
 import { principalOf } from "../../policy/authz/identity-parts.ts";
 import { matchesPattern } from "../../policy/authz/patterns.ts";
 import type { ConcurrencyLimit } from "../../policy/local-workload.ts";
@@ -8,10 +9,13 @@ import { parseGrpcTimeout } from "../../protocol/grpc.ts";
 import { AdaptiveLimit } from "../../resilience/adaptive-limit.ts";
 import { FairShares, type Share } from "../../resilience/fair-shares.ts";
 import type { DataPlaneDeps } from "../connection/deps.ts";
+import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Pause } from "../http/paused-request.ts";
 import { NO_RETRY_FIELD } from "../http/request/denial.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
+import { type FilterFactory, perThread } from "./factory.ts";
 
 /**
  * Maximum cached limiters per thread. A workload has a few, because each change of its limit adds
@@ -19,8 +23,54 @@ import { FAILURES } from "../upstream/failure.ts";
  */
 const LIMITS_MAX = 1_024;
 
+/** Maximum cached shares for the clients of one trusted proxy. */
+const CLIENTS_MAX = 1_024;
+
+export const concurrencyLimit: FilterFactory = {
+  create: ({ concurrencyLimit: limit }, _port, proxy) =>
+    limit && new ConcurrencyLimitFilter(limit, proxy),
+};
+
+const limitersOf = perThread(({ deps }) => new ConcurrencyLimiters(deps));
+
+class ConcurrencyLimitFilter implements HttpFilter {
+  readonly #limit: ConcurrencyLimit;
+  readonly #proxy: ProxyContext;
+  /**
+   * Each caller's shares, by client. A queued request waits in one, and later requests of that
+   * client queue behind it.
+   */
+  readonly #shares = new WeakMap<FilterRequest, Map<string, Share>>();
+
+  constructor(limit: ConcurrencyLimit, proxy: ProxyContext) {
+    this.#limit = limit;
+    this.#proxy = proxy;
+  }
+
+  onRequest(request: FilterRequest): LocalReply | Pause | undefined {
+    if (request.share === undefined || request.isProxied) request.share = this.#shareOf(request);
+    const { share } = request;
+    const ticket = ticketFor(share, request.view, request.pause);
+    if (ticket !== "refused") return ticket;
+    const by = this.#limit.name;
+    this.#proxy.deps.metrics.counter("ironmesh_concurrency_limited_total", { limit: by }).add();
+    return request.deny(queueTimeoutReply(share, by), { cause: "concurrency", by });
+  }
+
+  #shareOf(request: FilterRequest): Share {
+    const { caller, clientKey } = request;
+    const shares = this.#shares.get(request) ?? new Map<string, Share>();
+    const known = shares.get(clientKey);
+    if (known !== undefined) return known;
+    const share = limitersOf(this.#proxy).of(this.#limit, caller, clientKey);
+    if (shares.size >= CLIENTS_MAX) shares.clear();
+    this.#shares.set(request, shares.set(clientKey, share));
+    return share;
+  }
+}
+
 /** The concurrency limiters of one thread. They outlive snapshots, because requests do. */
-export class ConcurrencyLimiters {
+class ConcurrencyLimiters {
   readonly #deps: DataPlaneDeps;
   readonly #limits = new Map<string, FairShares>();
 
@@ -72,7 +122,7 @@ function weightOf({ weights }: ConcurrencyLimit, identity: string | undefined): 
 }
 
 /** A request's position in the queue. */
-export class QueueTicket implements Pause {
+class QueueTicket implements Pause {
   readonly is = "held";
   readonly withinMs: number;
   readonly before: Pause | undefined;
@@ -104,7 +154,7 @@ export class QueueTicket implements Pause {
 }
 
 /** Returns undefined if the request may proceed now. */
-export function ticketFor(
+function ticketFor(
   share: Share,
   request: RequestView,
   pause: Pause | undefined,
@@ -116,12 +166,8 @@ export function ticketFor(
   return share.mayWait(withinMs) ? new QueueTicket(share, withinMs, pause) : "refused";
 }
 
-/** True if the request has queued before, so rate limits have already counted it. */
-export const hasQueued = (pause: Pause | undefined): boolean =>
-  pause instanceof QueueTicket || (pause !== undefined && hasQueued(pause.before));
-
 /** The reply for a request that would wait, or has waited, too long. */
-export function queueTimeoutReply(share: Share, limit: string): LocalReply {
+function queueTimeoutReply(share: Share, limit: string): LocalReply {
   const seconds = String(Math.max(1, Math.ceil(share.expectedMs / 1_000)));
   const reply = localReply(FAILURES.no_share, [["retry-after", seconds], NO_RETRY_FIELD]);
   return { ...reply, body: `${reply.body} (${limit})\n` };

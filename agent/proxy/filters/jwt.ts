@@ -12,17 +12,66 @@ import { isInScope } from "../../policy/policy-scope.ts";
 import { forbidTrailer } from "../../protocol/http1/body.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
 import { cutQuery, dropLookAlikes, foldedName } from "../../protocol/http1/strip.ts";
-import type { DataPlaneDeps } from "../connection/deps.ts";
+import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import type { Pause } from "../http/paused-request.ts";
 import { hideParam } from "../http/request/access-record.ts";
 import type { AddedFields, HeadView } from "../http/request/head-view.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
+import { type FilterFactory, perThread } from "./factory.ts";
 
 /** Maximum length of the request URL that `www-authenticate` repeats, as in Envoy. */
 const REALM_CHARS_MAX = 256;
 
-export class JwtFilter {
+export const jwt: FilterFactory = {
+  create({ tokenRules }, _port, proxy) {
+    const authenticator = jwtAuthenticators(proxy).of(tokenRules);
+    return authenticator && new JwtFilter(authenticator, proxy);
+  },
+  onSnapshot({ workloads }, proxy) {
+    const rules = workloads.flatMap(({ tokenRules }) => (tokenRules ? [tokenRules] : []));
+    jwtAuthenticators(proxy).update(rules);
+  },
+};
+
+/** Has no onTunnel(), because a tunnel keeps the user that it started with. */
+class JwtFilter implements HttpFilter {
+  readonly #all: JwtAuthenticator;
+  readonly #proxy: ProxyContext;
+  /** The rules that apply to the current request. */
+  #current: JwtAuthenticator | undefined;
+
+  constructor(all: JwtAuthenticator, proxy: ProxyContext) {
+    this.#all = all;
+    this.#proxy = proxy;
+  }
+
+  onRequest(request: FilterRequest): LocalReply | Pause | undefined {
+    const { headView, deps } = this.#proxy;
+    this.#current = this.#all.for(request.inbound.reached, headView.authority);
+    if (this.#current === undefined) return undefined;
+    const { pause, clientKey } = request;
+    const found = this.#current.admit(headView, deps.clock.wallMs(), pause, clientKey);
+    if (found?.is !== "refused") return found;
+    const why = { cause: "authentication", by: found.reason } as const;
+    return request.deny(jwtRejection(found, headView), why);
+  }
+
+  onRouted({ head }: FilterRequest): void {
+    this.#current?.stripTokens(head, this.#proxy.deps.clock.wallMs());
+  }
+}
+
+/** Returns the request's path and query without the tokens that this filter will remove. */
+export function targetWithoutTokens({ inbound, head }: FilterRequest, proxy: ProxyContext): string {
+  const all = jwtAuthenticators(proxy).of(inbound.workload.tokenRules);
+  const current = all?.for(inbound.reached, head.authority);
+  return current?.targetWithoutTokens(head, proxy.deps.clock.wallMs()) ?? head.target;
+}
+
+/** Applies one set of JWT rules. */
+export class JwtAuthenticator {
   readonly #authenticator: Authenticator;
   /** Authenticator for this workload's outbound requests. */
   #reader: Authenticator | undefined;
@@ -35,7 +84,7 @@ export class JwtFilter {
    */
   readonly #tokenHeaders: readonly (readonly [folded: Uint8Array, name: string])[];
   /** Authenticators by set of applicable rules, used if some rules apply only to some requests. */
-  readonly #byRuleSet = new Map<string, JwtFilter>();
+  readonly #byRuleSet = new Map<string, JwtAuthenticator>();
   readonly #isForAll: boolean;
 
   constructor(rules: readonly TokenRule[], verifier: JwtVerifier) {
@@ -62,7 +111,7 @@ export class JwtFilter {
    * Returns the authenticator for the rules that apply to this port and authority, or undefined if
    * none does.
    */
-  for(reached: ReachedPort, authority: string): JwtFilter | undefined {
+  for(reached: ReachedPort, authority: string): JwtAuthenticator | undefined {
     if (this.#isForAll) return this;
     const { rules } = this.#authenticator;
     const applicable = rules.filter((rule) => isInScope(rule, reached, authority));
@@ -70,7 +119,7 @@ export class JwtFilter {
     const key = applicable.map((rule) => rules.indexOf(rule)).join();
     const found =
       this.#byRuleSet.get(key) ??
-      new JwtFilter(
+      new JwtAuthenticator(
         applicable.map((rule) => ({ ...rule, ports: undefined })),
         this.#verifier,
       );
@@ -148,7 +197,7 @@ function addedBy(token: VerifiedToken): AddedFields | undefined {
 }
 
 /** Builds the 401 or 403 reply of RFC 6750 3, in Envoy's format. */
-export function jwtRejection({ status, reason }: RefusedToken, { head }: HeadView): LocalReply {
+function jwtRejection({ status, reason }: RefusedToken, { head }: HeadView): LocalReply {
   const url = `http://${head.authority}${head.path}`.slice(0, REALM_CHARS_MAX);
   const realm = url.replace(/[\\"]/g, encodeURIComponent);
   return {
@@ -165,18 +214,18 @@ export function jwtRejection({ status, reason }: RefusedToken, { head }: HeadVie
  * The JWT authenticators of one thread. Unchanged rules keep their authenticator across snapshots,
  * so verified tokens stay cached.
  */
-export class JwtAuthenticators {
+class JwtAuthenticators {
   readonly #verifier: JwtVerifier;
   readonly #keys: JwksCache;
-  readonly #byText = new Map<string, JwtFilter>();
-  #byRules = new WeakMap<readonly TokenRule[], JwtFilter>();
+  readonly #byText = new Map<string, JwtAuthenticator>();
+  #byRules = new WeakMap<readonly TokenRule[], JwtAuthenticator>();
 
   constructor(verifier: JwtVerifier, keys: JwksCache) {
     this.#verifier = verifier;
     this.#keys = keys;
   }
 
-  of(rules: readonly TokenRule[] | undefined): JwtFilter | undefined {
+  of(rules: readonly TokenRule[] | undefined): JwtAuthenticator | undefined {
     return rules && this.#byRules.get(rules);
   }
 
@@ -187,7 +236,7 @@ export class JwtAuthenticators {
     for (const rules of all) {
       const text = JSON.stringify(rules);
       texts.add(text);
-      const users = this.#byText.get(text) ?? new JwtFilter(rules, this.#verifier);
+      const users = this.#byText.get(text) ?? new JwtAuthenticator(rules, this.#verifier);
       this.#byText.set(text, users);
       this.#byRules.set(rules, users);
     }
@@ -200,11 +249,7 @@ export class JwtAuthenticators {
   }
 }
 
-export function createJwtAuthenticators({
-  tokens,
-  clock,
-  bug,
-}: Pick<DataPlaneDeps, "tokens" | "clock" | "bug">): JwtAuthenticators {
+export const jwtAuthenticators = perThread(({ deps: { tokens, clock, bug } }) => {
   const keys = new JwksCache((url) => tokens.requestKeys(url));
   const verifier = new JwtVerifier({
     keys,
@@ -214,4 +259,4 @@ export function createJwtAuthenticators({
     bug,
   });
   return new JwtAuthenticators(verifier, keys);
-}
+});

@@ -1,4 +1,5 @@
 // Tests request mirroring.
+
 import { expect, test } from "bun:test";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
 import { app, dial, GET, ok, settle } from "../../../test/support/http/http-conversation.ts";
@@ -10,6 +11,7 @@ import {
   MeshFixture,
   service,
 } from "../../../test/support/mesh/mesh-fixture.ts";
+import { mirrorOf } from "./mirror.ts";
 
 /** Creates a mesh whose route mirrors every request to a second program that does not respond. */
 function mirrored(options: FixtureOptions = {}) {
@@ -77,7 +79,7 @@ test("a request does not wait for an unread mirror, which is dropped and counted
   expect(apps).toHaveLength(1);
   expect(client.text).toBe(ok());
   expect(mesh.client.count("ironmesh_mirror_dropped_total")).toBe(1);
-  expect(mesh.client.plane.mirror.unsentBytes).toBe(0);
+  expect(mirrorOf(mesh.client.plane).unsentBytes).toBe(0);
 });
 
 test("the caller's agent does not report mirrored requests, and does not mirror upgrades", () => {

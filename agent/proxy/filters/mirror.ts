@@ -1,6 +1,7 @@
 // Traffic mirroring (VirtualService `mirror` and `mirrors`). A copy is sent like its request,
 // including header edits, and its response is discarded. The request never waits: a copy whose
 // destination is too slow is dropped.
+
 import { bytesOf } from "../../base/bytes.ts";
 import { type CloseReason, EDIT_HEADROOM, IGNORE, type Stream } from "../../base/net/net.ts";
 import { ByteBuffer } from "../buffers/byte-buffer.ts";
@@ -10,6 +11,7 @@ import { unreportedHandler } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";
 import type { HttpContext } from "../http/http-context.ts";
 import type { ForwardPlan } from "../http/request/traffic-plan.ts";
+import { perThread } from "./factory.ts";
 
 /** Limits on unsent bytes: for one copy, and for all copies of a thread. */
 const UNSENT_BYTES_MAX = 1_048_576;
@@ -19,8 +21,10 @@ const CLOSE = bytesOf("connection: close\r\n");
 const LINE_END = 10;
 const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
+export const mirrorOf = perThread(({ context }) => new Mirror(context));
+
 /** Creates the mirrored requests of one thread. */
-export class Mirror {
+class Mirror {
   readonly #context: HttpContext;
   unsentBytes = 0;
 

@@ -3,6 +3,7 @@
 // per-caller buckets are in the shared table. Keys that do not fit in the table share the limit's
 // own bucket. So a flood of made-up keys costs no memory, and hurts only its sender and the few
 // callers that share its part of the table.
+
 import { networkOf } from "../../base/net/ip-text.ts";
 import type { Slots } from "../../base/slots.ts";
 import type { Counter, SeriesTable } from "../../observe/metrics/series.ts";
@@ -14,16 +15,58 @@ import type { RateLimit } from "../../policy/local-workload.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import type { KeyedBuckets } from "../../resilience/keyed-buckets.ts";
 import { type Rate, rateOf, returnToken, takeToken } from "../../resilience/token-bucket.ts";
+import type { Inbound } from "../context/arrival.ts";
+import type { FilterRequest, HttpFilter } from "../context/http-filter.ts";
+import type { MeshView } from "../context/mesh-view.ts";
+import type { ProxyContext } from "../context/proxy-context.ts";
 import { NO_RETRY_FIELD } from "../http/request/denial.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
+import type { FilterFactory } from "./factory.ts";
 
 /**
  * Only this much of a header value distinguishes callers, because hashing time grows with length.
  */
 const HEADER_CHARS_MAX = 256;
 
-export interface RateLimiterDeps {
+export const rateLimit: FilterFactory = {
+  create: ({ rateLimits }, _port, proxy) => rateLimits && new RateLimitFilter(rateLimits, proxy),
+};
+
+class RateLimitFilter implements HttpFilter {
+  readonly #limiter: RateLimiter;
+  readonly #proxy: ProxyContext;
+
+  constructor(limits: readonly RateLimit[], proxy: ProxyContext) {
+    this.#limiter = new RateLimiter(limits, proxy.deps);
+    this.#proxy = proxy;
+  }
+
+  onRequest(request: FilterRequest): LocalReply | undefined {
+    if (request.hasPassed) return undefined;
+    const { caller, inbound, view } = request;
+    const limiter = this.#limiter;
+    const reply = limiter.refusalOf(caller, inbound.reached, view, this.#proxy.context.recentMs);
+    return reply && request.deny(reply, { cause: "rate_limit", by: limiter.refusedBy });
+  }
+}
+
+/** The arrays are indexed like snapshot.workloads. */
+const datagramLimiters = new WeakMap<MeshView, RateLimiter[]>();
+
+/** Returns the limiter that a workload's UDP flows share, or undefined if it has no rate limits. */
+export function datagramLimiter(
+  proxy: ProxyContext,
+  { view, at, workload: { rateLimits } }: Inbound,
+): RateLimiter | undefined {
+  if (rateLimits === undefined) return undefined;
+  const limiters = datagramLimiters.get(view) ?? [];
+  datagramLimiters.set(view, limiters);
+  limiters[at.workload] ??= new RateLimiter(rateLimits, proxy.deps);
+  return limiters[at.workload];
+}
+
+interface RateLimiterDeps {
   readonly slots: Slots;
   readonly buckets: KeyedBuckets;
   readonly metrics: SeriesTable;

@@ -1,5 +1,5 @@
-// Routes a local process's request: by the service that it dialled, by its Host header, or as
-// passthrough. agent/proxy/filters/chain.ts defines the order of the steps.
+// The router of outbound and gateway requests: finds the route, injects faults, and picks the
+// destination. An outbound request is routed by the dialled service, by its Host, or as passthrough.
 import type { OriginalDestination, Stream } from "../../base/net/net.ts";
 import type { EgressListener } from "../../policy/local-workload.ts";
 import { pickDestination, routeHttp, routesByClaims } from "../../policy/lookup/match-route.ts";
@@ -31,16 +31,15 @@ import {
   withResponseFields,
 } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
-import type { RoutingSteps } from "./chain.ts";
 import { applyCors } from "./cors.ts";
 import { replyForAction } from "./direct-response.ts";
 import { DelayedReply } from "./fault-delay.ts";
-import type { JwtFilter } from "./jwt.ts";
-import type { MirroredRequest } from "./mirror.ts";
+import { type JwtAuthenticator, jwtAuthenticators } from "./jwt.ts";
+import { type MirroredRequest, mirrorOf } from "./mirror.ts";
 import { chooseVersion } from "./rollout-choice.ts";
 
 /** Executes a route's action, regardless of how the route was found. */
-export abstract class RouteSteps implements RoutingSteps {
+export abstract class RouteSteps {
   protected readonly proxy: ProxyContext;
   /** The client under whose identity requests are forwarded. */
   protected readonly client: ClientView;
@@ -61,6 +60,20 @@ export abstract class RouteSteps implements RoutingSteps {
     this.isHttp2 = isHttp2;
   }
 
+  route(
+    head: RequestHead,
+    pause: Pause | undefined,
+    from: Stream,
+  ): ForwardPlan | LocalReply | Pause {
+    const found = this.find(head, pause);
+    if (!("action" in found)) return found;
+    return this.#fault(found) ?? this.balance(found, head, from);
+  }
+
+  /**
+   * Returns the matching route, or a plan if no route is needed. Returns a Pause while the end user
+   * is being verified.
+   */
   abstract find(
     head: RequestHead,
     pause: Pause | undefined,
@@ -73,7 +86,8 @@ export abstract class RouteSteps implements RoutingSteps {
     return `${peerAddress}:${peerPort}`;
   }
 
-  fault({ action }: HttpRoute): LocalReply | Pause | undefined {
+  /** Applies fault injection. Returns a Pause if the abort is delayed. */
+  #fault({ action }: HttpRoute): LocalReply | Pause | undefined {
     const { abort, delay } = (action.is === "forward" ? action.fault : undefined) ?? {};
     if (abort === undefined || !this.proxy.sample(abort.percent)) return undefined;
     const { status, grpcStatus } = abort;
@@ -85,6 +99,10 @@ export abstract class RouteSteps implements RoutingSteps {
     return isDelayed ? new DelayedReply(delay.ms, reply) : reply;
   }
 
+  /**
+   * Picks the route's destination, or returns the route's own reply. Returns a Pause if that reply
+   * is delayed.
+   */
   balance(route: HttpRoute, head: RequestHead, from: Stream): ForwardPlan | LocalReply | Pause {
     const { action } = route;
     if (action.is !== "forward") {
@@ -143,7 +161,7 @@ export abstract class RouteSteps implements RoutingSteps {
       if (to === undefined || !proxy.sample(mirror.percent)) return [];
       const host = rewrite?.authority ?? authority;
       const plan = this.#planFor({ ...plainPlan(name, to), timeoutMs }, mirror, host);
-      return plan === undefined ? [] : proxy.mirror.make(client, plan);
+      return plan === undefined ? [] : mirrorOf(proxy).make(client, plan);
     });
   }
 
@@ -208,7 +226,7 @@ export class Routing extends RouteSteps {
   /** Undefined until it is first needed. */
   #isOwnPort: boolean | undefined;
   /** JWT rules for this workload's requests. Undefined if there are none. */
-  readonly #users: JwtFilter | undefined;
+  readonly #users: JwtAuthenticator | undefined;
 
   constructor(
     proxy: ProxyContext,
@@ -219,7 +237,7 @@ export class Routing extends RouteSteps {
   ) {
     super(proxy, client, isHttp2, original);
     const { tokenRules } = client.mesh.snapshot.workloads[client.workload ?? -1] ?? {};
-    this.#users = proxy.endUsers.of(tokenRules);
+    this.#users = jwtAuthenticators(proxy).of(tokenRules);
     this.#destination = resolved;
     this.#original = original;
   }

@@ -1,5 +1,5 @@
-// Handles HTTP requests at a gateway: admits them by the policies of the gateway's workload, then
-// routes them by the VirtualServices bound to it. agent/proxy/filters/chain.ts defines the order.
+// Handles HTTP requests at a gateway: runs the filter chain of the gateway's workload, then routes
+// them by the VirtualServices bound to it.
 import type { Stream } from "../../base/net/net.ts";
 import type { RequestFamily } from "../../observe/metrics/request-metrics.ts";
 import { reachedPort } from "../../policy/authz/clauses.ts";
@@ -27,11 +27,8 @@ import { CLIENT_CERTIFICATE, fitCertificate } from "../context/identity-headers.
 import type { MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { Admission } from "../filters/admission.ts";
-import { admit, reauthorize, route } from "../filters/chain.ts";
-import { allowedIn } from "../filters/ext-authz/client.ts";
-import { amend } from "../filters/ext-authz/mutations.ts";
 import { DelayedReply } from "../filters/fault-delay.ts";
+import { FilterManager } from "../filters/filter-manager.ts";
 import { RouteSteps } from "../filters/routing.ts";
 import type { Exchange } from "../http/exchange.ts";
 import type { RequestHandler } from "../http/handler.ts";
@@ -52,7 +49,7 @@ export class GatewayHandler implements RequestHandler {
   #view: MeshView;
   /** Undefined if the port stopped being a gateway port after the connection was opened. */
   #listener: GatewayListener | undefined;
-  #admission: Admission | undefined;
+  #filters: FilterManager | undefined;
   #routing: GatewayRouting | undefined;
   #families: OutboundFamilies;
   /** The current request's client. Other clients of the same proxy share this handler. */
@@ -80,7 +77,7 @@ export class GatewayHandler implements RequestHandler {
   #useListener(listener: GatewayListener | undefined): void {
     this.#listener = listener;
     const inbound = listener && inboundOf(listener);
-    this.#admission = inbound && new Admission(this.#proxy, inbound, this.#caller);
+    this.#filters = inbound && new FilterManager(this.#proxy, inbound, this.#caller);
     const serves = listener?.serves;
     this.#routing =
       listener !== undefined && serves?.is === "http"
@@ -111,26 +108,22 @@ export class GatewayHandler implements RequestHandler {
         EXTERNAL_TRACES_PER_SECOND,
       );
     if (pause instanceof DelayedReply) return pause.reply;
-    const { headView, deps } = this.#proxy;
+    const { deps } = this.#proxy;
     if (!this.#isByTls && deps.challengeResponse !== undefined) {
       const reply = replyToChallenge(head, deps.challengeResponse);
       if (reply !== undefined) return reply;
     }
-    const admission = this.#admission;
+    const filters = this.#filters;
     const routing = this.#routing;
-    if (admission === undefined || routing === undefined) return localReply(this.#gone);
+    if (filters === undefined || routing === undefined) return localReply(this.#gone);
     head.scheme = this.#schemeOf(head);
     head.drop(SCHEME_NAME); // fieldsFor() sets it again
     if (this.#caller.identity === undefined) dropForged(head);
-    const stopped = admit(admission, headView, pause);
-    this.client = admission.client;
+    const stopped = filters.run(pause);
+    this.client = filters.client;
     if (stopped !== undefined) return stopped;
-    routing.request = pause === undefined ? headView : admission.withMutations(headView, pause);
-    const plan = route(routing, head, pause, from);
-    admission.release(head);
-    if (plan.is !== "forward") return plan;
-    const amended = pause === undefined ? plan : amend(plan, allowedIn(pause), head);
-    return admission.share === undefined ? amended : { ...amended, share: admission.share };
+    routing.request = filters.view;
+    return filters.finish(routing.route(head, pause, from));
   }
 
   /**
@@ -206,7 +199,7 @@ export class GatewayHandler implements RequestHandler {
 
   reauthorize(request: RequestView): boolean {
     this.refresh();
-    return this.#admission !== undefined && reauthorize(this.#admission, request);
+    return this.#filters !== undefined && this.#filters.reauthorize(request);
   }
 
   tunnelFacts(): { readonly gateway: GatewayFacts } | undefined {
@@ -261,7 +254,7 @@ const HTTPS: HttpRoute = {
 
 /** Routes by the request's Host. */
 class GatewayRouting extends RouteSteps {
-  /** The current request, after admission's mutations. */
+  /** The current request, after the filters' mutations. */
   request: RequestView;
   readonly #caller: Caller;
   readonly #hosts: ReturnType<typeof virtualHostsOf>;

@@ -15,8 +15,7 @@ import {
 } from "../context/gateway-listener.ts";
 import type { MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { Admission } from "../filters/admission.ts";
-import { reauthorize } from "../filters/chain.ts";
+import { FilterManager } from "../filters/filter-manager.ts";
 import { isAllowedAt } from "../gateway/tcp.ts";
 import { viewOf } from "../http/request/head-view.ts";
 import type { TunnelFacts } from "../http/tunnel.ts";
@@ -139,7 +138,7 @@ function restoreTunnel(
   const { inbound, gateway } = facts.role;
   const request = viewOf(facts.request);
   const admits = (port: Inbound | undefined, caller: Caller): boolean =>
-    port !== undefined && reauthorize(new Admission(proxy, port, caller), request);
+    port !== undefined && new FilterManager(proxy, port, caller).reauthorize(request);
   const isAllowed = (): boolean => {
     const { view } = proxy;
     if (inbound !== undefined)

@@ -7,7 +7,7 @@ import { assert } from "../../base/assert.ts";
 import type { Stream } from "../../base/net/net.ts";
 import { Deadline, type Due } from "../../base/timer-wheel.ts";
 import { BodyReader } from "../../protocol/http1/body.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
+import type { RequestHead, ResponseHead } from "../../protocol/http1/head.ts";
 import { isIdempotent } from "../../resilience/retry.ts";
 import { FAILURES, type Failure, withRetriesExhausted } from "../upstream/failure.ts";
 import type { HttpUpstream, Target, UpstreamListener } from "../upstream/http-upstream.ts";
@@ -25,6 +25,7 @@ import { lineOfBytes, lineOfHead, type RequestLine } from "./request/request-lin
 import type { RequestTrace } from "./request/request-trace.ts";
 import {
   delayOf,
+  type FieldPlan,
   type ForwardPlan,
   fieldsOf,
   type LocalReply,
@@ -368,10 +369,7 @@ export class Exchange implements Due, UpstreamListener {
       if (this.#context.deps.accessLog.readsResponses) this.entry.keepResponse(head);
     }
     const { newCookie } = this.attempts;
-    const planned = this.plan?.response;
-    const given = planned?.late
-      ? finishPlan(planned, head, this.#responseInfo(head.status))
-      : planned;
+    const given = this.plan && this.#responseFields(this.plan, head);
     const plan = newCookie === undefined ? given : withField(given, newCookie);
     const { web } = this.grpc;
     const sent =
@@ -392,6 +390,14 @@ export class Exchange implements Due, UpstreamListener {
     if (web?.isTranslated === true) this.#sendTranslated(web.takeResponse());
     this.#countMessages();
     return true;
+  }
+
+  /** Returns the header edits of the route, followed by those of the filters. */
+  #responseFields({ response, filterResponse }: ForwardPlan, head: ResponseHead): FieldPlan {
+    const fields = response.late
+      ? finishPlan(response, head, this.#responseInfo(head.status))
+      : response;
+    return filterResponse === undefined ? fields : filterResponse(head, fields);
   }
 
   /** Sends bytes of a re-encoded response body. */

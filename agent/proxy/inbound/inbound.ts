@@ -26,10 +26,7 @@ import {
 import { callerFields, clientOf, fitCertificate } from "../context/identity-headers.ts";
 import type { MeshView } from "../context/mesh-view.ts";
 import type { ProxyContext, RefusalReason } from "../context/proxy-context.ts";
-import { Admission } from "../filters/admission.ts";
-import { admit, reauthorize } from "../filters/chain.ts";
-import { allowedIn } from "../filters/ext-authz/client.ts";
-import { amend } from "../filters/ext-authz/mutations.ts";
+import { FilterManager } from "../filters/filter-manager.ts";
 import type { RequestHandler } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";
 import type { Pause } from "../http/paused-request.ts";
@@ -119,7 +116,7 @@ class InboundHandler implements RequestHandler {
   #inbound: Inbound;
   #view: MeshView;
   /** Undefined if the port was removed after the connection was opened. */
-  #admission: Admission | undefined;
+  #filters: FilterManager | undefined;
   #fields: { readonly own: Uint8Array; readonly forwarded: Uint8Array };
   #plan: ForwardPlan;
   #family: RequestFamily | undefined;
@@ -130,36 +127,36 @@ class InboundHandler implements RequestHandler {
     this.#view = inbound.view;
     this.#arrival = arrival;
     this.#caller = caller;
-    this.#admission = new Admission(proxy, inbound, caller);
+    this.#filters = new FilterManager(proxy, inbound, caller);
     this.#plan = this.#buildPlan();
     this.#fields = fieldsOf(inbound, caller);
   }
 
   decide(head: RequestHead, pause: Pause | undefined): ForwardPlan | LocalReply | Pause {
     this.refresh();
-    if (this.#admission === undefined) return this.#gone(this.#proxy.headView);
+    if (this.#filters === undefined) return this.#gone(this.#proxy.headView);
     if (this.#caller.identity === undefined)
       this.#proxy.context.traceGate?.limit(this.tracing, this.#inbound.workload.identity, head);
-    const stopped = admit(this.#admission, this.#proxy.headView, pause);
+    const stopped = this.#filters.run(pause);
     if (stopped !== undefined) return stopped;
-    this.#admission.release(head);
     if (this.#inbound.at.port.endsTls !== undefined) {
       head.scheme = "https";
       head.drop("x-forwarded-proto"); // fieldsFor() sets it again
     }
-    const { share } = this.#admission;
+    const { share } = this.#filters;
     if (this.#plan.cluster?.isStale === true) this.#plan = this.#buildPlan();
-    const plan = this.#plan.share === share ? this.#plan : { ...this.#plan, share };
-    return pause === undefined ? plan : amend(plan, allowedIn(pause), head);
+    // Stored, so that the caller's further requests need no copy of the plan.
+    if (this.#plan.share !== share) this.#plan = { ...this.#plan, share };
+    return this.#filters.finish(this.#plan);
   }
 
   get client(): string | undefined {
-    return this.#admission?.client;
+    return this.#filters?.client;
   }
 
   #buildPlan(): ForwardPlan {
     const cluster = appCluster(this.#proxy, this.#inbound, this.#arrival, this.#caller);
-    return plainPlan("default", cluster, { share: this.#admission?.share });
+    return plainPlan("default", cluster);
   }
 
   fieldsFor(head: RequestHead, { request: { drops, tail } }: ForwardPlan): Uint8Array {
@@ -169,7 +166,7 @@ class InboundHandler implements RequestHandler {
     const client = clientOf(this.#inbound, this.#caller, head);
     if (drops.length > 0 || client !== undefined) {
       const others = own.length + (added?.bytes.length ?? 0) + tail.length;
-      // Slow path: an ext_authz provider mutated the request, or a gateway sent it.
+      // Slow path: a filter mutated the request, or a gateway sent it.
       const fields = [
         ...callerFields(
           this.#inbound,
@@ -186,7 +183,7 @@ class InboundHandler implements RequestHandler {
   }
 
   get tracing(): Tracing | undefined {
-    return this.#admission && this.#inbound.workload.telemetry?.tracing?.server;
+    return this.#filters && this.#inbound.workload.telemetry?.tracing?.server;
   }
 
   get takesGrpcWeb(): boolean {
@@ -195,7 +192,7 @@ class InboundHandler implements RequestHandler {
 
   reauthorize(request: RequestView): boolean {
     this.refresh();
-    return this.#admission !== undefined && reauthorize(this.#admission, request);
+    return this.#filters !== undefined && this.#filters.reauthorize(request);
   }
 
   tunnelFacts(): { readonly inbound: InboundFacts } {
@@ -221,7 +218,7 @@ class InboundHandler implements RequestHandler {
     if (view === undefined || view === this.#view) return;
     this.#view = view;
     const inbound = refreshInbound(view, this.#inbound, this.#arrival);
-    this.#admission = inbound && new Admission(this.#proxy, inbound, this.#caller);
+    this.#filters = inbound && new FilterManager(this.#proxy, inbound, this.#caller);
     if (inbound === undefined) return;
     this.#inbound = inbound;
     this.#fields = fieldsOf(inbound, this.#caller);

@@ -16,7 +16,6 @@ import {
 import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { route } from "../filters/chain.ts";
 import { DelayedReply } from "../filters/fault-delay.ts";
 import { Routing } from "../filters/routing.ts";
 import type { Exchange } from "../http/exchange.ts";
@@ -139,7 +138,7 @@ class OutboundHandler implements RequestHandler {
   ): ForwardPlan | LocalReply | Pause {
     this.refresh();
     if (pause instanceof DelayedReply) return pause.reply;
-    return route(this.#routing, head, pause, from);
+    return this.#routing.route(head, pause, from);
   }
 
   fieldsFor(): Uint8Array {

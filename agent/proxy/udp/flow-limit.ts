@@ -2,8 +2,7 @@
 import type { Caller } from "../../policy/request-view.ts";
 import { deniedAt, type Inbound } from "../context/arrival.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { limiterOf } from "../filters/admission.ts";
-import type { RateLimiter } from "../filters/rate-limit.ts";
+import { datagramLimiter, type RateLimiter } from "../filters/rate-limit.ts";
 
 export class FlowLimit {
   /** The decision id of the first datagram that was rate limited. */
@@ -17,13 +16,13 @@ export class FlowLimit {
     this.#proxy = proxy;
     this.#caller = caller;
     this.#inbound = inbound;
-    this.#limiter = limiterOf(proxy, inbound);
+    this.#limiter = datagramLimiter(proxy, inbound);
   }
 
   /** Applies a new snapshot. */
   update(inbound: Inbound): void {
     this.#inbound = inbound;
-    this.#limiter = limiterOf(this.#proxy, inbound);
+    this.#limiter = datagramLimiter(this.#proxy, inbound);
   }
 
   /**

@@ -34,6 +34,7 @@ export interface HopOptions {
   readonly seed?: number;
   readonly config?: Partial<DataPlaneConfig>;
   readonly accessLog?: FixtureOptions["accessLog"];
+  readonly filters?: FixtureOptions["filters"];
   /** The transport between two agents. Default: a connection for each stream. */
   readonly wire?: Wire;
   /** The declared protocol of the ports, with two agents. Default http. */
@@ -74,6 +75,7 @@ export class Hop {
       network: splits ? { splits: true } : { latencyMs: 0 },
       config: options.config ?? {},
       accessLog: options.accessLog ?? "off",
+      filters: options.filters,
       sharesConnections: options.wire === "shared connection",
     });
     if (options.way !== "mesh") {

@@ -1,6 +1,7 @@
 // A small in-memory mesh of two hosts, each with its own data plane. `client` on 10.0.0.1 connects
 // through the virtual IP 240.240.0.1:80 to `server` on 10.0.0.2, whose app listens on 8080. Tests
 // change the snapshots for anything else.
+
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import { type LogFields, SILENT_LOG } from "../../../agent/base/log.ts";
 import type {
@@ -33,6 +34,7 @@ import {
   type DataPlaneConfig,
 } from "../../../agent/proxy/connection/config.ts";
 import { DataPlane } from "../../../agent/proxy/data-plane.ts";
+import type { FilterFactory } from "../../../agent/proxy/filters/factory.ts";
 import { RelayMover, type RelayMoverDeps } from "../../../agent/proxy/handover/relay-mover.ts";
 import { serveHbone } from "../../../agent/proxy/inbound/hbone.ts";
 import {
@@ -198,6 +200,8 @@ export interface FixtureOptions {
   readonly network?: Partial<MemoryNetworkConfig>;
   readonly config?: Partial<DataPlaneConfig>;
   readonly accessLog?: AccessLogMode;
+  /** Default: the filters that the agent ships. */
+  readonly filters?: readonly FilterFactory[] | undefined;
   /** Addresses of the server's host that no snapshot names. Default: none. */
   readonly localAddresses?: readonly string[];
   /** Shared with other data planes, to simulate the threads of one agent. */
@@ -391,6 +395,7 @@ export class Host {
         shedElsewhere: () => options.shedElsewhere?.(),
         bug: (error) => bugs.push(error),
       },
+      options.filters,
     );
     if (hasLinks) this.mover = new RelayMover(this.plane, { ...(process ?? STAYING), links });
   }

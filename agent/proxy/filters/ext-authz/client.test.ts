@@ -193,6 +193,20 @@ test("policy changes apply to a waiting request, so every current provider is ch
   expect(hop.statuses).toEqual([200, 200]);
 });
 
+test("a request keeps a provider's changes if all CUSTOM policies are removed while it waits", () => {
+  const providers = providersNamed("a", "b");
+  const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providers });
+  hop.send(GET);
+  checks[0]?.send(bytesOfLatin1(allows("x-role: guest\r\nset-cookie: a=b\r\n")));
+  hop.pass();
+  expect(checkedProviders(checks)).toEqual(["a", "b"]);
+  hop.mesh.swapServer({ version: 3 });
+  hop.pass();
+  expect(hop.statuses).toEqual([200]);
+  expect(hop.seen.match(/x-role: \w+/g)).toEqual(["x-role: guest"]);
+  expect(hop.client.text).toContain("\r\nset-cookie: a=b\r\n");
+});
+
 test("a request stops waiting for a removed provider, and checks a changed one again", () => {
   const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providersNamed("a") });
   const swap = (more: Partial<ExtAuthzProvider>, ...names: string[]) => {

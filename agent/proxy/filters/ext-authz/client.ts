@@ -8,8 +8,9 @@ import { EDIT_HEADROOM, type Stream } from "../../../base/net/net.ts";
 import { err, ok, type Result } from "../../../base/result.ts";
 import type { SeriesTable } from "../../../observe/metrics/series.ts";
 import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
+import { fieldBytes } from "../../../policy/jwt/token-output.ts";
 import type { LocalWorkload } from "../../../policy/local-workload.ts";
-import type { Check, CheckResult } from "../../../protocol/ext-authz/check.ts";
+import type { Check, CheckResult, Field } from "../../../protocol/ext-authz/check.ts";
 import { writeCheckRequest } from "../../../protocol/ext-authz/check-request.ts";
 import { readCheckResponse } from "../../../protocol/ext-authz/check-response.ts";
 import { httpCheckOf, readHttpResult } from "../../../protocol/ext-authz/http-check.ts";
@@ -17,7 +18,6 @@ import { messageIn, type Reply, readReply } from "../../../protocol/ext-authz/re
 import type { ResponseHead } from "../../../protocol/http1/head.ts";
 import type { Pause } from "../../http/paused-request.ts";
 import { ProviderCall, type ProviderCallDeps } from "./call.ts";
-import { type Allowed, editBytes } from "./mutations.ts";
 
 /** Fits the largest head encoded as protobuf, plus the check request's own head. */
 const CHECK_BYTES_MAX = 131_072;
@@ -50,6 +50,23 @@ const NONE = { count: 0, sinceMs: 0 };
 export const PENDING_CHECKS_MAX = 1_024;
 const SILENT_MS = 1_000;
 const NOTHING = new Uint8Array(0);
+
+export type Allowed = Extract<CheckResult, { readonly is: "allowed" }>;
+
+const bytesIn = (fields: readonly Field[]): number => fieldBytes(fields).length;
+
+/** Upper bound of the bytes that these mutations add to a head. */
+const editBytes = (results: readonly Allowed[]): number =>
+  results.reduce(
+    (sum, { request, append, response, query }) =>
+      sum +
+      bytesIn(query?.set ?? []) +
+      Math.max(
+        bytesIn([...request.set, ...request.add, ...append]),
+        bytesIn([...response.set, ...response.add]),
+      ),
+    0,
+  );
 
 export interface ExtAuthzDeps extends ProviderCallDeps {
   readonly metrics: SeriesTable;

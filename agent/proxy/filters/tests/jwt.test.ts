@@ -1,5 +1,6 @@
 // Tests JWT authentication in the data path: which requests pass, what the app receives, and that
 // clients cannot forge claims.
+
 import { beforeAll, describe, expect, test } from "bun:test";
 import { Hop, OK, respondEach } from "../../../../test/support/http/one-hop.ts";
 import {
@@ -25,6 +26,7 @@ import { explainDecision } from "../../../policy/explain/explain-decision.ts";
 import type { LocalWorkload } from "../../../policy/local-workload.ts";
 import type { HttpRoute } from "../../../policy/routing.ts";
 import type { Snapshot } from "../../../policy/snapshot.ts";
+import { jwtAuthenticators } from "../jwt.ts";
 
 type JwtRule = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];
 const ISSUER = "https://id.example.com";
@@ -209,7 +211,7 @@ test("a request that is verified again after a key change counts once against th
   const hop = appWith({ jwksUri }, limits, "");
   const other = await Signer.make("ES256", "other");
   const publish = (...signers: Signer[]) =>
-    hop.mesh.server.plane.endUsers.onKeys([
+    jwtAuthenticators(hop.mesh.server.plane).onKeys([
       { url: jwksUri, keys: parseKeySet(keySetOf(...signers)) },
     ]);
   publish(signer, other);
@@ -233,7 +235,7 @@ test("a valid token stays valid if another key is removed during its verificatio
   const other = await Signer.make("ES256", "other");
   for (const signers of [[signer, other], [signer]]) {
     const keys = parseKeySet(keySetOf(...signers));
-    hop.mesh.server.plane.endUsers.onKeys([{ url: jwksUri, keys }]);
+    jwtAuthenticators(hop.mesh.server.plane).onKeys([{ url: jwksUri, keys }]);
     if (signers.length > 1)
       hop.send(`GET /a HTTP/1.1\r\nhost: server\r\n${bearer(await alice())}\r\n`);
   }

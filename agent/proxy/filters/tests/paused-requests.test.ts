@@ -1,6 +1,7 @@
 // Randomised test of requests that wait for JWKS, then for an ext_authz check with their body, then
 // at a concurrency limit. Meanwhile clients disconnect, keys change and snapshots arrive. In any
 // order, every allowed request gets its response and nothing leaks.
+
 import { expect, test } from "bun:test";
 import type { TextEnd } from "../../../../test/support/base/text-stream.ts";
 import { bytesOfLatin1 } from "../../../../test/support/http/naive-http1.ts";
@@ -15,6 +16,7 @@ import { keySetOf, Signer } from "../../../../test/support/security/tokens.ts";
 import { parseKeySet } from "../../../api/security/jwks.ts";
 import { SeededRandom } from "../../../base/clock.ts";
 import { compileTokenRules } from "../../../policy/compile/workloads/request-authentication.ts";
+import { jwtAuthenticators } from "../jwt.ts";
 
 const SEEDS = 8;
 const STEPS = 50;
@@ -69,7 +71,7 @@ async function run(
   const { plane, slots } = hop.mesh.server;
   const publish = (count: number) => {
     const keys = parseKeySet(keySetOf(...signers.slice(0, count)));
-    plane.endUsers.onKeys([{ url: KEYS_URL, keys }]);
+    jwtAuthenticators(plane).onKeys([{ url: KEYS_URL, keys }]);
   };
   publish(2);
   const snapshot = plane.view?.snapshot;

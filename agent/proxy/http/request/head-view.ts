@@ -84,7 +84,7 @@ export function viewOf({
 
 /**
  * Copies the view, so that later policies can authorize a request again after it became a tunnel.
- * `changed` applies the ext_authz mutations.
+ * `changed` applies the filters' mutations.
  */
 export function storedView(
   view: HeadView,

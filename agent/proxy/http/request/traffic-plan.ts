@@ -16,6 +16,7 @@ import type {
   RetryPolicy,
   Rewrite,
 } from "../../../policy/routing.ts";
+import type { ResponseHead } from "../../../protocol/http1/head.ts";
 import type { Share } from "../../../resilience/fair-shares.ts";
 import type { VersionCount } from "../../../resilience/rollout-guard.ts";
 import type { Failure } from "../../upstream/failure.ts";
@@ -68,7 +69,12 @@ export interface ForwardPlan {
    * response.
    */
   readonly responseEdits: readonly HeaderEdit[];
-  /** Returns the request as policies saw it, if ext_authz mutated it. */
+  /**
+   * Runs the filters' response hooks, and returns `fields` with their edits. In per-request plans
+   * only, and absent if no filter watches the response.
+   */
+  readonly filterResponse?: (head: ResponseHead, fields: FieldPlan) => FieldPlan;
+  /** Returns the request as policies saw it, if a filter mutated it. */
   readonly changed?: (request: RequestView) => RequestView;
   readonly timeoutMs: number | undefined;
   readonly retry: RetryPolicy | undefined;
@@ -110,13 +116,13 @@ export const withField = (plan: FieldPlan = NO_FIELDS, line: string): FieldPlan 
 export const plainPlan = (
   name: string,
   cluster: UpstreamCluster | undefined,
-  options: { pinned?: Target | undefined; share?: Share | undefined } = {},
+  options: { pinned?: Target | undefined } = {},
 ): ForwardPlan => ({
   is: "forward",
   name,
   cluster,
   pinned: options.pinned,
-  share: options.share,
+  share: undefined,
   request: NO_FIELDS,
   response: NO_FIELDS,
   responseEdits: NO_EDITS,

@@ -17,7 +17,7 @@ import { SERVER_ID, SERVER_NAME } from "../../../../../test/support/mesh/mesh-fi
 import type { AuthorizationRule } from "../../../../policy/authorization-rules.ts";
 import type { ExtAuthzProvider } from "../../../../policy/ext-authz-provider.ts";
 import { ALPN_HTTP } from "../../../upstream/mesh-alpn.ts";
-import { editQuery } from "../query.ts";
+import { editQuery } from "../../query.ts";
 
 const GRPC: ExtAuthzProvider = {
   ...{ ...COMMON, name: "opa", host: "gate.default.mesh", statusOnError: 403 },

@@ -1,7 +1,7 @@
-// Applies the query parameter mutations of ext_authz providers. Other parameters keep their
+// Applies the query parameter mutations of filters. Other parameters keep their
 // spelling and order.
-import { decoded } from "../../../policy/jwt/token-locations.ts";
-import type { QueryEdits } from "../../../protocol/ext-authz/check.ts";
+import { decoded } from "../../policy/jwt/token-locations.ts";
+import type { QueryEdits } from "../../protocol/ext-authz/check.ts";
 
 /**
  * `received` is the path and query, with one character per byte. Names are compared after decoding,
@@ -29,7 +29,7 @@ export function editQuery(received: string, { set, remove }: QueryEdits): string
 const percent = (byte: string): string => `%${byte.charCodeAt(0).toString(16).toUpperCase()}`;
 
 /**
- * The provider does the percent-encoding. This only encodes characters that would end the parameter
+ * The filter does the percent-encoding. This only encodes characters that would end the parameter
  * or the target.
  */
 const written = (text: string): string =>

@@ -1,0 +1,111 @@
+// The interface between an HTTP filter and the proxy. agent/proxy/filters/chain.ts lists the
+// filters, and docs/development/adding-a-filter.md shows how to add one.
+import type { Denial } from "../../observe/logs/denial-log.ts";
+import type { Caller, RequestView } from "../../policy/request-view.ts";
+import type { HeaderField } from "../../policy/routing.ts";
+import type { QueryEdits } from "../../protocol/ext-authz/check.ts";
+import type { RequestHead } from "../../protocol/http1/head.ts";
+import type { Share } from "../../resilience/fair-shares.ts";
+import type { Pause } from "../http/paused-request.ts";
+import type { LocalReply } from "../http/request/traffic-plan.ts";
+import type { Inbound } from "./arrival.ts";
+
+/**
+ * One step of an inbound or gateway port's filter chain. One instance serves all clients of that
+ * port under one snapshot. `State` is the data that the filter carries from a request to its
+ * response.
+ */
+export interface HttpFilter<State = unknown> {
+  /**
+   * Returns undefined to continue, a LocalReply to respond without the upstream, or a Pause to
+   * wait. After a pause the whole chain runs again, under the snapshot that is current then.
+   */
+  onRequest(request: FilterRequest): LocalReply | Pause | undefined;
+  /**
+   * Called after all filters and the router have read the request, in the same event as
+   * onRequest(). Only this hook may cut bytes from the head, because a pause parses them again.
+   */
+  onRouted?(request: FilterRequest): void;
+  /**
+   * Receives the upstream's final response head, if onRequest() called watchResponse(). Filters run
+   * in reverse order. Local replies, 1xx responses and retried responses bypass this hook.
+   */
+  onResponse?(response: FilterResponse, state: State): void;
+  /**
+   * Checks a tunnel's original request when the tunnel opens, and after each snapshot change. A
+   * reply closes the tunnel. `request.head` is not valid here.
+   */
+  onTunnel?(request: FilterRequest): LocalReply | undefined;
+}
+
+/**
+ * The current request. The object is reused for all requests of one caller to one port, so a filter
+ * must copy any value that it needs after the hook returns.
+ */
+export interface FilterRequest {
+  readonly inbound: Inbound;
+  /** The connection's peer. */
+  readonly caller: Caller;
+  /** True if the caller is a trusted proxy, whose requests can come from different clients. */
+  readonly isProxied: boolean;
+  /** The client's identity or network, for fair sharing of limited capacity. */
+  readonly clientKey: string;
+  /** The parsed head, without mutations. */
+  readonly head: RequestHead;
+  /** The request as the app will see it, including the mutations of earlier filters. */
+  readonly view: RequestView;
+  readonly mutations: readonly RequestMutation[];
+  /** The pause that has just ended. A new pause must link to it as `before`. */
+  readonly pause: Pause | undefined;
+  /** True if the request passed this filter before a later filter paused it. Do not count it twice. */
+  readonly hasPassed: boolean;
+  /**
+   * The share of a concurrency limit from which the request takes its permit. It stays set for the
+   * caller's next request.
+   */
+  share: Share | undefined;
+  /** Changes the request for later filters, the router and the upstream. */
+  mutate(mutation: RequestMutation): void;
+  /** Subscribes `filter` to this request's response. Other requests pay nothing for the hook. */
+  watchResponse<State>(filter: HttpFilter<State>, state: State): void;
+  /** Records a denial for `meshctl explain`, and returns its decision id. */
+  recordDenial(why: DenialReason): string;
+  /** Records a denial, and returns `reply` with the decision id. */
+  deny(reply: LocalReply, why: DenialReason): LocalReply;
+}
+
+export type DenialReason = Pick<Denial, "cause" | "by">;
+
+/** A response head on its way to the client. Valid only during onResponse(). */
+export interface FilterResponse {
+  readonly status: number;
+  /** The upstream's values after the mutations so far, joined with ",". Undefined if absent. */
+  header(lowerCaseName: string): string | undefined;
+  mutate(mutation: HeaderMutation): void;
+}
+
+/**
+ * Applied in Envoy's order: set, add, append, remove. Names are in lower case. The filter must
+ * validate untrusted names and values, and must not change framing or hop-by-hop headers.
+ */
+export interface HeaderMutation {
+  readonly set?: readonly HeaderField[];
+  readonly add?: readonly HeaderField[];
+  readonly remove?: readonly string[];
+}
+
+export interface RequestMutation extends HeaderMutation {
+  /** Added only if the request already has that header. */
+  readonly append?: readonly HeaderField[];
+  readonly query?: QueryEdits | undefined;
+}
+
+/** The filters of one port under one snapshot. */
+export interface FilterChain {
+  /** The filters that have a policy on the port, in order. */
+  readonly filters: readonly HttpFilter[];
+  /** Those of `filters` that have onRouted(). */
+  readonly afterRouting: readonly HttpFilter[];
+  /** The filters for a resumed request, indexed by a position that is the same in all snapshots. */
+  readonly byPosition: readonly (HttpFilter | undefined)[];
+}

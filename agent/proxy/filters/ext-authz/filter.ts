@@ -1,0 +1,212 @@
+// External authorization (ext_authz) filter, for AuthorizationPolicies with action CUSTOM. It
+// consults each matching provider in turn, and applies their mutations to the request and to its
+// response. Each provider sees the result of the earlier ones.
+import { bytesOf, readLatin1 } from "../../../base/bytes.ts";
+import type { ExtAuthzRules } from "../../../policy/authorization-rules.ts";
+import { needsExtAuthz } from "../../../policy/authz/authorize.ts";
+import { DEFAULT_RETRY } from "../../../policy/default-route.ts";
+import type { ExtAuthzProvider } from "../../../policy/ext-authz-provider.ts";
+import type { HeaderField } from "../../../policy/routing.ts";
+import { type Field, fieldsOf } from "../../../protocol/ext-authz/check.ts";
+import { traceFieldsOf } from "../../../protocol/trace-headers.ts";
+import type { FilterRequest, HttpFilter, RequestMutation } from "../../context/http-filter.ts";
+import { CLIENT_CERTIFICATE, callerFields, clientOf } from "../../context/identity-headers.ts";
+import { connectorToProvider } from "../../context/provider-calls.ts";
+import type { ProxyContext } from "../../context/proxy-context.ts";
+import type { Pause } from "../../http/paused-request.ts";
+import { DECISION_FIELD } from "../../http/request/denial.ts";
+import { type LocalReply, localReply } from "../../http/request/traffic-plan.ts";
+import { FAILURES } from "../../upstream/failure.ts";
+import { type FilterFactory, perThread } from "../factory.ts";
+import { targetWithoutTokens } from "../jwt.ts";
+import { mutatedFields, mutatedTarget, mutatedView } from "../mutations.ts";
+import { BufferedBody, bodyFor } from "./body.ts";
+import {
+  type Allowed,
+  allowedIn,
+  type ExtAuthzCheck,
+  ExtAuthzClient,
+  lastCheckIn,
+  wasChecked,
+} from "./client.ts";
+
+/** Applies the mutations of the providers that have allowed the request. */
+const APPLY_MUTATIONS: HttpFilter<readonly Allowed[]> = {
+  onRequest(request) {
+    if (request.pause === undefined) return undefined;
+    const results = allowedIn(request.pause);
+    for (const result of results) request.mutate(mutationOf(result));
+    if (results.some(mutatesResponse)) request.watchResponse(APPLY_MUTATIONS, results);
+    return undefined;
+  },
+  onResponse(response, results) {
+    // A response passes the providers in reverse order.
+    for (const result of results.toReversed()) response.mutate(result.response);
+  },
+};
+
+export const extAuthz: FilterFactory = {
+  create: ({ authorization: { outside: rules } }, _port, proxy) =>
+    rules && new ExtAuthzFilter(rules, proxy),
+  onSnapshot: ({ workloads }, proxy) => extAuthzClient(proxy).update(workloads),
+  // A provider may have allowed the request only because its mutations remove a forged header.
+  withoutPolicy: APPLY_MUTATIONS,
+};
+
+const extAuthzClient = perThread((proxy) => {
+  const { deps, context } = proxy;
+  return new ExtAuthzClient({
+    ...deps,
+    responseHead: context.responseHead,
+    soon: (task) => deps.http2.soon(task),
+    connect: (stream, provider, workload) => {
+      const client = proxy.view?.client(workload);
+      const serve = client && connectorToProvider(proxy, client, provider, DEFAULT_RETRY);
+      if (typeof serve === "function") serve(stream);
+      else stream.reset();
+    },
+  });
+});
+
+class ExtAuthzFilter implements HttpFilter {
+  readonly #rules: readonly ExtAuthzRules[];
+  readonly #proxy: ProxyContext;
+  readonly #client: ExtAuthzClient;
+
+  constructor(rules: readonly ExtAuthzRules[], proxy: ProxyContext) {
+    this.#rules = rules;
+    this.#proxy = proxy;
+    this.#client = extAuthzClient(proxy);
+  }
+
+  onRequest(request: FilterRequest): LocalReply | Pause | undefined {
+    return (
+      this.#evaluateLastCheck(request) ??
+      this.#nextCheck(request) ??
+      APPLY_MUTATIONS.onRequest(request)
+    );
+  }
+
+  /** Returns undefined if the provider allowed the request, or failed and is set to fail open. */
+  #evaluateLastCheck(request: FilterRequest): LocalReply | undefined {
+    const check = lastCheckIn(request.pause);
+    if (check === undefined) return undefined;
+    const { provider, result, isUnenforceable } = check;
+    // The policy that started the check may have been removed since.
+    if (!this.#rules.some((rules) => rules.provider.name === provider.name)) return undefined;
+    if (check === request.pause) this.#client.recordResult(provider, result);
+    if (!result.ok) {
+      if (provider.failsOpen && !isUnenforceable) return undefined;
+      const failed = { ...localReply(FAILURES.ext_authz_failed), status: provider.statusOnError };
+      return request.deny(failed, { cause: "connection", by: `outside_failed ${provider.name}` });
+    }
+    if (result.value.is === "allowed") return undefined;
+    const { status, body, fields } = result.value;
+    const by = `outside_denied ${provider.name}`;
+    const decision = request.recordDenial({ cause: "connection", by });
+    const denied = { ...localReply(FAILURES.ext_authz_denied), status, body, decision };
+    return { ...denied, fields: [...fields, [DECISION_FIELD, decision]] };
+  }
+
+  /** Returns undefined if no further provider must be consulted. */
+  #nextCheck(request: FilterRequest): LocalReply | Pause | undefined {
+    const { caller, pause } = request;
+    const { reached: destination, serverName } = request.inbound;
+    for (const rules of this.#rules) {
+      const { provider } = rules;
+      if (wasChecked(provider, pause)) continue;
+      const earlier = allowedIn(pause, provider.name).map(mutationOf);
+      const seen = mutatedView(request.view, earlier);
+      if (!needsExtAuthz(rules, { caller, destination, request: seen, serverName })) continue;
+      return bufferBody(provider, request) ?? this.#startCheck(provider, request, earlier);
+    }
+    return undefined;
+  }
+
+  /** `earlier` holds the mutations of the providers before this one. */
+  #startCheck(
+    provider: ExtAuthzProvider,
+    request: FilterRequest,
+    earlier: readonly RequestMutation[],
+  ): ExtAuthzCheck {
+    const { head, caller, pause } = request;
+    const { at, workload, reached } = request.inbound;
+    const mutations = [...request.mutations, ...earlier];
+    const wanted = bodyFor(provider, pause);
+    const check = {
+      head,
+      target: mutatedTarget(targetWithoutTokens(request, this.#proxy), mutations),
+      fields: mutations.reduce(withMutationAsRead, this.#fieldsOf(request)),
+      source: { address: caller.address, port: 0, identity: caller.identity },
+      destination: { ...reached, identity: workload.identity },
+      wallMs: this.#proxy.deps.clock.wallMs(),
+      trace: workload.telemetry?.tracing && traceFieldsOf(head),
+      // Absent if the request has no body, as in Envoy.
+      body: wanted && {
+        content: wanted.content,
+        isPartial: wanted.state === "longer",
+        isRaw: provider.body?.isRaw === true,
+      },
+    };
+    const before = wanted === undefined ? pause : wanted.before; // releases the buffered body
+    return this.#client.createCheck(provider, check, at.workload, before);
+  }
+
+  /** Returns the headers that the app would receive without any mutation. */
+  #fieldsOf({ head, inbound, caller }: FilterRequest): readonly Field[] {
+    const { added } = this.#proxy.headView;
+    const isForwarded = head.find("x-forwarded-for") >= 0;
+    // Only for a port of the agent itself. callerFields() covers the certificate of an app's
+    // client.
+    const certificate = inbound.at.port.endsTls === undefined ? inbound.certificate : undefined;
+    const own: HeaderField[] = [
+      ...callerFields(inbound, caller, isForwarded, clientOf(inbound, caller, head)),
+      ...(certificate === undefined ? [] : [[CLIENT_CERTIFICATE, certificate] as const]),
+    ];
+    return [...fieldsOf(head), ...[...own, ...(added?.fields ?? [])].map(asRead)];
+  }
+}
+
+/** Buffers the request body if the provider needs it. Returns undefined once the check can be sent. */
+function bufferBody(
+  provider: ExtAuthzProvider,
+  request: FilterRequest,
+): LocalReply | Pause | undefined {
+  const { head, pause } = request;
+  if (provider.body === undefined || head.bodyKind === "none") return undefined;
+  const { bytesMax, allowsPartial } = provider.body;
+  const wanted = bodyFor(provider, pause);
+  if (!allowsPartial && (wanted?.state === "longer" || head.contentLength > bytesMax)) {
+    const by = `outside_too_long ${provider.name}`;
+    return request.deny(localReply(FAILURES.ext_authz_too_long), { cause: "connection", by });
+  }
+  if (wanted === undefined) return new BufferedBody(provider, head, pause);
+  if (wanted.state === "overflow") return localReply(FAILURES.too_many_paused);
+  return wanted.state === "coming" ? localReply(FAILURES.body_timeout) : undefined;
+}
+
+const mutationOf = ({ request, append, query }: Allowed): RequestMutation => ({
+  ...request,
+  append,
+  query,
+});
+
+const mutatesResponse = ({ response: { set, add, remove } }: Allowed): boolean =>
+  set.length + add.length + remove.length > 0;
+
+/** Applies a mutation to fields in parsed form, with one character per byte. */
+const withMutationAsRead = (
+  fields: readonly Field[],
+  { set = [], add = [], append = [], remove = [] }: RequestMutation,
+): readonly Field[] =>
+  mutatedFields(fields, {
+    set: set.map(asRead),
+    add: add.map(asRead),
+    append: append.map(asRead),
+    remove,
+  });
+
+function asRead([name, value]: Field): Field {
+  const bytes = bytesOf(value);
+  return [name, readLatin1(bytes, 0, bytes.length)];
+}
