@@ -5,7 +5,6 @@ import type { RequestHead } from "../http1/head.ts";
 import { InterimAllowance } from "../http1/interim.ts";
 import { REFUSED_TARGET } from "../http1/parse-error.ts";
 import { readRequestHead } from "../http1/read-request.ts";
-import type { ClientConnection } from "./client-connection.ts";
 import type { DecodedHead } from "./decoded-head-cache.ts";
 import { readResponseFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";
@@ -13,7 +12,12 @@ import { blockBytesMax, writeRequestBlock } from "./from-http1.ts";
 import { copy } from "./hpack/copy.ts";
 import type { FieldList } from "./hpack/field-list.ts";
 import { type Framing, framingOf, writeResponse, writeSwitch } from "./to-http1.ts";
-import { NOT_YET, UNTIL_ITS_END, VirtualConnection } from "./virtual-connection.ts";
+import {
+  NOT_YET,
+  type ParentConnection,
+  UNTIL_ITS_END,
+  VirtualConnection,
+} from "./virtual-connection.ts";
 
 /**
  * Close codes for a WebSocket request that cannot be sent over HTTP/2: the server lacks extended
@@ -24,15 +28,20 @@ const NO_WEBSOCKET = "no_websocket";
 /** RFC 6455 4.1: 16 bytes. */
 const KEY = /^[A-Za-z0-9+/]{22}==$/;
 
+/** The part of a ClientConnection (client-connection.ts) that its virtual connections use. */
+interface ParentClientConnection extends ParentConnection {
+  readonly offersTunnels: boolean | undefined;
+}
+
 export class ClientVirtualConnection extends VirtualConnection {
-  readonly #connection: ClientConnection;
+  readonly #connection: ParentClientConnection;
   readonly #interim = new InterimAllowance();
   #isHead = false;
   #isOpening = true;
   /** The client's Sec-WebSocket-Key. */
   #key = "";
 
-  constructor(connection: ClientConnection, handler: StreamHandler) {
+  constructor(connection: ParentClientConnection, handler: StreamHandler) {
     super(connection, handler, false);
     this.#connection = connection;
   }

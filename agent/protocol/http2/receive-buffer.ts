@@ -2,16 +2,35 @@
 // piece followed by EDIT_HEADROOM spare bytes. Pieces are queued while the handler is paused. Flow
 // control credit is returned once bytes are delivered or discarded. A tunnel's data and end of
 // stream are queued until the tunnel is open.
-import type { CloseReason } from "../../base/net/net.ts";
+import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { ChunkQueue } from "./chunk-queue.ts";
-import type { Http2Connection } from "./connection.ts";
+import type { Windows } from "./frames/flow-control.ts";
 import { copy } from "./hpack/copy.ts";
+import type { Http2Deps } from "./thread-state.ts";
 import { CHUNK_END, CHUNK_OVERHEAD, writeChunkSize } from "./to-http1.ts";
-import type { VirtualConnection } from "./virtual-connection.ts";
+
+/** The part of a VirtualConnection that its receive buffer uses. */
+interface ReceivingStream extends Stream {
+  readonly streamId: number;
+  readonly tunnel: "none" | "asked" | "open";
+  readonly hasReceived: boolean;
+  die(reason: CloseReason): void;
+}
+
+/** The part of an Http2Connection (connection.ts) that a receive buffer uses. */
+export interface ReceivingConnection {
+  readonly deps: Http2Deps;
+  readonly windows: Windows;
+  readonly pieceBytesMax: number;
+  soon(task: () => void): void;
+  consumed(bytes: number): void;
+  sendCredit(id: number, bytes: number): void;
+  onIdle(vconn: ReceivingStream): void;
+}
 
 export class ReceiveBuffer {
-  readonly #vconn: VirtualConnection;
-  readonly #wire: Http2Connection;
+  readonly #vconn: ReceivingStream;
+  readonly #wire: ReceivingConnection;
   /** The receive window of the current stream. */
   #window = 0;
   /** Delivered bytes whose credit has not been returned yet. */
@@ -28,7 +47,7 @@ export class ReceiveBuffer {
   #isEndDue = false;
   #pendingClose: CloseReason | undefined;
 
-  constructor(vconn: VirtualConnection, wire: Http2Connection) {
+  constructor(vconn: ReceivingStream, wire: ReceivingConnection) {
     this.#vconn = vconn;
     this.#wire = wire;
   }

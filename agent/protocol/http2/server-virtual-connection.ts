@@ -10,13 +10,12 @@ import { CODE } from "./frames/frame.ts";
 import { blockBytesMax, writeResponseBlock, writeTunnelBlock } from "./from-http1.ts";
 import { copy } from "./hpack/copy.ts";
 import type { FieldList } from "./hpack/field-list.ts";
-import type { ServerConnection } from "./server-connection.ts";
 import { type Framing, framingOf, writeRequest } from "./to-http1.ts";
-import { UNTIL_ITS_END, VirtualConnection } from "./virtual-connection.ts";
+import { type ParentConnection, UNTIL_ITS_END, VirtualConnection } from "./virtual-connection.ts";
 
 export class ServerVirtualConnection extends VirtualConnection {
   readonly wireProtocol = "HTTP/2";
-  readonly #connection: ServerConnection;
+  readonly #connection: ParentConnection;
   #isHead = false;
   /**
    * True if a request was not received completely, so the owner will close this virtual connection.
@@ -28,7 +27,7 @@ export class ServerVirtualConnection extends VirtualConnection {
    */
   awaitsAccept: string | undefined;
 
-  constructor(connection: ServerConnection, handler: StreamHandler) {
+  constructor(connection: ParentConnection, handler: StreamHandler) {
     super(connection, handler, true);
     this.#connection = connection;
   }

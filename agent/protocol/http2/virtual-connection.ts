@@ -17,12 +17,13 @@ import {
 import type { TlsFacts } from "../../base/net/tls-settings.ts";
 import { BodyReader } from "../http1/body.ts";
 import { NEED_MORE } from "../http1/parse-error.ts";
-import type { Http2Connection } from "./connection.ts";
+import type { DecodedHead } from "./decoded-head-cache.ts";
 import { readTrailerFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";
+import type { FrameWriter } from "./frames/frame-writer.ts";
 import type { FieldList } from "./hpack/field-list.ts";
 import { PartialHead } from "./partial-head.ts";
-import { ReceiveBuffer } from "./receive-buffer.ts";
+import { ReceiveBuffer, type ReceivingConnection } from "./receive-buffer.ts";
 import { type Framing, LAST_CHUNK, writeTrailers } from "./to-http1.ts";
 
 /**
@@ -35,6 +36,32 @@ const UNKNOWN = Number.POSITIVE_INFINITY;
 /** The framing of one direction of a tunnel. */
 export const UNTIL_ITS_END = { bodyKind: "until_close", contentLength: -1 } as const;
 
+/** The part of an Http2Connection (connection.ts) that its virtual connections use. */
+export interface ParentConnection
+  extends ReceivingConnection,
+    Pick<Stream, "peerAddress" | "peerPort"> {
+  readonly tls: Stream["tls"];
+  readonly localEnd: string | undefined;
+  readonly isServer: boolean;
+  readonly isRetiring: boolean;
+  readonly canSend: boolean;
+  readonly mayOpen: boolean;
+  readonly peerWindow: number;
+  readonly out: FrameWriter;
+  sendWindow: number;
+  open(vconn: VirtualConnection): number;
+  bufferFor(fields: FieldList): { readonly bytes: Uint8Array; readonly start: number };
+  cacheHead(text: Uint8Array, from: number, to: number, isLast: boolean): DecodedHead | undefined;
+  beginBlock(bytesMax: number): number;
+  sendTrailers(id: number, lines: Uint8Array, length: number): void;
+  sentContent(bytes: number, most: number): void;
+  wait(vconn: VirtualConnection): void;
+  resetStream(id: number, code: number): void;
+  forget(id: number, vconn: VirtualConnection | undefined): void;
+  onVconnClosed(vconn: VirtualConnection): void;
+  count(reason: string): void;
+}
+
 export abstract class VirtualConnection implements Stream {
   handler: StreamHandler;
   readonly mesh: MeshPeer | undefined = undefined;
@@ -43,7 +70,7 @@ export abstract class VirtualConnection implements Stream {
   isWaiting = false;
   /** The extended CONNECT state of the current stream (RFC 8441). */
   tunnel: "none" | "asked" | "open" = "none";
-  protected readonly wire: Http2Connection;
+  protected readonly wire: ParentConnection;
   protected receiving: "none" | "head" | "body" | "done" = "none";
   protected sending: "head" | "body" | "done" = "head";
   protected readonly body = new BodyReader(true);
@@ -56,7 +83,7 @@ export abstract class VirtualConnection implements Stream {
   #contentLeft = 0;
   #hasEnded = false;
 
-  constructor(wire: Http2Connection, handler: StreamHandler, isOpen: boolean) {
+  constructor(wire: ParentConnection, handler: StreamHandler, isOpen: boolean) {
     this.wire = wire;
     this.handler = handler;
     this.isAlive = isOpen;

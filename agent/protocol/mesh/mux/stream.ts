@@ -8,9 +8,8 @@ import type {
   Stream,
   StreamHandler,
 } from "../../../base/net/net.ts";
-import type { PooledChunk } from "./block-pool.ts";
+import type { BlockPool, PooledChunk } from "./block-pool.ts";
 import { PAYLOAD_BYTES_MAX, WINDOW_BYTES } from "./frame.ts";
-import type { MuxSession } from "./session.ts";
 
 /**
  * Buffered pieces are joined at this count, because one-byte pieces would use a hundred times their
@@ -18,10 +17,30 @@ import type { MuxSession } from "./session.ts";
  */
 const PIECES_MAX = 64;
 
+/** The part of a MuxSession (session.ts) that its streams use. */
+interface ParentSession {
+  readonly retirement: "none" | "asked" | "retired";
+  readonly localEnd: string | undefined;
+  readonly peerAddress: string;
+  readonly peerPort: number;
+  readonly peer: MeshPeer | undefined;
+  readonly blockPool: BlockPool;
+  soon(task: () => void): void;
+  send(id: number, bytes: Uint8Array, start: number, end: number): number;
+  sendOpen(id: number): void;
+  sendEnd(id: number): void;
+  sendReset(id: number): void;
+  sendLink(id: number): boolean;
+  sendCredit(id: number, bytes: number): void;
+  wait(stream: MuxStream): void;
+  deliverStaged(stream: MuxStream, bytes: Uint8Array, start: number, end: number): void;
+  forget(id: number): void;
+}
+
 export class MuxStream implements Stream {
   handler: StreamHandler;
   readonly id: number;
-  readonly #session: MuxSession;
+  readonly #session: ParentSession;
   #state: "opening" | "open" | "closed";
   #isPaused = false;
   #hasEnded = false;
@@ -40,7 +59,7 @@ export class MuxStream implements Stream {
   /** True while it is in the session's queue of blocked writers. */
   isWaiting = false;
 
-  constructor(session: MuxSession, id: number, handler: StreamHandler, isOpen: boolean) {
+  constructor(session: ParentSession, id: number, handler: StreamHandler, isOpen: boolean) {
     this.#session = session;
     this.id = id;
     this.handler = handler;
