@@ -20,8 +20,17 @@ export interface SidecarScope {
   readonly outboundPolicy?: OutboundPolicy | undefined;
 }
 
+/**
+ * The compiled policies of a workload's HTTP filters. Each compiler in compile/workloads/ adds its
+ * own optional member by declaration merging, because the data path may not import a compiler.
+ */
+// biome-ignore lint/suspicious/noEmptyInterface: the compilers declare the members
+export interface FilterConfigs {}
+
+export type FilterConfig<Name extends keyof FilterConfigs> = NonNullable<FilterConfigs[Name]>;
+
 /** A process group on this host that backs services. */
-export interface LocalWorkload extends SidecarScope {
+export interface LocalWorkload extends SidecarScope, FilterConfigs {
   readonly name: string;
   readonly namespace: string;
   readonly identity: string;
@@ -42,10 +51,6 @@ export interface LocalWorkload extends SidecarScope {
   readonly authorization: Authorization;
   /** JWT rules for end users. Absent: tokens are not checked. */
   readonly tokenRules?: readonly TokenRule[] | undefined;
-  /** Absent: none. A request passes only if every limit that applies to it has capacity left. */
-  readonly rateLimits?: readonly RateLimit[] | undefined;
-  /** Absent: none. */
-  readonly concurrencyLimit?: ConcurrencyLimit | undefined;
   /** Absent: the app is always ready. */
   readonly probe?: ReadinessProbe | undefined;
   /** Absent: no resource configures any. */
@@ -66,25 +71,6 @@ export interface EgressListener {
   readonly isHttp: boolean;
   /** Indices into Snapshot.services. All have that port. */
   readonly services: readonly number[];
-}
-
-/** Limits the workload's concurrent requests and queues the excess fairly. */
-export interface ConcurrencyLimit {
-  /** `NAMESPACE/NAME`. */
-  readonly name: string;
-  /** Absent: adaptive. */
-  readonly maxRequests?: number | undefined;
-  /** Queue length per client. */
-  readonly queueRequests: number;
-  readonly queueMs: number;
-  /** The first entry that matches a client applies. Other clients have weight 1. */
-  readonly weights: readonly { readonly principals: readonly string[]; readonly weight: number }[];
-  /**
-   * The first slot of the workload's block, and of each block in which clients are counted
-   * (agent/resilience/fair-shares.ts).
-   */
-  readonly slot: number;
-  readonly places: readonly number[];
 }
 
 /**

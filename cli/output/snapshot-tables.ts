@@ -6,11 +6,7 @@ import type {
   AuthorizationRules,
 } from "../../agent/policy/authorization-rules.ts";
 import type { GatewayHttp, GatewayTcp } from "../../agent/policy/gateway-ports.ts";
-import type {
-  ConcurrencyLimit,
-  LocalWorkload,
-  RateLimit,
-} from "../../agent/policy/local-workload.ts";
+import type { FilterConfig, LocalWorkload, RateLimit } from "../../agent/policy/local-workload.ts";
 import type {
   ClaimMatch,
   Destination,
@@ -211,7 +207,11 @@ function authorizationRows(authorization: Authorization): string[][] {
   ];
 }
 
-const sharesText = ({ maxRequests, queueRequests, queueMs }: ConcurrencyLimit): string =>
+const sharesText = ({
+  maxRequests,
+  queueRequests,
+  queueMs,
+}: FilterConfig<"concurrencyLimit">): string =>
   `callers share ${maxRequests ?? "as many"} requests at once${maxRequests === undefined ? " as measured" : ""}; ${queueRequests} of each may wait ${queueMs} ms`;
 
 function limitText(limit: RateLimit): string {

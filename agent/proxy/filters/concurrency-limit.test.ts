@@ -10,11 +10,11 @@ import {
   serverWorkload,
   VIP,
 } from "../../../test/support/mesh/mesh-fixture.ts";
-import type { ConcurrencyLimit } from "../../policy/local-workload.ts";
+import type { FilterConfig } from "../../policy/local-workload.ts";
 
 const RESPONSE_MS = 100;
 const GET = "GET / HTTP/1.1\r\nhost: server\r\n\r\n";
-const LIMIT: ConcurrencyLimit = {
+const LIMIT: FilterConfig<"concurrencyLimit"> = {
   name: "default/server",
   maxRequests: 2,
   queueRequests: 20,
@@ -30,7 +30,7 @@ const MANY_SLOTS = Array.from({ length: 61 }, (_, i) => 505 + 5 * i);
  * Starts an app that responds to each request after RESPONSE_MS, regardless of load. `most` is the
  * highest concurrency that it saw.
  */
-function serving(limit: Partial<ConcurrencyLimit> = {}) {
+function serving(limit: Partial<FilterConfig<"concurrencyLimit">> = {}) {
   const mesh = new MeshFixture();
   mesh.swapServer({ workloads: [serverWorkload({ concurrencyLimit: { ...LIMIT, ...limit } })] });
   const seen = { most: 0, now: 0 };

@@ -3,7 +3,7 @@
 
 import { principalOf } from "../../policy/authz/identity-parts.ts";
 import { matchesPattern } from "../../policy/authz/patterns.ts";
-import type { ConcurrencyLimit } from "../../policy/local-workload.ts";
+import type { FilterConfig } from "../../policy/local-workload.ts";
 import type { Caller, RequestView } from "../../policy/request-view.ts";
 import { parseGrpcTimeout } from "../../protocol/grpc.ts";
 import { AdaptiveLimit } from "../../resilience/adaptive-limit.ts";
@@ -16,6 +16,8 @@ import { NO_RETRY_FIELD } from "../http/request/denial.ts";
 import { type LocalReply, localReply } from "../http/request/traffic-plan.ts";
 import { FAILURES } from "../upstream/failure.ts";
 import { type FilterFactory, perThread } from "./factory.ts";
+
+type ConcurrencyLimit = FilterConfig<"concurrencyLimit">;
 
 /**
  * Maximum cached limiters per thread. A workload has a few, because each change of its limit adds

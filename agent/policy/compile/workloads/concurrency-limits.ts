@@ -2,32 +2,52 @@
 // beats the root namespace, and within a namespace a selector beats none.
 import type { ConcurrencyLimitSpec } from "../../../api/ironmesh/concurrency-limit.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
-import type { ConcurrencyLimit } from "../../local-workload.ts";
-import type { Labels } from "../../match/labels.ts";
 import { labelsMatch } from "../../match/labels.ts";
-import type { SlotDraft } from "../inputs/allocators.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
+import type { Rule } from "../inputs/rule.ts";
 import { principals } from "./authorization.ts";
+import type { FilterInputs } from "./filter-inputs.ts";
+
+declare module "../../local-workload.ts" {
+  interface FilterConfigs {
+    readonly concurrencyLimit?: ConcurrencyLimit | undefined;
+  }
+}
+
+/** Limits the workload's concurrent requests and queues the excess fairly. */
+interface ConcurrencyLimit {
+  /** `NAMESPACE/NAME`. */
+  readonly name: string;
+  /** Absent: adaptive. */
+  readonly maxRequests?: number | undefined;
+  /** Queue length per client. */
+  readonly queueRequests: number;
+  readonly queueMs: number;
+  /** The first entry that matches a client applies. Other clients have weight 1. */
+  readonly weights: readonly { readonly principals: readonly string[]; readonly weight: number }[];
+  /**
+   * The first slot of the workload's block, and of each block in which clients are counted
+   * (agent/resilience/fair-shares.ts).
+   */
+  readonly slot: number;
+  readonly places: readonly number[];
+}
 
 /** Number of slot blocks that clients are counted in. Two clients may collide in one block. */
 const CALLER_BLOCKS = 61;
 const QUEUE_REQUESTS = 100;
 
-interface Deps {
-  readonly mesh: { readonly rootNamespace: string; readonly trustDomain: string };
-  readonly slots: SlotDraft;
-  readonly problems: ProblemList;
-}
-
-export function compileConcurrencyLimit(
-  policies: readonly Rule<ConcurrencyLimitSpec>[],
-  workload: { readonly name: string; readonly namespace: string; readonly labels: Labels },
-  { mesh, slots, problems }: Deps,
-): ConcurrencyLimit | undefined {
+export function compileConcurrencyLimit({
+  workload,
+  sources,
+  mesh,
+  slots,
+  problems,
+}: FilterInputs): ConcurrencyLimit | undefined {
   const rankOf = ({ namespace, spec }: Rule<ConcurrencyLimitSpec>): number =>
     (namespace === workload.namespace ? 0 : 2) + (spec.selector === undefined ? 1 : 0);
-  const [first, second] = policies
-    .filter(({ namespace }) => [workload.namespace, mesh.rootNamespace].includes(namespace))
+  const [first, second] = sources.ConcurrencyLimit.filter(({ namespace }) =>
+    [workload.namespace, mesh.rootNamespace].includes(namespace),
+  )
     .filter(({ spec }) => labelsMatch(spec.selector?.matchLabels ?? {}, workload.labels))
     .sort((a, b) => rankOf(a) - rankOf(b));
   if (first === undefined) return undefined;

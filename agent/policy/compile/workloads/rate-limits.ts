@@ -4,54 +4,40 @@
 import type { RateLimitSpec } from "../../../api/ironmesh/rate-limit.ts";
 import { parseDuration } from "../../../api/schema/duration.ts";
 import type { RateLimit } from "../../local-workload.ts";
-import type { Labels } from "../../match/labels.ts";
 import { labelsMatch } from "../../match/labels.ts";
-import type { SlotDraft } from "../inputs/allocators.ts";
-import type { ProblemList, Rule } from "../inputs/rule.ts";
+import type { Rule } from "../inputs/rule.ts";
 import { compileOperation } from "./authorization.ts";
+import type { FilterInputs } from "./filter-inputs.ts";
 
-interface Deps {
-  readonly rootNamespace: string;
-  readonly slots: SlotDraft;
-  readonly problems: ProblemList;
-  /** Paths are matched as in policies (authorization.ts). */
-  readonly ignoresTrailingSlash: boolean;
-  /** The workload's ports without a declared protocol, as text. Empty: none. */
-  readonly undeclared: string;
+declare module "../../local-workload.ts" {
+  interface FilterConfigs {
+    /** A request passes only if every limit that applies to it has capacity left. */
+    readonly rateLimits?: readonly RateLimit[] | undefined;
+  }
 }
 
-interface Limited {
-  readonly name: string;
-  readonly namespace: string;
-  readonly labels: Labels;
+export function compileRateLimits(inputs: FilterInputs): RateLimit[] | undefined {
+  const { workload, undeclared, sources, mesh, problems } = inputs;
+  const limits = sources.RateLimit.filter(
+    ({ namespace, spec }) =>
+      (namespace === workload.namespace || namespace === mesh.rootNamespace) &&
+      labelsMatch(spec.selector?.matchLabels ?? {}, workload.labels),
+  ).flatMap((policy) => {
+    if (undeclared !== "")
+      problems.warn(
+        policy.title,
+        "spec.limits",
+        `do not count callers that do not begin with HTTP at ${undeclared} of ${workload.namespace}/${workload.name}: declare \`protocol: HTTP\` there`,
+      );
+    return policy.spec.limits.map((limit) => compileLimit(policy, limit, inputs));
+  });
+  return limits.length === 0 ? undefined : limits;
 }
-
-export const compileRateLimits = (
-  policies: readonly Rule<RateLimitSpec>[],
-  workload: Limited,
-  deps: Deps,
-): RateLimit[] =>
-  policies
-    .filter(
-      ({ namespace, spec }) =>
-        (namespace === workload.namespace || namespace === deps.rootNamespace) &&
-        labelsMatch(spec.selector?.matchLabels ?? {}, workload.labels),
-    )
-    .flatMap((policy) => {
-      if (deps.undeclared !== "")
-        deps.problems.warn(
-          policy.title,
-          "spec.limits",
-          `do not count callers that do not begin with HTTP at ${deps.undeclared} of ${workload.namespace}/${workload.name}: declare \`protocol: HTTP\` there`,
-        );
-      return policy.spec.limits.map((limit) => compileLimit(policy, limit, workload, deps));
-    });
 
 function compileLimit(
   policy: Rule<RateLimitSpec>,
   limit: RateLimitSpec["limits"][number],
-  workload: Limited,
-  { slots, problems, ignoresTrailingSlash }: Deps,
+  { workload, slots, problems, ignoresTrailingSlash }: FilterInputs,
 ): RateLimit {
   const { requests, burst = requests } = limit;
   const per = parseDuration(limit.per ?? "1s");

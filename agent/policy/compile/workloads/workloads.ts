@@ -10,6 +10,7 @@ import { needsServerName } from "../../authz/authorize.ts";
 import { needsUser } from "../../authz/clauses.ts";
 import {
   areContainers,
+  type FilterConfigs,
   type InboundPort,
   type LocalWorkload,
   type ProcessSelector,
@@ -26,11 +27,20 @@ import type { EffectiveMtls, PeerAuthentications } from "../services/peer-authen
 import { compileAuthorization } from "./authorization.ts";
 import { compileConcurrencyLimit } from "./concurrency-limits.ts";
 import { type ExtAuthzProviders, withoutLoops } from "./ext-authz.ts";
+import type { FilterInputs } from "./filter-inputs.ts";
 import { listenersServed, type ServicePorts } from "./policy-targets.ts";
 import { compileRateLimits } from "./rate-limits.ts";
 import { compileTokenRules } from "./request-authentication.ts";
 
 type Workload = Rule<WorkloadSpec>;
+
+/** One row per member of FilterConfigs. A compiler returns undefined if no policy applies. */
+const FILTER_COMPILERS: {
+  readonly [Name in keyof Required<FilterConfigs>]: (inputs: FilterInputs) => FilterConfigs[Name];
+} = {
+  rateLimits: compileRateLimits,
+  concurrencyLimit: compileConcurrencyLimit,
+};
 
 interface WorkloadsDeps {
   readonly host: { readonly name: string; readonly addresses: readonly string[] };
@@ -120,8 +130,12 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       ports,
       authorization,
       ...(tokenRules.length === 0 ? {} : { tokenRules }),
-      ...rateLimitsOf(workload, undeclared, deps),
-      ...concurrencyLimitOf(workload, deps),
+      ...filterConfigsOf({
+        ...deps,
+        workload,
+        undeclared: portsIn(undeclared),
+        ignoresTrailingSlash: ignoresSlashIn(deps.sources),
+      }),
       ...probeOf(spec),
     });
   }
@@ -147,27 +161,12 @@ const probeOf = ({ probe }: WorkloadSpec): Pick<LocalWorkload, "probe"> =>
 const ignoresSlashIn = ({ MeshConfig }: Sources): boolean =>
   pathNormalizationOf(MeshConfig) === "strict";
 
-function rateLimitsOf(
-  workload: Workload,
-  undeclared: readonly InboundPort[],
-  { sources, mesh, slots, problems }: WorkloadsDeps,
-): Pick<LocalWorkload, "rateLimits"> {
-  const rateLimits = compileRateLimits(sources.RateLimit, workload, {
-    rootNamespace: mesh.rootNamespace,
-    ignoresTrailingSlash: ignoresSlashIn(sources),
-    slots,
-    problems,
-    undeclared: portsIn(undeclared),
-  });
-  return rateLimits.length === 0 ? {} : { rateLimits };
-}
-
-function concurrencyLimitOf(
-  workload: Workload,
-  deps: WorkloadsDeps,
-): Pick<LocalWorkload, "concurrencyLimit"> {
-  const found = compileConcurrencyLimit(deps.sources.ConcurrencyLimit, workload, deps);
-  return found === undefined ? {} : { concurrencyLimit: found };
+function filterConfigsOf(inputs: FilterInputs): FilterConfigs {
+  const configs = Object.entries(FILTER_COMPILERS).map(([name, compile]) => [
+    name,
+    compile(inputs),
+  ]);
+  return Object.fromEntries(configs.filter(([, config]) => config !== undefined));
 }
 
 /** Formats the ports for a message. Empty if there are none. */
