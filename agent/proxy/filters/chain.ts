@@ -1,5 +1,5 @@
 // The HTTP filter chain of inbound and gateway ports: its fixed order, and its construction for a
-// port. At a gateway the router (routing.ts) follows the chain.
+// port. At a gateway the router (router/) follows the chain.
 import type { InboundPort } from "../../policy/local-workload.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Inbound } from "../context/arrival.ts";

@@ -27,9 +27,9 @@ import { CLIENT_CERTIFICATE, fitCertificate } from "../context/identity-headers.
 import type { MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { DelayedReply } from "../filters/fault-delay.ts";
 import { FilterManager } from "../filters/filter-manager.ts";
-import { RouteSteps } from "../filters/routing.ts";
+import { DelayedReply } from "../filters/router/fault-delay.ts";
+import { RouteSteps } from "../filters/router/routing.ts";
 import type { Exchange } from "../http/exchange.ts";
 import type { RequestHandler } from "../http/handler.ts";
 import type { Pause } from "../http/paused-request.ts";

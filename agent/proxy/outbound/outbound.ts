@@ -16,8 +16,8 @@ import {
 import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { DelayedReply } from "../filters/fault-delay.ts";
-import { Routing } from "../filters/routing.ts";
+import { DelayedReply } from "../filters/router/fault-delay.ts";
+import { Routing } from "../filters/router/routing.ts";
 import type { Exchange } from "../http/exchange.ts";
 import type { RequestHandler } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";

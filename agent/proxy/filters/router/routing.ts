@@ -1,9 +1,9 @@
 // The router of outbound and gateway requests: finds the route, injects faults, and picks the
 // destination. An outbound request is routed by the dialled service, by its Host, or as passthrough.
-import type { OriginalDestination, Stream } from "../../base/net/net.ts";
-import type { EgressListener } from "../../policy/local-workload.ts";
-import { pickDestination, routeHttp, routesByClaims } from "../../policy/lookup/match-route.ts";
-import { isVirtual } from "../../policy/match/address-block.ts";
+import type { OriginalDestination, Stream } from "../../../base/net/net.ts";
+import type { EgressListener } from "../../../policy/local-workload.ts";
+import { pickDestination, routeHttp, routesByClaims } from "../../../policy/lookup/match-route.ts";
+import { isVirtual } from "../../../policy/match/address-block.ts";
 import type {
   Destination,
   Fault,
@@ -11,17 +11,21 @@ import type {
   HttpRoute,
   MirrorPolicy,
   RolloutPart,
-} from "../../policy/routing.ts";
-import type { ServicePort } from "../../policy/snapshot.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { goesToOriginal } from "../context/cluster-view.ts";
-import { endpointPlan, type ResolvedDestination, refineWildcard } from "../context/destination.ts";
-import type { ClientView } from "../context/mesh-view.ts";
-import type { ProxyContext } from "../context/proxy-context.ts";
-import type { Pause } from "../http/paused-request.ts";
-import type { Peers } from "../http/request/access-record.ts";
-import { withDecision } from "../http/request/denial.ts";
-import { fillPlan, fillReply, type RequestInfo } from "../http/request/field-values.ts";
+} from "../../../policy/routing.ts";
+import type { ServicePort } from "../../../policy/snapshot.ts";
+import type { RequestHead } from "../../../protocol/http1/head.ts";
+import { goesToOriginal } from "../../context/cluster-view.ts";
+import {
+  endpointPlan,
+  type ResolvedDestination,
+  refineWildcard,
+} from "../../context/destination.ts";
+import type { ClientView } from "../../context/mesh-view.ts";
+import type { ProxyContext } from "../../context/proxy-context.ts";
+import type { Pause } from "../../http/paused-request.ts";
+import type { Peers } from "../../http/request/access-record.ts";
+import { withDecision } from "../../http/request/denial.ts";
+import { fillPlan, fillReply, type RequestInfo } from "../../http/request/field-values.ts";
 import {
   type ForwardPlan,
   type LocalReply,
@@ -29,12 +33,12 @@ import {
   plainPlan,
   withResponseEdit,
   withResponseFields,
-} from "../http/request/traffic-plan.ts";
-import { FAILURES } from "../upstream/failure.ts";
+} from "../../http/request/traffic-plan.ts";
+import { FAILURES } from "../../upstream/failure.ts";
+import { type JwtAuthenticator, jwtAuthenticators } from "../jwt.ts";
 import { applyCors } from "./cors.ts";
 import { replyForAction } from "./direct-response.ts";
 import { DelayedReply } from "./fault-delay.ts";
-import { type JwtAuthenticator, jwtAuthenticators } from "./jwt.ts";
 import { type MirroredRequest, mirrorOf } from "./mirror.ts";
 import { chooseVersion } from "./rollout-choice.ts";
 

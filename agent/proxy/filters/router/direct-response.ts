@@ -1,9 +1,14 @@
 // Builds the local replies of routes with a VirtualService `redirect` or `directResponse`.
-import { unreachable } from "../../base/assert.ts";
-import type { DirectAction, HeaderEdit, HttpRoute, RedirectAction } from "../../policy/routing.ts";
-import type { RequestHead } from "../../protocol/http1/head.ts";
-import { asTarget, replacePath, rooted } from "../http/request/rewrite.ts";
-import { fieldsOf, type LocalReply } from "../http/request/traffic-plan.ts";
+import { unreachable } from "../../../base/assert.ts";
+import type {
+  DirectAction,
+  HeaderEdit,
+  HttpRoute,
+  RedirectAction,
+} from "../../../policy/routing.ts";
+import type { RequestHead } from "../../../protocol/http1/head.ts";
+import { asTarget, replacePath, rooted } from "../../http/request/rewrite.ts";
+import { fieldsOf, type LocalReply } from "../../http/request/traffic-plan.ts";
 
 export function replyForAction(
   action: RedirectAction | DirectAction,
