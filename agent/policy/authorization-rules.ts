@@ -13,7 +13,7 @@ export interface Authorization {
    * CUSTOM policies, checked first and in this order. Each provider must allow the requests that
    * its policies match. Undefined: there are none.
    */
-  readonly outside?: readonly ExtAuthzRules[] | undefined;
+  readonly extAuthz?: readonly ExtAuthzRules[] | undefined;
   /** AUDIT policies, whose matches are only logged and counted. Undefined: there are none. */
   readonly audit?: readonly AuthorizationRules[] | undefined;
   /**

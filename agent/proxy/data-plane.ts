@@ -192,7 +192,7 @@ export class DataPlane implements ProxyContext {
     const caller = now && callerOfProgram(context.shares, now.client(workload), userOf);
     const view = this.#admit(stream, original, caller);
     if (view === undefined) return;
-    const isKnown = resolveDestination(view, original, view.client(workload)).is !== "stranger";
+    const isKnown = resolveDestination(view, original, view.client(workload)).is !== "unknown";
     if (isKnown || this.#isReachable(stream, view, original))
       serveOutbound(this, view, stream, original, workload);
     this.context.dropClaim();

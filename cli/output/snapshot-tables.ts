@@ -187,7 +187,7 @@ function workloadRows(workload: LocalWorkload): string[][] {
 }
 
 function authorizationRows(authorization: Authorization): string[][] {
-  const { outside: extAuthz = [], deny, allow, audit = [], dryRun } = authorization;
+  const { extAuthz = [], deny, allow, audit = [], dryRun } = authorization;
   const rowsOf = (word: string, policies: Authorization["allow"]): string[][] =>
     policies.flatMap(({ policy, rules }) =>
       rules.length === 0

@@ -26,7 +26,7 @@ export type Verdict =
 const OPEN: Verdict = { allowed: true };
 
 /** True if no policy applies, so everything is allowed without evaluation. */
-export const isOpen = ({ deny, allow, outside: extAuthz }: Authorization): boolean =>
+export const isOpen = ({ deny, allow, extAuthz }: Authorization): boolean =>
   deny.length === 0 && allow.length === 0 && extAuthz === undefined;
 
 /** True if one of the provider's CUSTOM policies matches the call. */
@@ -56,9 +56,9 @@ export function dryRunVerdict(
   authorization: Authorization,
   input: AuthzInput,
 ): Verdict | undefined {
-  const { dryRun, outside: extAuthz } = authorization;
+  const { dryRun, extAuthz } = authorization;
   if (dryRun === undefined) return undefined;
-  const verdict = decide(extAuthz === undefined ? dryRun : { ...dryRun, outside: extAuthz }, input);
+  const verdict = decide(extAuthz === undefined ? dryRun : { ...dryRun, extAuthz }, input);
   return verdict.allowed === isAllowed(authorization, input) ? undefined : verdict;
 }
 
@@ -97,7 +97,7 @@ export const needsServerName = ({ deny, allow }: Authorization): boolean =>
   );
 
 function decide(authorization: Authorization, input: AuthzInput): Verdict {
-  const { deny, allow, outside: extAuthz } = authorization;
+  const { deny, allow, extAuthz } = authorization;
   if (extAuthz !== undefined && input.request === undefined) {
     const unchecked = extAuthz.find((rules) => needsExtAuthz(rules, input));
     if (unchecked !== undefined) return deniedWithoutExtAuthz(unchecked);
@@ -124,13 +124,13 @@ const appliesTo = (
 
 /** Returns the policies whose scope includes the call, regardless of their rules. */
 export function authorizationFor(authorization: Authorization, input: AuthzInput): Authorization {
-  const { deny, allow, outside: extAuthz, audit, dryRun } = authorization;
+  const { deny, allow, extAuthz, audit, dryRun } = authorization;
   const some = (policies: readonly AuthorizationRules[]): readonly AuthorizationRules[] =>
     policies.filter((policy) => appliesTo(policy, input));
   return {
     deny: some(deny),
     allow: some(allow),
-    outside: extAuthz?.map((one) => ({ ...one, policies: some(one.policies) })),
+    extAuthz: extAuthz?.map((one) => ({ ...one, policies: some(one.policies) })),
     audit: audit && some(audit),
     dryRun: dryRun && authorizationFor(dryRun, input),
   };

@@ -6,16 +6,16 @@ type DenialMessage = Pick<DecisionResponse, "reason" | "next">;
 /** Returns the explanation and next step for a reason code. */
 export function denialMessage(code: string): DenialMessage {
   const [kind = "", name] = code.split(" ", 2);
-  if (name !== undefined && kind === "outside_too_long")
+  if (name !== undefined && kind === "ext_authz_too_long")
     return {
       reason: `the outside authority ${name} wants to see the whole body, and takes none of this length`,
       next: "raise `maxRequestBytes` of the provider in the MeshConfig, or set `allowPartialMessage`",
     };
-  if (name !== undefined && kind.startsWith("outside_"))
+  if (name !== undefined && kind.startsWith("ext_authz_"))
     return {
-      reason: `the outside authority ${name} ${kind === "outside_denied" ? "denied it" : "did not decide about it, and it does not fail open"}`,
+      reason: `the outside authority ${name} ${kind === "ext_authz_denied" ? "denied it" : "did not decide about it, and it does not fail open"}`,
       next:
-        kind === "outside_denied"
+        kind === "ext_authz_denied"
           ? "ask whoever runs that authority: it saw the caller, the method, the path and the headers"
           : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig",
     };

@@ -67,9 +67,9 @@ test("an explanation has a bounded size for policies of any size", () => {
 
 test("ext_authz and JWT denials come with a hint", () => {
   for (const [cause, by, next] of [
-    ["connection", "outside_too_long gate", "maxRequestBytes"],
-    ["connection", "outside_failed gate", "the agent's log"],
-    ["connection", "outside_denied gate", "whoever runs that authority"],
+    ["connection", "ext_authz_too_long gate", "maxRequestBytes"],
+    ["connection", "ext_authz_failed gate", "the agent's log"],
+    ["connection", "ext_authz_denied gate", "whoever runs that authority"],
     ["authentication", "Jwt header [alg] is not supported", "EdDSA"],
     ["authentication", "Jwt has more claims than fit into the headers that are asked for", "fewer"],
     ["authentication", "more than 8 tokens in one request", "jwtRules"],

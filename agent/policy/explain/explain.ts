@@ -86,8 +86,8 @@ export function explain(
  * Evaluates the CUSTOM policies. Only requests go to the provider. A connection that they match is
  * denied.
  */
-const customPoliciesOf = ({ outside = [] }: Authorization, input: ExplainInput) =>
-  outside.flatMap(({ provider, policies }) =>
+const customPoliciesOf = ({ extAuthz = [] }: Authorization, input: ExplainInput) =>
+  extAuthz.flatMap(({ provider, policies }) =>
     policies.map((policy) => ({
       provider,
       evaluated: evaluate(

@@ -43,10 +43,10 @@ export function suggestEdits(
   port: InboundPort,
   input: ExplainInput,
 ): Suggestion {
-  const { deny, allow, outside = [] } = workload.authorization;
+  const { deny, allow, extAuthz = [] } = workload.authorization;
   // ext_authz checks only requests, so CUSTOM policies act as DENY for a connection.
   const customPolicies =
-    input.request === undefined ? outside.flatMap(({ policies }) => policies) : [];
+    input.request === undefined ? extAuthz.flatMap(({ policies }) => policies) : [];
   const parts = [
     port.mtls === "strict" && input.caller.identity === undefined
       ? allowPlaintext(workload, port)

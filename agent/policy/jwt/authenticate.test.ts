@@ -91,7 +91,7 @@ async function authenticate(
   target = "/",
 ): Promise<string | undefined> {
   let found = of.check(headOf(fields, target), nowMs, false);
-  if (found?.is === "held") {
+  if (found?.is === "paused") {
     const wait = found;
     await new Promise<void>((resolve) => wait.start(resolve));
     found = of.check(headOf(fields, target), nowMs, true);
@@ -369,7 +369,7 @@ describe("keys of an issuer", () => {
     const results = bogus.map(
       (token) => of.check(headOf(bearer(token)), nowMs, false, "greedy")?.is,
     );
-    expect([results[500], results.at(-1)]).toEqual(["held", "too_many"]);
+    expect([results[500], results.at(-1)]).toEqual(["paused", "too_many"]);
     expect(await authenticate(of, bearer(await sign({})))).toBe("alice");
   });
 

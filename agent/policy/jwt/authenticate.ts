@@ -14,7 +14,7 @@ import type { JwtVerifier } from "./verifier.ts";
  * after `withinMs`.
  */
 export class TokenWait {
-  readonly is = "held";
+  readonly is = "paused";
   readonly withinMs: number;
   readonly #waits: readonly Promise<void>[];
   #isWaiting = true;

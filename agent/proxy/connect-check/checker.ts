@@ -98,7 +98,7 @@ export class ConnectChecker {
   #isOfContainer({ to }: PendingConnect): boolean {
     const { view } = this.#proxy;
     if (view === undefined || view.ownPortAt(to) !== undefined) return false;
-    return isVirtual(to.address) || resolveDestination(view, to).is !== "stranger";
+    return isVirtual(to.address) || resolveDestination(view, to).is !== "unknown";
   }
 
   #dialsOfApp({ from, to }: PendingConnect): readonly DialTarget[] | undefined {

@@ -18,7 +18,7 @@ export type ResolvedDestination =
   /** An address with several services behind it. The Host header of each request selects one. */
   | { readonly is: "listener"; readonly listener: EgressListener }
   /** A destination that the mesh does not know. */
-  | { readonly is: "stranger" };
+  | { readonly is: "unknown" };
 
 /**
  * Looks up a destination by virtual IP, by endpoint address, or by a service's address range. With
@@ -36,10 +36,10 @@ export function resolveDestination(
   if (at !== undefined) return serviceInScope(view, at, client);
   const endpoint = tables.endpointAt(address, port) ?? ownEndpointAt(view, { address, port });
   if (endpoint !== undefined && client !== undefined && isOutOfScope(client, { address, port }))
-    return { is: "stranger" };
+    return { is: "unknown" };
   if (endpoint !== undefined) return { is: "endpoint", endpoint };
   const around = isVirtual(address) ? undefined : tables.fallbackService(address, port);
-  return around === undefined ? { is: "stranger" } : serviceInScope(view, around, client);
+  return around === undefined ? { is: "unknown" } : serviceInScope(view, around, client);
 }
 
 type ResolvedService = Extract<ResolvedDestination, { readonly is: "service" }>;
@@ -72,7 +72,7 @@ function atListener({ snapshot }: MeshView, listener: EgressListener): ResolvedD
     snapshot.services[index]?.ports[at?.portIndex ?? -1],
   ];
   return service === undefined || found === undefined
-    ? { is: "stranger" }
+    ? { is: "unknown" }
     : { is: "service", service, port: found };
 }
 
@@ -87,10 +87,10 @@ function serviceInScope(
 ): ResolvedDestination {
   const service = snapshot.services[at.service];
   const port = service?.ports[at.portIndex];
-  if (service === undefined || port === undefined) return { is: "stranger" };
+  if (service === undefined || port === undefined) return { is: "unknown" };
   if (client?.isHidden(at) !== true) return { is: "service", service, port };
   const { bare, name } = port;
-  if (bare === undefined || client.outboundPolicy === "registry_only") return { is: "stranger" };
+  if (bare === undefined || client.outboundPolicy === "registry_only") return { is: "unknown" };
   const tcpRoutes = [defaultTcpRoute(bare)];
   const plain = { port: at.port, name, protocol: "tcp", httpRoutes: [], tcpRoutes } as const;
   return { is: "service", service, port: { ...plain, cluster: bare } };
@@ -129,7 +129,7 @@ export function entersDirectly(client: ClientView, original: OriginalDestination
   // A service with this address, such as a ServiceEntry, keeps its traffic, because it has other
   // endpoints.
   const { is } = resolveDestination(view, original, client);
-  return is === "stranger" || is === "endpoint";
+  return is === "unknown" || is === "endpoint";
 }
 
 export function endpointParty({ endpoint }: Target): Party {

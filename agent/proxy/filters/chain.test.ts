@@ -36,7 +36,7 @@ function via(name: string, log: string[]): FilterFactory {
 /** Pauses each request once, until the pause times out. */
 const DELAY = onEveryPort({
   onRequest: ({ pause }): Pause | undefined =>
-    pause === undefined ? { is: "held", withinMs: 10, start() {}, cancel() {} } : undefined,
+    pause === undefined ? { is: "paused", withinMs: 10, start() {}, cancel() {} } : undefined,
 });
 
 const viaIn = (text: string) => text.match(/(?<=x-via: )\w+/g);

@@ -125,7 +125,7 @@ function weightOf({ weights }: ConcurrencyLimit, identity: string | undefined): 
 
 /** A request's position in the queue. */
 class QueueTicket implements Pause {
-  readonly is = "held";
+  readonly is = "paused";
   readonly withinMs: number;
   readonly before: Pause | undefined;
   /**

@@ -95,7 +95,7 @@ export class FilterManager implements FilterRequest {
   }
 
   #stop(result: LocalReply | Pause, position: number): LocalReply | Pause {
-    if (result.is === "held") pausedAt.set(result, position);
+    if (result.is === "paused") pausedAt.set(result, position);
     this.#reset(this.#proxy.headView, undefined);
     return result;
   }

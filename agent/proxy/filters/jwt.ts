@@ -144,7 +144,7 @@ export class JwtAuthenticator {
     const found = this.#authenticator.check(head, wallMs, pause instanceof TokenWait, caller);
     if (found === undefined) return undefined;
     if (found.is === "too_many") return localReply(FAILURES.too_many_paused);
-    if (found.is === "held") return Object.assign(found, { before: pause });
+    if (found.is === "paused") return Object.assign(found, { before: pause });
     if (found.is !== "verified") return found;
     view.setUser(found, addedBy(found));
     return undefined;
@@ -160,7 +160,7 @@ export class JwtAuthenticator {
       this.#verifier,
     );
     const found = this.#reader.check(view.head, wallMs, pause instanceof TokenWait);
-    if (found?.is === "held") return found;
+    if (found?.is === "paused") return found;
     if (found?.is === "verified") view.setUser(found, undefined);
     return undefined;
   }

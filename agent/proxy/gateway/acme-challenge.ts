@@ -22,5 +22,5 @@ export function replyToChallenge(
     : undefined;
   return body === undefined
     ? undefined
-    : { is: "answer", status: 200, flag: "-", details: "acme_challenge", body, fields: [] };
+    : { is: "local_reply", status: 200, flag: "-", details: "acme_challenge", body, fields: [] };
 }

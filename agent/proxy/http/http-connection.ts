@@ -3,8 +3,8 @@
 // Per-request state lives in a borrowed Exchange, so an idle connection is only this object and its
 // stream (112 bytes each) and has no timer.
 //
-//   head -> body -> answering -> head ...      any -> closed, if necessary through Lingering or LateReset
-//   head -> held -> head                       the request waits for a decision (paused-request.ts)
+//   head -> body -> responding -> head ...     any -> closed, if necessary through Lingering or LateReset
+//   head -> paused -> head                     the request waits for a decision (paused-request.ts)
 
 import { parseListenAddress } from "../../base/net/listen-address.ts";
 import { type CloseReason, EDIT_HEADROOM, type Stream } from "../../base/net/net.ts";
@@ -31,7 +31,7 @@ import { localReply } from "./request/traffic-plan.ts";
 import { endRequest } from "./request-end.ts";
 import { openTunnel } from "./tunnel.ts";
 
-type State = "head" | "held" | "body" | "answering" | "closed";
+type State = "head" | "paused" | "body" | "responding" | "closed";
 
 export class HttpConnection
   extends ErrorBoundary<HttpContext>
@@ -114,7 +114,7 @@ export class HttpConnection
     while (at < end) {
       if (this.#state === "head") at = this.#takeHead(bytes, at, end, limit);
       else if (this.#state === "body") at = this.#takeBody(bytes, at, end);
-      else if (this.#state === "answering") {
+      else if (this.#state === "responding") {
         this.#buffer(bytes, at, end);
         this.#pause();
         break;
@@ -178,15 +178,15 @@ export class HttpConnection
       stop = this.#scan(exchange, bytes, headEnd, end);
       if (stop < 0) return end;
     }
-    this.#state = body.isDone ? "answering" : "body";
+    this.#state = body.isDone ? "responding" : "body";
     const decision = this.#handler.decide(head, exchange.paused?.decision, this.#stream);
     const { client, tracing } = this.#handler;
-    if (tracing !== undefined && decision.is !== "held")
+    if (tracing !== undefined && decision.is !== "paused")
       exchange.trace = this.context.tracer?.begin(tracing, head, this.#activeMs - exchange.startMs);
     if (client !== undefined && !this.context.attribute(this, client))
       this.#refuseClient(exchange, head);
-    else if (decision.is === "answer") exchange.reply(decision, head);
-    else if (decision.is === "held") {
+    else if (decision.is === "local_reply") exchange.reply(decision, head);
+    else if (decision.is === "paused") {
       if (this.#wait(decision, exchange, head, headEnd, end)) return end;
       exchange.reply(localReply(FAILURES.too_many_paused), head);
     } else if (decision.cluster === undefined)
@@ -218,7 +218,7 @@ export class HttpConnection
     request.add(head.bytes, head.start, end);
     this.#requests--;
     this.#buffered = request;
-    this.#state = "held";
+    this.#state = "paused";
     this.#giveExchangeBack();
     request.takesBody = request.deliverBody(head.bytes, headEnd, end) === false;
     if (!request.takesBody) this.#pause();
@@ -255,7 +255,7 @@ export class HttpConnection
     const exchange = this.#borrow();
     const stop = this.#scan(exchange, bytes, start, end);
     if (stop < 0) return end;
-    if (exchange.requestBody.isDone) this.#state = "answering";
+    if (exchange.requestBody.isDone) this.#state = "responding";
     exchange.pace.onBytes(stop - start, this.#activeMs);
     if (exchange.state !== "over") exchange.sendBody(bytes, start, stop);
     return stop;
@@ -270,7 +270,7 @@ export class HttpConnection
     if (scanned === NEED_MORE) return end;
     if (scanned >= 0) return scanned;
     // The response is complete and only waits to be flushed, so no error reply follows it.
-    if (exchange.response.isComplete) this.#state = "answering";
+    if (exchange.response.isComplete) this.#state = "responding";
     else if (exchange.state === "over") this.refuse(parseFailure(scanned));
     else exchange.giveUp(parseFailure(scanned));
     return scanned;
@@ -279,7 +279,7 @@ export class HttpConnection
   refuse(failure: Failure): void {
     const exchange = this.#borrow();
     exchange.response.keepsAlive = false;
-    this.#state = "answering";
+    this.#state = "responding";
     exchange.reply(localReply(failure));
   }
 
@@ -290,7 +290,7 @@ export class HttpConnection
   }
 
   get hasHalfClosed(): boolean {
-    return this.#hasEnded && this.#buffered === undefined && this.#state === "answering";
+    return this.#hasEnded && this.#buffered === undefined && this.#state === "responding";
   }
 
   preambleFor(greetings: UpstreamPreamble | undefined): PreambleBytes | undefined {
@@ -348,7 +348,7 @@ export class HttpConnection
     else if (this.#state === "body" && this.#hasEnded)
       this.breakOff(); // the body will never be complete
     else if (this.#state === "head" || this.#state === "body") this.#resume();
-    else if (this.#state === "answering" && this.#buffered === undefined)
+    else if (this.#state === "responding" && this.#buffered === undefined)
       this.#resume(); // to notice a half-close
     else if (this.#buffered instanceof PausedRequest && this.#buffered.takesBody) this.#resume();
   }
@@ -441,7 +441,7 @@ export class HttpConnection
   }
 
   endIdle(nowMs: number): number {
-    const isIdle = this.#exchange === undefined && this.#state !== "held";
+    const isIdle = this.#exchange === undefined && this.#state !== "paused";
     const sinceMs = isIdle ? this.#activeMs : nowMs;
     const dueMs = sinceMs + this.context.config.idleTimeoutMs;
     if (dueMs > nowMs) return dueMs;
@@ -478,7 +478,7 @@ export class HttpConnection
     if (this.#state === "body")
       this.breakOff(); // the body will never be complete
     else if (this.#state === "head") this.#closeGracefully();
-    else if (this.#state === "answering") this.#exchange?.attempts.passEnd();
+    else if (this.#state === "responding") this.#exchange?.attempts.passEnd();
   }
 
   hangUp(): void {
@@ -519,7 +519,7 @@ export class HttpConnection
 
   breakOff(): void {
     // A paused request is not counted yet.
-    const hasEarlier = this.#requests > (this.#state === "held" ? 0 : 1);
+    const hasEarlier = this.#requests > (this.#state === "paused" ? 0 : 1);
     const brokenBytes = this.#exchange?.writtenBytesMin ?? 0;
     if (!hasEarlier || this.#stream.hasUndelivered?.(brokenBytes) !== true) {
       this.cut();

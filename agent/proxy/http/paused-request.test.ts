@@ -27,7 +27,7 @@ beforeEach(() => {
 });
 
 class FakePause implements Pause {
-  readonly is = "held";
+  readonly is = "paused";
   readonly withinMs = LATEST_MS;
   isResolved = false;
 

@@ -13,7 +13,7 @@ import type { RequestContext } from "./request-context.ts";
  * decision.
  */
 export interface Pause {
-  readonly is: "held";
+  readonly is: "paused";
   /** The request's previous pause. */
   readonly before?: Pause | undefined;
   /** Timeout, after which the request resumes without the result. */

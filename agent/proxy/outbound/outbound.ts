@@ -63,7 +63,7 @@ function protocolOf(
   original: OriginalDestination,
 ): Protocol {
   if (destination.is === "listener") return "http";
-  if (destination.is === "stranger") {
+  if (destination.is === "unknown") {
     // Detect the protocol only on ports where a Host header could name a mesh service. Elsewhere it
     // would only delay server-first protocols.
     return view.isHttpPort(original.port) ? "auto" : "tcp";
@@ -159,7 +159,7 @@ class OutboundHandler implements RequestHandler {
    * reach it again.
    */
   get isObsolete(): boolean {
-    return this.#destination.is === "stranger" && entersDirectly(this.#client, this.#original);
+    return this.#destination.is === "unknown" && entersDirectly(this.#client, this.#original);
   }
 
   /** The destination's agent does the authorization. */

@@ -167,7 +167,7 @@ function planFor(
     return plan?.cluster && { cluster: plan.cluster, pinned: plan.pinned, route: plan.name };
   }
   if (destination.is === "listener") return undefined; // nothing identifies the service
-  if (destination.is === "stranger") {
+  if (destination.is === "unknown") {
     if (client.outboundPolicy === "registry_only") return undefined;
     const cluster = proxy.passThrough(client, original);
     return { cluster, pinned: cluster.target(0), route: "passthrough" };

@@ -19,7 +19,7 @@ export function isTls(
   { port }: OriginalDestination,
 ): boolean {
   if (destination.is === "service") return destination.port.isTls === true;
-  return destination.is === "stranger" && view.isTlsPort(port);
+  return destination.is === "unknown" && view.isTlsPort(port);
 }
 
 export function relayOutboundTls(
@@ -50,7 +50,7 @@ function needsSni(
   { mesh, workload, outboundPolicy }: ClientView,
   destination: ResolvedDestination,
 ): boolean {
-  if (destination.is === "stranger") return outboundPolicy === "registry_only";
+  if (destination.is === "unknown") return outboundPolicy === "registry_only";
   return (
     destination.is === "service" && mesh.tables.tlsRoutesFor(workload, destination.port).length > 0
   );
@@ -68,7 +68,7 @@ function resolveWithSni(
   if (serverName === undefined) return destination;
   if (destination.is === "service")
     return refineWildcard(view, destination, "serviceByServerName", serverName);
-  if (destination.is !== "stranger") return destination;
+  if (destination.is !== "unknown") return destination;
   const at = view.tables.serviceByServerName(serverName, original.port);
   if (at !== undefined && client.isHidden(at)) return destination;
   const service = at && view.snapshot.services[at.service];

@@ -55,7 +55,7 @@ export class OtlpQueue {
   #openCount = 0;
   readonly #sealed: Batch[] = [];
   #queuedBytes = 0;
-  #state: "idle" | "gathering" | "sending" | "backing_off" = "idle";
+  #state: "idle" | "batching" | "sending" | "backing_off" = "idle";
   /** The timer or request of the current state. */
   #pending: Timer | undefined;
   #isFailing = false;
@@ -88,16 +88,16 @@ export class OtlpQueue {
     }
     this.#queuedBytes += size;
     this.#openCount += count;
-    if (this.#state === "idle") this.#wait("gathering", GATHER_MS);
+    if (this.#state === "idle") this.#wait("batching", GATHER_MS);
     if (open.length < BATCH_BYTES) return;
     this.#seal();
-    if (this.#state === "gathering") this.#wait("gathering", 0);
+    if (this.#state === "batching") this.#wait("batching", 0);
   }
 
   /** Called when the thread exits. Sends the queued items now, without retries. */
   finish(): void {
     this.#isFinishing = true;
-    if (this.#state !== "idle" && this.#state !== "sending") this.#wait("gathering", 0);
+    if (this.#state !== "idle" && this.#state !== "sending") this.#wait("batching", 0);
   }
 
   /** Drops and counts all queued items. */
@@ -124,7 +124,7 @@ export class OtlpQueue {
     return count;
   }
 
-  #wait(state: "gathering" | "backing_off", afterMs: number): void {
+  #wait(state: "batching" | "backing_off", afterMs: number): void {
     this.#pending?.cancel();
     this.#state = state;
     this.#pending = this.#deps.after(afterMs, () => this.#send());
@@ -151,7 +151,7 @@ export class OtlpQueue {
       this.#lose("refused", count, outcome.reason);
     }
     if (this.#sealed.length > 0 || this.#isFinishing || this.#openCount === 0) this.#send();
-    else this.#wait("gathering", GATHER_MS);
+    else this.#wait("batching", GATHER_MS);
   }
 
   #accepted(count: number, rejected: number): void {

@@ -117,7 +117,7 @@ export class GatewayFlows {
     this.#flows.endIf((flow) => {
       const outcome = flow.refresh(gatewayInboundAt(view, flow.port));
       if (outcome === "refused") this.#remember(flow.key, "denied");
-      return outcome !== "goes on";
+      return outcome !== "continues";
     });
   }
 
@@ -181,12 +181,12 @@ class GatewayFlow implements Flow {
     else this.onward.take(bytes, start, end);
   }
 
-  refresh(inbound: Inbound | undefined): "goes on" | "refused" | "over" {
+  refresh(inbound: Inbound | undefined): "continues" | "refused" | "over" {
     if (inbound === undefined || inbound.workload.identity !== this.#as) return "over";
     if (refusalOf(this.#udp.proxy, inbound, this.#caller, undefined, false) !== undefined)
       return "refused";
     this.#limit.update(inbound);
-    return this.onward.refresh() ? "goes on" : "over";
+    return this.onward.refresh() ? "continues" : "over";
   }
 
   end(): void {

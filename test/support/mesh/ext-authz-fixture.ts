@@ -76,9 +76,9 @@ export function withExtAuthz(
   const destinations = route.action.destinations.map((one) => ({ ...one, cluster: 1 }));
   const toGate = { ...route, action: { ...route.action, destinations } };
   const services = [service(), { ...gate, ports: [{ ...port, httpRoutes: [toGate] }] }];
-  const given: Authorization = { deny: [], allow: [], outside: extAuthz, ...rules };
+  const given: Authorization = { deny: [], allow: [], extAuthz, ...rules };
   const authorization = withoutLoops(given, serverWorkload(more).ports, {
-    extAuthzProviders: new Map(given.outside?.map((one) => [one.provider.name, one.provider])),
+    extAuthzProviders: new Map(given.extAuthz?.map((one) => [one.provider.name, one.provider])),
     hosts: new HostResolver(services),
   });
   hop.mesh.swapServer({

@@ -60,7 +60,7 @@ export function compileAuthorization(
   return {
     deny: [...unknown, ...deny],
     allow,
-    ...given("outside", filled(extAuthz)),
+    ...given("extAuthz", filled(extAuthz)),
     ...given("audit", filled(audit)),
     ...(hasDryRun ? { dryRun: { deny: [...unknown, ...dryRun.deny], allow: dryRun.allow } } : {}),
   };

@@ -20,8 +20,8 @@ test("two ext_authz providers that protect each other do not form a loop", () =>
     const service = services.findIndex(({ name }) => name === at);
     const ports = [9191, 80].map((port, i) => ({ appPort: i + 1, services: [{ service, port }] }));
     const policies = [{ policy: `${at}/all`, rules: [] }];
-    const outside = [{ provider: authority(by), policies }];
-    return withoutLoops({ deny: [], allow: [], outside }, ports, deps).outside?.[0]?.policies[0]
+    const extAuthz = [{ provider: authority(by), policies }];
+    return withoutLoops({ deny: [], allow: [], extAuthz }, ports, deps).extAuthz?.[0]?.policies[0]
       ?.ports;
   };
   // Each team's policies use only the other team's provider.

@@ -64,8 +64,8 @@ export function withoutLoops(
     hosts,
   }: { readonly extAuthzProviders: ExtAuthzProviders; readonly hosts: HostResolver },
 ): Authorization {
-  const { outside } = authorization;
-  if (outside === undefined) return authorization;
+  const { extAuthz } = authorization;
+  if (extAuthz === undefined) return authorization;
   const providerPorts = [...extAuthzProviders.values()].map(({ name, host, port }) => ({
     ...{ name, port },
     service: hosts.find(host, ""),
@@ -82,7 +82,7 @@ export function withoutLoops(
       );
       return isEarlier ? [appPort] : [];
     });
-  const restricted = outside.map((rules) => {
+  const restricted = extAuthz.map((rules) => {
     const checkedPorts = portsFor(rules.provider.name);
     if (checkedPorts.length === ports.length) return rules;
     const policies = rules.policies.map((policy) => ({
@@ -91,7 +91,7 @@ export function withoutLoops(
     }));
     return { ...rules, policies };
   });
-  return { ...authorization, outside: restricted };
+  return { ...authorization, extAuthz: restricted };
 }
 
 export interface ProviderMesh {

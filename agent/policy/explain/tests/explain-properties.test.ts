@@ -35,11 +35,11 @@ function ruleMatches(
   path: string,
   call: ExplainInput,
 ): boolean {
-  const { deny, allow, outside = [], audit = [], dryRun } = workload.authorization;
+  const { deny, allow, extAuthz = [], audit = [], dryRun } = workload.authorization;
   const isAllow = step.says.startsWith("ALLOW");
   const all = isAllow
     ? [...allow, ...(dryRun?.allow ?? [])]
-    : [...outside.flatMap(({ policies }) => policies), ...deny, ...audit, ...(dryRun?.deny ?? [])];
+    : [...extAuthz.flatMap(({ policies }) => policies), ...deny, ...audit, ...(dryRun?.deny ?? [])];
   const policy = all.find((one) => one.policy === step.name);
   const rule = policy?.rules[Number(/\d+/.exec(path)?.[0])];
   if (rule === undefined) throw new Error(`${step.name} has no ${path}`);

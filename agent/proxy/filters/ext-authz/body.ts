@@ -11,12 +11,12 @@ import type { Pause } from "../../http/paused-request.ts";
 const BODY_TIMEOUT_MS = 30_000;
 
 export class BufferedBody implements Pause {
-  readonly is = "held";
+  readonly is = "paused";
   readonly withinMs = BODY_TIMEOUT_MS;
   readonly provider: Pick<ExtAuthzProvider, "name" | "body">;
   readonly before: Pause | undefined;
   /** `overflow`: there is no buffer capacity for more of the body. */
-  state: "coming" | "whole" | "longer" | "overflow" = "coming";
+  state: "receiving" | "complete" | "too_long" | "overflow" = "receiving";
   readonly #bytesMax: number;
   readonly #reader = new BodyReader();
   /** One contiguous buffer, however small the received pieces are. */
@@ -39,21 +39,21 @@ export class BufferedBody implements Pause {
 
   takeBody(bytes: Uint8Array, start: number, end: number, hasRoom: boolean): boolean {
     const scanned = this.#reader.scan(bytes, start, end);
-    if (this.state !== "coming") return true;
+    if (this.state !== "receiving") return true;
     // A malformed body is rejected when the request is read again.
-    if (this.#reader.isDone || scanned < NEED_MORE) this.state = "whole";
+    if (this.#reader.isDone || scanned < NEED_MORE) this.state = "complete";
     else if (!hasRoom) this.state = "overflow";
-    return this.state !== "coming";
+    return this.state !== "receiving";
   }
 
   #append(bytes: Uint8Array, start: number, end: number): void {
-    if (this.state !== "coming") return;
+    if (this.state !== "receiving") return;
     this.#content.add(bytes, start, end);
-    if (this.#content.length > this.#bytesMax) this.state = "longer";
+    if (this.#content.length > this.#bytesMax) this.state = "too_long";
   }
 
   start(resume: () => void): void {
-    if (this.state !== "coming") resume();
+    if (this.state !== "receiving") resume();
   }
 
   cancel(): void {}

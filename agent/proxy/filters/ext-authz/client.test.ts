@@ -133,7 +133,7 @@ test("two providers are checked in order, and both must allow", () => {
     } as never),
     policies: [policy],
   }));
-  const { hop, checks } = withExtAuthz(allows("x-by: one\r\n"), undefined, { outside: both });
+  const { hop, checks } = withExtAuthz(allows("x-by: one\r\n"), undefined, { extAuthz: both });
   hop.send(GET);
   expect(checkText(checks).match(/(?<=x-asked-as: )./g)).toEqual(["a", "b"]);
   expect(hop.seen.match(/x-by/g)).toHaveLength(1);
@@ -171,10 +171,10 @@ const checkedProviders = (checks: readonly TextEnd[]) =>
   checkText(checks).match(/(?<=x-asked-as: )./g);
 
 test("policy changes apply to a waiting request, so every current provider is checked", () => {
-  const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providersNamed("b") });
+  const { hop, checks } = withExtAuthz(undefined, undefined, { extAuthz: providersNamed("b") });
   hop.send(GET);
   const swap = (...names: string[]) => {
-    const authorization = { deny: [], allow: [], outside: providersNamed(...names) };
+    const authorization = { deny: [], allow: [], extAuthz: providersNamed(...names) };
     const { services, clusters, endpoints } = hop.mesh.server.plane.view?.snapshot ?? {};
     const workloads = [serverWorkload({ authorization })];
     hop.mesh.swapServer({ version: 3, services, clusters, endpoints, workloads } as never);
@@ -195,7 +195,7 @@ test("policy changes apply to a waiting request, so every current provider is ch
 
 test("a request keeps a provider's changes if all CUSTOM policies are removed while it waits", () => {
   const providers = providersNamed("a", "b");
-  const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providers });
+  const { hop, checks } = withExtAuthz(undefined, undefined, { extAuthz: providers });
   hop.send(GET);
   checks[0]?.send(bytesOfLatin1(allows("x-role: guest\r\nset-cookie: a=b\r\n")));
   hop.pass();
@@ -208,13 +208,13 @@ test("a request keeps a provider's changes if all CUSTOM policies are removed wh
 });
 
 test("a request stops waiting for a removed provider, and checks a changed one again", () => {
-  const { hop, checks } = withExtAuthz(undefined, undefined, { outside: providersNamed("a") });
+  const { hop, checks } = withExtAuthz(undefined, undefined, { extAuthz: providersNamed("a") });
   const swap = (more: Partial<ExtAuthzProvider>, ...names: string[]) => {
-    const outside = providersNamed(...names).map((one) => ({
+    const extAuthz = providersNamed(...names).map((one) => ({
       ...one,
       provider: { ...one.provider, ...more } as ExtAuthzProvider,
     }));
-    const workloads = [serverWorkload({ authorization: { deny: [], allow: [], outside } })];
+    const workloads = [serverWorkload({ authorization: { deny: [], allow: [], extAuthz } })];
     hop.mesh.swapServer({ ...hop.mesh.server.plane.view?.snapshot, workloads } as never);
     hop.pass(1);
   };
@@ -272,12 +272,12 @@ test("two providers do not check each other in a loop", () => {
     ["c", 1],
   ] as const) {
     const policy = { policy: "default/asks", rules: [MATCH_ALL] };
-    const outside = [
+    const extAuthz = [
       ...providersNamed("b"),
       { provider: httpProvider(name, own), policies: [policy] },
     ];
-    outside.sort((one, other) => (one.provider.name < other.provider.name ? -1 : 1));
-    const { hop, checks } = withExtAuthz(allows(), undefined, { outside });
+    extAuthz.sort((one, other) => (one.provider.name < other.provider.name ? -1 : 1));
+    const { hop, checks } = withExtAuthz(allows(), undefined, { extAuthz });
     hop.send(GET);
     expect([name, hop.statuses, checks.length]).toEqual([name, [200], count]);
   }

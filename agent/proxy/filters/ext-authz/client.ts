@@ -97,12 +97,10 @@ export class ExtAuthzClient {
   }
 
   update(workloads: readonly LocalWorkload[]): void {
-    this.#workloads = workloads.map(
-      ({ namespace, name, authorization: { outside: extAuthz = [] } }) => [
-        `${namespace}/${name}`,
-        extAuthz.map(({ provider }) => JSON.stringify(provider)),
-      ],
-    );
+    this.#workloads = workloads.map(({ namespace, name, authorization: { extAuthz = [] } }) => [
+      `${namespace}/${name}`,
+      extAuthz.map(({ provider }) => JSON.stringify(provider)),
+    ]);
   }
 
   nameOf(workload: number): string | undefined {
@@ -272,7 +270,7 @@ export function allowedIn(pause: Pause | undefined, behind?: string): readonly A
 }
 
 export class ExtAuthzCheck implements Pause {
-  readonly is = "held";
+  readonly is = "paused";
   readonly provider: ExtAuthzProvider;
   readonly before: Pause | undefined;
   #send: ((call: ProviderCall) => void) | undefined;

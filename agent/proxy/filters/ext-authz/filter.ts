@@ -46,7 +46,7 @@ const APPLY_MUTATIONS: HttpFilter<readonly Allowed[]> = {
 };
 
 export const extAuthz: FilterFactory = {
-  create: ({ authorization: { outside: rules } }, _port, proxy) =>
+  create: ({ authorization: { extAuthz: rules } }, _port, proxy) =>
     rules && new ExtAuthzFilter(rules, proxy),
   onSnapshot: ({ workloads }, proxy) => extAuthzClient(proxy).update(workloads),
   // A provider may have allowed the request only because its mutations remove a forged header.
@@ -98,11 +98,11 @@ class ExtAuthzFilter implements HttpFilter {
     if (!result.ok) {
       if (provider.failsOpen && !isUnenforceable) return undefined;
       const failed = { ...localReply(FAILURES.ext_authz_failed), status: provider.statusOnError };
-      return request.deny(failed, { cause: "connection", by: `outside_failed ${provider.name}` });
+      return request.deny(failed, { cause: "connection", by: `ext_authz_failed ${provider.name}` });
     }
     if (result.value.is === "allowed") return undefined;
     const { status, body, fields } = result.value;
-    const by = `outside_denied ${provider.name}`;
+    const by = `ext_authz_denied ${provider.name}`;
     const decision = request.recordDenial({ cause: "connection", by });
     const denied = { ...localReply(FAILURES.ext_authz_denied), status, body, decision };
     return { ...denied, fields: [...fields, [DECISION_FIELD, decision]] };
@@ -144,7 +144,7 @@ class ExtAuthzFilter implements HttpFilter {
       // Absent if the request has no body, as in Envoy.
       body: wanted && {
         content: wanted.content,
-        isPartial: wanted.state === "longer",
+        isPartial: wanted.state === "too_long",
         isRaw: provider.body?.isRaw === true,
       },
     };
@@ -176,13 +176,13 @@ function bufferBody(
   if (provider.body === undefined || head.bodyKind === "none") return undefined;
   const { bytesMax, allowsPartial } = provider.body;
   const wanted = bodyFor(provider, pause);
-  if (!allowsPartial && (wanted?.state === "longer" || head.contentLength > bytesMax)) {
-    const by = `outside_too_long ${provider.name}`;
+  if (!allowsPartial && (wanted?.state === "too_long" || head.contentLength > bytesMax)) {
+    const by = `ext_authz_too_long ${provider.name}`;
     return request.deny(localReply(FAILURES.ext_authz_too_long), { cause: "connection", by });
   }
   if (wanted === undefined) return new BufferedBody(provider, head, pause);
   if (wanted.state === "overflow") return localReply(FAILURES.too_many_paused);
-  return wanted.state === "coming" ? localReply(FAILURES.body_timeout) : undefined;
+  return wanted.state === "receiving" ? localReply(FAILURES.body_timeout) : undefined;
 }
 
 const mutationOf = ({ request, append, query }: Allowed): RequestMutation => ({

@@ -38,7 +38,7 @@ export function applyCors(
     return isAllowed ? [...known, ...field("access-control-expose-headers", exposed)] : NOTHING;
   const headers = head.joined("access-control-request-headers") ?? "";
   return {
-    is: "answer",
+    is: "local_reply",
     status: 200,
     flag: "-",
     details: "cors_response",

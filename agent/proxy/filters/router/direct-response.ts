@@ -18,7 +18,7 @@ export function replyForAction(
 ): LocalReply {
   const fields = fieldsOf(edits);
   const base = {
-    is: "answer",
+    is: "local_reply",
     flag: "-",
     details: "direct_response",
     status: action.status,

@@ -3,7 +3,7 @@ import type { Pause } from "../../http/paused-request.ts";
 import type { LocalReply } from "../../http/request/traffic-plan.ts";
 
 export class DelayedReply implements Pause {
-  readonly is = "held";
+  readonly is = "paused";
   readonly withinMs: number;
   readonly reply: LocalReply;
 

@@ -81,12 +81,12 @@ async function run(
     if (action < 4) clients.push(newClient(hop, tokens[pick(tokens.length)] ?? "", random));
     else if (action === 4) clients.splice(pick(clients.length), 1)[0]?.end.stream?.reset();
     else if (action === 5) {
-      const outside = authorization?.outside?.map((one) => ({
+      const extAuthz = authorization?.extAuthz?.map((one) => ({
         ...one,
         provider: { ...one.provider, statusOnError: 500 + pick(2) }, // A changed provider is checked again.
       }));
       const concurrencyLimit = limitOf(1 + pick(3));
-      const changes = { ...more, authorization: { ...authorization, outside }, concurrencyLimit };
+      const changes = { ...more, authorization: { ...authorization, extAuthz }, concurrencyLimit };
       const workloads = [serverWorkload(changes as never)];
       hop.mesh.swapServer({ ...snapshot, version: 3 + clients.length, workloads });
     }

@@ -31,7 +31,7 @@ const roleIs = (value: string): AuthorizationRule => ({
 
 /** Sets up providers by name, each with the rule that triggers it and its response. */
 function withProviders(by: Record<string, readonly [AuthorizationRule, string]>) {
-  const outside = Object.entries(by).map(([name, [rule]]) => ({
+  const extAuthz = Object.entries(by).map(([name, [rule]]) => ({
     provider: httpProvider(name, {
       host: "gate.default.mesh",
       includedHeaders: ["x-role", "x-forwarded-for", "authorization", "x-why"],
@@ -44,7 +44,7 @@ function withProviders(by: Record<string, readonly [AuthorizationRule, string]>)
     const name = check.text.match(/(?<=x-asked-as: )\w+/g)?.at(-1) ?? "";
     check.send(bytesOfLatin1(by[name]?.[1] ?? ""));
   };
-  return withExtAuthz(respond, undefined, { outside });
+  return withExtAuthz(respond, undefined, { extAuthz });
 }
 
 test("the second provider and its rules see the request as the first one changed it", () => {
@@ -133,7 +133,7 @@ test("query changes reach the app and the next provider", () => {
     provider: { ...GRPC, name },
     policies: [{ policy: "default/asks", rules: [MATCH_ALL] }],
   });
-  const { hop, checks } = withExtAuthz(response, undefined, { outside: [by("a"), by("b")] });
+  const { hop, checks } = withExtAuthz(response, undefined, { extAuthz: [by("a"), by("b")] });
   hop.send(GET);
   expect(hop.statuses).toEqual([200]);
   expect(checkText(checks).match(/\/a\?\w+(=1)?/g)).toEqual(["/a?b", "/a?b", "/a?a=1", "/a?a=1"]);
