@@ -19,7 +19,8 @@ captureMode cipherSuites claim clientCertificate codes command connectTimeout co
 consecutiveErrors consecutiveGatewayErrors consecutiveLocalOriginFailures consistentHash cookie cors corsPolicy
 credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denominator derivePort destination
 destinationSubnets directResponse disableSpanReporting disabled distribute duration egress enableIstioTags enabled
-environment exact exec exportTo exposeHeaders expression failover failoverPriority failureThreshold fault filter filters
+environment exact exec exportTo exposeHeaders expression externalTracesPerSecond
+failover failoverPriority failureThreshold fault filter filters
 fixedDelay forwardOriginalToken fraction from fromCookies fromHeaders fromParams gateways group grpc grpcStatus
 h2UpgradePolicy header headers host hostname hostnames hosts http http1MaxPendingRequests http2KeepAlive
 http2MaxRequests httpCookie httpGet httpHeaderName httpHeaders httpQueryParameterName httpStatus httpsRedirect identity
@@ -31,7 +32,7 @@ minProtocolVersion minRetryConcurrency minimumPercent minimumRingSize mirror mir
 mirror_percent mirrors mode mtls name namespace namespaces notHosts notIpBlocks notMethods notNamespaces notPaths
 notPorts notPrincipals notRemoteIpBlocks notRequestPrincipals notServiceAccounts notTrustDomains notValues number
 numerator operation outboundTrafficPolicy outlierDetection outlierDetectionHttpErrorCodes outputClaimToHeaders
-outputPayloadToHeader externalTracesPerSecond overrides parentRefs path paths per perTryTimeout percent percentage periodSeconds port
+outputPayloadToHeader overrides parentRefs path paths per perTryTimeout percent percentage periodSeconds port
 portLevelMtls portLevelSettings ports prefix prefixRewrite principals privateKey probes protocol provider providers
 proxyProtocol queryParams queue randomSamplingPercentage redirect redirectCode regex remoteIpBlocks remove
 replaceFullPath replacePrefixMatch reportingInterval request requestHeaderModifier requestMirror requestPrincipals

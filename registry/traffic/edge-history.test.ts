@@ -111,8 +111,8 @@ describe("a host's traffic report", () => {
         .edges.map(({ source, destination, mtls }) => [source, destination, mtls])
         .sort(),
     ).toEqual([
-      ["host/vm1", "service/shop.default.mesh", "all"],
       ["external/clients", "service/web.default.mesh", "none"],
+      ["host/vm1", "service/shop.default.mesh", "all"],
       ["service/web.default.mesh", "service/shop.default.mesh", "all"],
     ]);
   });

@@ -6,7 +6,7 @@ type DenialMessage = Pick<DecisionResponse, "reason" | "next">;
 /** Returns the explanation and next step for a reason code. */
 export function denialMessage(code: string): DenialMessage {
   const [kind = "", name] = code.split(" ", 2);
-  if (name !== undefined && kind === "ext_authz_body_too_large")
+  if (name !== undefined && kind === "ext_authz_too_long")
     return {
       reason: `the ext_authz provider ${name} wants to see the whole body, and takes none of this length`,
       next: "raise `maxRequestBytes` of the provider in the MeshConfig, or set `allowPartialMessage`",

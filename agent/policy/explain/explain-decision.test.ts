@@ -67,7 +67,7 @@ test("an explanation has a bounded size for policies of any size", () => {
 
 test("ext_authz and JWT denials come with a hint", () => {
   for (const [cause, by, next] of [
-    ["connection", "ext_authz_body_too_large gate", "maxRequestBytes"],
+    ["connection", "ext_authz_too_long gate", "maxRequestBytes"],
     ["connection", "ext_authz_failed gate", "the agent's log"],
     ["connection", "ext_authz_denied gate", "whoever runs that authority"],
     ["authentication", "Jwt header [alg] is not supported", "EdDSA"],

@@ -167,10 +167,10 @@ suite("Kubernetes services", () => {
 
   test("stay while the API server is down, also across a restart of the config server", async () => {
     apiServer.kill("SIGKILL");
-    await untilText("AWAY", () => mesh.meshctl("status"));
+    await untilText("UNREACHABLE", () => mesh.meshctl("status"));
     await mesh.kill("server");
     mesh.startServer();
-    await untilText("AWAY", () => mesh.meshctl("status"));
+    await untilText("UNREACHABLE", () => mesh.meshctl("status"));
     await mesh.apply(
       "{ apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: { name: new-version }, spec: {} }",
     );

@@ -317,7 +317,7 @@ suite("Mesos tasks", () => {
     master.drop();
     await mesh.kill("server");
     mesh.startServer();
-    await untilText("AWAY", () => mesh.meshctl("status"));
+    await untilText("UNREACHABLE", () => mesh.meshctl("status"));
     await mesh.apply(rule("later")); // creates a new config version from the stored state
     expect(await callFrom("front.4", "api")).toBe("200 api.2 called by front");
     await mesh.kill("a");

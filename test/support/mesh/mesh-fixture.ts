@@ -7,6 +7,7 @@ import {
   MESH_ALPN_STREAMS,
   MESH_ALPNS,
 } from "../../../agent/api/session/mesh-wire.ts";
+
 import { SeededRandom } from "../../../agent/base/clock.ts";
 import { type LogFields, SILENT_LOG } from "../../../agent/base/log.ts";
 import type {
@@ -39,6 +40,7 @@ import {
   type DataPlaneConfig,
 } from "../../../agent/proxy/connection/config.ts";
 import { DataPlane } from "../../../agent/proxy/data-plane.ts";
+import type { FilterFactory } from "../../../agent/proxy/filters/factory.ts";
 import { RelayMover, type RelayMoverDeps } from "../../../agent/proxy/handover/relay-mover.ts";
 import { serveHbone } from "../../../agent/proxy/inbound/hbone.ts";
 import { ALPN_HBONE, ALPN_HTTP, ALPN_OPAQUE } from "../../../agent/proxy/upstream/mesh-alpn.ts";
@@ -199,6 +201,8 @@ export interface FixtureOptions {
   readonly network?: Partial<MemoryNetworkConfig>;
   readonly config?: Partial<DataPlaneConfig>;
   readonly accessLog?: AccessLogMode;
+  /** Default: the filters that the agent ships. */
+  readonly filters?: readonly FilterFactory[] | undefined;
   /** Addresses of the server's host that no snapshot names. Default: none. */
   readonly localAddresses?: readonly string[];
   /** Shared with other data planes, to simulate the threads of one agent. */
@@ -364,6 +368,7 @@ export class Host {
         shedElsewhere: () => options.shedElsewhere?.(),
         bug: (error) => bugs.push(error),
       },
+      options.filters,
     );
     this.mover = new RelayMover(this.plane, { ...(process ?? STAYING), links });
   }

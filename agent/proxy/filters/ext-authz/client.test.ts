@@ -193,16 +193,28 @@ test("policy changes apply to a waiting request, so every current provider is ch
   expect(hop.statuses).toEqual([200, 200]);
 });
 
+test("a request keeps a provider's changes if all CUSTOM policies are removed while it waits", () => {
+  const providers = providersNamed("a", "b");
+  const { hop, checks } = withExtAuthz(undefined, undefined, { extAuthz: providers });
+  hop.send(GET);
+  checks[0]?.send(bytesOfLatin1(allows("x-role: guest\r\nset-cookie: a=b\r\n")));
+  hop.pass();
+  expect(checkedProviders(checks)).toEqual(["a", "b"]);
+  hop.mesh.swapServer({ version: 3 });
+  hop.pass();
+  expect(hop.statuses).toEqual([200]);
+  expect(hop.seen.match(/x-role: \w+/g)).toEqual(["x-role: guest"]);
+  expect(hop.client.text).toContain("\r\nset-cookie: a=b\r\n");
+});
+
 test("a request stops waiting for a removed provider, and checks a changed one again", () => {
   const { hop, checks } = withExtAuthz(undefined, undefined, { extAuthz: providersNamed("a") });
   const swap = (more: Partial<ExtAuthzProvider>, ...names: string[]) => {
-    const outside = providersNamed(...names).map((one) => ({
+    const extAuthz = providersNamed(...names).map((one) => ({
       ...one,
       provider: { ...one.provider, ...more } as ExtAuthzProvider,
     }));
-    const workloads = [
-      serverWorkload({ authorization: { deny: [], allow: [], extAuthz: outside } }),
-    ];
+    const workloads = [serverWorkload({ authorization: { deny: [], allow: [], extAuthz } })];
     hop.mesh.swapServer({ ...hop.mesh.server.plane.view?.snapshot, workloads } as never);
     hop.pass(1);
   };
@@ -260,12 +272,12 @@ test("two providers do not check each other in a loop", () => {
     ["c", 1],
   ] as const) {
     const policy = { policy: "default/asks", rules: [MATCH_ALL] };
-    const outside = [
+    const extAuthz = [
       ...providersNamed("b"),
       { provider: httpProvider(name, own), policies: [policy] },
     ];
-    outside.sort((one, other) => (one.provider.name < other.provider.name ? -1 : 1));
-    const { hop, checks } = withExtAuthz(allows(), undefined, { extAuthz: outside });
+    extAuthz.sort((one, other) => (one.provider.name < other.provider.name ? -1 : 1));
+    const { hop, checks } = withExtAuthz(allows(), undefined, { extAuthz });
     hop.send(GET);
     expect([name, hop.statuses, checks.length]).toEqual([name, [200], count]);
   }
