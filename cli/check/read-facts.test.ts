@@ -42,7 +42,7 @@ for (const [what, response] of [
     expect(findings.find(({ check }) => check === "running")).toMatchObject({
       ...{ group: "agent", level: "warning" },
       message: expect.stringContaining("the agent could not be looked at: "),
-      next: expect.stringContaining("meshctl check"),
+      hint: expect.stringContaining("meshctl check"),
     });
   });
 

@@ -264,7 +264,7 @@ test("idle series are evicted for new ones, and an old counter never writes into
   expect(sumOf(text, "istio_requests_total")).toBe(90);
   expect(sumOf(text, "istio_request_bytes_count")).toBe(90);
   expect(sumOf(text, "istio_tcp_sent_bytes_total")).toBe(2);
-  expect(text).toContain("\nironmesh_bugs_total 1\n");
+  expect(text).toContain("\nironmesh_internal_errors_total 1\n");
   const names = graph.take(tables).edges.map(({ source }) => source.workload);
   expect(names.filter((name) => name.startsWith("new-"))).toHaveLength(90);
 });

@@ -13,7 +13,7 @@ const HELP: { readonly [name: string]: string } = {
   istio_tcp_received_bytes_total: "TCP payload from clients.",
   istio_tcp_sent_bytes_total: "TCP payload to clients.",
   ironmesh_audited_total: "Calls that an AUDIT policy matched.",
-  ironmesh_internal_errors_total: "Bugs of the agent. Must stay 0.",
+  ironmesh_internal_errors_total: "Internal errors of the agent. Must stay 0.",
   ironmesh_concurrency_limited_total: "Requests that a ConcurrencyLimit refused.",
   ironmesh_connections_dropped_total: "Silent connections dropped at --connections-max.",
   ironmesh_connections_lost_total: "TCP connections reset by an upgrade or restart.",
@@ -42,7 +42,7 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_route_requests_total: "Requests on routes with a statPrefix.",
   ironmesh_tcp_connections_denied_total: "TCP connections that a policy denied.",
   ironmesh_traces_restarted_total:
-    "Sampled traces of outside callers beyond externalTracesPerSecond.",
+    "Sampled traces of external clients beyond externalTracesPerSecond.",
   ironmesh_udp_dropped_total: "Dropped datagrams.",
   ironmesh_udp_flows_closed_total: "UDP flows that ended.",
   ironmesh_udp_flows_opened_total: "Opened UDP flows.",

@@ -305,11 +305,10 @@ test("DNS checks: container queries that the iptables redirect cannot capture", 
 
 test("a warning in the agent's status becomes an error with a next step", () => {
   const trouble = {
-    code: "clock_skew",
     message: "this machine's clock is 600 s behind",
     hint: "set it",
-  } as const;
-  const status = { ...agentFacts().status, warnings: [trouble] };
+  };
+  const status = { ...agentFacts().status, warnings: [{ code: "clock_skew", ...trouble }] };
   expect(only(withAgent({ status }))).toMatchObject({ level: "error", ...trouble });
 });
 

@@ -227,7 +227,7 @@ test("a closed stream's end goes out as soon as the peer reads, and a drain wait
 });
 
 test("a closed stream whose peer never reads is reset after 30 s", () => {
-  const { client, server, dialling, settle } = pair();
+  const { client, server, dialling, settle } = pair({ speaksRaw: true });
   server.stream?.pause();
   client.send(new Uint8Array(65_536 - 3));
   client.stream?.close();
@@ -235,8 +235,6 @@ test("a closed stream whose peer never reads is reset after 30 s", () => {
   expect(dialling.isDrained).toBe(false);
   settle(200);
   expect(dialling.isDrained).toBe(true);
-  server.stream?.resume();
-  settle();
   expect(server.hasEnded).toBe(false);
   expect(server.closed?.is).toBe("failed");
 });

@@ -66,7 +66,7 @@ test("a denied request gets the provider's response, and does not reach the app"
     response_flags: "UAEX",
     response_code_details: "ext_authz_denied",
   };
-  expect(hop.mesh.server.records().filter(({ provider }) => provider === "shop")).toContainEqual(
+  expect(hop.mesh.server.records().filter(({ authority }) => authority === "shop")).toContainEqual(
     expect.objectContaining(record),
   );
   hop.expectNothingLeft();
