@@ -14,6 +14,7 @@
 import { mkdirSync, readFileSync, rmSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { messageOf } from "./agent/base/errors.ts";
 
 const { values } = parseArgs({
   options: {
@@ -133,7 +134,7 @@ async function buildRepository(directory: string): Promise<void> {
     const version = publish({ directory, packages: values.from, keys: values.key });
     console.log(`published ${version} in ${directory}`);
   } catch (cause) {
-    console.error(cause instanceof Error ? cause.message : cause);
+    console.error(messageOf(cause));
     process.exitCode = 1;
   }
 }

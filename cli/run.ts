@@ -2,6 +2,7 @@
 // 0 for success, 1 for a failure or differences found, 2 for a usage error.
 
 import { Command, CommanderError } from "commander";
+import { stackOf } from "../agent/base/errors.ts";
 import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
 import type { Terminal } from "./base/terminal.ts";
 import { COMMIT, VERSION } from "./base/version.ts";
@@ -155,7 +156,7 @@ export async function reportFailure(error: unknown, terminal: Terminal): Promise
   if (error instanceof Error && !isBug(error)) {
     terminal.err(`${red("error:")} ${cleanLines(error.message)}`);
     if ("next" in error) terminal.err(cleanLines(String(error.next)));
-  } else terminal.err(`${red("bug:")} ${error instanceof Error ? error.stack : String(error)}`);
+  } else terminal.err(`${red("bug:")} ${stackOf(error)}`);
   return EXIT_FAILED;
 }
 

@@ -15,12 +15,13 @@ import { postJson } from "../agent/control/client/server-client.ts";
 import { type OwnCertificate, serverTls } from "../agent/control/client/server-tls.ts";
 import { GossipSession } from "../agent/control/gossip/gossip-session.ts";
 import { PoolList } from "../agent/control/gossip/member-list.ts";
+import { writeAtomicSync } from "../agent/io/atomic-file.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
 import { openSigningKey, signText } from "../agent/pki/signature.ts";
 import { Logins } from "./auth/logins.ts";
 import { SessionStore } from "./auth/session-store.ts";
-import { CaFiles, writePrivateFile } from "./ca/ca-files.ts";
+import { CaFiles } from "./ca/ca-files.ts";
 import { gossipKeys } from "./ca/gossip-keys.ts";
 import { Issuer, LEAF_LIFETIME_MS, type ServerCredentials } from "./ca/issuer.ts";
 import { Vault } from "./ca/vault.ts";
@@ -160,7 +161,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       log,
     });
     // Lets users with access to the state directory read the CA hash, to log in or to verify it.
-    writePrivateFile(join(config.stateDir, "ca-sha256"), `${issuer.caSha256}\n`);
+    writeAtomicSync(join(config.stateDir, "ca-sha256"), `${issuer.caSha256}\n`);
     const signer = new ServerSigner();
     const edges = new EdgeHistory({ clock, log });
     const seriesFile = join(config.stateDir, "traffic-series");

@@ -10,6 +10,7 @@ import {
   type Node,
   parseAllDocuments,
 } from "yaml";
+import { messageOf } from "../base/errors.ts";
 import type { Problem } from "../base/result.ts";
 import { checkResource, type FieldPath } from "./parse-resource.ts";
 import { refOf, titleOf } from "./resource.ts";
@@ -89,7 +90,7 @@ function readDocument(document: Document, locationOf: (offset: number) => string
   try {
     value = document.toJS({ maxAliasCount: 100 });
   } catch (error) {
-    const reason = error instanceof Error ? error.message : String(error);
+    const reason = messageOf(error);
     return { ...NOTHING, problems: [broken(contents.range?.[0] ?? 0, reason)] };
   }
   if (value === null) return NOTHING;

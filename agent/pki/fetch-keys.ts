@@ -10,6 +10,7 @@ import {
   type PublicKey,
   parseKeySet,
 } from "../api/security/jwks.ts";
+import { messageOf } from "../base/errors.ts";
 import { err, ok, type Result } from "../base/result.ts";
 
 export interface KeyServerAddress {
@@ -44,7 +45,7 @@ export async function fetchKeys(
     return usable(parseKeySet(await getText(new URL(next), options, signal)) ?? [], next);
   } catch (cause) {
     if (signal.aborted) return err(`no answer within ${options.timeoutMs} ms from ${url}`);
-    return err(`${url}: ${cause instanceof Error ? cause.message : String(cause)}`);
+    return err(`${url}: ${messageOf(cause)}`);
   }
 }
 

@@ -4,6 +4,7 @@ import { dirname } from "node:path";
 import type { Timer, Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { ok, type Result } from "../base/result.ts";
+import { Serial } from "../base/serial.ts";
 import type { ConntrackSocket } from "../os/netlink/conntrack-socket.ts";
 import type { Runner } from "../os/process/exec.ts";
 import type { ReportedCalls } from "../os/tcp/original-destinations.ts";
@@ -77,7 +78,7 @@ export class RedirectReconciler {
   #backend: RedirectPlan["backend"] | undefined;
   #applied: PlannedRedirect | undefined;
   /** Serializes changes. The firewall programs would wait for each other's locks anyway. */
-  #queue: Promise<unknown> = Promise.resolve();
+  readonly #queue = new Serial();
   readonly #driftDetector: DriftDetector;
   readonly #old: OldConnections;
   readonly #open: OpenPorts;
@@ -169,9 +170,7 @@ export class RedirectReconciler {
   apply(snapshot: Snapshot): Promise<Result<void, string>> {
     this.#isStopped = false;
     this.#newest = snapshot;
-    const done = this.#queue.then(() => this.#reconcile(snapshot));
-    this.#queue = done;
-    return done;
+    return this.#queue.run(() => this.#reconcile(snapshot));
   }
 
   /**
@@ -204,7 +203,7 @@ export class RedirectReconciler {
     if (addresses === this.#addresses || this.#applied === undefined || this.isRemoved) return;
     this.#addresses = addresses;
     const { families } = this.#applied.rules;
-    this.#queue = this.#queue.then(() =>
+    this.#queue.enqueue(() =>
       withRedirectLock(this.#guardOwner, async () => {
         if (!this.isRemoved) await routeDevices(families, this.#runner);
       }),
@@ -252,7 +251,7 @@ export class RedirectReconciler {
 
   /** Compares everything with the kernel, rather than only the changes of a config version. */
   async #repair(): Promise<void> {
-    const done = this.#queue.then(async () => {
+    await this.#queue.run(async () => {
       if (this.#snapshot === undefined || this.#isStopped) return;
       const hadProblem = this.problem;
       const repaired = await this.#reconcile(this.#snapshot, true);
@@ -262,8 +261,6 @@ export class RedirectReconciler {
         });
       this.#deps.onRepaired?.();
     });
-    this.#queue = done;
-    await done;
   }
 
   async #restoreConntrack(): Promise<void> {

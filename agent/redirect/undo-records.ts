@@ -9,17 +9,14 @@
 import {
   closeSync,
   constants,
-  fchownSync,
-  fsyncSync,
   openSync,
   readdirSync,
   readFileSync,
   readSync,
   renameSync,
   rmSync,
-  writeFileSync,
 } from "node:fs";
-import { flushDirectory } from "../os/files/flush-directory.ts";
+import { flushSync, writeAtomicSync } from "../io/atomic-file.ts";
 import { mapArena } from "../os/sys/ffi.ts";
 import { CLOCK_MONOTONIC, openLibc } from "../os/sys/libc.ts";
 import type { RedirectInput } from "./plan/input.ts";
@@ -150,7 +147,7 @@ export function transition(record: UndoRecord, state: UndoState): UndoRecord | u
     if ((error as NodeJS.ErrnoException).code === "ENOENT") return undefined;
     throw error;
   }
-  flushDirectory(record.path.slice(0, record.path.lastIndexOf("/")));
+  flushSync(record.path.slice(0, record.path.lastIndexOf("/")));
   return { ...record, state };
 }
 
@@ -215,19 +212,8 @@ export const savedOptions = (stateDir: string): RuleOptions | undefined =>
   readJson(`${stateDir}/${OPTIONS_FILE}`) as RuleOptions | undefined;
 
 /** Follows no symlink, because root calls this in a directory of the agent's user. */
-function writeJson({ stateDir, uid }: StateDirOwner, path: string, value: unknown): void {
-  const draft = `${path}.draft`;
-  rmSync(draft, { force: true });
-  const fd = openSync(draft, "wx", 0o600);
-  try {
-    if (process.getuid?.() === 0) fchownSync(fd, uid, -1);
-    writeFileSync(fd, JSON.stringify(value));
-    fsyncSync(fd);
-  } finally {
-    closeSync(fd);
-  }
-  renameSync(draft, path);
-  flushDirectory(stateDir);
+function writeJson({ uid }: StateDirOwner, path: string, value: unknown): void {
+  writeAtomicSync(path, JSON.stringify(value), { uid: process.getuid?.() === 0 ? uid : undefined });
 }
 
 function readJson(path: string): unknown {

@@ -14,6 +14,7 @@ import {
   MESH_ALPNS,
 } from "../api/session/mesh-wire.ts";
 import { SeededRandom } from "../base/clock.ts";
+import { stackOf } from "../base/errors.ts";
 import type { Stream } from "../base/net/net.ts";
 import { FIRST_RULES_SLOT, SharedSlots } from "../base/slots.ts";
 import type {
@@ -97,7 +98,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     bugs.add();
     send({
       type: "bug",
-      message: error instanceof Error ? (error.stack ?? error.message) : String(error),
+      message: stackOf(error),
     });
   };
   loop.onBug = bug;

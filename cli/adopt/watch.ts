@@ -1,8 +1,6 @@
-// Implements `meshctl adopt --observe`: wires the observation to the kernel, the container
-// runtimes, a file and the server.
-import { renameSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { isHostName, type Observation } from "../../agent/api/operator/observation.ts";
+import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { AdminClient } from "../client/admin-client.ts";
 import type { CommandContext } from "../client/command-context.ts";
@@ -107,6 +105,5 @@ async function declaredPorts(admin: string | undefined): Promise<ReadonlySet<str
 
 /** Writes atomically, so that a full disk cannot destroy days of observation. */
 function saveObservation(file: string, seen: Observation): void {
-  writeFileSync(`${file}.new`, `${JSON.stringify(seen, undefined, 1)}\n`, { mode: 0o600 });
-  renameSync(`${file}.new`, file);
+  writeAtomicSync(file, `${JSON.stringify(seen, undefined, 1)}\n`, { fsync: "none" });
 }

@@ -4,6 +4,7 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { parseJoinToken } from "../../agent/api/session/join-token.ts";
 import type { JoinToken } from "../../agent/api/session/session.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
@@ -136,12 +137,9 @@ const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<
 
 const failed = (error: unknown): Result<never, NotChecked> =>
   err({
-    why: reasonOf(error),
+    why: messageOf(error),
     next: "run `meshctl check` again: what it asked may have ended just now",
   });
-
-const reasonOf = (error: unknown): string =>
-  error instanceof Error ? error.message : String(error);
 
 function within<T>(ms: number, wanted: Promise<T>, instead: () => T): Promise<T> {
   return new Promise((resolve, reject) => {

@@ -2,10 +2,12 @@
 // ~/.config/ironmesh/contexts.json. The mode is 0600, because the file holds tokens.
 // IRONMESH_CONFIG overrides the path.
 import { X509Certificate } from "node:crypto";
-import { chmodSync, mkdirSync, readFileSync, renameSync, statSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";
 import { LOCAL_ACCESS_FILE } from "../../agent/api/operator/operator-api.ts";
+import { codeOf } from "../../agent/base/errors.ts";
+import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 
 export interface Context {
@@ -48,8 +50,7 @@ export function readContexts(file: string): Contexts {
       );
     text = readFileSync(file, "utf8");
   } catch (error) {
-    if (error instanceof Error && "code" in error && error.code === "ENOENT")
-      return { current: undefined, contexts: {} };
+    if (codeOf(error) === "ENOENT") return { current: undefined, contexts: {} };
     throw error;
   }
   const parsed = parseContexts(text);
@@ -94,10 +95,8 @@ export function writeContext(file: string, name: string, context: Context): void
 
 export function writeContexts(file: string, contexts: Contexts): void {
   mkdirSync(dirname(file), { recursive: true, mode: 0o700 });
-  const next = `${file}.${process.pid}.new`;
-  writeFileSync(next, `${JSON.stringify(contexts, undefined, 2)}\n`, { mode: 0o600 });
-  chmodSync(next, 0o600);
-  renameSync(next, file);
+  const text = `${JSON.stringify(contexts, undefined, 2)}\n`;
+  writeAtomicSync(file, text, { mode: 0o600, fsync: "none" });
 }
 
 /**
@@ -110,7 +109,7 @@ export function localAccess(stateDir: string): Context {
     const value: unknown = JSON.parse(readFileSync(file, "utf8"));
     if (isContext(value)) return value;
   } catch (error) {
-    const code = error instanceof Error && "code" in error ? error.code : undefined;
+    const code = codeOf(error);
     if (code === "EACCES")
       throw new CommandFailure(
         `you may not read ${file}`,

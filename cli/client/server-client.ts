@@ -71,6 +71,7 @@ import type {
   UpgradesResponse,
 } from "../../agent/api/session/upgrades.ts";
 import type { WatchedCalls, WatchRequest, WatchResponse } from "../../agent/api/session/watches.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Context } from "./contexts.ts";
@@ -382,7 +383,7 @@ export class ServerClient {
     };
     return exchange(socket, request, this.#timeoutMs ?? RESPONSE_TIMEOUT_MS).catch(
       (error: unknown) => {
-        const why = error instanceof Error ? error.message : String(error);
+        const why = messageOf(error);
         throw new CommandFailure(
           `${method} ${path} at ${this.#url.host}: ${why}`,
           "ask again; if it was a write, `meshctl get` or `meshctl diff` tells whether it took place",

@@ -6,6 +6,7 @@ import type {
   WatchRequest,
   WatchResponse,
 } from "../../agent/api/session/watches.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { AccessRecord } from "../../agent/base/format/logged-call.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Context } from "./contexts.ts";
@@ -118,7 +119,7 @@ export class WatchRounds {
       // final.
       const isFinal = url === this.#context.server || server.failures > 2;
       if (isFinal && cause instanceof Refusal && FINAL.includes(cause.code)) this.#refusal = cause;
-      server.failure = cause instanceof Error ? cause.message : String(cause);
+      server.failure = messageOf(cause);
       server.failures++;
     }
     server.isPolling = false;

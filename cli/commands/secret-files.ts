@@ -3,6 +3,7 @@
 import { readFileSync } from "node:fs";
 import { isMapping } from "../../agent/api/schema/document.ts";
 import type { CredentialRequest } from "../../agent/api/session/credentials.ts";
+import { codeOf } from "../../agent/base/errors.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
 
@@ -16,7 +17,7 @@ export async function readPart(path: string, terminal: Terminal): Promise<string
   try {
     return readFileSync(path, "utf8");
   } catch (error) {
-    const why = error instanceof Error && "code" in error ? String(error.code) : "unreadable";
+    const why = codeOf(error) ?? "unreadable";
     throw new CommandFailure(`cannot read ${path}: ${why}`);
   }
 }

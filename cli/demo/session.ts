@@ -1,6 +1,7 @@
 // Runs the demo once on this machine: checks the prerequisites, and cleans up everything on any
 // exit.
 
+import { messageOf } from "../../agent/base/errors.ts";
 import { rememberContexts } from "./context.ts";
 import { findConsul, NO_CONSUL } from "./lab/consul.ts";
 import { Demo, type MakeDemo } from "./lab/demo.ts";
@@ -94,7 +95,7 @@ async function untilOver(
   const finished = story.catch((cause: unknown) => {
     const demo = demos.at(-1);
     if (demo?.lab.isDown === true) return INTERRUPTED;
-    progress.line(`The demo failed: ${cause instanceof Error ? cause.message : String(cause)}`);
+    progress.line(`The demo failed: ${messageOf(cause)}`);
     demo?.keepLogs();
     return 1;
   });

@@ -11,6 +11,7 @@ import {
   statSync,
 } from "node:fs";
 import { join } from "node:path";
+import { codeOf, messageOf } from "../../agent/base/errors.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { AS_ROOT, type NotChecked } from "./finding.ts";
 
@@ -60,15 +61,12 @@ export function readHostFiles(stateDir: string): Result<HostFiles, NotChecked> |
       return undefined;
     return ok(readAll(stateDir));
   } catch (error) {
-    if (isCode(error, "EACCES")) return err(AS_ROOT);
-    if (isCode(error, "ENOENT")) return undefined;
-    const why = error instanceof Error ? error.message : String(error);
+    if (codeOf(error) === "EACCES") return err(AS_ROOT);
+    if (codeOf(error) === "ENOENT") return undefined;
+    const why = messageOf(error);
     return err({ why, next: "meshctl join - writes the host's files anew" });
   }
 }
-
-const isCode = (error: unknown, code: string): boolean =>
-  error instanceof Error && "code" in error && error.code === code;
 
 interface Identity {
   readonly identity: string;
@@ -137,7 +135,7 @@ function readJson(path: string, damaged: string[]): { readonly [name: string]: u
     const value: unknown = JSON.parse(readStateFile(path));
     if (typeof value === "object" && value !== null) return value as { [name: string]: unknown };
   } catch (error) {
-    if (isCode(error, "EACCES")) throw error;
+    if (codeOf(error) === "EACCES") throw error;
   }
   damaged.push(path);
   return {};

@@ -7,6 +7,7 @@ import { parseArgs } from "node:util";
 import { METRICS_PORT } from "../../agent/api/schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "../../agent/api/schema/spiffe.ts";
 import { ADMIN_SOCKET, LOG_DIR } from "../../agent/api/session/admin.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { DemoHostConfig } from "../../agent/base/net/demo-address.ts";
 import { ipFamily } from "../../agent/base/net/ip-text.ts";
 import { usage } from "../base/failure.ts";
@@ -347,7 +348,7 @@ function parseFlags(args: readonly string[]): ParsedFlags {
   try {
     parsed = parseArgs({ args: [...args], options, strict: true, allowPositionals: false });
   } catch (error) {
-    const reason = error instanceof Error ? error.message : String(error);
+    const reason = messageOf(error);
     throw usage(reason, "`meshctl agent --help` lists the options");
   }
   const values: Record<string, readonly string[]> = {};

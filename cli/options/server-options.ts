@@ -1,6 +1,7 @@
 // Parses the options of `meshctl server`, from the command line or an options file.
 import { Command, InvalidArgumentError, Option } from "commander";
 import { durationMs, parseDuration } from "../../agent/api/schema/duration.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { argsOfConfigFile } from "./config-file.ts";
 import type { Programs, ServerOptions } from "./programs.ts";
@@ -82,7 +83,7 @@ function optionsIn(path: string): Partial<Given> {
   try {
     parser.parse(args, { from: "user" });
   } catch (error) {
-    const reason = error instanceof Error ? error.message.replace(/^error: /, "") : String(error);
+    const reason = messageOf(error).replace(/^error: /, "");
     throw usage(`${path}: ${reason}`, "`meshctl server --help` lists the options");
   }
   const given = Object.entries(parser.opts<Given>());

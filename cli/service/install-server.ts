@@ -3,7 +3,7 @@
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { basename } from "node:path";
 import { CommandFailure } from "../base/failure.ts";
-import { installExecutable, refuseSources, writeAtomically, writeMissing } from "./install.ts";
+import { installExecutable, installFile, refuseSources, writeMissing } from "./install.ts";
 import { isRoot, isSystemdHost, run, runOrFail } from "./system.ts";
 import {
   SERVER_CONFIG,
@@ -27,7 +27,7 @@ export function installServer(lines: readonly string[], secret: string | undefin
   preflight(lines);
   installExecutable();
   writeMissing(SERVER_FILES);
-  if (!existsSync(SERVER_CONFIG)) writeAtomically(SERVER_CONFIG, configText(lines));
+  if (!existsSync(SERVER_CONFIG)) installFile(SERVER_CONFIG, configText(lines));
   runOrFail(AGAIN, "systemd-sysusers", basename(SERVER_SYSUSERS));
   if (secret !== undefined) refuseSecret(secret);
   runOrFail(AGAIN, "systemd-tmpfiles", "--create", basename(SERVER_TMPFILES));

@@ -1,18 +1,8 @@
 // Installs this host's agent as a systemd service (executable, units, user and state directory),
 // and starts it. Every step is idempotent.
-import {
-  chmodSync,
-  closeSync,
-  copyFileSync,
-  existsSync,
-  fsyncSync,
-  mkdirSync,
-  openSync,
-  realpathSync,
-  renameSync,
-  writeFileSync,
-} from "node:fs";
+import { existsSync, mkdirSync, realpathSync } from "node:fs";
 import { basename, dirname } from "node:path";
+import { copyAtomicSync, writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { isPackaged, isPackagedFile } from "./packaged.ts";
 import { isRoot, isSystemdHost, restartResolved, runOrFail, usesNssResolve } from "./system.ts";
@@ -78,7 +68,7 @@ export function installService(): void {
   const files = AGENT_FILES.filter(({ path }) => usesResolved || path !== RESOLVED_OPTIONS);
   const isResolvedNew = usesResolved && !existsSync(RESOLVED_OPTIONS);
   writeMissing(files);
-  if (!existsSync(AGENT_CONFIG)) writeAtomically(AGENT_CONFIG, AGENT_CONFIG_TEXT);
+  if (!existsSync(AGENT_CONFIG)) installFile(AGENT_CONFIG, AGENT_CONFIG_TEXT);
   if (isResolvedNew) restartResolved();
   runOrFail(AGAIN, "systemd-sysusers", basename(SYSUSERS));
   runOrFail(AGAIN, "systemd-tmpfiles", "--create", basename(TMPFILES));
@@ -116,7 +106,7 @@ export function startService(stateDir: string): void {
 
 /** Skips files that a package provides, so that they are not shadowed. */
 export function writeMissing(files: readonly UnitFile[]): void {
-  for (const { path, text } of files) if (!isPackagedFile(path)) writeAtomically(path, text);
+  for (const { path, text } of files) if (!isPackagedFile(path)) installFile(path, text);
 }
 
 /**
@@ -127,29 +117,10 @@ export function installExecutable(): void {
   if (isPackaged()) return;
   if (existsSync(EXECUTABLE) && realpathSync(EXECUTABLE) === realpathSync(process.execPath)) return;
   mkdirSync(dirname(EXECUTABLE), { recursive: true, mode: 0o755 });
-  const draft = `${EXECUTABLE}.new`;
-  copyFileSync(process.execPath, draft);
-  chmodSync(draft, 0o755);
-  flush(draft);
-  renameSync(draft, EXECUTABLE);
-  flush(dirname(EXECUTABLE));
+  copyAtomicSync(process.execPath, EXECUTABLE, 0o755);
 }
 
-export function writeAtomically(path: string, text: string): void {
+export function installFile(path: string, text: string): void {
   mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
-  const draft = `${path}.new`;
-  writeFileSync(draft, text, { mode: 0o644 });
-  chmodSync(draft, 0o644);
-  flush(draft);
-  renameSync(draft, path);
-  flush(dirname(path));
-}
-
-function flush(path: string): void {
-  const fd = openSync(path, "r");
-  try {
-    fsyncSync(fd);
-  } finally {
-    closeSync(fd);
-  }
+  writeAtomicSync(path, text, { mode: 0o644 });
 }

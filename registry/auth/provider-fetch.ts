@@ -2,6 +2,7 @@
 // response size limit.
 import type { IncomingMessage } from "node:http";
 import { request } from "node:https";
+import { messageOf } from "../../agent/base/errors.ts";
 import { readSystemCas } from "../../agent/pki/fetch-keys.ts";
 
 const RESPONSE_BYTES_MAX = 1_048_576;
@@ -35,7 +36,7 @@ export const providerFetch =
         ? await fetchPublic(target, options)
         : await fetchPrivate(target, options, caPem);
     } catch (cause) {
-      const reason = cause instanceof Error ? cause.message : cause;
+      const reason = messageOf(cause);
       throw new Error(`${target.origin}${target.pathname}: ${reason}`);
     }
   };

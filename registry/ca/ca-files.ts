@@ -1,16 +1,8 @@
 // Stores the CA's certificates and keys in STATE/ca (mode 0700). Each file has mode 0600 and is
 // written atomically.
-import {
-  closeSync,
-  existsSync,
-  fsyncSync,
-  mkdirSync,
-  openSync,
-  readFileSync,
-  renameSync,
-  writeSync,
-} from "node:fs";
-import { dirname, join } from "node:path";
+import { existsSync, mkdirSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import type { CaKeyPair } from "../../agent/pki/x509.ts";
 
 export type CaName = "root" | "intermediate";
@@ -41,7 +33,7 @@ export class CaFiles {
   }
 
   write(name: CaName, ca: CaKeyPair): void {
-    writePrivateFile(this.#path(name), ca.certificatePem + ca.keyPem);
+    writeAtomicSync(this.#path(name), ca.certificatePem + ca.keyPem);
   }
 
   readTrustDomain(): string | undefined {
@@ -50,29 +42,10 @@ export class CaFiles {
   }
 
   writeTrustDomain(trustDomain: string): void {
-    writePrivateFile(join(this.#directory, "trust-domain"), `${trustDomain}\n`);
+    writeAtomicSync(join(this.#directory, "trust-domain"), `${trustDomain}\n`);
   }
 
   #path(name: CaName): string {
     return join(this.#directory, `${name}.pem`);
-  }
-}
-
-/** Writes a file atomically with mode 0600, and syncs it to disk before returning. */
-export function writePrivateFile(path: string, text: string): void {
-  const draft = `${path}.new`;
-  const fd = openSync(draft, "w", 0o600);
-  try {
-    writeSync(fd, text);
-    fsyncSync(fd);
-  } finally {
-    closeSync(fd);
-  }
-  renameSync(draft, path);
-  const directory = openSync(dirname(path), "r");
-  try {
-    fsyncSync(directory);
-  } finally {
-    closeSync(directory);
   }
 }

@@ -8,6 +8,7 @@
 
 import type { DiscoveredEndpoint, DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { Log } from "../../agent/base/log.ts";
+import { Serial } from "../../agent/base/serial.ts";
 import type { ConsulCatalogApi, Instance } from "../consul/catalog-api.ts";
 import type { Blocking, ConsulFailure, Indexed } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
@@ -63,7 +64,7 @@ export function discoverServices(deps: DiscoveryDeps): () => void {
 class Discovery {
   readonly #deps: DiscoveryDeps;
   readonly #missingSinceMs = new Map<string, number>();
-  #serial: Promise<void> = Promise.resolve();
+  readonly #serial = new Serial();
   #lastError: string | undefined;
 
   constructor(deps: DiscoveryDeps) {
@@ -75,9 +76,7 @@ class Discovery {
    * unavailable or its response is filtered.
    */
   refresh(): Promise<void> {
-    const done = this.#serial.then(() => this.#refresh());
-    this.#serial = done.catch(() => undefined); // the caller gets the error through `done`
-    return done;
+    return this.#serial.run(() => this.#refresh());
   }
 
   reportFailure(cause: Error | ConsulFailure): void {

@@ -8,6 +8,7 @@ import { createHash } from "node:crypto";
 import type { DiscoveredService } from "../../agent/api/operator/discovered.ts";
 import type { CatalogEndpoint, CatalogService } from "../../agent/api/session/session.ts";
 import type { Timer } from "../../agent/base/clock.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { Log } from "../../agent/base/log.ts";
 import type { ConsulCatalogApi, ServiceRegistration } from "../consul/catalog-api.ts";
 import type { ConsulClient } from "../consul/client.ts";
@@ -98,7 +99,7 @@ export class ConsulPublisher {
   #onFailure(cause: unknown): void {
     // Restart any write in progress from the beginning.
     this.#forget();
-    const message = cause instanceof Error ? cause.message : String(cause);
+    const message = messageOf(cause);
     if (this.#lastError === message) return;
     this.#lastError = message;
     const next = cause instanceof Error && "next" in cause ? String(cause.next) : undefined;

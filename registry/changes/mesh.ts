@@ -13,6 +13,7 @@ import { withoutProviderHeaders } from "../../agent/api/telemetry/provider-heade
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "../../agent/base/result.ts";
+import { Serial } from "../../agent/base/serial.ts";
 import type { Catalog } from "../catalog/catalog.ts";
 import { laterUndo, undoForEdit } from "../model/adoption-steps.ts";
 import { editLines } from "../model/edit-lines.ts";
@@ -119,7 +120,7 @@ export class Mesh {
   readonly #candidates: Candidates;
   readonly #dryCompiler = new DryCompiler();
   readonly #reports: HostReports<Result<ApplyResponse, Refusal>>;
-  #serial: Promise<unknown> = Promise.resolve();
+  readonly #serial = new Serial();
   #yieldUntilMs = Number.NEGATIVE_INFINITY;
 
   constructor(config: { readonly settings: MeshSettings }, deps: MeshDeps) {
@@ -128,7 +129,7 @@ export class Mesh {
     this.#candidates = new Candidates(config.settings, { ...deps, forms: deps.hub.capabilities });
     this.#reports = new HostReports({
       ...deps,
-      serialize: (task) => this.#oneAtATime(task),
+      serialize: (task) => this.#serial.run(task),
       commit: (who, compute) => this.#changeHosts(who, compute),
     });
   }
@@ -139,11 +140,15 @@ export class Mesh {
    */
   open(): Promise<void> {
     this.#deps.store.onForeignWrite(() => {
-      this.#oneAtATime(() => this.#publishStored()).catch((cause: unknown) =>
-        this.#deps.log.error("failed to publish another server's change", { cause: String(cause) }),
-      );
+      this.#serial
+        .run(() => this.#publishStored())
+        .catch((cause: unknown) =>
+          this.#deps.log.error("failed to publish another server's change", {
+            cause: String(cause),
+          }),
+        );
     });
-    return this.#oneAtATime(() => this.#publishStored());
+    return this.#serial.run(() => this.#publishStored());
   }
 
   /** Applies all documents or none. A dry run does everything except the commit. */
@@ -156,7 +161,7 @@ export class Mesh {
     if (problems.some(({ severity }) => severity === "error")) {
       return Promise.resolve(err({ code: "invalid_resource", problems }));
     }
-    return this.#oneAtATime(() =>
+    return this.#serial.run(() =>
       this.#change(request, (state) => {
         const undo = undoPlan(request.undoes, state);
         if (!undo.ok) return undo;
@@ -218,7 +223,7 @@ export class Mesh {
     who: string,
     check?: EditCheck,
   ): Promise<Result<ApplyResponse, Refusal>> {
-    return this.#oneAtATime(() =>
+    return this.#serial.run(() =>
       this.#change({ who, isDryRun: false }, (state) => {
         const stored = state.resources.find((r) => keyText(keyOf(r.document)) === keyText(key));
         if (stored === undefined) return err({ code: "not_found", problems: [] });
@@ -241,7 +246,7 @@ export class Mesh {
     compute: RolloutUpdate,
     check?: EditCheck,
   ): Promise<Result<ApplyResponse, Refusal>> {
-    return this.#oneAtATime(() =>
+    return this.#serial.run(() =>
       this.#change({ who, isDryRun: false }, (state) => {
         const found = state.resources.find(({ document }) => isRollout(document, name))?.document;
         if (found?.status === undefined) return err({ code: "not_found", problems: [] });
@@ -268,7 +273,7 @@ export class Mesh {
     by: { readonly who: string; readonly isDryRun: boolean },
     compute: (state: MeshState) => Change,
   ): Promise<Result<ApplyResponse, Refusal>> {
-    return this.#oneAtATime(() =>
+    return this.#serial.run(() =>
       this.#change(by, (state) =>
         ok({ change: compute(state), results: [], titles: [], problems: [] }),
       ),
@@ -277,7 +282,7 @@ export class Mesh {
 
   /** Stores a join token. `what` is the audit line. */
   addToken(token: TokenRecord, what: string): Promise<void> {
-    return this.#oneAtATime(async () => {
+    return this.#serial.run(async () => {
       await this.#deps.store.addToken(token, what);
       await this.#publishStored();
     });
@@ -285,7 +290,7 @@ export class Mesh {
 
   /** Redeems join tokens; see Store.useTokens(). */
   join(...uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]> {
-    return this.#oneAtATime(async () => {
+    return this.#serial.run(async () => {
       const verdicts = await this.#deps.store.useTokens(uses);
       if (verdicts.some((verdict) => verdict.ok)) await this.#publishStored();
       return verdicts;
@@ -296,7 +301,7 @@ export class Mesh {
   changeAccess<E extends string>(
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>> {
-    return this.#oneAtATime(async () => {
+    return this.#serial.run(async () => {
       const changed = await this.#deps.store.changeAccess(compute);
       if (changed.ok) await this.#publishStored();
       return changed;
@@ -305,7 +310,7 @@ export class Mesh {
 
   /** Resolves once the change is published to agents. Rejects if the store is unavailable. */
   changeHosts(who: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
-    return this.#oneAtATime(() => this.#changeHosts(who, compute));
+    return this.#serial.run(() => this.#changeHosts(who, compute));
   }
 
   /**
@@ -335,7 +340,7 @@ export class Mesh {
 
   /** Sets a host's primary address. Rejects if the store is unavailable. */
   moveHost(name: string, address: string): Promise<void> {
-    return this.#oneAtATime(async () => {
+    return this.#serial.run(async () => {
       const isThere = (await this.#deps.store.host(name))?.addresses[0] === address;
       if (isThere)
         await this.#publishStored(); // an earlier commit succeeded, but its reply was lost
@@ -351,7 +356,7 @@ export class Mesh {
     source: string,
     compute: (state: MeshState) => DiscoveredChange | undefined,
   ): Promise<Result<ApplyResponse, Refusal>> {
-    return this.#oneAtATime(() =>
+    return this.#serial.run(() =>
       this.#change({ who: source, isDryRun: false }, (state) => {
         const found = compute(state) ?? { putDiscovered: [], removeDiscovered: [] };
         const what = linesOfDiscovered(found);
@@ -492,15 +497,6 @@ export class Mesh {
     const { publication } = candidate;
     this.#candidates.markStored(candidate);
     this.#deps.hub.publish(publication, await removedForAbsence(publication, this.#deps));
-  }
-
-  #oneAtATime<T>(task: () => Promise<T>): Promise<T> {
-    const done = this.#serial.then(task);
-    this.#serial = done.then(
-      () => undefined,
-      () => undefined, // The caller gets the error; the next change does not depend on it.
-    );
-    return done;
   }
 }
 

@@ -7,6 +7,7 @@
 //                                              \--another server has its session at the old address: this one is a clone
 import type { SeenAt } from "../../agent/api/operator/operator-api.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
 import type { Log } from "../../agent/base/log.ts";
 import type { Candidate } from "../push/clone-detector.ts";
@@ -110,7 +111,7 @@ export class HostAddresses {
         this.#deps.log.warn("failed to store a host's new address; will retry", {
           host: session.host,
           address: moving.to,
-          cause: cause instanceof Error ? cause.message : String(cause),
+          cause: messageOf(cause),
         });
       moving.isFailureLogged = true;
     }

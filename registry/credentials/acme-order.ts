@@ -3,7 +3,9 @@
 import { Agent } from "node:https";
 import { rootCertificates } from "node:tls";
 import type { Authorization } from "acme-client";
+import { messageOf } from "../../agent/base/errors.ts";
 import { CHALLENGE_TOKEN } from "../../agent/base/net/acme-challenge.ts";
+import { Serial } from "../../agent/base/serial.ts";
 
 /** The ACME server to order from. */
 export interface AcmeServer {
@@ -130,10 +132,10 @@ function httpChallenge({ identifier, challenges }: Authorization) {
 type Package = typeof import("./acme-package.ts")["acme"];
 
 /** Serializes orders, because the package shares one set of options among all clients. */
-let serial: Promise<unknown> = Promise.resolve();
+const serial = new Serial();
 
 function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>): Promise<T> {
-  const done = serial.then(async () => {
+  return serial.run(async () => {
     const { acme } = await import("./acme-package.ts");
     const { defaults, interceptors } = acme.axios;
     // Disable the package's retries, which lose the reason when the server does not respond. The
@@ -160,12 +162,10 @@ function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>
       return await use(acme);
     } catch (error) {
       if (error instanceof AcmeFailure || error instanceof TypeError) throw error;
-      const text = error instanceof Error ? error.message : "no reason given";
+      const text = messageOf(error);
       throw new AcmeFailure(text, waitOf(retryAfter));
     }
   });
-  serial = done.catch(() => undefined); // the caller gets the error through `done`
-  return done;
 }
 
 /** Parses Retry-After, which is seconds or a date (RFC 9110 10.2.3). */

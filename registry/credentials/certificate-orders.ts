@@ -9,8 +9,10 @@
 // order first.
 import type { CertificateView } from "../../agent/api/session/credentials.ts";
 import type { Clock, Random, Timer, Timers } from "../../agent/base/clock.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import { Serial } from "../../agent/base/serial.ts";
 import { checkCredential } from "../ca/check-credential.ts";
 import { challengeOf, credentialsByHost, orderOf, secretOf } from "../model/gateway-secrets.ts";
 import type { AgentStatus } from "../push/hub.ts";
@@ -59,7 +61,7 @@ export interface OrdersDeps {
 export class CertificateOrders {
   readonly #deps: OrdersDeps;
   #timer: Timer | undefined;
-  #work: Promise<void> = Promise.resolve();
+  readonly #serial = new Serial();
   #isStopped = false;
 
   constructor(deps: OrdersDeps) {
@@ -72,7 +74,7 @@ export class CertificateOrders {
    */
   reconcile(): Promise<void> {
     this.#timer?.cancel();
-    this.#work = this.#work.then(async () => {
+    return this.#serial.run(async () => {
       if (this.#isStopped) return;
       await this.#reconcileOnce().catch((cause: unknown) =>
         this.#deps.log.error("failed to check ACME orders", { cause: String(cause) }),
@@ -81,7 +83,6 @@ export class CertificateOrders {
       if (!this.#isStopped)
         this.#timer = this.#deps.timers.after(CHECK_MS, () => void this.reconcile());
     });
-    return this.#work;
   }
 
   stop(): void {
@@ -233,7 +234,7 @@ export class CertificateOrders {
     const backoffMs = BACKOFF_MS[Math.min(tries, BACKOFF_MS.length) - 1] ?? CHECK_MS;
     const retryAfterMs = cause instanceof AcmeFailure ? (cause.retryAfterMs ?? 0) : 0;
     const waitMs = Math.max(retryAfterMs, backoffMs * (1 + random.unit() / 10));
-    const text = cause instanceof Error ? cause.message : "no reason given";
+    const text = messageOf(cause);
     const reason = text.replace(/\p{C}+/gu, " ").slice(0, REASON_CHARS_MAX);
     const nextMs = Math.round(clock.wallMs() + waitMs);
     log.warn("failed to obtain a certificate by ACME; will retry", {

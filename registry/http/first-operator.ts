@@ -7,9 +7,9 @@ import { LOCAL_ACCESS_FILE, type LocalAccess } from "../../agent/api/operator/op
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok } from "../../agent/base/result.ts";
+import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
 import { isExpired, tokenHashOf } from "../auth/operator-token.ts";
-import { writePrivateFile } from "../ca/ca-files.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
 import { LOCAL_OPERATOR } from "./require-operator.ts";
@@ -53,14 +53,14 @@ export async function ensureTokenFile(
   const isValid = (one: OperatorRecord): boolean =>
     one.readOnlySha256 === undefined && !isExpired(one, nowMs);
   if (removed === undefined && operators.some(isValid)) {
-    if (fileHash !== undefined && fileHash !== seen) writePrivateFile(seenFile, `${fileHash}\n`);
+    if (fileHash !== undefined && fileHash !== seen) writeAtomicSync(seenFile, `${fileHash}\n`);
     warnOfEndless(operators, log);
     return file;
   }
   const secret = makeSecret();
   const secretSha256 = hashOfSecret(secret);
   const name = removed?.name ?? FIRST_NAME;
-  writePrivateFile(draft, `${secret}\n`);
+  writeAtomicSync(draft, `${secret}\n`);
   const changed = await store.changeAccess<"made_by_another_server">((access) => {
     if (removed === undefined && access.operators.some(isValid))
       return err("made_by_another_server");
@@ -81,7 +81,7 @@ export async function ensureTokenFile(
     return file;
   }
   renameSync(draft, file);
-  writePrivateFile(seenFile, `${secretSha256}\n`);
+  writeAtomicSync(seenFile, `${secretSha256}\n`);
   if (operators.length > 0)
     log.warn("created a new operator token; the old one is revoked", { operator: name, file });
   return file;
@@ -120,7 +120,7 @@ export function createLocalAccess(stateDir: string): LocalAccessFile {
   return {
     sha256: hashOfSecret(token),
     open: (access) =>
-      writePrivateFile(file, `${JSON.stringify({ ...access, token } satisfies LocalAccess)}\n`),
+      writeAtomicSync(file, `${JSON.stringify({ ...access, token } satisfies LocalAccess)}\n`),
     close: () => rmSync(file, { force: true }),
   };
 }

@@ -1,19 +1,12 @@
 // Stores the results of `meshctl adopt --observe`, one file per host in the state directory.
 // Observations are large and change every minute, so they stay out of the store, where every write
 // is a version for all agents. A host sends its observation to each server.
-import {
-  existsSync,
-  mkdirSync,
-  readdirSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  writeFileSync,
-} from "node:fs";
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { type Observation, parseObservation } from "../../agent/api/operator/observation.ts";
 import type { ProposalView } from "../../agent/api/operator/proposal.ts";
 import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
+import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { propose } from "../../agent/policy/adopt/proposal.ts";
 import { SharedAccounts } from "../../agent/policy/adopt/shared-accounts.ts";
 import { writeProposal } from "../../agent/policy/adopt/write.ts";
@@ -36,8 +29,7 @@ export class Observations {
     const path = this.#pathOf(host);
     mkdirSync(this.#directory, { recursive: true, mode: 0o700 });
     const text = `${membershipOf(host)}\n${JSON.stringify({ ...seen, host: host.name })}`;
-    writeFileSync(`${path}.new`, text, { mode: 0o600 });
-    renameSync(`${path}.new`, path);
+    writeAtomicSync(path, text, { fsync: "none" });
     this.#cached = undefined;
     const wanted = new Set([host, ...members].map((one) => this.#pathOf(one)));
     for (const file of readdirSync(this.#directory).map((name) => join(this.#directory, name)))

@@ -26,6 +26,7 @@ import {
 } from "../../agent/api/session/upgrades.ts";
 import { SPEAKS_WATCHES, type Watch, type WatchResult } from "../../agent/api/session/watches.ts";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, type Result } from "../../agent/base/result.ts";
 import type { Edit, HostView } from "../model/host-view.ts";
@@ -314,7 +315,7 @@ export class AgentSession {
 
   #post(message: ServerMessage): void {
     this.#write(message).catch((cause: unknown) =>
-      this.close(1011, `sending failed: ${cause instanceof Error ? cause.message : "unknown"}`),
+      this.close(1011, `sending failed: ${messageOf(cause)}`),
     );
   }
 
@@ -467,7 +468,7 @@ export class AgentSession {
       if (this.#state !== "closed") meter?.pushed(chars, clock.nowMs() - startMs);
     } catch (cause) {
       if (this.#state !== "closed") meter?.pushFailed();
-      this.close(1011, `sending failed: ${cause instanceof Error ? cause.message : "unknown"}`);
+      this.close(1011, `sending failed: ${messageOf(cause)}`);
     }
   }
 

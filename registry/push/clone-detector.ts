@@ -12,6 +12,7 @@
 import type { SeenAt } from "../../agent/api/operator/operator-api.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
+import { Serial } from "../../agent/base/serial.ts";
 
 /**
  * How long a session may be silent before another machine replaces it. An agent that is compiling
@@ -72,7 +73,7 @@ export class CloneDetector {
   readonly #deps: CloneDetectorDeps;
   /** Only hosts that have clones. */
   readonly #records = new Map<string, Copies>();
-  readonly #claimQueues = new Map<string, { count: number; last: Promise<void> }>();
+  readonly #claimQueues = new Map<string, { count: number; serial: Serial }>();
 
   constructor(deps: CloneDetectorDeps) {
     this.#deps = deps;
@@ -84,7 +85,7 @@ export class CloneDetector {
    */
   claim(candidate: Candidate, decide: (verdict: Verdict) => void): void {
     const { host } = candidate;
-    const queue = this.#claimQueues.get(host) ?? { count: 0, last: Promise.resolve() };
+    const queue = this.#claimQueues.get(host) ?? { count: 0, serial: new Serial() };
     // A known clone never makes the real host wait.
     if (queue.count === 0 || this.isCopy(candidate)) {
       const now = this.#decideWithoutProbe(candidate);
@@ -99,7 +100,7 @@ export class CloneDetector {
     }
     this.#claimQueues.set(host, queue);
     queue.count++;
-    queue.last = queue.last.then(async () => {
+    queue.serial.enqueue(async () => {
       decide(await this.#probeAndDecide(candidate));
       if (--queue.count === 0) this.#claimQueues.delete(host);
     });

@@ -5,6 +5,7 @@ import { request as httpRequest, type IncomingMessage } from "node:http";
 import { request as httpsRequest } from "node:https";
 import type * as z from "zod";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import { SourceFailure } from "./source.ts";
 import { readBounded } from "./yaml-file.ts";
 
@@ -84,7 +85,7 @@ export class PlatformClient {
     let reason: string | undefined;
     const failure = (cause: unknown): SourceFailure =>
       new SourceFailure(
-        `${url.origin}: ${reason ?? (cause instanceof Error ? cause.message : String(cause))}`,
+        `${url.origin}: ${reason ?? messageOf(cause)}`,
         "check that the platform runs, and the source's addresses and TLS files",
       );
     return new Promise((resolve, reject) => {

@@ -8,6 +8,7 @@ import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
 import { readTaskWorkload } from "../../agent/api/resource.ts";
 import { Backoff } from "../../agent/base/backoff.ts";
 import type { Timer } from "../../agent/base/clock.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { Problem, Result } from "../../agent/base/result.ts";
 import { selectsTask } from "../catalog/task-selection.ts";
 import type { DiscoveredChange, MeshState } from "../store/store.ts";
@@ -210,7 +211,7 @@ export class SourceRunner {
 
   #fail(cause: unknown): void {
     const { clock, log } = this.#deps;
-    const problem = (cause instanceof Error ? cause.message : String(cause)).slice(0, TEXT_MAX);
+    const problem = messageOf(cause).slice(0, TEXT_MAX);
     const next = cause instanceof Error && "next" in cause ? { next: String(cause.next) } : {};
     const { state, sinceMs, problem: before } = this.#health;
     // Consul's discovery logs its own failures.

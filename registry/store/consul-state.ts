@@ -5,6 +5,7 @@
 import { randomBytes } from "node:crypto";
 import type { Log } from "../../agent/base/log.ts";
 import { ok, type Result } from "../../agent/base/result.ts";
+import { Serial } from "../../agent/base/serial.ts";
 import { type ConsulClient, ConsulFailure, type Entry } from "../consul/client.ts";
 import { type WatchDeps, watch } from "../consul/watch.ts";
 import { type AdoptedEntry, type AuditEntry, ConsulAudit } from "./consul-audit.ts";
@@ -93,7 +94,7 @@ export class ConsulState {
   readonly #deps: ConsulStoreDeps;
   readonly #listeners = new Set<() => void>();
   #loaded: Loaded;
-  #serial: Promise<unknown> = Promise.resolve();
+  readonly #serial = new Serial();
   #stopWatching: () => void = () => undefined;
   /** The last error, which would make writes fail now. Undefined: none is known. */
   #lastError: Error | undefined;
@@ -147,7 +148,7 @@ export class ConsulState {
 
   async close(): Promise<void> {
     this.#stopWatching();
-    await this.#serial.catch(() => undefined); // its caller already got the error
+    await this.#serial.idle();
     this.#deps.consul.close();
   }
 
@@ -205,7 +206,7 @@ export class ConsulState {
   write<T, E extends string>(
     compute: (loaded: Loaded) => Result<Write<T>, E>,
   ): Promise<Result<T, E>> {
-    return this.#oneAtATime(() => withStoreErrors(this.#tryWrite(compute), "nothing was stored"));
+    return this.#serial.run(() => withStoreErrors(this.#tryWrite(compute), "nothing was stored"));
   }
 
   /** Like write(), but only validates. */
@@ -216,7 +217,7 @@ export class ConsulState {
       await this.#refresh(); // the watch may also have loaded a newer state while this call was queued
       return compute(this.#loaded);
     };
-    return this.#oneAtATime(() => withStoreErrors(again(), "nothing was stored"));
+    return this.#serial.run(() => withStoreErrors(again(), "nothing was stored"));
   }
 
   async #tryWrite<T, E extends string>(
@@ -329,7 +330,7 @@ export class ConsulState {
     this.#stopWatching = watch(
       {
         read: (blocking) => this.#deps.consul.getKey(this.#headKey, blocking),
-        onValue: (entry) => this.#oneAtATime(() => this.#onHeadChanged(entry)),
+        onValue: (entry) => this.#serial.run(() => this.#onHeadChanged(entry)),
         onFailure: (cause) => this.#onWatchFailure(cause),
         intervalMinMs: 0,
       },
@@ -392,15 +393,6 @@ export class ConsulState {
       `pages of the mesh's state are missing in Consul at ${this.#deps.consul.url}, or are not what was written`,
       "restore Consul's data from its last snapshot (consul snapshot restore)",
     );
-  }
-
-  #oneAtATime<T>(task: () => Promise<T>): Promise<T> {
-    const done = this.#serial.then(task);
-    this.#serial = done.then(
-      () => undefined,
-      () => undefined, // The caller gets the error.
-    );
-    return done;
   }
 }
 

@@ -1,8 +1,9 @@
 // Persists the time series across server restarts: one line of JSON, then each series' numbers in
 // this machine's byte order.
-import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import * as z from "zod";
 import type { Log } from "../../agent/base/log.ts";
+import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import {
   PARTIAL_MAX,
   type SavedSeries,
@@ -28,8 +29,7 @@ export function writeSeries(path: string, { mesh, services, ...rest }: SavedSeri
   const numbers = [mesh, ...services.values()].map((one) => new Uint8Array(one.numbers.buffer));
   try {
     const bytes = Buffer.concat([Buffer.from(head), ...numbers]);
-    writeFileSync(`${path}.new`, bytes, { mode: 0o600, flush: true });
-    renameSync(`${path}.new`, path);
+    writeAtomicSync(path, bytes, { fsync: "file" });
   } catch (cause) {
     log.warn("failed to save the time series; the dashboard will show a gap", {
       path,

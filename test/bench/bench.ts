@@ -10,6 +10,7 @@
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
+import { messageOf } from "../../agent/base/errors.ts";
 import { buildBoth } from "./build.ts";
 import { arrivalCase } from "./cases/arrival-case.ts";
 import { changeCase } from "./cases/change-case.ts";
@@ -142,7 +143,7 @@ try {
   await holdAlone("ironmesh-bench");
   if (values.builds) buildBoth();
 } catch (error) {
-  console.error(`bench: ${error instanceof Error ? error.message : error}`);
+  console.error(`bench: ${messageOf(error)}`);
   process.exit(1);
 }
 try {

@@ -4,6 +4,7 @@
 // the full tier). A failure prints its case; add it to corpus/http1-proxy.json as a regression
 // test.
 import { expect, test } from "bun:test";
+import { messageOf } from "../../agent/base/errors.ts";
 import corpus from "./corpus/http1-proxy.json" with { type: "json" };
 import { appResponse, Generator, requests } from "./http1-messages.ts";
 import { llhttpMismatches, type Sample } from "./llhttp.ts";
@@ -65,7 +66,7 @@ test(
         responded += found.responded;
         if (samples.length < SAMPLES_MAX) samples.push(...found.samples);
       } catch (cause) {
-        const name = `${cause instanceof Error ? cause.message : cause} (FUZZ_SEED=${START + runs})`;
+        const name = `${messageOf(cause)} (FUZZ_SEED=${START + runs})`;
         throw new Error(JSON.stringify({ name, case: one }), { cause });
       }
     }

@@ -3,6 +3,7 @@
 // ...") that follow the field's path.
 import { RE2JS } from "re2js";
 import * as z from "zod";
+import { messageOf } from "../../base/errors.ts";
 import { parseDuration } from "./duration.ts";
 import { suggest } from "./suggest.ts";
 
@@ -192,7 +193,7 @@ export function regexReason(pattern: string): string | undefined {
     RE2JS.compile(pattern);
     return undefined;
   } catch (error) {
-    return `must be a regex of RE2: ${error instanceof Error ? error.message : "it does not compile"}`;
+    return `must be a regex of RE2: ${messageOf(error)}`;
   }
 }
 

@@ -3,6 +3,7 @@
 import type { AgentStatus, AgentWarning } from "../../api/session/admin.ts";
 import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
+import { Serial } from "../../base/serial.ts";
 import type { AgentFacts } from "../../observe/metrics/agent-metrics.ts";
 import type { IdleSeries } from "../../observe/metrics/idle-series.ts";
 import { MetricRules } from "../../observe/metrics/metric-rules.ts";
@@ -61,8 +62,8 @@ export class MetricsExport {
   #keys: ThreadKeys | undefined;
   #tls: MetricsTls | undefined;
   #outputCerts: OutputCerts | undefined;
-  /** Settles when the latest sum for scrapes is done. */
-  #summed: Promise<unknown> = Promise.resolve();
+  /** Runs one sum for scrapes at a time. */
+  readonly #sums = new Serial();
   /** The queued sum, which has not started yet. */
   #nextSum: Promise<Family[]> | undefined;
   #sumsRunning = 0;
@@ -88,12 +89,10 @@ export class MetricsExport {
    * values older than its request.
    */
   #sharedSum(): Promise<Family[]> {
-    this.#nextSum ??= this.#summed.then(() => {
+    this.#nextSum ??= this.#sums.run(() => {
       this.#nextSum = undefined;
       return this.#families(undefined);
     });
-    // Drop the result, so that the families do not stay in memory.
-    this.#summed = Promise.allSettled([this.#nextSum]).then(() => undefined);
     return this.#nextSum;
   }
 

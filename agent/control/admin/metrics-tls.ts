@@ -16,7 +16,7 @@ import type { Clock, Timers } from "../../base/clock.ts";
 import { FairSet } from "../../base/fair-set.ts";
 import type { Log } from "../../base/log.ts";
 import { networkOf } from "../../base/net/ip-text.ts";
-import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
+import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
 import type { MakeListener } from "../../os/tcp/local-http.ts";
 import type { ServerClient } from "../client/server-client.ts";
 import { type OwnCertificate, uriIn } from "../client/server-tls.ts";

@@ -10,6 +10,7 @@ import type { PendingStep } from "../../api/session/adoption.ts";
 import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
+import { Serial } from "../../base/serial.ts";
 import type { Compiled, CompileInput } from "../../policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "../../policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
@@ -100,7 +101,7 @@ export class ConfigApplier {
   /** Persists the running version. Undefined if that version has no pending step. */
   #persistPending: (() => void) | undefined;
   /** Serializes the processing of versions, across all connections. */
-  #queue: Promise<unknown> = Promise.resolve();
+  readonly #queue = new Serial();
 
   constructor(config: ConfigApplierConfig, deps: ConfigApplierDeps) {
     this.#config = config;
@@ -136,7 +137,7 @@ export class ConfigApplier {
     manifest: signed,
     units,
   }: Sources): Promise<Result<Position, VersionRejection>> {
-    return this.#serialize(async () => {
+    return this.#queue.run(async () => {
       this.#deps.threadCompiler?.resume();
       // Compare units, not manifests: after an undone step, the same manifest has newer units.
       if (this.unitHashes.join() === units.map(({ hash }) => hash).join()) return ok(this.position);
@@ -198,7 +199,7 @@ export class ConfigApplier {
    * stored snapshot was built from others.
    */
   bootSources(): Promise<void> {
-    return this.#serialize(() => this.#readSources());
+    return this.#queue.run(() => this.#readSources());
   }
 
   async #readSources(): Promise<void> {
@@ -253,13 +254,7 @@ export class ConfigApplier {
     signed: SignedManifest,
     arrived: ReadonlyMap<string, ConfigUnit>,
   ): Promise<Result<Position, VersionRejection>> {
-    return this.#serialize(() => this.#accept(manifest, signed, arrived));
-  }
-
-  #serialize<T>(task: () => Promise<T>): Promise<T> {
-    const done = this.#queue.then(task);
-    this.#queue = done.catch(() => undefined); // the caller gets the error; the next task still runs
-    return done;
+    return this.#queue.run(() => this.#accept(manifest, signed, arrived));
   }
 
   async #accept(
@@ -320,7 +315,7 @@ export class ConfigApplier {
 
   /** Persists the running version although its step is pending. Resolves when it is on disk. */
   async persist(): Promise<void> {
-    await this.#serialize(async () => this.#persistPending?.());
+    await this.#queue.run(async () => this.#persistPending?.());
     await this.#writer.written();
   }
 
@@ -329,7 +324,7 @@ export class ConfigApplier {
    * runs.
    */
   fallBack(): Promise<boolean> {
-    return this.#serialize(async () => {
+    return this.#queue.run(async () => {
       if (this.#persistPending === undefined || this.#settled === undefined) return false;
       const { manifest, cache } = this.#settled;
       const change = this.#changeTo(manifest.parsed, (hash) => cachedUnit(cache, hash));

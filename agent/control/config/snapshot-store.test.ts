@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { LogFields } from "../../base/log.ts";
 import { SILENT_LOG } from "../../base/log.ts";
-import { writeDurably } from "../../os/files/atomic-file.ts";
+import { writeDurably } from "../../io/atomic-file.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { type CompiledSources, DiskSnapshotStore, type Sources } from "./snapshot-store.ts";

@@ -12,6 +12,7 @@
 import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
 import type { ConfigUnit, Manifest, SignedManifest } from "../../api/session/session.ts";
+import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import {
   appendDurably,
@@ -19,7 +20,7 @@ import {
   removeDrafts,
   removeDurably,
   writeDurably,
-} from "../../os/files/atomic-file.ts";
+} from "../../io/atomic-file.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { type PackedTable, sharedCopy } from "../../policy/packed-table.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
@@ -166,7 +167,7 @@ export class DiskSnapshotStore implements SnapshotStore {
         else if (line !== "") throw new Error("a line does not match its hash");
       }
     } catch (cause) {
-      const reason = cause instanceof Error ? cause.message : "unknown";
+      const reason = messageOf(cause);
       this.#log.error("cannot read the latest stored changes; using the earlier ones", {
         path,
         reason,
@@ -203,7 +204,7 @@ export class DiskSnapshotStore implements SnapshotStore {
       if (!ofAnyVersion && opened.build !== this.#build) return undefined;
       return JSON.parse(opened.body);
     } catch (cause) {
-      const reason = cause instanceof Error ? cause.message : "unknown";
+      const reason = messageOf(cause);
       this.#log.error("ignoring an unreadable stored configuration", { path, reason });
       return undefined;
     }

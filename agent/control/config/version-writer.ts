@@ -2,6 +2,7 @@
 // writes. A change to a few parts is appended as a delta. The full files are rewritten when deltas
 // pile up, and before the agent exits.
 import type { ConfigUnit } from "../../api/session/session.ts";
+import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import { isMeshConfig } from "./older-sources.ts";
@@ -80,7 +81,7 @@ export class VersionWriter {
         const appended = before && (await this.#append(version, before));
         this.#onDisk = appended ?? (await this.#save(version));
       } catch (cause) {
-        const reason = cause instanceof Error ? cause.message : "unknown";
+        const reason = messageOf(cause);
         this.#deps.log.error(
           "failed to write the configuration to disk; a restart would use an older version",
           { reason },

@@ -3,6 +3,7 @@
 import type { AgentWarning } from "../../api/session/admin.ts";
 import { type MemberReport, SERVER_MEMBER } from "../../api/session/gossip.ts";
 import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
+import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import { STREAM_BYTES_MAX } from "../../membership/codec.ts";
 import { Keyring } from "../../membership/keyring.ts";
@@ -103,7 +104,7 @@ export class GossipSession {
       else this.#socket = socket;
       this.#startIfReady();
     } catch (cause) {
-      const reason = cause instanceof Error ? cause.message : String(cause);
+      const reason = messageOf(cause);
       const quietTries = this.#config.isSuccessor === true ? HANDOVER_TRIES : 0;
       if (tries === quietTries)
         this.#deps.log.error("cannot listen on the gossip port; retrying", { reason });

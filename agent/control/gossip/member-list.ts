@@ -16,8 +16,9 @@ import {
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
+import { Serial } from "../../base/serial.ts";
+import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
 import { Roster } from "../../membership/roster.ts";
-import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
 import { parseGossipView } from "./gossip-view.ts";
 
 export interface Pool {
@@ -46,7 +47,7 @@ export class PoolList {
   readonly #deps: PoolListDeps;
   #loaded: Promise<void> | undefined;
   #isUnsaved = false;
-  #saved: Promise<void> = Promise.resolve();
+  readonly #writes = new Serial();
   #pause: Timer | undefined;
 
   /** Without `stateDir` the list is kept in memory only. */
@@ -89,8 +90,7 @@ export class PoolList {
   flush(): Promise<void> {
     this.#pause?.cancel();
     this.#pause = undefined;
-    this.#saved = this.#saved.then(() => this.#write());
-    return this.#saved;
+    return this.#writes.run(() => this.#write());
   }
 
   #reject(reason: string): Result<void, string> {

@@ -16,7 +16,7 @@ import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { CHALLENGE_TOKEN } from "../../base/net/acme-challenge.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { namesIn, readIfExists, removeDurably, writeDurably } from "../../os/files/atomic-file.ts";
+import { namesIn, readIfExists, removeDurably, writeDurably } from "../../io/atomic-file.ts";
 
 export type CredentialsMessage = Extract<ServerMessage, { type: "credentials" }>;
 

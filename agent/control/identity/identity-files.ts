@@ -10,7 +10,7 @@ import {
   removeDrafts,
   removeDurably,
   writeDurably,
-} from "../../os/files/atomic-file.ts";
+} from "../../io/atomic-file.ts";
 
 export interface IssuedIdentity {
   readonly identity: string;

@@ -12,8 +12,10 @@ import { hostIdentity } from "../../api/schema/spiffe.ts";
 import type { CertificateRequest, CertificateResponse } from "../../api/session/session.ts";
 import { Backoff } from "../../base/backoff.ts";
 import type { Clock, Random, Timer, Timers } from "../../base/clock.ts";
+import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
+import { Serial } from "../../base/serial.ts";
 import type { TrustBundle } from "../../pki/trust-bundle.ts";
 import type { RequestFailure, ServerClient } from "../client/server-client.ts";
 import type { IdentityFiles, IssuedIdentity } from "./identity-files.ts";
@@ -82,7 +84,7 @@ export class CertificateRenewer {
   readonly #own: string;
   readonly #wanted = new Map<string, Wanted>();
   #timer: Timer | undefined;
-  #work: Promise<unknown> = Promise.resolve();
+  readonly #queue = new Serial();
   #isRequesting = false;
   #isStarted = false;
   /** Resolves the latest setIdentities(). */
@@ -156,11 +158,13 @@ export class CertificateRenewer {
     for (const identity of gone) this.#wanted.delete(identity);
     if (lost.length > 0) {
       this.#deps.onIdentities(this.identities);
-      this.#serialize(() => this.#forget(lost)).catch((cause: unknown) =>
-        this.#deps.log.error("failed to delete unused identities from disk", {
-          cause: String(cause),
-        }),
-      );
+      this.#queue
+        .run(() => this.#forget(lost))
+        .catch((cause: unknown) =>
+          this.#deps.log.error("failed to delete unused identities from disk", {
+            cause: String(cause),
+          }),
+        );
     }
     this.#poll();
     this.#waiting?.(); // release the previous caller
@@ -225,10 +229,11 @@ export class CertificateRenewer {
     const due = open.filter(([, { dueAtMs }]) => dueAtMs <= nowMs).map(([identity]) => identity);
     if (due.length > 0) {
       this.#isRequesting = true;
-      this.#serialize(() => this.#renew(due.slice(0, CSRS_PER_REQUEST_MAX)))
+      this.#queue
+        .run(() => this.#renew(due.slice(0, CSRS_PER_REQUEST_MAX)))
         .catch((cause: unknown) => {
           // For example a full disk. A certificate that could not be stored is requested again.
-          this.#postpone(due, cause instanceof Error ? cause.message : "unknown");
+          this.#postpone(due, messageOf(cause));
         })
         .finally(() => {
           this.#isRequesting = false;
@@ -238,12 +243,6 @@ export class CertificateRenewer {
     }
     const nextMs = Math.min(...open.map(([, { dueAtMs }]) => dueAtMs - nowMs));
     this.#timer = this.#deps.timers.after(Math.min(POLL_INTERVAL_MS, nextMs), () => this.#poll());
-  }
-
-  #serialize(task: () => Promise<void>): Promise<void> {
-    const done = this.#work.then(task);
-    this.#work = done.catch(() => undefined); // the caller gets the error
-    return done;
   }
 
   async #renew(identities: readonly string[]): Promise<void> {

@@ -1,7 +1,7 @@
 // Persists a join request until its response is stored. The server accepts a repeat of the same
 // request, so a lost response does not waste the token.
 import { join } from "node:path";
-import { readIfExists, removeDurably, writeDurably } from "../../os/files/atomic-file.ts";
+import { readIfExists, removeDurably, writeDurably } from "../../io/atomic-file.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 
 interface Attempt {

@@ -15,7 +15,7 @@ import { Backoff } from "../../base/backoff.ts";
 import { SeededRandom } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { removeDurably, writeDurably } from "../../os/files/atomic-file.ts";
+import { removeDurably, writeDurably } from "../../io/atomic-file.ts";
 import { sha256OfCertificate } from "../../pki/pem.ts";
 import { postJson, type RequestFailure } from "../client/server-client.ts";
 import { serverTls, uriIn } from "../client/server-tls.ts";

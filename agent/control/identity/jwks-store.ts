@@ -3,7 +3,7 @@
 import { join } from "node:path";
 import { isMapping } from "../../api/schema/document.ts";
 import { parseKeySet } from "../../api/security/jwks.ts";
-import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
+import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
 import type { KeyStore } from "./jwks-refresher.ts";
 
 const BYTES_MAX = 16 * 1_048_576;

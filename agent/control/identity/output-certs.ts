@@ -6,7 +6,7 @@ import { accountOf } from "../../api/schema/spiffe.ts";
 import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
-import { writeDurably } from "../../os/files/atomic-file.ts";
+import { writeDurably } from "../../io/atomic-file.ts";
 import type { ThreadKeys } from "../supervisor/thread-messages.ts";
 import { RetriedTask } from "./retried-task.ts";
 

@@ -2,7 +2,9 @@
 // failure appears in `meshctl check`.
 import type { AgentWarning } from "../../api/session/admin.ts";
 import type { Timer, Timers } from "../../base/clock.ts";
+import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
+import { Serial } from "../../base/serial.ts";
 
 const RETRY_MS = 30_000;
 
@@ -10,7 +12,7 @@ export class RetriedTask {
   readonly #template: AgentWarning;
   readonly #run: () => Promise<void>;
   readonly #deps: { readonly timers: Timers; readonly log: Log };
-  #queue = Promise.resolve();
+  readonly #queue = new Serial();
   #retry: Timer | undefined;
   #isStopped = false;
   warning: AgentWarning | undefined;
@@ -28,7 +30,7 @@ export class RetriedTask {
 
   request(): void {
     this.#isStopped = false;
-    this.#queue = this.#queue.then(() => this.#attempt());
+    this.#queue.enqueue(() => this.#attempt());
   }
 
   async #attempt(): Promise<void> {
@@ -39,7 +41,7 @@ export class RetriedTask {
       this.warning = undefined;
     } catch (cause) {
       const { found, next } = this.#template;
-      const reason = cause instanceof Error ? cause.message : String(cause);
+      const reason = messageOf(cause);
       if (this.warning === undefined) this.#deps.log.warn(found, { reason, next });
       this.warning = { found: `${found}: ${reason}`, next };
       if (!this.#isStopped) this.#retry = this.#deps.timers.after(RETRY_MS, () => this.request());

@@ -34,8 +34,10 @@ import {
 } from "../../api/session/upgrades.ts";
 import { SPEAKS_WATCHES, type WatchResult } from "../../api/session/watches.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
+import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import { ok, type Result } from "../../base/result.ts";
+import { Serial } from "../../base/serial.ts";
 import { type ConfigApplier, isAbandoned, reasonsOf } from "../config/applier.ts";
 import type { PoolList } from "../gossip/member-list.ts";
 import type { GatewaySecrets } from "../identity/gateway-secrets.ts";
@@ -139,7 +141,7 @@ interface Attempt {
   readonly arrived: Map<string, ConfigUnit>;
   arrivedBytes: number;
   receivedAtMs: number;
-  work: Promise<void>;
+  readonly queue: Serial;
 }
 
 export class ServerSession {
@@ -207,7 +209,7 @@ export class ServerSession {
       arrived: new Map(),
       arrivedBytes: 0,
       receivedAtMs: nowMs,
-      work: Promise.resolve(),
+      queue: new Serial(),
     };
     this.#attempt = attempt;
     this.#setStatus({ state: "connecting", server });
@@ -305,15 +307,12 @@ export class ServerSession {
       chars: text.length,
     });
     // Handle messages in order. Each task catches its own errors.
-    attempt.work = attempt.work.then(async () => {
+    attempt.queue.enqueue(async () => {
       if (this.#attempt !== attempt) return;
       try {
         await this.#handle(attempt, message.value);
       } catch (cause) {
-        this.#fail(
-          attempt,
-          `a message failed: ${cause instanceof Error ? cause.message : "unknown"}`,
-        );
+        this.#fail(attempt, `a message failed: ${messageOf(cause)}`);
       }
     });
   }

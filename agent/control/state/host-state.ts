@@ -5,7 +5,8 @@ import { join } from "node:path";
 import { isUrlList } from "../../api/session/server-list.ts";
 import { EXPELLED_FILE } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
-import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
+import { Serial } from "../../base/serial.ts";
+import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
 import { TrustBundle, type TrustRoots } from "../../pki/trust-bundle.ts";
 import { type ChoiceDeps, LEARNED_MAX, ServerChoice } from "./server-choice.ts";
 
@@ -39,10 +40,10 @@ export async function openServerChoice(
   const path = join(stateDir, "servers.json");
   const stored = ((await readJson(path).catch(() => undefined)) ?? {}) as Partial<HostState>;
   const isOurs = stored.joinedAtMs === joinedAtMs && isUrlList(stored.servers, LEARNED_MAX);
-  let writing = Promise.resolve();
+  const writes = new Serial();
   const onLearned = (urls: readonly string[]): void => {
-    writing = writing
-      .then(() => writeDurably(path, `${JSON.stringify({ joinedAtMs, servers: urls })}\n`))
+    writes
+      .run(() => writeDurably(path, `${JSON.stringify({ joinedAtMs, servers: urls })}\n`))
       .catch((cause) => log.warn("cannot store the list of servers", { cause: String(cause) }));
   };
   const learned = (isOurs && stored.servers) || servers;

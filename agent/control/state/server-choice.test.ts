@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { SPREAD_MS_MAX } from "../../api/session/server-list.ts";
 import { SeededRandom } from "../../base/clock.ts";
 import { SILENT_LOG } from "../../base/log.ts";
-import { readIfExists } from "../../os/files/atomic-file.ts";
+import { readIfExists } from "../../io/atomic-file.ts";
 import { parseServerMessage } from "../session/server-messages.ts";
 import { openServerChoice } from "./host-state.ts";
 import {

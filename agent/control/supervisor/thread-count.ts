@@ -2,7 +2,7 @@
 // because threads start before the agent reads any version.
 import { join } from "node:path";
 import type { Log } from "../../base/log.ts";
-import { readIfExists, writeDurably } from "../../os/files/atomic-file.ts";
+import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
 
 const BYTES_MAX = 16;
 

@@ -3,6 +3,8 @@
 //
 //   serving --run()--> paused: no session, nothing written to disk --the new one serves--> handed over: drains, then ends
 //                          \--it does not--> serving, as before
+
+import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import { err, type Result } from "../../base/result.ts";
 import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
@@ -74,9 +76,7 @@ export class Upgrade {
     this.#state = "under_way";
     const { log } = this.#deps;
     const { drainLimitMs } = this.#config;
-    const outcome = await this.#try(target).catch((cause: unknown) =>
-      err(cause instanceof Error ? cause.message : "unknown"),
-    );
+    const outcome = await this.#try(target).catch((cause: unknown) => err(messageOf(cause)));
     if (outcome.ok) {
       this.#state = "done";
       log.info("upgrade succeeded; the old process exits after its last connection", {

@@ -1,6 +1,7 @@
 // A bounded queue of log lines for one destination, with one write in flight. A slow destination
 // loses lines and has no other effect.
 import type { Timer, Timers } from "../../base/clock.ts";
+import { messageOf } from "../../base/errors.ts";
 import type { LineWriter } from "../../base/log.ts";
 
 export interface LineQueueConfig {
@@ -98,7 +99,7 @@ export class LineQueue {
 
   #fail(lines: string, cause: unknown): void {
     const [isFirstFailure, count] = [this.failure === undefined, countLines(lines)];
-    this.failure = cause instanceof Error ? cause.message : String(cause);
+    this.failure = messageOf(cause);
     this.#lost += count;
     this.#deps.onDropped(count);
     if (isFirstFailure) this.#deps.onFailing(this.failure);

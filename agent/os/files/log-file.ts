@@ -3,6 +3,7 @@
 import { constants } from "node:fs";
 import { type FileHandle, open, rename } from "node:fs/promises";
 import type { LineWriter } from "../../base/log.ts";
+import { Serial } from "../../base/serial.ts";
 
 export interface LogFileConfig {
   readonly path: string;
@@ -21,14 +22,12 @@ const LINE_FEED = 10;
  * Serializes writes across all files. A frozen disk then blocks only one thread of the runtime's
  * pool, which keys and snapshots also need.
  */
-let lastWrite: Promise<unknown> = Promise.resolve();
+const writes = new Serial();
 
 export function logFile(config: LogFileConfig): LineWriter {
   return {
     write(lines) {
-      const written = lastWrite.then(() => append(config, Buffer.from(lines)));
-      lastWrite = Promise.allSettled([written]);
-      return written;
+      return writes.run(() => append(config, Buffer.from(lines)));
     },
   };
 }

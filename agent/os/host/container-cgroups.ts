@@ -1,9 +1,10 @@
 // Persists the cgroups of named containers without an address of their own, as reported by `meshctl
 // containers`. Each path contains its container's id, so it stays valid while the cgroup exists.
 // The file lets the next agent and `meshctl redirect` plan the same rules.
-import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { isCgroupPath } from "../../base/net/cgroup-path.ts";
+import { writeAtomicSync } from "../../io/atomic-file.ts";
 import { type CgroupMounts, cgroupMounts } from "./cgroup.ts";
 
 export class ContainerCgroups {
@@ -34,8 +35,7 @@ export class ContainerCgroups {
     const text = textOf(this.#paths);
     if (text === before) return;
     try {
-      writeFileSync(`${this.#file}.${process.pid}`, text);
-      renameSync(`${this.#file}.${process.pid}`, this.#file);
+      writeAtomicSync(this.#file, text, { mode: "umask", fsync: "none" });
     } catch {
       // The disk is full. This agent has the entries in memory, and the next one queries the
       // runtimes.

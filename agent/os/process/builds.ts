@@ -9,9 +9,9 @@
 // Readers use only the last part of a link's target, so the agent's user cannot select a file
 // outside builds/. systemd/packages/launcher.sh starts the pinned build, and
 // systemd/packages/on-host.sh deletes builds without a link.
-import { existsSync, lstatSync, readlinkSync, renameSync, rmSync, symlinkSync } from "node:fs";
+import { existsSync, lstatSync, readlinkSync, rmSync } from "node:fs";
 import { basename, dirname } from "node:path";
-import { flushDirectory } from "../files/flush-directory.ts";
+import { flushSync, symlinkAtomicSync } from "../../io/atomic-file.ts";
 
 export type BuildLink = "pinned" | "previous" | "trial" | "unproven";
 
@@ -71,13 +71,10 @@ export class Builds {
   /** Atomic and durable. `undefined` removes the link. Throws if the state directory cannot be written. */
   write(link: BuildLink, build: string | undefined): void {
     const path = this.#pathOf(link);
-    if (build === undefined) rmSync(path, { force: true });
-    else {
-      rmSync(`${path}.new`, { force: true });
-      symlinkSync(dirname(this.executableOf(build)), `${path}.new`);
-      renameSync(`${path}.new`, path);
-    }
-    flushDirectory(this.#stateDir);
+    if (build === undefined) {
+      rmSync(path, { force: true });
+      flushSync(this.#stateDir);
+    } else symlinkAtomicSync(dirname(this.executableOf(build)), path);
   }
 
   /** Differs between two canary runs of one build. Undefined if no canary is running. */

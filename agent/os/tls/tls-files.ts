@@ -2,6 +2,7 @@
 // replaced file takes effect for the next connection.
 import { readFileSync, statSync } from "node:fs";
 import tls from "node:tls";
+import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import type { TlsOrigination } from "../../base/net/net.ts";
 import { type Credential, caCredentialOf, type TlsSettings } from "../../base/net/tls-settings.ts";
@@ -174,7 +175,7 @@ export class TlsFiles {
         previous === undefined ? "connections that need them fail" : "the earlier are kept";
       this.#log.warn(`cannot use certificate files: ${effect}`, {
         files,
-        reason: error instanceof Error ? error.message : "unreadable",
+        reason: messageOf(error),
         next: "make them PEM files that the agent's user can read, the key that of the certificate",
       });
       return previous;

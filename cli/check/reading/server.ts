@@ -1,6 +1,7 @@
 // Probes one config server as the agent would: verifies TLS against the trusted roots, then
 // requests this host's identity. Also measures the clock skew.
 import type { ApiError, SelfResponse } from "../../../agent/api/session/session.ts";
+import { messageOf } from "../../../agent/base/errors.ts";
 import { exchange } from "../../client/exchange.ts";
 import { dialServer, parseServerUrl, ServerNotTrusted } from "../../client/server-connection.ts";
 
@@ -62,7 +63,7 @@ export async function readServer(
   } catch (error) {
     if (error instanceof ServerNotTrusted)
       return { url: text, outcome: { is: "not_trusted", why: error.why, validMs: error.validMs } };
-    const why = error instanceof Error ? error.message : "failed";
+    const why = messageOf(error);
     return { url: text, outcome: { is: "unreachable", why } };
   }
 }

@@ -1,6 +1,7 @@
 // Implements `meshctl check`: diagnoses this host and prints each finding with its remedy.
 import { existsSync } from "node:fs";
 import type { Command } from "commander";
+import { messageOf } from "../../../agent/base/errors.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
 import { readSecret } from "../../base/secret.ts";
 import type { Terminal } from "../../base/terminal.ts";
@@ -122,7 +123,7 @@ export async function printHostProblems(
     const text = await reportText(findings, { onlyProblems: true, isColour: terminal.isColour });
     terminal.err(`this host was checked: ${text}`);
   } catch (error) {
-    const why = error instanceof Error ? error.message : String(error);
+    const why = messageOf(error);
     terminal.err(`this host has joined, but could not be checked: ${why}; try \`meshctl check\``);
   }
 }

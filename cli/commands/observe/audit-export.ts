@@ -8,11 +8,11 @@ import {
   openSync,
   readFileSync,
   readSync,
-  renameSync,
   writeFileSync,
 } from "node:fs";
 import { Option } from "commander";
 import { AUDIT_CURSOR, type AuditPage } from "../../../agent/api/operator/audit.ts";
+import { writeAtomicSync } from "../../../agent/io/atomic-file.ts";
 import { EXIT_FAILED, usage } from "../../base/failure.ts";
 import {
   type AddCommand,
@@ -137,8 +137,7 @@ function append(file: string, lines: readonly string[], cursor: string): void {
   } finally {
     closeSync(fd);
   }
-  writeFileSync(`${file}.cursor.new`, `${cursor}\n`, { flush: true });
-  renameSync(`${file}.cursor.new`, `${file}.cursor`);
+  writeAtomicSync(`${file}.cursor`, `${cursor}\n`, { mode: "umask", fsync: "file" });
 }
 
 /** True if a crash or a full disk left the last line incomplete. */

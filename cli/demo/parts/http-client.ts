@@ -1,6 +1,7 @@
 // A minimal HTTP/1.1 client without pooling or retries, which classifies every failure. The load
 // and the checks use it, because an ordinary client would mask the failures that they look for.
 import { connect, type Socket } from "node:net";
+import { messageOf } from "../../../agent/base/errors.ts";
 
 export interface HttpReply {
   readonly status: number;
@@ -195,7 +196,7 @@ export async function requestOnce(
 export function failureOf(cause: unknown): TrafficError {
   if (cause instanceof TrafficError) return cause;
   const code = (cause as { readonly code?: string }).code ?? "";
-  const detail = cause instanceof Error ? cause.message : String(cause);
+  const detail = messageOf(cause);
   if (code === "ECONNREFUSED") return new TrafficError("refused", detail);
   if (code === "ETIMEDOUT") return new TrafficError("timeout", detail);
   if (/NOTFOUND|EAI_|ENOENT|DNS|ESERVFAIL/.test(code))

@@ -3,6 +3,7 @@
 import { lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { isMapping } from "../../../agent/api/schema/document.ts";
+import { codeOf } from "../../../agent/base/errors.ts";
 import { CommandFailure } from "../../base/failure.ts";
 import { Fields, type Origin } from "./fields.ts";
 import { parseHcl } from "./hcl.ts";
@@ -100,7 +101,7 @@ export function readBounded(file: string): string {
   try {
     if (statSync(file).size <= INPUT_BYTES_MAX) return readFileSync(file, "utf8");
   } catch (error) {
-    const code = error instanceof Error && "code" in error ? String(error.code) : "unreadable";
+    const code = codeOf(error) ?? "unreadable";
     throw new CommandFailure(`cannot read ${file}: ${code}`, "check its path and permissions");
   }
   throw new CommandFailure(`${file} is larger than ${INPUT_BYTES_MAX} bytes`, "split the file");

@@ -2,6 +2,7 @@
 // later reads only the newer versions. A full read takes about 65 requests to Consul, and more with
 // long records.
 import type { ChangeRow } from "../../../agent/api/operator/page-views.ts";
+import { Serial } from "../../../agent/base/serial.ts";
 import { isRoutine } from "../../store/routine-records.ts";
 import { type AuditRecord, type Store, StoreUnavailable } from "../../store/store.ts";
 
@@ -30,7 +31,7 @@ export class ChangeIndex {
   readonly #store: Pick<Store, "position" | "audit" | "auditAfter">;
   #changes: readonly IndexedChange[] = [];
   #read = { epoch: -1, version: 0 };
-  #serial: Promise<unknown> = Promise.resolve();
+  readonly #serial = new Serial();
 
   constructor(store: Pick<Store, "position" | "audit" | "auditAfter">) {
     this.#store = store;
@@ -41,10 +42,8 @@ export class ChangeIndex {
    * with a `problem`.
    */
   async read(): Promise<ChangeList> {
-    const updated = this.#serial.then(() => this.#update());
-    this.#serial = updated.catch(() => undefined); // The caller gets the error.
     try {
-      await updated;
+      await this.#serial.run(() => this.#update());
       return { changes: this.#changes };
     } catch (cause) {
       if (!(cause instanceof StoreUnavailable)) throw cause;

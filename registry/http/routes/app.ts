@@ -2,6 +2,7 @@
 // in each request with its peer.
 import { Hono } from "hono";
 import { matchedRoutes } from "hono/route";
+import { stackOf } from "../../../agent/base/errors.ts";
 import type { Log } from "../../../agent/base/log.ts";
 import { StoreUnavailable } from "../../store/store.ts";
 import { refuse, tooSoon } from "../errors.ts";
@@ -37,7 +38,7 @@ export function createApp(deps: AppDeps) {
     }
     deps.log.error("internal error while handling a request", {
       path: c.req.path,
-      cause: cause instanceof Error ? (cause.stack ?? cause.message) : "not an Error",
+      cause: stackOf(cause),
     });
     return refuse(c, 500, "bug", "the server failed at this request", {
       next: "look for it in the server's log",

@@ -1,5 +1,7 @@
 // Step 12: repeats the first five steps with the mesh's state in a real Consul, then tests a Consul
 // outage.
+
+import { messageOf } from "../../../agent/base/errors.ts";
 import type { Endpoint } from "../../../agent/policy/clusters.ts";
 import { agentSnapshot, agentStatus } from "../../../cli/demo/lab/agents.ts";
 import { runConsul, untilConsulServes } from "../../../cli/demo/lab/consul.ts";
@@ -53,7 +55,7 @@ export const onConsul: Step = {
       await step
         .run({ ...context, log, slack: context.slack * CONSUL_COSTS })
         .catch((cause: unknown) => {
-          const why = cause instanceof Error ? cause.message : String(cause);
+          const why = messageOf(cause);
           throw new Error(`step ${step.number}: ${why}`, { cause });
         });
     }

@@ -1,6 +1,7 @@
 // `npm start -- --check`: the demo's story unattended. One line a step; all of them must hold.
 
 import colors from "picocolors";
+import { messageOf } from "../../../agent/base/errors.ts";
 import type { Demo, MakeDemo } from "../../../cli/demo/lab/demo.ts";
 import type { Progress } from "../../../cli/demo/lab/progress.ts";
 import { pathOf } from "../../../cli/demo/lab/requirements.ts";
@@ -140,7 +141,7 @@ async function runSteps(demo: Demo, progress: Progress, run: Run): Promise<numbe
       (figures) => `${colors.green("ok")} ${step.number} ${step.claim}: ${figures}`,
       (cause: unknown) => {
         failed += 1;
-        return `${colors.red("NOT OK")} ${step.number} ${step.claim}: ${cause instanceof Error ? cause.message : String(cause)}`;
+        return `${colors.red("NOT OK")} ${step.number} ${step.claim}: ${messageOf(cause)}`;
       },
     );
     progress.line(`${outcome} (${((progress.elapsedMs() - sinceMs) / 1000).toFixed(1)} s)`);

@@ -6,6 +6,7 @@ import { connect, createServer, type Socket } from "node:net";
 import { createInterface } from "node:readline";
 import { connect as connectTls } from "node:tls";
 import { decode, encode } from "dns-packet";
+import { stackOf } from "../../../agent/base/errors.ts";
 
 export interface Conversation {
   /** Latin-1. */
@@ -282,7 +283,7 @@ createInterface({ input: process.stdin }).on("line", async (line) => {
     const work = new Function(`return (${source})`)() as (k: Kit, ...a: unknown[]) => unknown;
     respond({ value: (await work(kit, ...args)) ?? null });
   } catch (error) {
-    respond({ error: error instanceof Error ? (error.stack ?? error.message) : String(error) });
+    respond({ error: stackOf(error) });
   }
 });
 // A connection can fail while it has no error listener. Its next use detects the failure.

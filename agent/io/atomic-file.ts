@@ -1,13 +1,27 @@
 // Atomic, durable file writes: write a temporary file, fsync, rename, then fsync the directory. The
 // mode is 0600, because most of these files hold keys or trust settings.
+import {
+  chmodSync,
+  closeSync,
+  copyFileSync,
+  fchmodSync,
+  fchownSync,
+  fsyncSync,
+  openSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import type { FileHandle } from "node:fs/promises";
 import { mkdir, open, readdir, readFile, rename, rm, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
+import { codeOf } from "../base/errors.ts";
 
 /** `mode` overrides 0600, regardless of the umask. */
 export async function writeDurably(path: string, text: string, mode?: number): Promise<void> {
   const directory = dirname(path);
-  const draft = `${path}.${crypto.randomUUID()}${DRAFT_SUFFIX}`;
+  const draft = draftOf(path);
   try {
     const file = await create(draft);
     try {
@@ -25,6 +39,78 @@ export async function writeDurably(path: string, text: string, mode?: number): P
   await flushDirectory(directory);
 }
 
+export interface WriteOptions {
+  /** Overrides 0600, regardless of the umask. `umask` means 0666 less the umask. */
+  readonly mode?: number | "umask";
+  /** The file's owner. Only root can set it. */
+  readonly uid?: number | undefined;
+  /**
+   * What reaches the disk before the call returns. With `file`, a power loss can restore the old
+   * content. With `none`, it can also leave an empty file. Default: `file_and_directory`.
+   */
+  readonly fsync?: "file_and_directory" | "file" | "none";
+}
+
+/**
+ * Replaces `path` atomically, or throws. The directory must exist. Follows no symlink in it, so
+ * root can write into a directory of another user.
+ */
+export function writeAtomicSync(
+  path: string,
+  data: string | Uint8Array,
+  { mode, uid, fsync = "file_and_directory" }: WriteOptions = {},
+): void {
+  replaceSync(path, (draft) => {
+    const fd = openSync(draft, "wx", mode === "umask" ? 0o666 : 0o600);
+    try {
+      if (typeof mode === "number") fchmodSync(fd, mode);
+      if (uid !== undefined) fchownSync(fd, uid, -1);
+      writeFileSync(fd, data);
+      if (fsync !== "none") fsyncSync(fd);
+    } finally {
+      closeSync(fd);
+    }
+  });
+  if (fsync === "file_and_directory") flushSync(dirname(path));
+}
+
+/** Replaces `path` by a copy of `source`, atomically and durably. */
+export function copyAtomicSync(source: string, path: string, mode: number): void {
+  replaceSync(path, (draft) => {
+    copyFileSync(source, draft);
+    chmodSync(draft, mode);
+    flushSync(draft);
+  });
+  flushSync(dirname(path));
+}
+
+/** Replaces `path` by a symlink to `target`, atomically and durably. */
+export function symlinkAtomicSync(target: string, path: string): void {
+  replaceSync(path, (draft) => symlinkSync(target, draft));
+  flushSync(dirname(path));
+}
+
+function replaceSync(path: string, createDraft: (draft: string) => void): void {
+  const draft = draftOf(path);
+  try {
+    createDraft(draft);
+    renameSync(draft, path);
+  } catch (cause) {
+    rmSync(draft, { force: true });
+    throw cause;
+  }
+}
+
+/** Makes a file's content, or a directory's entries, survive a power loss (fsync(2)). */
+export function flushSync(path: string): void {
+  const fd = openSync(path, "r");
+  try {
+    fsyncSync(fd);
+  } finally {
+    closeSync(fd);
+  }
+}
+
 /** After a power loss the file may end with only part of `text`. The directory must exist. */
 export async function appendDurably(path: string, text: string): Promise<void> {
   const file = await open(path, "a", 0o600);
@@ -39,6 +125,7 @@ export async function appendDurably(path: string, text: string): Promise<void> {
 }
 
 const DRAFT_SUFFIX = ".draft";
+const draftOf = (path: string): string => `${path}.${crypto.randomUUID()}${DRAFT_SUFFIX}`;
 
 /** Creates the directory too, if it is missing. */
 async function create(path: string): Promise<FileHandle> {
@@ -94,5 +181,4 @@ async function flushDirectory(path: string): Promise<void> {
   }
 }
 
-const isMissing = (cause: unknown): boolean =>
-  cause instanceof Error && (cause as NodeJS.ErrnoException).code === "ENOENT";
+const isMissing = (cause: unknown): boolean => codeOf(cause) === "ENOENT";
