@@ -1,5 +1,4 @@
 // Encodes Envoy's CheckRequest (envoy/service/auth/v3/attribute_context.proto) from a request head.
-// Fields are written from last to first (agent/protocol/protobuf/writer.ts).
 
 import { ProtobufWriter } from "../protobuf/writer.ts";
 import {
@@ -9,6 +8,8 @@ import {
   type Field,
   PARTIAL_BODY,
 } from "./check.ts";
+
+const decoder = new TextDecoder();
 
 const METADATA_CONTEXT = 11;
 const ROUTE_METADATA_CONTEXT = 13;
@@ -23,59 +24,68 @@ export function writeCheckRequest(
   start: number,
   end: number,
 ): number {
-  const to = new ProtobufWriter(bytes, start, end);
-  // Envoy always sends these, and rules that read them would fail if they were absent.
-  to.close(ROUTE_METADATA_CONTEXT, to.at);
-  to.close(METADATA_CONTEXT, to.at);
-  const request = to.at;
-  writeRequest(to, check);
-  to.close(4, request);
-  writePeer(to, 2, check.destination);
+  const to = new ProtobufWriter();
+  const attributes = to.open(1);
   writePeer(to, 1, check.source);
-  to.close(1, end); // CheckRequest.attributes
-  return to.at;
+  writePeer(to, 2, check.destination);
+  writeRequest(to, check);
+  // Envoy always sends these, and rules that read them would fail if they were absent.
+  to.close(to.open(METADATA_CONTEXT));
+  to.close(to.open(ROUTE_METADATA_CONTEXT));
+  to.close(attributes);
+  const at = end - to.length;
+  if (at < start) return -1;
+  bytes.set(to.written, at);
+  return at;
 }
 
-function writePeer(to: ProtobufWriter, field: number, peer: CheckedPeer): void {
-  const end = to.at;
-  to.text(4, peer.identity ?? "");
-  const address = to.at;
-  to.number(3, peer.port);
-  to.text(2, peer.address);
-  to.close(1, address); // Address.socket_address
-  to.close(1, address); // Peer.address
-  to.close(field, end);
+function writePeer(
+  to: ProtobufWriter,
+  field: number,
+  { address, port, identity }: CheckedPeer,
+): void {
+  const peer = to.open(field);
+  const peerAddress = to.open(1);
+  const socketAddress = to.open(1);
+  writeText(to, 2, address);
+  writeNumber(to, 3, port);
+  to.close(socketAddress);
+  to.close(peerAddress);
+  writeText(to, 4, identity ?? "");
+  to.close(peer);
 }
 
 function writeRequest(to: ProtobufWriter, check: Check): void {
   const { wallMs } = check;
-  const end = to.at;
+  const request = to.open(4);
+  const time = to.open(1);
+  writeNumber(to, 1, Math.floor(wallMs / 1_000));
+  writeNumber(to, 2, Math.floor((wallMs % 1_000) * 1_000_000));
+  to.close(time);
+  const http = to.open(2);
   writeHttp(to, check);
-  to.close(2, end);
-  const time = to.at;
-  to.number(2, (wallMs % 1_000) * 1_000_000);
-  to.number(1, Math.floor(wallMs / 1_000));
-  to.close(1, time);
+  to.close(http);
+  to.close(request);
 }
 
 function writeHttp(to: ProtobufWriter, { head, target, fields, body }: Check): void {
-  if (body !== undefined) writeBody(to, body);
-  to.text(10, head.minorVersion === 0 ? "HTTP/1.0" : "HTTP/1.1");
-  if (head.contentLength >= 0) to.number(9, head.contentLength);
-  else if (head.bodyKind !== "none") to.minusOne(9);
-  to.text(6, "http");
-  to.text(5, head.authority);
-  to.text(4, target);
-  // Envoy lists HTTP/2 pseudo-headers among the other headers, and policies expect them there.
-  writeEntry(to, ":scheme", "http");
-  writeEntry(to, ":authority", head.authority);
-  writeEntry(to, ":path", target);
-  writeEntry(to, ":method", head.method);
-  if (body !== undefined) writeEntry(to, PARTIAL_BODY, String(body.isPartial));
   const headers = joined(fields);
-  for (const [name, value] of [...headers].reverse()) writeEntry(to, name, value);
-  to.text(2, head.method);
-  to.text(1, headers.get("x-request-id") ?? "");
+  writeText(to, 1, headers.get("x-request-id") ?? "");
+  writeText(to, 2, head.method);
+  for (const [name, value] of headers) writeEntry(to, name, value);
+  if (body !== undefined) writeEntry(to, PARTIAL_BODY, String(body.isPartial));
+  // Envoy lists HTTP/2 pseudo-headers among the other headers, and policies expect them there.
+  writeEntry(to, ":method", head.method);
+  writeEntry(to, ":path", target);
+  writeEntry(to, ":authority", head.authority);
+  writeEntry(to, ":scheme", "http");
+  writeText(to, 4, target);
+  writeText(to, 5, head.authority);
+  writeText(to, 6, "http");
+  if (head.contentLength >= 0) writeNumber(to, 9, head.contentLength);
+  else if (head.bodyKind !== "none") to.minusOne(9);
+  writeText(to, 10, head.minorVersion === 0 ? "HTTP/1.0" : "HTTP/1.1");
+  if (body !== undefined) writeBody(to, body);
 }
 
 /** Joins repeated headers, because a map has one value per name. */
@@ -90,14 +100,29 @@ function joined(fields: readonly Field[]): ReadonlyMap<string, string> {
 
 function writeBody(to: ProtobufWriter, { content, isRaw }: CheckedBody): void {
   if (content.length === 0) return;
-  if (isRaw) to.content(12, content);
-  else to.utf8(11, content);
+  if (isRaw) to.message(12, content);
+  else to.text(11, decoder.decode(content));
 }
 
 /** Writes one entry of the map HttpRequest.headers. */
 function writeEntry(to: ProtobufWriter, name: string, value: string): void {
-  const end = to.at;
-  to.text(2, value);
-  to.text(1, name);
-  to.close(3, end);
+  const entry = to.open(3);
+  writeText(to, 1, name);
+  writeText(to, 2, value);
+  to.close(entry);
+}
+
+/** Omits 0, which is the default in proto3. */
+function writeNumber(to: ProtobufWriter, field: number, value: number): void {
+  if (value !== 0) to.number(field, value);
+}
+
+/**
+ * Writes a string that has one character per byte, as heads are parsed. Invalid UTF-8 is replaced,
+ * because readers would reject the whole message. Omits the empty string, which is the default.
+ */
+function writeText(to: ProtobufWriter, field: number, latin1: string): void {
+  if (latin1 === "") return;
+  if (!/[\x80-\xff]/.test(latin1)) to.text(field, latin1);
+  else to.text(field, decoder.decode(Uint8Array.from(latin1, (one) => one.charCodeAt(0))));
 }

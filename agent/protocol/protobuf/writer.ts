@@ -1,92 +1,141 @@
-// Writes protocol buffers back to front. A message's length is then known when its key is written,
-// so nothing is moved or measured twice. https://protobuf.dev/programming-guides/encoding/
+// Writes protocol buffers front to back, into a buffer that grows and is reused.
+// https://protobuf.dev/programming-guides/encoding/
+import { copyBytes } from "../../base/copy-bytes.ts";
+
 const VARINT = 0;
-const LENGTH = 2;
+const FIXED64 = 1;
+export const LENGTH = 2;
+/** Maximum size of a key plus a varint or a length. */
+const FIELD_BYTES_MAX = 12;
+const TWO_32 = 0x1_0000_0000;
 
 const encoder = new TextEncoder();
-const decoder = new TextDecoder();
 
+/**
+ * Supports field numbers up to 15. All strings are written as valid UTF-8, because a receiver may
+ * reject a whole message for one invalid string.
+ */
 export class ProtobufWriter {
-  readonly #bytes: Uint8Array;
-  readonly #start: number;
-  /** The output is bytes[at..). Negative if it did not fit. */
-  at: number;
+  /** The message is bytes[0..length). Set `length` to 0 to start another. */
+  bytes = new Uint8Array(1024);
+  length = 0;
+  #view = new DataView(this.bytes.buffer);
 
-  /** Fills bytes[start..end) from its end. */
-  constructor(bytes: Uint8Array, start: number, end: number) {
-    this.#bytes = bytes;
-    this.#start = start;
-    this.at = end;
+  /** Valid until the next write. */
+  get written(): Uint8Array {
+    return this.bytes.subarray(0, this.length);
   }
 
-  byte(value: number): void {
-    this.at = this.at > this.#start ? this.at - 1 : -1;
-    if (this.at >= 0) this.#bytes[this.at] = value;
+  /** Makes room for `more` bytes after `length`, and returns the buffer. */
+  protected reserve(more: number): Uint8Array {
+    return this.length + more <= this.bytes.length ? this.bytes : this.#grow(more);
   }
 
-  #varint(value: number): void {
-    let groups = 1;
-    for (let rest = value; rest >= 128; rest = Math.floor(rest / 128)) groups++;
-    for (let i = groups - 1; i >= 0; i--)
-      this.byte((Math.floor(value / 128 ** i) % 128) + (i === groups - 1 ? 0 : 128));
+  #grow(more: number): Uint8Array {
+    const grown = new Uint8Array(Math.max(this.length + more, 2 * this.bytes.length));
+    grown.set(this.written);
+    this.bytes = grown;
+    this.#view = new DataView(grown.buffer);
+    return grown;
   }
 
-  /** Writes an integer from 0 to 2^53. 0 is the default and is omitted. */
-  number(field: number, value: number): void {
-    if (value === 0) return;
-    this.#varint(value);
-    this.#varint(field * 8 + VARINT);
-  }
-
-  /** Writes an int64 of -1. */
-  minusOne(field: number): void {
-    this.byte(1);
-    for (let i = 0; i < 9; i++) this.byte(255);
-    this.#varint(field * 8 + VARINT);
+  /** Begins a nested message or a packed list. Pass the result to close(). */
+  open(field: number): number {
+    this.reserve(FIELD_BYTES_MAX)[this.length] = field * 8 + LENGTH;
+    this.length += 2;
+    return this.length;
   }
 
   /**
-   * Writes a string that has one character per byte, as heads are parsed. Invalid UTF-8 is
-   * replaced, because readers would reject the whole message.
+   * `following` is the number of bytes at the end of the message that are sent separately after
+   * this writer's, which saves copying them.
    */
-  text(field: number, latin1: string): void {
-    if (latin1 === "") return;
-    const end = this.at;
-    if (isAscii(latin1))
-      for (let i = latin1.length - 1; i >= 0; i--) this.byte(latin1.charCodeAt(i));
-    else {
-      const raw = Uint8Array.from(latin1, (character) => character.charCodeAt(0));
-      this.#put(encoder.encode(decoder.decode(raw)));
+  close(start: number, following = 0): void {
+    const size = this.length - start + following;
+    if (size < 128) {
+      this.bytes[start - 1] = size;
+      return;
     }
-    this.close(field, end);
+    const more = Math.floor((31 - Math.clz32(size)) / 7);
+    this.reserve(more).copyWithin(start + more, start, this.length);
+    this.length += more;
+    this.#varint(start - 1, size);
   }
 
-  /** Writes bytes as a string, replacing invalid UTF-8. */
-  utf8(field: number, bytes: Uint8Array): void {
-    this.content(field, encoder.encode(decoder.decode(bytes)));
+  #varint(from: number, value: number): number {
+    const { bytes } = this;
+    let at = from;
+    let rest = value;
+    for (; rest >= 128; rest = Math.floor(rest / 128)) bytes[at++] = (rest & 127) | 128;
+    bytes[at] = rest;
+    return at + 1;
   }
 
-  content(field: number, bytes: Uint8Array): void {
-    const end = this.at;
-    this.#put(bytes);
-    this.close(field, end);
+  /** Writes an integer from 0 to 2^53, an enum or a boolean. */
+  number(field: number, value: number): void {
+    this.reserve(FIELD_BYTES_MAX)[this.length] = field * 8 + VARINT;
+    this.length = this.#varint(this.length + 1, value);
   }
 
-  #put(bytes: Uint8Array): void {
-    const at = this.at - bytes.length;
-    this.at = at < this.#start ? -1 : at;
-    if (this.at >= 0) this.#bytes.set(bytes, at);
+  /** Writes an int64 of -1, which is a varint of ten bytes. */
+  minusOne(field: number): void {
+    const bytes = this.reserve(FIELD_BYTES_MAX);
+    bytes[this.length] = field * 8 + VARINT;
+    bytes.fill(255, this.length + 1, this.length + 10);
+    bytes[this.length + 10] = 1;
+    this.length += 11;
   }
 
-  /** Wraps everything written since `end` as one length-delimited field: a message or a string. */
-  close(field: number, end: number): void {
-    if (this.at < 0) return;
-    this.#varint(end - this.at);
-    this.#varint(field * 8 + LENGTH);
+  /** Reserves 8 bytes and returns their offset. Field 0 means an element of a packed list. */
+  #fixed(field: number): number {
+    const bytes = this.reserve(FIELD_BYTES_MAX);
+    if (field > 0) bytes[this.length++] = field * 8 + FIXED64;
+    this.length += 8;
+    return this.length - 8;
   }
-}
 
-function isAscii(text: string): boolean {
-  for (let i = 0; i < text.length; i++) if (text.charCodeAt(i) > 126) return false;
-  return true;
+  /** Field 0 means an element of a packed list. */
+  double(field: number, value: number): void {
+    const at = this.#fixed(field);
+    this.#view.setFloat64(at, value, true);
+  }
+
+  /**
+   * Writes `value` times `factor`, which are integers up to 2^53 and 2^20. Field 0 means an element
+   * of a packed list.
+   */
+  fixed64(field: number, value: number, factor = 1): void {
+    const at = this.#fixed(field);
+    const high = Math.floor(value / TWO_32);
+    const low = (value - high * TWO_32) * factor;
+    this.#view.setUint32(at, low >>> 0, true);
+    this.#view.setUint32(at + 4, high * factor + Math.floor(low / TWO_32), true);
+  }
+
+  text(field: number, text: string): void {
+    const start = this.open(field);
+    const bytes = this.reserve(3 * text.length);
+    let bits = 0;
+    for (let i = 0; i < text.length; i++) {
+      const code = text.charCodeAt(i);
+      bytes[start + i] = code;
+      bits |= code;
+    }
+    const size = bits < 128 ? text.length : encoder.encodeInto(text, bytes.subarray(start)).written;
+    this.length = start + size;
+    this.close(start);
+  }
+
+  /** Appends fields that are already encoded. */
+  append(fields: Uint8Array): void {
+    this.reserve(fields.length).set(fields, this.length);
+    this.length += fields.length;
+  }
+
+  /** Writes fields[0..size) as a `bytes` field, or as a nested message that is already encoded. */
+  message(field: number, fields: Uint8Array, size = fields.length): void {
+    this.length = this.#varint(this.open(field) - 1, size);
+    copyBytes(fields, 0, size, this.reserve(size), this.length);
+    this.length += size;
+  }
 }
