@@ -9,7 +9,7 @@ import { err, ok, type Result } from "../../agent/base/result.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { VERSION } from "../base/version.ts";
-import { AdminClient } from "../client/admin-client.ts";
+import { AdminClient, StaleAdminSocket } from "../client/admin-client.ts";
 import type { CommandContext } from "../client/command-context.ts";
 import type { NotChecked } from "../host/finding.ts";
 import { AS_ROOT } from "../host/finding.ts";
@@ -191,8 +191,8 @@ async function queryAgent(
       uid: processes.find(({ pid }) => pid === status.pid)?.uid,
     });
   } catch (error) {
+    if (error instanceof StaleAdminSocket) return undefined;
     if (!(error instanceof CommandFailure)) throw error;
-    if (error.message.includes("ECONNREFUSED")) return undefined; // stale socket of a killed agent
     return err({ why: error.message, next: error.next ?? AS_ROOT.next });
   }
 }
@@ -264,7 +264,7 @@ async function readNames(
   const [resolver] = resolvers;
   const service = meshService(options, agent);
   const [refusal, mesh, byResolved, ...external] = await Promise.all([
-    refuseHost(options).catch(reasonOf),
+    refuseHost(options).catch(messageOf),
     resolver === undefined || service === undefined
       ? undefined
       : resolveMeshName(resolver, service),

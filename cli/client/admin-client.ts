@@ -88,13 +88,17 @@ export class AdminClient {
   }
 }
 
+/** The admin socket exists, but no process listens on it: a killed agent left it behind. */
+export class StaleAdminSocket extends CommandFailure {}
+
 function unreachable(path: string, error: NodeJS.ErrnoException): CommandFailure {
   if (error.code === "EACCES")
     return new CommandFailure(
       `may not open the agent's admin socket ${path}`,
       "run as root or as a member of the socket's group",
     );
-  return new CommandFailure(
+  const Failure = error.code === "ECONNREFUSED" ? StaleAdminSocket : CommandFailure;
+  return new Failure(
     `no agent answers at ${path}: ${error.code ?? error.message}`,
     "is `meshctl agent` running on this host? name another socket with --admin PATH",
   );

@@ -51,3 +51,14 @@ function refused(hosts: readonly HostStatus[], version: number): CommandFailure 
     "correct the resources and apply again, or upgrade those agents",
   );
 }
+
+// `apply --wait` prints these phrases, and the demo reads them from its output.
+export const reachedText = (version: number, tookMs: number): string =>
+  `version ${version} after ${tookMs} ms`;
+export const DISCONNECTED_TEXT = "not connected, they get it when they are back";
+
+/** The milliseconds in reachedText(). Undefined if they are missing, or a host was disconnected. */
+export function reachedAllAfterMs(output: string): number | undefined {
+  const [, tookMs] = /version \d+ after (\d+) ms/.exec(output) ?? [];
+  return tookMs === undefined || output.includes(DISCONNECTED_TEXT) ? undefined : Number(tookMs);
+}

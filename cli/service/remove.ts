@@ -5,7 +5,7 @@ import { dirname } from "node:path";
 import { LOG_DIR } from "../../agent/api/session/admin.ts";
 import { CommandFailure } from "../base/failure.ts";
 import type { Terminal } from "../base/terminal.ts";
-import { AdminClient } from "../client/admin-client.ts";
+import { AdminClient, StaleAdminSocket } from "../client/admin-client.ts";
 import type { AgentOptions } from "../options/agent-options.ts";
 import { stagingOf } from "./first-boot.ts";
 import { isPackaged } from "./packaged.ts";
@@ -63,7 +63,7 @@ async function pidOfAgent({ adminSocket, stateDir }: AgentOptions): Promise<numb
   try {
     ({ pid } = await new AdminClient(adminSocket).status());
   } catch (error) {
-    if (error instanceof CommandFailure && error.message.includes("ECONNREFUSED")) return undefined;
+    if (error instanceof StaleAdminSocket) return undefined;
     throw error;
   }
   const owner = statSync(stateDir, { throwIfNoEntry: false })?.uid;

@@ -5,15 +5,18 @@
 import type { Log } from "../../agent/base/log.ts";
 import type { Publication } from "../model/units.ts";
 import type { Hub } from "../push/hub.ts";
+import { AUDIT_PREFIX } from "../store/routine-records.ts";
 import type { Store } from "../store/store.ts";
 
 /** Bounds the audit read of a server that is far behind. */
 const VERSIONS_MAX = 1_000;
-const REMOVAL = /^remove host ([^\s:]+)(: away for )?/;
+/** Part of the stored format, like AUDIT_PREFIX. */
+const ABSENCE = "away for ";
+const REMOVAL = new RegExp(`^${AUDIT_PREFIX.removeHost}([^\\s:]+)(: ${ABSENCE})?`);
 
 /** The reason in the audit line of a removal for absence. */
 export const absenceReason = (absentMs: number): string =>
-  `away for ${Math.round(absentMs / 1_000)} s`;
+  `${ABSENCE}${Math.round(absentMs / 1_000)} s`;
 
 /** Names of connected hosts that `next` removes for absence, according to the audit. Never rejects. */
 export async function removedForAbsence(

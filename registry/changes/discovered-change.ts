@@ -1,6 +1,7 @@
 // Describes and applies a change to a source's discovered services and tasks, before it is stored.
 // Pure.
 import { serviceKey, taskKey } from "../../agent/api/operator/discovered.ts";
+import { AUDIT_PREFIX } from "../store/routine-records.ts";
 import { withRows } from "../store/sorted-rows.ts";
 import type { DiscoveredChange, MeshState } from "../store/store.ts";
 
@@ -9,8 +10,10 @@ export function linesOfDiscovered(change: DiscoveredChange): string[] {
   const { putDiscovered, removeDiscovered, putTasks = [], removeTasks = [] } = change;
   const tasks = putTasks.length + removeTasks.length;
   return [
-    ...putDiscovered.map((one) => `discover ${serviceKey(one)}: ${one.endpoints.length} endpoints`),
-    ...removeDiscovered.map((key) => `forget ${key}`),
+    ...putDiscovered.map(
+      (one) => `${AUDIT_PREFIX.discover}${serviceKey(one)}: ${one.endpoints.length} endpoints`,
+    ),
+    ...removeDiscovered.map((key) => `${AUDIT_PREFIX.forget}${key}`),
     ...(tasks === 0 ? [] : [`${tasks} tasks changed`]),
   ];
 }

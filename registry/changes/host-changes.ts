@@ -1,6 +1,8 @@
 // Computes changes to host records, each with its audit lines. Pure: Mesh runs them inside its
 // transaction. A result of undefined means that the host does not exist; no audit line means no
 // change.
+
+import { AUDIT_PREFIX } from "../store/routine-records.ts";
 import type { HostRecord, HostSettings } from "../store/store.ts";
 
 export interface HostChange {
@@ -20,7 +22,11 @@ const changing =
   };
 
 export const removeHost = (name: string): ComputeHosts =>
-  changing(name, () => ({ putHosts: [], removeHosts: [name], what: [`remove host ${name}`] }));
+  changing(name, () => ({
+    putHosts: [],
+    removeHosts: [name],
+    what: [`${AUDIT_PREFIX.removeHost}${name}`],
+  }));
 
 /** Removes every host for which `reasonOf` returns a reason, and writes that reason into the audit. */
 export const removeHostsWhere =
@@ -30,7 +36,7 @@ export const removeHostsWhere =
       const reason = reasonOf(host);
       return reason === undefined ? [] : { name: host.name, reason };
     });
-    const what = gone.map(({ name, reason }) => `remove host ${name}: ${reason}`);
+    const what = gone.map(({ name, reason }) => `${AUDIT_PREFIX.removeHost}${name}: ${reason}`);
     return { putHosts: [], removeHosts: gone.map(({ name }) => name), what };
   };
 

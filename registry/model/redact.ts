@@ -89,7 +89,7 @@ export const withoutHeaderValues = (step: ExplainStep): ExplainStep => ({
   rules: step.rules.map((rule) => ({
     ...rule,
     clauses: rule.clauses.map((clause) =>
-      clause.path.includes(" of request.headers[")
+      clause.path.includes("request.headers[")
         ? { ...clause, has: clause.has.map(() => HIDDEN) }
         : clause,
     ),

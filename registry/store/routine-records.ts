@@ -7,11 +7,22 @@
 const MACHINE = /^(?:host\/|server\/(?!root$))/;
 /** The server advances Rollouts under a name that an operator could also have. */
 const ROLLOUT_AUTHOR = "rollout";
+
 /**
- * These are matched by text: a join's author is the token's creator, and the Consul source has a
+ * The first words of the audit lines that code reads back. They are a stored format: a change makes
+ * existing records unrecognizable.
+ */
+export const AUDIT_PREFIX = {
+  joinHost: "join host ",
+  removeHost: "remove host ",
+  discover: "discover ",
+  forget: "forget ",
+} as const;
+/**
+ * These are matched by prefix: a join's author is the token's creator, and the Consul source has a
  * name that an operator could also have.
  */
-const ROUTINE_LINE = /^(?:join host|discover|forget) /;
+const ROUTINE_PREFIXES = [AUDIT_PREFIX.joinHost, AUDIT_PREFIX.discover, AUDIT_PREFIX.forget];
 
 /** True if the change was not made by an operator. */
 export const isRoutine = ({
@@ -23,5 +34,7 @@ export const isRoutine = ({
 }): boolean =>
   MACHINE.test(who) ||
   what.every(
-    (line) => ROUTINE_LINE.test(line) || (who === ROLLOUT_AUTHOR && line.startsWith("Rollout ")),
+    (line) =>
+      ROUTINE_PREFIXES.some((prefix) => line.startsWith(prefix)) ||
+      (who === ROLLOUT_AUTHOR && line.startsWith("Rollout ")),
   );

@@ -11,6 +11,7 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
 import { matchesPattern } from "../../agent/api/session/join-token.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
+import { AUDIT_PREFIX } from "./routine-records.ts";
 
 /**
  * `epoch` rises when the whole state is replaced, and `version` with every change that agents can
@@ -530,5 +531,5 @@ function settingsOf(token: HostSettings, before: HostSettings | undefined): Host
 /** The audit line of a join. */
 export const joinLine = ({ name, group }: HostRecord): string =>
   group === undefined
-    ? `join host ${name}`
-    : `join host ${name} to group ${group.name} with token ${group.tokenId}`;
+    ? `${AUDIT_PREFIX.joinHost}${name}`
+    : `${AUDIT_PREFIX.joinHost}${name} to group ${group.name} with token ${group.tokenId}`;

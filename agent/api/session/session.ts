@@ -24,11 +24,10 @@ export const MESSAGE_BYTES_MAX = 8_388_608;
  * certificate. Sent with cloneReason().
  */
 export const CLONE_CLOSE_CODE = 4410;
-/** Older agents display this text verbatim. */
-export const cloneReason = (first: string): string =>
-  `a copy of the machine at ${first}: join here with a token of its own`;
+/** The close reason is a field for the agent to parse. `first` is the original's address. */
+export const cloneReason = (first: string): string => `clone_of=${first}`;
 export const originalInCloneReason = (reason: string): string | undefined =>
-  /^a copy of the machine at ([0-9a-fA-F.:]{2,45}): /.exec(reason)?.[1];
+  /^clone_of=([0-9a-fA-F.:]{2,45})$/.exec(reason)?.[1];
 
 /**
  * Header of the request that opens a session: the machine's addresses, separated by commas. They

@@ -1,4 +1,6 @@
 // Turns a failed firewall command into a one-sentence message for the operator, with the next step.
+
+import { err, type Result } from "../../base/result.ts";
 import type { ExecResult } from "./exec.ts";
 
 const PACKAGE: { readonly [program: string]: string } = {
@@ -8,9 +10,25 @@ const PACKAGE: { readonly [program: string]: string } = {
   ss: "iproute2",
 };
 
+/** Callers branch on `code`. `message` is for the operator, and may be reworded at any time. */
+export interface ExecError {
+  readonly code: "not_installed" | "failed";
+  readonly message: string;
+  /** The program's own error output. */
+  readonly stderr: string;
+}
+
+const NOT_FOUND_EXIT_CODE = 127;
+
+export const execError = (argv: readonly string[], result: ExecResult): ExecError => ({
+  code: result.code === NOT_FOUND_EXIT_CODE ? "not_installed" : "failed",
+  message: describeFailure(argv, result),
+  stderr: result.stderr,
+});
+
 export function describeFailure(argv: readonly string[], result: ExecResult): string {
   const program = argv[0] ?? "";
-  if (result.code === 127) {
+  if (result.code === NOT_FOUND_EXIT_CODE) {
     return `the redirect needs the program ${program}, which is not here: install it (Debian: apt-get install ${PACKAGE[program] ?? "iptables"})`;
   }
   const output = (result.stderr.trim() || result.stdout.trim())
@@ -28,3 +46,7 @@ export function describeFailure(argv: readonly string[], result: ExecResult): st
   }
   return `${argv.join(" ")} failed (exit ${result.code}): ${output}`;
 }
+
+/** Drops the code, for callers that only print the error. */
+export const withMessage = <T>(result: Result<T, ExecError>): Result<T, string> =>
+  result.ok ? result : err(result.error.message);

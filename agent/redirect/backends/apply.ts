@@ -3,7 +3,12 @@
 import { err, ok, type Result } from "../../base/result.ts";
 import { enableSourcePreservation } from "../../os/host/fwmark-accept.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { describeFailure } from "../../os/process/exec-error.ts";
+import {
+  describeFailure,
+  type ExecError,
+  execError,
+  withMessage,
+} from "../../os/process/exec-error.ts";
 import type { AddressPort } from "../plan/input.ts";
 import { withoutHolds } from "../plan/nfqueue.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
@@ -31,22 +36,20 @@ export async function chooseBackend(
   if (iptables === undefined) return ok("iptables");
   const nft = await firstFailure([["nft", "list", "tables"]], runner);
   if (nft === undefined) return ok("nft");
+  if (iptables.code !== "not_installed") return err(iptables.message);
+  if (nft.code !== "not_installed") return err(nft.message);
   return err(
-    isProgramMissing(iptables) && isProgramMissing(nft)
-      ? "the redirect needs iptables and ipset, or nft, and this host has neither: install them (Debian: apt-get install iptables ipset)"
-      : isProgramMissing(iptables)
-        ? nft
-        : iptables,
+    "the redirect needs iptables and ipset, or nft, and this host has neither: install them (Debian: apt-get install iptables ipset)",
   );
 }
 
 async function firstFailure(
   commands: readonly (readonly string[])[],
   runner: Runner,
-): Promise<string | undefined> {
+): Promise<ExecError | undefined> {
   for (const argv of commands) {
     const result = await runner.run(argv);
-    if (result.code !== 0) return describeFailure(argv, result);
+    if (result.code !== 0) return execError(argv, result);
   }
   return undefined;
 }
@@ -76,7 +79,7 @@ export async function applyRedirect(
   // Routes first. With a rule but no route, the kernel rejects a virtual IP as unreachable; with
   // only a route, just the port is closed.
   const routes = await reconcileRoutes(plannedRoutes(plan), runner, routesBefore);
-  const rules = routes.ok ? await applyRules(plan, runner) : routes;
+  const rules = routes.ok ? withMessage(await applyRules(plan, runner)) : routes;
   if (routes.ok && rules.ok) {
     const devices = routeDevices(plan.families, runner);
     const weakness = await enableSourcePreservation(runner);
@@ -100,9 +103,9 @@ const withoutQueue = (plan: RedirectPlan): RedirectPlan => ({
  * Detects that the kernel lacks, or may lack, the queue rule. iptables names the extension or the
  * chain; old versions of either program name nothing.
  */
-const isQueueError = (error: string): boolean =>
+const isQueueError = ({ stderr }: ExecError): boolean =>
   /queue num|NFQUEUE|_HELD|process rule: (No such file|Operation not supp)|line \d+ failed/.test(
-    error,
+    stderr,
   );
 
 /** Adds the queue rule as an iptables target over netlink, if nft could not add its own. */
@@ -112,7 +115,7 @@ function queueByTarget(plan: RedirectPlan): void {
   addQueueRule(NFT_TABLE.replace("inet ", ""), "nfqueue", comment);
 }
 
-async function applyRules(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, string>> {
+async function applyRules(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, ExecError>> {
   const whole = await reconcileRules(plan, runner);
   if (whole.ok || !isQueueError(whole.error)) return whole;
   const rest = await reconcileRules(withoutQueue(plan), runner);
@@ -123,18 +126,18 @@ async function applyRules(plan: RedirectPlan, runner: Runner): Promise<Result<bo
 async function reconcileRules(
   plan: RedirectPlan,
   runner: Runner,
-): Promise<Result<boolean, string>> {
+): Promise<Result<boolean, ExecError>> {
   const isNft = plan.backend === "nft";
   const rules = isNft ? await applyNft(plan, runner) : await applyIptables(plan, runner);
   if (!rules.ok || !rules.value) return rules;
   // The host may have switched backends. Our rules in the other one would redirect twice.
   const other = isNft ? await removeIptables(runner) : await removeNft(runner);
-  if (other.ok || isProgramMissing(other.error)) return rules;
+  if (other.ok || other.error.code === "not_installed") return rules;
   const back = isNft ? await removeNft(runner) : await removeIptables(runner);
-  return back.ok ? other : err(`${other.error}; ${back.error}`);
+  return back.ok
+    ? other
+    : err({ ...other.error, message: `${other.error.message}; ${back.error.message}` });
 }
-
-const isProgramMissing = (error: string): boolean => error.includes("which is not here");
 
 /** The kernel reports only "invalid argument" when a rule names a cgroup that does not exist. */
 function sliceHint(plan: RedirectPlan): string {
@@ -152,9 +155,10 @@ function sliceHint(plan: RedirectPlan): string {
 export async function removeRedirect(runner: Runner): Promise<Result<void, string>> {
   const problems: string[] = [];
   const iptables = await removeIptables(runner);
-  if (!iptables.ok && !isProgramMissing(iptables.error)) problems.push(iptables.error);
+  if (!iptables.ok && iptables.error.code !== "not_installed")
+    problems.push(iptables.error.message);
   const nft = await removeNft(runner);
-  if (!nft.ok && !isProgramMissing(nft.error)) problems.push(nft.error);
+  if (!nft.ok && nft.error.code !== "not_installed") problems.push(nft.error.message);
   await removeDeviceRoutes(runner);
   const routes = await reconcileRoutes([], runner);
   if (!routes.ok) problems.push(routes.error);
@@ -168,7 +172,7 @@ export async function redirectStatus(
 ): Promise<Result<string[], string>> {
   const compare = plan.backend === "nft" ? nftDifferences : iptablesDifferences;
   const whole = await compare(plan, runner);
-  if (!whole.ok) return whole;
+  if (!whole.ok) return err(whole.error.message);
   const rest = whole.value.length === 0 ? whole : await compare(withoutQueue(plan), runner);
   const rules = rest.ok && rest.value.length < whole.value.length ? rest : whole;
   const routes = await kernelRoutes(runner);
@@ -205,7 +209,7 @@ export async function updateEndpoints(
       [...changes.add.map((e) => line("add", e)), ...changes.remove.map((e) => line("del", e))],
       runner,
     );
-    return done.ok ? ok(undefined) : done;
+    return done.ok ? ok(undefined) : err(done.error.message);
   }
   const line = (verb: string, [address, port, protocol = "tcp"]: AddressPort): string =>
     `${verb} element ${NFT_TABLE} ${nftSet("endpoints", address.includes(":") ? "ip6" : "ip")} { ${nftElement(address, protocol, port)} }`;

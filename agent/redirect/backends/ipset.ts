@@ -2,7 +2,7 @@
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { describeFailure } from "../../os/process/exec-error.ts";
+import { type ExecError, execError } from "../../os/process/exec-error.ts";
 import type { Family } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { createSets, endpointElement, setName } from "./iptables.ts";
@@ -15,10 +15,10 @@ export const byNumber = (line: string): string =>
   line.replace(/,tcp:/g, ",6:").replace(/,udp:/g, ",17:");
 const byName = (line: string): string => line.replace(/,6:/, ",tcp:").replace(/,17:/, ",udp:");
 
-async function ourSets(runner: Runner): Promise<Result<string[], string>> {
+async function ourSets(runner: Runner): Promise<Result<string[], ExecError>> {
   const argv = ["ipset", "list", "-n"];
   const result = await runner.run(argv);
-  if (result.code !== 0) return err(describeFailure(argv, result));
+  if (result.code !== 0) return err(execError(argv, result));
   return ok(result.stdout.split("\n").filter((name) => name.startsWith("ironmesh_")));
 }
 
@@ -26,7 +26,7 @@ async function ourSets(runner: Runner): Promise<Result<string[], string>> {
 export async function setChanges(
   plan: RedirectPlan,
   runner: Runner,
-): Promise<Result<string[], string>> {
+): Promise<Result<string[], ExecError>> {
   const sets = await ourSets(runner);
   if (!sets.ok) return sets;
   const changes: string[] = [];
@@ -67,7 +67,7 @@ function memberChanges(
 export async function applySets(
   plan: RedirectPlan,
   runner: Runner,
-): Promise<Result<readonly string[], string>> {
+): Promise<Result<readonly string[], ExecError>> {
   const changes = await setChanges(plan, runner);
   if (!changes.ok || changes.value.length === 0) return changes;
   const done = await restoreSets(changes.value, runner);
@@ -80,7 +80,7 @@ export async function applySets(
 export async function undoSets(
   done: readonly string[],
   runner: Runner,
-): Promise<Result<void, string>> {
+): Promise<Result<void, ExecError>> {
   const created = done.flatMap((line) =>
     line.startsWith("create ") ? [line.split(" ")[1] ?? ""] : [],
   );
@@ -98,14 +98,14 @@ export async function undoSets(
 export async function restoreSets(
   lines: readonly string[],
   runner: Runner,
-): Promise<Result<boolean, string>> {
+): Promise<Result<boolean, ExecError>> {
   const argv = ["ipset", "-exist", "restore"];
   const result = await runner.run(argv, `${lines.map(byNumber).join("\n")}\n`);
-  return result.code === 0 ? ok(true) : err(describeFailure(argv, result));
+  return result.code === 0 ? ok(true) : err(execError(argv, result));
 }
 
 /** Destroys all our sets. Rules that refer to them must already be removed. */
-export async function destroySets(runner: Runner): Promise<Result<void, string>> {
+export async function destroySets(runner: Runner): Promise<Result<void, ExecError>> {
   const result = await runner.run(["ipset", "list", "-n"]);
   if (result.code === 127) return ok(undefined);
   const doomed = result.stdout.split("\n").filter((name) => name.startsWith("ironmesh_"));

@@ -2,7 +2,7 @@
 // transaction per table. A partial failure is rolled back.
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { describeFailure } from "../../os/process/exec-error.ts";
+import { type ExecError, execError } from "../../os/process/exec-error.ts";
 import type { Family } from "../../os/sys/marks.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { applySets, destroySets, setChanges, undoSets } from "./ipset.ts";
@@ -30,10 +30,10 @@ async function stateOf(
   family: Family,
   variant: Variant,
   runner: Runner,
-): Promise<Result<IptablesState, string>> {
+): Promise<Result<IptablesState, ExecError>> {
   const argv = [program(family, variant, "save")];
   const result = await runner.run(argv);
-  return result.code === 0 ? ok(readState(result.stdout)) : err(describeFailure(argv, result));
+  return result.code === 0 ? ok(readState(result.stdout)) : err(execError(argv, result));
 }
 
 async function restore(
@@ -41,11 +41,11 @@ async function restore(
   variant: Variant,
   text: string,
   runner: Runner,
-): Promise<Result<boolean, string>> {
+): Promise<Result<boolean, ExecError>> {
   if (text === "") return ok(false);
   const argv = [program(family, variant, "restore"), "--noflush", "--wait", LOCK_WAIT_S];
   const result = await runner.run(argv, text);
-  return result.code === 0 ? ok(true) : err(describeFailure(argv, result));
+  return result.code === 0 ? ok(true) : err(execError(argv, result));
 }
 
 const wantedOf = (
@@ -69,7 +69,7 @@ const restoreTextFor = (wanted: ReadonlyMap<string, TableState>, now: IptablesSt
 export async function applyIptables(
   plan: RedirectPlan,
   runner: Runner,
-): Promise<Result<boolean, string>> {
+): Promise<Result<boolean, ExecError>> {
   const sets = await applySets(plan, runner);
   if (!sets.ok) return sets;
   const before = new Map<Family, IptablesState>();
@@ -78,7 +78,10 @@ export async function applyIptables(
   const back = await rollBack(before, sets.value, plan.variant, runner);
   return back.ok
     ? rules
-    : err(`${rules.error}; and what was there before could not be restored: ${back.error}`);
+    : err({
+        ...rules.error,
+        message: `${rules.error.message}; and what was there before could not be restored: ${back.error.message}`,
+      });
 }
 
 /** Records each family's state in `before`, before changing it. */
@@ -86,7 +89,7 @@ async function applyFamilies(
   plan: RedirectPlan,
   before: Map<Family, IptablesState>,
   runner: Runner,
-): Promise<Result<boolean, string>> {
+): Promise<Result<boolean, ExecError>> {
   let hasChanged = false;
   for (const family of FAMILIES) {
     const now = await stateOf(family, plan.variant, runner);
@@ -106,7 +109,7 @@ async function rollBack(
   setsDone: readonly string[],
   variant: Variant,
   runner: Runner,
-): Promise<Result<void, string>> {
+): Promise<Result<void, ExecError>> {
   for (const [family, was] of before) {
     const now = await stateOf(family, variant, runner);
     if (!now.ok) return now;
@@ -118,7 +121,7 @@ async function rollBack(
   return await undoSets(setsDone, runner);
 }
 
-export async function removeIptables(runner: Runner): Promise<Result<void, string>> {
+export async function removeIptables(runner: Runner): Promise<Result<void, ExecError>> {
   let variants: readonly Variant[] = ["nft", "legacy"];
   const probe = await runner.run(["iptables-nft-save", "--version"]);
   if (probe.code === 127) variants = ["default"];
@@ -135,15 +138,14 @@ async function removeFamily(
   family: Family,
   variant: Variant,
   runner: Runner,
-): Promise<Result<void, string>> {
+): Promise<Result<void, ExecError>> {
   const argv = [program(family, variant, "save")];
   const result = await runner.run(argv);
   // Only root can read legacy tables, so only root can have put our rules there.
   const isUnreadable = variant === "legacy" && result.stderr.includes("_tables_names");
   if (result.code === 127 || isUnreadable) return ok(undefined);
   // Without IPv6 in the kernel there is nothing to remove.
-  if (result.code !== 0)
-    return family === "ip6" ? ok(undefined) : err(describeFailure(argv, result));
+  if (result.code !== 0) return family === "ip6" ? ok(undefined) : err(execError(argv, result));
   const now = readState(result.stdout);
   const done = await restore(family, variant, restoreTextFor(new Map(), now), runner);
   if (!done.ok) return done;
@@ -155,7 +157,7 @@ async function removeFamily(
 export async function iptablesDifferences(
   plan: RedirectPlan,
   runner: Runner,
-): Promise<Result<string[], string>> {
+): Promise<Result<string[], ExecError>> {
   const found: string[] = [];
   for (const family of FAMILIES) {
     const now = await stateOf(family, plan.variant, runner);

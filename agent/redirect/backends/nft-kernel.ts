@@ -5,7 +5,7 @@ import { parseListing } from "../../base/format/nft-listing.ts";
 import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import { describeFailure } from "../../os/process/exec-error.ts";
+import { type ExecError, execError } from "../../os/process/exec-error.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { readStamp } from "../plan/stamp.ts";
 import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
@@ -31,7 +31,7 @@ const elementText = (key: readonly string[]): string =>
 export async function readTable(
   runner: Runner,
   table = NFT_TABLE,
-): Promise<Result<TableView | undefined, string>> {
+): Promise<Result<TableView | undefined, ExecError>> {
   const outline = runner.readCgroupTable?.(table.replace("inet ", ""));
   if (outline === undefined) return await list(runner, `table ${table}`);
   const sets = new Map<string, ReadonlySet<string>>();
@@ -48,7 +48,7 @@ export async function readTable(
 async function list(
   runner: Runner,
   object: string,
-): Promise<Result<TableView | undefined, string>> {
+): Promise<Result<TableView | undefined, ExecError>> {
   // `-n` prints priorities as numbers. `-y` would do only that, but nft 0.9.0 rejects it.
   const argv = ["nft", "-n", "list", ...object.split(" ")];
   const result = await runner.run(argv);
@@ -56,9 +56,9 @@ async function list(
   if (result.code !== 0)
     return /No such file or directory|Protocol not supported/.test(result.stderr)
       ? ok(undefined)
-      : err(describeFailure(argv, result));
+      : err(execError(argv, result));
   const listed = parseListing(result.stdout);
-  if (!listed.ok) return listed;
+  if (!listed.ok) return err({ code: "failed", message: listed.error, stderr: "" });
   const { isDormant = false, chains = [], sets = [] } = listed.value[0] ?? {};
   return ok({
     isDormant,
@@ -78,15 +78,18 @@ const plannedElements = (plan: RedirectPlan, family: string): string[] =>
 export async function nftDifferences(
   plan: RedirectPlan,
   runner: Runner,
-): Promise<Result<string[], string>> {
+): Promise<Result<string[], ExecError>> {
   const table = await readTable(runner);
   return table.ok ? ok(differences(plan, table.value)) : table;
 }
 
-const differences = (plan: RedirectPlan, table: TableView | undefined): string[] =>
-  table === undefined
-    ? [`table ${NFT_TABLE} is missing`]
-    : [...chainDifferences(plan, table), ...setDifferences(plan, table)];
+function differences(plan: RedirectPlan, table: TableView | undefined): string[] {
+  if (table === undefined) return [`table ${NFT_TABLE} is missing`];
+  const endpoints = endpointChanges(plan, table).map(
+    ({ verb, element }) => `endpoint ${element} is ${verb === "add" ? "missing" : "not planned"}`,
+  );
+  return [...chainDifferences(plan, table), ...missingSets(plan, table), ...endpoints];
+}
 
 function chainDifferences(plan: RedirectPlan, table: TableView): string[] {
   const { chains } = table;
@@ -105,21 +108,30 @@ function chainDifferences(plan: RedirectPlan, table: TableView): string[] {
   return [...found, ...surplus.map((name) => `chain ${name} is not planned`)];
 }
 
-const setDifferences = (plan: RedirectPlan, { sets }: TableView): string[] =>
+const missingSets = (plan: RedirectPlan, { sets }: TableView): string[] =>
   plan.families.flatMap((family) => {
     const dns = nftSet("dns", family);
     const up = nftSet("up", family);
-    const now = sets.get(nftSet("endpoints", family)) ?? new Set<string>();
-    const wanted = new Set(plannedElements(plan, family));
     return [
       ...(plan.resolvers.length > 0 && !sets.has(dns) ? [`set ${dns} is missing`] : []),
       ...(sets.has(up) ? [] : [`set ${up} is missing`]),
-      ...[...wanted]
-        .filter((element) => !now.has(element))
-        .map((element) => `endpoint ${element} is missing`),
-      ...[...now]
-        .filter((element) => !wanted.has(element))
-        .map((element) => `endpoint ${element} is not planned`),
+    ];
+  });
+
+interface ElementChange {
+  readonly verb: "add" | "delete";
+  readonly set: string;
+  readonly element: string;
+}
+
+const endpointChanges = (plan: RedirectPlan, { sets }: TableView): ElementChange[] =>
+  plan.families.flatMap((family) => {
+    const set = nftSet("endpoints", family);
+    const now = new Set(sets.get(set));
+    const wanted = new Set(plannedElements(plan, family));
+    return [
+      ...[...wanted.difference(now)].map((element) => ({ verb: "add" as const, set, element })),
+      ...[...now.difference(wanted)].map((element) => ({ verb: "delete" as const, set, element })),
     ];
   });
 
@@ -127,33 +139,31 @@ const setDifferences = (plan: RedirectPlan, { sets }: TableView): string[] =>
 export async function applyNft(
   plan: RedirectPlan,
   runner: Runner,
-): Promise<Result<boolean, string>> {
+): Promise<Result<boolean, ExecError>> {
   const table = await readTable(runner);
   if (!table.ok) return table;
-  const found = differences(plan, table.value);
-  if (found.length === 0) return ok(false);
-  const text = found.every((line) => line.startsWith("endpoint "))
-    ? endpointText(plan, found)
-    : nftText(plan, table.value?.sets);
+  const text = changeText(plan, table.value);
+  if (text === "") return ok(false);
   const argv = ["nft", "-f", "-"];
   const result = await runner.run(argv, text);
-  return result.code === 0 ? ok(true) : err(describeFailure(argv, result));
+  return result.code === 0 ? ok(true) : err(execError(argv, result));
 }
 
-function endpointText(plan: RedirectPlan, differences: readonly string[]): string {
-  const lines = differences.map((line) => {
-    const element = line.slice("endpoint ".length).replace(/ is .*$/, "");
-    const set = nftSet("endpoints", element.includes(":") ? "ip6" : "ip");
-    return `${line.endsWith("missing") ? "add" : "delete"} element ${NFT_TABLE} ${set} { ${element} }`;
-  });
-  return plan.families.length > 0 ? `${lines.join("\n")}\n` : "";
+/** The nft script that turns `table` into the plan. Empty if they match. */
+function changeText(plan: RedirectPlan, table: TableView | undefined): string {
+  if (table === undefined) return nftText(plan);
+  if (chainDifferences(plan, table).length + missingSets(plan, table).length > 0)
+    return nftText(plan, table.sets);
+  return endpointChanges(plan, table)
+    .map(({ verb, set, element }) => `${verb} element ${NFT_TABLE} ${set} { ${element} }\n`)
+    .join("");
 }
 
-export async function removeNft(runner: Runner): Promise<Result<void, string>> {
+export async function removeNft(runner: Runner): Promise<Result<void, ExecError>> {
   const table = await readTable(runner);
   if (!table.ok) return table;
   if (table.value === undefined) return ok(undefined);
   const argv = ["nft", "delete", "table", ...NFT_TABLE.split(" ")];
   const result = await runner.run(argv);
-  return result.code === 0 ? ok(undefined) : err(describeFailure(argv, result));
+  return result.code === 0 ? ok(undefined) : err(execError(argv, result));
 }

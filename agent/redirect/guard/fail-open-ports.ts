@@ -93,7 +93,7 @@ export class OpenPorts {
     const startMs = performance.now();
     while (feed.isAlive && performance.now() - startMs < TIMEOUT_MS) {
       const view = await readTable(this.#runner, `inet ${this.table}`);
-      if (!view.ok) return view;
+      if (!view.ok) return err(view.error.message);
       if (view.value !== undefined) return ok(true);
       await new Promise((resolve) => setTimeout(resolve, POLL_MS));
     }

@@ -78,7 +78,7 @@ async function reconcileAll(
   const reconcileForm = (form: GuardForm): Promise<Result<boolean, string>> => {
     const remaining = async (): Promise<Result<string[], string>> => {
       const view = await readTable(runner, GUARD_TABLE[form]);
-      if (!view.ok) return view;
+      if (!view.ok) return err(view.error.message);
       const commands = guardCommands(plan, form, view.value);
       const isElementsOnly = commands.every((command) => / element /.test(command.slice(0, 16)));
       return ok(commands.filter((command) => isWanted(command, isElementsOnly)));
@@ -241,7 +241,7 @@ export async function guardDifferences(
   const forms: readonly GuardForm[] = code === 0 ? ["copy", "owned"] : ["plain"];
   for (const form of forms) {
     const view = await readTable(runner, GUARD_TABLE[form]);
-    if (!view.ok) return view;
+    if (!view.ok) return err(view.error.message);
     found.push(...tableDifferences(plan, form, view.value));
   }
   return ok(found);
@@ -276,7 +276,8 @@ async function removeTable(table: string, runner: Runner): Promise<Result<void, 
   const startMs = performance.now();
   for (;;) {
     const view = await readTable(runner, table);
-    if (!view.ok) return view.error.includes("not here") ? ok(undefined) : view;
+    if (!view.ok)
+      return view.error.code === "not_installed" ? ok(undefined) : err(view.error.message);
     if (view.value === undefined) return ok(undefined);
     const argv = ["nft", "delete", "table", ...table.split(" ")];
     const result = await runner.run(argv);

@@ -17,7 +17,7 @@ import {
   withServer,
 } from "../../client/command-context.ts";
 import { Refusal, type ServerClient } from "../../client/server-client.ts";
-import { waitForAgents } from "../../client/wait-for-agents.ts";
+import { DISCONNECTED_TEXT, reachedText, waitForAgents } from "../../client/wait-for-agents.ts";
 import { print } from "../../output/output.ts";
 import { printProblems, readValidFiles } from "../resource-files.ts";
 
@@ -101,10 +101,9 @@ export async function showApplied(
     terminal,
   );
   terminal.err(
-    `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${applied.version} after ${tookMs} ms`,
+    `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} ${reachedText(applied.version, tookMs)}`,
   );
-  if (disconnected.length > 0)
-    terminal.err(`not connected, they get it when they are back: ${disconnected.join(", ")}`);
+  if (disconnected.length > 0) terminal.err(`${DISCONNECTED_TEXT}: ${disconnected.join(", ")}`);
 }
 
 const tableOf = ({ results }: ApplyResponse, isDryRun: boolean) => ({

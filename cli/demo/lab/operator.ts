@@ -1,5 +1,6 @@
 // Drives the demo's config server through the same meshctl commands that a user would run.
 import type { MeshStatus } from "../../../agent/api/operator/operator-api.ts";
+import { reachedAllAfterMs } from "../../client/wait-for-agents.ts";
 import { type ExampleName, examplePath } from "./run-directory.ts";
 import { type Finished, run } from "./shell.ts";
 
@@ -46,10 +47,10 @@ export class Operator {
   async applyAndWait(name: ExampleName): Promise<{ reachedMs: number; waitedMs: number }> {
     const startedMs = performance.now();
     const { code, stderr } = await this.run("apply", "-f", examplePath(name), "--wait");
-    const [, reachedMs] = /version \d+ after (\d+) ms/.exec(stderr) ?? [];
-    if (code !== 0 || reachedMs === undefined || stderr.includes("not connected"))
+    const reachedMs = reachedAllAfterMs(stderr);
+    if (code !== 0 || reachedMs === undefined)
       throw new Error(`${name} did not reach all agents: ${stderr}`);
-    return { reachedMs: Number(reachedMs), waitedMs: Math.round(performance.now() - startedMs) };
+    return { reachedMs, waitedMs: Math.round(performance.now() - startedMs) };
   }
 
   /** Whether every host is connected and up to date with the latest version. */
