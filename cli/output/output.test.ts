@@ -82,6 +82,15 @@ test("a diff shows changed lines with context", () => {
   expect(lineDiff("", "a\nb\n")).toEqual(["+ a", "+ b"]);
 });
 
+test("a diff with too many edits shows all lines as removed and added", () => {
+  const textOf = (edits: number, mark: string): string =>
+    Array.from({ length: edits / 2 }, (_, i) => `same ${i}\n${mark} ${i}\n`).join("");
+  const marksOf = (edits: number) =>
+    new Set(lineDiff(textOf(edits, "old"), textOf(edits, "new")).map((line) => line[0]));
+  expect(marksOf(1_000)).toEqual(new Set([" ", "-", "+"]));
+  expect(marksOf(1_002)).toEqual(new Set(["-", "+"]));
+});
+
 test("durations are printed in their short form", () => {
   expect([5_000, 300_000, 36_000_000, 864_000_000, -5].map(shortDuration)).toEqual([
     "5s",
