@@ -6,17 +6,9 @@
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
 import { addressBytes } from "../os/loop/address.ts";
-import {
-  CREATE,
-  encode,
-  half,
-  message,
-  REQUEST,
-  text,
-  transaction,
-  word,
-} from "../os/netlink/netfilter.ts";
+import { CREATE, encode, half, message, text, transaction, word } from "../os/netlink/netfilter.ts";
 import type { NetfilterStandby } from "../os/netlink/netfilter-timer.ts";
+import { NLM_F_REQUEST } from "../os/netlink/socket.ts";
 import { errnoName } from "../os/sys/libc.ts";
 import type { Family } from "../os/sys/marks.ts";
 import { setName } from "./backends/iptables.ts";
@@ -198,7 +190,7 @@ function nftMessage(
     [2, text(nftSet("dns", family))],
     [3, keys.map((key) => [1, [[1, [[1, key]]], ...lifetime]] as const)],
   ] as const;
-  return message(type, REQUEST | CREATE, INET, body.flatMap(encode));
+  return message(type, NLM_F_REQUEST | CREATE, INET, body.flatMap(encode));
 }
 
 /** linux/netfilter/ipset/ip_set.h */
@@ -225,7 +217,7 @@ function ipsetMessage({ family, addresses }: OfFamily, verb: "add" | "delete"): 
   ] as const;
   return message(
     verb === "add" ? ADD_TO_IPSET : DELETE_FROM_IPSET,
-    REQUEST,
+    NLM_F_REQUEST,
     0,
     body.flatMap(encode),
   );

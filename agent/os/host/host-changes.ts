@@ -6,7 +6,8 @@ import { realpathSync } from "node:fs";
 import { dirname } from "node:path";
 import { ARGUMENTS_AT, type Loop, SCRATCH_AT, type Watcher } from "../loop/loop.ts";
 import { setOption } from "../loop/socket.ts";
-import { ENOBUFS, SO_RCVBUF, SOCK_FLAGS, SOCK_RAW, SOL_SOCKET } from "../sys/libc.ts";
+import { AF_NETLINK, NETLINK_NETFILTER, NETLINK_ROUTE, openNetlink } from "../netlink/socket.ts";
+import { ENOBUFS, SO_RCVBUF, SOCK_FLAGS, SOL_SOCKET } from "../sys/libc.ts";
 import { ROUTE_PROTOCOL } from "../sys/marks.ts";
 import { DYNAMIC_USERS } from "./host-users.ts";
 
@@ -18,9 +19,6 @@ const GATHER_MS = 20;
  */
 const REPORT_EVERY_MS = 250;
 
-const AF_NETLINK = 16;
-const NETLINK_ROUTE = 0;
-const NETLINK_NETFILTER = 12;
 /** Bits of linux/rtnetlink.h: LINK, IPV4_IFADDR, IPV4_ROUTE, IPV4_RULE, IPV6_IFADDR, IPV6_ROUTE, IPV6_RULE. */
 const ROUTE_GROUPS = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | 0x4_0000;
 /** NFNLGRP_NFTABLES */
@@ -141,7 +139,7 @@ export class HostChanges implements Watcher {
   /** Returns the descriptor, or -1 if the kernel rejects the subscription. */
   #listen(protocol: number, groups: number, filter: readonly Instruction[]): number {
     const { libc, arena } = this.#loop;
-    const fd = libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, protocol);
+    const fd = openNetlink(libc, protocol);
     if (fd < 0) return -1;
     setOption(this.#loop, fd, SOL_SOCKET, SO_RCVBUF, QUEUE_BYTES);
     this.#attach(fd, filter);

@@ -3,10 +3,17 @@
 
 import { unmapped } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
+import {
+  NETLINK_SOCK_DIAG,
+  NetlinkSocket,
+  NLM_F_DUMP,
+  NLM_F_REQUEST,
+  NLMSG_HEADER_BYTES,
+  writeHeader,
+} from "../netlink/socket.ts";
 import type { Runner } from "../process/exec.ts";
 import { describeFailure } from "../process/exec-error.ts";
-import { mapArena } from "../sys/ffi.ts";
-import { AF_INET, AF_INET6, MSG_DONTWAIT, openLibc, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+import { AF_INET, AF_INET6 } from "../sys/libc.ts";
 
 export interface Listening {
   readonly isUdp: boolean;
@@ -19,30 +26,24 @@ export interface Listening {
   readonly cgroup: string | undefined;
 }
 
-const AF_NETLINK = 16;
-const NETLINK_SOCK_DIAG = 4;
 const SOCK_DIAG_BY_FAMILY = 20;
 /** An older request type (linux/inet_diag.h) that covers both address families at once. */
 const TCPDIAG_GETSOCK = 18;
-const NLMSG_DONE = 3;
-const NLMSG_ERROR = 2;
-const REQUEST_DUMP = 0x301;
 const IPPROTO_UDP = 17;
 /** State masks: listening TCP sockets (TCP_LISTEN) and unconnected UDP sockets (TCP_CLOSE). */
 const TCP_STATES = 1 << 10;
 const UDP_STATES = 1 << 7;
 
-const HEADER_BYTES = 16;
 /**
  * Offset of the state mask in struct inet_diag_req and inet_diag_req_v2, and the lengths of these
  * requests.
  */
-const TCP_REQUEST = { statesAt: HEADER_BYTES + 52, bytes: HEADER_BYTES + 60 };
-const UDP_REQUEST = { statesAt: HEADER_BYTES + 4, bytes: HEADER_BYTES + 56 };
+const TCP_REQUEST = { statesAt: NLMSG_HEADER_BYTES + 52, bytes: NLMSG_HEADER_BYTES + 60 };
+const UDP_REQUEST = { statesAt: NLMSG_HEADER_BYTES + 4, bytes: NLMSG_HEADER_BYTES + 56 };
 /** Offsets in a response: struct inet_diag_msg after its header. */
 const [PORT_AT, ADDRESS_AT, UID_AT, INODE_AT, MESSAGE_BYTES] = [20, 24, 80, 84, 88];
-const MEMORY_BYTES = 65_536;
-const RESPONSE_AT = 1_024;
+const REQUEST_BYTES = 1_024;
+const RESPONSE_BYTES = 64_512;
 
 interface Ports {
   readonly tcp: ReadonlySet<number>;
@@ -54,11 +55,11 @@ interface Ports {
  * connection table, which takes milliseconds.
  */
 export class ListeningSockets {
-  readonly #libc = openLibc();
-  readonly #arena = mapArena(MEMORY_BYTES);
-  readonly #view = new DataView(this.#arena.buffer);
-  /** Stays open until a response is cut short. */
-  #fd = -1;
+  readonly #socket = new NetlinkSocket({
+    protocol: NETLINK_SOCK_DIAG,
+    requestBytes: REQUEST_BYTES,
+    responseBytes: RESPONSE_BYTES,
+  });
 
   /** A fingerprint that changes when a process starts or stops listening on one of these ports. */
   text({ tcp, udp }: Ports): string {
@@ -72,45 +73,22 @@ export class ListeningSockets {
   #list(type: number, family: number, ports: ReadonlySet<number>, rows: string[]): void {
     const isTcp = type === TCPDIAG_GETSOCK;
     const { statesAt, bytes: length } = isTcp ? TCP_REQUEST : UDP_REQUEST;
-    const view = this.#view;
-    const { base, bytes } = this.#arena;
-    bytes.fill(0, 0, length);
-    view.setUint32(0, length, true);
-    view.setUint16(4, type, true);
-    view.setUint16(6, REQUEST_DUMP, true);
-    view.setUint8(HEADER_BYTES, family);
-    if (!isTcp) view.setUint8(HEADER_BYTES + 1, IPPROTO_UDP);
-    view.setUint32(statesAt, isTcp ? TCP_STATES : UDP_STATES, true);
-    if (this.#fd < 0)
-      this.#fd = this.#libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_SOCK_DIAG);
-    // The kernel produces the dump as it is read.
-    let end = this.#libc.send(this.#fd, base, length, 0);
-    for (let isOver = false; end > 0 && !isOver; ) {
-      end = this.#libc.recv(this.#fd, base + RESPONSE_AT, MEMORY_BYTES - RESPONSE_AT, MSG_DONTWAIT);
-      isOver = end > 0 && this.#read(RESPONSE_AT + end, ports, rows);
-    }
-    if (end > 0) return;
-    this.#libc.close(this.#fd);
-    this.#fd = -1;
-  }
-
-  /** Returns true after the last message. */
-  #read(end: number, ports: ReadonlySet<number>, rows: string[]): boolean {
-    const view = this.#view;
-    for (let at = RESPONSE_AT; at + 16 <= end; ) {
-      const length = view.getUint32(at, true);
-      const type = view.getUint16(at + 4, true);
-      if (type === NLMSG_DONE || type === NLMSG_ERROR || length < MESSAGE_BYTES) return true;
+    const request = Buffer.alloc(length);
+    writeHeader(request, 0, length, type, NLM_F_REQUEST | NLM_F_DUMP);
+    request[NLMSG_HEADER_BYTES] = family;
+    if (!isTcp) request[NLMSG_HEADER_BYTES + 1] = IPPROTO_UDP;
+    request.writeUInt32LE(isTcp ? TCP_STATES : UDP_STATES, statesAt);
+    const { view } = this.#socket;
+    this.#socket.send(request);
+    this.#socket.receiveDump((at, end) => {
+      if (end - at < MESSAGE_BYTES) return;
       const port = view.getUint16(at + PORT_AT);
-      if (ports.has(port)) {
-        const words = [0, 4, 8, 12].map((word) => view.getUint32(at + ADDRESS_AT + word));
-        const address = words.some((word) => word !== 0) ? words.join(".") : "*";
-        const uid = view.getUint32(at + UID_AT, true);
-        rows.push(`${address} ${port} ${uid} ${view.getUint32(at + INODE_AT, true)}`);
-      }
-      at += (length + 3) & ~3;
-    }
-    return false;
+      if (!ports.has(port)) return;
+      const words = [0, 4, 8, 12].map((word) => view.getUint32(at + ADDRESS_AT + word));
+      const address = words.some((word) => word !== 0) ? words.join(".") : "*";
+      const uid = view.getUint32(at + UID_AT, true);
+      rows.push(`${address} ${port} ${uid} ${view.getUint32(at + INODE_AT, true)}`);
+    });
   }
 }
 

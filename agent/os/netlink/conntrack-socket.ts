@@ -5,8 +5,7 @@
 //   delete           removes a finished connection, so that its port can be reused
 //   deleteUnreplied  removes connections without a reply, so that their next packet is evaluated as a first one
 import { addressBytes, readAddress, SOCKADDR_BYTES } from "../loop/address.ts";
-import { type Arena, mapArena, notOwned, ownedByThread } from "../sys/ffi.ts";
-import { AF_INET, AF_INET6, type Libc, MSG_DONTWAIT, openLibc } from "../sys/libc.ts";
+import { AF_INET, AF_INET6 } from "../sys/libc.ts";
 import {
   type Attribute,
   attributesIn,
@@ -15,23 +14,27 @@ import {
   half,
   message,
   NESTED,
-  openNetfilter,
-  REQUEST,
+  netfilterSocket,
   word,
 } from "./netfilter.ts";
+import {
+  type NetlinkSocket,
+  NLM_F_ACK,
+  NLM_F_DUMP,
+  NLM_F_REQUEST,
+  NLMSG_DONE,
+  NLMSG_HEADER_BYTES,
+  typeAt,
+} from "./socket.ts";
 
 /** NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_NEW */
 const NEW_CONNECTION = 0x100;
 /** IPCTNL_MSG_CT_GET and IPCTNL_MSG_CT_DELETE. */
 const GET = 0x101;
 const DELETE = 0x102;
-const NLMSG_DONE = 3;
-/** NLM_F_REQUEST, NLM_F_ACK */
-const ACKNOWLEDGED = 0x005;
+const ACKNOWLEDGED = NLM_F_REQUEST | NLM_F_ACK;
 /** NLM_F_EXCL, NLM_F_CREATE */
 const CREATE = 0x600;
-/** NLM_F_REQUEST, NLM_F_DUMP */
-const DUMP = 0x301;
 const EEXIST = 17;
 
 const TUPLE_ORIGINAL = 1;
@@ -52,7 +55,7 @@ const DST_NAT = 32;
 /** The kernel replaces this with its own timeout on the next packet. */
 const TIMEOUT_SECONDS = 3_600;
 
-const RESPONSE_AT = 3_072;
+const REQUEST_BYTES = 3_072;
 /** The kernel returns at most this much per read. */
 const RESPONSE_BYTES = 32_768;
 /** 64 MB of entries. Kernels before 5.15 also list the replied ones. */
@@ -73,12 +76,6 @@ export interface TrackedConnection {
   readonly seenFrom?: End | undefined;
 }
 
-interface Opened {
-  readonly libc: Libc;
-  readonly arena: Arena;
-  readonly fd: number;
-}
-
 /** A conntrack entry that has seen no reply. */
 interface UnrepliedEntry {
   readonly family: number;
@@ -88,7 +85,12 @@ interface UnrepliedEntry {
 }
 
 export class ConntrackSocket {
-  #opened: Opened | undefined;
+  #opened: NetlinkSocket | undefined;
+
+  get #socket(): NetlinkSocket {
+    this.#opened ??= netfilterSocket(REQUEST_BYTES, RESPONSE_BYTES);
+    return this.#opened;
+  }
 
   /** Recreates a connection's entry. An existing entry is left unchanged. */
   restore({
@@ -97,7 +99,6 @@ export class ConntrackSocket {
     redirectedTo,
     seenFrom = from,
   }: TrackedConnection): "told" | "known" | "refused" {
-    this.#opened ??= open();
     const attributes: Attribute[] = [
       [TUPLE_ORIGINAL, tupleOf(from, to)],
       [TUPLE_REPLY, tupleOf(to, from)],
@@ -118,12 +119,10 @@ export class ConntrackSocket {
 
   /** Whether conntrack has an entry. `from` and `to` are as the client program sees them. */
   has({ from, to }: Pick<TrackedConnection, "from" | "to">): boolean {
-    this.#opened ??= open();
     const family = from.address.includes(":") ? AF_INET6 : AF_INET;
-    this.#send(GET, REQUEST, family, encode([TUPLE_ORIGINAL, tupleOf(from, to)]));
-    const { libc, arena, fd } = this.#opened;
-    const count = libc.recv(fd, arena.base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
-    return count > 0 && new DataView(arena.buffer).getUint16(RESPONSE_AT + 4, true) > NLMSG_DONE;
+    this.#send(GET, NLM_F_REQUEST, family, encode([TUPLE_ORIGINAL, tupleOf(from, to)]));
+    const response = this.#receive();
+    return response.length > 0 && typeAt(response, 0) > NLMSG_DONE;
   }
 
   /**
@@ -131,13 +130,9 @@ export class ConntrackSocket {
    * changes the port if two connections would otherwise collide.
    */
   originalPort({ at, from }: { readonly at: End; readonly from: End }): number | undefined {
-    this.#opened ??= open();
     const family = at.address.includes(":") ? AF_INET6 : AF_INET;
-    this.#send(GET, REQUEST, family, encode([TUPLE_REPLY, tupleOf(at, from)]));
-    const { libc, arena, fd } = this.#opened;
-    const count = libc.recv(fd, arena.base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
-    const entry = arena.bytes.subarray(RESPONSE_AT, RESPONSE_AT + Math.max(0, count));
-    const tuple = attributesIn(entry, HEADER_BYTES).get(TUPLE_ORIGINAL);
+    this.#send(GET, NLM_F_REQUEST, family, encode([TUPLE_REPLY, tupleOf(at, from)]));
+    const tuple = attributesIn(this.#receive(), HEADER_BYTES).get(TUPLE_ORIGINAL);
     const ports = tuple && attributesIn(tuple).get(2);
     const [high, low] = (ports && attributesIn(ports).get(2)) ?? [];
     return high === undefined || low === undefined ? undefined : (high << 8) | low;
@@ -148,7 +143,6 @@ export class ConntrackSocket {
    * it.
    */
   delete({ at, from }: { readonly at: End; readonly from: End }): boolean {
-    this.#opened ??= open();
     const family = at.address.includes(":") ? AF_INET6 : AF_INET;
     this.#send(DELETE, ACKNOWLEDGED, family, encode([TUPLE_REPLY, tupleOf(at, from)]));
     return this.#outcome() === 0;
@@ -160,12 +154,11 @@ export class ConntrackSocket {
    * kept.
    */
   deleteUnreplied(matches: (to: End) => boolean): number {
-    this.#opened ??= open();
     const unreplied: Attribute[] = [
       [STATUS, word(0)],
       [STATUS_MASK, word(SEEN_REPLY)],
     ];
-    this.#send(GET, DUMP, 0, unreplied.flatMap(encode));
+    this.#send(GET, NLM_F_REQUEST | NLM_F_DUMP, 0, unreplied.flatMap(encode));
     const found = this.#listed().filter(({ to }) => matches(to));
     return found.filter(({ family, name }) => {
       this.#send(DELETE, ACKNOWLEDGED, family, name);
@@ -174,54 +167,33 @@ export class ConntrackSocket {
   }
 
   #listed(): UnrepliedEntry[] {
-    const { libc, arena, fd } = this.#opened as Opened;
+    const { bytes } = this.#socket;
     const found: UnrepliedEntry[] = [];
-    for (let reads = 0; reads < LIST_READS_MAX; reads++) {
-      const count = libc.recv(fd, arena.base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
-      if (count <= 0) return found;
-      const view = new DataView(arena.buffer, RESPONSE_AT, count);
-      for (let at = 0; at + HEADER_BYTES <= count; ) {
-        const length = view.getUint32(at, true);
-        const type = view.getUint16(at + 4, true);
-        // End of the dump, or an error from the kernel.
-        if (type <= NLMSG_DONE || length < HEADER_BYTES || at + length > count) return found;
-        const one = readUnreplied(
-          arena.bytes.subarray(RESPONSE_AT + at, RESPONSE_AT + at + length),
-        );
-        if (one !== undefined) found.push(one);
-        at += (length + 3) & ~3;
-      }
-    }
-    // Reopen the socket, or the rest of the dump would be read as responses to later requests.
-    notOwned(fd);
-    libc.close(fd);
-    this.#opened = { libc, arena, fd: ownedByThread(openNetfilter(libc)) };
+    this.#socket.receiveDump((at, end) => {
+      const one = readUnreplied(bytes.subarray(at, end));
+      if (one !== undefined) found.push(one);
+    }, LIST_READS_MAX);
     return found;
   }
 
   #send(type: number, flags: number, family: number, body: readonly number[]): void {
-    const { libc, arena, fd } = this.#opened as Opened;
-    const request = message(type, flags, family, body);
-    arena.bytes.set(request);
-    libc.send(fd, arena.base, request.length, MSG_DONTWAIT);
+    this.#socket.send(message(type, flags, family, body));
   }
 
-  /** Returns 0 or a negative errno. The response is available as soon as send() returns. */
+  /** Empty if the kernel did not respond. */
+  #receive(): Uint8Array {
+    const { bytes, responseAt } = this.#socket;
+    return bytes.subarray(responseAt, responseAt + Math.max(0, this.#socket.receive()));
+  }
+
+  /** Returns 0 or a negative errno. */
   #outcome(): number {
-    const { libc, arena, fd } = this.#opened as Opened;
-    const count = libc.recv(fd, arena.base + RESPONSE_AT, RESPONSE_BYTES, MSG_DONTWAIT);
-    return count < HEADER_BYTES ? -1 : new DataView(arena.buffer).getInt32(RESPONSE_AT + 16, true);
+    const { view, responseAt } = this.#socket;
+    if (this.#socket.receive() < HEADER_BYTES) return -1;
+    return view.getInt32(responseAt + NLMSG_HEADER_BYTES, true);
   }
 }
 
-function open(): Opened {
-  const libc = openLibc();
-  return {
-    libc,
-    arena: mapArena(RESPONSE_AT + RESPONSE_BYTES),
-    fd: ownedByThread(openNetfilter(libc)),
-  };
-}
 function tupleOf(from: End, to: End): readonly Attribute[] {
   const [source, target] = from.address.includes(":") ? [3, 4] : [1, 2];
   return [

@@ -1,15 +1,16 @@
 // Tests sending netfilter transactions from a helper thread.
 import { expect, test } from "bun:test";
 import { isSkipped, NEEDS_PRIVILEGES } from "../../../test/support/base/skip.ts";
-import { encode, message, REQUEST, text, transaction } from "./netfilter.ts";
+import { encode, message, text, transaction } from "./netfilter.ts";
 import { AsyncNetfilterSocket } from "./netfilter-async.ts";
+import { NLM_F_REQUEST } from "./socket.ts";
 
 const ENOENT = 2;
 const INET = 1;
 const DELETE_TABLE = (10 << 8) | 2;
 /** A transaction that fails and changes nothing, because the table does not exist. */
 const REFUSED = transaction(
-  message(DELETE_TABLE, REQUEST, INET, encode([1, text("ironmesh_of_no_agent")])),
+  message(DELETE_TABLE, NLM_F_REQUEST, INET, encode([1, text("ironmesh_of_no_agent")])),
 );
 const NOTHING = transaction();
 

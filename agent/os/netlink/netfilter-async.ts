@@ -2,8 +2,9 @@
 // program that loads a large set blocks the others for seconds. A libc thread therefore makes the
 // write (aio(7)), and the caller waits only briefly.
 import { type Arena, mapArena, openLibrary } from "../sys/ffi.ts";
-import { EAGAIN, EINPROGRESS, openLibc } from "../sys/libc.ts";
-import { firstError, MEMORY_BYTES, openNetfilter } from "./netfilter.ts";
+import { EAGAIN, EINPROGRESS, MSG_DONTWAIT, openLibc } from "../sys/libc.ts";
+import { firstError, MEMORY_BYTES } from "./netfilter.ts";
+import { NETLINK_NETFILTER, openNetlink } from "./socket.ts";
 
 /** A write usually takes 0.1 ms. */
 const WAIT_MS = 10;
@@ -40,15 +41,15 @@ export class AsyncNetfilterSocket {
    */
   send(messages: Uint8Array): number {
     this.#opened ??= open(this.#waitMs);
-    const { aio, fd, base, setMessages, responses } = this.#opened;
+    const { aio, receive, base, setMessages, responses } = this.#opened;
     const isWaiting = (): boolean => aio.aio_error(base) === EINPROGRESS;
     if (this.#isStarted && isWaiting()) return EAGAIN;
-    firstError(fd, base + RESPONSES_AT, responses); // discard late responses to earlier messages
+    firstError(receive, responses); // discard late responses to earlier messages
     setMessages(messages);
     this.#isStarted = aio.aio_write(base) === 0;
     if (!this.#isStarted) return EAGAIN;
     aio.aio_suspend(base + LIST_AT, 1, base + TIMEOUT_AT);
-    return isWaiting() ? EAGAIN : firstError(fd, base + RESPONSES_AT, responses);
+    return isWaiting() ? EAGAIN : firstError(receive, responses);
   }
 }
 
@@ -84,11 +85,13 @@ function open(waitMs: number) {
   });
   const arena = mapArena(RESPONSES_AT + MEMORY_BYTES);
   const { base, words } = arena;
-  const fd = openNetfilter(openLibc());
+  const libc = openLibc();
+  const fd = openNetlink(libc, NETLINK_NETFILTER);
   const setMessages = describeWrite(arena, fd, MESSAGES_AT);
   words[IDLE_AT >> 2] = IDLE_SECONDS;
   words[LIST_AT >> 2] = base;
   words[(TIMEOUT_AT >> 2) + 2] = waitMs * 1e6;
   aio.aio_init(base + OPTIONS_AT);
-  return { aio, fd, base, setMessages, responses: words.subarray(RESPONSES_AT >> 2) };
+  const receive = (): number => libc.recv(fd, base + RESPONSES_AT, MEMORY_BYTES, MSG_DONTWAIT);
+  return { aio, receive, base, setMessages, responses: words.subarray(RESPONSES_AT >> 2) };
 }

@@ -3,8 +3,9 @@
 // cannot delay it. The timer ends with the process.
 import { mapArena, openLibrary } from "../sys/ffi.ts";
 import { openLibc } from "../sys/libc.ts";
-import { MEMORY_BYTES, openNetfilter } from "./netfilter.ts";
+import { MEMORY_BYTES } from "./netfilter.ts";
 import { describeWrite, openRealTime } from "./netfilter-async.ts";
+import { NETLINK_NETFILTER, openNetlink } from "./socket.ts";
 
 const CLOCK_MONOTONIC = 1;
 const SIGEV_THREAD = 2;
@@ -69,7 +70,7 @@ function open() {
   const loader = openLoader();
   const handle = loader.dlopen(named(library), RTLD_LAZY);
   const aioWrite = BigInt(loader.dlsym(handle, named("aio_write")));
-  const setMessages = describeWrite(arena, openNetfilter(openLibc()), MESSAGES_AT);
+  const setMessages = describeWrite(arena, openNetlink(openLibc(), NETLINK_NETFILTER), MESSAGES_AT);
   words[EVENT_AT >> 2] = base;
   words[(EVENT_AT + 12) >> 2] = SIGEV_THREAD;
   longs[(EVENT_AT + 16) >> 3] = aioWrite;

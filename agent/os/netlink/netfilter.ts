@@ -1,11 +1,12 @@
-// Encodes and sends netfilter messages over netlink (linux/netfilter/nfnetlink.h), as nft and ipset
-// would, without starting a process.
-import { type Arena, mapArena } from "../sys/ffi.ts";
-import { type Libc, MSG_DONTWAIT, openLibc, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+import {
+  forEachAttribute,
+  NETLINK_NETFILTER,
+  NetlinkSocket,
+  NLM_F_REQUEST,
+  NLMSG_ERROR,
+  writeHeader,
+} from "./socket.ts";
 
-const AF_NETLINK = 16;
-const NETLINK_NETFILTER = 12;
-const NLMSG_ERROR = 2;
 export const NESTED = 0x8000;
 const NFTABLES = 10;
 const BATCH_BEGIN = 16;
@@ -16,15 +17,10 @@ export const MEMORY_BYTES = 8_192;
 
 /** struct nlmsghdr and struct nfgenmsg. */
 export const HEADER_BYTES = 20;
-/** NLM_F_REQUEST */
-export const REQUEST = 0x001;
 /** NLM_F_CREATE */
 export const CREATE = 0x400;
 
 export type Attribute = readonly [type: number, value: Uint8Array | readonly Attribute[]];
-
-export const openNetfilter = (libc: Libc): number =>
-  libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_NETFILTER);
 
 /** In network byte order. */
 export const word = (value: number): Uint8Array =>
@@ -45,13 +41,9 @@ export function encode([type, value]: Attribute): number[] {
 /** Decodes attributes into a map from type to value. */
 export function attributesIn(bytes: Uint8Array, from = 0): Map<number, Uint8Array> {
   const found = new Map<number, Uint8Array>();
-  for (let at = from; at + 4 <= bytes.length; ) {
-    const length = (bytes[at] as number) | ((bytes[at + 1] as number) << 8);
-    const type = ((bytes[at + 2] as number) | ((bytes[at + 3] as number) << 8)) & ~NESTED;
-    if (length < 4 || at + length > bytes.length) break;
-    found.set(type, bytes.subarray(at + 4, at + length));
-    at += (length + 3) & ~3;
-  }
+  forEachAttribute(bytes, from, bytes.length, (type, start, end) =>
+    found.set(type, bytes.subarray(start, end)),
+  );
   return found;
 }
 
@@ -64,9 +56,7 @@ export function message(
   of = 0,
 ): Buffer {
   const whole = Buffer.alloc(HEADER_BYTES + body.length);
-  whole.writeUInt32LE(whole.length, 0);
-  whole.writeUInt16LE(type, 4);
-  whole.writeUInt16LE(flags, 6);
+  writeHeader(whole, 0, whole.length, type, flags);
   whole.writeUInt8(family, 16);
   whole.writeUInt16BE(of, 18);
   whole.set(body, HEADER_BYTES);
@@ -76,46 +66,42 @@ export function message(
 /** Wraps messages in one atomic nftables transaction. */
 export const transaction = (...messages: readonly Buffer[]): Buffer =>
   Buffer.concat([
-    message(BATCH_BEGIN, REQUEST, 0, [], NFTABLES),
+    message(BATCH_BEGIN, NLM_F_REQUEST, 0, [], NFTABLES),
     ...messages,
-    message(BATCH_END, REQUEST, 0, [], NFTABLES),
+    message(BATCH_END, NLM_F_REQUEST, 0, [], NFTABLES),
   ]);
 
 export const isTransaction = (messages: Uint8Array): boolean => messages[4] === BATCH_BEGIN;
 
 export class NetfilterSocket {
   /** Opened by the first message. */
-  #opened: { readonly libc: Libc; readonly arena: Arena; readonly fd: number } | undefined;
+  #socket: NetlinkSocket | undefined;
 
   /**
    * Returns 0 or the first errno. Responses are available as soon as send(2) returns. Without
    * NLM_F_ACK, only errors get a response.
    */
   send(messages: Uint8Array): number {
-    this.#opened ??= open();
-    const { libc, arena, fd } = this.#opened;
-    arena.bytes.set(messages);
-    const isSent = libc.send(fd, arena.base, messages.length, MSG_DONTWAIT) >= 0;
-    const error = firstError(fd, arena.base, arena.words);
+    this.#socket ??= netfilterSocket(MEMORY_BYTES, MEMORY_BYTES);
+    const socket = this.#socket;
+    const isSent = socket.send(messages);
+    const error = firstError(() => socket.receive(), socket.words.subarray(socket.responseAt >> 2));
     return isSent ? error : EIO;
   }
 }
 
 /**
- * Drains all pending responses and returns the first errno, or 0. `responses` is a view of
- * MEMORY_BYTES of free memory at `at`.
+ * Drains all pending responses and returns the first errno, or 0. `receive` reads one datagram
+ * into `responses` and returns its length.
  */
-export function firstError(fd: number, at: number, responses: Int32Array): number {
-  const libc = openLibc();
+export function firstError(receive: () => number, responses: Int32Array): number {
   let error = 0;
-  while (libc.recv(fd, at, MEMORY_BYTES, MSG_DONTWAIT) >= HEADER_BYTES) {
+  while (receive() >= HEADER_BYTES) {
     const [, type = 0, , , code = 0] = responses;
     if (error === 0 && (type & 0xffff) === NLMSG_ERROR) error = -code;
   }
   return error;
 }
 
-function open() {
-  const libc = openLibc();
-  return { libc, arena: mapArena(MEMORY_BYTES), fd: openNetfilter(libc) };
-}
+export const netfilterSocket = (requestBytes: number, responseBytes: number): NetlinkSocket =>
+  new NetlinkSocket({ protocol: NETLINK_NETFILTER, requestBytes, responseBytes });

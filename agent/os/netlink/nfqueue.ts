@@ -7,20 +7,24 @@ import type {
   PendingConnect,
 } from "../../base/net/pending-connect.ts";
 import { ARGUMENTS_AT, type Loop, RECEIVE_AT, RECEIVE_BYTES, type Watcher } from "../loop/loop.ts";
-import { EPERM, errnoName, type Libc, MSG_DONTWAIT, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+import { EPERM, errnoName, type Libc, MSG_DONTWAIT } from "../sys/libc.ts";
 import { HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "../sys/marks.ts";
 import { type PacketEnds, readIpPacket } from "./ip-packet.ts";
+import { HEADER_BYTES } from "./netfilter.ts";
+import {
+  forEachAttribute,
+  NETLINK_NETFILTER,
+  NLM_F_ACK,
+  NLM_F_REQUEST,
+  openNetlink,
+  typeAt,
+  writeHeader,
+} from "./socket.ts";
 
-const AF_NETLINK = 16;
-const NETLINK_NETFILTER = 12;
-const NLM_F_REQUEST = 1;
-const NLM_F_ACK = 4;
 const NFQUEUE = 3 << 8;
 const PACKET = NFQUEUE;
 const VERDICT = NFQUEUE | 1;
 const CONFIG = NFQUEUE | 2;
-/** struct nlmsghdr and struct nfgenmsg. */
-const HEADER_BYTES = 20;
 /** Attributes of a packet message. */
 const PACKET_HEAD = 1;
 const VERDICT_HEAD = 2;
@@ -88,7 +92,7 @@ export class ConnectQueue implements Watcher {
 
   #open(): void {
     if (this.#isClosed) return;
-    const fd = this.#libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_NETFILTER);
+    const fd = openNetlink(this.#libc, NETLINK_NETFILTER);
     const error = fd < 0 ? this.#loop.errno() : this.#bind(fd);
     if (error === 0) {
       this.#fd = fd;
@@ -131,11 +135,7 @@ export class ConnectQueue implements Watcher {
       });
       at += 4 + values.length * 4;
     }
-    view.setUint32(MESSAGE_AT, at - MESSAGE_AT, true);
-    view.setUint16(MESSAGE_AT + 4, type, true);
-    view.setUint16(MESSAGE_AT + 6, flags, true);
-    view.setUint32(MESSAGE_AT + 8, 0);
-    view.setUint32(MESSAGE_AT + 12, 0);
+    writeHeader(this.#loop.arena.bytes, MESSAGE_AT, at - MESSAGE_AT, type, flags);
     view.setUint32(MESSAGE_AT + 16, HOLD_QUEUE);
     this.#libc.send(fd, this.#loop.at(MESSAGE_AT), at - MESSAGE_AT, MSG_DONTWAIT);
   }
@@ -157,22 +157,18 @@ export class ConnectQueue implements Watcher {
 
   #read(end: number): void {
     const view = this.#view;
-    if (view.getUint16(RECEIVE_AT + 4, true) !== PACKET) return;
+    const { bytes } = this.#loop.arena;
+    if (typeAt(bytes, RECEIVE_AT) !== PACKET) return;
     let id: number | undefined;
     let isLocal = true;
     let uid: number | undefined;
     let packet: PacketEnds | undefined;
-    for (let at = RECEIVE_AT + HEADER_BYTES; at + 4 <= end; ) {
-      const length = view.getUint16(at, true);
-      const type = view.getUint16(at + 2, true);
-      if (length < 4) break;
-      if (type === PACKET_HEAD) id = view.getUint32(at + 4);
+    forEachAttribute(bytes, RECEIVE_AT + HEADER_BYTES, end, (type, start, stop) => {
+      if (type === PACKET_HEAD) id = view.getUint32(start);
       else if (type === INDEV) isLocal = false;
-      else if (type === UID) uid = view.getUint32(at + 4);
-      else if (type === PAYLOAD)
-        packet = readIpPacket(this.#loop.arena.bytes.subarray(at + 4, at + length));
-      at += (length + 3) & ~3;
-    }
+      else if (type === UID) uid = view.getUint32(start);
+      else if (type === PAYLOAD) packet = readIpPacket(bytes.subarray(start, stop));
+    });
     if (id !== undefined) this.#onPacket(id, packet, { isLocal, uid: isLocal ? uid : undefined });
   }
 

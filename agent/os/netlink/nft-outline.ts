@@ -3,27 +3,22 @@
 // /sys/fs/cgroup for the cgroup's id, and scans all of it if the cgroup is gone. With thousands of
 // cgroups a listing takes many seconds.
 import type { ChainBase } from "../../base/format/nft-listing.ts";
-import { type Arena, mapArena } from "../sys/ffi.ts";
-import { MSG_DONTWAIT, openLibc } from "../sys/libc.ts";
+import { attributesIn, encode, HEADER_BYTES, message, netfilterSocket, text } from "./netfilter.ts";
 import {
-  attributesIn,
-  encode,
-  HEADER_BYTES,
-  message,
-  openNetfilter,
-  REQUEST,
-  text,
-} from "./netfilter.ts";
+  forEachAttribute,
+  type NetlinkSocket,
+  NLM_F_DUMP,
+  NLM_F_REQUEST,
+  NLMSG_DONE,
+  NLMSG_ERROR,
+} from "./socket.ts";
 
 const GET_TABLES = (10 << 8) | 1;
 const GET_CHAINS = (10 << 8) | 4;
 const GET_RULES = (10 << 8) | 7;
 const GET_SETS = (10 << 8) | 10;
-const NLM_F_DUMP = 0x300;
 /** A transaction interrupted the dump, so it may have gaps. */
 const NLM_F_DUMP_INTR = 0x10;
-const NLMSG_ERROR = 2;
-const NLMSG_DONE = 3;
 /** Offset of the errno in that message, after struct nlmsghdr. */
 const ERRNO_AT = 16;
 const INET = 1;
@@ -42,6 +37,7 @@ const SET_IS_ANONYMOUS = 1;
 const SOCKET_CGROUPV2 = 3;
 const COMMENT = 0;
 
+const REQUEST_BYTES = 1_024;
 /** Maximum size of one datagram of a dump. */
 const RESPONSE_BYTES = 32_768;
 const TRIES_MAX = 5;
@@ -57,9 +53,7 @@ export interface TableOutline {
 
 type Attributes = ReadonlyMap<number, Uint8Array>;
 
-/** Stays open: closing a netfilter socket waits for other programs' transactions. */
-let fd = -1;
-let arena: Arena | undefined;
+let socket: NetlinkSocket | undefined;
 
 /**
  * `table` is an inet table in this process's network namespace. Returns undefined if it has no
@@ -100,7 +94,7 @@ export function dump(
 ): readonly Attributes[] | undefined {
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     const responses = query(
-      message(type, REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)])),
+      message(type, NLM_F_REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)])),
     );
     // Messages after an error are the rest of an earlier dump.
     if (responses.some((one) => one.readUInt16LE(4) === NLMSG_ERROR)) continue;
@@ -119,23 +113,12 @@ export function dump(
  * preceding call, so an empty queue marks the end.
  */
 function queryKernel(request: Buffer): readonly Buffer[] {
-  const libc = openLibc();
-  if (fd < 0) fd = openNetfilter(libc);
-  if (fd < 0) return [];
-  arena ??= mapArena(RESPONSE_BYTES);
-  arena.bytes.set(request);
-  libc.send(fd, arena.base, request.length, MSG_DONTWAIT);
+  socket ??= netfilterSocket(REQUEST_BYTES, RESPONSE_BYTES);
+  const { bytes } = socket;
   const responses: Buffer[] = [];
-  for (;;) {
-    const count = libc.recv(fd, arena.base, RESPONSE_BYTES, MSG_DONTWAIT);
-    if (count <= 0) return responses;
-    const bytes = Buffer.from(arena.bytes.subarray(0, count));
-    for (let at = 0; at + HEADER_BYTES <= count; ) {
-      const length = Math.max(HEADER_BYTES, bytes.readUInt32LE(at));
-      responses.push(bytes.subarray(at, at + length));
-      at += (length + 3) & ~3;
-    }
-  }
+  socket.send(request);
+  while (socket.receiveMessages((at, end) => responses.push(Buffer.from(bytes.subarray(at, end)))));
+  return responses;
 }
 
 /**
@@ -144,14 +127,13 @@ function queryKernel(request: Buffer): readonly Buffer[] {
  */
 function matchesCgroup(rule: Attributes): boolean {
   const list = rule.get(RULE.expressions) ?? new Uint8Array();
-  for (let at = 0; at + 4 <= list.length; ) {
-    const length = Math.max(4, (list[at] as number) | ((list[at + 1] as number) << 8));
-    const expression = attributesIn(list.subarray(at + 4, at + length));
+  let isFound = false;
+  forEachAttribute(list, 0, list.length, (_, start, end) => {
+    const expression = attributesIn(list.subarray(start, end));
     const data = textOf(expression.get(1)) === "socket" ? expression.get(2) : undefined;
-    if (data !== undefined && attributesIn(data).get(1)?.at(-1) === SOCKET_CGROUPV2) return true;
-    at += (length + 3) & ~3;
-  }
-  return false;
+    isFound ||= data !== undefined && attributesIn(data).get(1)?.at(-1) === SOCKET_CGROUPV2;
+  });
+  return isFound;
 }
 
 /** A rule's user data are entries of a type, a length and a value (libnftnl's udata.h). */

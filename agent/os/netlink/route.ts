@@ -3,21 +3,25 @@
 // ago.
 import { writeSockaddr } from "../loop/address.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
-import { AF_INET, AF_INET6, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+import {
+  NETLINK_ROUTE,
+  NLM_F_REQUEST,
+  NLMSG_HEADER_BYTES,
+  requestOnce,
+  typeAt,
+  writeHeader,
+} from "./socket.ts";
 
-const AF_NETLINK = 16;
-const NETLINK_ROUTE = 0;
 const RTM_NEWROUTE = 24;
 const RTM_GETROUTE = 26;
-const NLM_F_REQUEST = 1;
 const RTA_DST = 1;
 const RTA_MARK = 16;
 const RTN_LOCAL = 2;
 /** struct nlmsghdr, followed by struct rtmsg. */
-const HEADER_BYTES = 16;
 const MESSAGE_BYTES = 28;
 /** Offset of rtm_type in a response. */
-const TYPE_AT = HEADER_BYTES + 7;
+const TYPE_AT = NLMSG_HEADER_BYTES + 7;
 
 const REQUEST_AT = ARGUMENTS_AT + 1_024;
 const SOCKADDR_AT = ARGUMENTS_AT + 1_152;
@@ -32,17 +36,21 @@ export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
   const length = writeRequest(loop, address, mark);
   if (length === 0) return false;
   const { libc, arena } = loop;
-  const fd = libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_ROUTE);
-  if (fd < 0)
+  const count = requestOnce(libc, NETLINK_ROUTE, {
+    request: loop.at(REQUEST_AT),
+    requestBytes: length,
+    response: loop.at(RESPONSE_AT),
+    responseBytes: RESPONSE_BYTES,
+  });
+  if (count === undefined)
     throw new Error(
       "the kernel gives no netlink socket: do the agent's limits or its unit forbid AF_NETLINK?",
     );
-  libc.send(fd, loop.at(REQUEST_AT), length, 0);
-  const count = libc.recv(fd, loop.at(RESPONSE_AT), RESPONSE_BYTES, 0); // the kernel responds within send()
-  libc.close(fd);
   if (count < MESSAGE_BYTES) return false;
-  const type = arena.words[(RESPONSE_AT >> 2) + 1] as number;
-  return (type & 0xffff) === RTM_NEWROUTE && arena.bytes[RESPONSE_AT + TYPE_AT] === RTN_LOCAL;
+  return (
+    typeAt(arena.bytes, RESPONSE_AT) === RTM_NEWROUTE &&
+    arena.bytes[RESPONSE_AT + TYPE_AT] === RTN_LOCAL
+  );
 }
 
 /** Returns the request's length, or 0 if the text is not an IP address. */
@@ -55,10 +63,9 @@ function writeRequest(loop: Loop, address: string, mark: number): number {
   const length = MESSAGE_BYTES + 4 + size + 8;
   const word = REQUEST_AT >> 2;
   words.fill(0, word, word + MESSAGE_BYTES / 4);
-  words[word] = length;
-  words[word + 1] = RTM_GETROUTE | (NLM_F_REQUEST << 16);
-  bytes[REQUEST_AT + HEADER_BYTES] = isIpv6 ? AF_INET6 : AF_INET;
-  bytes[REQUEST_AT + HEADER_BYTES + 1] = size * 8;
+  writeHeader(bytes, REQUEST_AT, length, RTM_GETROUTE, NLM_F_REQUEST);
+  bytes[REQUEST_AT + NLMSG_HEADER_BYTES] = isIpv6 ? AF_INET6 : AF_INET;
+  bytes[REQUEST_AT + NLMSG_HEADER_BYTES + 1] = size * 8;
   words[word + MESSAGE_BYTES / 4] = (4 + size) | (RTA_DST << 16);
   bytes.copyWithin(REQUEST_AT + MESSAGE_BYTES + 4, from, from + size);
   const markAt = word + (MESSAGE_BYTES + 4 + size) / 4;

@@ -4,25 +4,29 @@
 import type { OriginalDestination } from "../../base/net/net.ts";
 import { writeSockaddr } from "../loop/address.ts";
 import { ARGUMENTS_AT, type Loop } from "../loop/loop.ts";
-import { AF_INET, AF_INET6, SOCK_FLAGS, SOCK_RAW } from "../sys/libc.ts";
+import { AF_INET, AF_INET6 } from "../sys/libc.ts";
+import {
+  NETLINK_SOCK_DIAG,
+  NLM_F_REQUEST,
+  NLMSG_HEADER_BYTES,
+  requestOnce,
+  typeAt,
+  writeHeader,
+} from "./socket.ts";
 
-const AF_NETLINK = 16;
-const NETLINK_SOCK_DIAG = 4;
 const SOCK_DIAG_BY_FAMILY = 20;
-const NLM_F_REQUEST = 1;
 const IPPROTO_TCP = 6;
 const IPPROTO_UDP = 17;
 /**
  * struct nlmsghdr, followed by struct inet_diag_req_v2, whose struct inet_diag_sockid starts at
  * byte 8.
  */
-const HEADER_BYTES = 16;
 const REQUEST_BYTES = 72;
-const SOCKID_AT = HEADER_BYTES + 8;
+const SOCKID_AT = NLMSG_HEADER_BYTES + 8;
 /** Offsets in a response: struct inet_diag_msg after its header. */
-const BOUND_AT = HEADER_BYTES + 8;
-const UID_AT = HEADER_BYTES + 64;
-const INODE_AT = HEADER_BYTES + 68;
+const BOUND_AT = NLMSG_HEADER_BYTES + 8;
+const UID_AT = NLMSG_HEADER_BYTES + 64;
+const INODE_AT = NLMSG_HEADER_BYTES + 68;
 
 const LISTEN = 10;
 
@@ -58,7 +62,7 @@ export function isConnected(
 ): boolean {
   return (
     query(loop, IPPROTO_TCP, own, peer) &&
-    loop.arena.bytes[RESPONSE_AT + HEADER_BYTES + 1] !== LISTEN
+    loop.arena.bytes[RESPONSE_AT + NLMSG_HEADER_BYTES + 1] !== LISTEN
   );
 }
 
@@ -85,13 +89,14 @@ function query(
 ): boolean {
   const { libc, arena } = loop;
   writeRequest(loop, protocol, from, to);
-  const fd = libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_SOCK_DIAG);
-  if (fd < 0) return false;
-  libc.send(fd, loop.at(REQUEST_AT), REQUEST_BYTES, 0);
-  const count = libc.recv(fd, loop.at(RESPONSE_AT), RESPONSE_BYTES, 0); // the kernel responds within send()
-  libc.close(fd);
-  const type = (arena.words[(RESPONSE_AT >> 2) + 1] as number) & 0xffff;
-  return count >= INODE_AT + 4 && type === SOCK_DIAG_BY_FAMILY;
+  const count = requestOnce(libc, NETLINK_SOCK_DIAG, {
+    request: loop.at(REQUEST_AT),
+    requestBytes: REQUEST_BYTES,
+    response: loop.at(RESPONSE_AT),
+    responseBytes: RESPONSE_BYTES,
+  });
+  if (count === undefined) return false;
+  return count >= INODE_AT + 4 && typeAt(arena.bytes, RESPONSE_AT) === SOCK_DIAG_BY_FAMILY;
 }
 
 function writeRequest(
@@ -103,10 +108,9 @@ function writeRequest(
   const { bytes, words } = loop.arena;
   const word = REQUEST_AT >> 2;
   words.fill(0, word, word + REQUEST_BYTES / 4);
-  words[word] = REQUEST_BYTES;
-  words[word + 1] = SOCK_DIAG_BY_FAMILY | (NLM_F_REQUEST << 16);
-  bytes[REQUEST_AT + HEADER_BYTES] = from.address.includes(":") ? AF_INET6 : AF_INET;
-  bytes[REQUEST_AT + HEADER_BYTES + 1] = protocol;
+  writeHeader(bytes, REQUEST_AT, REQUEST_BYTES, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST);
+  bytes[REQUEST_AT + NLMSG_HEADER_BYTES] = from.address.includes(":") ? AF_INET6 : AF_INET;
+  bytes[REQUEST_AT + NLMSG_HEADER_BYTES + 1] = protocol;
   words[word + 5] = -1; // any state
   writeEnd(loop, from, SOCKID_AT, SOCKID_AT + 4);
   writeEnd(loop, to, SOCKID_AT + 2, SOCKID_AT + 20);
