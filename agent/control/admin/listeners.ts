@@ -4,9 +4,9 @@ import { rmSync } from "node:fs";
 import type { Timer, Timers } from "../../base/clock.ts";
 import type { Log } from "../../base/log.ts";
 import { err } from "../../base/result.ts";
+import { readSocketTable } from "../../io/socket-table.ts";
 import { setGroupOfFile } from "../../os/files/file-group.ts";
 import { gidOf } from "../../os/host/host-facts.ts";
-import { isListenerOf } from "../../os/host/listeners-of.ts";
 import { CannotListen } from "../../os/loop/listen-error.ts";
 import type { NamedDescriptor } from "../../os/process/sd-notify.ts";
 import { closeListener, listenLocally, listenOn } from "../../os/tcp/listening-socket.ts";
@@ -168,3 +168,7 @@ export class AdminListeners {
     rmSync(this.#config.adminSocket, { force: true });
   }
 }
+
+/** True if a process of this user listens on the TCP port, at any address. */
+const isListenerOf = (uid: number, port: number): boolean =>
+  readSocketTable("tcp", "listen").some((row) => row.uid === uid && row.local.port === port);

@@ -3,6 +3,7 @@
 import { expect, test } from "bun:test";
 import { type Observation, parseObservation } from "../../../agent/api/operator/observation.ts";
 import { readResources } from "../../../agent/api/read-yaml.ts";
+import { parseSocketTable } from "../../../agent/io/socket-table.ts";
 import { propose } from "../../../agent/policy/adopt/proposal.ts";
 import { SharedAccounts } from "../../../agent/policy/adopt/shared-accounts.ts";
 import { writeProposal } from "../../../agent/policy/adopt/write.ts";
@@ -177,7 +178,7 @@ test("connections established before the observation count once, as inbound or o
    0: 0200000A:1538 0900000A:9C40 01 00000000:00000000 00:00000000 00000000   106        0 1
    1: 0200000A:C350 0300000A:18EB 01 00000000:00000000 00:00000000 00000000    33        0 2
    2: 0200000A:1538 0900000A:9C41 06 00000000:00000000 00:00000000 00000000     0        0 0`;
-  const established = establishedIn(text, (port) => port === 5432);
+  const established = establishedIn(parseSocketTable(text, "established"), (port) => port === 5432);
   const [db, cache] = [
     { protocol: "tcp" as const, port: 5432, from: "10.0.0.9", count: 1 },
     { uid: 33, to: "10.0.0.3", port: 6379, count: 1 },
@@ -193,7 +194,9 @@ test("connections established before the observation count once, as inbound or o
 test("an established IPv4 connection to a dual-stack socket is recorded by its IPv4 address", () => {
   const mapped = "0000000000000000FFFF0000";
   const text = `   0: ${mapped}0200000A:0050 ${mapped}0900000A:9C40 01 00000000:00000000 00:00000000 00000000    33        0 1`;
-  expect(establishedIn(text, () => true).received).toMatchObject([{ from: "10.0.0.9", port: 80 }]);
+  expect(establishedIn(parseSocketTable(text, "established"), () => true).received).toMatchObject([
+    { from: "10.0.0.9", port: 80 },
+  ]);
 });
 
 const portsOf = (...observations: readonly Observation[]) =>

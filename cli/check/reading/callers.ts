@@ -1,11 +1,12 @@
 // Finds local programs whose mesh calls fail or get the wrong identity, because of how they were
 // started.
 
+import { readSocketTable } from "../../../agent/io/socket-table.ts";
 import { readText } from "../../host/text.ts";
 import { isSystemdHost } from "../../service/system.ts";
 import type { Process } from "./processes.ts";
 import { runProgram } from "./program.ts";
-import { addressOf, holdersOf } from "./sockets.ts";
+import { holdersOf } from "./sockets.ts";
 
 /**
  * A connected socket that root created and another user's process holds. The kernel still
@@ -36,9 +37,10 @@ export async function readCallers(
 }
 
 function readRootCalls(processes: readonly Process[]): readonly RootCall[] {
-  const rows = ["tcp", "tcp6", "udp", "udp6"].flatMap((table) =>
-    (readText(`/proc/net/${table}`) ?? "").split("\n").flatMap(readRow),
-  );
+  // The table has no destination for datagrams that are sent without connect().
+  const rows = (["tcp", "udp"] as const)
+    .flatMap((protocol) => readSocketTable(protocol, "established", "connecting"))
+    .flatMap(({ uid, peer, inode }) => (uid === 0 ? [{ ...peer, inode }] : []));
   const others = processes.filter(({ uid }) => uid !== 0);
   if (rows.length === 0) return [];
   const holders = holdersOf(
@@ -52,20 +54,6 @@ function readRootCalls(processes: readonly Process[]): readonly RootCall[] {
     const slices = readText(`/proc/${pid}/cgroup`)?.match(/[^/\n]+\.slice/g) ?? [];
     return [{ ...called, process, slices }];
   });
-}
-
-/**
- * Matches root's sockets that are connected (01) or connecting (02). The table has no destination
- * for datagrams sent without connect().
- */
-function readRow(line: string): readonly { address: string; port: number; inode: string }[] {
-  const [, hex = "", port = "", inode = ""] =
-    /^ *[0-9]+: \S+ ([0-9A-F]{8}|[0-9A-F]{32}):([0-9A-F]{4}) 0[12] \S+ \S+ \S+ +0 +[0-9]+ ([0-9]+) /.exec(
-      line,
-    ) ?? [];
-  if (inode === "") return [];
-  const address = addressOf(hex).replace(/^::ffff:/, "");
-  return [{ address, port: Number.parseInt(port, 16), inode }];
 }
 
 async function readConfined(timeoutMs: number): Promise<readonly string[]> {

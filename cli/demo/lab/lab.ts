@@ -14,6 +14,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import { join, resolve as resolvePath } from "node:path";
+import { parseSocketTable } from "../../../agent/io/socket-table.ts";
 import {
   address6Of,
   addressOf,
@@ -36,9 +37,6 @@ import { run, runOrThrow } from "./shell.ts";
  */
 export const EXECUTABLE_IN_HOST = `${RUN_DIRECTORY}/bin/meshctl`;
 export const CONSUL_IN_HOST = `${RUN_DIRECTORY}/bin/consul`;
-
-/** As /proc/net/tcp shows it. */
-const TCP_LISTEN = "0A";
 
 export interface ProcessOptions {
   readonly uid: number;
@@ -177,11 +175,7 @@ export class Lab {
   async listeningPorts(host: DemoHost): Promise<readonly number[]> {
     const files = ["/proc/net/tcp", "/proc/net/tcp6"];
     const { stdout } = await this.run(namespaceOf(host), ["cat", ...files], { uid: 0 });
-    return stdout.split("\n").flatMap((line) => {
-      const [, port = "", state] =
-        /^ *\d+: [0-9A-F]+:([0-9A-F]{4}) \S+ ([0-9A-F]{2}) /.exec(line) ?? [];
-      return state === TCP_LISTEN ? [Number.parseInt(port, 16)] : [];
-    });
+    return parseSocketTable(stdout, "listen").map(({ local }) => local.port);
   }
 
   /**
