@@ -4,7 +4,8 @@ import { expect, test } from "bun:test";
 import { BACKENDS, planned } from "../../test/netns/support/redirect-plan.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import type { Log } from "../base/log.ts";
-import { DriftDetector, type NftObject } from "./drift-detector.ts";
+import type { NftObject } from "../os/netlink/nft-socket.ts";
+import { DriftDetector } from "./drift-detector.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 
 const plan = {

@@ -4,17 +4,13 @@
 // kernel does not report.
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
-import { chainName, setName } from "./backends/iptables.ts";
-import { NFT_TABLE, nftChains } from "./backends/nft.ts";
+import type { NftObject } from "../os/netlink/nft-socket.ts";
+import { FIREWALL_BACKENDS } from "./backends/apply.ts";
+import { setName } from "./backends/iptables.ts";
+import { NFT_TABLE } from "./backends/nft.ts";
 import type { Growth } from "./guard/apply.ts";
 import { guardChains, NOTIFY_QUOTA, REFUSED_SECONDS } from "./guard/ruleset.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
-
-export interface NftObject {
-  readonly family: "inet" | "ip" | "ip6";
-  readonly table: string;
-  readonly name: string;
-}
 
 /** agent/os/netlink/kernel-rules.ts */
 export interface KernelRules {
@@ -165,10 +161,10 @@ export class DriftDetector {
     this.#counters = [GUARD, COPY, openTable]
       .filter((table) => table !== undefined)
       .map((table) => ({ family: "inet", table, name: "refused" }));
-    this.#chains = chainObjects(plan);
+    const { chains, ipsets } = FIREWALL_BACKENDS[plan.backend].objects(plan);
+    this.#chains = chains;
     this.#guardChains = guardChainObjects(plan);
-    this.#ipsets =
-      plan.backend === "nft" ? [] : plan.families.map((family) => setName("endpoints", family));
+    this.#ipsets = ipsets;
     this.#generation = this.#deps.kernel.generation();
     const counts = this.#count();
     this.#known = this.#read(counts);
@@ -475,11 +471,3 @@ const guardChainObjects = (plan: RedirectPlan): NftObject[] =>
     const table = form === "owned" ? GUARD : COPY;
     return guardChains(plan, form).map(({ name }) => ({ family: "inet" as const, table, name }));
   });
-
-function chainObjects(plan: RedirectPlan): NftObject[] {
-  if (plan.backend === "nft")
-    return nftChains(plan).map(({ name }) => ({ family: "inet", table: REDIRECT, name }));
-  return plan.families.flatMap((family) =>
-    plan.chains.map(({ table, name }) => ({ family, table, name: chainName(name) })),
-  );
-}

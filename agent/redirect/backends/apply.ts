@@ -3,23 +3,20 @@
 import { err, ok, type Result } from "../../base/result.ts";
 import { enableSourcePreservation } from "../../os/host/fwmark-accept.ts";
 import type { Runner } from "../../os/process/exec.ts";
-import {
-  describeFailure,
-  type ExecError,
-  execError,
-  withMessage,
-} from "../../os/process/exec-error.ts";
-import type { AddressPort } from "../plan/input.ts";
+import { type ExecError, execError, withMessage } from "../../os/process/exec-error.ts";
 import { withoutHolds } from "../plan/nfqueue.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { removeDeviceRoutes, routeDevices } from "./device-routes.ts";
-import { restoreSets } from "./ipset.ts";
-import { endpointElement, iptablesText, setName } from "./iptables.ts";
-import { applyIptables, iptablesDifferences, removeIptables } from "./iptables-kernel.ts";
-import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
-import { applyNft, nftDifferences, removeNft } from "./nft-kernel.ts";
-import { addQueueRule } from "./queue-rule.ts";
+import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
+import { iptablesBackend } from "./iptables-kernel.ts";
+import { NFT_TABLE } from "./nft.ts";
+import { nftBackend } from "./nft-kernel.ts";
 import { kernelRoutes, plannedRoutes, reconcileRoutes } from "./routes.ts";
+
+export const FIREWALL_BACKENDS: Readonly<Record<RedirectPlan["backend"], FirewallBackend>> = {
+  iptables: iptablesBackend,
+  nft: nftBackend,
+};
 
 /**
  * Prefers the backend that is already applied, because root and the agent's user may have access to
@@ -108,18 +105,11 @@ const isQueueError = ({ stderr }: ExecError): boolean =>
     stderr,
   );
 
-/** Adds the queue rule as an iptables target over netlink, if nft could not add its own. */
-function queueByTarget(plan: RedirectPlan): void {
-  const [line = ""] = nftChains(plan).find(({ name }) => name === "nfqueue")?.lines ?? [];
-  const [, comment = ""] = /comment "(.*)"$/.exec(line) ?? [];
-  addQueueRule(NFT_TABLE.replace("inet ", ""), "nfqueue", comment);
-}
-
 async function applyRules(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, ExecError>> {
   const whole = await reconcileRules(plan, runner);
   if (whole.ok || !isQueueError(whole.error)) return whole;
   const rest = await reconcileRules(withoutQueue(plan), runner);
-  if (rest.ok && plan.backend === "nft") queueByTarget(plan);
+  if (rest.ok) FIREWALL_BACKENDS[plan.backend].addFallbackQueueRule?.(plan);
   return rest;
 }
 
@@ -127,16 +117,20 @@ async function reconcileRules(
   plan: RedirectPlan,
   runner: Runner,
 ): Promise<Result<boolean, ExecError>> {
-  const isNft = plan.backend === "nft";
-  const rules = isNft ? await applyNft(plan, runner) : await applyIptables(plan, runner);
+  const backend = FIREWALL_BACKENDS[plan.backend];
+  const rules = await backend.apply(plan, runner);
   if (!rules.ok || !rules.value) return rules;
   // The host may have switched backends. Our rules in the other one would redirect twice.
-  const other = isNft ? await removeIptables(runner) : await removeNft(runner);
-  if (other.ok || other.error.code === "not_installed") return rules;
-  const back = isNft ? await removeNft(runner) : await removeIptables(runner);
-  return back.ok
-    ? other
-    : err({ ...other.error, message: `${other.error.message}; ${back.error.message}` });
+  for (const other of Object.values(FIREWALL_BACKENDS).filter((one) => one !== backend)) {
+    const removed = await other.remove(runner);
+    if (removed.ok || removed.error.code === "not_installed") continue;
+    const back = await backend.remove(runner);
+    const { error } = removed;
+    return back.ok
+      ? removed
+      : err({ ...error, message: `${error.message}; ${back.error.message}` });
+  }
+  return rules;
 }
 
 /** The kernel reports only "invalid argument" when a rule names a cgroup that does not exist. */
@@ -154,11 +148,10 @@ function sliceHint(plan: RedirectPlan): string {
 /** Removes all our rules and routes, from both backends. */
 export async function removeRedirect(runner: Runner): Promise<Result<void, string>> {
   const problems: string[] = [];
-  const iptables = await removeIptables(runner);
-  if (!iptables.ok && iptables.error.code !== "not_installed")
-    problems.push(iptables.error.message);
-  const nft = await removeNft(runner);
-  if (!nft.ok && nft.error.code !== "not_installed") problems.push(nft.error.message);
+  for (const backend of Object.values(FIREWALL_BACKENDS)) {
+    const removed = await backend.remove(runner);
+    if (!removed.ok && removed.error.code !== "not_installed") problems.push(removed.error.message);
+  }
   await removeDeviceRoutes(runner);
   const routes = await reconcileRoutes([], runner);
   if (!routes.ok) problems.push(routes.error);
@@ -170,10 +163,10 @@ export async function redirectStatus(
   plan: RedirectPlan,
   runner: Runner,
 ): Promise<Result<string[], string>> {
-  const compare = plan.backend === "nft" ? nftDifferences : iptablesDifferences;
-  const whole = await compare(plan, runner);
+  const backend = FIREWALL_BACKENDS[plan.backend];
+  const whole = await backend.diff(plan, runner);
   if (!whole.ok) return err(whole.error.message);
-  const rest = whole.value.length === 0 ? whole : await compare(withoutQueue(plan), runner);
+  const rest = whole.value.length === 0 ? whole : await backend.diff(withoutQueue(plan), runner);
   const rules = rest.ok && rest.value.length < whole.value.length ? rest : whole;
   const routes = await kernelRoutes(runner);
   if (!routes.ok) return routes;
@@ -189,7 +182,7 @@ export async function redirectStatus(
 /** The plan as text, for `meshctl redirect plan`. */
 export function describePlan(plan: RedirectPlan): string {
   const routes = plannedRoutes(plan).map((line) => `# ${line}`);
-  return `${plan.backend === "nft" ? nftText(plan) : iptablesText(plan)}\n${routes.join("\n")}\n`;
+  return `${FIREWALL_BACKENDS[plan.backend].describe(plan)}\n${routes.join("\n")}\n`;
 }
 
 /**
@@ -198,27 +191,9 @@ export function describePlan(plan: RedirectPlan): string {
  */
 export async function updateEndpoints(
   backend: RedirectPlan["backend"],
-  changes: { readonly add: readonly AddressPort[]; readonly remove: readonly AddressPort[] },
+  changes: EndpointChanges,
   runner: Runner,
 ): Promise<Result<void, string>> {
   if (changes.add.length + changes.remove.length === 0) return ok(undefined);
-  if (backend === "iptables") {
-    const line = (verb: string, endpoint: AddressPort): string =>
-      `${verb} ${setName("endpoints", endpoint[0].includes(":") ? "ip6" : "ip")} ${endpointElement(endpoint)}`;
-    const done = await restoreSets(
-      [...changes.add.map((e) => line("add", e)), ...changes.remove.map((e) => line("del", e))],
-      runner,
-    );
-    return done.ok ? ok(undefined) : err(done.error.message);
-  }
-  const line = (verb: string, [address, port, protocol = "tcp"]: AddressPort): string =>
-    `${verb} element ${NFT_TABLE} ${nftSet("endpoints", address.includes(":") ? "ip6" : "ip")} { ${nftElement(address, protocol, port)} }`;
-  // nft fails to delete a missing element, so it is added first.
-  const text = [
-    ...changes.add.map((e) => line("add", e)),
-    ...changes.remove.flatMap((e) => [line("add", e), line("delete", e)]),
-  ];
-  const argv = ["nft", "-f", "-"];
-  const result = await runner.run(argv, `${text.join("\n")}\n`);
-  return result.code === 0 ? ok(undefined) : err(describeFailure(argv, result));
+  return withMessage(await FIREWALL_BACKENDS[backend].updateEndpoints(changes, runner));
 }

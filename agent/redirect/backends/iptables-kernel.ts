@@ -4,9 +4,11 @@ import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { type ExecError, execError } from "../../os/process/exec-error.ts";
 import type { Family } from "../../os/sys/marks.ts";
+import type { AddressPort } from "../plan/input.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
-import { applySets, destroySets, setChanges, undoSets } from "./ipset.ts";
-import { TABLES, tablesOf } from "./iptables.ts";
+import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
+import { applySets, destroySets, restoreSets, setChanges, undoSets } from "./ipset.ts";
+import { chainName, endpointElement, iptablesText, setName, TABLES, tablesOf } from "./iptables.ts";
 import {
   hasMadeTable,
   holdsOurs,
@@ -18,6 +20,20 @@ import {
   wantedState,
 } from "./iptables-state.ts";
 import { removeMadeTables } from "./made-tables.ts";
+
+export const iptablesBackend: FirewallBackend = {
+  apply: applyIptables,
+  diff: iptablesDifferences,
+  updateEndpoints,
+  remove: removeIptables,
+  describe: iptablesText,
+  objects: ({ families, chains }) => ({
+    chains: families.flatMap((family) =>
+      chains.map(({ table, name }) => ({ family, table, name: chainName(name) })),
+    ),
+    ipsets: families.map((family) => setName("endpoints", family)),
+  }),
+};
 
 type Variant = RedirectPlan["variant"];
 const FAMILIES = ["ip", "ip6"] as const;
@@ -66,7 +82,7 @@ const restoreTextFor = (wanted: ReadonlyMap<string, TableState>, now: IptablesSt
   TABLES.map((table) => restoreText(table, wanted.get(table), now.get(table))).join("");
 
 /** True when anything changed. */
-export async function applyIptables(
+async function applyIptables(
   plan: RedirectPlan,
   runner: Runner,
 ): Promise<Result<boolean, ExecError>> {
@@ -121,7 +137,7 @@ async function rollBack(
   return await undoSets(setsDone, runner);
 }
 
-export async function removeIptables(runner: Runner): Promise<Result<void, ExecError>> {
+async function removeIptables(runner: Runner): Promise<Result<void, ExecError>> {
   let variants: readonly Variant[] = ["nft", "legacy"];
   const probe = await runner.run(["iptables-nft-save", "--version"]);
   if (probe.code === 127) variants = ["default"];
@@ -154,7 +170,7 @@ async function removeFamily(
   return ok(undefined);
 }
 
-export async function iptablesDifferences(
+async function iptablesDifferences(
   plan: RedirectPlan,
   runner: Runner,
 ): Promise<Result<string[], ExecError>> {
@@ -180,3 +196,14 @@ function familyDifferences(plan: RedirectPlan, family: Family, now: IptablesStat
 /** A host without IPv6 may lack ip6tables. It is required only if IPv6 is planned. */
 const isNeeded = (family: Family, plan: RedirectPlan): boolean =>
   family === "ip" || plan.families.includes(family);
+
+async function updateEndpoints(
+  { add, remove }: EndpointChanges,
+  runner: Runner,
+): Promise<Result<void, ExecError>> {
+  const line = (verb: string, endpoint: AddressPort): string =>
+    `${verb} ${setName("endpoints", endpoint[0].includes(":") ? "ip6" : "ip")} ${endpointElement(endpoint)}`;
+  const lines = [...add.map((e) => line("add", e)), ...remove.map((e) => line("del", e))];
+  const done = await restoreSets(lines, runner);
+  return done.ok ? ok(undefined) : done;
+}

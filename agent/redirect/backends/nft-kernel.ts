@@ -6,10 +6,28 @@ import { isIpv6Text } from "../../base/net/ip-text.ts";
 import { err, ok, type Result } from "../../base/result.ts";
 import type { Runner } from "../../os/process/exec.ts";
 import { type ExecError, execError } from "../../os/process/exec-error.ts";
+import type { AddressPort } from "../plan/input.ts";
 import type { RedirectPlan } from "../plan/plan.ts";
 import { readStamp } from "../plan/stamp.ts";
+import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
 import { NFT_TABLE, nftChains, nftElement, nftSet, nftText } from "./nft.ts";
 import { hookDifferences, type TableHooks } from "./nft-hooks.ts";
+import { addQueueRule } from "./queue-rule.ts";
+
+const TABLE_NAME = NFT_TABLE.replace("inet ", "");
+
+export const nftBackend: FirewallBackend = {
+  apply: applyNft,
+  diff: nftDifferences,
+  updateEndpoints,
+  remove: removeNft,
+  addFallbackQueueRule: queueByTarget,
+  describe: nftText,
+  objects: (plan) => ({
+    chains: nftChains(plan).map(({ name }) => ({ family: "inet", table: TABLE_NAME, name })),
+    ipsets: [],
+  }),
+};
 
 /** The content of one table in the kernel. */
 export interface TableView extends TableHooks {
@@ -75,7 +93,7 @@ const plannedElements = (plan: RedirectPlan, family: string): string[] =>
     .filter(([address]) => isIpv6Text(address) === (family === "ip6"))
     .map(([address, port, protocol = "tcp"]) => nftElement(address, protocol, port));
 
-export async function nftDifferences(
+async function nftDifferences(
   plan: RedirectPlan,
   runner: Runner,
 ): Promise<Result<string[], ExecError>> {
@@ -136,10 +154,7 @@ const endpointChanges = (plan: RedirectPlan, { sets }: TableView): ElementChange
   });
 
 /** Returns true if anything changed. If only endpoints differ, only those elements are updated. */
-export async function applyNft(
-  plan: RedirectPlan,
-  runner: Runner,
-): Promise<Result<boolean, ExecError>> {
+async function applyNft(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, ExecError>> {
   const table = await readTable(runner);
   if (!table.ok) return table;
   const text = changeText(plan, table.value);
@@ -159,11 +174,34 @@ function changeText(plan: RedirectPlan, table: TableView | undefined): string {
     .join("");
 }
 
-export async function removeNft(runner: Runner): Promise<Result<void, ExecError>> {
+async function removeNft(runner: Runner): Promise<Result<void, ExecError>> {
   const table = await readTable(runner);
   if (!table.ok) return table;
   if (table.value === undefined) return ok(undefined);
   const argv = ["nft", "delete", "table", ...NFT_TABLE.split(" ")];
   const result = await runner.run(argv);
+  return result.code === 0 ? ok(undefined) : err(execError(argv, result));
+}
+
+/** Adds the queue rule as an iptables target over netlink, if nft could not add its own. */
+function queueByTarget(plan: RedirectPlan): void {
+  const [line = ""] = nftChains(plan).find(({ name }) => name === "nfqueue")?.lines ?? [];
+  const [, comment = ""] = /comment "(.*)"$/.exec(line) ?? [];
+  addQueueRule(TABLE_NAME, "nfqueue", comment);
+}
+
+async function updateEndpoints(
+  { add, remove }: EndpointChanges,
+  runner: Runner,
+): Promise<Result<void, ExecError>> {
+  const line = (verb: string, [address, port, protocol = "tcp"]: AddressPort): string =>
+    `${verb} element ${NFT_TABLE} ${nftSet("endpoints", address.includes(":") ? "ip6" : "ip")} { ${nftElement(address, protocol, port)} }`;
+  // nft fails to delete a missing element, so it is added first.
+  const text = [
+    ...add.map((e) => line("add", e)),
+    ...remove.flatMap((e) => [line("add", e), line("delete", e)]),
+  ];
+  const argv = ["nft", "-f", "-"];
+  const result = await runner.run(argv, `${text.join("\n")}\n`);
   return result.code === 0 ? ok(undefined) : err(execError(argv, result));
 }

@@ -3,7 +3,7 @@
 
 import { hostRunner, type Runner } from "../../../agent/os/process/exec.ts";
 import { applyRedirect, chooseBackend } from "../../../agent/redirect/backends/apply.ts";
-import { nftDifferences } from "../../../agent/redirect/backends/nft-kernel.ts";
+import { nftBackend } from "../../../agent/redirect/backends/nft-kernel.ts";
 import { withoutHolds } from "../../../agent/redirect/plan/nfqueue.ts";
 import type { RedirectPlan } from "../../../agent/redirect/plan/plan.ts";
 
@@ -48,9 +48,9 @@ function must<T>(result: { ok: true; value: T } | { ok: false; error: string }):
 
 if (job.first !== undefined) await host.run(["nft", job.first]);
 const backend = must(await chooseBackend(runner));
-const before = must(await nftDifferences(plan, runner));
+const before = must(await nftBackend.diff(plan, runner));
 const { changed } = must(await applyRedirect(plan, runner));
-const after = must(await nftDifferences(plan, runner));
+const after = must(await nftBackend.diff(plan, runner));
 console.log(
   JSON.stringify({ backend, before, after, changed, listings, loaded } satisfies Outcome),
 );
