@@ -95,6 +95,16 @@ interface Counts {
 /** State fingerprints, keyed by the object that they were read from. */
 type Reading = ReadonlyMap<string, string>;
 
+/** The detector's view of the kernel's rules. */
+type SyncState =
+  | "in_sync"
+  /** A precautionary comparison is running, although no change was detected. */
+  | "verifying"
+  /** A change was detected, and is not repaired yet. */
+  | "drifted"
+  /** The operator removed the rules (`meshctl redirect remove`). */
+  | "removed";
+
 export class DriftDetector {
   readonly #deps: DriftDetectorDeps;
   #timer: Timer | undefined;
@@ -114,7 +124,7 @@ export class DriftDetector {
   #knownLegacy = "";
   /** The chains belong to legacy iptables, which cannot be queried individually. */
   #isLegacy = false;
-  #isIntact = true;
+  #state: SyncState = "in_sync";
   #repairs = 0;
   #refused = 0;
   /** Packets of untracked connections: now, and when the notify quota was last reset. */
@@ -123,10 +133,7 @@ export class DriftDetector {
   #loggedRefused = 0;
   /** Counters of rejected connections, the owned guard's first. */
   #counters: readonly NftObject[] = [];
-  #isRemoved = false;
-  /** A precautionary comparison is running, although no change was detected. */
-  #isComparing = false;
-  /** True until start() provides the plan. */
+  /** True before start(), and while the agent changes the rules. This can occur in every state. */
   #isStopped = true;
   #needsCompare = false;
   /** Whether the guard existed when the kernel last matched the plan. */
@@ -145,7 +152,7 @@ export class DriftDetector {
 
   /** False from the moment a change is detected until it is repaired. */
   get isIntact(): boolean {
-    return this.#isIntact;
+    return this.#state !== "drifted";
   }
 
   /**
@@ -154,10 +161,10 @@ export class DriftDetector {
    * have changed them again before this read, so everything is compared once more.
    */
   start(plan: RedirectPlan, openTable: string | undefined, hasChanged = false): void {
-    if (hasChanged && this.#isComparing && this.#isIntact)
+    if (hasChanged && this.#state === "verifying")
       this.#deps.log.warn("another program changed the redirect rules; they are restored");
     const isFirst = this.#known.size === 0;
-    this.#isIntact = true;
+    if (this.#state === "drifted") this.#state = "in_sync";
     this.#counters = [GUARD, COPY, openTable]
       .filter((table) => table !== undefined)
       .map((table) => ({ family: "inet", table, name: "refused" }));
@@ -236,7 +243,8 @@ export class DriftDetector {
   checkNow(): void {
     const counts = this.#count();
     this.#checkUntracked(counts);
-    if (!this.#isIntact || this.#isRemoved || this.#repairs >= REPAIRS_MAX) return;
+    if (this.#state === "drifted" || this.#state === "removed" || this.#repairs >= REPAIRS_MAX)
+      return;
     if (this.#isStopped) {
       // We are changing the rules ourselves, but never remove all of them. start() compares the
       // rest.
@@ -314,17 +322,17 @@ export class DriftDetector {
 
   /** True for every condition that the fingerprint does not cover. */
   #hasWork(): boolean {
-    const isBusy = this.#isRemoved || this.#needsCompare || this.#repairs > 0;
+    const isBusy = this.#state === "removed" || this.#needsCompare || this.#repairs > 0;
     return (
       isBusy || this.#refused !== this.#loggedRefused || this.#isLegacy || this.#deps.isRemoved()
     );
   }
 
   async #fullCheck(): Promise<void> {
-    const wasRemoved = this.#isRemoved;
-    this.#isRemoved = this.#deps.isRemoved();
-    if (!this.#isRemoved && !wasRemoved) return await this.#checkRules();
-    if (!this.#isRemoved) {
+    const [wasRemoved, isRemoved] = [this.#state === "removed", this.#deps.isRemoved()];
+    if (!isRemoved && !wasRemoved) return await this.#checkRules();
+    this.#state = isRemoved ? "removed" : "in_sync";
+    if (!isRemoved) {
       // `meshctl redirect apply` may not have finished, so compare at the next check.
       this.#deps.log.info("the redirect is applied again");
       this.#needsCompare = true;
@@ -356,14 +364,14 @@ export class DriftDetector {
     if (changed.length === 0 && !needsCompare) this.#scheduleCheck();
     else if (changed.length > 0 && this.#repairs++ >= REPAIRS_MAX) this.scheduleRepair();
     else {
-      this.#isComparing = changed.length === 0;
+      if (changed.length === 0 && this.#state === "in_sync") this.#state = "verifying";
       await repair(); // a repair calls start() again
-      this.#isComparing = false;
+      if (this.#state === "verifying") this.#state = "in_sync";
     }
   }
 
   #logChanged(changed: readonly string[]): void {
-    this.#isIntact = false;
+    this.#state = "drifted";
     const { log } = this.#deps;
     if (this.#hadGuard && this.#count().refused[0] === undefined)
       log.warn("the guard is gone because its owner process exited; recreating it");
