@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { parseSocketTable, readSocketTable } from "./socket-table.ts";
+import { addressOf, parseSocketTable, readSocketTable } from "./socket-table.ts";
 
 test("a real listener is listed with its address and user, and only in its own state", () => {
   using server = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data() {} } });
@@ -22,4 +22,11 @@ test("IPv6 is given in canonical form, and an IPv4-mapped address as IPv4", () =
       inode: "77",
     },
   ]);
+});
+
+test("hexadecimal addresses from /proc are converted to standard notation", () => {
+  expect(addressOf("0100007F")).toBe("127.0.0.1");
+  expect(addressOf("00000000")).toBe("0.0.0.0");
+  expect(addressOf("00000000000000000000000001000000")).toBe("::1");
+  expect(addressOf("B80D0120000000000000000001000000")).toBe("2001:db8::1");
 });

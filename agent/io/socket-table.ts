@@ -62,7 +62,7 @@ function endOf(text: string): SocketEnd {
 /**
  * Parses 32-bit words in host byte order, which is little-endian on all supported architectures.
  */
-function addressOf(hex: string): string {
+export function addressOf(hex: string): string {
   const words = (hex.match(/.{8}/g) ?? []).map((word) => (word.match(/../g) ?? []).reverse());
   const bytes = words.flat().map((byte) => Number.parseInt(byte, 16));
   if (bytes.length === 4) return bytes.join(".");

@@ -2,6 +2,7 @@
 // does, and prints the differences and what its commands printed and loaded.
 
 import { hostRunner, type Runner } from "../../../agent/os/process/exec.ts";
+import { withMessage } from "../../../agent/os/process/exec-error.ts";
 import { applyRedirect, chooseBackend } from "../../../agent/redirect/backends/apply.ts";
 import { nftBackend } from "../../../agent/redirect/backends/nft-kernel.ts";
 import { withoutHolds } from "../../../agent/redirect/plan/nfqueue.ts";
@@ -48,9 +49,9 @@ function must<T>(result: { ok: true; value: T } | { ok: false; error: string }):
 
 if (job.first !== undefined) await host.run(["nft", job.first]);
 const backend = must(await chooseBackend(runner));
-const before = must(await nftBackend.diff(plan, runner));
+const before = must(withMessage(await nftBackend.diff(plan, runner)));
 const { changed } = must(await applyRedirect(plan, runner));
-const after = must(await nftBackend.diff(plan, runner));
+const after = must(withMessage(await nftBackend.diff(plan, runner)));
 console.log(
   JSON.stringify({ backend, before, after, changed, listings, loaded } satisfies Outcome),
 );

@@ -15,7 +15,7 @@ import { readHost, readKernel } from "../host.ts";
 import { queryResolver, readResolvConf } from "../names.ts";
 import { openFilesMaxOf, readProcess, readProcesses } from "../processes.ts";
 import { runProgram } from "../program.ts";
-import { addressOf, listenersAt, readListening } from "../sockets.ts";
+import { listenersAt, readListening } from "../sockets.ts";
 import { parseUnits } from "../units.ts";
 
 const tcp = createServer();
@@ -36,13 +36,6 @@ test("this process's TCP/IPv4 and UDP/IPv6 sockets are found with their owner", 
   const { port: udpPort } = udp.address();
   expect(found("tcp", port)).toMatchObject({ address: "127.0.0.1", uid, pids: [process.pid] });
   expect(found("udp", udpPort)).toMatchObject({ address: "::1", uid, pids: [process.pid] });
-});
-
-test("hexadecimal addresses from /proc are converted to standard notation", () => {
-  expect(addressOf("0100007F")).toBe("127.0.0.1");
-  expect(addressOf("00000000")).toBe("0.0.0.0");
-  expect(addressOf("00000000000000000000000001000000")).toBe("::1");
-  expect(addressOf("B80D0120000000000000000001000000")).toBe("2001:db8::1");
 });
 
 test("this machine's facts can be read and evaluated", () => {
