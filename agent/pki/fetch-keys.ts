@@ -12,6 +12,7 @@ import {
 } from "../api/security/jwks.ts";
 import { messageOf } from "../base/errors.ts";
 import { err, ok, type Result } from "../base/result.ts";
+import { openResponse, readBody, targetOf } from "../io/http-client.ts";
 
 export interface KeyServerAddress {
   readonly address: string;
@@ -72,7 +73,7 @@ async function getText(
     response.destroy();
     throw new Error(`status ${statusCode}`);
   }
-  return readText(response);
+  return (await readBody(response, KEY_SET_CHARS_MAX)).toString("utf8");
 }
 
 /** Tries a service's endpoints one after another. */
@@ -100,37 +101,17 @@ async function get(
   endpoint: KeyServerAddress | undefined,
   signal: AbortSignal,
 ): Promise<IncomingMessage> {
-  const isSecure = url.protocol === "https:";
-  const { request } = isSecure ? await import("node:https") : await import("node:http");
-  const ca = isSecure ? await readSystemCas() : undefined;
-  return new Promise((resolve, reject) => {
-    const sent = request(
-      {
-        protocol: url.protocol,
-        host: endpoint?.address ?? url.hostname.replace(/^\[|\]$/g, ""),
-        port: endpoint?.port ?? (url.port || undefined),
-        path: `${url.pathname}${url.search}`,
-        headers: { host: url.host, accept: "application/json" },
-        agent: false,
-        signal,
-        ...(isSecure ? { servername: url.hostname, ...(ca === undefined ? {} : { ca }) } : {}),
-      },
-      resolve,
-    );
-    sent.on("error", reject);
-    sent.end();
+  const ca = url.protocol === "https:" ? await readSystemCas() : undefined;
+  const { peer, path } = targetOf(url, {
+    servername: url.hostname,
+    ...(ca === undefined ? {} : { ca }),
   });
-}
-
-async function readText(response: IncomingMessage): Promise<string> {
-  const parts: Buffer[] = [];
-  let length = 0;
-  for await (const part of response as AsyncIterable<Buffer>) {
-    length += part.length;
-    if (length > KEY_SET_CHARS_MAX) throw new Error(`more than ${KEY_SET_CHARS_MAX} bytes`);
-    parts.push(part);
-  }
-  return Buffer.concat(parts).toString("utf8");
+  return openResponse({
+    peer: endpoint === undefined ? peer : { ...peer, host: endpoint.address, port: endpoint.port },
+    path,
+    headers: { host: url.host, accept: "application/json" },
+    signal,
+  });
 }
 
 /**

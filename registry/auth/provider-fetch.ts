@@ -1,11 +1,10 @@
-// fetch() for the OpenID provider: HTTPS only (except on loopback), optional private CAs, and a
-// response size limit.
-import type { IncomingMessage } from "node:http";
-import { request } from "node:https";
 import { messageOf } from "../../agent/base/errors.ts";
+import { openResponse, readBody, targetOf } from "../../agent/io/http-client.ts";
 import { readSystemCas } from "../../agent/pki/fetch-keys.ts";
 
 const RESPONSE_BYTES_MAX = 1_048_576;
+/** For a request without a signal. openid-client passes one with its own timeout. */
+const TIMEOUT_DEFAULT_MS = 30_000;
 
 /** Plain HTTP is safe on the server's own machine only. */
 export const isSafeUrl = ({ protocol, hostname }: URL): boolean =>
@@ -49,32 +48,25 @@ async function fetchPublic(target: URL, options: FetchOptions): Promise<Response
   const ca = await readSystemCas();
   const init = { ...options, redirect: "manual", ...(ca === undefined ? {} : { tls: { ca } }) };
   const { body, status, headers } = await fetch(target, init as RequestInit);
-  return new Response(body && (await bytesOf(body)), { status, headers });
+  return new Response(body && (await readBody(body, RESPONSE_BYTES_MAX)), { status, headers });
 }
 
 /** Uses node:https, which accepts a custom CA on every runtime. */
 async function fetchPrivate(target: URL, options: FetchOptions, ca: string): Promise<Response> {
   const { body, method, headers: sent, signal } = options;
-  const response = await new Promise<IncomingMessage>((resolve, reject) =>
-    request(target, { method, headers: sent, signal, ca, agent: false }, resolve)
-      .on("error", reject)
-      .end(body === undefined || body === null ? undefined : String(body)),
-  );
+  const response = await openResponse({
+    ...targetOf(target, { ca }),
+    method,
+    headers: sent,
+    body: body === undefined || body === null ? undefined : String(body),
+    signal: signal ?? AbortSignal.timeout(TIMEOUT_DEFAULT_MS),
+  });
   const headers = Object.entries(response.headers).map(([name, value]): [string, string] => [
     name,
     String(value),
   ]);
-  return new Response(await bytesOf(response), { status: response.statusCode ?? 502, headers });
-}
-
-async function bytesOf(body: AsyncIterable<Uint8Array>): Promise<Buffer<ArrayBuffer>> {
-  const parts: Uint8Array[] = [];
-  let length = 0;
-  for await (const part of body) {
-    length += part.length;
-    if (length > RESPONSE_BYTES_MAX)
-      throw new Error(`answer of more than ${RESPONSE_BYTES_MAX} bytes`);
-    parts.push(part);
-  }
-  return Buffer.concat(parts);
+  return new Response(await readBody(response, RESPONSE_BYTES_MAX), {
+    status: response.statusCode ?? 502,
+    headers,
+  });
 }

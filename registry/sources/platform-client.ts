@@ -1,11 +1,17 @@
 // HTTP client for discovery platforms, with a response size limit and an idle timeout. Credentials
 // are reread for each request, because platforms rotate them. No error contains a credential.
 import { statSync } from "node:fs";
-import { request as httpRequest, type IncomingMessage } from "node:http";
-import { request as httpsRequest } from "node:https";
+import type { IncomingMessage } from "node:http";
 import type * as z from "zod";
 import type { Timer, Timers } from "../../agent/base/clock.ts";
 import { messageOf } from "../../agent/base/errors.ts";
+import {
+  HttpError,
+  type HttpRequest,
+  openResponse,
+  readBody,
+  targetOf,
+} from "../../agent/io/http-client.ts";
 import { SourceFailure } from "./source.ts";
 import { readBounded } from "./yaml-file.ts";
 
@@ -64,89 +70,71 @@ export class PlatformClient {
   /** Reads the whole response and validates it against `schema`. */
   async json<T>(url: URL, call: Call, schema: z.ZodType<T>) {
     const { headers, chunks } = await this.open(url, call);
-    const pieces: Buffer[] = [];
-    let bytes = 0;
-    for await (const chunk of chunks) {
-      bytes += chunk.length;
-      if (bytes > RESPONSE_BYTES_MAX) throw unexpected(url, "it is larger than 256 MiB");
-      pieces.push(chunk);
-    }
-    return { headers, value: parseResponse(url, Buffer.concat(pieces), schema) };
+    const body = await readBody(chunks, RESPONSE_BYTES_MAX).catch((cause: unknown) => {
+      throw cause instanceof HttpError ? unexpected(url, "it is larger than 256 MiB") : cause;
+    });
+    return { headers, value: parseResponse(url, body, schema) };
   }
 
-  #send(
+  async #send(
     url: URL,
     { signal, body, silenceMs = () => SILENCE_DEFAULT_MS }: Call,
   ): Promise<PlatformResponse> {
-    const options = this.#optionsFor(body);
-    const request = (url.protocol === "https:" ? httpsRequest : httpRequest)(url, options);
-    let response: IncomingMessage | undefined;
+    const request = this.#requestFor(url, body);
+    const end = new AbortController();
     let timer: Timer | undefined;
-    let reason: string | undefined;
-    const failure = (cause: unknown): SourceFailure =>
-      new SourceFailure(
-        `${url.origin}: ${reason ?? messageOf(cause)}`,
+    const stop = (reason: string): void => {
+      timer?.cancel();
+      signal.removeEventListener("abort", close);
+      end.abort(new Error(reason));
+    };
+    const close = (): void => stop("the request was cancelled");
+    const watch = (): void => {
+      timer?.cancel();
+      const afterMs = silenceMs();
+      timer = this.#timers.after(afterMs, () => stop(`no data for ${afterMs / 1_000} s`));
+    };
+    const fail = (cause: unknown): never => {
+      const reason = messageOf(end.signal.reason ?? cause);
+      close();
+      throw new SourceFailure(
+        `${url.origin}: ${reason}`,
         "check that the platform runs, and the source's addresses and TLS files",
       );
-    return new Promise((resolve, reject) => {
-      const close = (): void => {
-        timer?.cancel();
-        signal.removeEventListener("abort", close);
-        if (response?.readableEnded === true) return;
-        response?.destroy(new Error("closed"));
-        request.destroy();
-        reject(failure("the request was cancelled"));
-      };
-      const watch = (): void => {
-        timer?.cancel();
-        const afterMs = silenceMs();
-        timer = this.#timers.after(afterMs, () => {
-          reason = `no data for ${afterMs / 1_000} s`;
-          close();
-        });
-      };
-      async function* read(from: IncomingMessage): AsyncIterable<Buffer> {
-        try {
-          for await (const chunk of from) {
-            yield chunk as Buffer;
-            watch();
-          }
-        } catch (cause) {
-          throw failure(cause);
-        } finally {
-          close();
+    };
+    async function* read(from: IncomingMessage): AsyncIterable<Buffer> {
+      try {
+        for await (const chunk of from) {
+          yield chunk as Buffer;
+          watch();
         }
-      }
-      request.on("error", (cause) => {
-        reject(failure(cause));
+      } catch (cause) {
+        fail(cause);
+      } finally {
         close();
-      });
-      request.once("response", (given) => {
-        response = given;
-        given.on("error", () => undefined); // read() reports it; an unread response needs no report
-        resolve({
-          status: given.statusCode ?? 0,
-          headers: given.headers,
-          chunks: read(given),
-          close,
-        });
-      });
-      signal.addEventListener("abort", close);
-      watch();
-      if (signal.aborted) close();
-      else request.end(body === undefined ? undefined : JSON.stringify(body));
-    });
+      }
+    }
+    signal.addEventListener("abort", close);
+    watch();
+    if (signal.aborted) close();
+    const response = await openResponse({ ...request, signal: end.signal }).catch(fail);
+    const { statusCode: status = 0, headers } = response;
+    return { status, headers, chunks: read(response), close };
   }
 
-  #optionsFor(body: unknown) {
+  #requestFor(url: URL, body: unknown): HttpRequest {
     const { caFile, certFile, keyFile, headers } = this.#config;
     const type = body === undefined ? {} : { "content-type": "application/json" };
     return {
+      ...targetOf(url, {
+        ...(caFile === undefined ? {} : { ca: readBounded(caFile) }),
+        ...(certFile === undefined ? {} : { cert: readBounded(certFile) }),
+        ...(keyFile === undefined ? {} : { key: readPrivate(keyFile) }),
+      }),
       method: body === undefined ? "GET" : "POST",
       headers: { accept: "application/json", ...type, ...headers() },
-      ...(caFile === undefined ? {} : { ca: readBounded(caFile) }),
-      ...(certFile === undefined ? {} : { cert: readBounded(certFile) }),
-      ...(keyFile === undefined ? {} : { key: readPrivate(keyFile) }),
+      body: body === undefined ? undefined : JSON.stringify(body),
+      keepAlive: true,
     };
   }
 }

@@ -1,7 +1,9 @@
 // HTTPS client for one-off requests to the config server. Requests have a timeout and a size limit,
 // and failures are returned as values.
 import type { ApiError } from "../../api/session/session.ts";
+import { messageOf } from "../../base/errors.ts";
 import { err, ok, type Result } from "../../base/result.ts";
+import { HttpError, httpRequest, targetOf } from "../../io/http-client.ts";
 import type { ServerTlsOptions } from "./server-tls.ts";
 
 export const REQUEST_TIMEOUT_MS = 10_000;
@@ -73,49 +75,27 @@ export async function postJson(
     readonly signal?: AbortSignal;
   },
 ): Promise<Result<unknown, RequestFailure>> {
-  const { request } = await import("node:https"); // lazy: renewals are rare, so this stays out of startup
-  const text = JSON.stringify(body);
-  return new Promise((resolve) => {
-    const fail = (reason: string, isBusy = false): void =>
-      resolve(err({ is: "unreachable", reason, ...(isBusy ? { isBusy } : {}) }));
-    const sent = request(
-      url,
+  const { localAddress, signal, ...checks } = tls;
+  try {
+    const { peer, path } = targetOf(url);
+    const response = await httpRequest(
       {
-        ...tls,
+        peer: { ...peer, tls: checks, localAddress },
         method: "POST",
-        agent: false,
-        headers: { "content-type": "application/json", "content-length": Buffer.byteLength(text) },
+        path,
+        headers: { "content-type": "application/json" },
+        body: JSON.stringify(body),
+        signal,
       },
-      (response) => {
-        const parts: Buffer[] = [];
-        let bytes = 0;
-        response.on("data", (part: Buffer) => {
-          bytes += part.length;
-          if (bytes > RESPONSE_BYTES_MAX) {
-            sent.destroy();
-            fail(`the answer is larger than ${RESPONSE_BYTES_MAX} bytes`);
-          } else parts.push(part);
-        });
-        response.on("end", () =>
-          resolve(
-            response.statusCode === 429
-              ? err(tooSoon(response.headers["retry-after"]))
-              : parseResponse(response.statusCode ?? 0, Buffer.concat(parts)),
-          ),
-        );
-        response.on("error", (error) => fail(error.message));
-      },
+      { timeoutMs: REQUEST_TIMEOUT_MS, bytesMax: RESPONSE_BYTES_MAX },
     );
-    const deadline = setTimeout(() => {
-      fail(`no answer within ${REQUEST_TIMEOUT_MS} ms`, true);
-      sent.destroy();
-    }, REQUEST_TIMEOUT_MS);
-    sent.on("close", () => clearTimeout(deadline));
-    sent.on("error", (error: NodeJS.ErrnoException) =>
-      fail(error.message || error.code || "failed"),
-    );
-    sent.end(text);
-  });
+    return response.status === 429
+      ? err(tooSoon(response.headers["retry-after"]))
+      : parseResponse(response.status, response.body);
+  } catch (cause) {
+    const isBusy = cause instanceof HttpError && cause.code === "timeout";
+    return err({ is: "unreachable", reason: messageOf(cause), ...(isBusy ? { isBusy } : {}) });
+  }
 }
 
 /** Parses Retry-After (RFC 9110 10.2.3). Our servers send seconds. */

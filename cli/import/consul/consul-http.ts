@@ -2,9 +2,14 @@
 // command (https://developer.hashicorp.com/consul/commands#environment-variables). Tokens appear in
 // no message, and redirects are not followed.
 import { readdirSync } from "node:fs";
-import { request as plainRequest } from "node:http";
-import { type RequestOptions, request as tlsRequest } from "node:https";
 import { join } from "node:path";
+import { messageOf } from "../../../agent/base/errors.ts";
+import {
+  type ClientTls,
+  type HttpPeer,
+  httpRequest,
+  targetOf,
+} from "../../../agent/io/http-client.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
 import { INPUT_BYTES_MAX, readBounded } from "./input.ts";
 
@@ -24,67 +29,48 @@ export class ConsulHttp {
   /** Contains no secret, so it is safe to print. */
   readonly address: string;
   readonly hasToken: boolean;
-  readonly #isTls: boolean;
-  readonly #options: RequestOptions;
+  readonly #peer: HttpPeer;
+  readonly #headers: Readonly<Record<string, string>>;
 
   constructor(env: Environment) {
     const given = env["CONSUL_HTTP_ADDR"] || "127.0.0.1:8500";
     const isUnix = given.startsWith("unix://");
     const url = isUnix ? undefined : urlOf(given);
     const isTlsForced = /^(?:1|t|true)$/i.test(env["CONSUL_HTTP_SSL"] ?? "");
-    this.#isTls = url !== undefined && (url.protocol === "https:" || isTlsForced);
-    this.address = url === undefined ? given : `${this.#isTls ? "https" : "http"}://${url.host}`;
+    const isTls = url !== undefined && (url.protocol === "https:" || isTlsForced);
+    this.address = url === undefined ? given : `${isTls ? "https" : "http"}://${url.host}`;
     const token = tokenOf(env);
     this.hasToken = token !== "";
     const login = Buffer.from(env["CONSUL_HTTP_AUTH"] ?? "").toString("base64");
-    this.#options = {
-      ...(url === undefined
+    this.#peer =
+      url === undefined
         ? { socketPath: given.slice("unix://".length) }
-        : { host: url.hostname.replace(/^\[|\]$/g, ""), port: portOf(url, given, this.#isTls) }),
-      ...(this.#isTls ? tlsOf(env) : {}),
-      headers: {
-        ...(token === "" ? {} : { "x-consul-token": token }),
-        ...(login === "" ? {} : { authorization: `Basic ${login}` }),
-      },
+        : {
+            host: targetOf(url).peer.host,
+            port: portOf(url, given, isTls),
+            tls: isTls ? tlsOf(env) : undefined,
+          };
+    this.#headers = {
+      ...(token === "" ? {} : { "x-consul-token": token }),
+      ...(login === "" ? {} : { authorization: `Basic ${login}` }),
     };
   }
 
   /** Resolves for every status. Rejects with a CommandFailure if no complete response arrives. */
-  get(path: string): Promise<ConsulResponse> {
-    return new Promise((resolve, reject) => {
-      const fail = (why: string): void => {
-        clearTimeout(timer);
-        reject(
-          new CommandFailure(
-            `cannot read from Consul at ${this.address}: ${why}`,
-            "check CONSUL_HTTP_ADDR, and for TLS CONSUL_CACERT and CONSUL_TLS_SERVER_NAME; or import files with -f",
-          ),
-        );
-        outgoing.destroy();
-      };
-      const send = this.#isTls ? tlsRequest : plainRequest;
-      const outgoing = send({ ...this.#options, path }, (incoming) => {
-        const chunks: Buffer[] = [];
-        let bytes = 0;
-        incoming.on("data", (chunk: Buffer) => {
-          bytes += chunk.length;
-          if (bytes > INPUT_BYTES_MAX) fail(`the answer is larger than ${INPUT_BYTES_MAX} bytes`);
-          else chunks.push(chunk);
-        });
-        incoming.on("error", (error) => fail(error.message));
-        incoming.on("end", () => {
-          clearTimeout(timer);
-          resolve({
-            status: incoming.statusCode ?? 0,
-            text: Buffer.concat(chunks).toString("utf8"),
-            isFiltered: incoming.headers["x-consul-results-filtered-by-acls"] === "true",
-          });
-        });
-      });
-      const timer = setTimeout(() => fail("no answer in time"), RESPONSE_TIMEOUT_MS);
-      outgoing.on("error", (error) => fail(error.message));
-      outgoing.end();
-    });
+  async get(path: string): Promise<ConsulResponse> {
+    try {
+      const { status, headers, body } = await httpRequest(
+        { peer: this.#peer, path, headers: this.#headers, keepAlive: true },
+        { timeoutMs: RESPONSE_TIMEOUT_MS, bytesMax: INPUT_BYTES_MAX },
+      );
+      const isFiltered = headers["x-consul-results-filtered-by-acls"] === "true";
+      return { status, text: body.toString("utf8"), isFiltered };
+    } catch (cause) {
+      throw new CommandFailure(
+        `cannot read from Consul at ${this.address}: ${messageOf(cause)}`,
+        "check CONSUL_HTTP_ADDR, and for TLS CONSUL_CACERT and CONSUL_TLS_SERVER_NAME; or import files with -f",
+      );
+    }
   }
 }
 
@@ -110,7 +96,7 @@ function tokenOf(env: Environment): string {
   throw usage("Consul's token holds blanks or control characters", "give only the SecretID");
 }
 
-function tlsOf(env: Environment): RequestOptions {
+function tlsOf(env: Environment): ClientTls {
   if (/^(?:0|f|false)$/i.test(env["CONSUL_HTTP_SSL_VERIFY"] ?? ""))
     throw usage(
       "CONSUL_HTTP_SSL_VERIFY is false, and policies must not come from an unverified server",
@@ -124,7 +110,6 @@ function tlsOf(env: Environment): RequestOptions {
     directory ? readdirSync(directory).map((one) => join(directory, one)) : [];
   const ca = (file ? [file] : inDirectory()).map(readBounded);
   return {
-    rejectUnauthorized: true,
     ...(ca.length === 0 ? {} : { ca }),
     ...(name ? { servername: name } : {}),
     ...(certificate && key ? { cert: readBounded(certificate), key: readBounded(key) } : {}),
