@@ -148,6 +148,36 @@ describe("dashboard with six services", () => {
     await page.keyboard.press("Escape");
   });
 
+  test("the graph pans by drag and keys, zooms by wheel and buttons, and fits again", async () => {
+    const { page } = browser;
+    const view = async () => {
+      const text = (await page.getAttribute("svg.graph > g", "transform")) ?? "";
+      const [x = 0, y = 0, scale = 0] = text
+        .split(/[(), ]+|[a-z]{2,}/)
+        .filter(Boolean)
+        .map(Number);
+      return { x, y, scale };
+    };
+    await page.click("[aria-label='Fit all']");
+    const fitted = await view();
+    const { x, y } = (await page.locator("svg.graph").boundingBox()) ?? { x: 0, y: 0 };
+    await page.mouse.move(x + 5, y + 5);
+    await page.mouse.down();
+    await page.mouse.move(x + 45, y + 35);
+    await page.mouse.up();
+    const dragged = await view();
+    expect([dragged.x - fitted.x, dragged.y - fitted.y].map(Math.round)).toEqual([40, 30]);
+    await page.dispatchEvent("svg.graph", "keydown", { key: "ArrowLeft" });
+    expect((await view()).x).toBeCloseTo(dragged.x + 60);
+    await page.click("[aria-label='Zoom in']");
+    expect((await view()).scale).toBeCloseTo(fitted.scale * 1.25);
+    await page.dispatchEvent("svg.graph", "wheel", { deltaY: 500 });
+    expect((await view()).scale).toBeLessThan(fitted.scale);
+    await page.click("[aria-label='Fit all']");
+    expect(await view()).toEqual(fitted);
+    expect(await page.locator("svg.graph.moved").count()).toBe(0);
+  });
+
   test("searching for a service dims the others", async () => {
     const { page } = browser;
     await page.fill("input[type=search]", "ledger");
