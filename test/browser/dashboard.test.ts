@@ -167,7 +167,7 @@ describe("dashboard with six services", () => {
     await page.mouse.up();
     const dragged = await view();
     expect([dragged.x - fitted.x, dragged.y - fitted.y].map(Math.round)).toEqual([40, 30]);
-    await page.dispatchEvent("svg.graph", "keydown", { key: "ArrowLeft" });
+    await page.dispatchEvent("svg.graph", "keydown", { key: "ArrowLeft", shiftKey: true });
     expect((await view()).x).toBeCloseTo(dragged.x + 60);
     await page.click("[aria-label='Zoom in']");
     expect((await view()).scale).toBeCloseTo(fitted.scale * 1.25);
