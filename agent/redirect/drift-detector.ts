@@ -348,7 +348,6 @@ export class DriftDetector {
   }
 
   async #checkRules(): Promise<void> {
-    const { repair } = this.#deps;
     this.#checksSinceLog++;
     const counts = this.#count();
     this.#checkUntracked(counts);
@@ -363,11 +362,14 @@ export class DriftDetector {
     if (changed.length === 0) this.#repairs = Math.max(0, this.#repairs - REPAIR_DECAY);
     if (changed.length === 0 && !needsCompare) this.#scheduleCheck();
     else if (changed.length > 0 && this.#repairs++ >= REPAIRS_MAX) this.scheduleRepair();
-    else {
-      if (changed.length === 0 && this.#state === "in_sync") this.#state = "verifying";
-      await repair(); // a repair calls start() again
-      if (this.#state === "verifying") this.#state = "in_sync";
-    }
+    else await this.#repair();
+  }
+
+  /** Without a detected change, the repair is only a precautionary comparison. */
+  async #repair(): Promise<void> {
+    if (this.#state === "in_sync") this.#state = "verifying";
+    await this.#deps.repair(); // a repair calls start() again
+    if (this.#state === "verifying") this.#state = "in_sync";
   }
 
   #logChanged(changed: readonly string[]): void {
