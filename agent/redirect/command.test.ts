@@ -49,7 +49,7 @@ test("an unknown user is reported, and the plan is made for all other workloads"
   expect(text).toEndWith(
     `# workload ${first?.namespace}/${first?.name}: this host has no user nobody-here\n`,
   );
-  expect(text).toContain("everybody else is the host");
+  expect(text).toContain("other processes use the host identity");
 });
 
 test("a conflicting Workload does not keep others from being redirected and guarded", async () => {
