@@ -8,9 +8,9 @@ import { isAdmin } from "../../agent/api/operator/roles.ts";
 import type { Clock } from "../../agent/base/clock.ts";
 import type { Log } from "../../agent/base/log.ts";
 import { err, ok } from "../../agent/base/result.ts";
+import { writeAtomicSync } from "../../agent/io/atomic-file.ts";
 import { OPERATOR_TTL_DEFAULT_MS } from "../auth/operator-access.ts";
 import { isExpired } from "../auth/operator-token.ts";
-import { writePrivateFile } from "../ca/ca-files.ts";
 import { hashOfSecret, makeSecret } from "../ca/secrets.ts";
 import type { OperatorRecord, Store } from "../store/store.ts";
 import { LOCAL_OPERATOR } from "./require-operator.ts";
@@ -52,13 +52,13 @@ export async function ensureTokenFile(
     fileHash === undefined ? operators.find((one) => one.secretSha256 === seen) : undefined;
   const isValid = (one: OperatorRecord): boolean => isAdmin(one.roles) && !isExpired(one, nowMs);
   if (removed === undefined && operators.some(isValid)) {
-    if (fileHash !== undefined && fileHash !== seen) writePrivateFile(seenFile, `${fileHash}\n`);
+    if (fileHash !== undefined && fileHash !== seen) writeAtomicSync(seenFile, `${fileHash}\n`);
     return file;
   }
   const secret = makeSecret();
   const secretSha256 = hashOfSecret(secret);
   const name = removed?.name ?? FIRST_NAME;
-  writePrivateFile(draft, `${secret}\n`);
+  writeAtomicSync(draft, `${secret}\n`);
   const changed = await store.changeAccess<"made_by_another_server">((access) => {
     if (removed === undefined && access.operators.some(isValid))
       return err("made_by_another_server");
@@ -85,7 +85,7 @@ export async function ensureTokenFile(
     return file;
   }
   renameSync(draft, file);
-  writePrivateFile(seenFile, `${secretSha256}\n`);
+  writeAtomicSync(seenFile, `${secretSha256}\n`);
   if (operators.length > 0)
     log.warn("created a new operator token; the old one is revoked", { operator: name, file });
   return file;
@@ -104,7 +104,7 @@ export function createLocalAccess(stateDir: string): LocalAccessFile {
   return {
     sha256: hashOfSecret(token),
     open: (access) =>
-      writePrivateFile(file, `${JSON.stringify({ ...access, token } satisfies LocalAccess)}\n`),
+      writeAtomicSync(file, `${JSON.stringify({ ...access, token } satisfies LocalAccess)}\n`),
     close: () => rmSync(file, { force: true }),
   };
 }

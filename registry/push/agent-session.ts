@@ -25,6 +25,7 @@ import {
 import type { UpgradeOrder, UpgradeReport } from "../../agent/api/session/upgrades.ts";
 import type { Watch, WatchResult } from "../../agent/api/session/watches.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import type { Log } from "../../agent/base/log.ts";
 import type { Result } from "../../agent/base/result.ts";
 import type { Edit, HostView } from "../model/host-view.ts";
@@ -307,7 +308,7 @@ export class AgentSession {
 
   #post(message: ServerMessage): void {
     this.#write(message).catch((cause: unknown) =>
-      this.close(1011, `sending failed: ${cause instanceof Error ? cause.message : "unknown"}`),
+      this.close(1011, `sending failed: ${messageOf(cause)}`),
     );
   }
 
@@ -452,7 +453,7 @@ export class AgentSession {
       if (this.#state !== "closed") meter?.pushed(chars, clock.nowMs() - startMs);
     } catch (cause) {
       if (this.#state !== "closed") meter?.pushFailed();
-      this.close(1011, `sending failed: ${cause instanceof Error ? cause.message : "unknown"}`);
+      this.close(1011, `sending failed: ${messageOf(cause)}`);
     }
   }
 

@@ -26,8 +26,10 @@ import {
 import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
 import type { WatchResult } from "../../api/session/watches.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
+import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
 import type { Result } from "../../base/result.ts";
+import { Serial } from "../../base/serial.ts";
 import { type ConfigApplier, isAbandoned, reasonsOf } from "../config/applier.ts";
 import type { PoolList } from "../gossip/member-list.ts";
 import type { GatewaySecrets } from "../identity/gateway-secrets.ts";
@@ -121,7 +123,7 @@ export interface SessionStatus {
 interface Attempt {
   connection: Connection | undefined;
   receivedAtMs: number;
-  work: Promise<void>;
+  readonly queue: Serial;
 }
 
 export class ServerSession {
@@ -187,7 +189,7 @@ export class ServerSession {
     const attempt: Attempt = {
       connection: undefined,
       receivedAtMs: nowMs,
-      work: Promise.resolve(),
+      queue: new Serial(),
     };
     this.#attempt = attempt;
     this.#setStatus({ state: "connecting", server });
@@ -280,15 +282,12 @@ export class ServerSession {
       chars: text.length,
     });
     // Handle messages in order. Each task catches its own errors.
-    attempt.work = attempt.work.then(async () => {
+    attempt.queue.enqueue(async () => {
       if (this.#attempt !== attempt) return;
       try {
         await this.#handle(attempt, message.value);
       } catch (cause) {
-        this.#fail(
-          attempt,
-          `a message failed: ${cause instanceof Error ? cause.message : "unknown"}`,
-        );
+        this.#fail(attempt, `a message failed: ${messageOf(cause)}`);
       }
     });
   }
