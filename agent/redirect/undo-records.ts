@@ -68,7 +68,7 @@ export interface StateDirOwner {
   readonly uid: number;
 }
 
-const NAME = /^(undo-(redirect|step)-[0-9a-f]{8})\.(asked|armed|kept|undoing|undone)$/;
+const NAME = /^(undo-(redirect|step)-[0-9a-f]{8})\.(requested|armed|kept|undoing|undone)$/;
 const FILE_BYTES_MAX = 65_536;
 const ATTEMPTS_MAX = 16;
 const OPTIONS_FILE = "redirect-options";

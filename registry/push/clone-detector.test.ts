@@ -136,10 +136,10 @@ test("claims for one host are decided in order, their queue is bounded, and a kn
   pendingProbes[0]?.(false);
   while (verdicts.length < 6) await Promise.resolve();
   expect(verdicts.slice(2)).toEqual([
-    "10.0.0.3 seated",
-    "10.0.0.4 copy",
-    "10.0.0.5 copy",
-    "10.0.0.6 copy",
+    "10.0.0.3 active",
+    "10.0.0.4 clone",
+    "10.0.0.5 clone",
+    "10.0.0.6 clone",
   ]);
 });
 

@@ -308,7 +308,10 @@ test("a warning in the agent's status becomes an error with a next step", () => 
     message: "this machine's clock is 600 s behind",
     hint: "set it",
   };
-  const status = { ...agentFacts().status, warnings: [{ code: "clock_skew", ...trouble }] };
+  const status = {
+    ...agentFacts().status,
+    warnings: [{ code: "clock_skew" as const, ...trouble }],
+  };
   expect(only(withAgent({ status }))).toMatchObject({ level: "error", ...trouble });
 });
 
