@@ -14,7 +14,6 @@ const COMMANDS = [
   "server",
   "join",
   "leave",
-  "expel",
   "login",
   "apply",
   "get",

@@ -6,7 +6,7 @@ import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
 import type { Terminal } from "./base/terminal.ts";
 import { COMMIT, VERSION } from "./base/version.ts";
 import type { AddCommand, CommandContext } from "./client/command-context.ts";
-import { addExpel } from "./commands/admin/expel.ts";
+import { addContext } from "./commands/admin/context.ts";
 import { addGrant } from "./commands/admin/grant.ts";
 import { addHost } from "./commands/admin/host.ts";
 import { addLogin } from "./commands/admin/login.ts";
@@ -55,7 +55,7 @@ const COMMANDS: readonly AddCommand[] = [
   addServer,
   addJoin,
   addLeave,
-  addExpel,
+  addContext,
   addLogin,
   addLogout,
   addWhoami,

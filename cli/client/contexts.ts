@@ -126,24 +126,31 @@ export function localAccess(stateDir: string): Context {
   throw new CommandFailure(`${file} is damaged`, "restart the config server, which writes it anew");
 }
 
-/**
- * Selects the context named by --context, then by IRONMESH_CONTEXT, then the current one. Throws if
- * there is none.
- */
+/** The context named by --context, then by IRONMESH_CONTEXT, then the current one. */
+export const contextName = (env: Env, requested?: string): string | undefined =>
+  requested ?? env["IRONMESH_CONTEXT"] ?? readContexts(contextsFile(env)).current;
+
+export const LOGIN_HINT =
+  "log in with `meshctl login https://SERVER:15010 --ca-sha256 HASH`, or run the command on an operator's machine";
+
+/** Returns the context that contextName() selects. Throws if there is none. */
 export function chooseContext(env: Env, requested: string | undefined): Context {
   const file = contextsFile(env);
-  const { current, contexts } = readContexts(file);
-  const name = requested ?? env["IRONMESH_CONTEXT"] ?? current;
+  const { contexts } = readContexts(file);
+  const known = Object.keys(contexts).join(", ");
+  const name = contextName(env, requested);
   if (name === undefined)
-    throw new CommandFailure(
-      `no context in ${file}: which config server is meant?`,
-      "run `meshctl login https://SERVER:15010 --ca-sha256 HASH`, or `meshctl demo` for a mesh to try",
-    );
+    throw known === ""
+      ? new CommandFailure(`not logged in to a config server: no context in ${file}`, LOGIN_HINT)
+      : new CommandFailure(
+          `no context is current; the contexts are ${known}`,
+          "select one with `meshctl context use NAME`",
+        );
   const found = Object.hasOwn(contexts, name) ? contexts[name] : undefined;
   if (found === undefined)
     throw usage(
-      `there is no context ${JSON.stringify(name)}; known are ${Object.keys(contexts).join(", ") || "none"}`,
-      "run `meshctl login SERVER --context NAME ...` to make one",
+      `there is no context ${JSON.stringify(name)}; known are ${known || "none"}`,
+      "create it with `meshctl login https://SERVER:15010 --ca-sha256 HASH --context NAME`",
     );
   return found;
 }

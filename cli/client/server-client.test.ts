@@ -251,7 +251,7 @@ test("apply names the host and field that an agent cannot enforce; after --force
     /vm-old .*CLOSED: PeerAuthentication istio-system\/all \(spec\.mtls\.mode\)/,
   );
   agent.socket.close();
-  expect((await meshctl("expel", "vm-old")).exitCode).toBe(0);
+  expect((await meshctl("host", "remove", "vm-old")).exitCode).toBe(0);
   expect((await meshctl("delete", "-f", everywhere)).exitCode).toBe(0);
 });
 

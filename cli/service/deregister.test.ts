@@ -89,13 +89,13 @@ test("leave succeeds with an unreachable server, and prints the command that an 
   expect(left.err).toContain(
     "could not be told that this host leaves: https://127.0.0.1:1: cannot reach",
   );
-  expect(left.err).toEndWith("an operator runs: meshctl expel vm-3");
+  expect(left.err).toEndWith("an operator runs: meshctl host remove vm-3");
   expect(left.out).toContain(`removed ${stateDir}`);
   expect(await members()).toEqual(["vm-3"]);
-  const expelled = await meshctl(["expel", "vm-3"], { env });
-  expect(expelled.out).toMatch(/^vm-3 is a member no more, as of version \d+\.\d+$/);
+  const expelled = await meshctl(["host", "remove", "vm-3"], { env });
+  expect(expelled.out).toMatch(/^removed vm-3 from the mesh in version \d+\.\d+$/);
   expect(await members()).toEqual([]);
-  const unknownHost = await meshctl(["expel", "vm-3"], { env });
+  const unknownHost = await meshctl(["host", "remove", "vm-3"], { env });
   expect(unknownHost).toMatchObject({
     exitCode: 1,
     err: expect.stringContaining('no host "vm-3"'),
@@ -119,7 +119,7 @@ test("leave on a possible clone tries the next server, and names the command tha
   const kept = await leave(stateDir).finally(() => exchange.mockRestore());
   expect(kept.exitCode).toBe(0);
   expect(kept.out).toContain("this machine may be a copy, so vm-4 stays in the mesh");
-  expect(kept.out).toEndWith("an operator runs: meshctl expel vm-4");
+  expect(kept.out).toEndWith("an operator runs: meshctl host remove vm-4");
   const once = spyOn(exchanges, "exchange").mockImplementationOnce(refuse);
   const left = await leave(stateDir).finally(() => once.mockRestore());
   expect(left.out).toContain("the config server has forgotten vm-4");

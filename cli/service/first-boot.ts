@@ -121,7 +121,7 @@ async function needOf({ stateDir, prepare }: FirstBoot): Promise<Need | undefine
     }
     case "expelled":
       throw new CommandFailure(
-        `an operator expelled ${clean(membership.host)}, so it does not join again by itself`,
+        `an operator removed ${clean(membership.host)}, so it does not join again by itself`,
         "`meshctl join --token-file FILE` joins it again; `meshctl leave` ends these checks",
       );
   }

@@ -120,11 +120,11 @@ const REFUSALS: Readonly<Record<JoinRefusal, string>> = {
 function nextAfter(refusal: JoinRefusal, host: string): string {
   switch (refusal) {
     case "token_used": // The party that used the token now holds the host's certificate.
-      return `${NEW_TOKEN.next}. If ${host} did not use this one, somebody else did: first run \`meshctl expel ${host}\``;
+      return `${NEW_TOKEN.next}. If ${host} did not use this one, somebody else did: first run \`meshctl host remove ${host}\``;
     case "token_wrong_address":
       return "`meshctl token list` shows the address blocks that the token admits";
     case "name_taken":
-      return "join with another --name, or without one; `meshctl expel HOST` frees a name";
+      return "join with another --name, or without one; `meshctl host remove HOST` frees a name";
     case "group_full":
       return "try again when a host has left, or ask an operator for a token with a higher --max-hosts";
     default:

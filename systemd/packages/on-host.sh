@@ -167,7 +167,7 @@ after_removal() {
   [ "$(readlink /usr/local/bin/meshctl)" != /usr/bin/meshctl ] || rm -f /usr/local/bin/meshctl
   for file in $settings; do [ ! -e "$file" ] || mv -f "$file" "$file.removed"; done
   [ ! -e "$state/agent/host.json" ] ||
-    tell "keys and options stay: a host that had not left the mesh is back with the package. \`meshctl expel HOST\` elsewhere frees its name"
+    tell "keys and options stay: a host that had not left the mesh is back with the package. \`meshctl host remove HOST\` elsewhere frees its name"
   is_booted || return 0
   systemctl daemon-reload
   systemctl reset-failed $units 2>/dev/null || :

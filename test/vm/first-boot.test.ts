@@ -195,8 +195,8 @@ test.skipIf(!isHere)(
 test.skipIf(!isHere)(
   "an expelled host does not rejoin when the timer fires, and leave removes the unit and token",
   async () => {
-    await server.sh("meshctl expel web-b");
-    await untilJournalHas(b, "an operator expelled web-b", 90_000);
+    await server.sh("meshctl host remove web-b");
+    await untilJournalHas(b, "an operator removed web-b", 90_000);
     expect(await members()).not.toContain("web-b");
     await b.sh("meshctl leave --purge");
     expect(

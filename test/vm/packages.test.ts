@@ -243,7 +243,7 @@ test.skipIf(!isHere)("after leave and purge nothing is left", async () => {
 test.skipIf(!isHere)(
   "the .rpm upgrades an agent under load, and removes its redirect",
   async () => {
-    await operator(c, "meshctl expel a");
+    await operator(c, "meshctl host remove a");
     const tokens = new Map([
       [a, await joinToken(c, "a", ["reviews"])],
       [b, await joinToken(c, "b", ["productpage"])],

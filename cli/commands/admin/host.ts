@@ -1,4 +1,4 @@
-// Implements `meshctl host`: lists, labels and prunes hosts, and waits for the local agent.
+// Implements `meshctl host`: lists, labels and removes hosts, and waits for the local agent.
 import type { HostView } from "../../../agent/api/operator/operator-api.ts";
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
 import { isHostName } from "../../../agent/api/session/join-token.ts";
@@ -18,6 +18,7 @@ import {
 import { clean, print, shortDuration, type Table } from "../../output/output.ts";
 import { whyNotServing } from "../../service/membership.ts";
 import { addLabel, type Labels, parseSeconds, removalText } from "../host-settings.ts";
+import { addHostDescribe } from "./host-describe.ts";
 
 type Options = OutputOptions & ServerOptions;
 interface SetOptions extends Options {
@@ -40,6 +41,7 @@ export const addHost: AddCommand = (program, cli) => {
     .summary("show each host's labels, Workloads, group and absence")
     .action((options: Options) => listHosts(cli, options));
   examples(withServer(withOutput(list)), "meshctl host list");
+  addHostDescribe(host, cli);
   const set = host
     .command("set")
     .summary("change a host's labels or removal time")
@@ -57,6 +59,7 @@ export const addHost: AddCommand = (program, cli) => {
     .option("--dry-run", "only show which Workloads the host would gain and lose")
     .action((name: string, options: SetOptions) => setHost(cli, name, options));
   examples(withServer(withOutput(set)), "meshctl host set vm1 --label role=web --remove-after 1h");
+  addRemove(host, cli);
   const prune = host
     .command("prune")
     .summary("remove all hosts that are past their removal time, even if the server holds that")
@@ -74,8 +77,20 @@ export const addHost: AddCommand = (program, cli) => {
   examples(wait, "meshctl host wait --timeout 2m");
 };
 
+const addRemove: AddCommand = (host, cli) => {
+  const command = host
+    .command("remove")
+    .summary("remove an unreachable or compromised host from the mesh")
+    .description(
+      "Ends the host's session, removes its endpoints and frees its name. The host receives no more certificates or configuration, but its agent keeps running. Other hosts accept its certificates until they expire, within 24 hours. On a host that you can reach, run `meshctl leave` instead.",
+    )
+    .argument("<host>", "name of the host")
+    .action((name: string, options: Options) => removeHost(cli, name, options));
+  examples(withServer(withOutput(command)), "meshctl host remove vm1");
+};
+
 const tableOf = (hosts: readonly HostView[]): Table => ({
-  columns: ["host", "labels", "workloads", "group", "remove after", "away"],
+  columns: ["host", "labels", "workloads", "group", "remove after", "disconnected for"],
   rows: hosts.map(({ name, labels, workloads, group, removeAfterMs, disconnectedMs: absentMs }) => [
     name,
     labelsText(labels),
@@ -84,12 +99,25 @@ const tableOf = (hosts: readonly HostView[]): Table => ({
     removalText(removeAfterMs),
     absentMs === undefined ? "-" : shortDuration(absentMs),
   ]),
-  empty: "no host has joined yet; `meshctl token create` invites some",
+  empty: "no host has joined yet; create a join token with `meshctl token create --host NAME`",
 });
 
 async function listHosts(cli: CommandContext, options: Options): Promise<void> {
-  const { hosts } = await clientOf(cli, options).hosts();
-  await print(cli.terminal, options.output, hosts, () => tableOf(hosts));
+  const client = clientOf(cli, options);
+  const [views, mesh] = await Promise.all([client.hosts(), client.status()]);
+  const statuses = new Map(mesh.hosts.map((one) => [one.name, one]));
+  const hosts = views.hosts.map((view) => {
+    const status = statuses.get(view.name);
+    return { ...view, address: status?.address, isConnected: status?.isConnected === true };
+  });
+  const { columns, rows, empty } = tableOf(hosts);
+  await print(cli.terminal, options.output, hosts, () => ({
+    columns: columns.toSpliced(1, 0, "address", "connected"),
+    rows: hosts.map(({ address = "-", isConnected }, i) =>
+      (rows[i] ?? []).toSpliced(1, 0, address, isConnected ? "yes" : "no"),
+    ),
+    empty,
+  }));
 }
 
 async function setHost(cli: CommandContext, name: string, options: SetOptions): Promise<void> {
@@ -114,6 +142,20 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
   for (const one of response.lost)
     terminal.err(
       `warning: ${name} ${loses} Workload ${clean(one)}. If its app keeps running, no policy guards its ports`,
+    );
+}
+
+async function removeHost(cli: CommandContext, host: string, options: Options): Promise<void> {
+  if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is no host name`);
+  const { epoch, version, validGroupToken } = await clientOf(cli, options).expel(host);
+  await print(cli.terminal, options.output, { host, epoch, version }, () => ({
+    columns: [],
+    rows: [],
+    empty: `removed ${host} from the mesh in version ${epoch}.${version}`,
+  }));
+  if (validGroupToken !== undefined)
+    cli.terminal.err(
+      `warning: ${host} can join again with its group token. To prevent that: meshctl token revoke ${validGroupToken}`,
     );
 }
 

@@ -8,8 +8,8 @@ import { type AddCommand, type CommandContext, examples } from "../../client/com
 import {
   type Context,
   chooseContext,
+  contextName,
   contextsFile,
-  readContexts,
   writeContext,
 } from "../../client/contexts.ts";
 import { logInByProvider } from "../../client/provider-login.ts";
@@ -102,8 +102,7 @@ function newTarget(server: string, options: LoginOptions): Target {
 }
 
 function knownTarget({ env }: Terminal, options: LoginOptions): Target {
-  const name =
-    options.context ?? env["IRONMESH_CONTEXT"] ?? readContexts(contextsFile(env)).current;
+  const name = contextName(env, options.context);
   if (name === undefined || options.caSha256 !== undefined)
     throw usage(
       "the server is missing",

@@ -33,7 +33,7 @@ const addList: AddCommand = (token, cli) => {
 };
 
 interface RevokeOptions extends ServerOptions {
-  readonly expel?: true;
+  readonly removeHosts?: true;
 }
 
 const addRevoke: AddCommand = (token, cli) => {
@@ -42,7 +42,7 @@ const addRevoke: AddCommand = (token, cli) => {
     .summary("end a group token, or a join token that is still unused")
     .argument("<id>", "as `meshctl token list` shows it; never the token itself")
     .option(
-      "--expel",
+      "--remove-hosts",
       "also remove all hosts that joined with this group token, even if it has ended",
     )
     .action((id: string, options: RevokeOptions) => revokeToken(cli, id, options));
@@ -50,7 +50,7 @@ const addRevoke: AddCommand = (token, cli) => {
   examples(
     command,
     "meshctl token revoke 5e0f9a3b1c2d",
-    "meshctl token revoke 5e0f9a3b1c2d --expel",
+    "meshctl token revoke 5e0f9a3b1c2d --remove-hosts",
   );
 };
 
@@ -89,13 +89,13 @@ async function revokeToken(cli: CommandContext, id: string, options: RevokeOptio
   const client = clientOf(cli, options);
   const { remaining = [], expelled = [] } = await client.revokeJoinToken(
     id,
-    options.expel === true,
+    options.removeHosts === true,
   );
   const { terminal } = cli;
   terminal.out("the join token has ended: no host can join by it");
-  for (const host of expelled) terminal.out(`expelled ${clean(host)}`);
+  for (const host of expelled) terminal.out(`removed ${clean(host)}`);
   if (remaining.length > 0)
     terminal.err(
-      `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl token revoke ${id} --expel`,
+      `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl token revoke ${id} --remove-hosts`,
     );
 }

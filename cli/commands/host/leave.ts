@@ -75,13 +75,11 @@ async function deregister(terminal: Terminal, stateDir: string): Promise<void> {
     terminal.out(`this machine may be a copy, so ${result.host} stays in the mesh (${result.why})`);
   if (result.is === "copy" || result.is === "kept")
     terminal.out(
-      `only if ${result.host} itself must leave too, an operator runs: meshctl expel ${result.host}`,
+      `only if ${result.host} itself must leave too, an operator runs: meshctl host remove ${result.host}`,
     );
   if (result.is !== "untold") return;
   terminal.err(`the config server could not be told that this host leaves: ${result.why}`);
-  terminal.err(
-    `next: if \`meshctl status\` still lists it, an operator runs: meshctl expel ${result.host}`,
-  );
+  terminal.err(`next: to free its name, an operator runs: meshctl host remove ${result.host}`);
 }
 
 /** On a systemd host the agent's options are in its file. */

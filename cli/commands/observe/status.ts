@@ -19,6 +19,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { certificateText, configVersionText, hostWarnings } from "../../output/host-text.ts";
 import {
   clean,
   clockSkewText,
@@ -62,7 +63,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     );
   }
   for (const text of status.groupWarnings ?? []) cli.terminal.err(`warning: ${clean(text)}`);
-  const hasWarnings = status.hosts.some((host) => warningsOf(host, nowMs).length > 0);
+  const hasWarnings = status.hosts.some((host) => hostWarnings(host, nowMs).length > 0);
   await print(cli.terminal, options.output, status, () => ({
     columns: [
       ...["host", "address", "connected", "agent", "version", "certificate"],
@@ -73,9 +74,9 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
       host.address ?? "-",
       host.isConnected ? "yes" : "no",
       host.agentVersion ?? "-",
-      versionOf(host, status),
-      host.certificateExpiresAtMs === undefined ? "-" : expiry(host.certificateExpiresAtMs - nowMs),
-      ...(hasWarnings ? [warningsOf(host, nowMs).join("; ") || "-"] : []),
+      configVersionText(host, status),
+      certificateText(host, nowMs),
+      ...(hasWarnings ? [hostWarnings(host, nowMs).join("; ") || "-"] : []),
     ]),
     empty: "no host has joined yet; `meshctl token create --host NAME` invites one",
   }));
@@ -115,40 +116,6 @@ function buildRows({ builds }: AgentStatus): [string, string][] {
     ...(previous === undefined ? [] : [`previous: ${previous}`]),
   ];
   return [["build", parts.join(", ")]];
-}
-
-function warningsOf({ copies = [], restless, clockAheadMs }: HostStatus, nowMs: number): string[] {
-  const ago = (sinceMs: number): string => `for ${shortDuration(nowMs - sinceMs)}`;
-  return [
-    ...copies.map(
-      ({ address, sinceMs }) =>
-        `a copy of this machine at ${address} is refused ${ago(sinceMs)}: \`meshctl join\` there, with a token of its own`,
-    ),
-    ...(restless === undefined
-      ? []
-      : [
-          `keeps changing its address ${ago(restless.sinceMs)}, last seen at ${restless.address}: this one is kept`,
-        ]),
-    ...(clockAheadMs === undefined ? [] : [`gets no traffic: ${clockSkewText(clockAheadMs)}`]),
-  ];
-}
-
-const expiry = (leftMs: number): string =>
-  leftMs > 0 ? `${shortDuration(leftMs)} left` : "EXPIRED";
-
-function versionOf(host: HostStatus, status: MeshStatus): string {
-  const closed = (host.failClosed ?? []).map(
-    ({ document, unknown }) => `${document} (${unknown.join(", ")})`,
-  );
-  const version = runningVersion(host, status);
-  return closed.length === 0 ? version : `${version}, CLOSED: ${closed.join("; ")}`;
-}
-
-function runningVersion({ ackedVersion, nack }: HostStatus, { version }: MeshStatus): string {
-  if (nack !== undefined)
-    return `${ackedVersion ?? "none"}, REFUSED ${nack.version}: ${nack.reasons.join("; ")}`;
-  if (ackedVersion === undefined) return "none";
-  return ackedVersion >= version ? String(ackedVersion) : `${ackedVersion}, behind ${version}`;
 }
 
 async function agentStatus(cli: CommandContext, options: StatusOptions): Promise<void> {

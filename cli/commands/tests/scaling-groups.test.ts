@@ -101,7 +101,7 @@ test("a member does not join twice, a duplicate hostname gets another name, and 
   expect((await run(joinLine("b"))).exitCode).toBe(0);
   expect(await nameOf("b")).toMatch(/^web-.*-[0-9a-f]{6}$/);
   expect((await run("token list")).out).toMatch(/web-\*.*web: 2 of 2 hosts +role=web +15m/);
-  const third = await wait("c", async () => run(`expel ${await nameOf("b")}`));
+  const third = await wait("c", async () => run(`host remove ${await nameOf("b")}`));
   expect(third).toMatchObject({ code: 0, said: expect.stringContaining("maximum number") });
 });
 
@@ -109,15 +109,20 @@ test("a removed host joins again under its name, also after a crash half way; an
   const name = await nameOf("c");
   // While no agent is connected, the removal is indistinguishable from an automatic removal of an
   // absent host.
-  expect((await run(`expel ${name}`)).err).toMatch(/can join again.*token revoke [0-9a-f]{12}/);
+  expect((await run(`host remove ${name}`)).err).toMatch(
+    /can join again.*token revoke [0-9a-f]{12}/,
+  );
   expect(await wait("c")).toMatchObject({ code: 0, said: expect.stringContaining(`as ${name}`) });
   renameSync(join(root, "c"), join(root, "c.joined"));
   expect(await wait("c")).toEqual({ code: 0, said: "" });
   expect([await nameOf("c"), existsSync(join(root, "c.joined"))]).toEqual([name, false]);
-  await run(`expel ${name}`);
+  await run(`host remove ${name}`);
   const state = await readHostState(join(root, "c"));
   if (state !== undefined) await noteExpulsion(join(root, "c"), state, SILENT_LOG);
-  expect(await wait("c")).toMatchObject({ code: 1, said: expect.stringContaining("expelled") });
+  expect(await wait("c")).toMatchObject({
+    code: 1,
+    said: expect.stringContaining("an operator removed"),
+  });
 });
 
 test("the join unit reads no symlink or FIFO that the agent's user has planted", async () => {
@@ -168,13 +173,15 @@ test("host set shows which Workloads a host gains and loses, and --dry-run chang
   expect((await run(`host set ${name} --label a,b=c`)).err).toContain("is not a label name");
 });
 
-test("a revoked token admits no host and leaves its members, until --expel", async () => {
+test("a revoked token admits no host and leaves its members, until --remove-hosts", async () => {
   const [{ id }] = JSON.parse((await run("token list -o json")).out) as [TokenView];
   expect((await run(`token revoke ${id}`)).err).toContain("remain members (1)");
   expect(await wait("d")).toMatchObject({ code: 1, said: expect.stringContaining("revoked") });
   expect(await wait("a")).toEqual({ code: 0, said: "" });
   expect((await run("status")).err).toContain("group web has no valid token");
-  expect((await run(`token revoke ${id} --expel`)).out).toContain(`expelled ${await nameOf("a")}`);
+  expect((await run(`token revoke ${id} --remove-hosts`)).out).toContain(
+    `removed ${await nameOf("a")}`,
+  );
   expect(await server.names()).toEqual([]);
   chmodSync(tokenFile, 0o644);
   expect(await wait("d")).toMatchObject({ code: 1, said: expect.stringContaining("chmod 600") });

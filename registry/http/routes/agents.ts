@@ -218,7 +218,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
       "host_is_connected",
       `${host} is a member and answers at ${otherAddress}`,
       {
-        next: `the token was not used. Join here under a name of this machine's own; if it is to replace that one, first run \`meshctl expel ${host}\``,
+        next: `the token was not used. Join here under a name of this machine's own; if it is to replace that one, first run \`meshctl host remove ${host}\``,
       },
     );
   const groupWaitMs =

@@ -41,7 +41,7 @@ export async function leave(
   const servesAt = await servesElsewhere(deps, { host: name, remoteAddress });
   if (servesAt !== undefined)
     return refuse(c, 409, "serves_elsewhere", `${name} serves at ${servesAt}, not here`, {
-      next: `run \`meshctl leave\` there, or let an operator run \`meshctl expel ${name}\``,
+      next: `run \`meshctl leave\` there, or let an operator run \`meshctl host remove ${name}\``,
     });
   // A host need not connect from its pinned address. But it stops its agent before leaving, so a
   // session that persists is another machine's.

@@ -99,7 +99,7 @@ async function revoke(
   const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
   if (!revoked.ok && !(expels && names.length > 0))
     return refuse(c, 404, "not_found", "no unused join token has this id", {
-      next: "`meshctl token list` shows them; a host that joined by one leaves by `meshctl expel`",
+      next: "`meshctl token list` shows them; a host that joined by one leaves by `meshctl host remove`",
     });
   if (!expels) return c.json({ remaining: names } satisfies RevokeTokenResponse);
   const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);

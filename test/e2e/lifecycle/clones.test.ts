@@ -83,7 +83,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
     expect(stdout).toContain(
       `its original stays in the mesh (409 b serves at ${ADDRESS.b}, not here)`,
     );
-    expect(stderr).not.toContain("expel");
+    expect(stderr).not.toContain("host remove");
     expect((await hostB())?.isConnected).toBe(true);
     expect(new Set(await pages(5))).toEqual(new Set(["200"]));
   });

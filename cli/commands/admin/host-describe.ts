@@ -1,0 +1,71 @@
+// Implements `meshctl host describe`: shows everything that the config server knows of one host.
+import { labelsText } from "../../../agent/api/summary.ts";
+import { CommandFailure } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  type CommandContext,
+  clientOf,
+  examples,
+  type OutputOptions,
+  type ServerOptions,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { certificateText, configVersionText, hostWarnings } from "../../output/host-text.ts";
+import { print, shortDuration } from "../../output/output.ts";
+import { removalText } from "../host-settings.ts";
+
+type Options = OutputOptions & ServerOptions;
+
+export const addHostDescribe: AddCommand = (host, cli) => {
+  const command = host
+    .command("describe")
+    .summary("show one host's state, Workloads and service accounts")
+    .argument("<host>", "name of the host")
+    .action((name: string, options: Options) => describeHost(cli, name, options));
+  examples(withServer(withOutput(command)), "meshctl host describe vm1");
+};
+
+async function describeHost(cli: CommandContext, name: string, options: Options): Promise<void> {
+  const client = clientOf(cli, options);
+  const [{ hosts }, mesh, grants, { members }] = await Promise.all([
+    client.hosts(),
+    client.status(),
+    client.grants(),
+    client.members(),
+  ]);
+  const [view, status] = [
+    hosts.find((one) => one.name === name),
+    mesh.hosts.find((one) => one.name === name),
+  ];
+  if (view === undefined || status === undefined)
+    throw new CommandFailure(
+      `there is no host ${JSON.stringify(name)}`,
+      "`meshctl host list` shows all hosts",
+    );
+  const serviceAccounts = grants.hosts.find((one) => one.host === name)?.serviceAccounts ?? [];
+  const gossip = members.find((one) => one.name === name)?.status;
+  const { labels, workloads, group, removeAfterMs, disconnectedMs } = view;
+  const absence = disconnectedMs === undefined ? "" : `, for ${shortDuration(disconnectedMs)}`;
+  const nowMs = cli.terminal.nowMs();
+  const value = { ...status, ...view, serviceAccounts, gossip };
+  await print(cli.terminal, options.output, value, () => ({
+    columns: [],
+    rows: [
+      ["name", name],
+      ["address", status.address ?? "-"],
+      ["connected", status.isConnected ? "yes" : `no${absence}`],
+      ["gossip", gossip ?? "-"],
+      ["agent", status.agentVersion ?? "-"],
+      ["config version", configVersionText(status, mesh)],
+      ["certificate", certificateText(status, nowMs)],
+      ["labels", labelsText(labels)],
+      ["workloads", workloads.join(", ") || "-"],
+      ["service accounts", serviceAccounts.join(", ") || "-"],
+      ["group", group === undefined ? "-" : `${group.name} (token ${group.tokenId})`],
+      ["remove after", removalText(removeAfterMs)],
+      ...hostWarnings(status, nowMs).map((text) => ["warning", text]),
+    ],
+    empty: "",
+  }));
+}
