@@ -8,71 +8,13 @@ import { meshctl } from "../test/support/base/cli-terminal.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-cli-"));
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
-const COMMANDS = [
-  "demo",
-  "agent",
-  "server",
-  "join",
-  "leave",
-  "login",
-  "apply",
-  "get",
-  "delete",
-  "diff",
-  "validate",
-  "status",
-  "explain",
-  "check",
-  "members",
-  "config",
-  "redirect",
-  "token",
-  "operator",
-  "audit",
-  "version",
-  "completion",
-];
-const WITH_EXAMPLES = COMMANDS.filter(
-  (c) => !["demo", "config", "redirect", "token", "operator"].includes(c),
-);
 const policy = (name: string, spec = "{}") => `apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata: {name: ${name}}
 spec: ${spec}
 `;
 
-test("help lists every command and exits with 0", async () => {
-  const { exitCode, out } = await meshctl(["--help"]);
-  expect(exitCode).toBe(0);
-  for (const name of COMMANDS) expect(out).toContain(`\n  ${name}`);
-});
-
-test("every command's help has examples", async () => {
-  const paths = [
-    ...WITH_EXAMPLES.map((name) => [name]),
-    ...["services", "routes", "endpoints", "certs", "policies"].map((view) => ["config", view]),
-    ...["plan", "apply", "status", "remove"].map((verb) => ["redirect", verb]),
-    ...["create", "list", "revoke"].map((verb) => ["token", verb]),
-    ...["list", "set", "prune", "wait"].map((verb) => ["host", verb]),
-    ...["create", "list", "roles", "extend", "revoke"].map((verb) => ["operator", verb]),
-    ...["set", "show", "bind", "unbind", "sessions", "revoke", "remove"].map((v) => ["oidc", v]),
-    ["audit", "export"],
-  ];
-  for (const path of paths) {
-    const { exitCode, out } = await meshctl([...path, "--help"]);
-    expect({ path, exitCode, hasExamples: out.includes("Examples:\n  ") }).toEqual({
-      path,
-      exitCode: 0,
-      hasExamples: true,
-    });
-  }
-});
-
-test("help shows defaults in readable form, and only options that apply to the command", async () => {
-  for (const path of ["token create", "operator create", "operator extend", "explain", "top"]) {
-    const { out } = await meshctl([...path.split(" "), "--help"]);
-    expect(out).not.toMatch(/default:\s+(?:\[\]|\d{2,}\))/);
-  }
+test("the help of leave lists only the agent options that apply to it", async () => {
   const { out } = await meshctl(["leave", "--help"]);
   expect(out.match(/^ {2}--\S+/gm)).toEqual([
     "  --purge",

@@ -46,53 +46,30 @@ import { addSecret } from "./commands/resources/secret.ts";
 import { addUndo } from "./commands/resources/undo.ts";
 import { addValidate } from "./commands/resources/validate.ts";
 import { addVersion } from "./commands/version.ts";
+import { type CommandHelp, examples, helpOf, styleHelp } from "./help/help.ts";
 import type { Programs } from "./options/programs.ts";
 import { cleanLines, colours } from "./output/output.ts";
 
-const COMMANDS: readonly AddCommand[] = [
-  addDemo,
-  addAgent,
-  addServer,
-  addJoin,
-  addLeave,
-  addContext,
-  addLogin,
-  addLogout,
-  addWhoami,
-  addAdopt,
-  addImport,
-  addApply,
-  addGet,
-  addDelete,
-  addUndo,
-  addDiff,
-  addValidate,
-  addStatus,
-  addExplain,
-  addCheck,
-  addEdges,
-  addStat,
-  addTop,
-  addTap,
-  addLogs,
-  addRollout,
-  addDashboard,
-  addMembers,
-  addConfig,
-  addRedirect,
-  addContainers,
-  addRenew,
-  addUpgrade,
-  addToken,
-  addGrant,
-  addHost,
-  addSecret,
-  addOperator,
-  addOidc,
-  addAudit,
-  addVersion,
-  addCompletion,
-];
+/** The commands by task, in the order of `meshctl --help`. */
+const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
+  "Get started": [addDemo, addServer, addLogin, addToken, addJoin, addAdopt, addImport],
+  "Manage resources": [
+    addApply,
+    addGet,
+    addDelete,
+    addDiff,
+    addValidate,
+    addUndo,
+    addRollout,
+    addSecret,
+  ],
+  "Observe traffic": [addDashboard, addStat, addEdges, addTop, addTap, addLogs],
+  Troubleshoot: [addStatus, addCheck, addExplain, addConfig, addMembers],
+  "Manage hosts": [addHost, addGrant, addUpgrade],
+  "Run this host": [addAgent, addRedirect, addRenew, addContainers, addLeave],
+  "Manage access": [addContext, addWhoami, addLogout, addOperator, addOidc, addAudit],
+  Other: [addVersion, addCompletion],
+};
 
 /** `args` are the arguments after `meshctl`. Resolves to the exit code. */
 export async function runCli(
@@ -119,17 +96,28 @@ export async function runCli(
 function programOf(cli: CommandContext): Command {
   const { terminal } = cli;
   const program = new Command("meshctl")
-    .description("Ironmesh: a service mesh for VMs and bare metal, in Istio's resource language.")
-    .version(`meshctl ${VERSION} (${COMMIT})`, "-V, --version")
+    .summary("run and manage an Ironmesh service mesh")
+    .description(
+      "Ironmesh is a service mesh for VMs and bare metal, configured with Istio's resources. Run `meshctl COMMAND --help` for a command's options and examples.",
+    )
+    .version(`meshctl ${VERSION} (${COMMIT})`, "-V, --version", "print the version")
     // An option after a command's name belongs to that command.
     .enablePositionalOptions()
-    .showHelpAfterError("(--help shows what there is)")
-    .addHelpText(
-      "after",
-      "\nExamples:\n  meshctl demo\n  meshctl apply -f canary.yaml --wait\n  meshctl status\n  meshctl config routes",
-    );
-  for (const add of COMMANDS) add(program, cli);
+    .showHelpAfterError("(add --help for the usage)");
+  examples(
+    program,
+    "meshctl demo",
+    "meshctl apply -f canary.yaml --wait",
+    "meshctl status",
+    "meshctl host list",
+  );
+  for (const [heading, commands] of Object.entries(GROUPS)) {
+    program.commandsGroup(`${heading}:`);
+    for (const add of commands) add(program, cli);
+  }
+  program.helpCommand("help [command]", "show the help of a command");
   for (const command of treeOf(program)) {
+    styleHelp(command);
     command.exitOverride().configureOutput({
       writeOut: (text) => terminal.out(text.trimEnd()),
       writeErr: (text) => terminal.err(text.trimEnd()),
@@ -139,6 +127,9 @@ function programOf(cli: CommandContext): Command {
   }
   return program;
 }
+
+/** The help of all commands, for generated documents. No command runs, so none needs a context. */
+export const meshctlHelp = (): CommandHelp => helpOf(programOf({} as CommandContext));
 
 const treeOf = (command: Command): Command[] => [command, ...command.commands.flatMap(treeOf)];
 

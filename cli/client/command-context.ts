@@ -1,6 +1,7 @@
 // The context that every command receives, and the options that many share.
 import { type Command, Option } from "commander";
 import type { Terminal } from "../base/terminal.ts";
+import { alternatives } from "../help/help.ts";
 import type { Programs } from "../options/programs.ts";
 import { FORMATS, type Format, parseFormat } from "../output/output.ts";
 import { type Context, chooseContext } from "./contexts.ts";
@@ -19,7 +20,7 @@ export interface ServerOptions {
   readonly context?: string;
 }
 export const withServer = (command: Command): Command =>
-  command.option("--context <name>", "config server to talk to (default: the last login's)");
+  command.option("--context <name>", "context to use (default: the current context)");
 export const contextOf = ({ terminal }: CommandContext, { context }: ServerOptions): Context =>
   chooseContext(terminal.env, context);
 export const clientOf = (cli: CommandContext, options: ServerOptions): ServerClient =>
@@ -30,7 +31,7 @@ export interface OutputOptions {
 }
 export const withOutput = (command: Command): Command =>
   command.addOption(
-    new Option("-o, --output <format>", `${FORMATS.join(", ")}`)
+    new Option("-o, --output <format>", `output format: ${alternatives(FORMATS)}`)
       .argParser(parseFormat)
       .default("table"),
   );
@@ -40,12 +41,10 @@ export interface FileOptions {
 }
 export const withFiles = (command: Command): Command =>
   command.addOption(
-    new Option("-f, --filename <path>", "file, directory or - for standard input; may be repeated")
+    new Option(
+      "-f, --filename <path>",
+      "file or directory to read, or - for standard input; repeatable",
+    )
       .argParser<readonly string[]>((path, before) => [...(before ?? []), path])
-      // The second argument keeps an empty list out of --help.
-      .default([], "none"),
+      .default([]),
   );
-
-/** Adds examples to the command's `--help`. */
-export const examples = (command: Command, ...lines: readonly string[]): Command =>
-  command.addHelpText("after", `\nExamples:\n${lines.map((line) => `  ${line}`).join("\n")}`);

@@ -1,49 +1,56 @@
 // Implements `meshctl completion`: generates the bash and zsh completion script from the command
 // tree.
-import type { Command } from "commander";
 import { usage } from "../base/failure.ts";
-import { type AddCommand, examples } from "../client/command-context.ts";
+import type { AddCommand } from "../client/command-context.ts";
+import { allCommands, type CommandHelp, examples, helpOf } from "../help/help.ts";
 import { FORMATS } from "../output/output.ts";
 import { KIND_WORDS } from "./kinds.ts";
 
 export const addCompletion: AddCommand = (program, { terminal }) => {
   const command = program
     .command("completion")
-    .summary("completion for a shell")
-    .description("Prints a script that completes meshctl's commands and options.")
-    .argument("<shell>", "bash or zsh")
-    .action((shell: string) => terminal.out(completionScript(program, shell)));
+    .summary("print a shell completion script")
+    .description(
+      "Prints a script that completes meshctl's commands and options. The .deb and .rpm packages already install it for bash and zsh.",
+    )
+    .argument("<shell>", "name of the shell: bash or zsh")
+    .action((shell: string) => terminal.out(completionScript(helpOf(program), shell)));
   examples(
     command,
     "source <(meshctl completion bash)",
-    "meshctl completion zsh > ~/.zfunc/_meshctl   # a folder of $fpath",
+    "meshctl completion zsh > ~/.zfunc/_meshctl   # a directory in $fpath",
   );
 };
 
 /**
  * Builds the script, with the completions of each command path taken from the commands themselves.
  */
-export function completionScript(program: Command, shell: string): string {
+export function completionScript(help: CommandHelp, shell: string): string {
   if (shell !== "bash" && shell !== "zsh")
-    throw usage(`${JSON.stringify(shell)} is no shell we complete in`, "known are bash, zsh");
-  const cases = pathsOf(program, []).map(
-    ([path, words]) => `    ${JSON.stringify(path)}) words=${JSON.stringify(words.join(" "))} ;;`,
-  );
+    throw usage(`${JSON.stringify(shell)} is not a supported shell`, "choose one of bash, zsh");
+  const cases = allCommands(help)
+    .map(wordsOf)
+    .map(
+      ([path, words]) => `    ${JSON.stringify(path)}) words=${JSON.stringify(words.join(" "))} ;;`,
+    );
   // zsh runs bash completions through bashcompinit.
   const layer =
     shell === "zsh" ? "#compdef meshctl\nautoload -U +X bashcompinit && bashcompinit\n" : "";
   return `${layer}${FUNCTION.replace("@CASES@", cases.join("\n"))}`;
 }
 
-function pathsOf(command: Command, path: readonly string[]): [string, string[]][] {
-  const below = command.commands.filter((c) => c.name() !== "help");
-  const words = [
-    ...below.map((c) => c.name()),
-    ...(path.length === 1 && ["get", "delete"].includes(path[0] ?? "") ? KIND_WORDS : []),
-    ...command.options.flatMap((o) => [o.short, o.long].filter((flag) => flag !== undefined)),
-    "--help",
+/** The command's path without `meshctl`, and the words that may follow it. */
+function wordsOf({ name, commands, options }: CommandHelp): [path: string, words: string[]] {
+  const path = name.split(" ").slice(1).join(" ");
+  return [
+    path,
+    [
+      ...commands.map((one) => one.name.slice(name.length + 1)),
+      ...(["get", "describe", "delete"].includes(path) ? KIND_WORDS : []),
+      ...options.flatMap(([flags]) => flags.split(/,? /).filter((word) => word.startsWith("-"))),
+      "--help",
+    ],
   ];
-  return [[path.join(" "), words], ...below.flatMap((c) => pathsOf(c, [...path, c.name()]))];
 }
 
 const FUNCTION = `_meshctl() {

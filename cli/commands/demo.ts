@@ -1,15 +1,22 @@
 import type { AddCommand } from "../client/command-context.ts";
+import { examples, withRawOptions } from "../help/help.ts";
 
 /** The demo parses its own options, and is loaded only when it runs. */
 export const addDemo: AddCommand = (program, { setExitCode }) => {
-  program
+  const command = program
     .command("demo")
-    .summary("run a whole mesh on this machine to try it")
-    .helpOption(false)
-    .allowUnknownOption()
-    .argument("[options...]")
+    .summary("run a demo mesh on this machine")
+    .description(
+      "Runs a config server, five hosts and a bookstore app on this Linux machine, until Ctrl-C. Without root, the hosts are loopback addresses.",
+    )
     .action(async (args: string[]) => {
       const { demo } = await import("../demo/command.ts");
       setExitCode(await demo(args));
     });
+  withRawOptions(command, [
+    ["--registry <where>", "store for the mesh's state: embedded or consul (default: embedded)"],
+    ["--runtime <name>", "runtime of the config server and the agents: bun or deno (default: bun)"],
+    ["--keep", "after a failure, leave everything running until Ctrl-C"],
+  ]);
+  examples(command, "meshctl demo", "meshctl demo --registry consul");
 };

@@ -28,6 +28,12 @@ export const KIND_WORDS: readonly string[] = [
   ...KIND_NAMES.map((name) => KINDS[name].plural),
 ];
 
+/** Each kind with its short names, for the help. */
+export const KINDS_TEXT: string = KIND_NAMES.map((kind) => {
+  const { shortNames } = KINDS[kind];
+  return shortNames.length === 0 ? kind : `${kind} (${shortNames.join(", ")})`;
+}).join(", ");
+
 /** Accepts `vs reviews`, `vs/reviews` or `vs`, like kubectl. */
 export function parseTarget(
   first: string,

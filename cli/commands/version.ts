@@ -1,16 +1,12 @@
 import { COMMIT, VERSION } from "../base/version.ts";
-import {
-  type AddCommand,
-  examples,
-  type OutputOptions,
-  withOutput,
-} from "../client/command-context.ts";
+import { type AddCommand, type OutputOptions, withOutput } from "../client/command-context.ts";
+import { examples } from "../help/help.ts";
 import { print } from "../output/output.ts";
 
 export const addVersion: AddCommand = (program, { terminal }) => {
   const command = program
     .command("version")
-    .description("Shows which version this is.")
+    .summary("print the version and the commit")
     .action(({ output }: OutputOptions) =>
       print(terminal, output, { version: VERSION, commit: COMMIT }, () => ({
         columns: [],

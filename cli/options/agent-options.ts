@@ -65,114 +65,123 @@ interface OptionHelp {
 const OPTION_HELP: Readonly<Record<string, OptionHelp>> = {
   config: {
     value: "<file>",
-    prose: "read options from it first, one a line without the dashes; the command line wins",
+    prose:
+      "read options from this file, one per line without the dashes; the command line overrides them",
   },
-  "state-dir": { value: "<dir>", prose: `what the host knows and its keys (default ${STATE_DIR})` },
+  "state-dir": {
+    value: "<dir>",
+    prose: `directory for the host's keys and state (default: ${STATE_DIR})`,
+  },
   "admin-socket": {
     value: "<path>",
-    prose: `unix socket for this host's people (default ${ADMIN_SOCKET})`,
+    prose: `path of the admin socket (default: ${ADMIN_SOCKET})`,
   },
   "containers-socket": {
     value: "<path>",
-    prose: `unix socket of \`meshctl containers\` (default ${CONTAINERS_SOCKET})`,
+    prose: `path of the socket that \`meshctl containers\` serves (default: ${CONTAINERS_SOCKET})`,
   },
-  "admin-group": { value: "<group>", prose: "group that may use it (default: the agent's own)" },
+  "admin-group": {
+    value: "<group>",
+    prose: "group that may use the admin socket (default: the agent's group)",
+  },
   metrics: {
     value: "<address:port>",
-    prose: `Prometheus metrics and health (default 127.0.0.1:${METRICS_PORT})`,
+    prose: `listen address for Prometheus metrics and health checks (default: 127.0.0.1:${METRICS_PORT})`,
   },
   "metrics-scraper": {
     value: "<ns/account>",
-    prose: "serve metrics only by mTLS, to this service account; may be repeated",
+    prose: "serve metrics only over mTLS, and only to this service account; repeatable",
   },
   "output-certs": {
     value: "<ns/account=dir>",
-    prose: "keep this local account's certificate and key in the directory, for Prometheus",
+    prose: "write this service account's certificate and key to the directory, for Prometheus",
   },
   workers: {
     value: "<n>",
-    prose: "threads for traffic, always (default: one, and up to one a core while they are busy)",
+    prose: "fixed number of data threads (default: one, and up to one per core under load)",
   },
-  redirect: { value: "<how>", prose: "auto, iptables, nft or none (default auto)" },
+  redirect: {
+    value: "<backend>",
+    prose: "firewall back end: auto, iptables, nft or none (default: auto)",
+  },
   mode: {
     value: "<mode>",
-    prose:
-      "declared: only what the mesh declares; all: everything but exclusions (default declared)",
+    prose: "traffic to redirect: `declared` for the mesh's services, or `all` (default: declared)",
   },
-  "no-dns": { value: "", prose: "leave DNS alone: mesh names do not resolve" },
+  "no-dns": { value: "", prose: "do not capture DNS queries, so mesh names do not resolve" },
   io: {
-    value: "<how>",
+    value: "<backend>",
     prose:
-      "auto: small socket calls through io_uring where the kernel allows it; epoll: never (default auto)",
+      "socket I/O: `auto` uses io_uring where the kernel allows it, and `epoll` never does (default: auto)",
   },
   "tls-resumption": {
-    value: "<how>",
-    prose:
-      "auto: mesh connections that it dials resume TLS sessions; never: each proves both ends by certificate anew (default auto)",
+    value: "<mode>",
+    prose: "resume TLS sessions on outbound mesh connections: auto or never (default: auto)",
   },
   "access-log": {
-    value: "<which>",
-    prose: "off, on or errors: JSON lines on standard output (default off)",
+    value: "<mode>",
+    prose: "write an access log to standard output as JSON lines: off, on or errors (default: off)",
   },
   "log-dir": {
     value: "<dir>",
-    prose: `the only place for log files that the MeshConfig names (default ${LOG_DIR})`,
+    prose: `directory for the log files that the MeshConfig names (default: ${LOG_DIR})`,
   },
-  "log-level": { value: "<level>", prose: "error, warn, info or debug (default info)" },
+  "log-level": { value: "<level>", prose: "log level: error, warn, info or debug (default: info)" },
   "connections-max": {
     value: "<n>",
-    prose: "open connections from apps and peers, all threads together (default 65536)",
+    prose:
+      "maximum number of open connections from apps and peers, across all threads (default: 65536)",
   },
   "http-headers-max": {
     value: "<n>",
-    prose: "header fields of one HTTP request or response; more are refused (default 100)",
+    prose: "maximum number of header fields in an HTTP request or response (default: 100)",
   },
   "http-header-seconds": {
     value: "<n>",
-    prose: "how long a client may take for a request's head (default 10)",
+    prose: "timeout for receiving a request's headers (default: 10)",
   },
   "http-body-seconds": {
     value: "<n>",
-    prose:
-      "how long a client may be silent in a body that is waited for (default 0: as its app allows)",
+    prose: "idle timeout for receiving a request's body; 0 leaves it to the app (default: 0)",
   },
   "stream-idle-seconds": {
     value: "<n>",
-    prose: "how long a request may be silent on both sides, as Envoy's (default 0: no limit)",
+    prose:
+      "idle timeout of a request, like Envoy's stream_idle_timeout; 0 disables it (default: 0)",
   },
   "tcp-idle-seconds": {
     value: "<n>",
-    prose: "the same for TCP connections and WebSockets (default 0: no limit)",
+    prose: "idle timeout of TCP connections and WebSockets; 0 disables it (default: 0)",
   },
   "drain-seconds": {
     value: "<n>",
-    prose: "when told to stop: how long open requests may take to end (default 10)",
+    prose: "time that open requests get to finish at shutdown (default: 10)",
   },
   "upgrade-drain-seconds": {
     value: "<n>",
     prose:
-      "after `meshctl upgrade`: how long the old process may keep connections (default: no limit)",
+      "time that the old process may keep its connections after an upgrade (default: no limit)",
   },
   "upgrade-processes-max": {
     value: "<n>",
-    prose: "end the oldest old process when more than this many hold streams (default 16)",
+    prose:
+      "maximum number of old processes after upgrades; the oldest is stopped first (default: 16)",
   },
   "exclude-uid": {
     value: "<uid>",
-    prose: "mode all: leave this user's traffic alone; may be repeated",
+    prose: "with --mode all: do not redirect this user's traffic; repeatable",
   },
   "exclude-cidr": {
-    value: "<block>",
-    prose: "mode all: leave traffic to it alone; may be repeated",
+    value: "<cidr>",
+    prose: "with --mode all: do not redirect traffic to this address range; repeatable",
   },
   "exclude-port": {
     value: "<port>",
-    prose: "mode all: leave traffic to it alone; may be repeated",
+    prose: "with --mode all: do not redirect traffic to this port; repeatable",
   },
   "exec-probes": {
     value: "",
-    prose:
-      "run programs that probes of Workloads name: whoever configures the mesh then runs them here",
+    prose: "allow exec probes, which let anyone who can write a Workload run programs on this host",
   },
   "test-quiet-seconds": {
     isHidden: true,
@@ -196,27 +205,13 @@ const OPTION_HELP: Readonly<Record<string, OptionHelp>> = {
   },
 };
 
-/** One --help line per option: all options, or only those in `names`. */
-export const agentOptionLines = (names: readonly string[] = Object.keys(OPTION_HELP)): string[] =>
-  Object.entries(OPTION_HELP).flatMap(([name, { value, prose, isHidden }]) =>
-    isHidden || !names.includes(name) ? [] : [`  ${`--${name} ${value}`.padEnd(28)} ${prose}`],
-  );
-
-export const agentHelp = (): string =>
-  [
-    "Usage: meshctl agent [options]",
-    "",
-    "Runs this host's agent until it is told to stop. The host must have joined (`meshctl join`).",
-    "",
-    "Options:",
-    ...agentOptionLines(),
-    `  ${"--check-config <file>".padEnd(28)} say whether the agent would take this file of options, and start nothing`,
-    "",
-    "Examples:",
-    "  meshctl agent",
-    "  meshctl agent --config /etc/ironmesh/agent.conf",
-    "  meshctl agent --access-log errors --metrics 10.0.0.5:15020",
-  ].join("\n");
+/** The flags and description of each documented option, or only of those in `names`. */
+export const agentOptionHelp = (
+  names: readonly string[] = Object.keys(OPTION_HELP),
+): [flags: string, text: string][] =>
+  Object.entries(OPTION_HELP)
+    .filter(([name, { isHidden }]) => !isHidden && names.includes(name))
+    .map(([name, { value, prose }]) => [`--${name} ${value}`.trimEnd(), prose]);
 
 export function parseAgentOptions(args: readonly string[]): AgentOptions {
   const options = { ...parseGiven(withConfig(args)), args: ["agent", ...args] };

@@ -2,14 +2,14 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { agentHelp, parseAgentOptions } from "./agent-options.ts";
+import { agentOptionHelp, parseAgentOptions } from "./agent-options.ts";
 
 const DEMO = "--redirect none --workers 1 --insecure-demo-address 127.77.1.10";
 const parse = (args: string) => parseAgentOptions(args.split(" ")).demo;
 
 test("an agent without the redirect is not a demo host, and the help does not offer the mode", () => {
   expect(parse("--redirect none --workers 1")).toBeUndefined();
-  expect(agentHelp()).not.toContain("demo");
+  expect(agentOptionHelp().join()).not.toContain("demo");
 });
 
 test("a demo host has inbound ports, workloads' ports and ports with the host's identity", () => {

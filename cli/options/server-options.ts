@@ -95,55 +95,66 @@ export const addServerOptions = (command: Command): Command =>
   command
     .option(
       "--state-dir <dir>",
-      "its database, CA and operator token; back it up",
+      "directory for the database, the CA and the first operator token; back it up",
       SERVER_STATE_DIR,
     )
-    .option("--listen <address:port>", "where it listens (default: every address, port 15010)")
+    .option("--listen <address:port>", "listen address (default: all addresses, port 15010)")
     .option<readonly string[]>(
       "--advertise <name>",
-      "name or address hosts reach it by, perhaps with :PORT; may be repeated (default: this host's addresses)",
+      "name or address at which hosts reach the server, with an optional :PORT; repeatable (default: this machine's addresses)",
       (text, before = []) => [...before, withoutScheme(text)],
     )
-    .option("--trust-domain <name>", "set once: part of every identity (default: mesh.local)")
+    .option(
+      "--trust-domain <name>",
+      "trust domain of all SPIFFE identities; fixed at the first start (default: mesh.local)",
+    )
     .addOption(
       new Option(
         "--outbound-policy <policy>",
-        "what agents in mode `all` do with traffic to nobody the mesh knows",
+        "policy for traffic to unknown destinations, on agents with --mode all",
       ).choices(["allow_any", "registry_only"]),
     )
     .option(
       "--new-epoch",
-      "after the state was restored from a backup: agents accept its older versions",
+      "start a new epoch after restoring a backup, so that agents accept its older versions",
     )
     .addOption(
       new Option(
         "--certificate-lifetime <seconds>",
-        "of every certificate, its own included; for tests: 10 at least (default: 86400, a day)",
+        "lifetime of all certificates in seconds, from 10; meant for tests (default: one day)",
       ).argParser(parseLifetime),
     )
     .addOption(
       new Option(
         "--return-grace <duration>",
-        "how long after its certificate's end (a day) a host that was off may renew with it; 0s: never (default: 168h)",
+        "time after its certificate expires in which a host may still renew it; 0s disables this (default: 168h)",
       ).argParser(checkGrace),
     )
     .addOption(
-      new Option("--registry <where>", "where the mesh's state and other catalog's services are")
+      new Option("--registry <store>", "store for the mesh's state")
         .choices(["embedded", "consul"])
         .default("embedded"),
     )
     .option(
       "--consul-address <url>",
-      "with --registry consul: http://HOST:PORT or https://HOST:PORT (default: http://127.0.0.1:8500)",
+      "with --registry consul: URL of Consul's HTTP API (default: http://127.0.0.1:8500)",
     )
-    .option("--consul-token-file <file>", "file with Consul's token, readable by its owner alone")
-    .option("--consul-ca-file <file>", "PEM roots that vouch for an https Consul")
+    .option(
+      "--consul-token-file <file>",
+      "file with Consul's ACL token; only its owner may have access",
+    )
+    .option(
+      "--consul-ca-file <file>",
+      "file with the PEM CA certificates that verify Consul's HTTPS certificate",
+    )
     .option(
       "--sources <file>",
-      "YAML file of platforms to follow: Mesos, Nomad, Kubernetes, Consul, files (docs/tasks/platforms.md)",
+      "file that lists service discovery sources, in YAML; see /usr/share/doc/ironmesh/docs/tasks/platforms.md",
     )
     .addOption(
-      new Option("--log-level <level>").choices(["error", "warn", "info", "debug"]).default("info"),
+      new Option("--log-level <level>", "log level")
+        .choices(["error", "warn", "info", "debug"])
+        .default("info"),
     );
 
 /** Rejects options that would have no effect. */

@@ -29,7 +29,7 @@ function parseWindow(text: string): number {
 }
 
 export const windowOption = (seconds: number): Option =>
-  new Option("-w, --window <time>", "10s to 1h")
+  new Option("-w, --window <time>", "time window of the figures, from 10s to 1h")
     .argParser(parseWindow)
     .default(seconds, `${seconds}s`);
 

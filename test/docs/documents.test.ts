@@ -106,8 +106,7 @@ test("every command of meshctl and every option that a document names exists", a
   expect(missing).toEqual([]);
 });
 
-/** The demo parses its own words, and ends the process after its help. */
-const helps = new Map([["demo", textOf("cli/demo/command.ts")]]);
+const helps = new Map<string, string>();
 /** Empty: there is no such command. */
 async function helpOf(path: readonly string[]): Promise<string> {
   const key = path.join(" ");

@@ -1,10 +1,5 @@
 // Implements `meshctl context`: lists, switches and removes the logins stored on this machine.
-import {
-  type AddCommand,
-  examples,
-  type OutputOptions,
-  withOutput,
-} from "../../client/command-context.ts";
+import { type AddCommand, type OutputOptions, withOutput } from "../../client/command-context.ts";
 import {
   chooseContext,
   contextName,
@@ -13,6 +8,7 @@ import {
   readContexts,
   writeContexts,
 } from "../../client/contexts.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 
 export const addContext: AddCommand = (program, cli) => {

@@ -6,32 +6,34 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { parseAccount } from "./token-create.ts";
 
 type GrantOptions = OutputOptions & ServerOptions;
 
 const VERBS: Readonly<Record<GrantRequest["change"], string>> = {
-  add: "let a host hold more service accounts",
-  remove:
-    "take service accounts from a host; its certificates for them end within 24 h, its endpoints at once",
-  set: "let a host hold these service accounts and no others",
+  add: "grant service accounts to a host",
+  remove: "revoke service accounts from a host",
+  set: "replace the service accounts of a host",
 };
 
 export const addGrant: AddCommand = (program, cli) => {
   const grant = program
     .command("grant")
-    .description("Service accounts that joined hosts may hold. A change needs no new join.");
+    .summary("manage the service accounts that hosts may use")
+    .description(
+      "A host receives certificates only for the service accounts that it is granted. A change needs no new join. Revoking an account removes its endpoints on that host immediately, and its certificates expire within 24 hours.",
+    );
   const list = grant
     .command("list")
-    .summary("show what each host may hold")
-    .argument("[host]", "only this one")
+    .summary("list the service accounts of each host")
+    .argument("[host]", "show only this host")
     .action((host: string | undefined, options: GrantOptions) => listGrants(cli, host, options));
   withServer(withOutput(list));
   examples(list, "meshctl grant list", "meshctl grant list db-1 -o json");
@@ -39,10 +41,10 @@ export const addGrant: AddCommand = (program, cli) => {
     const command = grant
       .command(change)
       .summary(VERBS[change])
-      .argument("<host>", "its name in the mesh")
+      .argument("<host>", "name of the host")
       .argument(
         change === "set" ? "[accounts...]" : "<accounts...>",
-        "NAMESPACE/ACCOUNT (namespace default if left out)",
+        "service accounts, as NAMESPACE/ACCOUNT, or ACCOUNT for the namespace `default`",
       )
       .action((host: string, accounts: readonly string[], options: GrantOptions) =>
         changeGrant(cli, host, { change, serviceAccounts: accounts.map(parseAccount) }, options),

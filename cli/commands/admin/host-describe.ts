@@ -5,12 +5,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { certificateText, configVersionText, hostWarnings } from "../../output/host-text.ts";
 import { print, shortDuration } from "../../output/output.ts";
 import { removalText } from "../host-settings.ts";

@@ -9,12 +9,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { clean, print, shortDuration, type Table } from "../../output/output.ts";
 import { whyNotServing } from "../../service/membership.ts";
 import { addLabel, type Labels, parseSeconds, removalText } from "../host-settings.ts";
@@ -35,44 +35,47 @@ interface WaitOptions {
 const WAIT_POLL_MS = 250;
 
 export const addHost: AddCommand = (program, cli) => {
-  const host = program.command("host").description("Labels of hosts, and removal of absent ones.");
+  const host = program.command("host").summary("list, describe, label and remove hosts");
   const list = host
     .command("list")
-    .summary("show each host's labels, Workloads, group and absence")
+    .summary("list the hosts with their addresses, labels and Workloads")
     .action((options: Options) => listHosts(cli, options));
   examples(withServer(withOutput(list)), "meshctl host list");
   addHostDescribe(host, cli);
   const set = host
     .command("set")
     .summary("change a host's labels or removal time")
-    .argument("<host>", "its name in the mesh")
-    .option("--label <name=value>", "add or change a label; may be repeated", addLabel)
+    .argument("<host>", "name of the host")
+    .option("--label <name=value>", "add or change a label; repeatable", addLabel)
     .option<readonly string[]>(
       "--unlabel <name>",
-      "remove a label; may be repeated",
+      "remove a label; repeatable",
       (name, before = []) => [...before, name],
     )
     .option(
       "--remove-after <duration>",
-      "remove the host when it has been away for this long, or `never`",
+      "remove the host after it has been disconnected for this long, or `never`",
     )
-    .option("--dry-run", "only show which Workloads the host would gain and lose")
+    .option("--dry-run", "show which Workloads the host would gain and lose, and change nothing")
     .action((name: string, options: SetOptions) => setHost(cli, name, options));
   examples(withServer(withOutput(set)), "meshctl host set vm1 --label role=web --remove-after 1h");
   addRemove(host, cli);
   const prune = host
     .command("prune")
-    .summary("remove all hosts that are past their removal time, even if the server holds that")
+    .summary("remove all hosts that are past their removal time")
+    .description(
+      "Removes all hosts that have been disconnected for longer than their --remove-after time. The server normally does this itself, but pauses when most hosts are disconnected.",
+    )
     .action((options: Options) => pruneHosts(cli, options));
   examples(withServer(withOutput(prune)), "meshctl host prune");
   const wait = host
     .command("wait")
-    .summary("wait until this host has joined and its agent serves")
+    .summary("wait until this host's agent is ready")
     .description(
-      "Exits with 0 once this host's agent has a configuration and its redirect is in place, and with 1 after the timeout. It asks only the local agent, so a config server that is down later does not make it fail.",
+      "Exits with 0 when this host's agent has a configuration and its redirect rules are installed, or with 1 after the timeout. It queries only the local agent.",
     )
     .option("--timeout <duration>", "how long to wait", "5m")
-    .option("--admin <path>", `the agent's admin socket (default: ${ADMIN_SOCKET})`)
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action((options: WaitOptions) => waitForAgent(cli, options));
   examples(wait, "meshctl host wait --timeout 2m");
 };

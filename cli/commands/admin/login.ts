@@ -4,7 +4,7 @@ import { Option } from "commander";
 import { CommandFailure, usage } from "../../base/failure.ts";
 import { readSecret } from "../../base/secret.ts";
 import type { Terminal } from "../../base/terminal.ts";
-import { type AddCommand, type CommandContext, examples } from "../../client/command-context.ts";
+import type { AddCommand, CommandContext } from "../../client/command-context.ts";
 import {
   type Context,
   chooseContext,
@@ -15,6 +15,7 @@ import {
 import { logInByProvider } from "../../client/provider-login.ts";
 import { ServerClient } from "../../client/server-client.ts";
 import { fetchRoot, parseServerUrl } from "../../client/server-connection.ts";
+import { examples } from "../../help/help.ts";
 
 interface LoginOptions {
   readonly caSha256?: string;
@@ -37,37 +38,40 @@ export const addLogin: AddCommand = (program, cli) => {
     .command("login")
     .summary("log in to a config server")
     .description(
-      "Checks the server's CA against the hash, then keeps its address, CA and your token as a context. The server prints all three when it starts for the first time. Without a server, logs in again to the context's.",
+      "Verifies the server's CA against the hash, then stores the address, the CA and your token as the current context. The server prints the complete command at its first start. Without a server, this logs in to the current context again.",
     )
-    .argument("[server]", "https://HOST:15010")
-    .option("--ca-sha256 <hash>", "SHA-256 of the mesh's root certificate, 64 hex digits")
+    .argument("[server]", "address of the config server, as https://HOST:15010")
+    .option(
+      "--ca-sha256 <hash>",
+      "fingerprint of the mesh's root certificate: its SHA-256, as 64 hex digits",
+    )
     .option(
       "--token-file <file>",
-      "file that holds the operator token, readable by its owner alone; - for standard input, or a prompt that does not show it",
+      "file with the operator token, accessible only to its owner, or - for standard input or a prompt",
       "-",
     )
     .addOption(
       new Option(
         "--oidc",
-        "log in at the mesh's OpenID provider, with a browser on any machine",
+        "log in at the mesh's OpenID Connect provider, with a browser on any machine",
       ).conflicts("tokenFile"),
     )
     .addOption(
       new Option(
         "--paste",
-        "as --oidc, but paste the browser's answer instead of confirming a code",
+        "like --oidc, but paste the browser's response instead of confirming a code",
       )
         .implies({ oidc: true })
         .conflicts("tokenFile"),
     )
-    .option("--context <name>", "name to remember it by (default: the server's host name)")
+    .option("--context <name>", "name of the context (default: the server's host name)")
     .action((server: string | undefined, options: LoginOptions) => login(cli, server, options));
   examples(
     command,
     "meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --token-file /var/lib/ironmesh/server/operator-token",
     "pass mesh/operator | meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --context prod",
     "meshctl login https://mesh-1:15010 --ca-sha256 5e0f... --oidc",
-    "meshctl login --oidc   # the next day",
+    "meshctl login --oidc   # after the session has expired",
   );
 };
 

@@ -18,12 +18,12 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { clean, print, shortDuration } from "../../output/output.ts";
 import { warnOfRevokedGroupTokens } from "../revoked-group-tokens.ts";
 import { addRole } from "./operator.ts";
@@ -45,9 +45,9 @@ interface SetOptions extends CommonOptions {
 export const addOidc: AddCommand = (program, cli) => {
   const oidc = program
     .command("oidc")
-    .summary("let people log in at your OpenID Connect provider")
+    .summary("configure login through an OpenID Connect provider")
     .description(
-      "Sets the provider at which people log in (`meshctl login --oidc`, and the dashboard), and gives roles to its groups. A person without a binding has no access.",
+      "Configures the provider for `meshctl login --oidc` and the dashboard, and binds roles to its groups and users. A user without a binding has no access.",
     );
   for (const add of [addSet, addShow, addBindings, addSessions, addRemove]) add(oidc, cli);
 };
@@ -55,23 +55,38 @@ export const addOidc: AddCommand = (program, cli) => {
 const addSet: AddCommand = (oidc, cli) => {
   const command = oidc
     .command("set")
-    .summary("set the provider; replaces all settings and keeps the bindings")
-    .requiredOption("--issuer <url>", "exactly as the provider's discovery document has it")
-    .requiredOption("--client-id <id>", "of the client that you registered for the mesh")
-    .option("--client-secret-file <file>", "file with the client's secret; - for standard input")
+    .summary("configure the provider")
+    .description("Replaces all settings of the provider. The role bindings stay.")
+    .requiredOption("--issuer <url>", "issuer URL, exactly as in the provider's discovery document")
+    .requiredOption("--client-id <id>", "id of the client that you registered for the mesh")
+    .option("--client-secret-file <file>", "file with the client secret, or - for standard input")
     .addOption(
-      new Option("--public-client", "the client has no secret").conflicts("clientSecretFile"),
+      new Option("--public-client", "use a client without a secret").conflicts("clientSecretFile"),
     )
     .option(
       "--url <url>",
-      "where browsers reach the server; repeat it for several (default: this context's server)",
+      "address at which browsers reach the server; repeatable (default: the context's server)",
       (url: string, before: readonly string[] = []) => [...before, URL.parse(url)?.origin ?? url],
     )
-    .option("--scopes <scopes>", "to ask for beside openid, separated by commas", "email,profile")
-    .option("--groups-claim <claim>", "claim with the groups; may be a path with dots", "groups")
-    .option("--session <duration>", "how long a login lasts: 1m to 168h", "8h")
-    .option("--ca-file <file>", "CAs of the provider's certificate (default: the server machine's)")
-    .option("--no-device-flow", "always let the CLI ask for a pasted answer")
+    .option(
+      "--scopes <scopes>",
+      "comma-separated scopes to request besides openid",
+      "email,profile",
+    )
+    .option(
+      "--groups-claim <claim>",
+      "claim that lists the user's groups; may be a dotted path",
+      "groups",
+    )
+    .option("--session <duration>", "lifetime of a session, from 1m to 168h", "8h")
+    .option(
+      "--ca-file <file>",
+      "file with the CA certificates that verify the provider (default: the server's system roots)",
+    )
+    .option(
+      "--no-device-flow",
+      "disable the device flow, so that users always paste the browser's response",
+    )
     .action((options: SetOptions) => set(cli, options));
   withServer(withOutput(command));
   examples(
@@ -105,7 +120,7 @@ async function set(cli: CommandContext, options: SetOptions): Promise<void> {
 const addShow: AddCommand = (oidc, cli) => {
   const command = oidc
     .command("show")
-    .summary("show the provider and the bindings")
+    .summary("show the provider's settings and the role bindings")
     .action(async (options: CommonOptions) =>
       show(cli, options, await clientOf(cli, options).provider()),
     );
@@ -145,10 +160,13 @@ const addBindings: AddCommand = (oidc, cli) => {
   };
   const bind = oidc
     .command("bind")
-    .summary("set the roles of a group or a person; open sessions follow at once")
+    .summary("set the roles of a group or a user")
+    .description(
+      "Sets the roles of a group or a user. Open sessions get the new roles immediately.",
+    )
     .argument(
       "<subject>",
-      "group:NAME, email:ADDRESS (if the provider verified it) or sub:ID",
+      "group:NAME, sub:ID, or email:ADDRESS for an address that the provider has verified",
       parseSubject,
     )
     .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
@@ -160,8 +178,8 @@ const addBindings: AddCommand = (oidc, cli) => {
   );
   const unbind = oidc
     .command("unbind")
-    .summary("remove the roles of a group or a person")
-    .argument("<subject>", "as `meshctl oidc show` lists it", parseSubject)
+    .summary("remove the roles of a group or a user")
+    .argument("<subject>", "subject, as listed by `meshctl oidc show`", parseSubject)
     .action((subject: string, options: ServerOptions) => change(subject, [], options));
   examples(withServer(unbind), "meshctl oidc unbind group:shop-team");
 };
@@ -170,7 +188,7 @@ const addSessions: AddCommand = (oidc, cli) => {
   const { terminal } = cli;
   const list = oidc
     .command("sessions")
-    .summary("list the people who are logged in")
+    .summary("list the open sessions")
     .action(async (options: CommonOptions) => {
       const { sessions } = await clientOf(cli, options).sessions();
       await print(terminal, options.output, sessions, () => ({
@@ -185,8 +203,8 @@ const addSessions: AddCommand = (oidc, cli) => {
   examples(withServer(withOutput(list)), "meshctl oidc sessions");
   const revoke = oidc
     .command("revoke")
-    .summary("end a person's sessions and unused join tokens at once")
-    .argument("<operator>", "as `meshctl oidc sessions` lists it")
+    .summary("revoke a user's sessions and unused join tokens")
+    .argument("<operator>", "name of the user, as listed by `meshctl oidc sessions`")
     .action(async (name: string, options: ServerOptions) => {
       const response = await clientOf(cli, options).endSessions(name);
       const { ended, made } = response;
@@ -205,7 +223,10 @@ const addSessions: AddCommand = (oidc, cli) => {
 const addRemove: AddCommand = (oidc, cli) => {
   const command = oidc
     .command("remove")
-    .summary("remove the provider with all bindings and sessions; operator tokens stay")
+    .summary("remove the provider, its bindings and all sessions")
+    .description(
+      "Removes the provider, its role bindings and all sessions. Operator tokens stay valid.",
+    )
     .action(async (options: ServerOptions) => {
       await clientOf(cli, options).removeProvider();
       cli.terminal.out("removed the provider, its bindings and all sessions");

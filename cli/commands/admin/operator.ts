@@ -15,7 +15,6 @@ import {
   type AddCommand,
   type CommandContext,
   contextOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
@@ -23,6 +22,7 @@ import {
 } from "../../client/command-context.ts";
 import { type Context, caSha256Of, localAccess } from "../../client/contexts.ts";
 import { ServerClient } from "../../client/server-client.ts";
+import { examples } from "../../help/help.ts";
 import { print, shortDuration } from "../../output/output.ts";
 import { warnOfRevokedGroupTokens } from "../revoked-group-tokens.ts";
 
@@ -41,8 +41,9 @@ interface CreateOptions extends TargetOptions, OutputOptions {
 export const addOperator: AddCommand = (program, cli) => {
   const operator = program
     .command("operator")
+    .summary("manage operators, their roles and their tokens")
     .description(
-      "Manage operators' tokens. Each operator has a name, which the audit shows, roles, and a token that expires. On the server's machine root needs no token: --state-dir.",
+      "Each operator has roles, a token that expires, and a name that appears in the audit log. On the server's machine, root can use --state-dir instead of a token.",
     );
   addCreate(operator, cli);
   addList(operator, cli);
@@ -54,16 +55,16 @@ export const addOperator: AddCommand = (program, cli) => {
 const addCreate: AddCommand = (operator, cli) => {
   const command = operator
     .command("create")
-    .summary("make an operator and print the token")
-    .argument("<name>", "a person or a program; the audit shows it")
-    .addOption(ttlOption("how long the token is valid: 12h, 366d at most"))
+    .summary("create an operator and print its token")
+    .argument("<name>", "name of the person or program, as shown in the audit log")
+    .addOption(ttlOption("lifetime of the token, up to 366d"))
     .option(
       "--role <role>",
-      "read, write:NAMESPACE, tap:NAMESPACE or admin; may be repeated (default: admin; with --replace, the present roles)",
+      "read, write:NAMESPACE, tap:NAMESPACE or admin; repeatable (default: admin, or the current roles with --replace)",
       addRole,
     )
-    .addOption(new Option("--read-only", "the same as --role read").conflicts("role"))
-    .option("--replace", "give the operator of this name a new token; the old one ends")
+    .addOption(new Option("--read-only", "same as --role read").conflicts("role"))
+    .option("--replace", "issue a new token for an existing operator, and revoke the old one")
     .action((name: string, options: CreateOptions) => create(cli, name, options));
   withTarget(withOutput(command));
   examples(
@@ -78,7 +79,7 @@ const addCreate: AddCommand = (operator, cli) => {
 const addList: AddCommand = (operator, cli) => {
   const command = operator
     .command("list")
-    .summary("show operators and when their tokens end")
+    .summary("list the operators, their roles and their expiry dates")
     .action((options: TargetOptions & OutputOptions) => list(cli, options));
   withTarget(withOutput(command));
   examples(command, "meshctl operator list");
@@ -87,8 +88,8 @@ const addList: AddCommand = (operator, cli) => {
 const addRoles: AddCommand = (operator, cli) => {
   const command = operator
     .command("roles")
-    .summary("replace an operator's roles and keep the token")
-    .argument("<name>")
+    .summary("replace an operator's roles")
+    .argument("<name>", "name of the operator")
     .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
     .action(async (name: string, wanted: readonly Role[], options: TargetOptions) => {
       const response = await clientFor(cli, options).setRoles(checked(name), wanted);
@@ -108,9 +109,9 @@ export function addRole(text: string, before: readonly Role[] = []): readonly Ro
 const addExtend: AddCommand = (operator, cli) => {
   const command = operator
     .command("extend")
-    .summary("keep an operator's token valid for longer")
-    .argument("<name>")
-    .addOption(ttlOption("from now on; never shortens"))
+    .summary("extend the lifetime of an operator's token")
+    .argument("<name>", "name of the operator")
+    .addOption(ttlOption("new lifetime, counted from now; it never shortens the token's life"))
     .action((name: string, options: TargetOptions & { readonly ttl: number }) =>
       extend(cli, name, options),
     );
@@ -121,8 +122,8 @@ const addExtend: AddCommand = (operator, cli) => {
 const addRevoke: AddCommand = (operator, cli) => {
   const command = operator
     .command("revoke")
-    .summary("end an operator's token, open dashboards and unused join tokens at once")
-    .argument("<name>")
+    .summary("revoke an operator's token, sessions and unused join tokens")
+    .argument("<name>", "name of the operator")
     .action((name: string, options: TargetOptions) => revoke(cli, name, options));
   withTarget(command);
   examples(
@@ -135,7 +136,7 @@ const addRevoke: AddCommand = (operator, cli) => {
 const withTarget: typeof withServer = (command) =>
   withServer(command).option(
     "--state-dir <dir>",
-    "on the server's machine, as root: that server's state directory, in place of a token",
+    "state directory of the server on this machine; lets root work without a token",
   );
 
 const contextFor = (cli: CommandContext, options: TargetOptions): Context => {

@@ -3,7 +3,8 @@ import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Command } from "commander";
 import { usage } from "../../base/failure.ts";
-import { type AddCommand, examples } from "../../client/command-context.ts";
+import type { AddCommand } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import {
   addServerOptions,
   SERVER_STATE_DIR,
@@ -15,9 +16,9 @@ import { SERVER_CONFIG } from "../../service/unit-files.ts";
 
 export const addServerInstall: AddCommand = (server, { programs, terminal }) => {
   const command = addServerOptions(server.command("install"))
-    .summary("install the config server as a service and start it")
+    .summary("install and start the config server as a systemd service")
     .description(
-      `As root on a systemd host: installs this executable, the server's unit and its user, writes the given options to ${SERVER_CONFIG}, and starts the server. Run it again after an upgrade.`,
+      `Installs this executable, the server's unit and its user, writes the given options to ${SERVER_CONFIG}, and starts the server. It needs root and systemd. Run it again after an upgrade.`,
     )
     .action(async (_, own: Command) => {
       const { stateDir, isNewEpoch, consulTokenFile } = await serverOptionsOf(own, programs);

@@ -1,17 +1,21 @@
 // Implements `meshctl server migrate`: moves the mesh's state from the embedded store to Consul.
 import { existsSync } from "node:fs";
 import type { Command } from "commander";
-import { type AddCommand, examples } from "../../client/command-context.ts";
+import type { AddCommand } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { addServerOptions, serverOptionsOf, typedLines } from "../../options/server-options.ts";
 import { SERVER_CONFIG, SERVER_UNIT } from "../../service/unit-files.ts";
 
 export const addServerMigrate: AddCommand = (server, { programs, terminal }) => {
   const command = addServerOptions(server.command("migrate"))
-    .summary("move the mesh from the embedded store to Consul")
+    .summary("move the mesh's state from the embedded store to Consul")
     .description(
-      "Copies resources, hosts, operators, tokens and audit to Consul, all or nothing. Stop the server first. Agents, tokens and certificates stay valid. Give the options that the server will run with.",
+      "Copies resources, hosts, operators, tokens and the audit log to Consul atomically. Stop the server first, and pass the options that it will run with. Tokens and certificates stay valid.",
     )
-    .option("--config <file>", `read options from it (default: ${SERVER_CONFIG} if none are given)`)
+    .option(
+      "--config <file>",
+      `read options from this file (default: ${SERVER_CONFIG}, if no options are given)`,
+    )
     .action(async (_, own: Command) => {
       if (typedLines(own).length === 0 && existsSync(SERVER_CONFIG))
         own.setOptionValueWithSource("config", SERVER_CONFIG, "cli");

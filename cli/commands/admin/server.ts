@@ -1,6 +1,7 @@
 // Implements `meshctl server`: runs the config server, or validates its options file.
 import { type Command, Option } from "commander";
-import { type AddCommand, examples } from "../../client/command-context.ts";
+import type { AddCommand } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { addServerOptions, serverOptionsOf } from "../../options/server-options.ts";
 import { addServerInstall } from "./server-install.ts";
 import { addServerMigrate } from "./server-migrate.ts";
@@ -8,19 +9,18 @@ import { addServerMigrate } from "./server-migrate.ts";
 export const addServer: AddCommand = (program, cli) => {
   const { programs, setExitCode, terminal } = cli;
   const command = addServerOptions(program.command("server"))
-    .summary("run the config server")
+    .summary("run or install the config server")
     .description(
-      "Runs the config server until it is told to stop. It makes the mesh's CA and the first operator's token at its first start, and prints how to log in.",
+      "Runs the config server in the foreground until it receives SIGTERM or SIGINT. At its first start, it creates the mesh's CA and the first operator token, and prints the login command.",
     )
     .option(
       "--config <file>",
-      "read options from it first, one a line without the dashes; the command line wins",
+      "read options from this file, one per line without the dashes; the command line overrides them",
     )
     .addOption(
-      new Option(
-        "--check-config <file>",
-        "validate a configuration file as the start would, then exit",
-      ).conflicts("config"),
+      new Option("--check-config <file>", "validate a configuration file, then exit").conflicts(
+        "config",
+      ),
     )
     // Options after the name of a subcommand belong to the subcommand.
     .enablePositionalOptions()

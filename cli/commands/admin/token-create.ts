@@ -12,12 +12,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { addLabel, type Labels, parseSeconds } from "../host-settings.ts";
 
@@ -42,50 +42,50 @@ export const addTokenCreate: AddCommand = (token, cli) => {
     new Option(flags, `with --group: ${prose}`).conflicts("host");
   const create = token
     .command("create")
-    .summary("make a join token for a host, or for a group of hosts")
+    .summary("create a join token for a host or a scaling group")
     .description(
-      "Makes a token with which one host joins once (--host), or many hosts join (--group). It carries the server's address, the hash of the mesh's CA and the service accounts the hosts may hold. Treat it as a password while it can be used.",
+      "Creates a single-use token for one host (--host), or a reusable token for a scaling group (--group). The token contains the server's address and the CA's hash, and grants the given service accounts. Treat it like a password.",
     )
     .option("--host <name>", "name of the host in the mesh")
     .addOption(
       new Option(
         "--group <name>",
-        "name of a scaling group; needs --max-hosts and --ttl",
+        "name of a scaling group; requires --max-hosts and --ttl",
       ).conflicts(["host", "address"]),
     )
-    .addOption(forGroup("--names <pattern>", "host names, with one * (default: GROUP-*)"))
-    .addOption(forGroup("--max-hosts <count>", "most members at one time").argParser(parseCount))
     .addOption(
-      forGroup("--from <cidr>", "admit only hosts from this block; may be repeated").argParser<
+      forGroup("--names <pattern>", "pattern for the host names, with one * (default: GROUP-*)"),
+    )
+    .addOption(
+      forGroup("--max-hosts <count>", "maximum number of hosts at a time").argParser(parseCount),
+    )
+    .addOption(
+      forGroup("--from <cidr>", "accept only hosts from this address range; repeatable").argParser<
         readonly string[]
       >((text, before = []) => [...before, text]),
     )
     .addOption(
       new Option(
         "--service-account <namespace/account>",
-        "service account the host may hold (namespace default if left out); may be repeated",
+        "service account to grant, as NAMESPACE/ACCOUNT, or ACCOUNT for the namespace `default`; repeatable",
       )
         .argParser<readonly string[]>((text, before) => [...before, parseAccount(text)])
-        .default([], "none"),
+        .default([]),
     )
-    .option(
-      "--label <name=value>",
-      "label of the host, for `hostSelector`; may be repeated",
-      addLabel,
-    )
+    .option("--label <name=value>", "label of the host, for `hostSelector`; repeatable", addLabel)
     .option(
       "--ttl <duration>",
-      "how long it can be used: up to 7d for a host (default: 1h), 366d for a group",
+      "lifetime of the token, up to 7d for a host and 366d for a group (default: 1h for a host)",
       (text) => parseSeconds("--ttl", text),
     )
     .option(
       "--remove-after <duration>",
-      "remove the host when it has been away for this long (default: never)",
+      "remove the host after it has been disconnected for this long (default: never)",
       (text) => parseSeconds("--remove-after", text),
     )
     .option(
       "--address <ip>",
-      "address the host's services are reached at (default: where it joins from)",
+      "address at which other hosts reach this host (default: the address that it joins from)",
     )
     .action((options: CreateOptions) => createToken(cli, options));
   withServer(withOutput(create));

@@ -6,18 +6,18 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { clean, print, shortDuration } from "../../output/output.ts";
 import { removalText } from "../host-settings.ts";
 import { addTokenCreate } from "./token-create.ts";
 
 export const addToken: AddCommand = (program, cli) => {
-  const token = program.command("token").description("Invite hosts into the mesh.");
+  const token = program.command("token").summary("create, list and revoke join tokens");
   addList(token, cli);
   addRevoke(token, cli);
   addTokenCreate(token, cli);
@@ -26,7 +26,7 @@ export const addToken: AddCommand = (program, cli) => {
 const addList: AddCommand = (token, cli) => {
   const command = token
     .command("list")
-    .summary("show join tokens that can still be used")
+    .summary("list the valid join tokens")
     .action((options: OutputOptions & ServerOptions) => listTokens(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl token list");
@@ -39,11 +39,11 @@ interface RevokeOptions extends ServerOptions {
 const addRevoke: AddCommand = (token, cli) => {
   const command = token
     .command("revoke")
-    .summary("end a group token, or a join token that is still unused")
-    .argument("<id>", "as `meshctl token list` shows it; never the token itself")
+    .summary("revoke a group token or an unused host token")
+    .argument("<id>", "id from `meshctl token list`, not the token itself")
     .option(
       "--remove-hosts",
-      "also remove all hosts that joined with this group token, even if it has ended",
+      "also remove all hosts that joined with this group token, even if it has expired",
     )
     .action((id: string, options: RevokeOptions) => revokeToken(cli, id, options));
   withServer(command);

@@ -4,7 +4,6 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
@@ -12,12 +11,13 @@ import {
 } from "../../client/command-context.ts";
 import { contextsFile, readContexts, writeContexts } from "../../client/contexts.ts";
 import { Refusal } from "../../client/server-client.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 
 export const addWhoami: AddCommand = (program, cli) => {
   const command = program
     .command("whoami")
-    .summary("show your name, your roles, and the groups that your provider sent")
+    .summary("show your operator name, roles and groups")
     .action((options: ServerOptions & OutputOptions) => whoami(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl whoami");
@@ -26,9 +26,9 @@ export const addWhoami: AddCommand = (program, cli) => {
 export const addLogout: AddCommand = (program, cli) => {
   const command = program
     .command("logout")
-    .summary("end your session and forget its token")
+    .summary("log out of a config server")
     .description(
-      "Ends a session of `meshctl login --oidc` at the server. An operator token is only removed from this machine: `meshctl operator revoke` ends it.",
+      "Removes the token from the context, and ends an OpenID Connect session at the server. An operator token stays valid until `meshctl operator revoke` revokes it.",
     )
     .action((options: ServerOptions) => logout(cli, options));
   withServer(command);

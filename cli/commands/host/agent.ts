@@ -1,26 +1,40 @@
 import { usage } from "../../base/failure.ts";
 import type { AddCommand } from "../../client/command-context.ts";
-import { agentHelp, checkAgentConfig, parseAgentOptions } from "../../options/agent-options.ts";
+import { examples, withRawOptions } from "../../help/help.ts";
+import {
+  agentOptionHelp,
+  checkAgentConfig,
+  parseAgentOptions,
+} from "../../options/agent-options.ts";
 
 /**
  * main.ts starts `meshctl agent` without loading this. It is registered here for --help and
  * completion.
  */
 export const addAgent: AddCommand = (program, { terminal, programs }) => {
-  program
+  const command = program
     .command("agent")
     .summary("run this host's agent")
-    .helpOption(false)
-    .allowUnknownOption()
-    .argument("[options...]")
+    .description(
+      "Runs the agent in the foreground until it receives SIGTERM or SIGINT. The host must have joined with `meshctl join`, which normally installs the agent as a systemd service.",
+    )
     .action(async (args: string[]) => {
       const [first, file] = args;
-      if (args.includes("--help") || args.includes("-h")) terminal.out(agentHelp());
-      else if (first === "--check-config") {
+      if (first === "--check-config") {
         if (file === undefined || args.length > 2)
           throw usage("--check-config FILE stands alone", "meshctl agent --check-config FILE");
         checkAgentConfig(file);
         terminal.out(`${file} is a valid file of options`);
       } else await programs.agent(parseAgentOptions(args));
     });
+  withRawOptions(command, [
+    ...agentOptionHelp(),
+    ["--check-config <file>", "validate a configuration file, then exit"],
+  ]);
+  examples(
+    command,
+    "meshctl agent",
+    "meshctl agent --config /etc/ironmesh/agent.conf",
+    "meshctl agent --access-log errors --metrics 10.0.0.5:15020",
+  );
 };

@@ -11,10 +11,10 @@ import { reportText } from "../../check/report.ts";
 import {
   type AddCommand,
   type CommandContext,
-  examples,
   type OutputOptions,
   withOutput,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { countsOf, type Finding } from "../../host/finding.ts";
 import { print } from "../../output/output.ts";
 import { AGENT_CONFIG } from "../../service/unit-files.ts";
@@ -32,21 +32,24 @@ interface CheckOptions extends OutputOptions {
 export const addCheck: AddCommand = (program, cli) => {
   const command: Command = program
     .command("check")
-    .summary("what is wrong with this host, and what to do")
+    .summary("diagnose this host and suggest fixes")
     .description(
-      "Looks at this host, its kernel, firewall, clock, names and keys, its agent and its config server; changes nothing, takes at most 3 s. Each finding that is not ok says what to do. Exit code 1 if there is an error. Also on a host that has not joined, and without root: what could not be looked at is told.",
+      "Checks this host's kernel, firewall, clock, DNS, keys, agent and config server, within 3 seconds. It changes nothing. Each warning and error comes with a next step. It also runs before a join, and without root, where it lists the checks that it skipped. Exits with 1 if it finds an error.",
     )
     .option(
       "--token <->",
-      "before joining: also look at the config server of a token, which is not used; it comes from standard input or a prompt",
+      "read a join token from standard input or a prompt, and check its config server; the token stays unused",
     )
-    .option("--token-file <file>", "the same, from a file that its owner alone can read")
-    .option("--problems", "tell only what is not ok, and counts")
-    .option("--state-dir <dir>", "of an agent that runs with another one")
-    .option("--admin-socket <path>", "of an agent that runs with another one")
+    .option(
+      "--token-file <file>",
+      "like --token, but read the token from a file that only its owner can access",
+    )
+    .option("--problems", "print only warnings, errors and the totals")
+    .option("--state-dir <dir>", "state directory of the agent, if it is not the default")
+    .option("--admin-socket <path>", "path of the agent's admin socket, if it is not the default")
     .option(
       "--config <file>",
-      `options of the agent (default: what runs here, else ${AGENT_CONFIG})`,
+      `configuration file of the agent (default: the running agent's options, or ${AGENT_CONFIG})`,
     )
     .action((options: CheckOptions) => check(cli, options));
   withOutput(command);

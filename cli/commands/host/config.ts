@@ -5,10 +5,10 @@ import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
-  examples,
   type OutputOptions,
   withOutput,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { print, shortDuration, type Table } from "../../output/output.ts";
 import {
   endpointsTable,
@@ -32,26 +32,25 @@ interface View {
 const VIEWS: readonly View[] = [
   {
     name: "services",
-    prose: "names this host can call, with their virtual IPs",
+    prose: "list the services that this host can reach, with their virtual IPs",
     pick: (snapshot) => snapshot.services,
     draw: servicesTable,
   },
   {
     name: "routes",
-    prose: "where requests for each service go",
+    prose: "list the routes of each service",
     pick: (snapshot) => snapshot.services.map(({ host, ports }) => ({ host, ports })),
     draw: routesTable,
   },
   {
     name: "endpoints",
-    prose:
-      "addresses behind each service and subset, how they are balanced, and what host names led to them",
+    prose: "list the endpoints and load balancing of each service and subset",
     pick: ({ clusters, endpoints }, names) => ({ clusters, endpoints, names }),
     draw: endpointsTable,
   },
   {
     name: "policies",
-    prose: "who may call the workloads of this host",
+    prose: "list the policies that protect this host's workloads",
     pick: (snapshot) => snapshot.workloads,
     draw: policiesTable,
   },
@@ -60,21 +59,21 @@ const VIEWS: readonly View[] = [
 export const addConfig: AddCommand = (program, cli) => {
   const config = program
     .command("config")
-    .description("Shows what this host's agent runs: compiled, as it decides by it.");
+    .summary("show the compiled configuration of this host's agent");
   for (const view of VIEWS) {
-    const command = viewCommand(config.command(view.name).description(view.prose)).action(
+    const command = viewCommand(config.command(view.name).summary(view.prose)).action(
       (options: ConfigOptions) => show(cli, view, options),
     );
     examples(command, `meshctl config ${view.name}`, `meshctl config ${view.name} -o json`);
   }
   const certs = viewCommand(config.command("certs"))
-    .description("identities this agent holds certificates for")
+    .summary("list the agent's certificates and their expiry times")
     .action((options: ConfigOptions) => showCertificates(cli, options));
   examples(certs, "meshctl config certs");
 };
 
 const viewCommand = (command: ReturnType<Parameters<AddCommand>[0]["command"]>) =>
-  withOutput(command).option("--admin <path>", "the agent's admin socket", ADMIN_SOCKET);
+  withOutput(command).option("--admin <path>", "path of the agent's admin socket", ADMIN_SOCKET);
 
 async function show(
   { terminal }: CommandContext,

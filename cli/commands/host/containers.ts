@@ -1,12 +1,13 @@
-import { type AddCommand, examples } from "../../client/command-context.ts";
+import type { AddCommand } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 
 /** Started by systemd when the agent connects to ironmesh-containers.socket. */
 export const addContainers: AddCommand = (program, { terminal, programs }) => {
   const command = program
     .command("containers")
-    .summary("tell the agent which containers run on this host")
+    .summary("report this host's containers to the agent (internal)")
     .description(
-      "Writes names, addresses and cgroups of this host's containers, a line for each change, until standard input ends. Docker and podman answer root alone.",
+      "Prints the names, addresses and cgroups of this host's containers, one line per change, until standard input closes. The agent starts it through ironmesh-containers.socket, because Docker and podman require root.",
     )
     .action(async () => {
       await programs.containers((line) => terminal.out(line));

@@ -7,7 +7,8 @@ import { CommandFailure, usage } from "../../base/failure.ts";
 import { readSecret } from "../../base/secret.ts";
 import type { Terminal } from "../../base/terminal.ts";
 import { AdminClient } from "../../client/admin-client.ts";
-import { type AddCommand, type CommandContext, examples } from "../../client/command-context.ts";
+import type { AddCommand, CommandContext } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { parseAgentOptions, STATE_DIR } from "../../options/agent-options.ts";
 import { joinWhenReady } from "../../service/first-boot.ts";
 import {
@@ -39,24 +40,27 @@ const SERVING_MAX_MS = 15_000;
 export const addJoin: AddCommand = (program, cli) => {
   const command = program
     .command("join")
-    .summary("make this host a member of the mesh")
+    .summary("join this host to the mesh")
     .description(
-      "Makes this host a member by a token of `meshctl token create`: proves the server by the token's CA hash, makes the host's key here and gets its first certificate. As root on a systemd host it then installs this executable, the agent's units and its user, and starts the agent. Elsewhere `meshctl agent` runs it.",
+      "Joins the mesh with a token from `meshctl token create`. It verifies the server, generates the host's key and requests its first certificate. As root on a systemd host, it then installs and starts the agent's service. Elsewhere, run `meshctl agent` afterwards.",
     )
     .argument(
       "[token]",
-      "- or nothing: standard input, or a prompt that does not show it. As an argument others can read it",
+      "join token; omit it or pass - to use standard input or a prompt, because other users can read arguments",
     )
-    .option("--token-file <file>", "file that holds the token, readable by its owner alone")
-    .option("--state-dir <dir>", "where the host's keys and state are kept", STATE_DIR)
-    .option("--run", "then go on as the host's agent, until stopped; installs nothing")
-    .option("--no-service", "install and start nothing")
-    .option("--no-check", "do not look at the host afterwards (`meshctl check`)")
-    .option("--name <name>", "with a group token: this host's name (default: from its hostname)")
+    .option("--token-file <file>", "file with the token; only its owner may have access")
+    .option("--state-dir <dir>", "directory for the host's keys and state", STATE_DIR)
+    .option("--run", "run the agent in the foreground afterwards, and install nothing")
+    .option("--no-service", "do not install or start the agent's service")
+    .option("--no-check", "do not run `meshctl check` afterwards")
+    .option(
+      "--name <name>",
+      "with a group token: name of this host (default: derived from its hostname)",
+    )
     .addOption(
       new Option(
         "--wait",
-        "wait for --token-file and retry until the host has joined; do nothing if it is a member",
+        "wait for --token-file, and retry until the host has joined; do nothing if it already has",
       ).conflicts("run"),
     )
     .addOption(

@@ -4,40 +4,32 @@ import { existsSync } from "node:fs";
 import { CommandFailure } from "../../base/failure.ts";
 import type { Terminal } from "../../base/terminal.ts";
 import type { AddCommand, CommandContext } from "../../client/command-context.ts";
-import { agentOptionLines, parseAgentOptions } from "../../options/agent-options.ts";
+import { examples, withRawOptions } from "../../help/help.ts";
+import { agentOptionHelp, parseAgentOptions } from "../../options/agent-options.ts";
 import { deregisterHost } from "../../service/deregister.ts";
 import { removeFiles, stopAgent } from "../../service/remove.ts";
 import { isSystemdHost } from "../../service/system.ts";
 import { AGENT_CONFIG } from "../../service/unit-files.ts";
 
 export const addLeave: AddCommand = (program, cli) => {
-  program
+  const command = program
     .command("leave")
-    .summary("take this host out of the mesh")
-    .helpOption(false)
-    .allowUnknownOption()
-    .argument("[options...]")
-    .action((args: string[]) =>
-      args.includes("--help") || args.includes("-h") ? cli.terminal.out(help()) : leave(cli, args),
-    );
+    .summary("remove this host from the mesh")
+    .description(
+      "Stops the agent, removes the redirect rules, and deregisters the host from the config server. On a systemd host, it also removes the units. The agent's configuration file stays, for a later join. All options of `meshctl agent` are accepted.",
+    )
+    .action((args: string[]) => leave(cli, args));
+  withRawOptions(command, [
+    ["--purge", "also remove keys, configuration, logs, the agent's user and the executable"],
+    ...agentOptionHelp(["config", "state-dir", "admin-socket"]),
+  ]);
+  examples(
+    command,
+    "meshctl leave",
+    "meshctl leave --purge",
+    "meshctl leave --purge --state-dir /srv/ironmesh --admin-socket /srv/ironmesh/admin.sock",
+  );
 };
-
-const help = (): string =>
-  [
-    "Usage: meshctl leave [--purge] [options]",
-    "",
-    "Stops this host's agent, clears the redirect, tells the config server, which forgets the host and frees its name, and on a systemd",
-    "host removes the units. Configuration stays, for a host that joins again. Any option of `meshctl agent` is accepted; these matter here.",
-    "",
-    "Options:",
-    `  ${"--purge".padEnd(28)} also remove keys, configuration, logs, the agent's user and the installed executable`,
-    ...agentOptionLines(["config", "state-dir", "admin-socket"]),
-    "",
-    "Examples:",
-    "  meshctl leave",
-    "  meshctl leave --purge",
-    "  meshctl leave --purge --state-dir /srv/ironmesh --admin-socket /srv/ironmesh/admin.sock",
-  ].join("\n");
 
 async function leave(
   { terminal, programs }: CommandContext,

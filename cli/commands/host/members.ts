@@ -12,12 +12,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { clockSkewText, print, shortDuration, type Table } from "../../output/output.ts";
 
 interface MembersOptions extends OutputOptions, ServerOptions {
@@ -28,12 +28,12 @@ interface MembersOptions extends OutputOptions, ServerOptions {
 export const addMembers: AddCommand = (program, cli) => {
   const command = program
     .command("members")
-    .summary("who of the gossip pool is alive")
+    .summary("list the gossip members and their health")
     .description(
-      "Shows the gossip pool as the config server sees it; exit code 1 if somebody should get no traffic. With --agent: as the agent of this host sees it, which is what its balancers go by.",
+      "Lists the gossip members as the config server sees them. With --agent, it shows the view of this host's agent, which its load balancers use. That is also the default on a meshed host without a context. Exits with 1 if a member is down.",
     )
-    .option("--agent", "ask this host's agent instead of the config server")
-    .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
+    .option("--agent", "query this host's agent instead of the config server")
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action((options: MembersOptions) => members(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl members", "meshctl members -o json", "meshctl members --agent");

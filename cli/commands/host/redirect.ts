@@ -2,20 +2,19 @@
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
 import type { AddCommand, CommandContext } from "../../client/command-context.ts";
-import { agentOptionLines, parseAgentOptions } from "../../options/agent-options.ts";
+import { examples, withRawOptions } from "../../help/help.ts";
+import { agentOptionHelp, parseAgentOptions } from "../../options/agent-options.ts";
 import type { RedirectVerb } from "../../options/programs.ts";
+import { AGENT_CONFIG } from "../../service/unit-files.ts";
 
 const VERBS: readonly { readonly verb: RedirectVerb; readonly prose: string }[] = [
-  {
-    verb: "plan",
-    prose: "print the rules, sets and routes that this host should have; change nothing",
-  },
-  { verb: "apply", prose: "make it so: all of it or nothing" },
-  { verb: "status", prose: "compare the host with the plan; exit code 1 if they differ" },
-  { verb: "remove", prose: "take away everything of ours, and nothing else" },
-  { verb: "confirm", prose: "keep the change that waits for a confirmation" },
-  { verb: "undo", prose: "undo the change that waits for a confirmation, now" },
-  { verb: "watchdog", prose: "undo an unconfirmed change at its deadline; `apply` starts this" },
+  { verb: "plan", prose: "print the rules, sets and routes that this host should have" },
+  { verb: "apply", prose: "install the planned rules atomically" },
+  { verb: "status", prose: "compare the rules with the plan; exit with 1 if they differ" },
+  { verb: "remove", prose: "remove all of Ironmesh's rules, sets and routes" },
+  { verb: "confirm", prose: "keep a change that awaits confirmation" },
+  { verb: "undo", prose: "revert a change that awaits confirmation" },
+  { verb: "watchdog", prose: "revert an unconfirmed change at its deadline (internal)" },
 ];
 const CONFIRM_WITHIN = "--confirm-within";
 const WITHIN_MIN_MS = 5_000;
@@ -24,21 +23,24 @@ const WITHIN_MAX_MS = 3_600_000;
 export const addRedirect: AddCommand = (program, cli) => {
   const redirect = program
     .command("redirect")
+    .summary("inspect or repair this host's firewall redirect rules")
     .description(
-      "This host's redirect rules. The agent keeps them itself; this is to look, and for repairs.",
+      "The redirect rules send the workloads' traffic to the agent. The agent maintains them, so you need these commands only for inspection and repair. Pass the options that the agent runs with.",
     );
   for (const { verb, prose } of VERBS) {
-    redirect
+    const command = redirect
       .command(verb)
-      .description(prose)
-      .helpOption(false)
-      .allowUnknownOption()
-      .argument("[options...]")
-      .action((args: string[]) =>
-        args.includes("--help") || args.includes("-h")
-          ? cli.terminal.out(helpOf(verb, prose))
-          : run(cli, verb, args),
-      );
+      .summary(prose)
+      .action((args: string[]) => run(cli, verb, args));
+    withRawOptions(command, [
+      ...(verb === "apply" ? APPLY_OPTIONS : []),
+      ...agentOptionHelp(["plan", "apply", "status"].includes(verb) ? SHAPES_RULES : FINDS_AGENT),
+    ]);
+    examples(
+      command,
+      `meshctl redirect ${verb} --config ${AGENT_CONFIG}`,
+      ...(verb === "apply" ? [`meshctl redirect apply ${CONFIRM_WITHIN} 60s`] : []),
+    );
   }
 };
 
@@ -52,26 +54,13 @@ const SHAPES_RULES = [
   ...["redirect", "mode", "no-dns", "exclude-uid", "exclude-cidr", "exclude-port"],
 ];
 
-const helpOf = (verb: RedirectVerb, prose: string): string =>
+const APPLY_OPTIONS = [
+  ["--boot", "run before the network is up, and expect IPv6 addresses to appear later"],
   [
-    `Usage: meshctl redirect ${verb} [options]`,
-    "",
-    `${prose}. Give the options that the agent runs with.`,
-    "",
-    "Options:",
-    ...(verb === "apply"
-      ? [
-          `  ${"--boot".padEnd(28)} the host's network is not up yet: reckon with IPv6 addresses to come`,
-          `  ${`${CONFIRM_WITHIN} <duration>`.padEnd(28)} undo the change after this time (5s to 1h) or at a reboot, unless \`meshctl redirect confirm\` ran`,
-        ]
-      : []),
-    ...agentOptionLines(["plan", "apply", "status"].includes(verb) ? SHAPES_RULES : FINDS_AGENT),
-    "",
-    "Examples:",
-    `  meshctl redirect ${verb}`,
-    ...(verb === "apply" ? [`  meshctl redirect apply ${CONFIRM_WITHIN} 60s`] : []),
-    `  meshctl redirect ${verb} --state-dir /srv/ironmesh`,
-  ].join("\n");
+    `${CONFIRM_WITHIN} <duration>`,
+    "revert the change after this time (5s to 1h) or at a reboot, unless you run `meshctl redirect confirm`",
+  ],
+] as const;
 
 function takeConfirmWithin(given: readonly string[]): {
   readonly confirmWithinMs?: number;

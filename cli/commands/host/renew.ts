@@ -1,7 +1,8 @@
 import { ADMIN_SOCKET, type AgentCertificate } from "../../../agent/api/session/admin.ts";
 import { CommandFailure } from "../../base/failure.ts";
 import { AdminClient } from "../../client/admin-client.ts";
-import { type AddCommand, examples } from "../../client/command-context.ts";
+import type { AddCommand } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 
 const WITHIN_MS = 15_000;
 const POLL_INTERVAL_MS = 50;
@@ -13,11 +14,11 @@ const POLL_INTERVAL_MS = 50;
 export const addRenew: AddCommand = (program, { terminal }) => {
   const command = program
     .command("renew")
-    .summary("new keys and certificates for this host, now")
+    .summary("renew this host's keys and certificates now")
     .description(
-      "Makes this host's agent renew its certificates, and those of the workloads here, with new keys: when a key may have leaked, or right after the server was restored. They are renewed by themselves from half of their life on; open connections live on.",
+      "Renews the certificates of this host and its workloads, with new keys. Use it after a suspected key leak, or after restoring the server. The agent otherwise renews each certificate at half its lifetime. Open connections stay open.",
     )
-    .option("--admin <path>", `the agent's admin socket (default: ${ADMIN_SOCKET})`)
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action(async ({ admin }: { admin?: string }) => {
       const agent = new AdminClient(admin);
       const before = new Map((await agent.certificates()).map(keyed));

@@ -12,11 +12,11 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
-  examples,
   type ServerOptions,
   withServer,
 } from "../../client/command-context.ts";
 import { ServerClient } from "../../client/server-client.ts";
+import { examples } from "../../help/help.ts";
 
 interface UpgradeOptions extends ServerOptions {
   readonly admin?: string;
@@ -41,29 +41,44 @@ const LOCAL_OPTIONS = ["admin", "rollback"];
 export const addUpgrade: AddCommand = (program, cli) => {
   const command: Command = program
     .command("upgrade")
-    .summary("upgrade this host's agent in place, or the fleet with --canary")
+    .summary("upgrade this host's agent, or all hosts with --canary")
     .description(
-      "Makes this host's agent start the executable that now lies where its own was started from, with the options it was started with, and hand its listening sockets and TCP connections to it. Connections that cannot move, such as gRPC streams, stay in the old process, which ends with the last of them. If the new one does not serve, the old one goes on.",
+      "Restarts this host's agent from the installed executable, with the same options. The new process takes over the listening sockets and TCP connections. Other connections, such as gRPC streams, stay in the old process until they close. If the new process fails, the old one keeps serving.",
     )
-    .option("--admin <path>", `the agent's admin socket (default: ${ADMIN_SOCKET})`)
-    .option("--rollback", "start the previous build, which the package keeps")
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
+    .option("--rollback", "return to the previous build, which the package keeps")
     .option(
       "--canary",
-      "upgrade the fleet to its installed packages in waves; revert if errors rise",
+      "upgrade all hosts to their installed packages in waves, and revert if errors rise",
     )
-    .option("--hosts <names>", "the canaries, separated by commas (default: the busiest hosts)")
-    .option("--percent <number>", "share of the hosts that are canaries", "10")
-    .option("--batch-percent <number>", "share of the hosts in each later wave", "25")
-    .option("--observe <duration>", "how long each wave is observed", "2m")
-    .option("--max-error-increase <points>", "percentage points that an error rate may rise", "1")
-    .option("--min-calls <number>", "calls that the canaries must carry", "100")
+    .option(
+      "--hosts <names>",
+      "with --canary: comma-separated hosts of the first wave (default: the busiest hosts)",
+    )
+    .option("--percent <number>", "with --canary: percentage of the hosts in the first wave", "10")
+    .option(
+      "--batch-percent <number>",
+      "with --canary: percentage of the hosts in each later wave",
+      "25",
+    )
+    .option("--observe <duration>", "with --canary: how long to observe each wave", "2m")
+    .option(
+      "--max-error-increase <points>",
+      "with --canary: allowed rise of an error rate, in percentage points",
+      "1",
+    )
+    .option(
+      "--min-calls <number>",
+      "with --canary: minimum number of calls that the first wave must handle",
+      "100",
+    )
     .option(
       "--also-server <url>",
-      "a further config server of this mesh; may be repeated",
+      "with --canary: another config server of this mesh; repeatable",
       (url: string, before: readonly string[] = []) => [...before, url],
     )
-    .option("--only-canaries", "stop after the first wave")
-    .option("--dry-run", "print the waves and change nothing")
+    .option("--only-canaries", "with --canary: stop after the first wave")
+    .option("--dry-run", "with --canary: print the waves and change nothing")
     .action((options: UpgradeOptions) => {
       refuseMixed(command, options.canary === true);
       if (options.canary !== true) return upgradeHere(cli, options);

@@ -18,10 +18,10 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type ServerOptions,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { clean, jsonText } from "../../output/output.ts";
 
 interface ExportOptions extends ServerOptions {
@@ -37,18 +37,18 @@ const CSV_HEAD = "id,time,version,who,what,changes";
 export const addAuditExport: AddCommand = (audit, cli) => {
   const command = audit
     .command("export")
-    .summary("write all records, oldest first, as JSON Lines or CSV")
+    .summary("export the audit log as JSON Lines or CSV")
     .description(
-      "Writes the records that the server keeps, oldest first. A resumed export exits with 1 if the server has dropped records since the cursor.",
+      "Writes the audit log, oldest entry first. A resumed export exits with 1 if the server has dropped entries since the cursor.",
     )
     .addOption(
-      new Option("--format <format>", "of the records").choices(["jsonl", "csv"]).default("jsonl"),
+      new Option("--format <format>", "output format").choices(["jsonl", "csv"]).default("jsonl"),
     )
     .option("--after <cursor>", "resume after the cursor that an earlier export printed")
     .addOption(
       new Option(
         "--append-to <file>",
-        "append the new records to this file, and keep the cursor in FILE.cursor",
+        "append new entries to this file, and store the cursor in FILE.cursor",
       ).conflicts("after"),
     )
     .action((options: ExportOptions) =>

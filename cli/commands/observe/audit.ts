@@ -6,12 +6,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { addAuditExport } from "./audit-export.ts";
 
@@ -29,12 +29,15 @@ interface AuditOptions extends OutputOptions, ServerOptions {
 export const addAudit: AddCommand = (program, cli) => {
   const command = program
     .command("audit")
-    .summary("who changed what in the mesh, newest first")
+    .summary("show the audit log, newest entry first")
     .enablePositionalOptions()
-    .option("--limit <count>", "how many records, 1,000 at most", parseLimit, 50)
-    .option("--who <operator>", "only this operator's records")
-    .option("--match <text>", "only records that contain this text, such as `shop/`")
-    .option("--since <time>", "only records since then: 90m, 24h, or 2026-01-31T12:00Z")
+    .option("--limit <count>", "maximum number of entries, up to 1000", parseLimit, 50)
+    .option("--who <operator>", "show only this operator's entries")
+    .option("--match <text>", "show only entries that contain this text, such as `shop/`")
+    .option(
+      "--since <time>",
+      "show only entries since this time, such as 90m, 24h or 2026-01-31T12:00Z",
+    )
     .option("--changes", "show the changed fields below each resource")
     .action((options: AuditOptions) => audit(cli, options));
   addAuditExport(command, cli);

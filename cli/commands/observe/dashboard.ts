@@ -6,13 +6,13 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
 import { caSha256Of } from "../../client/contexts.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 
 interface DashboardOptions extends OutputOptions, ServerOptions {
@@ -23,11 +23,11 @@ interface DashboardOptions extends OutputOptions, ServerOptions {
 export const addDashboard: AddCommand = (program, cli) => {
   const command = program
     .command("dashboard")
-    .summary("where the server's page is, and how to log in")
+    .summary("print the dashboard's address and how to log in")
     .description(
-      "Asks the server for its page and shows its address, and how a browser comes to trust it: its certificate is of the mesh's own CA, so import that once (--ca), or compare its SHA-256 with what the browser shows.",
+      "Prints the dashboard's address and how to log in. The mesh's own CA signs the dashboard's certificate. Import that CA into your browser (--ca), or compare its SHA-256 with the one that the browser shows.",
     )
-    .option("--token", "print this context's operator token, to paste into the page")
+    .option("--token", "print the context's operator token, to paste into the dashboard")
     .option("--ca", "print the CA's certificate, to import into a browser")
     .action((options: DashboardOptions) => dashboard(cli, options));
   withServer(withOutput(command));

@@ -4,12 +4,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { colours, print } from "../../output/output.ts";
 import {
   edgesTable,
@@ -28,13 +28,13 @@ interface EdgesOptions extends OutputOptions, ServerOptions {
 export const addEdges: AddCommand = (program, cli) => {
   const command = program
     .command("edges")
-    .summary("who calls whom, how often, how well, and whether by mTLS")
+    .summary("show the traffic between clients and services")
     .description(
-      "Shows every edge of the mesh that carried traffic in the last hour, with the figures of the window: what fails comes first. Percentiles are as exact as Istio's histogram buckets. Exit code 1 if an edge is failing.",
+      "Lists each client and service pair (edge) that carried traffic in the last hour, failing ones first. It shows the request rate, success rate, latency and use of mTLS within the time window. Percentiles are estimated from Istio's histogram buckets. Exits with 1 if an edge is failing.",
     )
     .addOption(windowOption(60))
-    .option("-n, --namespace <name>", "only edges from or to this namespace (default: all)")
-    .option("--workloads", "by workload instead of by service")
+    .option("-n, --namespace <name>", "show only edges from or to this namespace (default: all)")
+    .option("--workloads", "group by workload instead of by service")
     .action((options: EdgesOptions) => edges(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl edges", "meshctl edges -w 1h --workloads", "meshctl edges -o json");

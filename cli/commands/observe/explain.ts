@@ -10,12 +10,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { decisionText, explainResponseText } from "../../output/explain-text.ts";
 import { colours, print } from "../../output/output.ts";
 
@@ -37,42 +37,52 @@ interface ExplainOptions extends OutputOptions, ServerOptions {
 
 export const addExplain: AddCommand = (program, cli) => {
   const command = program
-    .command("explain [id]")
-    .summary("why a call is refused, and the line that would admit it")
-    .description(
-      "With an id (x-ironmesh-decision of an answer, `decision` in an agent's log): why that call was refused, from the host that refused it; this needs the tap role of the called namespace. With --from and --to: whether a call would pass, by the code that enforces the policies. Shows each rule with the clause that fails first. Exit code 1: not found, or --from may not call --to.",
+    .command("explain")
+    .argument(
+      "[id]",
+      "decision id, from a response's x-ironmesh-decision header or from an agent's log",
     )
-    .option("--from <caller>", "workload, namespace/name, service, SPIFFE ID, host, or `plaintext`")
-    .option("--to <called>", "service, workload, namespace/name or SPIFFE ID")
+    .summary("explain why a request is denied, and how to allow it")
+    .description(
+      "With an id, explains a recorded denial; this needs the tap role in the destination's namespace. With --from and --to, evaluates a hypothetical request against the policies. The output shows the first failing clause of each rule. On a meshed host without a context, it queries the local agent, which knows only its own denials and workloads. Exits with 1 if the id is unknown, or the hypothetical request is denied.",
+    )
+    .option(
+      "--from <client>",
+      "client: a workload, NAMESPACE/NAME, service, SPIFFE ID, host or `plaintext`",
+    )
+    .option("--to <destination>", "destination: a service, workload, NAMESPACE/NAME or SPIFFE ID")
     .option(
       "--port <n>",
-      "port of the service (default: the only one, or the one for HTTP)",
+      "port of the service (default: its only port, or its HTTP port)",
       parsePort,
     )
-    .option("--method <method>", "of the request (default: GET)")
-    .option("--path <path>", "of the request (default: /)")
-    .option("--host <authority>", "its Host field (default: the service's name)")
+    .option("--method <method>", "method of the request (default: GET)")
+    .option("--path <path>", "path of the request (default: /)")
+    .option("--host <authority>", "value of the Host header (default: the service's name)")
     .addOption(
       new Option(
         "--header <name=value>",
-        "a field of it; may be repeated. No real credentials: others can read arguments",
+        "request header; repeatable; avoid real credentials, because other users can read arguments",
       )
         .argParser(addHeader)
-        .default([], "none"),
+        .default([]),
     )
     .addOption(
       new Option(
         "--claim <name=value>",
-        "a claim of its end user's token, such as sub=alice; repeated for a list; [a][b]=value is b inside a",
+        "claim of the end user's JWT, such as sub=alice or [a][b]=value; repeat it for a list",
       )
         .argParser(addClaim)
-        .default([], "none"),
+        .default([]),
     )
-    .option("--address <ip>", "where the caller's connection comes from (default: its host)")
-    .option("--sni <name>", "server name of its ClientHello, where the app terminates TLS")
-    .option("--tcp", "an opaque connection, where the port could be either")
-    .option("--agent", "ask this host's agent, about its own workloads, by what it runs now")
-    .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
+    .option(
+      "--address <ip>",
+      "source address of the connection (default: the address of the client's host)",
+    )
+    .option("--sni <name>", "server name in the TLS ClientHello, if the app terminates TLS")
+    .option("--tcp", "evaluate a TCP connection instead of an HTTP request")
+    .option("--agent", "query this host's agent instead of the config server")
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action((id: string | undefined, options: ExplainOptions) =>
       id === undefined ? explain(cli, options) : explainDecision(cli, id, options),
     );

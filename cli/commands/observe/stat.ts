@@ -3,12 +3,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { colours, print } from "../../output/output.ts";
 import {
   notesOf,
@@ -26,10 +26,12 @@ interface StatOptions extends OutputOptions, ServerOptions {
 export const addStat: AddCommand = (program, cli) => {
   const command = program
     .command("stat")
-    .summary("every service: rate, success, latency")
-    .description("Shows what arrives at each service in the window, from all callers together.")
+    .summary("show each service's request rate, success rate and latency")
+    .description(
+      "Shows the traffic that each service received from all clients within the time window.",
+    )
     .addOption(windowOption(60))
-    .option("-n, --namespace <name>", "only of this namespace (default: all)")
+    .option("-n, --namespace <name>", "show only this namespace (default: all)")
     .action((options: StatOptions) => stat(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl stat", "meshctl stat -w 15m -n shop", "meshctl stat -o yaml");

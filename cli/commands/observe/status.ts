@@ -13,12 +13,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { certificateText, configVersionText, hostWarnings } from "../../output/host-text.ts";
 import {
   clean,
@@ -37,12 +37,12 @@ interface StatusOptions extends OutputOptions, ServerOptions {
 export const addStatus: AddCommand = (program, cli) => {
   const command = program
     .command("status")
-    .summary("who is in the mesh and runs what")
+    .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Shows every host, whether it is connected and whether it runs the latest version, and resources that its agent cannot enforce as they are and so refuses more by (CLOSED); exit code 1 if a connected agent refused it. Below the hosts: each source (Mesos, Nomad, Kubernetes, Consul, file) and its state. With --agent: the agent of this host, also when the server is away.",
+      "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a connected agent rejected the configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
-    .option("--agent", "ask this host's agent instead of the config server")
-    .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
+    .option("--agent", "query this host's agent instead of the config server")
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action((options: StatusOptions) =>
       options.agent === true || options.admin !== undefined
         ? agentStatus(cli, options)

@@ -10,11 +10,11 @@ import {
   type CommandContext,
   clientOf,
   contextOf,
-  examples,
   type ServerOptions,
   withServer,
 } from "../../client/command-context.ts";
 import { WatchRounds } from "../../client/watch-rounds.ts";
+import { examples } from "../../help/help.ts";
 import { clean, jsonText } from "../../output/output.ts";
 
 interface WatchOptions extends ServerOptions {
@@ -35,14 +35,14 @@ interface WatchOptions extends ServerOptions {
 }
 
 const POLL_MS = 500;
-const NEEDS = "Needs the role tap:NAMESPACE or admin, and leaves a record in the audit.";
+const NEEDS = "It needs the role tap:NAMESPACE or admin, and is recorded in the audit log.";
 
 export const addTap: AddCommand = (program, cli) => {
   const command = program
     .command("tap")
-    .summary("show a service's calls live, from all hosts")
+    .summary("stream a service's requests from all hosts")
     .description(
-      `Prints each request or connection when it ends: time, host, both identities, method, path without query, status and duration. It needs no access log. ${NEEDS}`,
+      `Prints each request or connection when it ends: time, host, both identities, method, path without query, status and duration. It works without an access log. ${NEEDS}`,
     )
     .action((target: string, options: WatchOptions) =>
       watch(cli, "tap", target, { ...options, follow: true }),
@@ -58,14 +58,14 @@ export const addTap: AddCommand = (program, cli) => {
 export const addLogs: AddCommand = (program, cli) => {
   const command = program
     .command("logs")
-    .summary("show a service's access log, from all hosts")
+    .summary("show a service's access log from all hosts")
     .description(
-      `Prints the last calls that the agents wrote to an access log, and with -f those that follow. Without -f, exit code 1 if a host is not covered. ${NEEDS}`,
+      `Prints the latest access log entries of a service. Without -f, it exits with 1 if a host's entries are missing. ${NEEDS}`,
     )
-    .option("-f, --follow", "keep printing new lines")
+    .option("-f, --follow", "keep printing new entries")
     .option(
       "--tail <count>",
-      `earlier lines from each host, 0 to ${TAIL_MAX}`,
+      `number of earlier entries from each host, up to ${TAIL_MAX}`,
       whole(0, TAIL_MAX),
       20,
     )
@@ -79,36 +79,45 @@ export const addLogs: AddCommand = (program, cli) => {
 
 const withFilters = (command: Command): Command =>
   withServer(command)
-    .argument("<service>", "a service or a workload")
+    .argument("<service>", "name of a service or a workload")
     .addOption(
       new Option(
         "--outbound",
-        "the calls that it makes (default: the calls that it receives)",
+        "show the requests that the service sends, instead of those that it receives",
       ).conflicts("callers"),
     )
     .option(
       "--callers",
-      "the calls to it as all callers' agents see them, also those that never arrive",
+      "show requests as the clients' agents see them, including those that never arrive",
     )
-    .option("--status <codes>", "only these, such as 503 or 4xx,5xx", statuses)
-    .option("--failed", "only calls with a status from 400, a response flag or a gRPC error")
-    .option("--min-duration <time>", "only calls that took this long, such as 250ms", time)
+    .option("--status <codes>", "show only these status codes, such as 503 or 4xx,5xx", statuses)
     .option(
-      "--from <caller>",
-      "only from this workload, service, SPIFFE ID or host, or `plaintext`",
+      "--failed",
+      "show only requests with a status of 400 or higher, a response flag or a gRPC error",
     )
-    .option("--method <method>", "only this method", (text) => text.toUpperCase())
-    .option("--path <prefix>", "only paths that begin like this")
+    .option(
+      "--min-duration <time>",
+      "show only requests that took at least this long, such as 250ms",
+      time,
+    )
+    .option(
+      "--from <client>",
+      "show only requests from this workload, service, SPIFFE ID or host, or `plaintext`",
+    )
+    .option("--method <method>", "show only requests with this method", (text) =>
+      text.toUpperCase(),
+    )
+    .option("--path <prefix>", "show only requests whose path has this prefix")
     .option(
       "--rate <count>",
-      `calls a second from each host, at most ${WATCH_RATE_MAX}`,
+      `maximum number of requests per second from each host, up to ${WATCH_RATE_MAX}`,
       whole(1, WATCH_RATE_MAX),
       100,
     )
-    .option("--count <count>", "end after this many calls", whole(1, 2 ** 31))
-    .option("--for <time>", "end after this time, such as 30s", time)
+    .option("--count <count>", "exit after this many requests", whole(1, 2 ** 31))
+    .option("--for <time>", "exit after this time, such as 30s", time)
     .addOption(
-      new Option("-o, --output <format>", "json: one object a line")
+      new Option("-o, --output <format>", "output format, one request per line")
         .choices(["text", "json"])
         .default("text"),
     );

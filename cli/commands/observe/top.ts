@@ -6,12 +6,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { colours, jsonText, print, tableText } from "../../output/output.ts";
 import { edgesTable, ofNamespace, windowOption } from "../../output/traffic-tables.ts";
 
@@ -27,14 +27,14 @@ const HOME_AND_CLEAR = "\x1b[H\x1b[J";
 export const addTop: AddCommand = (program, cli) => {
   const command = program
     .command("top")
-    .summary("the busiest and the failing edges, live")
+    .summary("watch the busiest and the failing traffic live")
     .description(
-      "Shows the edges as `meshctl edges` does and refreshes until Ctrl-C. With -o json each round is one line.",
+      "Shows the table of `meshctl edges`, and refreshes it until Ctrl-C. With -o json, each refresh is one line.",
     )
     .addOption(windowOption(30))
-    .option("-n, --namespace <name>", "only edges from or to this namespace (default: all)")
-    .option("--every <seconds>", "time between two rounds, from 1", positive, 2)
-    .option("--rounds <count>", "end after so many (default: never)", positive)
+    .option("-n, --namespace <name>", "show only edges from or to this namespace (default: all)")
+    .option("--every <seconds>", "refresh interval in seconds", positive, 2)
+    .option("--rounds <count>", "exit after this many refreshes (default: never)", positive)
     .action((options: TopOptions) => top(cli, options));
   withServer(withOutput(command));
   examples(

@@ -1,6 +1,7 @@
 // Implements `meshctl adopt`: parses the mode (observe, propose, apply, confirm, undo, status) and
 // dispatches to cli/adopt/.
 import { readFileSync } from "node:fs";
+import { Option } from "commander";
 import type { Observation } from "../../../agent/api/operator/observation.ts";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
@@ -11,12 +12,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type FileOptions,
   type ServerOptions,
   withFiles,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { STATE_DIR } from "../../options/agent-options.ts";
 import { print } from "../../output/output.ts";
 
@@ -53,41 +54,50 @@ const WATCH_MS = 10_000;
 export const addAdopt: AddCommand = (program, cli) => {
   const command = program
     .command("adopt")
-    .summary("observe hosts, propose their resources, and apply them step by step")
+    .summary("propose and apply resources for services that already run")
     .description(
-      "--observe watches this host and changes nothing: it records listeners, callers and protocols. A joined host sends the result to the config server. Without an option, the command prints the proposal for all observed hosts: Workloads and least AuthorizationPolicies, with the evidence. --apply applies a proposal service by service and host by host. A step is undone unless the probes answer as before and the host reaches the server.",
+      "Brings running services into the mesh. First, --observe records a host's listeners, clients and protocols, and a joined host sends them to the config server. Without options, the command then prints the proposed Workloads and least-privilege AuthorizationPolicies. Finally, --apply applies them, one service and host at a time. A step is undone if a probe's result changes, or the host loses the server.",
     )
-    .argument("[file...]", "files of --save: print the proposal for them, without a server")
-    .option("--observe", "watch this host, as root; Ctrl-C ends the watch sooner")
-    .option("--for <duration>", "how long to watch: `10m`, `24h`", duration("--for"), 600_000)
+    .argument("[file...]", "observation files from --save; prints their proposal without a server")
+    .option("--observe", "observe this host's traffic, as root; Ctrl-C stops early")
+    .addOption(
+      new Option("--for <duration>", "with --observe: how long to observe")
+        .argParser(duration("--for"))
+        .default(600_000, "10m"),
+    )
     .option(
       "--host <name>",
-      "this host's name in the mesh (default: as it joined, or its host name)",
+      "with --observe: name of this host (default: its name in the mesh, or its hostname)",
     )
-    .option("--save <file>", "write the observation to this file, every few seconds")
-    .option("--admin <path>", `admin socket of the agent, if one runs (default: ${ADMIN_SOCKET})`)
-    .option("--state-dir <dir>", "the agent's state, if this host has joined", STATE_DIR)
-    .option("--apply", "apply the file of -f, or the server's proposal, in steps");
-  withServer(withFiles(command))
+    .option("--save <file>", "with --observe: write the observation to this file every few seconds")
     .option(
-      "--confirm-within <duration>",
-      "undo a step that is not kept by then",
-      duration("--confirm-within"),
-      60_000,
+      "--admin <path>",
+      `with --observe: path of the agent's admin socket (default: ${ADMIN_SOCKET})`,
+    )
+    .option("--state-dir <dir>", "with --observe: state directory of the agent", STATE_DIR)
+    .option("--apply", "apply the server's proposal, or the file given with -f, in steps");
+  withServer(withFiles(command))
+    .addOption(
+      new Option(
+        "--confirm-within <duration>",
+        "with --apply: undo a step that has not passed by then",
+      )
+        .argParser(duration("--confirm-within"))
+        .default(60_000, "1m"),
     )
     .option(
       "--watch <duration>",
-      "how long the checks of a step must pass (default: 10s)",
+      "with --apply: how long a step's checks must pass (default: 10s)",
       duration("--watch"),
     )
-    .option("--ignore-traffic", "keep a step although real callers are refused or fail")
-    .option("--dry-run", "list the steps and change nothing")
-    .option("--yes", "apply the server's proposal without asking")
+    .option("--ignore-traffic", "with --apply: keep a step even if real clients are denied or fail")
+    .option("--dry-run", "with --apply: list the steps and change nothing")
+    .option("--yes", "with --apply: do not prompt for approval")
     .option(
       "--share-accounts <names>",
-      "with --yes: also grant these accounts, which the mesh already uses: `a,b`",
+      "with --yes: also grant these comma-separated service accounts, which the mesh already uses",
     )
-    .option("--confirm", "keep the pending step now, whatever its checks find")
+    .option("--confirm", "keep the pending step now, regardless of its checks")
     .option("--undo", "undo the pending step now")
     .option("--status", "show each host's latest step")
     .action((files: readonly string[], given: AdoptOptions) => {

@@ -8,7 +8,6 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type FileOptions,
   type OutputOptions,
   type ServerOptions,
@@ -18,6 +17,7 @@ import {
 } from "../../client/command-context.ts";
 import { Refusal, type ServerClient } from "../../client/server-client.ts";
 import { waitForAgents } from "../../client/wait-for-agents.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { printProblems, readValidFiles } from "../resource-files.ts";
 
@@ -34,9 +34,9 @@ export interface ChangeOptions extends OutputOptions, ServerOptions {
 export const addApply: AddCommand = (program, cli) => {
   const command = program
     .command("apply")
-    .summary("create or change resources")
+    .summary("create or update resources from files")
     .description(
-      "Creates or changes resources from files, all of them or none. What is wrong is told with file and line before anything is sent.",
+      "Creates or updates all resources in the files atomically. It validates them first, and reports each problem with its file and line.",
     )
     .action((options: ApplyOptions) => apply(cli, options));
   withServer(withOutput(withFiles(withChangeOptions(command))));
@@ -50,17 +50,14 @@ export const addApply: AddCommand = (program, cli) => {
 
 export const withChangeOptions = (command: Command): Command =>
   command
-    .option(
-      "--dry-run",
-      "let the server check everything and tell what would change; store nothing",
-    )
+    .option("--dry-run", "validate on the server and show the changes, without storing them")
     .option(
       "--force",
-      "store it although a writer's resource would exceed its role, or connected agents cannot enforce all of it and will refuse more",
+      "store the change even if a writer's resource would exceed its role, or an agent cannot enforce it and would deny more traffic",
     )
     .option(
       "--wait [duration]",
-      "return when all connected agents run it (default bound: 30s)",
+      "wait until all connected agents have applied the change, for at most this long (default: 30s)",
       parseWait,
     );
 

@@ -7,13 +7,13 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type FileOptions,
   type ServerOptions,
   withFiles,
   withServer,
 } from "../../client/command-context.ts";
 import { Refusal } from "../../client/server-client.ts";
+import { examples } from "../../help/help.ts";
 import { parseTarget } from "../kinds.ts";
 import { readValidFiles } from "../resource-files.ts";
 
@@ -27,13 +27,13 @@ type Target = Omit<ResourceDocument, "spec">;
 export const addDelete: AddCommand = (program, cli) => {
   const command = program
     .command("delete")
-    .summary("remove resources")
-    .description("Removes one resource by KIND and NAME, or all that stand in files.")
-    .argument("[kind]", "KIND or KIND/NAME")
-    .argument("[name]")
-    .option("-n, --namespace <name>", "its namespace", DEFAULT_NAMESPACE)
-    .option("--ignore-not-found", "what is not there is as good as removed")
-    .option("--force", "remove it although a writer's resource would then exceed its role")
+    .summary("delete resources")
+    .description("Deletes one resource by kind and name, or all resources in the given files.")
+    .argument("[kind]", "kind of the resource, or KIND/NAME")
+    .argument("[name]", "name of the resource")
+    .option("-n, --namespace <name>", "namespace of the resource", DEFAULT_NAMESPACE)
+    .option("--ignore-not-found", "succeed even if a resource does not exist")
+    .option("--force", "delete it even if a writer's resource would then exceed its role")
     .action((kind: string | undefined, name: string | undefined, options: DeleteOptions) =>
       remove(cli, kind, name, options),
     );

@@ -7,12 +7,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type FileOptions,
   type ServerOptions,
   withFiles,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { colours, yamlText } from "../../output/output.ts";
 import { readValidFiles } from "../resource-files.ts";
 
@@ -21,9 +21,9 @@ type DiffOptions = FileOptions & ServerOptions;
 export const addDiff: AddCommand = (program, cli) => {
   const command = program
     .command("diff")
-    .summary("what apply would change")
+    .summary("compare files with the stored resources")
     .description(
-      "Shows how resources in files differ from those the server holds. Exit code 0: not at all; 1: they differ (or it failed).",
+      "Shows the changes that `meshctl apply` would make. Exits with 0 if there are none, and with 1 if there are changes or the command fails.",
     )
     .action((options: DiffOptions) => diff(cli, options));
   withServer(withFiles(command));

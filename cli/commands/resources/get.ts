@@ -1,5 +1,5 @@
 // Implements `meshctl get`: lists stored resources.
-import { KINDS, type Kind, kindOf, typeOf } from "../../../agent/api/resource.ts";
+import { type Kind, kindOf, typeOf } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { summaryOf } from "../../../agent/api/summary.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
@@ -7,15 +7,15 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
 import type { ResourceFilter } from "../../client/server-client.ts";
+import { examples } from "../../help/help.ts";
 import { print, yamlText } from "../../output/output.ts";
-import { parseTarget } from "../kinds.ts";
+import { KINDS_TEXT, parseTarget } from "../kinds.ts";
 
 interface GetOptions extends OutputOptions, ServerOptions {
   readonly namespace?: string;
@@ -24,23 +24,13 @@ interface GetOptions extends OutputOptions, ServerOptions {
 export const addGet: AddCommand = (program, cli) => {
   const command = program
     .command("get")
-    .summary("show resources as they are stored")
+    .summary("list resources")
     .description(
-      "Shows resources. KIND is `all`, a kind, its plural or short form: " +
-        `${Object.entries(KINDS)
-          .map(
-            ([
-              kind,
-              {
-                shortNames: [short],
-              },
-            ]) => (short === undefined ? kind : `${kind} (${short})`),
-          )
-          .join(", ")}.`,
+      `Lists stored resources. KIND is \`all\`, or a kind's name, plural or short name. The kinds are: ${KINDS_TEXT}.`,
     )
-    .argument("<kind>", "KIND, KIND/NAME or all")
-    .argument("[name]", "only the one of that name")
-    .option("-n, --namespace <name>", "only of this namespace (default: all)")
+    .argument("<kind>", "kind of the resources, KIND/NAME or `all`")
+    .argument("[name]", "show only the resource with this name")
+    .option("-n, --namespace <name>", "show only this namespace (default: all)")
     .action((kind: string, name: string | undefined, options: GetOptions) =>
       get(cli, kind, name, options),
     );

@@ -6,12 +6,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type FileOptions,
   type ServerOptions,
   withFiles,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import type { ConsulInput, Verdict } from "../../import/consul/input.ts";
 import { changesTraffic, inOrder } from "../../import/consul/losses.ts";
 import type { ImportOptions } from "../../import/draft.ts";
@@ -29,37 +29,44 @@ interface CommandOptions extends FileOptions, ServerOptions, Omit<ImportOptions,
 const LABEL = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
 
 export const addImport: AddCommand = (program, cli) => {
-  const parent = program.command("import").description("translate another mesh's configuration");
+  const parent = program
+    .command("import")
+    .summary("translate another mesh's configuration into resources");
   const command = parent
     .command("consul")
     .summary("translate Consul's config entries and intentions")
     .description(
-      "Translates Consul's config entries and intentions into resources, and lists every field that is lost. It reads a running Consul (CONSUL_HTTP_ADDR, CONSUL_HTTP_TOKEN, CONSUL_CACERT and the other usual variables), or with -f HCL and JSON files. It changes nothing. It exits with 1 if a loss changes traffic.",
+      "Translates Consul's config entries and intentions into resources, and lists each field that it cannot translate. It reads HCL and JSON files with -f, and otherwise a running Consul. CONSUL_HTTP_ADDR, CONSUL_HTTP_TOKEN and Consul's other variables select that. It changes nothing. Exits with 1 if an untranslated field affects traffic.",
     )
     .addOption(
       new Option(
         "--default-policy <verdict>",
-        "Consul's verdict for calls that no intention matches; required with -f",
+        "with -f, required: Consul's policy for requests that match no intention",
       ).choices(["allow", "deny"]),
     )
     .option("-n, --namespace <name>", "namespace of the resources", namespaceOf, "default")
     .addOption(
-      new Option("--scope <scope>", "apply the default verdict to the namespace or known services")
+      new Option(
+        "--scope <scope>",
+        "scope of the default policy, either the whole namespace or only the known services",
+      )
         .choices(["namespace", "services"])
         .default("namespace"),
     )
-    .option("--rename <old=new>", "give a service another name; may be repeated", renameOf)
-    .option("--datacenter <name>", "the datacenter to import (default: that of Consul's agent)")
+    .option("--rename <old=new>", "rename a service; repeatable", renameOf)
+    .option("--datacenter <name>", "datacenter to import (default: that of the Consul agent)")
     .option("--server", "compare the result with the config server's Workloads and resources")
-    .option("--accept-losses", "exit with 0 although losses change traffic")
+    .option("--accept-losses", "exit with 0 even if untranslated fields affect traffic")
     .addOption(
-      new Option("-o, --output <format>", "json adds the losses as data")
+      new Option(
+        "-o, --output <format>",
+        "output format, where JSON also lists the untranslated fields",
+      )
         .choices(["yaml", "json"])
         .default("yaml"),
     )
     .action((given: CommandOptions) => importConsul(cli, given));
   withServer(withFiles(command));
-  examples(parent, "meshctl import consul > from-consul.yaml");
   examples(
     command,
     "meshctl import consul --server > from-consul.yaml",

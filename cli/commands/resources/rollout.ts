@@ -11,12 +11,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { print, shortDuration } from "../../output/output.ts";
 
 interface RolloutOptions extends OutputOptions, ServerOptions {
@@ -24,20 +24,23 @@ interface RolloutOptions extends OutputOptions, ServerOptions {
 }
 
 const VERBS: Readonly<Record<RolloutAction, string>> = {
-  pause: "stay at the share that the new version has",
-  promote: "go to the next step now; also one that was paused or went back",
-  abort: "give all requests back to the old version",
+  pause: "pause a rollout at its current traffic split",
+  promote: "advance a rollout to its next step, even if paused or rolled back",
+  abort: "send all traffic back to the old version",
 };
 
 export const addRollout: AddCommand = (program, cli) => {
   const rollout = program
     .command("rollout")
-    .description("Requests that go over from one version of a service to the next.");
+    .summary("show and control canary rollouts")
+    .description(
+      "A Rollout resource shifts traffic from one version of a service to the next in steps. Create one with `meshctl apply`.",
+    );
   const status = rollout
     .command("status")
-    .summary("how each rollout stands, and how both versions do")
-    .argument("[name]", "only this one")
-    .option("-n, --namespace <name>", "only this namespace (default: all)")
+    .summary("show each rollout's progress and the metrics of both versions")
+    .argument("[name]", "show only this Rollout")
+    .option("-n, --namespace <name>", "show only this namespace (default: all)")
     .action((name: string | undefined, options: RolloutOptions) => show(cli, name, options));
   withServer(withOutput(status));
   examples(status, "meshctl rollout status", "meshctl rollout status reviews -o json");
@@ -45,8 +48,8 @@ export const addRollout: AddCommand = (program, cli) => {
     const command = rollout
       .command(action)
       .summary(VERBS[action])
-      .argument("<name>", "of the Rollout")
-      .option("-n, --namespace <name>", "its namespace", DEFAULT_NAMESPACE)
+      .argument("<name>", "name of the Rollout")
+      .option("-n, --namespace <name>", "namespace of the Rollout", DEFAULT_NAMESPACE)
       .action((name: string, options: RolloutOptions) => steer(cli, name, action, options));
     withServer(withOutput(command));
     examples(command, `meshctl rollout ${action} reviews`);

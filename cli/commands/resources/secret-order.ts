@@ -10,13 +10,13 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
 import type { ServerClient } from "../../client/server-client.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { readPart } from "../secret-files.ts";
 
@@ -34,20 +34,23 @@ const WAIT_MAX_MS = 120_000;
 export const addOrder: AddCommand = (secret, cli) => {
   const command = secret
     .command("order")
-    .summary("let the config server get a certificate by ACME, and renew it")
+    .summary("order a certificate by ACME, with automatic renewal")
     .description(
-      "Orders a certificate by ACME, from Let's Encrypt unless --acme-server names another authority, and renews it from two thirds of its life on. The authority asks for each host at port 80, where the hosts that serve the Gateway answer: the name must lead there, and a Gateway must serve that port.",
+      "Makes the config server order a certificate by ACME, and renew it after two thirds of its lifetime. The CA validates each name over HTTP on port 80. Each name must therefore resolve to hosts that serve a Gateway on that port.",
     )
-    .argument("<name>", "as Gateways name it: `credentialName`")
+    .argument("<name>", "name of the secret, as in a Gateway's `credentialName`")
     .option(
       "--host <name>",
-      "host that it is for; may be repeated (default: those of the Gateways that name it)",
+      "name to certify; repeatable (default: the hosts of the Gateways that use the secret)",
       (text: string, before: readonly string[] = []) => [...before, text.toLowerCase()],
     )
-    .option("--agree-to-terms", "you agree to the authority's terms of service")
-    .option("--email <address>", "where the authority may write to")
-    .option("--acme-server <url>", `directory of another authority (default: ${LETS_ENCRYPT})`)
-    .option("--acme-ca <file>", "PEM roots of that URL, where browsers do not know them")
+    .option("--agree-to-terms", "agree to the CA's terms of service")
+    .option("--email <address>", "contact address for the CA")
+    .option("--acme-server <url>", `directory URL of the ACME server (default: ${LETS_ENCRYPT})`)
+    .option(
+      "--acme-ca <file>",
+      "file with the PEM CA certificates that verify a private ACME server",
+    )
     .action((name: string, options: OrderOptions) => order(cli, name, options));
   withServer(withOutput(command));
   examples(

@@ -7,12 +7,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { print, shortDuration } from "../../output/output.ts";
 import { type NamedCredential, readPart, readSecrets } from "../secret-files.ts";
 import { addOrder } from "./secret-order.ts";
@@ -27,21 +27,22 @@ interface CreateOptions extends OutputOptions, ServerOptions {
 export const addSecret: AddCommand = (program, cli) => {
   const secret = program
     .command("secret")
+    .summary("manage the TLS certificates of gateways")
     .description(
-      "Certificates of gateways, kept by the config server for the hosts that need them.",
+      "The config server stores the certificates of gateways, and sends each one only to the hosts that need it.",
     );
   addCreate(secret, cli);
   addOrder(secret, cli);
   const list = secret
     .command("list")
-    .summary("show names, dates and the hosts that have them; never a key")
+    .summary("list the secrets, their expiry times and their hosts")
     .action((options: OutputOptions & ServerOptions) => listSecrets(cli, options));
   withServer(withOutput(list));
   examples(list, "meshctl secret list");
   const remove = secret
     .command("delete")
-    .summary("forget one, here and on the hosts that have it")
-    .argument("<name>")
+    .summary("delete a secret from the server and from all hosts")
+    .argument("<name>", "name of the secret")
     .action(async (name: string, options: ServerOptions) => {
       await clientOf(cli, options).deleteCredential(name);
       cli.terminal.out(`secret ${name} is deleted; hosts remove it within a minute or two`);
@@ -53,15 +54,21 @@ export const addSecret: AddCommand = (program, cli) => {
 const addCreate: AddCommand = (secret, cli) => {
   const command = secret
     .command("create")
-    .summary("give the config server a certificate and its key, or replace them")
+    .summary("upload or replace a certificate and its key")
     .description(
-      "Gives the config server a certificate with its key. Hosts get it whose agents serve a Gateway with `credentialName: NAME`. One that is there is replaced: new connections use it at once, others stay.",
+      "Uploads a certificate and its key. The server sends them to the hosts that serve a Gateway with `credentialName: NAME`. If the secret exists, new connections use the new certificate, and open connections stay open.",
     )
-    .argument("[name]", "as Gateways name it; default with -f: the Secret's")
-    .option("--cert <file>", "certificate chain, PEM (fullchain.pem)")
-    .option("--key <file>", "its key, PEM without a passphrase")
-    .option("--ca <file>", "authorities whose clients are believed, PEM: for mode MUTUAL")
-    .option("-f, --filename <file>", "Kubernetes Secrets instead, YAML; - for standard input")
+    .argument(
+      "[name]",
+      "name of the secret, as in a Gateway's `credentialName` (default: with -f, the Secret's name)",
+    )
+    .option("--cert <file>", "file with the PEM certificate chain, such as fullchain.pem")
+    .option("--key <file>", "file with the PEM private key, without a passphrase")
+    .option("--ca <file>", "file with the PEM CA certificates that verify clients, for mode MUTUAL")
+    .option(
+      "-f, --filename <file>",
+      "read Kubernetes Secrets from this YAML file instead, or - for standard input",
+    )
     .action((name: string | undefined, options: CreateOptions) => create(cli, name, options));
   withServer(withOutput(command));
   examples(

@@ -1,24 +1,19 @@
 // Implements `meshctl undo`: reverts the resources of one audited change.
 import { CHANGE_ID } from "../../../agent/api/operator/audit.ts";
 import { usage } from "../../base/failure.ts";
-import {
-  type AddCommand,
-  clientOf,
-  examples,
-  withOutput,
-  withServer,
-} from "../../client/command-context.ts";
+import { type AddCommand, clientOf, withOutput, withServer } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { printProblems } from "../resource-files.ts";
 import { type ChangeOptions, showApplied, withChangeOptions } from "./apply.ts";
 
 export const addUndo: AddCommand = (program, cli) => {
   const command = program
     .command("undo")
-    .summary("restore the resources that one change created, changed or deleted")
+    .summary("revert one change of resources")
     .description(
-      "Restores all resources of one change as they were before it, or none. It fails if one of them was changed again later. The undo is a new change, and needs the same role as an apply. Only an admin restores hidden values, such as headers, that another operator or an older change removed.",
+      "Atomically restores the resources that one change created, updated or deleted. It fails if one of them has changed again since. An undo is a new change, and needs the same role as `meshctl apply`. Only an admin can restore hidden values, such as headers, that another operator or an older change removed.",
     )
-    .argument("<version>", "as `meshctl audit` lists it, or the id that the dashboard shows")
+    .argument("<version>", "version from `meshctl audit`, or the id that the dashboard shows")
     .action(async (id: string, options: ChangeOptions) => {
       if (!CHANGE_ID.test(id))
         throw usage(`${JSON.stringify(id)} is no version`, "`meshctl audit` lists the versions");

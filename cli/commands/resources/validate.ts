@@ -6,7 +6,6 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type FileOptions,
   type OutputOptions,
   type ServerOptions,
@@ -14,6 +13,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { printProblems, readFiles } from "../resource-files.ts";
 
@@ -24,11 +24,14 @@ interface ValidateOptions extends FileOptions, OutputOptions, ServerOptions {
 export const addValidate: AddCommand = (program, cli) => {
   const command = program
     .command("validate")
-    .summary("check files")
+    .summary("validate resource files")
     .description(
-      "Checks resources in files without a server, every problem at once; with --server it is also compiled against what the server holds, as the agents would.",
+      "Validates the resources in the files without a server, and reports all problems at once.",
     )
-    .option("--server", "ask the config server too")
+    .option(
+      "--server",
+      "also compile them on the config server, together with the stored resources",
+    )
     .action((options: ValidateOptions) => validate(cli, options));
   withServer(withOutput(withFiles(command)));
   examples(command, "meshctl validate -f mesh/", "meshctl validate -f canary.yaml --server");
