@@ -5,7 +5,7 @@ import { createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { meshctl } from "../../test/support/base/cli-terminal.ts";
-import { isSkipped, NEEDS_ROOT } from "../../test/support/base/skip.ts";
+import { isSkipped, NEEDS_PRIVILEGES } from "../../test/support/base/skip.ts";
 import type { Finding } from "../host/finding.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-facts-"));
@@ -47,7 +47,7 @@ for (const [what, response] of [
   });
 
 // Other users get a finding that this check needs root.
-test.skipIf(isSkipped("inspecting the redirect", NEEDS_ROOT))(
+test.skipIf(isSkipped("inspecting the redirect", NEEDS_PRIVILEGES))(
   "a failure to inspect the redirect becomes a finding",
   async () => {
     const findings = await findingsWith((socket) => socket.end());
