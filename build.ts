@@ -90,7 +90,9 @@ async function buildPackages(directory: string): Promise<void> {
     ["rpmbuild", "rpm"],
   ] as const)
     if (Bun.which(program) === null)
-      throw new Error(`${program} is missing: apt-get install ${where}`);
+      throw new Error(
+        `building the packages needs ${program}; as root, run: apt-get install ${where}`,
+      );
   const { ARCHITECTURES, makePackages, writeChecksums } = await import(
     "./systemd/packages/packages.ts"
   );
@@ -129,13 +131,8 @@ async function buildPackages(directory: string): Promise<void> {
 
 async function buildRepository(directory: string): Promise<void> {
   const { publish } = await import("./systemd/packages/repository.ts");
-  try {
-    const version = publish({ directory, packages: values.from, keys: values.key });
-    console.log(`published ${version} in ${directory}`);
-  } catch (cause) {
-    console.error(cause instanceof Error ? cause.message : cause);
-    process.exitCode = 1;
-  }
+  const version = publish({ directory, packages: values.from, keys: values.key });
+  console.log(`published ${version} in ${directory}`);
 }
 
 const DENO_BUNDLE = "dist/deno";
@@ -198,10 +195,19 @@ function whyNotOurs(outfile: string): string | undefined {
   return `${base} is no base binary of \`deno compile\`: what came out of it answers --version with "${output.split("\n")[0]}". Either ${NAME_DENORT}, or ${RUN_BUNDLE}`;
 }
 
-if (values.packages && values.repository !== undefined)
-  throw new Error("run --packages first, then --repository");
-if (values.packages) await buildPackages(values.outfile ?? "dist/packages");
-else if (values.repository !== undefined) await buildRepository(values.repository);
-else if (values.runtime === "bun") buildForBun(values.outfile ?? "dist/meshctl");
-else if (values.runtime === "deno") buildForDeno(values.outfile ?? "dist/meshctl-deno");
-else throw new Error(`--runtime ${values.runtime}: write bun or deno`);
+async function build(): Promise<void> {
+  if (values.packages && values.repository !== undefined)
+    throw new Error("run --packages first, then --repository");
+  if (values.packages) await buildPackages(values.outfile ?? "dist/packages");
+  else if (values.repository !== undefined) await buildRepository(values.repository);
+  else if (values.runtime === "bun") buildForBun(values.outfile ?? "dist/meshctl");
+  else if (values.runtime === "deno") buildForDeno(values.outfile ?? "dist/meshctl-deno");
+  else throw new Error(`--runtime ${values.runtime}: write bun or deno`);
+}
+
+await build().catch((cause: unknown) => {
+  // Only a bug, such as a TypeError, needs its stack trace.
+  if (!(cause instanceof Error) || cause.constructor !== Error) throw cause;
+  console.error(`error: ${cause.message}`);
+  process.exitCode = 1;
+});
