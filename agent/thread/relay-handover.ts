@@ -116,7 +116,8 @@ export class RelayHandover {
     metrics.counter("ironmesh_connections_lost_total", { reason }).add(count);
     if (loop.nowMs() - this.#warnedMs < WARN_EVERY_MS) return;
     this.#warnedMs = loop.nowMs();
-    const next = "see ironmesh_connections_lost_total and docs/operations/upgrading.md";
+    const next =
+      "see ironmesh_connections_lost_total and /usr/share/doc/ironmesh/docs/operations/upgrading.md";
     log.warn("failed to resume a TCP connection: it was reset", { reason, next });
   }
 

@@ -31,12 +31,10 @@ export function completionScript(help: CommandHelp, shell: string): string {
   const cases = allCommands(help)
     .map(wordsOf)
     .map(
-      ([path, words]) => `    ${JSON.stringify(path)}) words=${JSON.stringify(words.join(" "))} ;;`,
+      ([path, words]) => `    ${JSON.stringify(path)}) echo ${JSON.stringify(words.join(" "))} ;;`,
     );
-  // zsh runs bash completions through bashcompinit.
-  const layer =
-    shell === "zsh" ? "#compdef meshctl\nautoload -U +X bashcompinit && bashcompinit\n" : "";
-  return `${layer}${FUNCTION.replace("@CASES@", cases.join("\n"))}`;
+  const script = shell === "zsh" ? ZSH : BASH;
+  return script.replace("@CASES@", cases.join("\n"));
 }
 
 /** The command's path without `meshctl`, and the words that may follow it. */
@@ -53,28 +51,41 @@ function wordsOf({ name, commands, options }: CommandHelp): [path: string, words
   ];
 }
 
-const FUNCTION = `_meshctl() {
-  local cur prev path words i
-  cur="\${COMP_WORDS[COMP_CWORD]}"
-  prev="\${COMP_WORDS[COMP_CWORD-1]}"
-  case "$prev" in
-    -o|--output) COMPREPLY=($(compgen -W "${FORMATS.join(" ")}" -- "$cur")); return ;;
-    -f|--filename|--token-file|--admin) COMPREPLY=($(compgen -f -- "$cur")); return ;;
-  esac
-  path=""
-  for ((i = 1; i < COMP_CWORD; i++)); do
-    case "\${COMP_WORDS[i]}" in -*) break ;; esac
-    path="\${path:+$path }\${COMP_WORDS[i]}"
-  done
-  words=""
-  while :; do
-    case "$path" in
+/** Both shells run this. `_meshctl_words ARG...` prints the words that may follow those arguments. */
+const FUNCTIONS = `_meshctl_after() {
+  case "$1" in
 @CASES@
-    esac
-    [ -n "$words" ] && break
-    [ -z "$path" ] && break
-    case "$path" in *" "*) path="\${path% *}" ;; *) path="" ;; esac
-  done
-  COMPREPLY=($(compgen -W "$words" -- "$cur"))
+  esac
 }
-complete -F _meshctl meshctl`;
+_meshctl_words() {
+  local known="" arg
+  for arg in "$@"; do
+    [ -n "$(_meshctl_after "\${known:+$known }$arg")" ] || break
+    known="\${known:+$known }$arg"
+  done
+  _meshctl_after "$known"
+}`;
+const TAKES_FILE = "-f|--filename|--*-file|--*config|--admin|--cert|--key";
+
+const BASH = `${FUNCTIONS}
+_meshctl() {
+  local cur="\${COMP_WORDS[COMP_CWORD]}"
+  case "\${COMP_WORDS[COMP_CWORD-1]}" in
+    -o|--output) COMPREPLY=($(compgen -W "${FORMATS.join(" ")}" -- "$cur")) ;;
+    ${TAKES_FILE}) COMPREPLY=() ;; # falls back to file names
+    *) COMPREPLY=($(compgen -W "$(_meshctl_words "\${COMP_WORDS[@]:1:COMP_CWORD-1}")" -- "$cur")) ;;
+  esac
+}
+complete -o default -F _meshctl meshctl`;
+
+/** The last line makes it work both as an autoloaded file in $fpath and when sourced. */
+const ZSH = `#compdef meshctl
+${FUNCTIONS}
+_meshctl() {
+  case "\${words[CURRENT-1]}" in
+    -o|--output) compadd ${FORMATS.join(" ")} ;;
+    ${TAKES_FILE}) _files ;;
+    *) compadd -- $(_meshctl_words \${words[2,CURRENT-1]}) ;;
+  esac
+}
+if [ "\${funcstack[1]}" = _meshctl ]; then _meshctl; else compdef _meshctl meshctl; fi`;

@@ -47,12 +47,12 @@ export async function readValidFiles(
   if (errors > 0)
     throw new CommandFailure(
       `${errors} ${errors === 1 ? "error" : "errors"}: nothing was sent`,
-      "correct them; docs/reference/resources.md lists every field",
+      "correct them; /usr/share/doc/ironmesh/docs/reference/resources.md lists every field",
     );
   if (resources.length === 0)
     throw new CommandFailure(
       `no resources in ${paths.join(", ")}`,
-      "a resource has apiVersion, kind, metadata and spec; docs/examples has some",
+      "a resource has apiVersion, kind, metadata and spec; /usr/share/doc/ironmesh/docs/examples has some",
     );
   return read;
 }

@@ -112,7 +112,8 @@ export function statTable({ nodes, edges }: GraphView, colours?: HealthColours):
       colours,
       called.map(({ health }) => health),
     ),
-    empty: "no service is declared yet: apply a Workload (docs/reference/resources.md)",
+    empty:
+      "no service is declared yet: apply a Workload (/usr/share/doc/ironmesh/docs/reference/resources.md)",
   };
 }
 

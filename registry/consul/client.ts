@@ -331,7 +331,7 @@ export class ConsulClient {
       return new ConsulFailure(
         "refused",
         `${at} refuses to ${what}: the token may not (${status})`,
-        "give the server's Consul token the rights that docs/operations/consul.md lists, and name its file in --consul-token-file",
+        "give the server's Consul token the rights that /usr/share/doc/ironmesh/docs/operations/consul.md lists, and name its file in --consul-token-file",
       );
     }
     return this.#unexpected(`${status} when asked to ${what}`);

@@ -28,7 +28,7 @@ export function parseYamlFile<T>(path: string, text: string, schema: z.ZodType<T
   const refuse = (mistakes: readonly string[]): SourceFailure =>
     new SourceFailure(
       mistakes.slice(0, ERRORS_LISTED_MAX).join("; "),
-      "correct the file; docs/tasks/platforms.md has examples",
+      "correct the file; /usr/share/doc/ironmesh/docs/tasks/platforms.md has examples",
     );
   if (document.errors.length > 0)
     throw refuse(document.errors.map(({ pos, message }) => `${at(pos[0])}: ${message}`));

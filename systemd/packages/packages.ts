@@ -14,7 +14,10 @@ import {
 } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { gzipSync } from "node:zlib";
+import { completionScript } from "../../cli/commands/completion.ts";
+import { meshctlHelp } from "../../cli/run.ts";
 import { AGENT_CONFIG_TEXT, LAUNCHER, PACKAGED_FILES } from "../../cli/service/unit-files.ts";
+import { manPages } from "./man-pages.ts";
 import { type Bundled, noticesText, sbomText } from "./sbom.ts";
 
 export interface Architecture {
@@ -41,6 +44,7 @@ export interface PackageInput {
   readonly isUncompressed?: boolean;
 }
 
+const DOC = "/usr/share/doc/ironmesh";
 const SUMMARY = "Service mesh for VMs and bare metal";
 const TEXT = [
   "One executable is the transparent proxy on each host, the config server and",
@@ -82,10 +86,11 @@ function layOut(input: PackageInput, tree: string, sbom: string): readonly strin
     "/usr/share/ironmesh/version": `${input.version}\n`,
     "/usr/share/ironmesh/sbom.cdx.json": sbom,
     [LAUNCHER]: textOf("launcher.sh"),
-    "/usr/share/doc/ironmesh/THIRD-PARTY.gz": gzipSync(noticesText(input.bundled), { level: 9 }),
+    [`${DOC}/THIRD-PARTY.gz`]: gzipSync(noticesText(input.bundled), { level: 9 }),
     "/etc/needrestart/conf.d/ironmesh.conf": textOf("needrestart.conf"),
-    "/usr/share/doc/ironmesh/copyright": readFileSync("LICENSE", "utf8"),
-    "/usr/share/doc/ironmesh/CHANGELOG.md.gz": gzipSync(readFileSync("CHANGELOG.md"), { level: 9 }),
+    [`${DOC}/copyright`]: readFileSync("LICENSE", "utf8"),
+    ...documentation(input.version),
+    [`${DOC}/CHANGELOG.md.gz`]: gzipSync(readFileSync("CHANGELOG.md"), { level: 9 }),
   };
   for (const [path, text] of Object.entries(texts)) write(join(tree, path), text);
   chmodSync(join(tree, LAUNCHER), 0o755);
@@ -94,6 +99,29 @@ function layOut(input: PackageInput, tree: string, sbom: string): readonly strin
   copyFileSync(input.executable, executable);
   chmodSync(executable, 0o755);
   return ["/usr/bin/meshctl", ...Object.keys(texts)].sort();
+}
+
+/**
+ * The man pages, the shell completions and all of docs/, by installed path. The pages stay
+ * uncompressed, because messages name their paths.
+ */
+export function documentation(version: string): Record<string, string | Uint8Array> {
+  const help = meshctlHelp();
+  const pages = readdirSync("docs", { recursive: true, withFileTypes: true })
+    .filter((entry) => entry.isFile())
+    .map((entry) => join(entry.parentPath, entry.name));
+  const zsh = completionScript(help, "zsh");
+  return Object.fromEntries([
+    ...["README.md", "SECURITY.md", ...pages].map((page) => [`${DOC}/${page}`, readFileSync(page)]),
+    ...Object.entries(manPages(help, version)).map(([name, text]) => [
+      `/usr/share/man/man1/${name}.gz`,
+      gzipSync(text, { level: 9 }),
+    ]),
+    ["/usr/share/bash-completion/completions/meshctl", completionScript(help, "bash")],
+    // Debian's zsh searches the first directory, and Red Hat's the second.
+    ["/usr/share/zsh/vendor-completions/_meshctl", zsh],
+    ["/usr/share/zsh/site-functions/_meshctl", zsh],
+  ]);
 }
 
 function write(path: string, text: string | Uint8Array, mode = 0o644): void {
@@ -194,6 +222,9 @@ cp -al ${tree}/. %{buildroot}/
 %files
 %defattr(-, root, root, 755)
 ${files.map((path) => `${isConfig(path) ? "%config(noreplace) " : ""}${path}`).join("\n")}
+${docDirectories(files)
+  .map((path) => `%dir ${path}`)
+  .join("\n")}
 %pre
 ${literal(`${ON_HOST}\n[ "$1" != 1 ] || before_install`)}
 %post
@@ -210,6 +241,11 @@ ${literal(`${ON_HOST}\n[ "$1" != 0 ] || after_removal`)}
   copyFileSync(join(work, name), join(directory, name));
   return name;
 }
+
+/** rpm removes only the directories that a package lists. */
+const docDirectories = (files: readonly string[]): string[] => [
+  ...new Set(files.filter((path) => path.startsWith(`${DOC}/`)).map((path) => dirname(path))),
+];
 
 /** Escapes rpm macros. */
 const literal = (text: string): string => text.replaceAll("%", "%%");

@@ -278,7 +278,10 @@ test.skipIf(!isHere)("purging keeps the CA of a config server", async () => {
 test.skipIf(!isHere)("the .rpm has the same files and scripts as the .deb", async () => {
   const inspect = (...args: readonly string[]): Promise<string> =>
     runOrThrow([...args, join(directory, args[0] === "rpm" ? rpm : deb)]);
-  const inRpm = (await inspect("rpm", "-qlp")).trim().split("\n");
+  const inRpm = (await inspect("rpm", "-qlvp"))
+    .split("\n")
+    .filter((line) => !line.startsWith("d") && line !== "")
+    .map((line) => line.replace(/.* /, ""));
   const listed = await runOrThrow(["sh", "-c", `dpkg-deb -c ${join(directory, deb)}`]);
   const inDeb = listed.split("\n").filter((line) => line.startsWith("-"));
   expect(inDeb.map((line) => line.replace(/.* \./, "")).sort()).toEqual(inRpm.sort());

@@ -74,7 +74,7 @@ const processes = fields(
     notYet: {
       systemdUnit:
         "a unit's cgroup is new after each restart, so nothing can hold on to it; write the unit's `user`, or `slice`",
-      mesosTask: "write a TaskWorkload (docs/tasks/platforms.md)",
+      mesosTask: "write a TaskWorkload (/usr/share/doc/ironmesh/docs/tasks/platforms.md)",
     },
   },
 ).check(

@@ -43,7 +43,7 @@ export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send"> {
 
 const OVERFLOW: AgentWarning = {
   found: 'the table of metric series is full: new series lose labels and get overflow="true"',
-  next: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see docs/tasks/metrics.md#cardinality",
+  next: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see /usr/share/doc/ironmesh/docs/tasks/metrics.md#cardinality",
 };
 
 /**

@@ -107,7 +107,7 @@ export class ContainerWatch {
     if (this.#code !== undefined)
       return {
         found: `${found}: the agent cannot ask for names (ironmesh-containers.socket: ${this.#code})`,
-        next: "systemctl enable --now ironmesh-containers.socket # where it is not installed: docs/tasks/containers.md",
+        next: "systemctl enable --now ironmesh-containers.socket # where it is not installed: /usr/share/doc/ironmesh/docs/tasks/containers.md",
       };
     if (this.#lastReport?.runtimes.length !== 0) return undefined;
     return {

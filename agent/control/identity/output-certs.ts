@@ -28,7 +28,7 @@ export class OutputCerts {
     this.#wanted = wanted;
     const warning = {
       found: `cannot write the certificate of ${wanted.account} to ${wanted.directory}`,
-      next: "see docs/tasks/metrics.md#scraping-by-mtls",
+      next: "see /usr/share/doc/ironmesh/docs/tasks/metrics.md#scraping-by-mtls",
     };
     this.#task = new RetriedTask(warning, () => this.#write(), deps);
   }

@@ -54,4 +54,5 @@ const HELP: { readonly [name: string]: string } = {
 };
 
 /** An old process of another build may report a name that this build lacks. */
-export const helpOf = (name: string): string => HELP[name] ?? "See docs/reference/metrics.md.";
+export const helpOf = (name: string): string =>
+  HELP[name] ?? "See /usr/share/doc/ironmesh/docs/reference/metrics.md.";

@@ -26,7 +26,10 @@ export function denialMessage(code: string): DenialMessage {
         reason: `the token of its end user is no valid JWT: ${code}`,
         next: "does the client send an opaque token, or one of another kind? it must be a signed JWT (RFC 7519)",
       }
-    : { reason: `it was refused: ${code}`, next: "see docs/operations/troubleshooting.md" };
+    : {
+        reason: `it was refused: ${code}`,
+        next: "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md",
+      };
 }
 
 /**
@@ -255,7 +258,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "a peer of HBONE named no server, and the workloads of this host have more identities than one: none could be shown to it",
-      next: "let it send the server name of the workload's port as SNI (docs/tasks/traffic.md, HBONE), or give the workload a host, or an account, of its own",
+      next: "let it send the server name of the workload's port as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE), or give the workload a host, or an account, of its own",
     },
   ],
   [
@@ -269,7 +272,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "another_identity",
     {
       reason: "a peer of HBONE asked, speaking with one workload, for the port of another",
-      next: "dial that one by a connection of its own, with its server name as SNI (docs/tasks/traffic.md, HBONE)",
+      next: "dial that one by a connection of its own, with its server name as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE)",
     },
   ],
   [
@@ -298,7 +301,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "a listener of the agent itself was dialled: a loop, or an attempt to borrow a workload's identity",
-      next: "dial the service by its name; the agent's own ports (docs/operations/ports.md) serve redirected connections only",
+      next: "dial the service by its name; the agent's own ports (/usr/share/doc/ironmesh/docs/operations/ports.md) serve redirected connections only",
     },
   ],
 ]);

@@ -134,7 +134,7 @@ export class ThreadContext {
       caller,
       connections,
       limit: this.config.connectionsMax,
-      next: "see docs/operations/troubleshooting.md: connection limit reached",
+      next: "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md: connection limit reached",
     });
   }
 

@@ -85,7 +85,7 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
       error(
         "user",
         "the agent runs as root, so root's traffic could not be told from its own",
-        "run it as a user of its own (docs/operations/installing.md)",
+        "run it as a user of its own (/usr/share/doc/ironmesh/docs/operations/installing.md)",
       ),
     );
   if (snapshot === undefined)

@@ -38,7 +38,7 @@ export function checkCallers(facts: Facts): readonly Finding[] {
         warning(
           "opened-as-root",
           `${name} (pid ${pid}) runs as uid ${uid} and calls ${address}:${port} by a socket that root opened: policies see root, not a Workload of uid ${uid}`,
-          "name its slice in the Workload (`process: { slice: NAME.slice }`), write `Slice=NAME.slice` into its unit, enable the slice and restart the unit: docs/tasks/workloads.md",
+          "name its slice in the Workload (`process: { slice: NAME.slice }`), write `Slice=NAME.slice` into its unit, enable the slice and restart the unit: /usr/share/doc/ironmesh/docs/tasks/workloads.md",
         ),
       ),
   ];

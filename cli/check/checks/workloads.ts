@@ -16,14 +16,14 @@ export function checkWorkloads(facts: Facts): readonly Finding[] {
     warning(
       "missing",
       `${text}: no process has its identity until then; the agent looks every second`,
-      "make it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see docs/tasks/platforms.md",
+      "make it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see /usr/share/doc/ironmesh/docs/tasks/platforms.md",
     ),
   );
   const conflicts = (agentOf(facts)?.status.redirect.conflicts ?? []).map((text) =>
     error(
       "conflict",
       text,
-      "correct the Workload's `process` or port; for a task see docs/tasks/platforms.md; all others hold",
+      "correct the Workload's `process` or port; for a task see /usr/share/doc/ironmesh/docs/tasks/platforms.md; all others hold",
     ),
   );
   return [...missing, ...conflicts, ...neighbours(facts), ...listeners(facts)];
@@ -42,7 +42,7 @@ function neighbours(facts: Facts): readonly Finding[] {
     warning(
       "bridge",
       `programs of this host and tasks on the same bridge can call the own addresses of ${exposed.join(", ")}, past all policies`,
-      "give tasks that do not trust each other separate networks: docs/tasks/platforms.md",
+      "give tasks that do not trust each other separate networks: /usr/share/doc/ironmesh/docs/tasks/platforms.md",
     ),
   ];
 }

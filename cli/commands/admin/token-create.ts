@@ -125,7 +125,7 @@ async function createToken(cli: CommandContext, options: CreateOptions): Promise
   cli.terminal.err(
     group === undefined
       ? `next, on ${host}: \`meshctl join -\`, then paste the token. It works once, and must not be an argument: others can read those`
-      : "next, on each host: write the token to /etc/ironmesh/join-token (mode 600) and run `meshctl join --at-boot`. See docs/tasks/scaling-groups.md",
+      : "next, on each host: write the token to /etc/ironmesh/join-token (mode 600) and run `meshctl join --at-boot`. See /usr/share/doc/ironmesh/docs/tasks/scaling-groups.md",
   );
 }
 

@@ -82,7 +82,7 @@ async function show(
       `${versionText(one.to)}: ${figuresText(one.now)}`,
       whyText(one),
     ]),
-    empty: "no rollouts: apply a Rollout, see docs/examples/rollout.yaml",
+    empty: "no rollouts: apply a Rollout, see /usr/share/doc/ironmesh/docs/examples/rollout.yaml",
   }));
 }
 

@@ -89,7 +89,7 @@ const ADVICE: Readonly<Record<string, Advice>> = {
   AccessLogs: [
     "differs",
     "access logs are not imported",
-    "write accessLogFile into the MeshConfig (docs/tasks/logs.md)",
+    "write accessLogFile into the MeshConfig (/usr/share/doc/ironmesh/docs/tasks/logs.md)",
   ],
   IdleTimeout: [
     "differs",
@@ -129,7 +129,7 @@ export const adviceFor = (name: string): Advice =>
   BY_KEY.get(fieldKey(name)) ?? [
     "differs",
     "the import does not know this field",
-    "check its spelling, and look for its counterpart in docs/reference/resources.md",
+    "check its spelling, and look for its counterpart in /usr/share/doc/ironmesh/docs/reference/resources.md",
   ];
 
 /** Sorts by harm, then by entry and path, and removes duplicates. */

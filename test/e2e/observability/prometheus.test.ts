@@ -243,7 +243,7 @@ timed(can, "Prometheus", () => {
       'istio_request_duration_milliseconds use base unit "seconds" instead of "milliseconds"\n',
     );
     expect(strict.stdout).toContain("istio_request_duration_seconds_bucket");
-    expect(strict.stdout).not.toContain("See docs/reference/metrics.md");
+    expect(strict.stdout).not.toContain("docs/reference/metrics.md");
     const server = await serverMetrics();
     expect(server).toContain("pilot_xds_pushes");
     for (const text of [strict.stdout, server])

@@ -171,7 +171,7 @@ export class ExtAuthzClient {
     this.#warnedMs.set(name, nowMs);
     log.warn(`ext_authz check failed: the provider ${result.error}`, {
       authority: name,
-      next: "see docs/tasks/policies.md: External authorization",
+      next: "see /usr/share/doc/ironmesh/docs/tasks/policies.md: External authorization",
     });
   }
 }

@@ -1,0 +1,61 @@
+// Tests the documentation that the packages install. test/vm/package-contents.test.ts checks the
+// built .deb and .rpm.
+import { expect, test } from "bun:test";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { gunzipSync } from "node:zlib";
+import { allCommands } from "../../cli/help/help.ts";
+import { meshctlHelp } from "../../cli/run.ts";
+import { documentation } from "../../systemd/packages/packages.ts";
+import { FILES, textOf } from "./pages.ts";
+
+const INSTALLED = documentation("1.0");
+
+test("every page that a message names is installed at the path that the message gives", () => {
+  // The descriptions of resources are not messages: only the reference page shows them.
+  const reference = textOf("docs/reference/resources.md");
+  const sources = FILES.filter((file) => /^(agent|registry|cli)\/.*(?<!\.test)\.ts$/.test(file));
+  const named = sources.flatMap((file) =>
+    [
+      ...textOf(file)
+        .replace(/^\s*(\/\/|\/?\*).*|\s\/\/ .*|https?:\/\/\S+/gm, "")
+        .matchAll(/([\w .,()]{0,20}?)((?:\/[\w/]*\/)?docs\/[\w/-]+(?:\.\w+)?)/g),
+    ]
+      .filter(([text]) => !(file.startsWith("agent/api/") && reference.includes(text)))
+      .map(([, , path = ""]) => ({ file, path })),
+  );
+  expect(named.length).toBeGreaterThan(25);
+  const isInstalled = (path: string): boolean =>
+    Object.keys(INSTALLED).some((one) => one === path || one.startsWith(`${path}/`));
+  expect(named.filter(({ path }) => !isInstalled(path))).toEqual([]);
+});
+
+test("every command has a man page with all its options", () => {
+  for (const { name, options } of allCommands(meshctlHelp())) {
+    const page = INSTALLED[`/usr/share/man/man1/${name.replaceAll(" ", "-")}.1.gz`] ?? "";
+    const text = gunzipSync(page).toString().replaceAll("\\-", "-");
+    for (const [flags] of options) expect(text).toContain(flags);
+  }
+});
+
+test("the packaged bash completion offers the agent's options", () => {
+  const script = INSTALLED["/usr/share/bash-completion/completions/meshctl"];
+  const complete = "COMP_WORDS=(meshctl agent --met); COMP_CWORD=2; _meshctl; echo $COMPREPLY";
+  const { stdout } = Bun.spawnSync(["bash", "-c", `${script}\n${complete}`]);
+  expect(stdout.toString()).toBe("--metrics\n");
+});
+
+test("npm run packages without rpmbuild prints the command that installs it, and no stack trace", () => {
+  const path = mkdtempSync(join(tmpdir(), "ironmesh-path-"));
+  for (const name of ["git", "dpkg-deb"])
+    writeFileSync(join(path, name), "#!/bin/sh\n", { mode: 0o755 });
+  const { exitCode, stderr } = Bun.spawnSync([process.execPath, "build.ts", "--packages"], {
+    env: { PATH: path },
+  });
+  rmSync(path, { recursive: true });
+  expect({ exitCode, stderr: stderr.toString() }).toEqual({
+    exitCode: 1,
+    stderr: "error: building the packages needs rpmbuild; as root, run: apt-get install rpm\n",
+  });
+});
