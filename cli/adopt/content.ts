@@ -45,6 +45,16 @@ export function isWithin(part: ResourceDocument, whole: ResourceDocument): boole
   return within(contentOf(part), contentOf(whole));
 }
 
+/**
+ * True if `whole` extends a Workload that has no services, and may also add labels. A new label on
+ * a Workload with services could make policies apply to ports that no step probes.
+ */
+export function isClientWithin(part: ResourceDocument, whole: ResourceDocument): boolean {
+  if (!isWorkload(part) || servicesOf(part).length > 0) return false;
+  const labels = { ...whole.metadata.labels, ...part.metadata.labels };
+  return isWithin({ ...part, metadata: { ...part.metadata, labels } }, whole);
+}
+
 export function within(part: unknown, whole: unknown): boolean {
   if (Array.isArray(part))
     return Array.isArray(whole) && part.every((one) => whole.some((other) => within(one, other)));

@@ -4,6 +4,7 @@ import { readResources } from "../../agent/api/read-yaml.ts";
 import { canonicalJson, refOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { type StepRequest, stepTitle } from "../../agent/api/session/adoption.ts";
+import { README_WALK } from "../../test/docs/readme.ts";
 import { editedSince } from "./content.ts";
 import { planSteps } from "./plan.ts";
 
@@ -87,6 +88,38 @@ test("a port is probed in its protocol, from the clients that its policy allows"
 test("a stored resource with other content is not overwritten", () => {
   const edited = read(TEXT.replace("[db, app]", "[db, backup]")).slice(1, 2);
   expect(() => plan(edited)).toThrow("AuthorizationPolicy default/db exists with other content");
+});
+
+/** The README's Workloads, and the same ones as a proposal lists them when they are clients. */
+const README: readonly ResourceDocument[] = README_WALK.flatMap(({ commands }) => commands)
+  .flatMap((command) => /<<'END'\n(.*)\nEND/s.exec(command)?.[1] ?? [])
+  .flatMap(read);
+const client = (name: string, hosts: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: ${name}, labels: { app: ${name} } }
+spec: { hosts: [${hosts}], serviceAccount: ${name}, process: { user: ${name} } }`;
+const VMS = new Map([...HOSTS, ["vm1", "10.0.1.1"], ["vm2", "10.0.1.2"]]);
+const afterReadme = (text: string, stored = README) => planSteps(read(text), stored, VMS, TIMING);
+
+test("after the README's walk, a step adds the proposal's label to the stored client", () => {
+  const steps = afterReadme(client("shop", "vm2"));
+  expect(steps).toMatchObject([
+    { host: "vm2", isNewCaller: false, put: [{ metadata: { labels: { app: "shop" } } }] },
+  ]);
+  expect(afterReadme(client("shop", "vm2"), after(steps))).toEqual([]);
+  expect(afterReadme(client("shop", "vm2, a")).map(stepTitle)).toEqual(["the identity shop on a"]);
+});
+
+test("a stored Workload that the proposal lists only as a client keeps its services", () => {
+  expect(afterReadme(client("hello", "vm1"))).toEqual([]);
+});
+
+test("a step neither changes a label nor adds one to a Workload with services", () => {
+  const relabelled = read(client("shop", "vm2").replace("app: shop", "app: store"));
+  expect(() => afterReadme(client("shop", "vm2"), relabelled)).toThrow("exists with other content");
+  const unlabelled = read(TEXT.replace(", labels: { app: db } }", " }")).slice(0, 1);
+  expect(() => plan(unlabelled)).toThrow("Workload default/db exists with other content");
 });
 
 test("planning fails for a disconnected host, or a resource that belongs to no Workload", () => {

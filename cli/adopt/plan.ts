@@ -16,7 +16,14 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepRequest } from "../../agent/api/session/adoption.ts";
 import { hostLabel } from "../../agent/api/session/mesh-wire.ts";
 import { CommandFailure } from "../base/failure.ts";
-import { hasSameContent, isWithin, isWorkload, servicesOf, within } from "./content.ts";
+import {
+  hasSameContent,
+  isClientWithin,
+  isWithin,
+  isWorkload,
+  servicesOf,
+  within,
+} from "./content.ts";
 import {
   accountOf,
   accountsIn,
@@ -30,29 +37,48 @@ import {
 export type Timing = Pick<StepChecks, "withinMs" | "watchMs" | "ignoresTraffic">;
 
 const POLICY_KINDS = ["AuthorizationPolicy", "PeerAuthentication"];
+const COMPARE =
+  "compare with `meshctl diff -f FILE` (`meshctl adopt > FILE` saves the server's proposal)";
 const isSame = (a: unknown, b: unknown): boolean => canonicalJson(a) === canonicalJson(b);
 
 /** Throws a CommandFailure if a step would overwrite a stored resource, or needs a host that is not connected. */
 export function planSteps(
-  wanted: readonly ResourceDocument[],
+  proposed: readonly ResourceDocument[],
   stored: readonly ResourceDocument[],
   addresses: Neighbours["addresses"],
   timing: Timing,
 ): readonly StepRequest[] {
+  const wanted = proposed.filter((document) => !isDeclaredClient(document, stored));
   const workloads = wanted.filter(isWorkload);
   const plan = new Plan(wanted, stored, addresses, timing);
   for (const document of wanted) plan.check(document);
   for (const document of wanted) if (!plan.has(document)) checkReach(document, wanted, stored);
   for (const workload of workloads) if (plan.isCaller(workload)) plan.addIdentities(workload);
   for (const workload of workloads) plan.addServices(workload);
+  for (const workload of workloads) plan.addLabels(workload);
   const left = wanted.find((document) => !plan.has(document));
   if (left !== undefined)
     throw new CommandFailure(
       `${titleOf(left)} differs from the mesh's, and no step of one host changes it`,
-      "compare with `meshctl diff -f FILE`, and apply that resource with `meshctl apply`",
+      `${COMPARE}; then apply that resource with \`meshctl apply\``,
     );
   return plan.steps;
 }
+
+/**
+ * A proposal omits ports that are already declared, so it lists their Workload as a mere client. If
+ * the stored Workload contains all of that, no step is needed.
+ */
+const isDeclaredClient = (
+  document: ResourceDocument,
+  stored: readonly ResourceDocument[],
+): boolean =>
+  isWorkload(document) &&
+  servicesOf(document).length === 0 &&
+  stored.some(
+    (one) =>
+      refOf(one) === refOf(document) && servicesOf(one).length > 0 && isWithin(document, one),
+  );
 
 /**
  * Hosts choose the names in a proposal. Throws if a name would open, close or join an app that the
@@ -127,10 +153,10 @@ class Plan {
         `cannot adopt ${titleOf(document)}: steps apply Workloads that list their hosts, and policies that select them`,
         "move it to another file, and apply that with `meshctl apply`",
       );
-    if (stored !== undefined && !isWithin(stored, document))
+    if (stored !== undefined && !isWithin(stored, document) && !isClientWithin(stored, document))
       throw new CommandFailure(
         `${titleOf(document)} exists with other content, and \`meshctl adopt\` overwrites nothing`,
-        "compare with `meshctl diff -f FILE`; then merge the stored resource into the file, or rename the proposed one",
+        `${COMPARE}; then merge the stored resource into the file, or rename the proposed one`,
       );
   }
 
@@ -179,6 +205,15 @@ class Plan {
       const done = this.#hostsOf(workload);
       if (!done.includes(host)) this.#add(host, partOf(workload, [...done, host], all), all);
     }
+  }
+
+  /** Adds a step for a stored client that lacks only labels. */
+  addLabels(workload: ResourceDocument): void {
+    const stored = this.#mesh.get(refOf(workload));
+    const [host] = hostsOf(workload);
+    if (stored === undefined || host === undefined || this.has(workload)) return;
+    if (hasSameContent({ ...stored, metadata: workload.metadata }, workload))
+      this.#add(host, workload, []);
   }
 
   #hostsOf(workload: ResourceDocument): readonly string[] {

@@ -65,3 +65,18 @@ test.skipIf(!can)(
     );
   },
 );
+
+test.skipIf(!can)("adopt --apply adds a label to a client that was declared by hand", async () => {
+  const workload = (metadata: string): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { ${metadata} }
+spec: { hosts: [a], serviceAccount: client, process: { uid: ${UID.versionOne} } }`;
+  await mesh.apply(workload("name: shop"));
+  const file = `${mesh.hosts.directory}/shop.yaml`;
+  await Bun.write(file, workload("name: shop, labels: { app: shop }"));
+  expect(await mesh.operate("adopt", "--apply", "-f", file, "--watch", "1s")).toMatchObject({
+    code: 0,
+  });
+  expect(await mesh.meshctl("get", "workload", "shop", "-o", "yaml")).toContain("app: shop");
+});
