@@ -79,6 +79,11 @@ export const agentOf = ({ agent }: Facts): AgentFacts | undefined =>
   agent?.ok === true ? agent.value : undefined;
 export const filesOf = ({ files }: Facts): HostFiles | undefined =>
   files?.ok === true ? files.value : undefined;
-/** Whether the host has joined. State files that exist but are unreadable count as joined. */
-export const hasJoined = ({ files, agent }: Facts): boolean =>
-  files !== undefined || agent !== undefined;
+/**
+ * Whether the host has joined. Only root can read the state directory, which the package creates on
+ * every machine. For other users, a host whose units are all disabled has not joined.
+ */
+export function hasJoined({ files, agent, units }: Facts): boolean {
+  if (agent !== undefined || files?.ok === true) return true;
+  return files !== undefined && units?.some(({ enabled }) => enabled === "enabled") !== false;
+}

@@ -10,7 +10,9 @@ const { ok, warning, error, unseen } = findingsFor("agent");
 export const NO_AGENT = "not-running";
 
 export function checkAgent(facts: Facts): readonly Finding[] {
-  return [...running(facts), ...(facts.units ?? []).flatMap(unitFindings)];
+  // The package installs the agent's units disabled on every machine, and only a join enables them.
+  const check = hasJoined(facts) ? unitFindings : unitFailure;
+  return [...running(facts), ...(facts.units ?? []).flatMap(check)];
 }
 
 function running(facts: Facts): readonly Finding[] {
@@ -19,8 +21,7 @@ function running(facts: Facts): readonly Finding[] {
   const known = agentOf(facts);
   if (known !== undefined)
     return [...version(known, facts.version), ...health(known), ...oldProcesses(known)];
-  if (!hasJoined(facts))
-    return [ok("running", "this host has not joined: there is nothing to run yet")];
+  if (!hasJoined(facts)) return [ok("running", "this host has not joined, so it needs no agent")];
   return [
     error(
       NO_AGENT,
@@ -127,16 +128,20 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
 /** These units are not enabled on a healthy host: only images enable the first, and a path unit starts the second. */
 const ON_DEMAND = new Set(["ironmesh-join.service", "ironmesh-undo.service"]);
 
-function unitFindings({ name, active, enabled, result, restarts }: Unit): readonly Finding[] {
-  const findings: Finding[] = [];
-  if (active === "failed" || (active !== "active" && result !== "success"))
-    findings.push(
-      error(
-        "unit",
-        `${name} failed (${result})`,
-        `journalctl -u ${name} -n 50; systemctl restart ${name}`,
-      ),
-    );
+function unitFailure({ name, active, result }: Unit): readonly Finding[] {
+  if (active === "active" || (active !== "failed" && result === "success")) return [];
+  return [
+    error(
+      "unit",
+      `${name} failed (${result})`,
+      `journalctl -u ${name} -n 50; systemctl restart ${name}`,
+    ),
+  ];
+}
+
+function unitFindings(unit: Unit): readonly Finding[] {
+  const { name, active, enabled, restarts } = unit;
+  const findings = [...unitFailure(unit)];
   if (ON_DEMAND.has(name)) return findings;
   if (enabled !== "enabled")
     findings.push(

@@ -59,6 +59,23 @@ test("an unresponsive agent is not reported as a port conflict on its own ports"
   });
 });
 
+test("the package's disabled units are no error before a join, with or without root", () => {
+  const unit = { active: "inactive", enabled: "disabled", result: "success", restarts: 0 };
+  const units = ["ironmesh-agent.service", "ironmesh-redirect.service"].map((name) => ({
+    name,
+    ...unit,
+  }));
+  expect(problems(bareFacts({ units }))).toEqual([]);
+  const asUser = bareFacts({ units, isRoot: false, files: { ok: false, error: AS_ROOT } });
+  expect(problems(asUser).filter(({ level }) => level === "error")).toEqual([]);
+  const failed = { ...unit, name: "ironmesh-join.service", active: "failed", result: "exit-code" };
+  expect(only(bareFacts({ units: [...units, failed] })).check).toBe("unit");
+  expect(problems(healthyFacts({ units })).map(({ check }) => check)).toEqual([
+    "unit-enabled",
+    "unit-enabled",
+  ]);
+});
+
 test("every warning and error has a next step", () => {
   const worst = healthyFacts({
     ...{ agent: undefined, isRoot: false, sockets: [], redirect: { ok: false, error: AS_ROOT } },
