@@ -4,8 +4,9 @@ import { renameSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { isHostName, type Observation } from "../../agent/api/operator/observation.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
-import { AdminClient } from "../client/admin-client.ts";
+import type { AdminClient } from "../client/admin-client.ts";
 import type { CommandContext } from "../client/command-context.ts";
+import { adminOf } from "../client/local-agent.ts";
 import { readHostFiles } from "../host/state.ts";
 import { isRoot } from "../service/system.ts";
 import { Containers } from "./containers.ts";
@@ -52,7 +53,7 @@ export async function watch(cli: CommandContext, given: WatchOptions): Promise<O
         ...{ counters, containers, nowMs: terminal.nowMs },
         sleep: (ms) => sleep(ms, over.signal),
         isOver: () => over.signal.aborted,
-        declared: () => declaredPorts(given.admin),
+        declared: () => declaredPorts(adminOf(cli, given)),
         onProgress: (seen) => {
           if (given.save !== undefined) saveObservation(given.save, seen);
           if (joined === undefined || terminal.nowMs() - sentMs < UPLOAD_EVERY_MS) return;
@@ -97,8 +98,8 @@ function sleep(ms: number, signal: AbortSignal): Promise<void> {
 }
 
 /** Empty if no agent responds, as on a host that has not joined. */
-async function declaredPorts(admin: string | undefined): Promise<ReadonlySet<string>> {
-  const snapshot = await new AdminClient(admin).snapshot().catch(() => undefined);
+async function declaredPorts(agent: AdminClient): Promise<ReadonlySet<string>> {
+  const snapshot = await agent.snapshot().catch(() => undefined);
   const ports = snapshot?.workloads.flatMap((one) => one.ports) ?? [];
   return new Set(
     ports.map(({ protocol, appPort }) => `${protocol === "udp" ? "udp" : "tcp"} ${appPort}`),

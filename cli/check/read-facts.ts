@@ -43,6 +43,7 @@ const AGENT_MS = 800;
 const SETTLE_MS = 800;
 /** Longer than the DNS capture lease of an agent that has just died. */
 const RESOLVER_MS = 1_700;
+const AGENT_LOG = "journalctl -u ironmesh-agent -n 50";
 
 export interface CheckGiven {
   /** Agent options that locate the agent. If it responds, its actual options are used. */
@@ -195,7 +196,8 @@ async function queryAgent(
   } catch (error) {
     if (!(error instanceof CommandFailure)) throw error;
     if (error.message.includes("ECONNREFUSED")) return undefined; // stale socket of a killed agent
-    return err({ why: error.message, next: error.next ?? AS_ROOT.next });
+    // The client's own hint names --admin, which this command does not have.
+    return err({ why: error.message, next: isRoot() ? AGENT_LOG : AS_ROOT.next });
   }
 }
 

@@ -96,6 +96,6 @@ function unreachable(path: string, error: NodeJS.ErrnoException): CommandFailure
     );
   return new CommandFailure(
     `no agent answers at ${path}: ${error.code ?? error.message}`,
-    "is `meshctl agent` running on this host? name another socket with --admin PATH",
+    "check `systemctl status ironmesh-agent`, or name another socket with --admin PATH",
   );
 }

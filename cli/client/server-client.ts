@@ -366,7 +366,7 @@ export class ServerClient {
     const [name = "", time = ""] = expires.split(" ");
     if (isOperatorName(name) && Number.isFinite(Date.parse(time)))
       this.#warn?.(
-        `warning: the token of operator ${name} ends on ${time.slice(0, 16).replace("T", " ")} UTC: \`meshctl operator extend ${name}\` keeps it`,
+        `warning: the token of operator ${name} ends on ${time.slice(0, 16).replace("T", " ")} UTC: an admin extends it with \`meshctl operator extend ${name}\``,
       );
     this.#warn = undefined;
   }
@@ -385,7 +385,7 @@ export class ServerClient {
         const why = error instanceof Error ? error.message : String(error);
         throw new CommandFailure(
           `${method} ${path} at ${this.#url.host}: ${why}`,
-          "ask again; if it was a write, `meshctl get` or `meshctl diff` tells whether it took place",
+          "try again; if it was a change, `meshctl audit` shows whether it was stored",
         );
       },
     );

@@ -122,7 +122,7 @@ function handshake(
       reject(
         new CommandFailure(
           `cannot reach the config server at ${url.host}: ${why}`,
-          "is it running (`meshctl server`), and is its port open from here?",
+          "on the server's machine, check `systemctl status ironmesh-server` and the firewall",
         ),
       );
     };

@@ -63,7 +63,7 @@ export function readHostFiles(stateDir: string): Result<HostFiles, NotChecked> |
     if (isCode(error, "EACCES")) return err(AS_ROOT);
     if (isCode(error, "ENOENT")) return undefined;
     const why = error instanceof Error ? error.message : String(error);
-    return err({ why, next: "meshctl join - writes the host's files anew" });
+    return err({ why, next: "meshctl join - # with a new token; it rewrites the host's files" });
   }
 }
 

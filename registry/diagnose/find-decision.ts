@@ -169,13 +169,13 @@ const NO_ID: NotFound = {
 const NO_SUCH_HOST: NotFound = {
   code: "unknown_decision",
   message: "no host of this mesh has made that decision",
-  next: "is it of another mesh? `meshctl login` and --context choose the server",
+  next: "if the id is from another mesh, select that with `meshctl context use NAME`",
 };
 
 const hostDisconnected = (host: string): NotFound => ({
   code: "host_away",
   message: `host ${host} made that decision, and its agent is not connected`,
-  next: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl status\` shows since when it is away`,
+  next: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl host describe ${host}\` shows its state`,
 });
 
 const tooOld = (host: string): NotFound => ({

@@ -300,7 +300,7 @@ export class ConsulState {
       }
       throw new StoreUnavailable(
         `${cause.message}, and whether it stored the change is not known`,
-        "look with `meshctl get` or `meshctl diff` once Consul answers, then apply again",
+        "check with `meshctl get all` once Consul answers, then apply again",
       );
     }
   }

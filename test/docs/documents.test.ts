@@ -106,6 +106,25 @@ test("every command of meshctl and every option that a document names exists", a
   expect(missing).toEqual([]);
 });
 
+test("every command of meshctl that a message names exists, with its options", async () => {
+  const sources = FILES.filter((file) =>
+    /^(agent|registry|cli)\/.*(?<!\.test)\.ts$|^systemd\/.*\.sh$/.test(file),
+  );
+  const hints = sources.flatMap((document) =>
+    [
+      ...textOf(document)
+        .replace(/^\s*(\/\/|\/?\*|#).*/gm, "")
+        .matchAll(/`meshctl ([a-z][^`\\]*)\\?`/g),
+    ].map(([, text = ""]) => ({ document, text })),
+  );
+  expect(hints.length).toBeGreaterThan(150);
+  const missing: string[] = [];
+  for (const hint of hints)
+    if (hint.text === "get" || (await whatIsMissing(hint.text.split(" "))) !== undefined)
+      missing.push(told(hint));
+  expect(missing).toEqual([]);
+});
+
 const helps = new Map<string, string>();
 /** Empty: there is no such command. */
 async function helpOf(path: readonly string[]): Promise<string> {

@@ -73,6 +73,12 @@ test.skipIf(!isHere)("every command of the README's first steps works", async ()
   expect(first).toContain("Redistribution");
   expect(shop).toBe(first as string);
   expect(other).toContain("why: meshctl explain ");
+  const [vm1, vm2] = [machines.get("a") as Machine, machines.get("b") as Machine];
+  const explain = /why: (.*)/.exec(other ?? "")?.[1] ?? "";
+  expect(await vm1.sh(explain)).toContain("hello-callers");
+  expect((await vm2.exec("sh", "-c", explain)).stderr).toContain("as root on vm1");
+  expect(await vm2.sh("meshctl status || true")).toMatch(/^host +vm2$/m);
+  expect(await server().sh("meshctl check -o json || true")).not.toContain("unit-enabled");
 });
 
 test.skipIf(!isHere)(

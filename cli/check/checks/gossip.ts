@@ -50,7 +50,7 @@ export function checkGossip(facts: Facts): readonly Finding[] {
           warning(
             "down",
             `get no traffic from this host: ${named(down)}`,
-            "meshctl members --agent; look at those hosts",
+            "meshctl members --agent # then run `meshctl check` on those hosts",
           ),
         ]
       : []),

@@ -76,7 +76,7 @@ function mesh({ name, expected, result }: MeshLookup): Finding {
     return error(
       "mesh-name",
       `${name} gets no answer: ${result.why}`,
-      "meshctl redirect status; the agent's log says whether its DNS sockets are open",
+      "meshctl redirect status # the agent's log shows whether its DNS sockets are open",
     );
   if (result.addresses.includes(expected)) return ok("mesh-name", `${name} is ${expected}`);
   return error(

@@ -98,7 +98,7 @@ function checkCertificate(
     return warning(
       "certificate",
       `${identity} should have been renewed by now, and ends on ${date(notAfterMs)}`,
-      "meshctl renew; the agent's log says why it could not be",
+      "meshctl renew # the agent's log shows why the renewal failed",
     );
   return ok("certificate", `${identity}, until ${date(notAfterMs)}`);
 }

@@ -4,7 +4,6 @@ import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
 import { isHostName } from "../../../agent/api/session/join-token.ts";
 import { labelsText } from "../../../agent/api/summary.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -14,6 +13,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { adminOf } from "../../client/local-agent.ts";
 import { examples } from "../../help/help.ts";
 import { clean, print, shortDuration, type Table } from "../../output/output.ts";
 import { whyNotServing } from "../../service/membership.ts";
@@ -171,9 +171,10 @@ async function pruneHosts(cli: CommandContext, options: Options): Promise<void> 
   }));
 }
 
-async function waitForAgent({ terminal }: CommandContext, options: WaitOptions): Promise<void> {
+async function waitForAgent(cli: CommandContext, options: WaitOptions): Promise<void> {
+  const { terminal } = cli;
   const pollsMax = (parseSeconds("--timeout", options.timeout) * 1_000) / WAIT_POLL_MS;
-  const admin = new AdminClient(options.admin);
+  const admin = adminOf(cli, options);
   // Counts polls instead of reading the clock, because NTP may step it during a first boot.
   for (let polls = 0; ; polls++) {
     const why = await admin.status().then(whyNotServing, (cause: unknown) => {

@@ -1,5 +1,4 @@
 // Implements `meshctl check`: diagnoses this host and prints each finding with its remedy.
-import { existsSync } from "node:fs";
 import type { Command } from "commander";
 import { EXIT_FAILED } from "../../base/failure.ts";
 import { readSecret } from "../../base/secret.ts";
@@ -17,6 +16,7 @@ import {
 import { examples } from "../../help/help.ts";
 import { countsOf, type Finding } from "../../host/finding.ts";
 import { print } from "../../output/output.ts";
+import { orInstalledConfig } from "../../service/agent-args.ts";
 import { AGENT_CONFIG } from "../../service/unit-files.ts";
 import { warningFor } from "../../token-argument.ts";
 
@@ -103,8 +103,7 @@ async function findingsHere(
   typed: readonly string[],
   token: string | undefined,
 ): Promise<readonly Finding[]> {
-  const isInstalled = typed.length === 0 && existsSync(AGENT_CONFIG);
-  const args = isInstalled ? ["--config", AGENT_CONFIG] : typed;
+  const args = orInstalledConfig(typed);
   const facts = await readFacts(cli, { args, ...(token === undefined ? {} : { token }) });
   return findingsOf(facts);
 }

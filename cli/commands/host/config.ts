@@ -1,13 +1,13 @@
 // Implements `meshctl config`: shows the compiled configuration that this host's agent is using.
 import { ADMIN_SOCKET, type DnsNameStatus } from "../../../agent/api/session/admin.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
   type OutputOptions,
   withOutput,
 } from "../../client/command-context.ts";
+import { adminOf } from "../../client/local-agent.ts";
 import { examples } from "../../help/help.ts";
 import { print, shortDuration, type Table } from "../../output/output.ts";
 import {
@@ -18,7 +18,7 @@ import {
 } from "../../output/snapshot-tables.ts";
 
 interface ConfigOptions extends OutputOptions {
-  readonly admin: string;
+  readonly admin?: string;
 }
 
 interface View {
@@ -73,30 +73,26 @@ export const addConfig: AddCommand = (program, cli) => {
 };
 
 const viewCommand = (command: ReturnType<Parameters<AddCommand>[0]["command"]>) =>
-  withOutput(command).option("--admin <path>", "path of the agent's admin socket", ADMIN_SOCKET);
+  withOutput(command).option(
+    "--admin <path>",
+    `path of the agent's admin socket (default: ${ADMIN_SOCKET})`,
+  );
 
-async function show(
-  { terminal }: CommandContext,
-  view: View,
-  options: ConfigOptions,
-): Promise<void> {
-  const admin = new AdminClient(options.admin);
+async function show(cli: CommandContext, view: View, options: ConfigOptions): Promise<void> {
+  const admin = adminOf(cli, options);
   const snapshot = await admin.snapshot();
   // Request names only if there are any, because an older agent lacks the endpoint.
   const hasNames = snapshot.endpoints.some(({ lookup }) => lookup !== undefined);
   const names = hasNames ? await admin.names() : [];
-  await print(terminal, options.output, view.pick(snapshot, names), () =>
+  await print(cli.terminal, options.output, view.pick(snapshot, names), () =>
     view.draw(snapshot, names),
   );
 }
 
-async function showCertificates(
-  { terminal }: CommandContext,
-  options: ConfigOptions,
-): Promise<void> {
-  const certificates = await new AdminClient(options.admin).certificates();
-  const nowMs = terminal.nowMs();
-  await print(terminal, options.output, certificates, () => ({
+async function showCertificates(cli: CommandContext, options: ConfigOptions): Promise<void> {
+  const certificates = await adminOf(cli, options).certificates();
+  const nowMs = cli.terminal.nowMs();
+  await print(cli.terminal, options.output, certificates, () => ({
     columns: ["identity", "valid", "renews"],
     rows: certificates.map(({ identity, issuedAtMs, notAfterMs }) => [
       identity,

@@ -1,6 +1,5 @@
 // Implements `meshctl join`: makes this host a member of the mesh, and installs and starts the
 // agent's service.
-import { existsSync } from "node:fs";
 import { Option } from "commander";
 import { isNamePattern, parseJoinToken } from "../../../agent/api/session/join-token.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
@@ -10,6 +9,7 @@ import { AdminClient } from "../../client/admin-client.ts";
 import type { AddCommand, CommandContext } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
 import { parseAgentOptions, STATE_DIR } from "../../options/agent-options.ts";
+import { orInstalledConfig } from "../../service/agent-args.ts";
 import { joinWhenReady } from "../../service/first-boot.ts";
 import {
   installJoinUnit,
@@ -184,8 +184,7 @@ async function readToken(
 async function preflight({ programs }: CommandContext): Promise<void> {
   const refusal = refuseInstall();
   if (refusal !== undefined) throw refusal;
-  const config = existsSync(AGENT_CONFIG) ? ["--config", AGENT_CONFIG] : [];
-  const options = parseAgentOptions(config);
+  const options = parseAgentOptions(orInstalledConfig([]));
   // On an old kernel, dry-run the redirect first. Missing features are only warnings, which the
   // check after the join prints.
   if (options.redirect !== "none" && (await programs.kernelGaps(options)).length > 0) {

@@ -7,7 +7,6 @@ import {
   wrongClockOf,
 } from "../../../agent/api/session/gossip.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -17,6 +16,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { adminOf, usesAgent } from "../../client/local-agent.ts";
 import { examples } from "../../help/help.ts";
 import { clockSkewText, print, shortDuration, type Table } from "../../output/output.ts";
 
@@ -40,9 +40,8 @@ export const addMembers: AddCommand = (program, cli) => {
 };
 
 async function members(cli: CommandContext, options: MembersOptions): Promise<void> {
-  const usesAgent = options.agent === true || options.admin !== undefined;
-  const response = usesAgent
-    ? await new AdminClient(options.admin).members()
+  const response = usesAgent(cli, options)
+    ? await adminOf(cli, options).members()
     : await clientOf(cli, options).members();
   if (response.members.some(({ isDown }) => isDown)) cli.setExitCode(EXIT_FAILED);
   await print(cli.terminal, options.output, response, () =>
@@ -50,7 +49,7 @@ async function members(cli: CommandContext, options: MembersOptions): Promise<vo
   );
   if (response.unlisted !== undefined)
     cli.terminal.err(
-      `${response.unlisted} more members are not shown: in a large pool an agent talks to only a few. \`meshctl members\` lists all.`,
+      `${response.unlisted} more members are not shown: in a large pool an agent talks to only a few. On an operator's machine, \`meshctl members\` lists all.`,
     );
 }
 

@@ -5,6 +5,7 @@ import type { AddCommand, CommandContext } from "../../client/command-context.ts
 import { examples, withRawOptions } from "../../help/help.ts";
 import { agentOptionHelp, parseAgentOptions } from "../../options/agent-options.ts";
 import type { RedirectVerb } from "../../options/programs.ts";
+import { orInstalledConfig } from "../../service/agent-args.ts";
 import { AGENT_CONFIG } from "../../service/unit-files.ts";
 
 const VERBS: readonly { readonly verb: RedirectVerb; readonly prose: string }[] = [
@@ -16,6 +17,8 @@ const VERBS: readonly { readonly verb: RedirectVerb; readonly prose: string }[] 
   { verb: "undo", prose: "revert a change that awaits confirmation" },
   { verb: "watchdog", prose: "revert an unconfirmed change at its deadline (internal)" },
 ];
+/** The other verbs must work even if the agent's configuration file is invalid. */
+const USES_PLAN: readonly RedirectVerb[] = ["plan", "apply", "status"];
 const CONFIRM_WITHIN = "--confirm-within";
 const WITHIN_MIN_MS = 5_000;
 const WITHIN_MAX_MS = 3_600_000;
@@ -25,7 +28,7 @@ export const addRedirect: AddCommand = (program, cli) => {
     .command("redirect")
     .summary("inspect or repair this host's firewall redirect rules")
     .description(
-      "The redirect rules send the workloads' traffic to the agent. The agent maintains them, so you need these commands only for inspection and repair. Pass the options that the agent runs with.",
+      `The redirect rules send the workloads' traffic to the agent. The agent maintains them, so you need these commands only for inspection and repair. Without options of the agent, plan, apply and status read them from ${AGENT_CONFIG}.`,
     );
   for (const { verb, prose } of VERBS) {
     const command = redirect
@@ -34,11 +37,11 @@ export const addRedirect: AddCommand = (program, cli) => {
       .action((args: string[]) => run(cli, verb, args));
     withRawOptions(command, [
       ...(verb === "apply" ? APPLY_OPTIONS : []),
-      ...agentOptionHelp(["plan", "apply", "status"].includes(verb) ? SHAPES_RULES : FINDS_AGENT),
+      ...agentOptionHelp(USES_PLAN.includes(verb) ? SHAPES_RULES : FINDS_AGENT),
     ]);
     examples(
       command,
-      `meshctl redirect ${verb} --config ${AGENT_CONFIG}`,
+      `meshctl redirect ${verb}`,
       ...(verb === "apply" ? [`meshctl redirect apply ${CONFIRM_WITHIN} 60s`] : []),
     );
   }
@@ -86,7 +89,8 @@ async function run(
   const { confirmWithinMs, rest } = verb === "apply" ? takeConfirmWithin(args) : { rest: args };
   if (isBoot && confirmWithinMs !== undefined)
     throw usage(`--boot and ${CONFIRM_WITHIN} exclude each other`, "leave out --boot");
-  const options = parseAgentOptions(isBoot ? rest.filter((arg) => arg !== "--boot") : rest);
+  const typed = isBoot ? rest.filter((arg) => arg !== "--boot") : rest;
+  const options = parseAgentOptions(USES_PLAN.includes(verb) ? orInstalledConfig(typed) : typed);
   if (options.redirect === "none")
     throw usage("--redirect none: there is nothing to do", "give auto, iptables or nft");
   const outcome = await programs.redirect(verb, options, { isBoot, confirmWithinMs });

@@ -1,7 +1,7 @@
 import { ADMIN_SOCKET, type AgentCertificate } from "../../../agent/api/session/admin.ts";
 import { CommandFailure } from "../../base/failure.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import type { AddCommand } from "../../client/command-context.ts";
+import { type AdminOptions, adminOf } from "../../client/local-agent.ts";
 import { examples } from "../../help/help.ts";
 
 const WITHIN_MS = 15_000;
@@ -11,7 +11,8 @@ const POLL_INTERVAL_MS = 50;
  * `meshctl renew`: renews the keys and certificates of this host and its workloads ahead of
  * schedule.
  */
-export const addRenew: AddCommand = (program, { terminal }) => {
+export const addRenew: AddCommand = (program, cli) => {
+  const { terminal } = cli;
   const command = program
     .command("renew")
     .summary("renew this host's keys and certificates now")
@@ -19,8 +20,8 @@ export const addRenew: AddCommand = (program, { terminal }) => {
       "Renews the certificates of this host and its workloads, with new keys. Use it after a suspected key leak, or after restoring the server. The agent otherwise renews each certificate at half its lifetime. Open connections stay open.",
     )
     .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
-    .action(async ({ admin }: { admin?: string }) => {
-      const agent = new AdminClient(admin);
+    .action(async (options: AdminOptions) => {
+      const agent = adminOf(cli, options);
       const before = new Map((await agent.certificates()).map(keyed));
       await agent.renew();
       const deadline = terminal.nowMs() + WITHIN_MS;

@@ -6,7 +6,6 @@ import { ADMIN_SOCKET, type AgentStatus } from "../../../agent/api/session/admin
 import { usage } from "../../base/failure.ts";
 import { type CanaryPlan, runCanary } from "../../canary/canary.ts";
 import { severalServers } from "../../canary/several-servers.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -15,6 +14,7 @@ import {
   type ServerOptions,
   withServer,
 } from "../../client/command-context.ts";
+import { adminOf } from "../../client/local-agent.ts";
 import { ServerClient } from "../../client/server-client.ts";
 import { examples } from "../../help/help.ts";
 
@@ -116,12 +116,12 @@ function refuseMixed(command: Command, isCanary: boolean): void {
     throw usage("--hosts cannot be used with --percent");
 }
 
-async function upgradeHere({ terminal }: CommandContext, options: UpgradeOptions): Promise<void> {
-  const agent = new AdminClient(options.admin);
+async function upgradeHere(cli: CommandContext, options: UpgradeOptions): Promise<void> {
+  const agent = adminOf(cli, options);
   const before = await agent.status();
   await (options.rollback === true ? agent.rollBack() : agent.upgrade());
   const after = await agent.status();
-  terminal.out(
+  cli.terminal.out(
     `${after.host}: agent ${versionOf(before)} (pid ${before.pid}) -> ${versionOf(after)} (pid ${after.pid}); ${before.openConnections} open connections move to the new process or stay in the old one`,
   );
 }

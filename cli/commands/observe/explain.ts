@@ -3,9 +3,10 @@
 import { Option } from "commander";
 import { claimFields, readClaim, readHeader } from "../../../agent/api/operator/explain-parts.ts";
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
+import { type DecisionResponse, hostTag, tagOf } from "../../../agent/api/session/decisions.ts";
 import type { ExplainQuery, ExplainResponse } from "../../../agent/api/session/explain.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "../../base/failure.ts";
-import { AdminClient } from "../../client/admin-client.ts";
+import type { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -15,6 +16,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { adminOf, usesAgent } from "../../client/local-agent.ts";
 import { examples } from "../../help/help.ts";
 import { decisionText, explainResponseText } from "../../output/explain-text.ts";
 import { colours, print } from "../../output/output.ts";
@@ -112,10 +114,10 @@ async function explainDecision(
   options: ExplainOptions,
 ): Promise<void> {
   if (options.from !== undefined || options.to !== undefined)
-    throw usage("an id says who called whom: leave --from and --to out");
+    throw usage("an id cannot be combined with --from or --to");
   const { terminal } = cli;
-  const response = isLocal(options)
-    ? await new AdminClient(options.admin).decision(id)
+  const response = usesAgent(cli, options)
+    ? await localDecision(adminOf(cli, options), id)
     : await clientOf(cli, options).decision(id);
   if (options.output === "table") {
     const paint = await colours(terminal.isColour);
@@ -124,20 +126,32 @@ async function explainDecision(
 }
 
 const NO_TABLE = () => ({ columns: [], rows: [], empty: "" });
-const isLocal = ({ agent, admin }: ExplainOptions): boolean =>
-  agent === true || admin !== undefined;
+
+/**
+ * The destination's host usually denies a request, and a host may not read another host's denials.
+ * For such an id, this throws an error that names the host on which the command works.
+ */
+async function localDecision(agent: AdminClient, id: string): Promise<DecisionResponse> {
+  const tag = tagOf(id);
+  if (tag === undefined || tag === hostTag((await agent.status()).host)) return agent.decision(id);
+  const host = (await agent.members()).members.find(({ name }) => hostTag(name) === tag)?.name;
+  throw new CommandFailure(
+    `${host === undefined ? "another host" : `host ${host}`} denied this request, so the local agent has no record of it`,
+    `run \`meshctl explain ${id}\` as root on ${host ?? "the destination's host"}, or on a machine where you are logged in to the config server`,
+  );
+}
 
 async function runQuery(
   cli: CommandContext,
   query: ExplainQuery,
   options: ExplainOptions,
 ): Promise<ExplainResponse> {
-  if (!isLocal(options)) return clientOf(cli, options).explain(query);
+  if (!usesAgent(cli, options)) return clientOf(cli, options).explain(query);
   const [{ explainQuery: evaluate }, { snapshotDirectory }] = await Promise.all([
     import("../../../agent/policy/explain/query.ts"),
     import("../../../agent/policy/explain/snapshot-directory.ts"),
   ]);
-  const snapshot = await new AdminClient(options.admin).snapshot();
+  const snapshot = await adminOf(cli, options).snapshot();
   const response = evaluate(snapshotDirectory(snapshot), query);
   if (response.ok) return response.value;
   throw new CommandFailure(response.error.message, response.error.next);
@@ -147,7 +161,7 @@ function queryOf(options: ExplainOptions): ExplainQuery {
   const { from, to, port, method, path, host, header, claim, address, sni, tcp } = options;
   const headers = [...header, ...claimFields(claim)];
   if (from === undefined || to === undefined)
-    throw usage("say who calls whom, --from CALLER --to CALLED, or give the id of a decision");
+    throw usage("give a decision id, or both --from CLIENT and --to DESTINATION");
   return {
     from,
     to,

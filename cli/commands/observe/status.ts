@@ -8,7 +8,6 @@ import type {
 import type { AgentStatus } from "../../../agent/api/session/admin.ts";
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -18,6 +17,7 @@ import {
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { adminOf, usesAgent } from "../../client/local-agent.ts";
 import { examples } from "../../help/help.ts";
 import { certificateText, configVersionText, hostWarnings } from "../../output/host-text.ts";
 import {
@@ -44,9 +44,7 @@ export const addStatus: AddCommand = (program, cli) => {
     .option("--agent", "query this host's agent instead of the config server")
     .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action((options: StatusOptions) =>
-      options.agent === true || options.admin !== undefined
-        ? agentStatus(cli, options)
-        : meshStatus(cli, options),
+      usesAgent(cli, options) ? agentStatus(cli, options) : meshStatus(cli, options),
     );
   withServer(withOutput(command));
   examples(command, "meshctl status", "meshctl status -o json", "meshctl status --agent");
@@ -119,7 +117,7 @@ function buildRows({ builds }: AgentStatus): [string, string][] {
 }
 
 async function agentStatus(cli: CommandContext, options: StatusOptions): Promise<void> {
-  const status = await new AdminClient(options.admin).status();
+  const status = await adminOf(cli, options).status();
   const { problems, warnings = [] } = status;
   if (problems.length + warnings.length > 0) cli.setExitCode(EXIT_FAILED);
   await print(cli.terminal, options.output, status, () => agentTable(status));

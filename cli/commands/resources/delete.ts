@@ -73,6 +73,7 @@ async function targetsOf(
   }
   if (options.filename.length > 0) throw usage("give KIND NAME or -f FILE, not both");
   const { kind, name } = parseTarget(first, second);
-  if (name === undefined) throw usage(`which ${kind}?`, "give its name; `meshctl get` lists them");
+  if (name === undefined)
+    throw usage(`which ${kind}?`, `give its name; \`meshctl get ${first}\` lists them`);
   return [{ ...typeOf(kind), metadata: { name, namespace: options.namespace } }];
 }

@@ -183,6 +183,6 @@ test("a missing admin socket is reported with a hint", async () => {
   const ran = await meshctl(["config", "routes", "--admin", join(directory, "none.sock")]);
   expect(ran).toMatchObject({
     exitCode: 1,
-    err: expect.stringContaining("is `meshctl agent` running"),
+    err: expect.stringContaining("systemctl status ironmesh-agent"),
   });
 });

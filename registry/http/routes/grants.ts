@@ -57,7 +57,7 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
       }
       if (changed.error.code === "not_found")
         return refuse(c, 404, "not_found", `no host ${JSON.stringify(host)} has joined`, {
-          next: "`meshctl grant list` shows those that have; `meshctl token create` invites one",
+          next: "`meshctl grant list` shows those that have; `meshctl token create --host NAME` invites one",
         });
       return refuse(c, 409, changed.error.code, "the mesh cannot be changed so", {
         next: "try again",

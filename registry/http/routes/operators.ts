@@ -214,7 +214,7 @@ function meshRoutes(deps: OperatorRoutesDeps) {
       }
       if (removed.error.code !== "not_found") return refuse(c, ...errorResponseOf(removed.error));
       return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
-        next: "`meshctl status` lists them",
+        next: "`meshctl host list` lists them",
       });
     })
     .post("/v1/login", (c) => c.json(c.get("self") satisfies LoginResponse))
@@ -304,7 +304,7 @@ function errorResponseOf({
     case "forbidden":
       return [403, code, "nothing was changed: your roles do not allow all of it"];
     case "not_found":
-      return [404, code, "there is no such resource: see `meshctl get`"];
+      return [404, code, "there is no such resource: see `meshctl get all`"];
     case "changed_since":
       return [409, code, "nothing was undone: undo the later changes first, the newest first"];
     case "conflict":

@@ -197,8 +197,26 @@ describe.skipIf(!can)("meshctl explain", () => {
     const elsewhere = await mesh.explainThere("a", id);
     expect([elsewhere.code, elsewhere.stderr]).toEqual([
       1,
+      expect.stringContaining("host b denied this request"),
+    ]);
+    const unknown = await mesh.explainThere("b", id.replace(/-\w+-/, "-00000-"));
+    expect([unknown.code, unknown.stderr]).toEqual([
+      1,
       expect.stringContaining("does not know that decision"),
     ]);
+  });
+
+  test("without a context, the command in a 403 and `meshctl status` query the local agent", async () => {
+    const { body } = await mesh.curl("http://web/forbidden");
+    const args = /why: meshctl (.*)/.exec(body)?.[1]?.split(" ") ?? [];
+    expect(await mesh.withoutContext("b", ...args)).toMatchObject({
+      code: 0,
+      stdout: expect.stringContaining("default/forbidden"),
+    });
+    const onClient = await mesh.withoutContext("a", ...args);
+    expect(onClient.stderr).toContain(`run \`meshctl ${args.join(" ")}\` as root on b`);
+    expect((await mesh.withoutContext("a", "status")).stdout).toMatch(/^host +a$/m);
+    expect((await mesh.withoutContext("a", "members")).stdout).toMatch(/^b +\S+ +alive/m);
   });
 
   test("explains a denied connection by the id in the log", async () => {

@@ -274,6 +274,12 @@ export class Mesh {
     return this.hosts.run(host, command, { uid: UID.agent });
   }
 
+  /** Runs meshctl on that host as a user who never logged in, without --agent or --admin. */
+  withoutContext(host: Member, ...args: readonly string[]) {
+    const env = { IRONMESH_CONFIG: "/nonexistent", IRONMESH_ADMIN_SOCKET: this.#socketOf(host) };
+    return this.hosts.run(host, [...this.#meshctl, ...args], { uid: UID.agent, env });
+  }
+
   /** The executable that the agents were started from, or undefined if they run from source. */
   get executable(): string | undefined {
     return this.#meshctl.length === 1 ? this.#meshctl[0] : undefined;

@@ -50,7 +50,8 @@ export async function meshctl(
     out: (text) => void lines.out.push(text),
     err: (text) => void lines.err.push(text),
     isColour,
-    env,
+    // An agent that runs on the developer's machine must not receive the tests' commands.
+    env: { IRONMESH_ADMIN_SOCKET: "/nonexistent/admin.sock", ...env },
     readStdin: () => Promise.resolve(stdin),
     readSecret: () => user?.type(lines.err.join("\n")) ?? Promise.resolve(stdin),
     nowMs: () => Date.now(),

@@ -31,7 +31,7 @@ import { changeTable } from "./changes.ts";
 const EVERY_MS = 30_000;
 const NO_MATCH = "matches nothing";
 const HIDDEN_NOTE =
-  "Values that may be secrets are hidden, so do not apply this text. `meshctl get` prints them.";
+  "Values that may be secrets are hidden, so do not apply this text. `meshctl get KIND NAME -o yaml` prints them.";
 
 export const POLICIES: ViewKind = {
   path: "policies",
