@@ -4,8 +4,8 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { SUPPORTED_KINDS } from "../agent/api/kinds.ts";
 import type { ApplyResponse, MeshStatus } from "../agent/api/operator/operator-api.ts";
-import { SUPPORTED_KINDS } from "../agent/api/resource.ts";
 import { hostIdentity, serverIdentity } from "../agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "../agent/api/session/join-token.ts";
 import {

@@ -3,7 +3,7 @@
 // or unknown.
 
 import { envoyKindErrors, kindsOfEnvoy } from "./envoy-kinds.ts";
-import { groupOf, isKind, KIND_NAMES, KINDS, type Kind, kindOf, typeOf } from "./resource.ts";
+import { groupOf, isKind, KIND_NAMES, KINDS, type Kind, kindOf, typeOf } from "./kinds.ts";
 import { DEFAULT_NAMESPACE } from "./schema/constants.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 import { isMapping } from "./schema/document.ts";

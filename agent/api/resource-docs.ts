@@ -1,8 +1,8 @@
 // Generates docs/reference/resources.md from the schemas, so that the reference matches the validation.
 // test/docs/write-resource-docs.ts writes the file.
 import * as z from "zod";
+import { KIND_NAMES, KINDS, type Kind } from "./kinds.ts";
 import { SPEC_SCHEMAS } from "./parse-resource.ts";
-import { KIND_NAMES, KINDS, type Kind } from "./resource.ts";
 
 /** The description of each kind, and its example file in docs/examples. */
 const ABOUT: Readonly<Record<Kind, { readonly prose: string; readonly example?: string }>> = {

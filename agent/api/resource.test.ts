@@ -1,8 +1,9 @@
 // Tests canonical JSON, resource refs and the list of supported kinds.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { KIND_NAMES, KINDS, SUPPORTED_KINDS } from "./kinds.ts";
 import { checkResource } from "./parse-resource.ts";
-import { canonicalJson, KIND_NAMES, KINDS, refOf, SUPPORTED_KINDS } from "./resource.ts";
+import { canonicalJson, refOf } from "./resource.ts";
 
 const mapping = fc.dictionary(fc.string(), fc.jsonValue());
 

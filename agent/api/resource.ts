@@ -1,6 +1,5 @@
-// The resource kinds, their names, and typed accessors for their specs. No schema is loaded here,
-// so an agent that starts from disk does not load zod. Only parse-resource.ts creates
-// ResourceDocuments.
+// Names of resources, and typed accessors for their specs. No schema is loaded here, so an agent
+// that starts from disk does not load zod. Only parse-resource.ts creates ResourceDocuments.
 import type { BackendTlsPolicySpec } from "./gateway-api/backend-tls-policy.ts";
 import type { TcpRouteSpec, TlsRouteSpec, UdpRouteSpec } from "./gateway-api/connection-route.ts";
 import type {
@@ -17,6 +16,7 @@ import type { RateLimitSpec } from "./ironmesh/rate-limit.ts";
 import type { RolloutSpec } from "./ironmesh/rollout.ts";
 import type { TaskWorkloadSpec } from "./ironmesh/task-workload.ts";
 import type { WorkloadSpec, WrittenWorkloadSpec } from "./ironmesh/workload.ts";
+import { groupOf, type Kind, kindOf } from "./kinds.ts";
 import type { DestinationRuleSpec } from "./networking/destination-rule.ts";
 import type { GatewaySpec } from "./networking/gateway.ts";
 import type { ProxyConfigSpec } from "./networking/proxy-config.ts";
@@ -60,145 +60,6 @@ export interface SpecOfKind {
   BackendTLSPolicy: BackendTlsPolicySpec;
   ListenerSet: ListenerSetSpec;
 }
-export type Kind = keyof SpecOfKind;
-
-interface KindInfo {
-  readonly group: string;
-  /** The `kind` in documents, if it differs from the name in this code. */
-  readonly documentKind?: string;
-  /** The served versions, which all share one schema. We write the first. */
-  readonly versions: readonly string[];
-  /** The lower-case plural and the short names that the CLI accepts. */
-  readonly plural: string;
-  readonly shortNames: readonly string[];
-}
-
-const NETWORKING = { group: "networking.istio.io", versions: ["v1", "v1beta1", "v1alpha3"] };
-const OURS = { group: "ironmesh.dev", versions: ["v1"] };
-const GATEWAY_API = { group: "gateway.networking.k8s.io", versions: ["v1", "v1beta1"] };
-/** These routes were served as alpha versions for years before v1. */
-const OLDER_ROUTES = { ...GATEWAY_API, versions: ["v1", "v1alpha3", "v1alpha2"] };
-const SECURITY = { group: "security.istio.io", versions: ["v1", "v1beta1"] };
-
-export const KINDS: Readonly<Record<Kind, KindInfo>> = {
-  VirtualService: { ...NETWORKING, plural: "virtualservices", shortNames: ["vs"] },
-  DestinationRule: { ...NETWORKING, plural: "destinationrules", shortNames: ["dr"] },
-  Gateway: { ...NETWORKING, plural: "gateways", shortNames: ["gw"] },
-  ServiceEntry: { ...NETWORKING, plural: "serviceentries", shortNames: ["se"] },
-  WorkloadEntry: { ...NETWORKING, plural: "workloadentries", shortNames: ["we"] },
-  WorkloadGroup: { ...NETWORKING, plural: "workloadgroups", shortNames: ["wg"] },
-  Sidecar: { ...NETWORKING, plural: "sidecars", shortNames: ["sc"] },
-  ProxyConfig: {
-    group: NETWORKING.group,
-    versions: ["v1beta1"],
-    plural: "proxyconfigs",
-    shortNames: ["pc"],
-  },
-  PeerAuthentication: { ...SECURITY, plural: "peerauthentications", shortNames: ["pa"] },
-  RequestAuthentication: { ...SECURITY, plural: "requestauthentications", shortNames: ["ra"] },
-  AuthorizationPolicy: { ...SECURITY, plural: "authorizationpolicies", shortNames: ["ap"] },
-  Telemetry: {
-    group: "telemetry.istio.io",
-    versions: ["v1", "v1alpha1"],
-    plural: "telemetries",
-    shortNames: [],
-  },
-  RateLimit: { ...OURS, plural: "ratelimits", shortNames: ["rl"] },
-  ConcurrencyLimit: { ...OURS, plural: "concurrencylimits", shortNames: ["cl"] },
-  Rollout: { ...OURS, plural: "rollouts", shortNames: ["ro"] },
-  MeshConfig: { ...OURS, plural: "meshconfigs", shortNames: ["mc"] },
-  Workload: {
-    ...OURS,
-    plural: "workloads",
-    shortNames: ["wl"],
-  },
-  TaskWorkload: { ...OURS, plural: "taskworkloads", shortNames: ["twl"] },
-  KubernetesGateway: {
-    ...GATEWAY_API,
-    documentKind: "Gateway",
-    plural: "kubernetesgateways",
-    shortNames: ["gtw"],
-  },
-  GatewayClass: { ...GATEWAY_API, plural: "gatewayclasses", shortNames: ["gc"] },
-  HTTPRoute: { ...GATEWAY_API, plural: "httproutes", shortNames: [] },
-  ReferenceGrant: { ...GATEWAY_API, plural: "referencegrants", shortNames: ["refgrant"] },
-  GRPCRoute: { ...OLDER_ROUTES, plural: "grpcroutes", shortNames: [] },
-  TCPRoute: { ...OLDER_ROUTES, plural: "tcproutes", shortNames: [] },
-  TLSRoute: { ...OLDER_ROUTES, plural: "tlsroutes", shortNames: [] },
-  UDPRoute: {
-    group: GATEWAY_API.group,
-    versions: ["v1alpha2"],
-    plural: "udproutes",
-    shortNames: [],
-  },
-  BackendTLSPolicy: {
-    group: GATEWAY_API.group,
-    versions: ["v1", "v1alpha3"],
-    plural: "backendtlspolicies",
-    shortNames: ["btlspolicy"],
-  },
-  ListenerSet: {
-    group: GATEWAY_API.group,
-    versions: ["v1"],
-    plural: "listenersets",
-    shortNames: ["lset"],
-  },
-};
-export const KIND_NAMES: readonly Kind[] = [
-  "VirtualService",
-  "DestinationRule",
-  "Gateway",
-  "ServiceEntry",
-  "WorkloadEntry",
-  "WorkloadGroup",
-  "Sidecar",
-  "ProxyConfig",
-  "PeerAuthentication",
-  "RequestAuthentication",
-  "AuthorizationPolicy",
-  "Telemetry",
-  "RateLimit",
-  "ConcurrencyLimit",
-  "Rollout",
-  "MeshConfig",
-  "Workload",
-  "TaskWorkload",
-  "KubernetesGateway",
-  "GatewayClass",
-  "HTTPRoute",
-  "ReferenceGrant",
-  "GRPCRoute",
-  "TCPRoute",
-  "TLSRoute",
-  "UDPRoute",
-  "BackendTLSPolicy",
-  "ListenerSet",
-];
-
-/** The `apiVersion` and `kind` to write in a document. */
-export const typeOf = (kind: Kind): Pick<ResourceDocument, "apiVersion" | "kind"> => {
-  const { group, versions, documentKind = kind } = KINDS[kind];
-  return { apiVersion: `${group}/${versions[0]}`, kind: documentKind };
-};
-
-/** Every supported `apiVersion/kind`, for the hello message. */
-export const SUPPORTED_KINDS: readonly string[] = KIND_NAMES.flatMap((kind) =>
-  KINDS[kind].versions.map((version) => `${KINDS[kind].group}/${version}/${typeOf(kind).kind}`),
-);
-
-export const isKind = (name: string): name is Kind => Object.hasOwn(KINDS, name);
-export const groupOf = (apiVersion: string): string =>
-  apiVersion.includes("/") ? apiVersion.slice(0, apiVersion.indexOf("/")) : "";
-
-/**
- * Returns the Kind of a supported document. Two API groups define `Gateway`, and the plain name
- * means Istio's.
- */
-export const kindOf = ({
-  apiVersion,
-  kind,
-}: Pick<ResourceDocument, "apiVersion" | "kind">): string =>
-  kind === "Gateway" && groupOf(apiVersion) === GATEWAY_API.group ? "KubernetesGateway" : kind;
 
 /** `GROUP/KIND/NAMESPACE/NAME`, which identifies a resource regardless of its API version. */
 export const refOf = (doc: Pick<ResourceDocument, "apiVersion" | "kind" | "metadata">): string =>

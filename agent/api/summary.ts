@@ -2,9 +2,8 @@
 
 import type { ListenersSpec } from "./gateway-api/gateway-api.ts";
 import type { RolloutSpec } from "./ironmesh/rollout.ts";
+import { isKind, kindOf } from "./kinds.ts";
 import {
-  isKind,
-  kindOf,
   readAuthorizationPolicy,
   readBackendTlsPolicy,
   readConcurrencyLimit,

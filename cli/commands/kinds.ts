@@ -1,6 +1,6 @@
 // Parses resource kinds and targets on the command line: `vs`, `virtualservice` or
 // `VirtualServices`, optionally with a name.
-import { KIND_NAMES, KINDS, type Kind } from "../../agent/api/resource.ts";
+import { KIND_NAMES, KINDS, type Kind } from "../../agent/api/kinds.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
 import { usage } from "../base/failure.ts";
 

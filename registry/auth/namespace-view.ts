@@ -1,7 +1,7 @@
 // Looks up which services a namespace owns and which hosts admins have shared with it. Pure; used
 // by writer-rules.ts.
+import { kindOf } from "../../agent/api/kinds.ts";
 import {
-  kindOf,
   readGateway,
   readKubernetesGateway,
   readRequestAuthentication,

@@ -1,7 +1,8 @@
 // A writer of the namespace `shop` tries every kind, and the ways in which a resource could reach hosts or other namespaces.
 import { expect, test } from "bun:test";
+import { KIND_NAMES, type Kind, typeOf } from "../../agent/api/kinds.ts";
 import { readResources } from "../../agent/api/read-yaml.ts";
-import { KIND_NAMES, type Kind, refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
+import { refOf, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { compile } from "../../agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "../../agent/policy/compile/inputs/allocators.ts";

@@ -1,6 +1,8 @@
 // Authorizes a namespace writer's edits: which resources the writer may create, change and delete.
 // A kind without a rule here requires an admin. Pure: Mesh runs the check on the state that it is
 // about to change. docs/operations/operators.md has the table.
+
+import { isKind, type Kind, kindOf } from "../../agent/api/kinds.ts";
 import type { TrafficPolicySpec } from "../../agent/api/networking/destination-rule.ts";
 import {
   isAdmin,
@@ -9,7 +11,7 @@ import {
   writableNamespaces,
   writerOf,
 } from "../../agent/api/operator/roles.ts";
-import { isKind, type Kind, kindOf, type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
+import { type SpecOfKind, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { keyUrlsOf } from "../../agent/policy/compile/workloads/request-authentication.ts";

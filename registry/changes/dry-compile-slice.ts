@@ -3,7 +3,8 @@
 // such a name is followed, so the slice errs on the large side. A change that can affect all
 // services has no slice.
 
-import { canonicalJson, kindOf, readWorkload, titleOf } from "../../agent/api/resource.ts";
+import { kindOf } from "../../agent/api/kinds.ts";
+import { canonicalJson, readWorkload, titleOf } from "../../agent/api/resource.ts";
 import {
   OUTBOUND_PORT_FIRST,
   OUTBOUND_PORT_LAST,

@@ -1,6 +1,7 @@
 // Lints Gateways, the routes that reference them, and the hosts that serve them.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
+import { kindOf } from "../../agent/api/kinds.ts";
 import {
   type GatewayServerSpec,
   type GatewaySpec,
@@ -9,7 +10,7 @@ import {
   isTlsProtocol,
 } from "../../agent/api/networking/gateway.ts";
 import type { VirtualServiceSpec } from "../../agent/api/networking/virtual-service.ts";
-import { kindOf, readKubernetesGateway, titleOf } from "../../agent/api/resource.ts";
+import { readKubernetesGateway, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
 import type { Problem } from "../../agent/base/result.ts";

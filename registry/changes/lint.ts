@@ -2,8 +2,9 @@
 // no effect, usually because of a typo.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
+import { kindOf } from "../../agent/api/kinds.ts";
 import type { ServiceEntrySpec } from "../../agent/api/networking/service-entry.ts";
-import { kindOf, readKubernetesGateway, readWorkload, titleOf } from "../../agent/api/resource.ts";
+import { readKubernetesGateway, readWorkload, titleOf } from "../../agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";

@@ -1,8 +1,9 @@
 // Starts, advances and ends the steps of `meshctl adopt --apply`. The deadline is stored, so any
 // server undoes an overdue step, even after a restart.
 
+import { typeOf } from "../../agent/api/kinds.ts";
 import { sourceOf } from "../../agent/api/operator/discovered.ts";
-import { refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
+import { refOf, titleOf } from "../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import {
   isPendingPhase,

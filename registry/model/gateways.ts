@@ -1,7 +1,8 @@
 // Converts Istio and Gateway API Gateways to one form: their servers, and a predicate for the
 // Workloads that may serve them.
+
+import { kindOf } from "../../agent/api/kinds.ts";
 import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
-import { kindOf } from "../../agent/api/resource.ts";
 import { ReferenceGrants } from "../../agent/policy/compile/inputs/reference-grants.ts";
 import { ProblemList } from "../../agent/policy/compile/inputs/rule.ts";
 import { sortSources } from "../../agent/policy/compile/inputs/sources.ts";

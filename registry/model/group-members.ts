@@ -2,7 +2,8 @@
 // its member hosts run.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { KINDS, kindOf, readWorkload, readWorkloadGroup } from "../../agent/api/resource.ts";
+import { KINDS, kindOf } from "../../agent/api/kinds.ts";
+import { readWorkload, readWorkloadGroup } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { topologyLabels } from "../../agent/policy/match/locality.ts";
 import type { HostRecord, MeshState } from "../store/store.ts";

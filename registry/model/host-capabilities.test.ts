@@ -1,7 +1,7 @@
 // Tests how the server handles agents that cannot enforce a field: it rejects the change, or sends
 // a fail-closed form.
 import { beforeEach, expect, test } from "bun:test";
-import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
+import { SUPPORTED_KINDS } from "../../agent/api/kinds.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { UnitBody } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";

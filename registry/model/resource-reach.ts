@@ -1,10 +1,10 @@
 // Finds the workloads, services and gateways that each policy or route applies to, using the
 // agents' compiler functions. It does not determine which of two resources for the same target
 // wins: `meshctl explain` and `meshctl config` do.
+
+import { isKind, kindOf } from "../../agent/api/kinds.ts";
 import type { Reach, ResourceName } from "../../agent/api/operator/page-views.ts";
 import {
-  isKind,
-  kindOf,
   readBackendTlsPolicy,
   readDestinationRule,
   readGateway,

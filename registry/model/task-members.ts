@@ -3,6 +3,7 @@
 // an operator's grant gives the host the account.
 import { createHash } from "node:crypto";
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
+import { typeOf } from "../../agent/api/kinds.ts";
 import {
   type DiscoveredTask,
   type TaskProcesses,
@@ -13,7 +14,6 @@ import {
   readTaskWorkload,
   readWorkload,
   titleOf,
-  typeOf,
 } from "../../agent/api/resource.ts";
 import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";

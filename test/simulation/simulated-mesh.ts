@@ -1,7 +1,7 @@
 // Simulates one config server and its agents with their real code, but fake sockets, disks,
 // signatures and time. The server's store and each agent's disk survive restarts. All randomness
 // comes from the seed.
-import { SUPPORTED_KINDS } from "../../agent/api/resource.ts";
+import { SUPPORTED_KINDS } from "../../agent/api/kinds.ts";
 import type { Manifest, SignedManifest } from "../../agent/api/session/session.ts";
 import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";

@@ -1,7 +1,7 @@
 // Validates a resource's metadata. Names must fit DNS and the mesh protocol, labels must be usable
 // in selectors, and unknown fields are rejected.
 import type { Problem } from "../../base/result.ts";
-import type { Kind } from "../resource.ts";
+import type { Kind } from "../kinds.ts";
 import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
 import type { ResourceDocument } from "./document.ts";
 import { isMapping, type Mapping } from "./document.ts";

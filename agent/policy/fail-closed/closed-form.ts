@@ -3,7 +3,8 @@
 // own capabilities before compiling. Servers apply it per host, with the capabilities that the host
 // announced. ADR 40 has the reasons and the rules for new fields.
 
-import { groupOf, kindOf, titleOf } from "../../api/resource.ts";
+import { groupOf, kindOf } from "../../api/kinds.ts";
+import { titleOf } from "../../api/resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { isMapping } from "../../api/schema/document.ts";
 import { isDryRun } from "../../api/schema/policy-values.ts";

@@ -1,8 +1,8 @@
 // Tests that the list of enforced fields matches the schemas and the announced capabilities.
 import { expect, test } from "bun:test";
 import * as z from "zod";
+import { isKind, SUPPORTED_KINDS } from "../../api/kinds.ts";
 import { SPEC_SCHEMAS } from "../../api/parse-resource.ts";
-import { isKind, SUPPORTED_KINDS } from "../../api/resource.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { ANNOUNCED, ENFORCED_BY_ALL, ENFORCED_SINCE, FIELD_SETS } from "./enforced-fields.ts";
 

@@ -1,5 +1,6 @@
 // Implements `meshctl delete`: removes resources by name or by file.
-import { titleOf, typeOf } from "../../../agent/api/resource.ts";
+import { typeOf } from "../../../agent/api/kinds.ts";
+import { titleOf } from "../../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { usage } from "../../base/failure.ts";

@@ -1,5 +1,5 @@
 // Implements `meshctl get`: lists stored resources.
-import { KINDS, type Kind, kindOf, typeOf } from "../../../agent/api/resource.ts";
+import { KINDS, type Kind, kindOf, typeOf } from "../../../agent/api/kinds.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { summaryOf } from "../../../agent/api/summary.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";

@@ -1,5 +1,7 @@
 // Builds the dashboard's data on policies and routes: their YAML, their author, and the parts of
 // the mesh that they apply to.
+
+import { isKind, typeOf } from "../../../agent/api/kinds.ts";
 import type {
   Author,
   PoliciesPage,
@@ -8,7 +10,7 @@ import type {
   ResourceName,
   ResourcePage,
 } from "../../../agent/api/operator/page-views.ts";
-import { isKind, titleOf, typeOf } from "../../../agent/api/resource.ts";
+import { titleOf } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import type { Mesh } from "../../changes/mesh.ts";

@@ -2,7 +2,7 @@
 import type { IncomingHttpHeaders } from "node:http";
 import { type Agent, request } from "node:https";
 import { WebSocket } from "ws";
-import { SUPPORTED_KINDS } from "../../../agent/api/resource.ts";
+import { SUPPORTED_KINDS } from "../../../agent/api/kinds.ts";
 import type {
   ApiError,
   Manifest,

@@ -1,10 +1,9 @@
 // Groups the resources of a compile by kind and sorts them by precedence. Also defines the list
 // that collects compile problems.
 
+import { type Kind, kindOf } from "../../../api/kinds.ts";
 import type { DestinationRuleSpec } from "../../../api/networking/destination-rule.ts";
 import {
-  type Kind,
-  kindOf,
   readAuthorizationPolicy,
   readBackendTlsPolicy,
   readConcurrencyLimit,
