@@ -31,6 +31,11 @@ interface KindInfo {
     | "egress"
     | "mesh";
   /**
+   * Only for `workloads`: the effect of a policy in the root namespace that has a selector. It
+   * selects in the whole `mesh`, selects only in that `namespace`, or is `ignored`.
+   */
+  readonly rootSelector?: "mesh" | "namespace" | "ignored";
+  /**
    * The hosts that receive a resource:
    * - `all`: every host.
    * - `namespace`: hosts with a workload of its namespace. Every host receives a resource that is in
@@ -62,6 +67,12 @@ interface KindInfo {
    */
   readonly ifFieldUnsupported: "drop" | "custom" | "unchecked";
 }
+
+type Row = KindInfo &
+  (
+    | Required<Pick<KindInfo, "rootSelector">>
+    | { appliesTo: Exclude<KindInfo["appliesTo"], "workloads"> }
+  );
 
 const NETWORKING = { group: "networking.istio.io", versions: ["v1", "v1beta1", "v1alpha3"] };
 const SECURITY = { group: "security.istio.io", versions: ["v1", "v1beta1"] };
@@ -164,6 +175,7 @@ const TABLE = {
     plural: "proxyconfigs",
     shortNames: ["pc"],
     appliesTo: "workloads",
+    rootSelector: "namespace",
     sentTo: "namespace",
     role: "admin",
     recompiles: "targets",
@@ -175,6 +187,7 @@ const TABLE = {
     plural: "peerauthentications",
     shortNames: ["pa"],
     appliesTo: "workloads",
+    rootSelector: "ignored",
     sentTo: "namespace",
     role: "writer",
     recompiles: "all",
@@ -186,6 +199,7 @@ const TABLE = {
     plural: "requestauthentications",
     shortNames: ["ra"],
     appliesTo: "workloads",
+    rootSelector: "mesh",
     sentTo: "all",
     role: "writer",
     recompiles: "targets",
@@ -197,6 +211,7 @@ const TABLE = {
     plural: "authorizationpolicies",
     shortNames: ["ap"],
     appliesTo: "workloads",
+    rootSelector: "mesh",
     sentTo: "namespace",
     role: "writer",
     recompiles: "targets",
@@ -209,6 +224,7 @@ const TABLE = {
     plural: "telemetries",
     shortNames: [],
     appliesTo: "workloads",
+    rootSelector: "namespace",
     sentTo: "namespace",
     role: "writer",
     recompiles: "targets",
@@ -220,6 +236,7 @@ const TABLE = {
     plural: "ratelimits",
     shortNames: ["rl"],
     appliesTo: "workloads",
+    rootSelector: "mesh",
     sentTo: "namespace",
     role: "writer",
     recompiles: "targets",
@@ -231,6 +248,7 @@ const TABLE = {
     plural: "concurrencylimits",
     shortNames: ["cl"],
     appliesTo: "workloads",
+    rootSelector: "mesh",
     sentTo: "namespace",
     role: "writer",
     recompiles: "targets",
@@ -344,7 +362,7 @@ const TABLE = {
     ifUnsupported: "ignore",
     ifFieldUnsupported: "drop",
   },
-} as const satisfies Readonly<Record<string, KindInfo>>;
+} as const satisfies Readonly<Record<string, Row>>;
 
 export type Kind = keyof typeof TABLE;
 export const KINDS: Readonly<Record<Kind, KindInfo>> = TABLE;

@@ -1,71 +1,24 @@
-// Validates any value as a resource and reports all its problems. Also maps each kind to its
-// schema. This file loads zod and every schema, so import it lazily on the agent's startup path.
+// Validates any value as a resource and reports all its problems. This file loads zod and every
+// schema, so import it lazily on the agent's startup path.
 import * as z from "zod";
 import { err, ok, type Problem, type Result } from "../base/result.ts";
 import { withoutEmpty } from "./empty-fields.ts";
 import { type Envelope, envelopeOf } from "./envelope.ts";
-import { backendTlsPolicySpec } from "./gateway-api/backend-tls-policy.ts";
-import { tcpRouteSpec, tlsRouteSpec, udpRouteSpec } from "./gateway-api/connection-route.ts";
-import { gatewayClassSpec, listenersSpec, referenceGrantSpec } from "./gateway-api/gateway-api.ts";
-import { grpcRouteSpec } from "./gateway-api/grpc-route.ts";
-import { httpRouteSpec } from "./gateway-api/http-route.ts";
-import { listenerSetSpec } from "./gateway-api/listener-set.ts";
-import { concurrencyLimitSpec } from "./ironmesh/concurrency-limit.ts";
-import { meshConfigSpec } from "./ironmesh/mesh-config.ts";
-import { rateLimitSpec } from "./ironmesh/rate-limit.ts";
-import { rolloutSpec } from "./ironmesh/rollout.ts";
-import { taskWorkloadSpec } from "./ironmesh/task-workload.ts";
-import { workloadSpec } from "./ironmesh/workload.ts";
-import { type Kind, typeOf } from "./kinds.ts";
+import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
+import { typeOf } from "./kinds.ts";
 import { destinationRuleSpec } from "./networking/destination-rule.ts";
-import { gatewaySpec } from "./networking/gateway.ts";
 import { trafficPolicyWarnings } from "./networking/policy-warnings.ts";
 import { proxyConfigSpec } from "./networking/proxy-config.ts";
 import { routeWarnings } from "./networking/route-warnings.ts";
-import { serviceEntrySpec, workloadEntrySpec } from "./networking/service-entry.ts";
+import { serviceEntrySpec } from "./networking/service-entry.ts";
 import { serviceEntryWarnings } from "./networking/service-entry-warnings.ts";
-import { sidecarSpec } from "./networking/sidecar.ts";
 import { virtualServiceSpec } from "./networking/virtual-service.ts";
-import { workloadGroupSpec } from "./networking/workload-group.ts";
 import { canonicalJson } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 import { DRY_RUN, isDryRun } from "./schema/policy-values.ts";
 import { SYSTEM_NAMESPACE } from "./schema/spiffe.ts";
-import { requestAuthenticationSpec } from "./security/request-authentication.ts";
-import { authorizationPolicySpec, peerAuthenticationSpec } from "./security/security.ts";
+import { authorizationPolicySpec } from "./security/security.ts";
 import { UNIT_BYTES_MAX } from "./session/session.ts";
-import { telemetrySpec } from "./telemetry/telemetry.ts";
-
-export const SPEC_SCHEMAS: Readonly<Record<Kind, z.ZodType>> = {
-  VirtualService: virtualServiceSpec,
-  DestinationRule: destinationRuleSpec,
-  Gateway: gatewaySpec,
-  ServiceEntry: serviceEntrySpec,
-  WorkloadEntry: workloadEntrySpec,
-  WorkloadGroup: workloadGroupSpec,
-  Sidecar: sidecarSpec,
-  ProxyConfig: proxyConfigSpec,
-  PeerAuthentication: peerAuthenticationSpec,
-  RequestAuthentication: requestAuthenticationSpec,
-  AuthorizationPolicy: authorizationPolicySpec,
-  Telemetry: telemetrySpec,
-  RateLimit: rateLimitSpec,
-  ConcurrencyLimit: concurrencyLimitSpec,
-  Rollout: rolloutSpec,
-  MeshConfig: meshConfigSpec,
-  Workload: workloadSpec,
-  TaskWorkload: taskWorkloadSpec,
-  KubernetesGateway: listenersSpec,
-  GatewayClass: gatewayClassSpec,
-  HTTPRoute: httpRouteSpec,
-  ReferenceGrant: referenceGrantSpec,
-  GRPCRoute: grpcRouteSpec,
-  TCPRoute: tcpRouteSpec,
-  TLSRoute: tlsRouteSpec,
-  UDPRoute: udpRouteSpec,
-  BackendTLSPolicy: backendTlsPolicySpec,
-  ListenerSet: listenerSetSpec,
-};
 
 /**
  * API groups of routing resources, which may have empty fields. In a policy, an empty field is most
@@ -117,7 +70,7 @@ export function checkResource(document: unknown, location: SourceLocation = ""):
   for (const finding of found.findings) report(finding.severity, finding.path, finding.reason);
   if (found.kind === undefined) return { resource: undefined, problems };
 
-  const schema = SPEC_SCHEMAS[found.kind];
+  const { spec: schema }: KindSchema = KIND_SCHEMAS[found.kind];
   const takesEmpty = ROUTING.test(found.apiVersion) && found.kind !== "ReferenceGrant";
   const spec = takesEmpty
     ? withoutEmpty(schema, found.spec, {

@@ -1,38 +1,9 @@
-// Summarises a resource in one line, for tables.
+// Summarises a resource in one line, for tables. A kind without a case lists the fields that it sets.
 
 import type { ListenersSpec } from "./gateway-api/gateway-api.ts";
 import type { RolloutSpec } from "./ironmesh/rollout.ts";
 import { isKind, kindOf } from "./kinds.ts";
-import {
-  readAuthorizationPolicy,
-  readBackendTlsPolicy,
-  readConcurrencyLimit,
-  readDestinationRule,
-  readGateway,
-  readGatewayClass,
-  readGrpcRoute,
-  readHttpRoute,
-  readKubernetesGateway,
-  readListenerSet,
-  readMeshConfig,
-  readPeerAuthentication,
-  readProxyConfig,
-  readRateLimit,
-  readReferenceGrant,
-  readRequestAuthentication,
-  readRollout,
-  readServiceEntry,
-  readSidecar,
-  readTaskWorkload,
-  readTcpRoute,
-  readTelemetry,
-  readTlsRoute,
-  readUdpRoute,
-  readVirtualService,
-  readWorkload,
-  readWorkloadEntry,
-  readWorkloadGroup,
-} from "./resource.ts";
+import { specOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 import type { AuthorizationPolicySpec } from "./security/security.ts";
 
@@ -41,104 +12,104 @@ export function summaryOf(doc: ResourceDocument): string {
   if (!isKind(kind)) return "";
   switch (kind) {
     case "VirtualService": {
-      const { hosts = [], http = [], tcp = [] } = readVirtualService(doc);
+      const { hosts = [], http = [], tcp = [] } = specOf(doc, "VirtualService");
       return `${hosts.join(", ")}: ${count(http.length + tcp.length, "rule")}`;
     }
     case "DestinationRule": {
-      const { host, subsets = [] } = readDestinationRule(doc);
+      const { host, subsets = [] } = specOf(doc, "DestinationRule");
       return `${host}${subsets.length > 0 ? `: subsets ${subsets.map((s) => s.name).join(", ")}` : ""}`;
     }
     case "Gateway": {
-      const { selector, servers } = readGateway(doc);
+      const { selector, servers } = specOf(doc, "Gateway");
       const ports = servers.map(({ port, hosts }) => `${port.number} for ${hosts.join(", ")}`);
       return `${ports.join("; ")} at ${selected(selector)}`;
     }
     case "ServiceEntry": {
-      const { hosts, ports, resolution } = readServiceEntry(doc);
+      const { hosts, ports, resolution } = specOf(doc, "ServiceEntry");
       return `${hosts.join(", ")}: ${ports.map((p) => p.number).join(", ")} (${resolution ?? "NONE"})`;
     }
     case "WorkloadEntry":
-      return readWorkloadEntry(doc).address;
+      return specOf(doc, "WorkloadEntry").address;
     case "WorkloadGroup":
-      return `hosts with the service account ${readWorkloadGroup(doc).template.serviceAccount ?? "default"}`;
+      return `hosts with the service account ${specOf(doc, "WorkloadGroup").template.serviceAccount ?? "default"}`;
     case "Sidecar": {
-      const { workloadSelector, egress = [] } = readSidecar(doc);
+      const { workloadSelector, egress = [] } = specOf(doc, "Sidecar");
       const seen = egress.flatMap(({ hosts }) => hosts).join(", ") || "all that is exported";
       return `${selected(workloadSelector?.labels)} see ${seen}`;
     }
     case "ProxyConfig": {
-      const { selector, concurrency } = readProxyConfig(doc);
+      const { selector, concurrency } = specOf(doc, "ProxyConfig");
       return `${concurrency ? count(concurrency, "thread") : "a thread a core"} for ${selected(selector?.matchLabels)}`;
     }
     case "Telemetry": {
-      const { selector, ...signals } = readTelemetry(doc);
+      const { selector, ...signals } = specOf(doc, "Telemetry");
       return `${Object.keys(signals).join(", ") || "nothing"} for ${selected(selector?.matchLabels)}`;
     }
     case "PeerAuthentication": {
-      const { selector, mtls } = readPeerAuthentication(doc);
+      const { selector, mtls } = specOf(doc, "PeerAuthentication");
       return `${mtls?.mode ?? "UNSET"} for ${selected(selector?.matchLabels)}`;
     }
     case "RequestAuthentication": {
-      const { jwtRules = [], ...policy } = readRequestAuthentication(doc);
+      const { jwtRules = [], ...policy } = specOf(doc, "RequestAuthentication");
       const issuers = jwtRules.map(({ issuer = "any issuer" }) => issuer);
       return `tokens of ${issuers.join(", ") || "nobody"} for ${targetsText(policy)}`;
     }
     case "AuthorizationPolicy": {
-      const { action = "ALLOW", rules = [], ...policy } = readAuthorizationPolicy(doc);
+      const { action = "ALLOW", rules = [], ...policy } = specOf(doc, "AuthorizationPolicy");
       return `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`;
     }
     case "RateLimit": {
-      const { selector, limits } = readRateLimit(doc);
+      const { selector, limits } = specOf(doc, "RateLimit");
       const rates = limits.map(({ requests, per = "1s" }) => `${requests}/${per}`);
       return `${rates.join(", ")} for ${selected(selector?.matchLabels)}`;
     }
     case "ConcurrencyLimit": {
-      const { selector, maxRequests = "as many as measured" } = readConcurrencyLimit(doc);
+      const { selector, maxRequests = "as many as measured" } = specOf(doc, "ConcurrencyLimit");
       return `${maxRequests} at once for ${selected(selector?.matchLabels)}`;
     }
     case "Rollout": {
-      const { from, to } = readRollout(doc);
+      const { from, to } = specOf(doc, "Rollout");
       const { phase, weight } = doc.status ?? { phase: "new", weight: 0 };
       return `${versionText(from)} to ${versionText(to)}: ${weight} %, ${phase}`;
     }
-    case "MeshConfig":
-      return Object.keys(readMeshConfig(doc)).join(", ");
     case "Workload": {
-      const { serviceAccount, services = [] } = readWorkload(doc);
+      const { serviceAccount, services = [] } = specOf(doc, "Workload");
       const ports = services.flatMap((s) => s.ports.map((p) => `${s.name}:${p.port}`));
       return `${serviceAccount} on ${hostsText(doc)}${ports.length > 0 ? `: ${ports.join(", ")}` : ""}`;
     }
     case "TaskWorkload": {
-      const { source, mesos, nomad, serviceAccount } = readTaskWorkload(doc);
+      const { source, mesos, nomad, serviceAccount } = specOf(doc, "TaskWorkload");
       return `${serviceAccount} for ${Object.values({ ...mesos, ...nomad }).join(" ")} of ${source}`;
     }
     case "KubernetesGateway":
-      return ofListeners(readKubernetesGateway(doc).listeners);
+      return ofListeners(specOf(doc, "KubernetesGateway").listeners);
     case "GatewayClass":
-      return readGatewayClass(doc).controllerName;
+      return specOf(doc, "GatewayClass").controllerName;
     case "HTTPRoute":
-      return ofRoute(readHttpRoute(doc));
+      return ofRoute(specOf(doc, "HTTPRoute"));
     case "GRPCRoute":
-      return ofRoute(readGrpcRoute(doc));
+      return ofRoute(specOf(doc, "GRPCRoute"));
     case "TCPRoute":
-      return ofRoute(readTcpRoute(doc));
+      return ofRoute(specOf(doc, "TCPRoute"));
     case "TLSRoute":
-      return ofRoute(readTlsRoute(doc));
+      return ofRoute(specOf(doc, "TLSRoute"));
     case "UDPRoute":
-      return ofRoute(readUdpRoute(doc));
+      return ofRoute(specOf(doc, "UDPRoute"));
     case "ListenerSet": {
-      const { listeners, parentRef } = readListenerSet(doc);
+      const { listeners, parentRef } = specOf(doc, "ListenerSet");
       return `${ofListeners(listeners)} at ${parentRef.name}`;
     }
     case "BackendTLSPolicy": {
-      const { targetRefs, validation } = readBackendTlsPolicy(doc);
+      const { targetRefs, validation } = specOf(doc, "BackendTLSPolicy");
       return `${targetRefs.map(({ name }) => name).join(", ")} as ${validation.hostname}`;
     }
     case "ReferenceGrant": {
-      const { from, to } = readReferenceGrant(doc);
+      const { from, to } = specOf(doc, "ReferenceGrant");
       const theirs = from.map(({ kind: one, namespace }) => `${one}s of ${namespace}`);
       return `${theirs.join(", ")} to ${to.map(({ kind: one, name = "all" }) => `${one} ${name}`).join(", ")}`;
     }
+    default:
+      return Object.keys(specOf(doc, kind)).join(", ");
   }
 }
 
@@ -177,7 +148,7 @@ const selected = (labels: Record<string, string> | undefined): string =>
     .join(",") || "all workloads";
 
 function hostsText(workload: ResourceDocument): string {
-  const { hosts, hostSelector } = readWorkload(workload);
+  const { hosts, hostSelector } = specOf(workload, "Workload");
   const selected = hostSelector && `hosts with ${labelsText(hostSelector.matchLabels)}`;
   return [...hosts, ...(selected ? [selected] : [])].join(", ");
 }

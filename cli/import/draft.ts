@@ -1,5 +1,7 @@
 // Accumulates the result of a Consul import: resources, losses, and the mapping of Consul's service
 // names to ours.
+
+import { type Kind, typeOf } from "../../agent/api/kinds.ts";
 import { checkResource } from "../../agent/api/parse-resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { CommandFailure } from "../base/failure.ts";
@@ -19,17 +21,6 @@ export interface ImportOptions {
   readonly renames: ReadonlyMap<string, string>;
 }
 
-const GROUPS = {
-  AuthorizationPolicy: "security.istio.io",
-  RequestAuthentication: "security.istio.io",
-  ServiceEntry: "networking.istio.io",
-  DestinationRule: "networking.istio.io",
-  VirtualService: "networking.istio.io",
-  Gateway: "networking.istio.io",
-  RateLimit: "ironmesh.dev",
-  MeshConfig: "ironmesh.dev",
-} as const;
-type Kind = keyof typeof GROUPS;
 /** Kinds that can be omitted without admitting any additional client. */
 const DISPENSABLE: readonly Kind[] = ["RequestAuthentication", "Gateway", "RateLimit"];
 
@@ -100,7 +91,7 @@ export class Draft {
   add(kind: Kind, name: string, spec: object, namespace = this.options.namespace): void {
     const metadata = { name, namespace, labels: { [ORIGIN_LABEL]: "consul" } };
     const plain: unknown = JSON.parse(JSON.stringify(spec));
-    const document = { apiVersion: `${GROUPS[kind]}/v1`, kind, metadata, spec: plain };
+    const document = { ...typeOf(kind), metadata, spec: plain };
     const error = checkResource(document).problems.find(({ severity }) => severity === "error");
     if (error === undefined) {
       this.#resources.push(document);

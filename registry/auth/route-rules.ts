@@ -1,6 +1,8 @@
 // Limits the routes that a namespace writer may write. A route runs in the client's agent or in a
 // gateway, with that client's or gateway's identity. So a route used by other namespaces must start
 // and end at the writer's own services.
+
+import { isKindWith } from "../../agent/api/kinds.ts";
 import type { SpecOfKind } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import {
@@ -235,7 +237,7 @@ export function routeCountOf({ kind, spec }: ResourceDocument): number {
     ]);
     return product(sum(weights), routes);
   }
-  if (!kind.endsWith("Route")) return 0;
+  if (!isKindWith(kind, "appliesTo", "parentRefs")) return 0;
   const { parentRefs, rules = [] } = spec as AttachedRoute;
   const routes = rules.map((rule) =>
     product(rule.matches?.length, [...backendsOf({ rules: [rule] })].length),

@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { workloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
+import { KIND_SCHEMAS } from "../../agent/api/kind-schemas.ts";
 import { isMapping } from "../../agent/api/schema/document.ts";
 import { WRITABLE_KINDS } from "./writer-rules.ts";
 
@@ -55,7 +55,7 @@ function* namesIn(schema: unknown): Iterable<string> {
 
 test("every field that a writer can set has been reviewed", () => {
   const { services, probe } = workloadSpec.shape;
-  const names = [...WRITABLE_KINDS.map((kind) => SPEC_SCHEMAS[kind]), services, probe].flatMap(
+  const names = [...WRITABLE_KINDS.map((kind) => KIND_SCHEMAS[kind].spec), services, probe].flatMap(
     (schema) => [...namesIn(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" }))],
   );
   expect([...new Set(names)].sort()).toEqual(REVIEWED.trim().split(/\s+/));

@@ -1,8 +1,8 @@
 // Authorizes a namespace writer's edits: which resources the writer may create, change and delete.
-// A kind without a rule here requires an admin. Pure: Mesh runs the check on the state that it is
-// about to change. docs/operations/operators.md has the table.
+// The `role` column of KINDS names the kinds that require an admin. Pure: Mesh runs the check on the
+// state that it is about to change. docs/operations/operators.md has the table.
 
-import { isKind, type Kind, kindOf } from "../../agent/api/kinds.ts";
+import { isKindWith, KIND_NAMES, type Kind, type KindWith, kindOf } from "../../agent/api/kinds.ts";
 import type { TrafficPolicySpec } from "../../agent/api/networking/destination-rule.ts";
 import {
   isAdmin,
@@ -39,15 +39,15 @@ const NAMESPACE_ROUTES_MAX = 2_000;
 export const PROBLEMS_MAX = 100;
 
 type Rule<K extends Kind> = (spec: SpecOfKind[K], own: NamespaceView) => Iterable<Violation>;
-/** Agents apply these kinds to workloads and services of the resource's namespace only. */
-const anything = (): Violation[] => [];
+/** Workloads have their own rules, which compare the old and the new version. */
+type WritableKind = Exclude<KindWith<"role", "writer">, "Workload">;
+/** Agents apply these kinds to workloads of the resource's namespace only, so a rule is optional. */
+type PolicyKind = WritableKind & KindWith<"appliesTo", "workloads">;
 
-const RULES: { readonly [K in Kind]?: Rule<K> } = {
-  AuthorizationPolicy: anything,
-  PeerAuthentication: anything,
-  RateLimit: anything,
-  ConcurrencyLimit: anything,
-  ReferenceGrant: anything,
+const RULES: { readonly [K in Exclude<WritableKind, PolicyKind>]: Rule<K> } & {
+  readonly [K in PolicyKind]?: Rule<K>;
+} = {
+  ReferenceGrant: () => [], // it only permits references to its own namespace
   Telemetry: telemetryViolations,
   VirtualService: virtualServiceViolations,
   HTTPRoute: attachedRouteViolations,
@@ -74,8 +74,11 @@ const RULES: { readonly [K in Kind]?: Rule<K> } = {
     ),
 };
 
+const isWritable = (kind: string): kind is WritableKind =>
+  kind !== "Workload" && isKindWith(kind, "role", "writer");
+
 /** The kinds that a writer may create. */
-export const WRITABLE_KINDS: readonly Kind[] = Object.keys(RULES).filter(isKind);
+export const WRITABLE_KINDS: readonly Kind[] = KIND_NAMES.filter(isWritable);
 
 /**
  * The check for an operator with these roles. It reports the fields that require another role.
@@ -121,7 +124,7 @@ const problem = ({ subject }: Edit, path: string, reason: string): Problem => ({
 function* violationsOf({ before, after, subject }: Edit, own: NamespaceView): Iterable<Violation> {
   const kind = kindOf(subject);
   if (kind === "Workload") return yield* workloadViolations(before, after);
-  if (!isKind(kind) || RULES[kind] === undefined)
+  if (!isWritable(kind))
     return yield ["kind", `is ${subject.kind}, which affects hosts or other namespaces`];
   const fresh = after === undefined ? [] : specViolations(after, own);
   yield* fresh;
@@ -134,7 +137,7 @@ function* violationsOf({ before, after, subject }: Edit, own: NamespaceView): It
 export function specViolations(document: ResourceDocument, own: NamespaceView): Violation[] {
   const kind = kindOf(document);
   // checkResource() has validated each spec against the schema of its kind.
-  const rule = (isKind(kind) ? RULES[kind] : undefined) as Rule<Kind> | undefined;
+  const rule = (isWritable(kind) ? RULES[kind] : undefined) as Rule<Kind> | undefined;
   return [...(rule?.(document.spec as SpecOfKind[Kind], own) ?? [])];
 }
 

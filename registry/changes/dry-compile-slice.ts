@@ -3,7 +3,7 @@
 // such a name is followed, so the slice errs on the large side. A change that can affect all
 // services has no slice.
 
-import { kindOf } from "../../agent/api/kinds.ts";
+import { kindOf, kindsWith } from "../../agent/api/kinds.ts";
 import { canonicalJson, readWorkload, titleOf } from "../../agent/api/resource.ts";
 import {
   OUTBOUND_PORT_FIRST,
@@ -27,22 +27,13 @@ import {
 } from "./rule-references.ts";
 
 /** Kinds that apply to the services they name. */
-export const ROUTING_KINDS: ReadonlySet<string> = new Set([
-  ...["VirtualService", "DestinationRule", "ServiceEntry", "Rollout", "BackendTLSPolicy"],
-  ...["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute"],
-]);
+export const ROUTING_KINDS: ReadonlySet<string> = new Set(
+  kindsWith("appliesTo", "services", "parentRefs"),
+);
 /** Kinds that apply to the Workloads they select. */
-export const POLICY_KINDS: ReadonlySet<string> = new Set([
-  ...["AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"],
-  ...["RateLimit", "ConcurrencyLimit", "ProxyConfig", "Telemetry"],
-]);
+export const POLICY_KINDS: ReadonlySet<string> = new Set(kindsWith("appliesTo", "workloads"));
 /** Kinds that agents receive only as Workloads or as endpoints. */
-const MEMBERS: ReadonlySet<string> = new Set([
-  "Workload",
-  "WorkloadEntry",
-  "WorkloadGroup",
-  "TaskWorkload",
-]);
+const MEMBERS: ReadonlySet<string> = new Set(kindsWith("appliesTo", "endpoints"));
 /** Kinds, other than services, that rules refer to by name. */
 const NAMED: ReadonlySet<string> = new Set(["VirtualService", "Gateway", "ListenerSet"]);
 const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;

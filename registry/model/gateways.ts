@@ -1,7 +1,7 @@
 // Converts Istio and Gateway API Gateways to one form: their servers, and a predicate for the
 // Workloads that may serve them.
 
-import { kindOf } from "../../agent/api/kinds.ts";
+import { type Kind, kindOf, kindsWith } from "../../agent/api/kinds.ts";
 import type { GatewayServerSpec } from "../../agent/api/networking/gateway.ts";
 import { ReferenceGrants } from "../../agent/policy/compile/inputs/reference-grants.ts";
 import { ProblemList } from "../../agent/policy/compile/inputs/rule.ts";
@@ -17,15 +17,11 @@ import type { Labels } from "../../agent/policy/match/labels.ts";
 import { labelsMatch } from "../../agent/policy/match/labels.ts";
 import type { MeshState } from "../store/store.ts";
 
-const KINDS = [
-  "Gateway",
-  "KubernetesGateway",
-  "GatewayClass",
-  "ReferenceGrant",
+const INPUT_KINDS: readonly string[] = [
+  ...kindsWith("appliesTo", "gateways"),
   "BackendTLSPolicy",
-  "ListenerSet",
   "Workload",
-];
+] satisfies Kind[];
 
 export interface NormalizedGateway {
   readonly namespace: string;
@@ -45,7 +41,7 @@ export function normalizedGateways(resources: MeshState["resources"]): Normalize
   // Problems are ignored here: the operator was warned at apply time.
   const problems = new ProblemList();
   const sources = sortSources(
-    documents.filter((one) => KINDS.includes(kindOf(one))),
+    documents.filter((one) => INPUT_KINDS.includes(kindOf(one))),
     problems,
   );
   const grants = new ReferenceGrants(sources.ReferenceGrant);

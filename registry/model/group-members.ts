@@ -2,7 +2,7 @@
 // its member hosts run.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
-import { KINDS, kindOf } from "../../agent/api/kinds.ts";
+import { kindOf, typeOf } from "../../agent/api/kinds.ts";
 import { readWorkload, readWorkloadGroup } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { topologyLabels } from "../../agent/policy/match/locality.ts";
@@ -82,7 +82,7 @@ function workloadOf(group: ResourceDocument, hosts: string[]): ResourceDocument 
     ...topologyLabels(locality, network),
   };
   return {
-    apiVersion: `${KINDS.Workload.group}/${KINDS.Workload.versions[0]}`,
+    apiVersion: typeOf("Workload").apiVersion,
     kind: "Workload",
     metadata: {
       name,

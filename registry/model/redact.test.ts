@@ -1,7 +1,7 @@
 // Tests the redaction of secrets in resources, for the audit and the dashboard.
 import { expect, test } from "bun:test";
 import * as z from "zod";
-import { SPEC_SCHEMAS } from "../../agent/api/parse-resource.ts";
+import { KIND_SCHEMAS } from "../../agent/api/kind-schemas.ts";
 import { isMapping } from "../../agent/api/schema/document.ts";
 import { editLines } from "./edit-lines.ts";
 import { isSecret, withoutSecrets, withoutUrlSecrets } from "./redact.ts";
@@ -29,7 +29,7 @@ function* visibleNames(schema: unknown): Iterable<string> {
 }
 
 test("each field with a secret-like name is hidden, or listed as public", () => {
-  const names = Object.values(SPEC_SCHEMAS).flatMap((schema) => [
+  const names = Object.values(KIND_SCHEMAS).flatMap(({ spec: schema }) => [
     ...visibleNames(z.toJSONSchema(schema, { io: "input", unrepresentable: "any" })),
   ]);
   const suspects = [...new Set(names)].filter((name) => SECRET_LIKE.test(name));

@@ -2,7 +2,7 @@
 // agents' compiler functions. It does not determine which of two resources for the same target
 // wins: `meshctl explain` and `meshctl config` do.
 
-import { isKind, kindOf } from "../../agent/api/kinds.ts";
+import { isKind, isKindWith, KINDS, kindOf } from "../../agent/api/kinds.ts";
 import type { Reach, ResourceName } from "../../agent/api/operator/page-views.ts";
 import {
   readBackendTlsPolicy,
@@ -87,21 +87,18 @@ export class ResourceReach {
   #find(document: ResourceDocument): Found | undefined {
     const kind = kindOf(document);
     const { namespace } = document.metadata;
-    if (!isKind(kind)) return undefined;
+    if (!isKind(kind) || isKindWith(kind, "appliesTo", "endpoints")) return undefined;
+    if (isKindWith(kind, "appliesTo", "workloads")) {
+      const { rootSelector } = KINDS[kind];
+      const found = this.#selected(namespace, document.spec as Policy, rootSelector === "mesh");
+      const hasRootSelector = namespace === ROOT_NAMESPACE && found.scope !== WHOLE_MESH;
+      return hasRootSelector && rootSelector === "ignored" ? { ...found, workloads: [] } : found;
+    }
+    if (isKindWith(kind, "appliesTo", "parentRefs")) {
+      const { parentRefs = [] } = document.spec as { readonly parentRefs?: ParentRefSpec[] };
+      return this.#attached(parentRefs, namespace);
+    }
     switch (kind) {
-      case "AuthorizationPolicy":
-      case "RequestAuthentication":
-      case "RateLimit":
-      case "ConcurrencyLimit":
-        return this.#selected(namespace, document.spec as Policy, true);
-      case "PeerAuthentication": {
-        const found = this.#selected(namespace, document.spec as Policy, false);
-        const isIgnored = namespace === ROOT_NAMESPACE && found.scope !== WHOLE_MESH;
-        return isIgnored ? { ...found, workloads: [] } : found;
-      }
-      case "Telemetry":
-      case "ProxyConfig":
-        return this.#selected(namespace, document.spec as Policy, false);
       case "Sidecar": {
         const matchLabels = readSidecar(document).workloadSelector?.labels;
         return this.#selected(namespace, { selector: { matchLabels } }, false);
@@ -116,14 +113,6 @@ export class ResourceReach {
         return this.#called([readRollout(document).from.host], namespace);
       case "BackendTLSPolicy":
         return this.#attached(readBackendTlsPolicy(document).targetRefs, namespace);
-      case "HTTPRoute":
-      case "GRPCRoute":
-      case "TCPRoute":
-      case "TLSRoute":
-      case "UDPRoute": {
-        const { parentRefs = [] } = document.spec as { readonly parentRefs?: ParentRefSpec[] };
-        return this.#attached(parentRefs, namespace);
-      }
       case "ListenerSet":
         return this.#attached([readListenerSet(document).parentRef], namespace);
       case "Gateway":
@@ -134,11 +123,6 @@ export class ResourceReach {
       case "MeshConfig":
       case "GatewayClass":
         return { scope: WHOLE_MESH };
-      case "Workload":
-      case "WorkloadEntry":
-      case "WorkloadGroup":
-      case "TaskWorkload":
-        return undefined;
     }
   }
 

@@ -2,6 +2,7 @@
 // their canonical JSON and scoped to the hosts that need them. Units are cached between versions,
 // so only changed ones are serialized and hashed.
 import { createHash } from "node:crypto";
+import { isKind, KINDS, kindOf } from "../../agent/api/kinds.ts";
 import { canonicalJson, readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { AuthorizationPolicySpec } from "../../agent/api/security/security.ts";
@@ -409,27 +410,20 @@ function secretsByHost(state: MeshState): ReadonlyMap<string, readonly NeededSec
  */
 export function scopeOf(document: ResourceDocument, rootNamespace: string): Scope {
   const { namespace } = document.metadata;
-  switch (document.kind) {
-    case "Workload":
+  const kind = kindOf(document);
+  switch (isKind(kind) ? KINDS[kind].sentTo : "all") {
+    case "hosts":
       return { is: "hosts", hosts: new Set(readWorkload(document).hosts) };
-    case "TaskWorkload":
-    case "WorkloadGroup": // its members receive it as a Workload
+    case "none":
       return { is: "hosts", hosts: new Set() };
-    case "Sidecar":
-    case "ProxyConfig":
-    case "Telemetry":
-    case "PeerAuthentication":
-    case "RateLimit":
-    case "ConcurrencyLimit":
-      return namespace === rootNamespace ? { is: "all" } : { is: "namespace", namespace };
-    case "AuthorizationPolicy": {
-      const { targetRefs = [] } = document.spec as AuthorizationPolicySpec;
+    case "namespace": {
+      const { targetRefs = [] } = document.spec as Pick<AuthorizationPolicySpec, "targetRefs">;
       // Hosts of any namespace may serve a Gateway.
-      const isForGateway = targetRefs.some(({ kind }) => kind === "Gateway");
+      const isForGateway = targetRefs.some((target) => target.kind === "Gateway");
       const isForAll = namespace === rootNamespace || isForGateway;
       return isForAll ? { is: "all" } : { is: "namespace", namespace };
     }
-    default:
+    case "all":
       return { is: "all" };
   }
 }

@@ -103,3 +103,10 @@ export const backendTlsPolicySpec = fields(
   { notYet: { options: "" } },
 );
 export type BackendTlsPolicySpec = z.infer<typeof backendTlsPolicySpec>;
+
+export const backendTlsPolicySchema = {
+  spec: backendTlsPolicySpec,
+  description:
+    "Has Gateways of the Gateway API call a service by TLS, where their routes lead to it. Callers within the mesh, and Istio's Gateways, go by DestinationRules. One with `tls` for the same service holds in the policy's place.",
+  example: "backend-tls-policy.yaml",
+};

@@ -62,3 +62,21 @@ export const udpRouteSpec = fields(
   { notYet: { useDefaultGateways: "" } },
 );
 export type UdpRouteSpec = z.infer<typeof udpRouteSpec>;
+
+export const tcpRouteSchema = {
+  spec: tcpRouteSpec,
+  description:
+    "Where connections go that come to a listener of protocol TCP, or of TLS that the agent ends, or to a Service from within the mesh. Of several for one listener the oldest holds.",
+};
+
+export const tlsRouteSchema = {
+  spec: tlsRouteSpec,
+  description:
+    "Where TLS connections go, by the server name that the client asks for: at a listener of protocol TLS, whether the agent ends the TLS or not, or at a Service's ports of protocol TLS or HTTPS within the mesh. There a name that no TLSRoute has is refused.",
+};
+
+export const udpRouteSchema = {
+  spec: udpRouteSpec,
+  description:
+    "Where datagrams go that come to a listener of protocol UDP: to UDP ports of services. Datagrams of one client address and port go to one backend until 60 s pass without any. Of several routes for one listener the oldest holds.",
+};

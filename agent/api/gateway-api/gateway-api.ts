@@ -12,7 +12,6 @@ import {
   list,
   nonEmpty,
   nonEmptyList,
-  port,
   type Report,
 } from "../schema/schema-parts.ts";
 import { backendTls, gatewayTls, listenerTls } from "./listener-tls.ts";
@@ -223,3 +222,22 @@ export const referenceGrantSpec = fields({
   ).describe("Resources in this namespace that may be referenced. Any entry may match."),
 });
 export type ReferenceGrantSpec = z.infer<typeof referenceGrantSpec>;
+
+export const kubernetesGatewaySchema = {
+  spec: listenersSpec,
+  description:
+    "The same as Istio's Gateway, as Kubernetes' Gateway API writes it; HTTPRoutes say where the requests go. Every Workload with `process: {agent: true}` serves it. One whose label `gateway.networking.k8s.io/gateway-name` names a Gateway serves that one of its namespace alone. `meshctl` knows it as `gtw`.",
+  example: "gateway-api.yaml",
+};
+
+export const gatewayClassSchema = {
+  spec: gatewayClassSpec,
+  description:
+    "Says whose Gateways of that class are. There need be none: a Gateway whose class nobody describes is served.",
+};
+
+export const referenceGrantSchema = {
+  spec: referenceGrantSpec,
+  description:
+    "Lets routes of other namespaces lead to Services of this one, and Gateways of others use its certificates. Certificates are known by their names alone, which are the same in every namespace.",
+};

@@ -75,3 +75,9 @@ export const grpcRouteSpec = fields(
   { notYet: { useDefaultGateways: "" } },
 );
 export type GrpcRouteSpec = z.infer<typeof grpcRouteSpec>;
+
+export const grpcRouteSchema = {
+  spec: grpcRouteSpec,
+  description:
+    "Where gRPC calls go that come to a Gateway of the Gateway API, or to a Service from within the mesh, by service and method. Where a host has HTTPRoutes too, gRPC calls meet the GRPCRoutes first, and other requests skip them.",
+};

@@ -198,3 +198,10 @@ export const httpRouteSpec = fields(
   { notYet: { useDefaultGateways: "" } },
 );
 export type HttpRouteSpec = z.infer<typeof httpRouteSpec>;
+
+export const httpRouteSchema = {
+  spec: httpRouteSpec,
+  description:
+    "Where requests go that come to a Gateway of the Gateway API, or to a Service from within the mesh. A VirtualService for the same Service holds in its place. What is attached to nothing is told when it is applied.",
+  example: "gateway-api.yaml",
+};

@@ -19,3 +19,10 @@ export const listenerSetSpec = fields({
   ),
 });
 export type ListenerSetSpec = z.infer<typeof listenerSetSpec>;
+
+export const listenerSetSchema = {
+  spec: listenerSetSpec,
+  description:
+    "Adds listeners to a Gateway of the Gateway API, so that each team keeps its own. The Gateway says in `allowedListeners` whose. `XListenerSet` of `gateway.networking.x-k8s.io/v1alpha1` is kept as a ListenerSet.",
+  example: "listener-set.yaml",
+};

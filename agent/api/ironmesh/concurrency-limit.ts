@@ -47,3 +47,10 @@ export const concurrencyLimitSpec = fields({
     ),
 });
 export type ConcurrencyLimitSpec = z.infer<typeof concurrencyLimitSpec>;
+
+export const concurrencyLimitSchema = {
+  spec: concurrencyLimitSpec,
+  description:
+    "How many requests a workload answers at once, and whose are next when there are more. Enforced by the agent of the host that is called. While there is room everybody is let in. When there is none, requests wait, and the caller with the fewest under way for its weight is next: one that sends 50 times its share only makes its own queue longer. What cannot be served in time gets 429 with `retry-after`; flag RL. Callers are told apart by identity, those without one by address. Looked at last, so what policies and RateLimits refuse takes no place. Opaque TCP is not limited. The most specific one holds: selector, namespace, root namespace `istio-system`.",
+  example: "concurrency-limit.yaml",
+};

@@ -236,3 +236,10 @@ export const meshConfigSpec = fields(
 );
 export type MeshConfigSpec = z.infer<typeof meshConfigSpec>;
 export type ExtensionProviderSpec = NonNullable<MeshConfigSpec["extensionProviders"]>[number];
+
+export const meshConfigSchema = {
+  spec: meshConfigSpec,
+  description:
+    "What holds for the whole mesh. There is one: `metadata: { name: mesh, namespace: istio-system }`. Its fields are those of Istio's MeshConfig, which stands in the ConfigMap `istio` there. Its annotation `ironmesh.dev/trace-url`, such as `https://jaeger.example/trace/{traceId}`, links recorded requests on the page to their traces.",
+  example: "mesh-config.yaml",
+};

@@ -99,3 +99,10 @@ export const rateLimitSpec = fields({
     .describe("A request passes only if every limit that applies to it has capacity left."),
 });
 export type RateLimitSpec = z.infer<typeof rateLimitSpec>;
+
+export const rateLimitSchema = {
+  spec: rateLimitSpec,
+  description:
+    "How many requests a workload takes. Counted and enforced by the agent of the host that is called, for that host alone and over all its threads: a service on three hosts takes three times as much. A request beyond it gets 429 with `retry-after` and `x-ratelimit-limit`, `-remaining`, `-reset`; flag RL in log and metrics. Looked at after authorization, so what is refused counts nothing. Opaque TCP is not limited. One in the root namespace `istio-system` holds in all namespaces.",
+  example: "rate-limit.yaml",
+};

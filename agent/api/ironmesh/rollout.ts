@@ -75,3 +75,10 @@ export const rolloutSpec = fields({
     ),
 }).check(across(checkRollout));
 export type RolloutSpec = z.infer<typeof rolloutSpec>;
+
+export const rolloutSchema = {
+  spec: rolloutSpec,
+  description:
+    "Moves requests from one version of a service to the next, step by step, and back at once if the new one fails more or is slower. It holds for HTTP routes that lead to `from`, or to its service as a whole; their own weights between the two versions do not count meanwhile. Routes that lead to `to` alone stay. `meshctl rollout` shows, pauses, promotes and aborts it.",
+  example: "rollout.yaml",
+};

@@ -68,3 +68,10 @@ export const taskWorkloadSpec = fields({
 );
 
 export type TaskWorkloadSpec = z.infer<typeof taskWorkloadSpec>;
+
+export const taskWorkloadSchema = {
+  spec: taskWorkloadSpec,
+  description:
+    "Gives tasks of Mesos or Nomad an identity. The server makes a Workload for each selected task, on the host that runs it, if that host may hold the account. Of several TaskWorkloads that select a task, the oldest holds. See docs/tasks/platforms.md.",
+  example: "task-workload.yaml",
+};

@@ -207,3 +207,10 @@ export const workloadSpec = fields({
 export type WrittenWorkloadSpec = z.infer<typeof workloadSpec>;
 /** As readWorkload() returns it. The config server turns `hostSelector` into `hosts`, so agents never see a selector. */
 export type WorkloadSpec = WrittenWorkloadSpec & { hosts: string[] };
+
+export const workloadSchema = {
+  spec: workloadSpec,
+  description:
+    "Processes on hosts of the mesh: who they are and which services they back. Labels that subsets and selectors choose by (`app`, `version`) stand in `metadata.labels`. Only declared ports are reachable over the mesh.",
+  example: "workloads.yaml",
+};

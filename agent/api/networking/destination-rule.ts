@@ -323,3 +323,10 @@ export const destinationRuleSpec = fields(
 
 export type DestinationRuleSpec = z.infer<typeof destinationRuleSpec>;
 export type TrafficPolicySpec = z.infer<typeof trafficPolicy>;
+
+export const destinationRuleSchema = {
+  spec: destinationRuleSpec,
+  description:
+    "Subsets of a service, and how its endpoints are balanced, limited and ejected. The caller's agent does it. Rules for one host and namespace are merged: subsets add up, the first traffic policy stays.",
+  example: "canary.yaml",
+};

@@ -123,3 +123,10 @@ export const gatewaySpec = fields({
 type ServerSpec = z.infer<typeof server>;
 export type GatewaySpec = z.infer<typeof gatewaySpec>;
 export type GatewayServerSpec = ServerSpec;
+
+export const gatewaySchema = {
+  spec: gatewaySpec,
+  description:
+    "Ports on which hosts at the edge take clients from outside. A host is at the edge when a Workload with `process: {agent: true}` runs there and the selector names its labels; several hosts can serve one Gateway. VirtualServices that name it in `gateways` say where the requests go. The AuthorizationPolicies, RequestAuthentications and limits that hold for that Workload hold for its clients.",
+  example: "gateway.yaml",
+};

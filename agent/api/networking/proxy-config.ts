@@ -21,3 +21,9 @@ export const proxyConfigSpec = fields({
     .describe("Ignored with a warning: agents run from the host's executable, not from an image."),
 });
 export type ProxyConfigSpec = z.infer<typeof proxyConfigSpec>;
+
+export const proxyConfigSchema = {
+  spec: proxyConfigSpec,
+  description:
+    "How many threads carry the traffic of workloads. The one that selects a workload holds, then its namespace's, then that of the root namespace `istio-system`.",
+};

@@ -221,3 +221,14 @@ function checkDynamicDns({ hosts, ports }: ResolutionFields, report: Report): vo
 
 export type ServiceEntrySpec = z.infer<typeof serviceEntrySpec>;
 export type WorkloadEntrySpec = z.infer<typeof workloadEntrySpec>;
+
+export const serviceEntrySchema = {
+  spec: serviceEntrySpec,
+  description: "A service that no Workload backs: a database outside, an API on the internet.",
+  example: "outside-tls.yaml",
+};
+
+export const workloadEntrySchema = {
+  spec: workloadEntrySpec,
+  description: "A machine without an agent, to be picked by the labels of a ServiceEntry.",
+};

@@ -214,3 +214,10 @@ export const sidecarSpec = fields({
 });
 
 export type SidecarSpec = z.infer<typeof sidecarSpec>;
+
+export const sidecarSchema = {
+  spec: sidecarSpec,
+  description:
+    "What workloads see of the mesh, and what becomes of their other calls. The caller's agent does it. It keeps honest programs to a list; who may call a service says its AuthorizationPolicy.",
+  example: "sidecar.yaml",
+};

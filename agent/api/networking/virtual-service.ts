@@ -272,3 +272,10 @@ export type HttpRouteSpec = z.infer<typeof httpRoute>;
 export type TcpRouteSpec = z.infer<typeof tcpRoute>;
 export type TlsRouteSpec = z.infer<typeof tlsRoute>;
 export type DestinationSpec = z.infer<typeof destination>;
+
+export const virtualServiceSchema = {
+  spec: virtualServiceSpec,
+  description:
+    "Where requests for a host go: matched, split by weight, rewritten, retried, timed out. The caller's agent does it. With several VirtualServices for one host the oldest holds (then the first by name), and the others are warned about.",
+  example: "canary.yaml",
+};

@@ -37,3 +37,10 @@ export const workloadGroupSpec = fields({
     ),
 });
 export type WorkloadGroupSpec = z.infer<typeof workloadGroupSpec>;
+
+export const workloadGroupSchema = {
+  spec: workloadGroupSpec,
+  description:
+    "Machines that run one app. Each host that may hold the group's service account (`meshctl token create --host HOST --service-account NAMESPACE/ACCOUNT`) is a member: its programs are the workload, as with a Workload of `process: {others: true}`. ServiceEntries pick the members by their labels. A host on which a Workload has that account is none, and one that could be in several groups is in the oldest.",
+  example: "workload-group.yaml",
+};

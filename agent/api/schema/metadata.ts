@@ -1,7 +1,7 @@
 // Validates a resource's metadata. Names must fit DNS and the mesh protocol, labels must be usable
 // in selectors, and unknown fields are rejected.
 import type { Problem } from "../../base/result.ts";
-import type { Kind } from "../kinds.ts";
+import { KINDS, type Kind } from "../kinds.ts";
 import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
 import type { ResourceDocument } from "./document.ts";
 import { isMapping, type Mapping } from "./document.ts";
@@ -111,7 +111,7 @@ function checkFields(metadata: Mapping, refuse: Refuse, findings: Finding[]): vo
 }
 
 function checkNames(kind: Kind, name: unknown, namespace: unknown, refuse: Refuse): void {
-  const isOneLabel = ["Workload", "WorkloadEntry", "WorkloadGroup", "TaskWorkload"].includes(kind);
+  const isOneLabel = KINDS[kind].appliesTo === "endpoints";
   if (typeof name !== "string") refuse(["name"], missing(name));
   else if (isOneLabel && !LABEL.test(name)) refuse(["name"], AS_LABEL);
   else if (name.length > 253 || !SUBDOMAIN.test(name))

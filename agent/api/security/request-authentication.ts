@@ -152,3 +152,10 @@ export const requestAuthenticationSpec = fields(
 ).check(across(checkSelectorOrTargets));
 export type RequestAuthenticationSpec = z.infer<typeof requestAuthenticationSpec>;
 export type JwtRuleSpec = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];
+
+export const requestAuthenticationSchema = {
+  spec: requestAuthenticationSpec,
+  description:
+    "Whose tokens (JWT) name the end user of a request; enforced by the agent of the host that is called, on HTTP requests. A request without a token passes: an AuthorizationPolicy says who needs one. An invalid token gets 401 with `www-authenticate`, one for another audience 403. CORS preflights pass. One in the root namespace `istio-system` holds in all namespaces.",
+  example: "end-users.yaml",
+};

@@ -249,3 +249,17 @@ export const authorizationPolicySpec = fields(
 );
 export type AuthorizationPolicySpec = z.infer<typeof authorizationPolicySpec>;
 export type AuthorizationRuleSpec = z.infer<typeof rule>;
+
+export const peerAuthenticationSchema = {
+  spec: peerAuthenticationSpec,
+  description:
+    "Whether callers must use mTLS. The most specific one holds: port, then selector, then namespace, then root namespace `istio-system`. Default PERMISSIVE.",
+  example: "strict-mtls.yaml",
+};
+
+export const authorizationPolicySchema = {
+  spec: authorizationPolicySpec,
+  description:
+    "Who may do what with a workload; enforced by the agent of the host that is called. One in the root namespace `istio-system` holds in all namespaces. A refused HTTP request gets 403 with the policy's name, a refused TCP connection is closed.",
+  example: "authorize-reviews.yaml",
+};

@@ -162,3 +162,10 @@ export const telemetrySpec = fields(
 export type TelemetrySpec = z.infer<typeof telemetrySpec>;
 export type TracingSpec = z.infer<typeof tracing>;
 export type WorkloadMode = z.infer<typeof workloadMode>;
+
+export const telemetrySchema = {
+  spec: telemetrySpec,
+  description:
+    "What agents report about the traffic of workloads. Up to three apply, and each overrides the one before. These are the one in the root namespace `istio-system`, the one of the workload's namespace, and the one that selects it. Of several on one level the oldest applies. See docs/tasks/tracing.md.",
+  example: "tracing.yaml",
+};

@@ -3,6 +3,7 @@
 // the same way whether or not other labels are compiled. A result may be too wide but never too
 // narrow. test/golden/parts.test.ts compares with full compiles.
 
+import { isKindWith, type KindWith, kindOf } from "../../api/kinds.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import type { UnitBody } from "../../api/session/session.ts";
 import { labelOf } from "../lookup/snapshot-parts.ts";
@@ -51,48 +52,53 @@ export function reachOf(body: UnitBody, context?: ReachContext): Reach {
   }
 }
 
-/** These kinds affect only this host's workloads. */
-const POLICIES = [
-  ...["AuthorizationPolicy", "RequestAuthentication", "RateLimit", "ConcurrencyLimit"],
-  ...["ProxyConfig", "Telemetry", "WorkloadEntry"],
-];
-/**
- * These kinds affect only this host's workloads and gateways, and the services that they name.
- * ReferenceGrant is excluded because it may cover services without naming them.
- */
-const NAMING = ["Workload", "Rollout", "GatewayClass", "ListenerSet", "BackendTLSPolicy"];
-
-function ofResource({ kind, metadata, spec }: ResourceDocument, context?: ReachContext): Reach {
-  const at = (...names: string[]): unknown[] => valuesAt(spec, names);
-  const isSelecting = at("workloadSelector").length > 0;
-  if (kind === "VirtualService") return ofVirtualService(metadata.name, spec, context);
-  if (kind === "DestinationRule") return ofHosts(at("host"), isSelecting ? "wide" : "part");
-  // Routes and policies of the Gateway API name a ServiceEntry by the resource's name.
-  if (kind === "ServiceEntry")
-    return ofHosts([metadata.name, at("hosts")], isSelecting ? "wide" : "part");
-  if (POLICIES.includes(kind))
-    return { is: "core", labels: labelsIn(at("targetRef", "targetRefs")) };
-  if (kind.endsWith("Route")) {
-    const parents = at("parentRefs").flat() as readonly { readonly kind?: unknown }[];
-    const refs = at("parentRefs", "backendRefs", "backendRef").flat();
-    return parents.every((parent) => parent?.kind === "Service")
-      ? ofHosts(refs.map((ref) => (ref as { readonly name?: unknown })?.name))
-      : { is: "core", labels: labelsIn(spec) };
-  }
-  return { is: reachOfOther(kind, spec, context), labels: labelsIn(spec) };
+function ofResource(document: ResourceDocument, context?: ReachContext): Reach {
+  const { spec } = document;
+  const kind = kindOf(document);
+  if (isKindWith(kind, "recompiles", "custom")) return ofCustomKind(kind, document, context);
+  if (isKindWith(kind, "recompiles", "targets"))
+    return { is: "core", labels: labelsIn(valuesAt(spec, ["targetRef", "targetRefs"])) };
+  return { is: isKindWith(kind, "recompiles", "named") ? "core" : "wide", labels: labelsIn(spec) };
 }
 
-function reachOfOther(kind: string, spec: unknown, context?: ReachContext): Reach["is"] {
-  if (kind === "Gateway") {
-    const passesAll = valuesAt(spec, ["mode"]).includes("AUTO_PASSTHROUGH");
-    return passesAll && context?.servesGateways !== false ? "whole" : "core";
+function ofCustomKind(
+  kind: KindWith<"recompiles", "custom">,
+  { metadata, spec }: ResourceDocument,
+  context?: ReachContext,
+): Reach {
+  if (isKindWith(kind, "appliesTo", "parentRefs")) return ofRoute(spec);
+  const at = (name: string): unknown[] => valuesAt(spec, [name]);
+  const ofRule = (hosts: unknown): Reach =>
+    ofHosts(hosts, at("workloadSelector").length > 0 ? "wide" : "part");
+  switch (kind) {
+    case "VirtualService":
+      return ofVirtualService(metadata.name, spec, context);
+    case "DestinationRule":
+      return ofRule(at("host"));
+    case "ServiceEntry":
+      // Routes and policies of the Gateway API name a ServiceEntry by the resource's name.
+      return ofRule([metadata.name, at("hosts")]);
+    case "Gateway":
+    case "KubernetesGateway": {
+      const passesAll = at("mode").includes("AUTO_PASSTHROUGH");
+      const is = passesAll && context?.servesGateways !== false ? "whole" : "core";
+      return { is, labels: labelsIn(spec) };
+    }
+    case "Sidecar": {
+      // An explicit egress listener lists all its services.
+      const modes = valuesAt(at("egress"), ["bind", "captureMode"]);
+      const isCaptured = modes.every((one) => one === "DEFAULT" || one === "IPTABLES");
+      return { is: isCaptured ? "wide" : "whole", labels: labelsIn(spec) };
+    }
   }
-  if (kind === "Sidecar") {
-    // An explicit egress listener lists all its services.
-    const ways = valuesAt(valuesAt(spec, ["egress"]), ["bind", "captureMode"]);
-    return ways.every((one) => one === "DEFAULT" || one === "IPTABLES") ? "wide" : "whole";
-  }
-  return NAMING.includes(kind) ? "core" : "wide";
+}
+
+function ofRoute(spec: unknown): Reach {
+  const parents = valuesAt(spec, ["parentRefs"]).flat() as readonly { readonly kind?: unknown }[];
+  const refs = valuesAt(spec, ["parentRefs", "backendRefs", "backendRef"]).flat();
+  return parents.every((parent) => parent?.kind === "Service")
+    ? ofHosts(refs.map((ref) => (ref as { readonly name?: unknown })?.name))
+    : { is: "core", labels: labelsIn(spec) };
 }
 
 function ofVirtualService(name: string, spec: unknown, context?: ReachContext): Reach {

@@ -3,7 +3,7 @@
 // own capabilities before compiling. Servers apply it per host, with the capabilities that the host
 // announced. ADR 40 has the reasons and the rules for new fields.
 
-import { groupOf, kindOf } from "../../api/kinds.ts";
+import { groupOf, isKind, isKindWith, KINDS, type KindWith, kindOf } from "../../api/kinds.ts";
 import { titleOf } from "../../api/resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { isMapping } from "../../api/schema/document.ts";
@@ -50,8 +50,8 @@ export const closedFor = ({ metadata }: ResourceDocument): readonly string[] =>
   metadata.annotations?.[CLOSED_FOR]?.split(", ") ?? [];
 
 /**
- * API groups whose kinds do not restrict access. An unknown kind in any other group is assumed to
- * restrict access.
+ * API groups whose kinds do not restrict access. A kind that is in another group and not in KINDS is
+ * assumed to restrict access.
  */
 const GROUPS_WITHOUT_ACCESS_CONTROL = [
   "networking.istio.io",
@@ -60,11 +60,15 @@ const GROUPS_WITHOUT_ACCESS_CONTROL = [
 ];
 
 const DENY_ALL = { action: "DENY", rules: [{}] };
-/** Ironmesh kinds that do not restrict access. */
-const isOpen = ({ kind, spec }: ResourceDocument): boolean =>
-  kind === "ConcurrencyLimit" ||
-  kind === "Rollout" ||
-  (kind === "MeshConfig" && restrictsNoAccess(spec));
+
+function restrictsAccess(document: ResourceDocument): boolean {
+  const kind = kindOf(document);
+  const group = groupOf(document.apiVersion);
+  if (!isKind(kind) || KINDS[kind].group !== group)
+    return !GROUPS_WITHOUT_ACCESS_CONTROL.includes(group);
+  if (kind === "MeshConfig" && restrictsNoAccess(document.spec)) return false;
+  return KINDS[kind].ifUnsupported === "deny";
+}
 
 export function failClosedForm(
   document: ResourceDocument,
@@ -74,11 +78,10 @@ export function failClosedForm(
   const reader = new DocumentReader();
   const path = new FieldPath("spec", capabilities.fieldsOf(kindOf(document)));
   if (!capabilities.hasKind(kind)) {
-    const restrictsAccess =
-      !GROUPS_WITHOUT_ACCESS_CONTROL.includes(groupOf(apiVersion)) && !isOpen(document);
+    if (!restrictsAccess(document)) return { document: undefined, unknown: ["kind"] };
     const selecting = new FieldPath("spec", capabilities.fieldsOf("AuthorizationPolicy"));
-    const spec = restrictsAccess && denyAll(document.spec, new DocumentReader(), selecting);
-    return annotated(restrictsAccess ? asPolicy(document, spec) : undefined, ["kind"]);
+    const spec = denyAll(document.spec, new DocumentReader(), selecting);
+    return annotated(asPolicy(document, spec), ["kind"]);
   }
   if (!capabilities.hasVersion(apiVersion, kind))
     reader.note(new FieldPath("apiVersion", undefined));
@@ -103,75 +106,79 @@ function closeKind(
   reader: DocumentReader,
   path: FieldPath,
 ): ResourceDocument | undefined {
-  const { spec } = document;
-  switch (document.kind) {
-    case "AuthorizationPolicy":
-      if (wouldBeWronglyEnforced(document, path)) {
-        reader.note(path.in("action"));
-        return undefined;
-      }
-      return { ...document, spec: closedAuthorization(spec, reader, path) };
-    case "PeerAuthentication": {
-      const closed = closedPeerAuthentication(spec, reader, path);
-      return closed.isUnsure ? asPolicy(document, closed.spec) : { ...document, spec: closed.spec };
-    }
-    case "RequestAuthentication": {
-      const closed = closedTokens(spec, reader, path);
-      return closed === undefined ? document : asPolicy(document, closed);
-    }
-    case "RateLimit":
-      return { ...document, spec: closedRateLimit(spec, reader, path) };
-    case "ConcurrencyLimit":
-      return closedConcurrencyLimit(spec, reader, path) ? document : undefined;
-    case "MeshConfig": {
-      const closed = closedMeshConfig(spec, reader, path);
-      return closed === undefined ? asPolicy(document, DENY_ALL) : { ...document, spec: closed };
-    }
+  const kind = kindOf(document);
+  if (isKindWith(kind, "ifFieldUnsupported", "custom"))
+    return CLOSERS[kind](document, reader, path);
+  if (isKindWith(kind, "ifFieldUnsupported", "drop")) {
+    reader.read(document.spec, path);
+    // An unknown part of a route or listener may restrict clients. A dropped one admits none.
+    return reader.count === 0 ? document : undefined;
   }
-  if (typeof spec === "object" && spec !== null) return closeRouting(document, spec, reader, path);
-  reader.note(path);
-  return undefined;
+  return withObjectSpec(() => document)(document, reader, path);
 }
 
-/** Handles the kinds that define workloads and routing. */
-function closeRouting(
-  document: ResourceDocument,
-  spec: object,
+/** Records the unsupported parts in the reader, and returns the fail-closed form. */
+type Closer<Document = ResourceDocument> = (
+  document: Document,
   reader: DocumentReader,
   path: FieldPath,
-): ResourceDocument | undefined {
-  switch (kindOf(document)) {
-    case "Workload":
-      return { ...document, spec: closedWorkload(spec, reader, path, titleOf(document)) };
-    case "VirtualService":
-      return withSpec(document, closedVirtualService(spec, reader, path));
-    case "Gateway":
-    case "KubernetesGateway":
-    case "HTTPRoute":
-    case "GRPCRoute":
-    case "TCPRoute":
-    case "TLSRoute":
-    case "UDPRoute":
-    case "ListenerSet":
-    case "ReferenceGrant":
-      reader.read(spec, path);
-      // An unknown part may restrict clients, so the whole resource is dropped and admits none.
-      return reader.count === 0 ? document : undefined;
-    case "BackendTLSPolicy":
-      reader.read(spec, path);
-      return reader.count === 0 ? document : { ...document, spec: closedBackendTls(spec) };
-    case "Telemetry":
-    case "Rollout":
-      reader.read(spec, path);
-      return reader.count === 0 ? document : undefined;
-    case "ServiceEntry":
-      return closedServiceEntry(spec, reader, path) ? undefined : document;
-    case "DestinationRule":
-      return withSpec(document, closedDestinationRule(spec, reader, path));
-    default:
-      return document;
-  }
-}
+) => ResourceDocument | undefined;
+
+/** Drops a document whose spec is not an object, and passes any other to `close`. */
+const withObjectSpec =
+  (close: Closer<ResourceDocument & { readonly spec: object }>): Closer =>
+  (document, reader, path) => {
+    if (hasObjectSpec(document)) return close(document, reader, path);
+    reader.note(path);
+    return undefined;
+  };
+
+const hasObjectSpec = (one: ResourceDocument): one is ResourceDocument & { spec: object } =>
+  typeof one.spec === "object" && one.spec !== null;
+
+const CLOSERS: Readonly<Record<KindWith<"ifFieldUnsupported", "custom">, Closer>> = {
+  AuthorizationPolicy: (document, reader, path) => {
+    if (!wouldBeWronglyEnforced(document, path))
+      return { ...document, spec: closedAuthorization(document.spec, reader, path) };
+    reader.note(path.in("action"));
+    return undefined;
+  },
+  PeerAuthentication: (document, reader, path) => {
+    const closed = closedPeerAuthentication(document.spec, reader, path);
+    return closed.isUnsure ? asPolicy(document, closed.spec) : { ...document, spec: closed.spec };
+  },
+  RequestAuthentication: (document, reader, path) => {
+    const closed = closedTokens(document.spec, reader, path);
+    return closed === undefined ? document : asPolicy(document, closed);
+  },
+  RateLimit: (document, reader, path) => ({
+    ...document,
+    spec: closedRateLimit(document.spec, reader, path),
+  }),
+  ConcurrencyLimit: (document, reader, path) =>
+    closedConcurrencyLimit(document.spec, reader, path) ? document : undefined,
+  MeshConfig: (document, reader, path) => {
+    const closed = closedMeshConfig(document.spec, reader, path);
+    return closed === undefined ? asPolicy(document, DENY_ALL) : { ...document, spec: closed };
+  },
+  Workload: withObjectSpec((document, reader, path) => ({
+    ...document,
+    spec: closedWorkload(document.spec, reader, path, titleOf(document)),
+  })),
+  VirtualService: withObjectSpec((document, reader, path) =>
+    withSpec(document, closedVirtualService(document.spec, reader, path)),
+  ),
+  DestinationRule: withObjectSpec((document, reader, path) =>
+    withSpec(document, closedDestinationRule(document.spec, reader, path)),
+  ),
+  ServiceEntry: withObjectSpec((document, reader, path) =>
+    closedServiceEntry(document.spec, reader, path) ? undefined : document,
+  ),
+  BackendTLSPolicy: withObjectSpec((document, reader, path) => {
+    reader.read(document.spec, path);
+    return reader.count === 0 ? document : { ...document, spec: closedBackendTls(document.spec) };
+  }),
+};
 
 /**
  * Dropping the policy would make gateways use plaintext. An empty validation names no CA, so no

@@ -1,8 +1,8 @@
 // Tests that the list of enforced fields matches the schemas and the announced capabilities.
 import { expect, test } from "bun:test";
 import * as z from "zod";
+import { KIND_SCHEMAS } from "../../api/kind-schemas.ts";
 import { isKind, SUPPORTED_KINDS } from "../../api/kinds.ts";
-import { SPEC_SCHEMAS } from "../../api/parse-resource.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
 import { ANNOUNCED, ENFORCED_BY_ALL, ENFORCED_SINCE, FIELD_SETS } from "./enforced-fields.ts";
 
@@ -38,7 +38,7 @@ test("the list has exactly the fields and values that the schemas of security-re
   expect(kinds.length).toBeGreaterThan(5);
   const accepted = kinds.filter(isKind).flatMap((kind) => {
     const options = { io: "input", unrepresentable: "any", reused: "inline" } as const;
-    const shape = z.toJSONSchema(SPEC_SCHEMAS[kind], options) as Shape;
+    const shape = z.toJSONSchema(KIND_SCHEMAS[kind].spec, options) as Shape;
     return schemaWords(shape, kind);
   });
   // The schema validates this key with a function, while the list enumerates its values.
@@ -57,7 +57,7 @@ test("the schema accepts each listed condition key", () => {
     const when = [{ key: word.split("=")[1], values: ["80"] }];
     const values = word.endsWith(".ip") ? ["10.0.0.1"] : ["80"];
     const spec = { rules: [{ when: when.map((one) => ({ ...one, values })) }] };
-    expect(SPEC_SCHEMAS.AuthorizationPolicy.safeParse(spec).success).toBe(true);
+    expect(KIND_SCHEMAS.AuthorizationPolicy.spec.safeParse(spec).success).toBe(true);
   }
 });
 

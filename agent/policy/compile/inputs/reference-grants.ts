@@ -1,9 +1,10 @@
 // Checks cross-namespace references against ReferenceGrants.
 import type { ReferenceGrantSpec } from "../../../api/gateway-api/gateway-api.ts";
+import type { KindWith } from "../../../api/kinds.ts";
 import { GATEWAY_API_GROUP } from "../../../api/schema/route-refs.ts";
 import type { Rule } from "./rule.ts";
 
-export type RouteKind = "HTTPRoute" | "GRPCRoute" | "TCPRoute" | "TLSRoute" | "UDPRoute";
+export type RouteKind = KindWith<"appliesTo", "parentRefs">;
 
 /** A resource that references another. Its kind determines which ReferenceGrant applies. */
 export interface Referrer {

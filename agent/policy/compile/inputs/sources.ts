@@ -1,60 +1,28 @@
 // Groups the resources of a compile by kind and sorts them by precedence. Also defines the list
 // that collects compile problems.
 
-import { type Kind, kindOf } from "../../../api/kinds.ts";
+import { KIND_NAMES, KINDS, type Kind, type KindWith, kindOf } from "../../../api/kinds.ts";
 import type { DestinationRuleSpec } from "../../../api/networking/destination-rule.ts";
-import {
-  readAuthorizationPolicy,
-  readBackendTlsPolicy,
-  readConcurrencyLimit,
-  readDestinationRule,
-  readGateway,
-  readGatewayClass,
-  readGrpcRoute,
-  readHttpRoute,
-  readKubernetesGateway,
-  readListenerSet,
-  readMeshConfig,
-  readPeerAuthentication,
-  readProxyConfig,
-  readRateLimit,
-  readReferenceGrant,
-  readRequestAuthentication,
-  readRollout,
-  readServiceEntry,
-  readSidecar,
-  readTcpRoute,
-  readTelemetry,
-  readTlsRoute,
-  readUdpRoute,
-  readVirtualService,
-  readWorkload,
-  readWorkloadEntry,
-  type SpecOfKind,
-  titleOf,
-} from "../../../api/resource.ts";
+import { type SpecOfKind, specOf, titleOf } from "../../../api/resource.ts";
 import type { ResourceDocument } from "../../../api/schema/document.ts";
 import { closedFor, failClosedForm } from "../../fail-closed/closed-form.ts";
 import { type WholeVirtualService, withDelegates } from "./delegates.ts";
 import { type WholeGateway, withListenerSets } from "./listener-sets.ts";
 import type { ProblemList, Rule } from "./rule.ts";
 
-export type Sources = {
-  readonly [K in Exclude<Kind, Whole>]: readonly Rule<SpecOfKind[K]>[];
-} & {
+type RulesByKind = { readonly [K in Kind]: readonly Rule<SpecOfKind[K]>[] };
+
+/**
+ * The compiler's input. ListenerSets are merged into their Gateways, and delegates into their
+ * VirtualServices. Kinds that only the server reads are left out.
+ */
+export type Sources = Omit<
+  RulesByKind,
+  "VirtualService" | "KubernetesGateway" | "ListenerSet" | KindWith<"sentTo", "none">
+> & {
   readonly VirtualService: readonly Rule<WholeVirtualService>[];
   readonly KubernetesGateway: readonly Rule<WholeGateway>[];
 };
-/**
- * Kinds that are merged with others, the kinds merged into them, and the kinds that only the server
- * reads.
- */
-type Whole =
-  | "VirtualService"
-  | "KubernetesGateway"
-  | "ListenerSet"
-  | "WorkloadGroup"
-  | "TaskWorkload";
 export type DestinationRule = Rule<DestinationRuleSpec>;
 
 /**
@@ -66,50 +34,29 @@ export function sortSources(
   problems: ProblemList,
 ): Sources {
   const inOrder = [...resources].sort(byAge).flatMap((doc) => enforceable(doc, problems));
-  const all = <Spec>(kind: Kind, read: (doc: ResourceDocument) => Spec): Rule<Spec>[] =>
-    inOrder
-      .filter((doc) => kindOf(doc) === kind)
-      .sort(kind.endsWith("Route") || kind === "ListenerSet" ? byAgeAndNamespace : () => 0)
-      .map((doc) => ({
-        name: doc.metadata.name,
-        namespace: doc.metadata.namespace,
-        labels: doc.metadata.labels ?? {},
-        annotations: doc.metadata.annotations,
-        title: titleOf(doc),
-        spec: read(doc),
-        ...(doc.status === undefined ? {} : { status: doc.status }),
-      }));
+  const byKind = Map.groupBy(inOrder, kindOf);
+  const { ListenerSet, ...rules } = Object.fromEntries(
+    KIND_NAMES.map((kind) => [kind, rulesOf(kind, byKind.get(kind) ?? [])]),
+  ) as unknown as RulesByKind;
   return {
-    VirtualService: withDelegates(all("VirtualService", readVirtualService), problems),
-    DestinationRule: all("DestinationRule", readDestinationRule),
-    Gateway: all("Gateway", readGateway),
-    ServiceEntry: all("ServiceEntry", readServiceEntry),
-    WorkloadEntry: all("WorkloadEntry", readWorkloadEntry),
-    Sidecar: all("Sidecar", readSidecar),
-    ProxyConfig: all("ProxyConfig", readProxyConfig),
-    PeerAuthentication: all("PeerAuthentication", readPeerAuthentication),
-    RequestAuthentication: all("RequestAuthentication", readRequestAuthentication),
-    AuthorizationPolicy: all("AuthorizationPolicy", readAuthorizationPolicy),
-    Telemetry: all("Telemetry", readTelemetry),
-    RateLimit: all("RateLimit", readRateLimit),
-    ConcurrencyLimit: all("ConcurrencyLimit", readConcurrencyLimit),
-    Rollout: all("Rollout", readRollout),
-    MeshConfig: all("MeshConfig", readMeshConfig),
-    Workload: all("Workload", readWorkload),
-    KubernetesGateway: withListenerSets(
-      all("KubernetesGateway", readKubernetesGateway),
-      all("ListenerSet", readListenerSet),
-      problems,
-    ),
-    GatewayClass: all("GatewayClass", readGatewayClass),
-    HTTPRoute: all("HTTPRoute", readHttpRoute),
-    ReferenceGrant: all("ReferenceGrant", readReferenceGrant),
-    GRPCRoute: all("GRPCRoute", readGrpcRoute),
-    TCPRoute: all("TCPRoute", readTcpRoute),
-    TLSRoute: all("TLSRoute", readTlsRoute),
-    UDPRoute: all("UDPRoute", readUdpRoute),
-    BackendTLSPolicy: all("BackendTLSPolicy", readBackendTlsPolicy),
+    ...rules,
+    VirtualService: withDelegates(rules.VirtualService, problems),
+    KubernetesGateway: withListenerSets(rules.KubernetesGateway, ListenerSet, problems),
   };
+}
+
+function rulesOf(kind: Kind, documents: ResourceDocument[]): Rule<unknown>[] {
+  if (KINDS[kind].appliesTo === "parentRefs" || kind === "ListenerSet")
+    documents.sort(byAgeAndNamespace);
+  return documents.map((doc) => ({
+    name: doc.metadata.name,
+    namespace: doc.metadata.namespace,
+    labels: doc.metadata.labels ?? {},
+    annotations: doc.metadata.annotations,
+    title: titleOf(doc),
+    spec: specOf(doc, kind),
+    ...(doc.status === undefined ? {} : { status: doc.status }),
+  }));
 }
 
 const byAge = ({ metadata: a }: ResourceDocument, { metadata: b }: ResourceDocument): number =>

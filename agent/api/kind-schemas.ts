@@ -1,0 +1,73 @@
+// Maps each kind to its schema. This file loads zod and every schema, so the agent's startup path
+// may import only its types.
+import type * as z from "zod";
+import { backendTlsPolicySchema } from "./gateway-api/backend-tls-policy.ts";
+import { tcpRouteSchema, tlsRouteSchema, udpRouteSchema } from "./gateway-api/connection-route.ts";
+import {
+  gatewayClassSchema,
+  kubernetesGatewaySchema,
+  referenceGrantSchema,
+} from "./gateway-api/gateway-api.ts";
+import { grpcRouteSchema } from "./gateway-api/grpc-route.ts";
+import { httpRouteSchema } from "./gateway-api/http-route.ts";
+import { listenerSetSchema } from "./gateway-api/listener-set.ts";
+import { concurrencyLimitSchema } from "./ironmesh/concurrency-limit.ts";
+import { meshConfigSchema } from "./ironmesh/mesh-config.ts";
+import { rateLimitSchema } from "./ironmesh/rate-limit.ts";
+import { rolloutSchema } from "./ironmesh/rollout.ts";
+import { taskWorkloadSchema } from "./ironmesh/task-workload.ts";
+import { workloadSchema } from "./ironmesh/workload.ts";
+import type { Kind } from "./kinds.ts";
+import { destinationRuleSchema } from "./networking/destination-rule.ts";
+import { gatewaySchema } from "./networking/gateway.ts";
+import { proxyConfigSchema } from "./networking/proxy-config.ts";
+import { serviceEntrySchema, workloadEntrySchema } from "./networking/service-entry.ts";
+import { sidecarSchema } from "./networking/sidecar.ts";
+import { virtualServiceSchema } from "./networking/virtual-service.ts";
+import { workloadGroupSchema } from "./networking/workload-group.ts";
+import { requestAuthenticationSchema } from "./security/request-authentication.ts";
+import { authorizationPolicySchema, peerAuthenticationSchema } from "./security/security.ts";
+import { telemetrySchema } from "./telemetry/telemetry.ts";
+
+export interface KindSchema {
+  /** Validates `spec`. It has no transforms or defaults, so input and output are the same value. */
+  readonly spec: z.ZodType;
+  /** The kind's paragraph in docs/reference/resources.md. */
+  readonly description: string;
+  /** The name of a file in docs/examples. */
+  readonly example?: string;
+}
+
+export const KIND_SCHEMAS = {
+  VirtualService: virtualServiceSchema,
+  DestinationRule: destinationRuleSchema,
+  Gateway: gatewaySchema,
+  ServiceEntry: serviceEntrySchema,
+  WorkloadEntry: workloadEntrySchema,
+  WorkloadGroup: workloadGroupSchema,
+  Sidecar: sidecarSchema,
+  ProxyConfig: proxyConfigSchema,
+  PeerAuthentication: peerAuthenticationSchema,
+  RequestAuthentication: requestAuthenticationSchema,
+  AuthorizationPolicy: authorizationPolicySchema,
+  Telemetry: telemetrySchema,
+  RateLimit: rateLimitSchema,
+  ConcurrencyLimit: concurrencyLimitSchema,
+  Rollout: rolloutSchema,
+  MeshConfig: meshConfigSchema,
+  Workload: workloadSchema,
+  TaskWorkload: taskWorkloadSchema,
+  KubernetesGateway: kubernetesGatewaySchema,
+  GatewayClass: gatewayClassSchema,
+  HTTPRoute: httpRouteSchema,
+  ReferenceGrant: referenceGrantSchema,
+  GRPCRoute: grpcRouteSchema,
+  TCPRoute: tcpRouteSchema,
+  TLSRoute: tlsRouteSchema,
+  UDPRoute: udpRouteSchema,
+  BackendTLSPolicy: backendTlsPolicySchema,
+  ListenerSet: listenerSetSchema,
+} satisfies Readonly<Record<Kind, KindSchema>>;
+
+/** The spec of each kind, as the user wrote it. */
+export type WrittenSpec<K extends Kind> = z.infer<(typeof KIND_SCHEMAS)[K]["spec"]>;
