@@ -9,7 +9,7 @@ import type { JoinResponse } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
 import { type Registry, startRegistry } from "../../registry/registry.ts";
 import { meshctl as runMeshctl } from "../../test/support/base/cli-terminal.ts";
 import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";

@@ -3,7 +3,7 @@
 import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
 import type { Hub } from "../push/hub.ts";
 
 const HOSTS_LISTED_MAX = 10;

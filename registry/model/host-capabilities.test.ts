@@ -5,11 +5,8 @@ import { SUPPORTED_KINDS } from "../../agent/api/kinds.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { UnitBody } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import {
-  ANNOUNCED,
-  ENFORCED_BY_ALL,
-  ENFORCED_SINCE,
-} from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
+import { ANNOUNCED, ENFORCED_SINCE } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import { Mesh } from "../changes/mesh.ts";

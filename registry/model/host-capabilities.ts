@@ -5,9 +5,9 @@ import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { ConfigUnit, FailClosedResource, UnitBody } from "../../agent/api/session/session.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
+import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
 import { failClosedForm } from "../../agent/policy/fail-closed/closed-form.ts";
 import { Capabilities } from "../../agent/policy/fail-closed/document-reader.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
 
 /** The replacement for a document that a host supports only in part. */
 export interface FailClosedUnit {

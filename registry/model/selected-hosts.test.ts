@@ -3,9 +3,9 @@ import { expect, test } from "bun:test";
 import { checkResource } from "../../agent/api/parse-resource.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
+import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
 import { failClosedForm } from "../../agent/policy/fail-closed/closed-form.ts";
 import { Capabilities } from "../../agent/policy/fail-closed/document-reader.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { clashesIn, selectionProblems, withSelectedHosts } from "./selected-hosts.ts";
 
 const WEB = { hostSelector: { matchLabels: { role: "web" } } };

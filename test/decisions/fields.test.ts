@@ -4,9 +4,9 @@ import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { conditionCapability, DRY_RUN } from "../../agent/api/schema/policy-values.ts";
+import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
 import {
   DRY_RUN_CAPABILITY,
-  ENFORCED_BY_ALL,
   ENFORCED_SINCE,
   TEMPLATE_CAPABILITY,
 } from "../../agent/policy/fail-closed/enforced-fields.ts";

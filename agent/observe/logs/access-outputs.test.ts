@@ -5,6 +5,7 @@ import { bytesOfLatin1 } from "../../../test/support/http/naive-http1.ts";
 import { OK, respondEach } from "../../../test/support/http/one-hop.ts";
 import { compileDocuments, DocumentMesh } from "../../../test/support/mesh/document-mesh.ts";
 import { serve } from "../../../test/support/mesh/external-service.ts";
+import { WITHOUT_TELEMETRY_FIELDS } from "../../../test/support/policy/older-capabilities.ts";
 import {
   sampling,
   TracedMesh,
@@ -16,7 +17,6 @@ import { compileCallFilter } from "../../api/telemetry/call-filter.ts";
 import { LINE_BYTES_MAX } from "../../base/format/logged-call.ts";
 import { failClosedForm } from "../../policy/fail-closed/closed-form.ts";
 import { Capabilities } from "../../policy/fail-closed/document-reader.ts";
-import { ANNOUNCED } from "../../policy/fail-closed/enforced-fields.ts";
 import { AccessOutputs } from "./access-outputs.ts";
 
 const meshConfig = (spec: object): string => `
@@ -220,7 +220,7 @@ test("an older agent ignores the access log fields instead of failing closed", (
     meshConfig({ ...STDOUT, accessLogEncoding: "JSON" }),
     "x",
   ).resources;
-  const older = new Capabilities(ANNOUNCED.filter((word) => word !== "fields@telemetry"));
+  const older = new Capabilities(WITHOUT_TELEMETRY_FIELDS);
   expect(document && failClosedForm(document, older).document).toMatchObject({
     kind: "MeshConfig",
     spec: {},

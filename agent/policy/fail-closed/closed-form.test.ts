@@ -3,9 +3,10 @@ import { describe, expect, test } from "bun:test";
 import { parseResource } from "../../api/parse-resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
+import { ENFORCED_BY_ALL } from "./baseline.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { Capabilities } from "./document-reader.ts";
-import { ENFORCED_BY_ALL, ENFORCED_SINCE } from "./enforced-fields.ts";
+import { ENFORCED_SINCE } from "./enforced-fields.ts";
 
 const at = (
   kind: string,

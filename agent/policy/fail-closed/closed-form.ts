@@ -110,7 +110,7 @@ function closeKind(
   if (isKindWith(kind, "ifFieldUnsupported", "custom"))
     return CLOSERS[kind](document, reader, path);
   if (isKindWith(kind, "ifFieldUnsupported", "drop")) {
-    reader.read(document.spec, path);
+    reader.readDeep(document.spec, path);
     // An unknown part of a route or listener may restrict clients. A dropped one admits none.
     return reader.count === 0 ? document : undefined;
   }

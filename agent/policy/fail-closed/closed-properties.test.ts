@@ -12,9 +12,10 @@ import {
   routed,
 } from "../../../test/support/policy/guarded-host.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
+import { ENFORCED_BY_ALL } from "./baseline.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { Capabilities } from "./document-reader.ts";
-import { ENFORCED_BY_ALL, ENFORCED_SINCE } from "./enforced-fields.ts";
+import { ENFORCED_SINCE } from "./enforced-fields.ts";
 
 const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
 /**

@@ -3,8 +3,8 @@
 // built.
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { conditionCapability } from "../../api/schema/policy-values.ts";
+import { ENFORCED_BY_ALL } from "./baseline.ts";
 import {
-  ENFORCED_BY_ALL,
   ENFORCED_SINCE,
   FIELD_SETS,
   FIELDS,
@@ -136,6 +136,16 @@ export class DocumentReader {
     return Object.fromEntries(
       Object.entries(value).filter(([name, inner]) => isKnown(inner, name, path)),
     );
+  }
+
+  /** Like `read`, and also records the unsupported parts of nested mappings and lists. */
+  readDeep(value: unknown, path: FieldPath): void {
+    for (const [name, inner] of Object.entries(this.read(value, path))) {
+      const at = path.in(name);
+      if (inner === undefined || at.field?.fields.size === 0) continue;
+      if (!Array.isArray(inner)) this.readDeep(inner, at);
+      else for (const [i, item] of inner.entries()) this.readDeep(item, at.item(i));
+    }
   }
 
   list(value: unknown, path: FieldPath): readonly unknown[] {

@@ -2,9 +2,14 @@
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { KIND_SCHEMAS } from "../../api/kind-schemas.ts";
-import { isKind, SUPPORTED_KINDS } from "../../api/kinds.ts";
+import { isKind, SUPPORTED_KINDS, typeOf } from "../../api/kinds.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
-import { ANNOUNCED, ENFORCED_BY_ALL, ENFORCED_SINCE, FIELD_SETS } from "./enforced-fields.ts";
+import { ENFORCED_BY_ALL } from "./baseline.ts";
+import { failClosedForm } from "./closed-form.ts";
+import { deriveFields } from "./derive-fields.ts";
+import { Capabilities } from "./document-reader.ts";
+import { ANNOUNCED, ENFORCED_SINCE, FIELD_SETS } from "./enforced-fields.ts";
+import { SCHEMA_FIELDS } from "./schema-fields.ts";
 
 interface Shape {
   readonly type?: string;
@@ -32,6 +37,30 @@ function schemaWords(shape: Shape, path: string): string[] {
     schemaWords(field, `${path}.${name}`),
   );
 }
+
+test("schema-fields.ts is up to date: run `npm run generate`", () => {
+  expect(SCHEMA_FIELDS).toEqual(deriveFields());
+});
+
+test("an unknown field set grants no fields beyond the baseline", () => {
+  const words = ANNOUNCED.map((word) => (FIELD_SETS.has(word) ? "fields@0" : word));
+  expect(new Capabilities(ANNOUNCED).fieldsOf("Rollout")).toBeDefined();
+  expect(new Capabilities(words).fieldsOf("Rollout")).toBeUndefined();
+});
+
+test("a kind marked `drop` is dropped for an unsupported field at any depth", () => {
+  const words = ["ironmesh.dev/v1/Rollout", "Rollout.from.host", "Rollout.steps.weight"];
+  const close = (spec: object) =>
+    failClosedForm(
+      { ...typeOf("Rollout"), metadata: { name: "a", namespace: "b" }, spec },
+      new Capabilities(words),
+    );
+  expect(close({ from: { host: "a" }, steps: [{ weight: 1 }] }).unknown).toEqual([]);
+  expect(close({ from: { subset: "a" }, steps: [{ weight: 1 }, { pause: 1 }] })).toEqual({
+    document: undefined,
+    unknown: ["spec.from.subset", "spec.steps[1].pause"],
+  });
+});
 
 test("the list has exactly the fields and values that the schemas of security-relevant kinds accept", () => {
   const kinds = [...new Set(fields.map((word) => word.split(".")[0] ?? ""))];
@@ -66,7 +95,7 @@ test("every supported kind is in the list", () => {
   expect(kinds.sort()).toEqual([...SUPPORTED_KINDS].sort());
 });
 
-test("the fields that 0.1.0 enforces never change, so new fields go into ENFORCED_SINCE", () => {
+test("the baseline never changes", () => {
   expect(sha256Hex([...ENFORCED_BY_ALL].sort().join("\n"))).toBe(
     "e7707af0876968cb631090a4089e6671a23a5df09b273a45c373e5fcda8c6258",
   );

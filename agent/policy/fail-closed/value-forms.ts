@@ -231,6 +231,8 @@ export const FORMS = {
 } as const satisfies Readonly<Record<string, Form>>;
 
 export type FormName = keyof typeof FORMS;
+/** The form of a field's value, or its allowed values, which are announced individually. */
+export type FieldForm = FormName | readonly string[];
 
 /** Returns the form of a condition's values, which depends on its key. */
 export function conditionForm(key: unknown): Form {

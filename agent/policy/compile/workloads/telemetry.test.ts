@@ -1,6 +1,7 @@
 // Tests compiling tracing settings from Telemetry resources and the MeshConfig.
 import { expect, test } from "bun:test";
 import { compileDocuments } from "../../../../test/support/mesh/document-mesh.ts";
+import { WITHOUT_TELEMETRY_FIELDS } from "../../../../test/support/policy/older-capabilities.ts";
 import {
   providerDocuments,
   sampling,
@@ -9,7 +10,6 @@ import {
 import { readResources } from "../../../api/read-yaml.ts";
 import { failClosedForm } from "../../fail-closed/closed-form.ts";
 import { Capabilities } from "../../fail-closed/document-reader.ts";
-import { ANNOUNCED } from "../../fail-closed/enforced-fields.ts";
 
 const FOR_CLIENT = "selector: { matchLabels: { app: client } }";
 const tag = (name: string): string => `customTags: { ${name}: { literal: { value: x } } }`;
@@ -68,7 +68,9 @@ test("a second Telemetry of one level, an unknown provider and a missing service
 });
 
 test("a pre-Telemetry agent gets no tracing and no deny policy in its place", () => {
-  const old = new Capabilities(ANNOUNCED.filter((word) => !word.includes("telemetry")));
+  const old = new Capabilities(
+    WITHOUT_TELEMETRY_FIELDS.filter((word) => !word.includes("telemetry")),
+  );
   const [, config, telemetry] = readResources(WITH_DEFAULT + sampling(1), "file").resources.map(
     (one) => failClosedForm(one, old).document,
   );
@@ -79,7 +81,9 @@ test("a pre-Telemetry agent gets no tracing and no deny policy in its place", ()
 test.each(["defaultProviders: { tracing: [otel] }", "accessLogFile: /dev/stdout"])(
   "a pre-Telemetry agent keeps known security settings, and denies nothing for `%s`",
   (fields) => {
-    const old = new Capabilities(ANNOUNCED.filter((word) => !word.includes("telemetry")));
+    const old = new Capabilities(
+      WITHOUT_TELEMETRY_FIELDS.filter((word) => !word.includes("telemetry")),
+    );
     const pathNormalization = { normalization: "MERGE_SLASHES" };
     const text = `${providerDocuments()}  ${fields}\n  pathNormalization: ${JSON.stringify(pathNormalization)}\n`;
     const [, config] = readResources(text, "file").resources;
