@@ -145,7 +145,9 @@ test("200 concurrent requests with bodies and trailers reach an HTTP/1.1 and an 
   }
 });
 
-test.skipIf(isSkipped("curl as a client", needsProgram("curl")))(
+const curlTest = test.skipIf(isSkipped("curl as a client", needsProgram("curl")));
+
+curlTest(
   "curl over HTTP/1.1 and HTTP/2 reaches apps of either version, also with large bodies",
   async () => {
     for (const [kind, spoken] of [
@@ -181,7 +183,7 @@ test.skipIf(isSkipped("curl as a client", needsProgram("curl")))(
   },
 );
 
-test("over HTTP/2, HEAD gets 200 and an invalid authority gets 400", async () => {
+curlTest("over HTTP/2, HEAD gets 200 and an invalid authority gets 400", async () => {
   const url = `http://127.0.0.1:${port.http1}/big/100`;
   const head = await output("curl", ["-s", "--http2-prior-knowledge", "-I", url]);
   expect(head).toStartWith("HTTP/2 200");
