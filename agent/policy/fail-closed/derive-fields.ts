@@ -85,13 +85,19 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
   [/^BackendTLSPolicy\.validation$/, "backendValidation"],
 ];
 
-/** Maps each `KIND.FIELD` to its form. Throws for a field whose form cannot be derived. */
-export function deriveFields(): Record<string, FieldForm> {
+/** Returns the forms by parent path and field name. Throws if a form cannot be derived. */
+export function deriveFields(): Record<string, Record<string, FieldForm>> {
   // The fail-closed form of a ServiceEntry depends on one capability, and not on its fields.
   const kinds = kindsWith("ifFieldUnsupported", "drop", "custom").filter(
     (kind) => kind !== "ServiceEntry",
   );
-  return Object.fromEntries(kinds.flatMap((kind) => fieldsOf(kind, KIND_SCHEMAS[kind].spec)));
+  const byParent: Record<string, Record<string, FieldForm>> = {};
+  for (const [path, form] of kinds.flatMap((kind) => fieldsOf(kind, KIND_SCHEMAS[kind].spec))) {
+    const dot = path.lastIndexOf(".");
+    const parent = path.slice(0, dot);
+    byParent[parent] = { ...byParent[parent], [path.slice(dot + 1)]: form };
+  }
+  return byParent;
 }
 
 function fieldsOf(path: string, schema: Schema): (readonly [string, FieldForm])[] {

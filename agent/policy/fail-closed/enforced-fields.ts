@@ -63,7 +63,9 @@ export const REPORTING_FIELDS = [
 
 /** Maps `KIND.FIELD` to the form of its value, or to its allowed values. */
 export const FIELDS: ReadonlyMap<string, FieldForm> = new Map([
-  ...Object.entries(SCHEMA_FIELDS),
+  ...Object.entries(SCHEMA_FIELDS).flatMap(([parent, fields]) =>
+    Object.entries(fields).map(([name, form]) => [`${parent}.${name}`, form] as const),
+  ),
   ...FEATURES.map((path) => [path, "boolean"] as const),
 ]);
 
