@@ -17,11 +17,10 @@ export interface Slots {
   exchange(slot: number, expected: number, value: number): number;
 }
 
-/**
- * Slots below 64 are reserved for the agent (0: open connections). The compiler allocates the
- * others.
- */
+// Slots below 64 are reserved for the agent. The compiler allocates the others.
 
+/** Number of open connections in all data threads. */
+export const OPEN_CONNECTIONS_SLOT = 0;
 /**
  * Incremented whenever a host goes down or comes back. Readers compare it with the last value to
  * detect changes.

@@ -3,6 +3,7 @@
 // threads. Nothing here makes traffic decisions.
 import type { DecisionResponse } from "../api/session/decisions.ts";
 import type { Clock, Random, Timers } from "../base/clock.ts";
+import { Lazy } from "../base/lazy.ts";
 import type { Log } from "../base/log.ts";
 import type { Result } from "../base/result.ts";
 import type { Slots } from "../base/slots.ts";
@@ -11,8 +12,7 @@ import { startCompilerThread } from "../os/sys/thread.ts";
 import type { TrustBundle } from "../pki/trust-bundle.ts";
 import { ANNOUNCED } from "../policy/fail-closed/enforced-fields.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import { LazySteps } from "./adopt/lazy-steps.ts";
-import type { RedirectView } from "./adopt/step-run.ts";
+import type { RedirectView, StepDeps } from "./adopt/step-run.ts";
 import { OwnAddresses } from "./client/own-addresses.ts";
 import { type ClientConfig, HttpsServerClient, type ServerClient } from "./client/server-client.ts";
 import { type ServerTlsOptions, serverTls } from "./client/server-tls.ts";
@@ -118,8 +118,12 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
   };
   let isStopped = false;
   const client = new HttpsServerClient(choice, { tls });
-  const steps = new LazySteps({
-    ...{ ...deps, host: host.host, stateDir: config.stateDir, trust, client },
+  const stepDeps: StepDeps = {
+    ...deps,
+    host: host.host,
+    stateDir: config.stateDir,
+    trust,
+    client,
     identities: () => identities.identities,
     persist: () => applier.persist(),
     fallBack: async () => {
@@ -127,7 +131,13 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       if (await applier.fallBack()) session.reconnect(); // report the running version to the server
       return true;
     },
-  });
+  };
+  // Loaded when the server first sends a step of `meshctl adopt`.
+  const adoptSteps = new Lazy(async () => new (await import("./adopt/steps.ts")).Steps(stepDeps));
+  const steps: StepGate = {
+    evaluate: async (step) => (await adoptSteps.load()).evaluate(step),
+    update: (step) => adoptSteps.value?.update(step),
+  };
   const applier: ConfigApplier = makeConfigApplier(config, { ...deps, onSnapshot, steps }, host);
   const credentials = new GatewaySecrets(config.stateDir, deps);
   const session: ServerSession = new ServerSession(
@@ -187,7 +197,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
     trust,
     stop: async () => {
       isStopped = true;
-      steps.stop();
+      adoptSteps.value?.stop();
       addresses.stop();
       reporter.stop();
       rollouts.stop();

@@ -3,6 +3,7 @@
 import type { AgentWarning } from "../../api/session/admin.ts";
 import { ADDRESSES_MAX } from "../../api/session/session.ts";
 import type { Timers } from "../../base/clock.ts";
+import { Lazy } from "../../base/lazy.ts";
 import type { Log } from "../../base/log.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { Readiness, ReadinessDeps } from "./readiness.ts";
@@ -16,8 +17,7 @@ export interface ProbesDeps extends Pick<ReadinessDeps, "report"> {
 export class LazyProbes {
   readonly #mayExec: boolean;
   readonly #deps: ProbesDeps;
-  #readiness: Promise<Readiness> | undefined;
-  #loaded: Readiness | undefined;
+  readonly #readiness = new Lazy(() => this.#load());
   #address: string | undefined;
   #isStopped = false;
 
@@ -28,37 +28,35 @@ export class LazyProbes {
 
   /** One warning for each app that is not ready. */
   get warnings(): readonly AgentWarning[] {
-    return this.#loaded?.warnings ?? [];
+    return this.#readiness.value?.warnings ?? [];
   }
 
   update(snapshot: Snapshot): void {
     this.#isStopped = false;
     this.#address = snapshot.host.addresses[0];
     const hasProbes = snapshot.workloads.some(({ probe }) => probe !== undefined);
-    if (this.#readiness === undefined && !hasProbes) return;
-    this.#readiness ??= this.#load();
-    void this.#readiness.then((readiness) => {
+    if (hasProbes) void this.#readiness.load();
+    void this.#readiness.started?.then((readiness) => {
       if (!this.#isStopped) readiness.update(snapshot);
     });
   }
 
   stop(): void {
     this.#isStopped = true;
-    void this.#readiness?.then((readiness) => readiness.stop());
+    void this.#readiness.started?.then((readiness) => readiness.stop());
   }
 
   async #load(): Promise<Readiness> {
     const { Readiness } = await import("./readiness.ts");
-    const { runProbe: askApp } = await import("./run-probe.ts");
-    this.#loaded = new Readiness({
+    const { runProbe } = await import("./run-probe.ts");
+    return new Readiness({
       ...this.#deps,
       report: (request) => {
         const addresses = this.#deps.hostAddresses().slice(0, ADDRESSES_MAX);
         return this.#deps.report({ ...request, addresses });
       },
       runProbe: (probe, timeoutMs) =>
-        askApp(probe, timeoutMs, { address: this.#address, mayExec: this.#mayExec }),
+        runProbe(probe, timeoutMs, { address: this.#address, mayExec: this.#mayExec }),
     });
-    return this.#loaded;
   }
 }

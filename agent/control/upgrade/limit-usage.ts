@@ -2,6 +2,7 @@
 // serving agent's counters (ADR 80). Each process numbers its own slots, so limits are identified
 // by their SlotAllocator keys.
 import type { Slots } from "../../base/slots.ts";
+import { OPEN_CONNECTIONS_SLOT } from "../../base/slots.ts";
 import type { ClusterSlots } from "../../policy/clusters.ts";
 import { wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
@@ -24,8 +25,6 @@ export interface LimitCountersDeps {
   slotKeys(): readonly (readonly [key: string, slot: number])[];
 }
 
-const CONNECTIONS_SLOT = 0;
-
 export class LimitCounters {
   readonly #deps: LimitCountersDeps;
   readonly #limits = new WeakMap<Snapshot, ReadonlyMap<string, ClusterSlots>>();
@@ -35,7 +34,7 @@ export class LimitCounters {
   }
 
   get connections(): number {
-    return this.#deps.slots.read(CONNECTIONS_SLOT);
+    return this.#deps.slots.read(OPEN_CONNECTIONS_SLOT);
   }
 
   /** This process's usage. */
@@ -57,7 +56,7 @@ export class LimitCounters {
   /** Adds another process's usage to the local counters. Returns a function that releases it. */
   count({ connections, callers, limits }: LimitUsage): () => void {
     const { slots, callerSlots } = this.#deps;
-    const counts: [slot: number, count: number][] = [[CONNECTIONS_SLOT, connections]];
+    const counts: [slot: number, count: number][] = [[OPEN_CONNECTIONS_SLOT, connections]];
     for (const [offset, used] of callers)
       if (offset < callerSlots.count) counts.push([callerSlots.first + offset, used]);
     for (const [key, open, requests] of limits) {

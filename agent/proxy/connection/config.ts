@@ -1,4 +1,6 @@
 // Every limit and timeout of the data path, with its default. docs/reference/limits.md lists them for operators.
+
+import { OPEN_CONNECTIONS_SLOT } from "../../base/slots.ts";
 import { HEAD_LIMITS } from "../../protocol/http1/head.ts";
 
 /**
@@ -121,7 +123,7 @@ export const DATA_PLANE_DEFAULTS: DataPlaneConfig = {
   pausedRequestsMax: 4_096,
   requestsPerConnectionMax: 0,
   drainTimeoutMs: 45_000,
-  connectionsSlot: 0,
+  connectionsSlot: OPEN_CONNECTIONS_SLOT,
   callerSlots: { first: 512, count: 512 },
   listenerPorts: [15001, 15006, 15007],
   poisonsBuffers: false,
