@@ -11,9 +11,10 @@ import {
   HOST_LISTENER_PORT,
   INBOUND_PORT,
 } from "../control/state/options.ts";
+import type { DataThreads } from "../control/supervisor/data-threads.ts";
 import type { ThreadConfig, ThreadNamesConfig } from "../control/supervisor/thread-messages.ts";
 import type { NamedDescriptor } from "../os/process/sd-notify.ts";
-import { storedOfThread } from "../os/tcp/listener-names.ts";
+import { endListeners, storedOfThread, threadOf } from "../os/tcp/listener-names.ts";
 import { SLOTS_PER_CALLER } from "../proxy/connection/caller-shares.ts";
 import { bucketMemory } from "../resilience/keyed-buckets.ts";
 
@@ -38,7 +39,7 @@ export const CALLER_SLOTS = { first: SLOTS, count: 32_768, step: SLOTS_PER_CALLE
 const SLOT_BYTES = (SLOTS + CALLER_SLOTS.count) * 4;
 
 /** Facts about the machine and the predecessor process. */
-export interface ThreadFacts {
+interface ThreadFacts {
   readonly listensIpv6: boolean;
   readonly names: HostDns;
   readonly notifySocket: string | undefined;
@@ -66,16 +67,44 @@ export class ThreadSetup {
   }
 
   /**
+   * Starts the data threads, and passes them their inherited listeners. `facts` is read again for
+   * each thread that starts later.
+   */
+  startThreads(
+    threads: DataThreads,
+    threadsMax: number,
+    inherited: readonly NamedDescriptor[],
+    facts: () => Omit<ThreadFacts, "kept">,
+  ): void {
+    const { workers, quietMs } = this.#options;
+    const autoscales = workers === 0 && threadsMax > 1;
+    const kept = inherited.filter(({ name }) => threadOf(name) >= 0 && threadOf(name) < threadsMax);
+    const configOf = (index: number, own: readonly NamedDescriptor[] = []) =>
+      this.#configOf(index, { ...facts(), kept: own }, autoscales);
+    const configs = Array.from({ length: autoscales ? 1 : threadsMax }, (_, index) =>
+      configOf(index, kept),
+    );
+    threads.start(configs, autoscales ? { threadsMax, quietMs, configOf } : undefined);
+    // Close the rest: the earlier process had more threads, or the sockets are not ours.
+    endListeners(inherited.filter((one) => !kept.includes(one)));
+  }
+
+  /**
    * With `autoscales`, the first thread initially serves alone and holds all listeners
    * (agent/control/supervisor/autoscaler.ts).
    */
-  configOf(index: number, facts: ThreadFacts, autoscales: boolean): ThreadConfig {
+  #configOf(index: number, facts: ThreadFacts, autoscales: boolean): ThreadConfig {
     const isOwn = !autoscales || index === 0;
     const { listensIpv6, names, notifySocket, kept } = facts;
     const { allowsTestFaults, connectionsMax, http, drainTimeoutMs, accessLog, io, redirect, dns } =
       this.#options;
     return {
-      ...{ index, allowsTestFaults, connectionsMax, http, drainTimeoutMs, accessLog },
+      index,
+      allowsTestFaults,
+      connectionsMax,
+      http,
+      drainTimeoutMs,
+      accessLog,
       seed: this.#random.int32(),
       slots: this.#slotMemory,
       slotUsage: new SharedArrayBuffer(SLOT_BYTES),

@@ -41,7 +41,8 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
   const older = new OldProcesses(
     { processesMax },
     {
-      ...{ ...deps, usage },
+      ...deps,
+      usage,
       pids: () => socketsIn(socketDirectory(stateDir)).flatMap((name) => pidOfSocket(name) ?? []),
       connect: (pid, events) => connectForLines(socketPath(stateDir, pid), events),
       kill: (pid) => void signalProcess(pid, "SIGKILL"),
@@ -55,7 +56,8 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
   const own = new ReplacedProcess(
     { isManaged },
     {
-      ...{ ...deps, usage },
+      ...deps,
+      usage,
       listen: (accept) =>
         listenForLines(socketPath(stateDir, process.pid), accept, ({ message }) =>
           log.warn("cannot open the socket for the next agent", { reason: message }),

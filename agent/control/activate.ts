@@ -1,0 +1,128 @@
+// Activates a compiled snapshot in this order: keys, data threads, firewall rules. No rule then
+// points to a closed listener, and no listener lacks its key.
+import type { Log } from "../base/log.ts";
+import { FIRST_RULES_SLOT, type Slots } from "../base/slots.ts";
+import type { MemoryTrimmer } from "../os/sys/memory.ts";
+import { Waiters } from "../os/sys/waiters.ts";
+import type { Snapshot } from "../policy/snapshot.ts";
+import type { Control } from "./control.ts";
+import type { HostComponents } from "./host/host-components.ts";
+import type { Subsystems } from "./state/subsystem.ts";
+import type { DataThreads } from "./supervisor/data-threads.ts";
+import type { ThreadCount } from "./supervisor/thread-count.ts";
+import type { ThreadKeys } from "./supervisor/thread-messages.ts";
+import type { UpgradeCoordinator } from "./upgrade/coordinator.ts";
+
+export interface ActivatorDeps {
+  readonly subsystems: Subsystems;
+  readonly threads: DataThreads;
+  readonly threadCount: ThreadCount;
+  readonly host: Pick<HostComponents, "redirect" | "portConflicts">;
+  readonly upgrade: UpgradeCoordinator;
+  readonly metrics: { useKeys(keys: ThreadKeys): void };
+  readonly systemd: { status(text: string): void };
+  /** Undefined while the agent starts. */
+  control(): Control | undefined;
+  readonly memoryTrimmer: MemoryTrimmer;
+  readonly slots: Slots;
+  readonly log: Log;
+}
+
+/** How long a version waits for the keys of a new workload. */
+const KEYS_WAIT_MS = 3_000;
+const THREADS_WAIT_MS = 5_000;
+
+export class SnapshotActivator {
+  readonly #deps: ActivatorDeps;
+  /** Woken when keys or served versions change. */
+  readonly #waiters = new Waiters();
+  #keyedIdentities = new Set<string>();
+  #serving: Pick<Snapshot, "epoch" | "version"> | undefined;
+  #hasServerVersion = false;
+
+  constructor(deps: ActivatorDeps) {
+    this.#deps = deps;
+  }
+
+  /** The version that the data threads serve. Undefined before the first. */
+  get serving(): Pick<Snapshot, "epoch" | "version"> | undefined {
+    return this.#serving;
+  }
+
+  /** The origin of the served version. Undefined before the first. */
+  get source(): "server" | "disk" | undefined {
+    if (this.#serving === undefined) return undefined;
+    return this.#hasServerVersion ? "server" : "disk";
+  }
+
+  get isReady(): boolean {
+    const { threads, host } = this.#deps;
+    return this.#serving !== undefined && threads.allServe && host.redirect.isReady;
+  }
+
+  /** Records that all data threads serve this version. */
+  onServing(epoch: number, version: number): void {
+    this.#serving = { epoch, version };
+    this.#waiters.wake();
+  }
+
+  useKeys(keys: ThreadKeys): void {
+    const { memoryTrimmer, threads, metrics, upgrade } = this.#deps;
+    this.#keyedIdentities = new Set(keys.identities.map((key) => key.identity));
+    memoryTrimmer.soon();
+    if (keys.identities.length > 0) threads.setKeys(keys);
+    metrics.useKeys(keys);
+    upgrade.generations.older.publish();
+    this.#waiters.wake();
+  }
+
+  /** Resolves when the threads serve the snapshot and its rules are applied. */
+  async activate(snapshot: Snapshot): Promise<void> {
+    const { subsystems, threadCount, upgrade, systemd, slots, log } = this.#deps;
+    const { redirect, portConflicts } = this.#deps.host;
+    const { epoch, version, workloads, services, endpoints } = snapshot;
+    this.#scheduleTrim(snapshot);
+    upgrade.generations.older.publish();
+    if (upgrade.isReplaced) return this.#publish(snapshot);
+    await this.#waiters.until(KEYS_WAIT_MS, () =>
+      workloads.every((one) => this.#keyedIdentities.has(one.identity)),
+    );
+    await threadCount.write(snapshot.dataThreads);
+    subsystems.prepare(snapshot);
+    if (this.#serving === undefined && redirect.isAbsent) slots.write(FIRST_RULES_SLOT, 1);
+    this.#publish(snapshot);
+    await this.#waiters.until(
+      THREADS_WAIT_MS,
+      () => this.#serving?.epoch === epoch && this.#serving.version === version,
+    );
+    upgrade.moves.serve();
+    log.debug("data threads serve a version", {
+      version,
+      workloads: workloads.length,
+      unpackedServices: services.length,
+      unpackedEndpoints: endpoints.length,
+    });
+    this.#hasServerVersion = this.#deps.control() !== undefined;
+    await portConflicts.apply();
+    slots.write(FIRST_RULES_SLOT, 0);
+    if (!upgrade.isReplaced) subsystems.activated(snapshot);
+    systemd.status(
+      `version ${epoch}.${version}, ${workloads.length} workloads; ${redirect.summary}`,
+    );
+    if (this.isReady && upgrade.isSuccessor) await upgrade.takeOver();
+  }
+
+  #scheduleTrim({ parts }: Snapshot): void {
+    const { memoryTrimmer } = this.#deps;
+    if (this.#hasServerVersion) memoryTrimmer.afterVersion();
+    else if (parts === undefined) memoryTrimmer.soon();
+    else memoryTrimmer.twice();
+  }
+
+  /** This is all that an old process does with a version. */
+  #publish(snapshot: Snapshot): void {
+    const { subsystems, threads, host } = this.#deps;
+    subsystems.apply(snapshot);
+    threads.setSnapshot(host.portConflicts.setVersion(snapshot));
+  }
+}

@@ -1,0 +1,115 @@
+// Collects the agent's status from its components, and provides the data behind the admin API.
+import type { AgentStatus } from "../../api/session/admin.ts";
+import type { Clock } from "../../base/clock.ts";
+import { OPEN_CONNECTIONS_SLOT, type Slots } from "../../base/slots.ts";
+import type { MemoryTrimmer } from "../../os/sys/memory.ts";
+import { wholeSnapshot } from "../../policy/lookup/snapshot-parts.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import type { SnapshotActivator } from "../activate.ts";
+import type { Control } from "../control.ts";
+import type { GossipPool } from "../gossip/gossip-pool.ts";
+import type { DnsCache } from "../host/dns-cache.ts";
+import type { HostComponents } from "../host/host-components.ts";
+import { AGENT_VERSION, type AgentOptions } from "../state/options.ts";
+import type { Subsystems } from "../state/subsystem.ts";
+import type { DataThreads } from "../supervisor/data-threads.ts";
+import type { UpgradeCoordinator } from "../upgrade/coordinator.ts";
+import type { AgentLogs } from "./agent-logs.ts";
+import type { MetricsExport } from "./metrics-export.ts";
+import type { AdminSource } from "./routes.ts";
+
+export interface StatusDeps {
+  readonly clock: Clock;
+  /** The agent's start time on `clock`. */
+  readonly startedMs: number;
+  readonly slots: Slots;
+  readonly subsystems: Subsystems;
+  readonly activator: SnapshotActivator;
+  /** Undefined while the agent starts. */
+  control(): Control | undefined;
+  readonly threads: DataThreads;
+  readonly host: HostComponents;
+  readonly upgrade: UpgradeCoordinator;
+  readonly pool: GossipPool;
+  readonly names: DnsCache;
+  readonly metrics: MetricsExport;
+  readonly logs: AgentLogs;
+  readonly memoryTrimmer: MemoryTrimmer;
+}
+
+export function adminSource(options: AgentOptions, deps: StatusDeps): AdminSource {
+  const { activator, control, threads, host, pool, names, metrics, logs } = deps;
+  return {
+    status: () => statusOf(options, deps),
+    snapshot: () => {
+      const compiled = unpackedSnapshot(deps);
+      return compiled && host.portConflicts.withConflicts(compiled);
+    },
+    certificates: () =>
+      (control()?.identities.identities ?? []).map(({ identity, issuedAtMs, notAfterMs }) => ({
+        identity,
+        issuedAtMs,
+        notAfterMs,
+      })),
+    members: () => ({ observer: control()?.host.host ?? "", ...pool.report }),
+    names: () => names.names,
+    metrics: (inSeconds) => metrics.scrape(inSeconds),
+    isReady: () => activator.isReady,
+    setAccessLog: (mode) => threads.setAccessLog(mode),
+    setLogLevel: (level, forMs) => logs.setLevel(level, forMs),
+    fault: (thread, kind) => {
+      if (!options.allowsTestFaults) return "not_allowed";
+      return threads.fault(thread, kind) ? "done" : "no_such_thread";
+    },
+    renew: () => control()?.identities.renewAll() ?? 0,
+  };
+}
+
+/** The snapshot with all services unpacked, for operator queries. */
+export function unpackedSnapshot({
+  control,
+  memoryTrimmer,
+}: Pick<StatusDeps, "control" | "memoryTrimmer">): Snapshot | undefined {
+  const snapshot = control()?.applier.snapshot;
+  if (snapshot?.parts !== undefined) memoryTrimmer.soon();
+  return snapshot && wholeSnapshot(snapshot);
+}
+
+function statusOf(options: AgentOptions, deps: StatusDeps): AgentStatus {
+  const { activator, threads, upgrade } = deps;
+  const { containers, taskNetworks } = deps.host;
+  const control = deps.control();
+  const session = control?.session.status;
+  const redirect = deps.host.redirect.status;
+  return {
+    agentVersion: AGENT_VERSION,
+    builds: upgrade.builds.status,
+    host: control?.host.host ?? "",
+    pid: process.pid,
+    uptimeSeconds: Math.round((deps.clock.nowMs() - deps.startedMs) / 1_000),
+    epoch: activator.serving?.epoch,
+    version: activator.serving?.version,
+    snapshotFrom: activator.source,
+    server: {
+      url: session?.server ?? control?.host.servers[0] ?? "",
+      isConnected: session?.state === "open",
+      lastError: session?.lastError,
+    },
+    workers: threads.count,
+    workersMax: threads.threadsMax,
+    threadsReplaced: threads.restarts,
+    openConnections: deps.slots.read(OPEN_CONNECTIONS_SLOT),
+    oldProcesses: upgrade.generations.older.status,
+    oldProcessesMax: options.upgradeProcessesMax,
+    io: threads.usesUring ? "io_uring" : "epoll",
+    redirect: {
+      ...redirect,
+      missing: [...(redirect.missing ?? []), ...containers.missing],
+      conflicts: [...(redirect.conflicts ?? []), ...taskNetworks.conflicts],
+      bridged: taskNetworks.bridged,
+    },
+    problems: session?.lastNack ?? [],
+    failClosed: control?.applier.snapshot?.failClosed,
+    warnings: deps.subsystems.warnings,
+  };
+}

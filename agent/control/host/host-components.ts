@@ -1,0 +1,110 @@
+// Wires the components that watch and configure the host: resolvers, the redirect, port conflicts,
+// containers, task networks and readiness probes.
+import type { Clock, Random, Timers } from "../../base/clock.ts";
+import type { Log } from "../../base/log.ts";
+import { ContainerCgroups } from "../../os/host/container-cgroups.ts";
+import { watchContainers } from "../../os/host/container-names.ts";
+import { hostAddresses } from "../../os/host/host-facts.ts";
+import { readHostResolvers } from "../../os/host/host-resolvers.ts";
+import { ownersOfHost } from "../../os/host/host-users.ts";
+import { NetworkNamespaces } from "../../os/host/network-namespaces.ts";
+import { hostRunner } from "../../os/process/exec.ts";
+import type { Snapshot } from "../../policy/snapshot.ts";
+import { PortConflictWatcher, thisHost } from "../../redirect/port-conflict-watcher.ts";
+import type { AgentOptions } from "../state/options.ts";
+import { ContainerWatch } from "./container-watch.ts";
+import { HostRedirect } from "./host-redirect.ts";
+import { LazyProbes, type ProbesDeps } from "./lazy-probes.ts";
+import { type HostDns, ResolverWatcher } from "./resolver-watcher.ts";
+import { TaskNetworks } from "./task-networks.ts";
+
+export interface HostDeps {
+  readonly clock: Clock;
+  readonly timers: Timers;
+  readonly random: Random;
+  readonly log: Log;
+  readonly hasIpv6: boolean;
+  readonly threads: {
+    setSnapshot(snapshot: Snapshot): void;
+    readonly publishContainers: ConstructorParameters<typeof TaskNetworks>[0]["publish"];
+    readonly redirectedCalls: ConstructorParameters<typeof HostRedirect>[2]["redirectedCalls"];
+  };
+  onResolvers(names: HostDns): void;
+  readonly reportReadiness: ProbesDeps["report"];
+  /** True in an old process, which must leave the firewall to its successor. */
+  isReplaced(): boolean;
+}
+
+export interface HostComponents {
+  readonly resolvers: ResolverWatcher;
+  readonly redirect: HostRedirect;
+  readonly portConflicts: PortConflictWatcher;
+  readonly containers: ContainerWatch;
+  readonly taskNetworks: TaskNetworks;
+  readonly probes: LazyProbes;
+  /** Call it when the kernel reports a change of the host's network. */
+  onChanged(): void;
+}
+
+export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostComponents {
+  const { clock, timers, random, log, hasIpv6, threads, isReplaced } = deps;
+  const common = { clock, timers, random, log };
+  const resolvers = new ResolverWatcher(options.dns && options.redirect !== "none", {
+    ...common,
+    readResolvers: readHostResolvers,
+    hostAddresses,
+    onChange: (names) => {
+      deps.onResolvers(names);
+      if (!isReplaced()) void redirect.useResolvers(names.captured);
+    },
+  });
+  const cgroups = new ContainerCgroups(options.stateDir);
+  const namespaces = new NetworkNamespaces();
+  const taskNetworks = new TaskNetworks({
+    ...common,
+    read: (owners) => namespaces.read(owners),
+    cgroupOfContainer: (name) => cgroups.of(name),
+    publish: (names) => threads.publishContainers(names),
+  });
+  const redirect: HostRedirect = new HostRedirect(
+    options,
+    { hasIpv6, resolvers: resolvers.names.captured },
+    {
+      ...common,
+      redirectedCalls: () => threads.redirectedCalls(),
+      owners: {
+        ...ownersOfHost(hostRunner(), cgroups),
+        isBridged: (workload) => taskNetworks.bridged.includes(workload),
+      },
+    },
+  );
+  const portConflicts = new PortConflictWatcher({
+    ...common,
+    host: thisHost(),
+    setSnapshot: (snapshot) => threads.setSnapshot(snapshot),
+    redirect: (snapshot) => redirect.update(snapshot),
+  });
+  const containers = new ContainerWatch({
+    ...common,
+    subscribe: (events) => watchContainers(options.containersSocket, events),
+    cgroups,
+    publish: (names) => {
+      taskNetworks.onContainers(names);
+      redirect.hostChanged();
+    },
+  });
+  const probes = new LazyProbes(options.execProbes, {
+    ...common,
+    hostAddresses,
+    report: deps.reportReadiness,
+  });
+  const onChanged = (): void => {
+    if (!isReplaced()) {
+      taskNetworks.poll();
+      redirect.hostChanged();
+    }
+    portConflicts.hostChanged();
+    resolvers.check();
+  };
+  return { resolvers, redirect, portConflicts, containers, taskNetworks, probes, onChanged };
+}

@@ -1,0 +1,153 @@
+// Coordinates both sides of an in-place upgrade. A process takes over from its predecessor, serves
+// as the host's agent, and later hands over to its successor. upgrade.ts has the handover's states.
+import type { AgentStatus } from "../../api/session/admin.ts";
+import type { SharedSlots } from "../../base/slots.ts";
+import { findBuilds, signalProcess } from "../../os/process/builds.ts";
+import {
+  managerEnv,
+  type NamedDescriptor,
+  type ServiceManager,
+} from "../../os/process/sd-notify.ts";
+import {
+  type Predecessor,
+  type SuccessorTarget,
+  startSuccessor,
+} from "../../os/process/successor.ts";
+import { offerToOomKiller } from "../../os/sys/memory.ts";
+import type { GossipPool } from "../gossip/gossip-pool.ts";
+import { AGENT_VERSION, type AgentOptions } from "../state/options.ts";
+import type { Subsystems } from "../state/subsystem.ts";
+import { BuildSwitch, healthProblemOf } from "./build-switch.ts";
+import { type Generations, type GenerationsDeps, makeGenerations } from "./generations.ts";
+import { holdsRelays, RelayMoves } from "./relay-moves.ts";
+import { Upgrade } from "./upgrade.ts";
+
+export interface CoordinatorDeps extends Omit<GenerationsDeps, "build" | "isManaged"> {
+  readonly manager: ServiceManager;
+  /** Undefined unless an upgrade started this process. */
+  readonly predecessor: Predecessor | undefined;
+  /** Descriptors that systemd stored or the predecessor passed. */
+  readonly inherited: readonly NamedDescriptor[];
+  /** The hash seed of the shared slots, which the successor must reuse. */
+  readonly seed: readonly [number, number];
+  readonly slots: SharedSlots;
+  readonly subsystems: Subsystems;
+  readonly pool: GossipPool;
+  adminListeners(): {
+    readonly sockets: readonly NamedDescriptor[];
+    open(inherited: readonly NamedDescriptor[]): void;
+    serve(): Promise<void>;
+  };
+  status(): AgentStatus;
+}
+
+export class UpgradeCoordinator {
+  readonly moves: RelayMoves;
+  readonly generations: Generations;
+  readonly builds: BuildSwitch;
+  readonly #upgrade: Upgrade;
+  readonly #deps: CoordinatorDeps;
+  #predecessor: Predecessor | undefined;
+
+  constructor(options: AgentOptions, deps: CoordinatorDeps) {
+    const { clock, timers, log, slots, threads, subsystems } = deps;
+    this.#deps = deps;
+    this.#predecessor = deps.predecessor;
+    this.moves = new RelayMoves(
+      { relaysMax: options.connectionsMax, kept: deps.inherited.filter(holdsRelays) },
+      { ...deps, slots, threads: () => threads.all },
+    );
+    this.generations = makeGenerations(options, {
+      ...deps,
+      build: () => this.builds.running ?? AGENT_VERSION,
+      isManaged: deps.manager.notifySocket !== undefined,
+    });
+    this.#upgrade = new Upgrade(
+      { args: options.args, drainLimitMs: options.upgradeDrainMs },
+      {
+        start: (...args) => this.#startSuccessor(...args),
+        sockets: async () => [...deps.adminListeners().sockets, ...(await threads.sockets())],
+        pause: () => subsystems.pause(),
+        resume: () => subsystems.resume(),
+        release: (pid) => subsystems.handOver(pid),
+        drain: (limitMs) => this.moves.handOver(() => threads.handOver(limitMs)),
+        shrink: () => {
+          subsystems.shrink();
+          offerToOomKiller();
+        },
+        wait: (ms) => new Promise((resolve) => timers.after(ms, resolve)),
+        log,
+      },
+    );
+    this.builds = new BuildSwitch(
+      { canaryMs: deps.predecessor?.canaryMs },
+      {
+        clock,
+        timers,
+        log,
+        builds: findBuilds(options, process.execPath),
+        start: (target) => this.#upgrade.run(target),
+        signal: signalProcess,
+        healthProblem: () => healthProblemOf(deps.status()),
+      },
+    );
+  }
+
+  /** True while the predecessor is still the host's agent. */
+  get isSuccessor(): boolean {
+    return this.#predecessor !== undefined;
+  }
+
+  /** True once a successor is the host's agent. This process then only serves its connections. */
+  get isReplaced(): boolean {
+    return this.#upgrade.isDone;
+  }
+
+  /** Resolves when a successor has taken over and this process's last connection has ended. */
+  async untilReplaced(): Promise<void> {
+    const { own } = this.generations;
+    await this.builds.until(Promise.race([this.#upgrade.over, own.abandoned]));
+    await own.close();
+  }
+
+  /** Completes the upgrade that started this process. Call it once this process is ready. */
+  async takeOver(): Promise<void> {
+    const predecessor = this.#predecessor;
+    if (predecessor === undefined) return;
+    const adminListeners = this.#deps.adminListeners();
+    adminListeners.open(predecessor.sockets);
+    await Promise.all([adminListeners.serve(), this.#deps.pool.load()]);
+    this.#predecessor = undefined;
+    predecessor.notifyServing(this.moves.hasInbox);
+    this.moves.succeed();
+    this.becomeServingAgent();
+  }
+
+  /** From here on, this process accepts upgrades and supervises the old processes. */
+  becomeServingAgent(): void {
+    this.builds.begin();
+    this.generations.older.attach();
+  }
+
+  async #startSuccessor(
+    args: readonly string[],
+    sockets: readonly NamedDescriptor[],
+    withinMs: number,
+    target?: SuccessorTarget,
+  ): ReturnType<typeof startSuccessor> {
+    let takesRelays = false;
+    const options = {
+      withinMs,
+      seed: this.#deps.seed,
+      // These were removed from our environment, and the successor needs them.
+      env: managerEnv(this.#deps.manager),
+      onTakesRelays: () => {
+        takesRelays = true;
+      },
+    };
+    const handed = [...sockets, ...this.moves.openMailbox()];
+    const outcome = await startSuccessor(args, handed, options, target);
+    this.moves.settleMailbox(outcome.ok && takesRelays);
+    return outcome;
+  }
+}
