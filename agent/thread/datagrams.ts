@@ -12,7 +12,7 @@ import { UdpListeners } from "../os/udp/udp-listeners.ts";
 import type { GatewayDatagrams } from "../policy/gateway-ports.ts";
 import type { DataPlane } from "../proxy/data-plane.ts";
 import { UdpPlane } from "../proxy/udp/udp-plane.ts";
-import { UdpGateways } from "./udp-gateways.ts";
+import { UdpGateways } from "./gateway/udp-gateways.ts";
 
 export interface ThreadDatagrams {
   acceptMesh(stream: Stream): void;
@@ -57,7 +57,9 @@ export function startDatagrams(
     bug: plane.deps.bug,
   });
   const gateways = new UdpGateways({
-    ...{ loop, store, log },
+    loop,
+    store,
+    log,
     listensIpv6: config.listensIpv6,
     take: (datagram) => udp.takeGateway(datagram),
     bug: plane.deps.bug,

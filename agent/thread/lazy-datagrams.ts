@@ -1,5 +1,7 @@
 // Lazy wrapper: loads a data thread's UDP support (datagrams.ts) when a snapshot first has a UDP
 // port.
+
+import { Lazy } from "../base/lazy.ts";
 import type { Log } from "../base/log.ts";
 import type { Stream } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";
@@ -13,13 +15,11 @@ import type { DataPlane } from "../proxy/data-plane.ts";
 import type { ThreadDatagrams } from "./datagrams.ts";
 
 export class LazyDatagrams {
-  readonly #loop: Loop;
   readonly #store: ListenerStore;
   readonly #config: ThreadConfig;
   readonly #plane: DataPlane;
   readonly #fail: (error: unknown) => void;
-  #loading: Promise<void> | undefined;
-  #loaded: ThreadDatagrams | undefined;
+  readonly #udp: Lazy<ThreadDatagrams>;
   readonly #log: Log;
   #isClosed = false;
   #hasWarned = false;
@@ -31,7 +31,10 @@ export class LazyDatagrams {
     plane: DataPlane,
     { fail, log }: { readonly fail: (error: unknown) => void; readonly log: Log },
   ) {
-    this.#loop = loop;
+    this.#udp = new Lazy(async () => {
+      const { startDatagrams } = await loop.waitFor(import("./datagrams.ts"));
+      return startDatagrams(loop, store, config, plane, log);
+    });
     this.#store = store;
     this.#log = log;
     this.#config = config;
@@ -46,7 +49,7 @@ export class LazyDatagrams {
     const update = (): void => {
       const { receivesDatagrams } = this.#config;
       if (!this.#isClosed)
-        this.#loaded?.update(
+        this.#udp.value?.update(
           receivesDatagrams && isDeclared ? workloads : undefined,
           receivesDatagrams ? udpGateways : [],
         );
@@ -54,11 +57,10 @@ export class LazyDatagrams {
       onApplied();
     };
     if (isDeclared || udpGateways.length > 0) {
-      this.#loading ??= this.#loop.waitFor(this.#load());
+      void this.#udp.load();
       if (!exportsKeys()) this.#warn();
     }
-    if (this.#loading === undefined || this.#loaded !== undefined) update();
-    else this.#loading = this.#loading.then(update).catch(this.#fail);
+    this.#udp.afterLoad(update, this.#fail);
   }
 
   #warn(): void {
@@ -70,36 +72,31 @@ export class LazyDatagrams {
     this.#hasWarned = true;
   }
 
-  async #load(): Promise<void> {
-    const { startDatagrams } = await import("./datagrams.ts");
-    this.#loaded = startDatagrams(this.#loop, this.#store, this.#config, this.#plane, this.#log);
-  }
-
   acceptMesh(stream: Stream): void {
-    if (this.#loaded !== undefined) this.#loaded.acceptMesh(stream);
+    if (this.#udp.value !== undefined) this.#udp.value.acceptMesh(stream);
     // The peer tries again.
     else this.#plane.refuse(stream, "no_snapshot", { destination: { address: "", port: 0 } });
   }
   renewed(identities: ReadonlySet<string>): void {
-    this.#loaded?.renewed(identities);
+    this.#udp.value?.renewed(identities);
   }
   hostsChanged(): void {
-    this.#loaded?.hostsChanged();
+    this.#udp.value?.hostsChanged();
   }
   /** Number of sessions accepted from peers. */
   get accepted(): number {
-    return this.#loaded?.accepted ?? 0;
+    return this.#udp.value?.accepted ?? 0;
   }
   sockets(): readonly NamedDescriptor[] {
-    return this.#loaded?.sockets() ?? [];
+    return this.#udp.value?.sockets() ?? [];
   }
   handOver(): void {
     this.#isClosed = true;
-    this.#loaded?.handOver();
+    this.#udp.value?.handOver();
   }
   close(): void {
     this.#isClosed = true;
-    this.#loaded?.close();
+    this.#udp.value?.close();
   }
 }
 

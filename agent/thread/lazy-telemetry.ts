@@ -1,16 +1,23 @@
 // Lazy wrapper: loads a data thread's OTLP exporter and tracer when a snapshot first configures
 // them. Until then they cost neither code nor timers.
+
+import { Lazy } from "../base/lazy.ts";
 import type { ToThread } from "../control/supervisor/thread-messages.ts";
 import type { OpenLogExport } from "../observe/logs/access-outputs.ts";
 import type { Loop } from "../os/loop/loop.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
 import type { ProxyContext } from "../proxy/context/proxy-context.ts";
-import type { OtlpExporter } from "../proxy/telemetry/otlp-exporter.ts";
 
 export class LazyTelemetry {
   readonly #loop: Loop;
   readonly #plane: ProxyContext;
-  #exporter: OtlpExporter | undefined;
+  /** The thread's only exporter, for all signals. */
+  readonly #exporter = new Lazy(async () => {
+    const { OtlpExporter } = await this.#loop.waitFor(
+      import("../proxy/telemetry/otlp-exporter.ts"),
+    );
+    return new OtlpExporter(this.#plane);
+  });
   #tracing: Promise<void> | undefined;
 
   constructor(loop: Loop, plane: ProxyContext) {
@@ -18,18 +25,9 @@ export class LazyTelemetry {
     this.#plane = plane;
   }
 
-  /** The thread's only exporter, for all signals. */
-  async exporter(): Promise<OtlpExporter> {
-    const { OtlpExporter } = await this.#loop.waitFor(
-      import("../proxy/telemetry/otlp-exporter.ts"),
-    );
-    this.#exporter ??= new OtlpExporter(this.#plane);
-    return this.#exporter;
-  }
-
   async logExports(): Promise<OpenLogExport> {
     const { logExports } = await this.#loop.waitFor(import("../proxy/telemetry/log-records.ts"));
-    return logExports(this.#plane, await this.exporter());
+    return logExports(this.#plane, await this.#exporter.load());
   }
 
   /** Requests are not traced during the few milliseconds that the first load takes. */
@@ -41,13 +39,13 @@ export class LazyTelemetry {
   async #startTracer(): Promise<void> {
     const { Tracer } = await this.#loop.waitFor(import("../proxy/telemetry/tracer.ts"));
     const { SystemRandom } = await this.#loop.waitFor(import("../os/sys/system-random.ts"));
-    const { ExternalTraceLimiter: OutsideTraces } = await this.#loop.waitFor(
+    const { ExternalTraceLimiter } = await this.#loop.waitFor(
       import("../proxy/telemetry/external-traces.ts"),
     );
-    this.#plane.context.traceGate = new OutsideTraces(this.#plane.deps);
+    this.#plane.context.traceGate = new ExternalTraceLimiter(this.#plane.deps);
     this.#plane.context.tracer = new Tracer({
       proxy: this.#plane,
-      exporter: await this.exporter(),
+      exporter: await this.#exporter.load(),
       random: new SystemRandom(),
       preciseWallMs: () => this.#loop.preciseWallMs(),
       variable: (name) => (Object.hasOwn(process.env, name) ? process.env[name] : undefined),
@@ -63,7 +61,7 @@ export class LazyTelemetry {
     item,
     points,
   }: Extract<ToThread, { type: "metric" }>): Promise<void> {
-    const exporter = await this.exporter();
+    const exporter = await this.#exporter.load();
     const client = this.#plane.view?.client(undefined);
     if (client === undefined) return; // a freshly replaced thread; the next export includes these counts
     const host = client.mesh.snapshot.host.name;
@@ -80,7 +78,7 @@ export class LazyTelemetry {
    * are sent or counted as lost.
    */
   finish(): boolean {
-    const exporter = this.#exporter;
+    const exporter = this.#exporter.value;
     if (this.#plane.context.open.size > (exporter?.openCalls ?? 0)) return false;
     return exporter?.finish() ?? true;
   }

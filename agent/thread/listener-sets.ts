@@ -11,7 +11,7 @@ import type { TcpStream } from "../os/tcp/tcp.ts";
 import type { ThreadListeners, WorkloadListener } from "../os/thread-listeners.ts";
 import type { MeshKeys } from "../os/tls/mesh-tls.ts";
 import type { Snapshot } from "../policy/snapshot.ts";
-import type { LazyGateways } from "./lazy-gateways.ts";
+import type { LazyGateways } from "./gateway/lazy-gateways.ts";
 
 interface ListenerSet {
   readonly listeners: ThreadListeners;

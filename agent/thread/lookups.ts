@@ -1,4 +1,4 @@
-// Wires the DNS resolution of endpoint host names. Loaded by lazy-lookups.ts.
+// Wires the DNS resolution of endpoint host names. worker.ts loads it for the first name.
 import { SeededRandom } from "../base/clock.ts";
 import type { Network } from "../base/net/net.ts";
 import type { ThreadConfig } from "../control/supervisor/thread-messages.ts";

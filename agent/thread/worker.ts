@@ -1,5 +1,5 @@
-// Entry point of a data thread. Wires its event loop, arena, listeners and TLS contexts, and
-// dispatches messages from the main thread. Contains no policy logic.
+// Entry point of a data thread. Wires its event loop, arena, listeners and TLS contexts. Contains no
+// policy logic. messages.ts dispatches the messages from the main thread.
 
 import type { PublicKey } from "../api/security/jwks.ts";
 import {
@@ -14,14 +14,10 @@ import {
   MESH_ALPNS,
 } from "../api/session/mesh-wire.ts";
 import { SeededRandom } from "../base/clock.ts";
+import { Lazy } from "../base/lazy.ts";
 import type { Stream } from "../base/net/net.ts";
 import { FIRST_RULES_SLOT, SharedSlots } from "../base/slots.ts";
-import type {
-  FromThread,
-  ThreadConfig,
-  ThreadFault,
-  ToThread,
-} from "../control/supervisor/thread-messages.ts";
+import type { FromThread, ThreadConfig, ToThread } from "../control/supervisor/thread-messages.ts";
 import { DenialLog, type DenialLogConfig } from "../observe/logs/denial-log.ts";
 import { SERIES_TABLE_DEFAULTS, SeriesTable } from "../observe/metrics/series.ts";
 import { HostChanges } from "../os/host/host-changes.ts";
@@ -52,17 +48,16 @@ import { OpaqueStreams } from "../protocol/mesh/tcp/opaque-streams.ts";
 import { DATA_PLANE_DEFAULTS } from "../proxy/connection/config.ts";
 import { DataPlane } from "../proxy/data-plane.ts";
 import { namesOf } from "../proxy/dns/server.ts";
-import type { RelayMover } from "../proxy/handover/relay-mover.ts";
 import { KeyedBuckets } from "../resilience/keyed-buckets.ts";
-import type { ThreadConnectCheck } from "./connect-check.ts";
 import { DemoPorts } from "./demo-ports.ts";
-import { startDns, type ThreadDns } from "./dns.ts";
+import { startDns } from "./dns.ts";
+import { Drain } from "./drain.ts";
+import { LazyGateways } from "./gateway/lazy-gateways.ts";
 import { HeartbeatSender } from "./heartbeats.ts";
 import { LazyDatagrams } from "./lazy-datagrams.ts";
-import { LazyGateways } from "./lazy-gateways.ts";
-import { LazyLookups } from "./lazy-lookups.ts";
 import { LazyTelemetry } from "./lazy-telemetry.ts";
 import { ListenerSets } from "./listener-sets.ts";
+import { messageHandler } from "./messages.ts";
 import { Rebalancer } from "./rebalance.ts";
 import { RelayHandover } from "./relay-handover.ts";
 import { ThreadLogs } from "./thread-logs.ts";
@@ -211,10 +206,13 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       bug,
     },
   );
-  const lookups = new LazyLookups(loop, network, config, {
-    metrics,
-    bug,
-    report: (event) => send({ type: "name_news", news: event }),
+  const lookups = new Lazy(async () => {
+    const { startLookups } = await loop.waitFor(import("./lookups.ts"));
+    return startLookups(loop, network, config, {
+      metrics,
+      bug,
+      report: (event) => send({ type: "name_news", news: event }),
+    });
   });
   const { index, notifySocket } = config;
   const store = new ListenerStore(
@@ -255,31 +253,60 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     soleIdentity: () => plane.view?.soleIdentity,
   };
   const sets = new ListenerSets({
-    ...{ loop, notifySocket, log },
+    loop,
+    notifySocket,
+    log,
     open: (of) => ({
       listeners: new ThreadListeners(loop, of, meshTls, config, calls, acceptors),
       gateways: new LazyGateways({
-        ...{ loop, store: of, plane, log, fail, listensIpv6, credentialDirs },
+        loop,
+        store: of,
+        plane,
+        log,
+        fail,
+        listensIpv6,
+        credentialDirs,
       }),
     }),
   });
   if (config.opensListeners) sets.begin(index, store);
   for (const set of new Set(config.kept.map(({ name }) => threadOf(name))))
     if (set !== index) sets.take(set, storedTcpListeners(set, config.kept));
-  const connectCheck = config.checksConnects
-    ? lazyConnectCheck(loop, plane, config.containerPort, bug)
-    : undefined;
+  const connectCheck = new Lazy(async () => {
+    const { startConnectCheck } = await loop.waitFor(import("./connect-check.ts"));
+    return startConnectCheck(loop, plane, config.containerPort, {
+      onSent: (container) => send({ type: "forgotten", container }),
+      queryThreads: (requestId, call) => send({ type: "whose_call", requestId, call }),
+    });
+  });
   const { dns } = config;
   const names = dns && startDns(loop, store, network, Object.assign(config, { dns }));
   const telemetry = new LazyTelemetry(loop, plane);
   const demoPorts = config.demo && new DemoPorts(config.demo, loop, plane);
-  const drain = drainOf(
+  const drainDeps = {
+    loop,
     plane,
-    { loop, streams, opaque, meshTls, mover },
-    { sets, names, datagrams, connectCheck, telemetry, demoPorts },
-  );
+    streams,
+    opaque,
+    meshTls,
+    mover,
+    sets,
+    names,
+    datagrams,
+    telemetry,
+    demoPorts,
+    connectCheck,
+    send,
+    bug,
+  };
+  const drain = new Drain(drainDeps);
   const rebalancer = new Rebalancer({
-    ...{ loop, plane, streams, sets, calls, send },
+    loop,
+    plane,
+    streams,
+    sets,
+    calls,
+    send,
     end: () => drain.begin(),
     hasOthers: () => datagrams.accepted > 0 || meshTls.handshakes > 0 || !mover.isDrained,
   });
@@ -314,7 +341,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       port,
       workload: `${namespace}/${name}`,
     }));
-    connectCheck?.begin();
+    if (config.checksConnects) connectCheck.load().catch(bug);
     demoPorts?.open();
     const { epoch, version } = snapshot;
     sets.update(snapshot, workloads, () =>
@@ -322,7 +349,7 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
     );
   };
   const logExports = () => telemetry.logExports();
-  const take = (piece: SnapshotPiece): void => {
+  const onSnapshotPiece = (piece: SnapshotPiece): void => {
     const whole = assembly.add(piece);
     if (whole === undefined) send({ type: "taken" });
     else
@@ -332,122 +359,21 @@ function startThread(config: ThreadConfig): (message: ToThread) => void {
       });
   };
   loop.start().catch(bug);
-  return (message) => {
-    switch (message.type) {
-      case "keys": {
-        const renewed = meshTls.setKeys(message.keys);
-        streams.renewed(renewed);
-        tunnels.renewed(renewed);
-        plane.onCertificatesRenewed(renewed);
-        datagrams.renewed(renewed);
-        if (!plane.isReplaced) sets.openMesh(message.keys);
-        return;
-      }
-      case "snapshot":
-        take(message.piece);
-        return;
-      case "hosts":
-        plane.hostsChanged();
-        datagrams.hostsChanged();
-        return;
-      case "shed":
-        plane.shed();
-        return;
-      case "free_series":
-        metrics.free(message.dropped);
-        return;
-      case "metric":
-        telemetry.exportMetric(message).catch(bug);
-        return;
-      case "look_up":
-        lookups.update(message.names, message.dropped);
-        return;
-      case "names":
-        plane.onNamesResolved(message.names);
-        return;
-      case "issuer_keys":
-        plane.endUsers.onKeys(message.keys);
-        return;
-      case "forgotten":
-        calls.container.restore(message.container);
-        return;
-      case "whose_call": {
-        const { requestId, call } = message;
-        send({ type: "call_known", requestId, known: calls.container.classify(call) });
-        return;
-      }
-      case "call_known":
-        connectCheck?.onReply(message.requestId, message.known, message.threads);
-        return;
-      case "containers":
-        plane.containers.update(message.names);
-        return;
-      case "host_names":
-        Object.assign(config, message.names);
-        return;
-      case "heartbeats":
-        heartbeatSender.sendHeartbeats(message.plan);
-        return;
-      case "access_log":
-        logs.setMode(message.mode);
-        return;
-      case "debug":
-        log.isDebug = message.isOn;
-        return;
-      case "watch":
-        logs.read(message.requestId, message.watch);
-        return;
-      case "recall": {
-        const lines = logs.recorder.recall(message.recall, decisions);
-        const calls = { earlier: [], lines, skipped: 0, isLogged: false };
-        send({ type: "watch", requestId: message.requestId, calls });
-        return;
-      }
-      case "name_sockets":
-        rebalancer.pause();
-        send({
-          type: "sockets",
-          sockets: [...sets.sockets, ...datagrams.sockets(), ...(names?.sockets() ?? [])],
-        });
-        return;
-      case "list_redirected":
-        send({ type: "redirected_calls", calls: calls.redirected.list() });
-        return;
-      case "hand_over":
-        drain.handOver(message.limitMs);
-        return;
-      case "cut":
-        plane.cutAll();
-        return;
-      case "drain":
-        drain.begin(message.sparesMovable);
-        return;
-      case "move_out":
-      case "stop_moving":
-      case "adopt":
-      case "claimed":
-      case "dropped":
-      case "lost":
-        handover.handle(message);
-        return;
-      case "end":
-        names?.handOver();
-        send({ type: "ended" });
-        return;
-      case "decision": {
-        const { requestId, id } = message;
-        send({ type: "decision", requestId, found: decisions.find(id) });
-        return;
-      }
-      case "fault":
-        if (config.allowsTestFaults) injectFault(loop, message.fault);
-        return;
-      case "start": // sent once, as the first message
-        return;
-      default:
-        rebalancer.handle(message);
-    }
-  };
+  return messageHandler({
+    ...drainDeps,
+    config,
+    tunnels,
+    metrics,
+    logs,
+    decisions,
+    calls,
+    lookups,
+    heartbeatSender,
+    handover,
+    rebalancer,
+    drain,
+    onSnapshotPiece,
+  });
 }
 
 /**
@@ -472,125 +398,10 @@ async function verifySignature(token: string, algorithm: string, key: PublicKey)
   return verifyToken(token, algorithm, key);
 }
 
-/** Lazy wrapper for connect-check.ts. */
-function lazyConnectCheck(
-  loop: Loop,
-  plane: DataPlane,
-  containerPort: number,
-  bug: (error: unknown) => void,
-) {
-  let begun: Promise<ThreadConnectCheck> | undefined;
-  return {
-    begin(): void {
-      begun ??= loop
-        .waitFor(import("./connect-check.ts"))
-        .then(({ startConnectCheck: startHeldCalls }) =>
-          startHeldCalls(loop, plane, containerPort, {
-            onSent: (container) => send({ type: "forgotten", container }),
-            queryThreads: (requestId, call) => send({ type: "whose_call", requestId, call }),
-          }),
-        );
-      begun.catch(bug);
-    },
-    onReply(...reply: Parameters<ThreadConnectCheck["onReply"]>): void {
-      begun?.then((calls) => calls.onReply(...reply)).catch(bug);
-    },
-    close(): void {
-      begun?.then((calls) => calls.close()).catch(bug);
-    },
-  };
-}
-
 /** Random values, so that a replacement thread does not repeat decision ids. */
 function newDenialLogConfig(): DenialLogConfig {
   const [nonce = 0, hashSeed = 0] = crypto.getRandomValues(new Uint32Array(2));
   return { nonce, hashSeed };
-}
-
-/** Injects the fault that a test requested. */
-function injectFault(loop: Loop, fault: ThreadFault): void {
-  if (fault === "throw") throw new Error("a test made this thread throw");
-  if (fault === "toil") {
-    busyLoop(loop, loop.nowMs() + BUSY_FOR_MS);
-    return;
-  }
-  for (;;);
-}
-
-const BUSY_FOR_MS = 2_000;
-const BUSY_SLICE_MS = 20;
-/**
- * Keeps the thread busy, but lets it handle events in between. A timer would leave it idle for a
- * third of the time.
- */
-function busyLoop(loop: Loop, untilMs: number): void {
-  const pauseAt = performance.now() + BUSY_SLICE_MS;
-  while (performance.now() < pauseAt);
-  if (loop.nowMs() < untilMs) loop.again({ onReady: () => busyLoop(loop, untilMs) });
-}
-
-interface Wire {
-  readonly loop: Loop;
-  readonly streams: MuxPool;
-  readonly opaque: OpaqueStreams;
-  readonly meshTls: MeshTls;
-  readonly mover: RelayMover;
-}
-
-/**
- * `poll` reports once that the last connection has ended. Call it after the loop iteration's log
- * lines are sent.
- */
-function drainOf(
-  plane: DataPlane,
-  { loop, streams, opaque, meshTls, mover }: Wire,
-  {
-    sets,
-    names,
-    datagrams,
-    connectCheck,
-    telemetry,
-    demoPorts,
-  }: {
-    readonly sets: ListenerSets;
-    readonly names: ThreadDns | undefined;
-    readonly datagrams: LazyDatagrams;
-    readonly telemetry: LazyTelemetry;
-    readonly demoPorts: DemoPorts | undefined;
-    readonly connectCheck: { close(): void } | undefined;
-  },
-) {
-  let state: "serving" | "draining" | "drained" = "serving";
-  return {
-    begin(sparesMovable = false): void {
-      state = "draining";
-      connectCheck?.close();
-      demoPorts?.close();
-      streams.drain(); // first, so that peers asked to close their streams do so themselves
-      plane.drain(sparesMovable);
-      sets.close();
-      datagrams.close();
-      if (sparesMovable) mover.whenOnlyMovable(() => send({ type: "only_movable" }));
-    },
-    handOver(limitMs: number): void {
-      state = "draining";
-      connectCheck?.close();
-      demoPorts?.close();
-      plane.handOver(limitMs);
-      streams.drain();
-      sets.handOver();
-      datagrams.handOver();
-      names?.handOver();
-    },
-    poll(): void {
-      if (state !== "draining" || !telemetry.finish() || plane.openConnections > 0) return;
-      if (loop.lingeringStreams > 0 || !streams.isDrained || !opaque.isDrained || !mover.isDrained)
-        return;
-      if (meshTls.handshakes > 0 && !streams.hasWaited) return;
-      state = "drained";
-      send({ type: "drained", resources: threadResources() });
-    },
-  };
 }
 
 let handleMessage: ((message: ToThread) => void) | undefined;

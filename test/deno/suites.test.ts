@@ -94,7 +94,7 @@ function underDeno(deno: string): void {
 
   test("gateways terminate client TLS, request client certificates and keep a matching key pair", () => {
     suites([
-      "agent/thread/gateways.test.ts",
+      "agent/thread/gateway/gateways.test.ts",
       "agent/thread/tests/gateway-clients.test.ts",
       "agent/os/tls/tls-files.test.ts",
     ]);

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { SILENT_LOG } from "../../../agent/base/log.ts";
 import { Loop } from "../../../agent/os/loop/loop.ts";
 import { ListenerStore } from "../../../agent/os/tcp/listener-store.ts";
-import { ThreadGateways } from "../../../agent/thread/gateways.ts";
+import { ThreadGateways } from "../../../agent/thread/gateway/gateways.ts";
 import { type RealPlane, realPlane } from "../mesh/real-proxy.ts";
 import { type TestCa, testCa } from "../security/test-pki.ts";
 import { writeCredential } from "./credential-files.ts";

@@ -1,0 +1,168 @@
+import type { Lazy } from "../base/lazy.ts";
+import type { ThreadConfig, ToThread } from "../control/supervisor/thread-messages.ts";
+import type { DenialLog } from "../observe/logs/denial-log.ts";
+import type { SeriesTable } from "../observe/metrics/series.ts";
+import type { threadCalls } from "../os/thread-listeners.ts";
+import type { SnapshotPiece } from "../policy/lookup/snapshot-chunks.ts";
+import type { HboneDialer } from "../protocol/http2/pools/hbone-dialer.ts";
+import type { DnsRefresher } from "../proxy/dns/refresher.ts";
+import type { Drain, DrainDeps } from "./drain.ts";
+import type { HeartbeatSender } from "./heartbeats.ts";
+import type { Rebalancer } from "./rebalance.ts";
+import type { RelayHandover } from "./relay-handover.ts";
+import { injectFault } from "./test-faults.ts";
+import type { ThreadLogs } from "./thread-logs.ts";
+
+export interface MessageDeps extends DrainDeps {
+  readonly config: ThreadConfig;
+  readonly tunnels: HboneDialer;
+  readonly metrics: SeriesTable;
+  readonly logs: ThreadLogs;
+  readonly decisions: DenialLog;
+  readonly calls: ReturnType<typeof threadCalls>;
+  readonly lookups: Lazy<DnsRefresher>;
+  readonly heartbeatSender: HeartbeatSender;
+  readonly handover: RelayHandover;
+  readonly rebalancer: Rebalancer;
+  readonly drain: Drain;
+  onSnapshotPiece(piece: SnapshotPiece): void;
+}
+
+export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
+  const { config, loop, plane, meshTls, streams, tunnels, sets, datagrams, names, calls } = deps;
+  const { metrics, telemetry, logs, decisions, connectCheck, heartbeatSender } = deps;
+  const { handover, rebalancer, drain, send, bug } = deps;
+  return (message) => {
+    switch (message.type) {
+      case "keys": {
+        const renewed = meshTls.setKeys(message.keys);
+        streams.renewed(renewed);
+        tunnels.renewed(renewed);
+        plane.onCertificatesRenewed(renewed);
+        datagrams.renewed(renewed);
+        if (!plane.isReplaced) sets.openMesh(message.keys);
+        return;
+      }
+      case "snapshot":
+        deps.onSnapshotPiece(message.piece);
+        return;
+      case "hosts":
+        plane.hostsChanged();
+        datagrams.hostsChanged();
+        return;
+      case "shed":
+        plane.shed();
+        return;
+      case "free_series":
+        metrics.free(message.dropped);
+        return;
+      case "metric":
+        telemetry.exportMetric(message).catch(bug);
+        return;
+      case "look_up":
+        updateLookups(deps, message.names, message.dropped);
+        return;
+      case "names":
+        plane.onNamesResolved(message.names);
+        return;
+      case "issuer_keys":
+        plane.endUsers.onKeys(message.keys);
+        return;
+      case "forgotten":
+        calls.container.restore(message.container);
+        return;
+      case "whose_call": {
+        const { requestId, call } = message;
+        send({ type: "call_known", requestId, known: calls.container.classify(call) });
+        return;
+      }
+      case "call_known":
+        connectCheck.started
+          ?.then((check) => check.onReply(message.requestId, message.known, message.threads))
+          .catch(bug);
+        return;
+      case "containers":
+        plane.containers.update(message.names);
+        return;
+      case "host_names":
+        Object.assign(config, message.names);
+        return;
+      case "heartbeats":
+        heartbeatSender.sendHeartbeats(message.plan);
+        return;
+      case "access_log":
+        logs.setMode(message.mode);
+        return;
+      case "debug":
+        logs.log.isDebug = message.isOn;
+        return;
+      case "watch":
+        logs.read(message.requestId, message.watch);
+        return;
+      case "recall": {
+        const lines = logs.recorder.recall(message.recall, decisions);
+        const calls = { earlier: [], lines, skipped: 0, isLogged: false };
+        send({ type: "watch", requestId: message.requestId, calls });
+        return;
+      }
+      case "name_sockets":
+        rebalancer.pause();
+        send({
+          type: "sockets",
+          sockets: [...sets.sockets, ...datagrams.sockets(), ...(names?.sockets() ?? [])],
+        });
+        return;
+      case "list_redirected":
+        send({ type: "redirected_calls", calls: calls.redirected.list() });
+        return;
+      case "hand_over":
+        drain.handOver(message.limitMs);
+        return;
+      case "cut":
+        plane.cutAll();
+        return;
+      case "drain":
+        drain.begin(message.sparesMovable);
+        return;
+      case "move_out":
+      case "stop_moving":
+      case "adopt":
+      case "claimed":
+      case "dropped":
+      case "lost":
+        handover.handle(message);
+        return;
+      case "end":
+        names?.handOver();
+        send({ type: "ended" });
+        return;
+      case "decision": {
+        const { requestId, id } = message;
+        send({ type: "decision", requestId, found: decisions.find(id) });
+        return;
+      }
+      case "fault":
+        if (config.allowsTestFaults) injectFault(loop, message.fault);
+        return;
+      case "start": // sent once, as the first message
+        return;
+      default:
+        rebalancer.handle(message);
+    }
+  };
+}
+
+/** Only one thread resolves endpoint host names. It loads the code for the first name. */
+function updateLookups(
+  { lookups, bug }: MessageDeps,
+  wanted: readonly string[],
+  dropped: readonly string[],
+): void {
+  const loading = wanted.length > 0 ? lookups.load() : lookups.started;
+  loading
+    ?.then((refresher) => {
+      for (const name of dropped) refresher.drop(name);
+      for (const name of wanted) refresher.want(name);
+    })
+    .catch(bug);
+}
