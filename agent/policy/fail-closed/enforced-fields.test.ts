@@ -1,10 +1,15 @@
 // Tests that the list of enforced fields matches the schemas and the announced capabilities.
 import { expect, test } from "bun:test";
 import * as z from "zod";
-import { SPEC_SCHEMAS } from "../../api/parse-resource.ts";
-import { isKind, SUPPORTED_KINDS } from "../../api/resource.ts";
+import { KIND_SCHEMAS } from "../../api/kind-schemas.ts";
+import { isKind, SUPPORTED_KINDS, typeOf } from "../../api/kinds.ts";
 import { sha256Hex } from "../../pki/sha256.ts";
-import { ANNOUNCED, ENFORCED_BY_ALL, ENFORCED_SINCE, FIELD_SETS } from "./enforced-fields.ts";
+import { ENFORCED_BY_ALL } from "./baseline.ts";
+import { failClosedForm } from "./closed-form.ts";
+import { deriveFields } from "./derive-fields.ts";
+import { Capabilities } from "./document-reader.ts";
+import { ANNOUNCED, ENFORCED_SINCE, FIELD_SETS } from "./enforced-fields.ts";
+import { SCHEMA_FIELDS } from "./schema-fields.ts";
 
 interface Shape {
   readonly type?: string;
@@ -33,12 +38,36 @@ function schemaWords(shape: Shape, path: string): string[] {
   );
 }
 
+test("schema-fields.ts is up to date: run `npm run generate`", () => {
+  expect(SCHEMA_FIELDS).toEqual(deriveFields());
+});
+
+test("an unknown field set grants no fields beyond the baseline", () => {
+  const words = ANNOUNCED.map((word) => (FIELD_SETS.has(word) ? "fields@0" : word));
+  expect(new Capabilities(ANNOUNCED).fieldsOf("Rollout")).toBeDefined();
+  expect(new Capabilities(words).fieldsOf("Rollout")).toBeUndefined();
+});
+
+test("a kind marked `drop` is dropped for an unsupported field at any depth", () => {
+  const words = ["ironmesh.dev/v1/Rollout", "Rollout.from.host", "Rollout.steps.weight"];
+  const close = (spec: object) =>
+    failClosedForm(
+      { ...typeOf("Rollout"), metadata: { name: "a", namespace: "b" }, spec },
+      new Capabilities(words),
+    );
+  expect(close({ from: { host: "a" }, steps: [{ weight: 1 }] }).unknown).toEqual([]);
+  expect(close({ from: { subset: "a" }, steps: [{ weight: 1 }, { pause: 1 }] })).toEqual({
+    document: undefined,
+    unknown: ["spec.from.subset", "spec.steps[1].pause"],
+  });
+});
+
 test("the list has exactly the fields and values that the schemas of security-relevant kinds accept", () => {
   const kinds = [...new Set(fields.map((word) => word.split(".")[0] ?? ""))];
   expect(kinds.length).toBeGreaterThan(5);
   const accepted = kinds.filter(isKind).flatMap((kind) => {
     const options = { io: "input", unrepresentable: "any", reused: "inline" } as const;
-    const shape = z.toJSONSchema(SPEC_SCHEMAS[kind], options) as Shape;
+    const shape = z.toJSONSchema(KIND_SCHEMAS[kind].spec, options) as Shape;
     return schemaWords(shape, kind);
   });
   // The schema validates this key with a function, while the list enumerates its values.
@@ -57,7 +86,7 @@ test("the schema accepts each listed condition key", () => {
     const when = [{ key: word.split("=")[1], values: ["80"] }];
     const values = word.endsWith(".ip") ? ["10.0.0.1"] : ["80"];
     const spec = { rules: [{ when: when.map((one) => ({ ...one, values })) }] };
-    expect(SPEC_SCHEMAS.AuthorizationPolicy.safeParse(spec).success).toBe(true);
+    expect(KIND_SCHEMAS.AuthorizationPolicy.spec.safeParse(spec).success).toBe(true);
   }
 });
 
@@ -66,7 +95,7 @@ test("every supported kind is in the list", () => {
   expect(kinds.sort()).toEqual([...SUPPORTED_KINDS].sort());
 });
 
-test("the fields that 0.1.0 enforces never change, so new fields go into ENFORCED_SINCE", () => {
+test("the baseline never changes", () => {
   expect(sha256Hex([...ENFORCED_BY_ALL].sort().join("\n"))).toBe(
     "e7707af0876968cb631090a4089e6671a23a5df09b273a45c373e5fcda8c6258",
   );
