@@ -38,6 +38,7 @@ import { addTop } from "./commands/observe/top.ts";
 import { addAdopt } from "./commands/resources/adopt.ts";
 import { addApply } from "./commands/resources/apply.ts";
 import { addDelete } from "./commands/resources/delete.ts";
+import { addDescribe } from "./commands/resources/describe.ts";
 import { addDiff } from "./commands/resources/diff.ts";
 import { addGet } from "./commands/resources/get.ts";
 import { addImport } from "./commands/resources/import.ts";
@@ -56,6 +57,7 @@ const GROUPS: Readonly<Record<string, readonly AddCommand[]>> = {
   "Manage resources": [
     addApply,
     addGet,
+    addDescribe,
     addDelete,
     addDiff,
     addValidate,

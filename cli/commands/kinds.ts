@@ -11,20 +11,45 @@ const spellingsOf = (kind: Kind): string[] => {
   return [kind.toLowerCase(), plural, ofGroup, ...shortNames];
 };
 
+const SERVICE_WORDS = ["services", "service", "svc"];
+
+/** Services are not stored resources, but `get` and `describe` accept them as kubectl does. */
+export const isServiceWord = (word: string): boolean => SERVICE_WORDS.includes(word.toLowerCase());
+
+/** kubectl's names for objects that are not resources here, with the command to use instead. */
+const ELSEWHERE: readonly (readonly [words: readonly string[], next: string])[] = [
+  [SERVICE_WORDS, "change the Workload or ServiceEntry that declares the service"],
+  [["nodes", "node", "no", "hosts", "host"], "`meshctl host list` lists the hosts"],
+  [
+    ["pods", "pod", "po", "deployments", "deployment", "deploy"],
+    "`meshctl get workloads` lists the programs in the mesh",
+  ],
+  [["endpoints", "ep"], "`meshctl config endpoints` on a host lists the endpoints"],
+  [["serviceaccounts", "serviceaccount", "sa"], "`meshctl grant list` lists the service accounts"],
+  [["secrets", "secret"], "`meshctl secret list` lists the secrets"],
+  [["namespaces", "namespace", "ns"], "`meshctl get all` shows the namespace of each resource"],
+  [["events", "event", "ev"], "`meshctl audit` lists the changes"],
+  [["ingresses", "ingress", "ing"], "`meshctl get gateways` lists the gateways"],
+];
+
 export function parseKind(word: string): Kind {
   const wanted = word.toLowerCase();
   const kind = KIND_NAMES.find((name) => spellingsOf(name).includes(wanted));
   if (kind !== undefined) return kind;
-  const near = suggest(wanted, KIND_NAMES.flatMap(spellingsOf));
+  const instead = ELSEWHERE.find(([words]) => words.includes(wanted))?.[1];
+  if (instead !== undefined)
+    throw usage(`${JSON.stringify(word)} is not a kind of resource`, instead);
+  const near = suggest(wanted, [...KIND_NAMES.flatMap(spellingsOf), ...SERVICE_WORDS]);
   throw usage(
-    `${JSON.stringify(word)} is no kind of resource${near === undefined ? "" : `; did you mean ${near}?`}`,
-    `known are ${KIND_NAMES.map((name) => KINDS[name].plural).join(", ")}`,
+    `${JSON.stringify(word)} is not a kind of resource${near === undefined ? "" : `; did you mean ${near}?`}`,
+    `the kinds are ${KIND_NAMES.map((name) => KINDS[name].plural).join(", ")}`,
   );
 }
 
-/** The kinds that `get` and `delete` accept, for completion. */
+/** The kinds that `get`, `describe` and `delete` accept, for completion. */
 export const KIND_WORDS: readonly string[] = [
   "all",
+  "services",
   ...KIND_NAMES.map((name) => KINDS[name].plural),
 ];
 
@@ -35,12 +60,12 @@ export const KINDS_TEXT: string = KIND_NAMES.map((kind) => {
 }).join(", ");
 
 /** Accepts `vs reviews`, `vs/reviews` or `vs`, like kubectl. */
-export function parseTarget(
+export function splitTarget(
   first: string,
   second: string | undefined,
-): { readonly kind: Kind; readonly name: string | undefined } {
+): [kind: string, name: string | undefined] {
   const slash = first.indexOf("/");
-  if (slash < 0) return { kind: parseKind(first), name: second };
+  if (slash < 0) return [first, second];
   if (second !== undefined) throw usage(`give KIND NAME or KIND/NAME, not both`);
-  return { kind: parseKind(first.slice(0, slash)), name: first.slice(slash + 1) };
+  return [first.slice(0, slash), first.slice(slash + 1)];
 }

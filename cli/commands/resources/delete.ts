@@ -15,7 +15,7 @@ import {
 } from "../../client/command-context.ts";
 import { Refusal } from "../../client/server-client.ts";
 import { examples } from "../../help/help.ts";
-import { parseTarget } from "../kinds.ts";
+import { parseKind, splitTarget } from "../kinds.ts";
 import { readValidFiles } from "../resource-files.ts";
 
 interface DeleteOptions extends FileOptions, ServerOptions {
@@ -73,7 +73,8 @@ async function targetsOf(
     return (await readValidFiles(options.filename, terminal)).resources;
   }
   if (options.filename.length > 0) throw usage("give KIND NAME or -f FILE, not both");
-  const { kind, name } = parseTarget(first, second);
+  const [word, name] = splitTarget(first, second);
+  const kind = parseKind(word);
   if (name === undefined)
     throw usage(`which ${kind}?`, `give its name; \`meshctl get ${first}\` lists them`);
   return [{ ...typeOf(kind), metadata: { name, namespace: options.namespace } }];

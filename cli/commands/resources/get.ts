@@ -15,7 +15,8 @@ import {
 import type { ResourceFilter } from "../../client/server-client.ts";
 import { examples } from "../../help/help.ts";
 import { print, yamlText } from "../../output/output.ts";
-import { KINDS_TEXT, parseTarget } from "../kinds.ts";
+import { isServiceWord, KINDS_TEXT, parseKind, splitTarget } from "../kinds.ts";
+import { getServices } from "./services.ts";
 
 interface GetOptions extends OutputOptions, ServerOptions {
   readonly namespace?: string;
@@ -26,7 +27,7 @@ export const addGet: AddCommand = (program, cli) => {
     .command("get")
     .summary("list resources")
     .description(
-      `Lists stored resources. KIND is \`all\`, or a kind's name, plural or short name. The kinds are: ${KINDS_TEXT}.`,
+      `Lists stored resources. KIND is \`all\`, or a kind's name, plural or short name. With \`services\` (svc), it lists the services that those resources and the discovery sources declare. The kinds are: ${KINDS_TEXT}.`,
     )
     .argument("<kind>", "kind of the resources, KIND/NAME or `all`")
     .argument("[name]", "show only the resource with this name")
@@ -38,6 +39,7 @@ export const addGet: AddCommand = (program, cli) => {
   examples(
     command,
     "meshctl get all",
+    "meshctl get svc",
     "meshctl get vs",
     "meshctl get virtualservice reviews -o yaml > reviews.yaml",
   );
@@ -49,14 +51,15 @@ async function get(
   second: string | undefined,
   options: GetOptions,
 ): Promise<void> {
-  const { only, ...filter } = filterOf(first, second, options);
+  const [word, name] = splitTarget(first, second);
+  if (isServiceWord(word)) return getServices(cli, name, options);
+  const { only, ...filter } = filterOf(word, name, options);
   const { resources: found } = await clientOf(cli, options).list(filter);
   const resources = found.filter((doc) => only === undefined || kindOf(doc) === only);
-  const { name } = filter;
   if (name !== undefined && resources.length === 0)
     throw new CommandFailure(
-      `there is no ${first.split("/")[0]} ${name}${options.namespace ? ` in ${options.namespace}` : ""}`,
-      "`meshctl get all` shows what there is",
+      `there is no ${word} ${name}${options.namespace ? ` in ${options.namespace}` : ""}`,
+      "`meshctl get all` lists all resources",
     );
   // A single named resource is printed as is, and several in a form that `apply` accepts.
   if (options.output === "yaml") {
@@ -72,23 +75,23 @@ async function get(
 }
 
 function filterOf(
-  first: string,
-  second: string | undefined,
+  word: string,
+  name: string | undefined,
   { namespace }: GetOptions,
 ): ResourceFilter & { readonly only?: Kind } {
   const where = namespace === undefined ? {} : { namespace };
-  if (first === "all") {
-    if (second !== undefined) throw usage("give a KIND with a name");
+  if (word === "all") {
+    if (name !== undefined) throw usage("give a KIND with a name");
     return where;
   }
-  const { kind, name } = parseTarget(first, second);
+  const kind = parseKind(word);
   // Two API groups have a kind of the same name, and the server returns both.
   const wanted = { kind: typeOf(kind).kind, only: kind };
   return { ...wanted, ...where, ...(name === undefined ? {} : { name }) };
 }
 
 const tableOf = (resources: readonly ResourceDocument[]) => ({
-  columns: ["kind", "namespace", "name", "what"],
+  columns: ["kind", "namespace", "name", "summary"],
   rows: resources.map((doc) => [
     doc.kind,
     doc.metadata.namespace,

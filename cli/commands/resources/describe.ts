@@ -1,0 +1,122 @@
+// Implements `meshctl describe`: shows one resource with its current warnings and recent changes.
+import { kindOf, typeOf } from "../../../agent/api/kinds.ts";
+import type { AuditRecord } from "../../../agent/api/operator/audit.ts";
+import { titleOf } from "../../../agent/api/resource.ts";
+import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
+import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
+import { labelsText, summaryOf } from "../../../agent/api/summary.ts";
+import type { Problem } from "../../../agent/base/result.ts";
+import { CommandFailure, usage } from "../../base/failure.ts";
+import {
+  type AddCommand,
+  type CommandContext,
+  clientOf,
+  type OutputOptions,
+  type ServerOptions,
+  withOutput,
+  withServer,
+} from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
+import { clean, cleanLines, print, tableText, yamlText } from "../../output/output.ts";
+import { isServiceWord, parseKind, splitTarget } from "../kinds.ts";
+import { describeService } from "./services.ts";
+
+interface DescribeOptions extends OutputOptions, ServerOptions {
+  readonly namespace: string;
+}
+
+/** The server matches the audit log by substring, so its response also has similar names. */
+const AUDIT_READ_MAX = 1_000;
+const CHANGES_MAX = 10;
+
+export const addDescribe: AddCommand = (program, cli) => {
+  const command = program
+    .command("describe")
+    .summary("show a resource with its warnings and recent changes")
+    .description(
+      "Shows a resource's metadata and spec, the server's current warnings about it, and its latest changes from the audit log. For a service, it shows the endpoint count and the recent traffic. `meshctl get --help` lists the kinds.",
+    )
+    .argument("<kind>", "kind of the resource, or KIND/NAME")
+    .argument("[name]", "name of the resource")
+    .option("-n, --namespace <name>", "namespace of the resource", DEFAULT_NAMESPACE)
+    .action((first: string, second: string | undefined, options: DescribeOptions) => {
+      const [word, name] = splitTarget(first, second);
+      if (name === undefined) {
+        if (!isServiceWord(word)) parseKind(word);
+        throw usage("the name is missing", `\`meshctl get ${word}\` lists the names`);
+      }
+      return isServiceWord(word)
+        ? describeService(cli, name, options)
+        : describeResource(cli, word, name, options);
+    });
+  examples(
+    withServer(withOutput(command)),
+    "meshctl describe workload reviews",
+    "meshctl describe vs/reviews -n shop",
+    "meshctl describe svc reviews",
+  );
+};
+
+async function describeResource(
+  cli: CommandContext,
+  word: string,
+  name: string,
+  options: DescribeOptions,
+): Promise<void> {
+  const { namespace } = options;
+  const kind = parseKind(word);
+  const client = clientOf(cli, options);
+  const { resources } = await client.list({ kind: typeOf(kind).kind, namespace, name });
+  const resource = resources.find((one) => kindOf(one) === kind);
+  if (resource === undefined)
+    throw new CommandFailure(
+      `there is no ${kind} ${namespace}/${name}`,
+      `\`meshctl get ${word}\` lists those of all namespaces`,
+    );
+  const title = titleOf(resource);
+  const [{ problems }, { records }] = await Promise.all([
+    client.validate([resource]),
+    client.audit(AUDIT_READ_MAX, { text: title }),
+  ]);
+  const changes = records.filter(({ what }) => `${what} `.includes(` ${title} `));
+  const description = { resource, problems, changes: changes.slice(0, CHANGES_MAX) };
+  const { terminal } = cli;
+  if (options.output === "table") terminal.out(await descriptionText(description));
+  else await print(terminal, options.output, description, () => metadataTable(resource));
+}
+
+const metadataTable = (resource: ResourceDocument) => {
+  const { name, namespace, labels, annotations, creationTimestamp } = resource.metadata;
+  const rows = [
+    ["name", name],
+    ["namespace", namespace],
+    ["kind", `${resource.kind} (${resource.apiVersion})`],
+    ["labels", labelsText(labels)],
+    ["annotations", labelsText(annotations)],
+    ["created", creationTimestamp ?? "-"],
+    ["summary", summaryOf(resource)],
+  ];
+  return { columns: [], rows, empty: "" };
+};
+
+async function descriptionText(description: {
+  readonly resource: ResourceDocument;
+  readonly problems: readonly Problem[];
+  readonly changes: readonly AuditRecord[];
+}): Promise<string> {
+  const { resource, problems, changes } = description;
+  const { problemText } = await import("../../../agent/api/problem-text.ts");
+  const rows = changes.map(({ atMs, version, who, what, changes: fields = [] }) => [
+    new Date(atMs).toISOString().slice(0, 19),
+    String(version),
+    who,
+    [what.split(" ")[0], ...fields.map(({ path }) => path)].join(" "),
+  ]);
+  const columns = ["time", "version", "operator", "change"];
+  const sections = Object.entries({
+    Spec: cleanLines((await yamlText(resource.spec)).trimEnd()),
+    Warnings: problems.map((one) => clean(problemText(one))).join("\n") || "none",
+    Changes: await tableText({ columns, rows, empty: "none in the audit log" }, false),
+  }).map(([heading, text]) => `${heading}:\n${text.replace(/^/gm, "  ")}`);
+  return [await tableText(metadataTable(resource), false), ...sections].join("\n\n");
+}
