@@ -276,7 +276,10 @@ export class Mesh {
 
   /** Runs meshctl on that host as a user who never logged in, without --agent or --admin. */
   withoutContext(host: Member, ...args: readonly string[]) {
-    const env = { IRONMESH_CONFIG: "/nonexistent", IRONMESH_ADMIN_SOCKET: this.#socketOf(host) };
+    const env = {
+      IRONMESH_CONFIG: `${this.stateOf(`agent-${host}`)}/no-contexts.json`,
+      IRONMESH_ADMIN_SOCKET: this.#socketOf(host),
+    };
     return this.hosts.run(host, [...this.#meshctl, ...args], { uid: UID.agent, env });
   }
 
