@@ -36,7 +36,7 @@ test("a usage error exits with 2 and suggests the correct usage", async () => {
     [["delete", "vs"], "give its name"],
     [["completion", "fish"], "bash, zsh"],
     [["token", "create"], "--host"],
-    [["token", "create", "--host", "A_B"], "no host name"],
+    [["token", "create", "--host", "A_B"], "not a valid host name"],
     [["token", "create", "--host", "a", "--ttl", "soon"], "--ttl must be a duration"],
     [["operator", "create", "a/b"], "no operator's name"],
     [["operator", "create", "ann", "--ttl", "500d"], "366d"],

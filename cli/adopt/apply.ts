@@ -70,7 +70,7 @@ export async function applySteps(
     if (ended.phase === "undone")
       throw new CommandFailure(
         `${ended.title} was undone: ${ended.notes.join("; ")}`,
-        `${i} earlier ${i === 1 ? "step stays" : "steps stay"}. Mend the cause and run this command again: it resumes here`,
+        `${i} earlier ${i === 1 ? "step stays" : "steps stay"}. Fix the cause and run this command again: it resumes here`,
       );
     terminal.out("  kept");
   }

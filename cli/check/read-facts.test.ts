@@ -41,7 +41,7 @@ for (const [what, response] of [
     expect(findings.length).toBeGreaterThan(10);
     expect(findings.find(({ check }) => check === "running")).toMatchObject({
       ...{ group: "agent", level: "warning" },
-      found: expect.stringContaining("the agent could not be looked at: "),
+      found: expect.stringContaining("the agent could not be checked: "),
       next: expect.stringContaining("meshctl check"),
     });
   });

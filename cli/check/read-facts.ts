@@ -112,7 +112,7 @@ export async function readFacts(
 const late = (): Result<never, NotChecked> =>
   err({
     why: `no answer within ${PROBE_TIMEOUT_MS} ms`,
-    next: "run `meshctl check` again; if it stays so, look at this host's load",
+    next: "run `meshctl check` again; if this persists, check this host's load",
   });
 
 /**
@@ -138,7 +138,7 @@ const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<
 const failed = (error: unknown): Result<never, NotChecked> =>
   err({
     why: reasonOf(error),
-    next: "run `meshctl check` again: what it asked may have ended just now",
+    next: "run `meshctl check` again: a process may have exited during the check",
   });
 
 const reasonOf = (error: unknown): string =>

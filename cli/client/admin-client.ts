@@ -75,7 +75,7 @@ export class AdminClient {
     throw new CommandFailure(
       `the agent answered ${status}: ${body.trim().slice(0, 200)}`,
       status === 503
-        ? "it has not been told a configuration yet: `meshctl status --agent` says whether it reaches its server"
+        ? "the agent has no configuration yet; `meshctl status --agent` shows whether it reaches its server"
         : undefined,
     );
   }

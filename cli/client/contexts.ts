@@ -123,7 +123,7 @@ export function localAccess(stateDir: string): Context {
       );
     if (!(error instanceof SyntaxError)) throw error;
   }
-  throw new CommandFailure(`${file} is damaged`, "restart the config server, which writes it anew");
+  throw new CommandFailure(`${file} is damaged`, "restart the config server, which rewrites it");
 }
 
 /** The context named by --context, then by IRONMESH_CONTEXT, then the current one. */

@@ -314,7 +314,7 @@ test("an operator is created, logs in from standard input, is warned before expi
   const local = ["--state-dir", join(directory, "server")];
   expect((await meshctl("operator", "list", ...local)).out).toMatch(/^ann +admin +admin /m);
   expect((await meshctl("operator", "revoke", "ann", ...local)).out).toContain(
-    "no operator any more",
+    "no longer an operator",
   );
   const refused = await runMeshctl(["status"], { env: ann });
   expect(refused.exitCode).toBe(1);

@@ -11,7 +11,7 @@ export const CONNECT_TIMEOUT_MS = 10_000;
 export function parseServerUrl(text: string): URL {
   const url = URL.canParse(text) ? new URL(text) : undefined;
   if (url === undefined || url.protocol !== "https:")
-    throw usage(`${JSON.stringify(text)} is no https URL`, "write it as https://HOST:15010");
+    throw usage(`${JSON.stringify(text)} is not an https URL`, "write it as https://HOST:15010");
   if (url.port === "") url.port = "15010";
   return url;
 }
@@ -27,7 +27,7 @@ export class ServerNotTrusted extends CommandFailure {
     if (from === undefined)
       super(
         `${url.host} is not the config server this context trusts: ${why}`,
-        "if the mesh's CA was made anew, run `meshctl login` with its --ca-sha256 again",
+        "if the mesh has a new CA, run `meshctl login` with its --ca-sha256 again",
       );
     else
       super(

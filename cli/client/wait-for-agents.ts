@@ -36,7 +36,7 @@ export async function waitForAgents(
     if (tookMs >= timeoutMs)
       throw new CommandFailure(
         `after ${tookMs} ms not on version ${version}: ${late.map((h) => h.name).join(", ")}`,
-        "it is stored and will be sent on; `meshctl status` shows who runs what",
+        "the change is stored and will still be delivered; `meshctl status` shows each host's version",
       );
     await terminal.sleep(POLL_MS);
   }

@@ -8,7 +8,8 @@ export type Labels = { readonly [name: string]: string };
 /** For an option that may be repeated. The server validates names and values. */
 export function addLabel(text: string, before: Labels = {}): Labels {
   const [, name, value = ""] = /^([^=]+)=(.*)$/.exec(text) ?? [];
-  if (name === undefined) throw usage(`${JSON.stringify(text)} is no label`, "write NAME=VALUE");
+  if (name === undefined)
+    throw usage(`${JSON.stringify(text)} is not a valid label`, "write NAME=VALUE");
   if (Object.hasOwn(before, name)) throw usage(`label ${JSON.stringify(name)} is given twice`);
   return { ...before, [name]: value };
 }

@@ -52,12 +52,12 @@ export const findingsFor = (group: Group): FindingFactory => ({
     group,
     check,
     level: "warning",
-    found: `${subject} could not be looked at: ${why}`,
+    found: `${subject} could not be checked: ${why}`,
     next,
   }),
 });
 
-export const AS_ROOT: NotChecked = { why: "only root may", next: "sudo meshctl check" };
+export const AS_ROOT: NotChecked = { why: "it needs root", next: "sudo meshctl check" };
 
 export interface Counts {
   readonly ok: number;

@@ -169,7 +169,7 @@ function validate({ identity, certificates, keyPem }: Identity, roots: readonly 
   const chain = certificates.flatMap(certificatesIn);
   const [leaf] = chain;
   if (leaf === undefined)
-    return { identity, notBeforeMs: 0, notAfterMs: 0, flaw: "it is no certificate" };
+    return { identity, notBeforeMs: 0, notAfterMs: 0, flaw: "it is not a certificate" };
   return {
     identity,
     notBeforeMs: Date.parse(leaf.validFrom),
@@ -184,15 +184,17 @@ function flawOf(
   roots: readonly X509Certificate[],
   { identity, keyPem }: { readonly identity: string; readonly keyPem: string },
 ): string | undefined {
-  if (leaf.subjectAltName !== `URI:${identity}`) return "it is for somebody else";
+  if (leaf.subjectAltName !== `URI:${identity}`) return "it was issued for another identity";
   const isSigned = chain.every((one, i) => {
     const above = chain[i + 1];
     const issuers = above === undefined ? roots : [above];
     return issuers.some((issuer) => one.raw.equals(issuer.raw) || one.verify(issuer.publicKey));
   });
-  if (!isSigned) return "it does not come from the roots this host believes";
+  if (!isSigned) return "it was not issued by a root that this host trusts";
   try {
-    return leaf.checkPrivateKey(createPrivateKey(keyPem)) ? undefined : "its key is another one's";
+    return leaf.checkPrivateKey(createPrivateKey(keyPem))
+      ? undefined
+      : "its private key does not match";
   } catch {
     return "its key cannot be read";
   }

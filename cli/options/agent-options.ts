@@ -243,7 +243,7 @@ function checkExclusions({
 }: Omit<AgentOptions, "args">): void {
   if (mode === "declared" && excludeUids.length + excludeCidrs.length + excludePorts.length > 0)
     throw usage(
-      "--exclude-* means something with --mode all only: `declared` touches nothing else",
+      "--exclude-* requires --mode all, because --mode declared redirects only declared traffic",
     );
   for (const block of excludeCidrs) {
     const [address = "", bits = "", more] = block.split("/");

@@ -118,7 +118,7 @@ export function statTable({ nodes, edges }: GraphView, colours?: HealthColours):
 }
 
 const NOTHING =
-  "no traffic was reported yet: agents tell every 5 s of what goes through them; `meshctl status` shows who is connected";
+  "no traffic was reported yet: agents report their traffic every 5 s; `meshctl status` shows which are connected";
 
 const MTLS: Readonly<Record<EdgeView["mtls"], string>> = {
   all: "yes",

@@ -39,7 +39,7 @@ echo hello >/srv/app/index.html
 as 1001 busybox httpd -p 9080 -h /srv/app
 step before from_outside
 # The first checks run out of time while the kernel loads its modules.
-for _ in 1 2 3 4; do meshctl check >/run/check 2>&1; grep -q 'could not be looked at' /run/check || break; done
+for _ in 1 2 3 4; do meshctl check >/run/check 2>&1; grep -q 'could not be checked' /run/check || break; done
 step check cat /run/check
 
 meshctl server --state-dir $state/server --advertise 192.0.2.1 >/run/server.log 2>&1 &

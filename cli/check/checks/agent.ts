@@ -25,7 +25,7 @@ function running(facts: Facts): readonly Finding[] {
   return [
     error(
       NO_AGENT,
-      `no agent answers at ${options.adminSocket}: what the mesh declares is refused on this host, except ports with whileAgentIsDown: OPEN`,
+      `no agent answers at ${options.adminSocket}: this host refuses mesh traffic, except ports with whileAgentIsDown: OPEN`,
       units === undefined
         ? "meshctl agent"
         : "systemctl restart ironmesh-agent # journalctl -u ironmesh-agent -n 50 says why it ended",
@@ -57,7 +57,7 @@ function version({ status }: AgentFacts, own: string): readonly Finding[] {
     warning(
       "version",
       `the agent runs ${status.agentVersion}, and this meshctl is ${own}`,
-      "meshctl upgrade # if the newer one lies where the agent's executable is",
+      "meshctl upgrade # after installing the newer executable at the agent's path",
     ),
   ];
 }
@@ -85,7 +85,7 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
     findings.push(
       error(
         "user",
-        "the agent runs as root, so root's traffic could not be told from its own",
+        "the agent runs as root, so the redirect cannot distinguish its traffic from root's",
         "run it as a user of its own (/usr/share/doc/ironmesh/docs/operations/installing.md)",
       ),
     );
@@ -102,15 +102,15 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
       error(
         "refused",
         `the agent refused the last version: ${problem}`,
-        "mend the resource and apply it again",
+        "fix the resource and apply it again",
       ),
     );
   for (const { document, unknown } of status.failClosed ?? [])
     findings.push(
       warning(
         "closed",
-        `${document} refuses more here than it says: this agent does not know ${unknown.join(", ")}`,
-        "meshctl upgrade # with an executable that knows them",
+        `${document} denies more traffic than it specifies: this agent does not support ${unknown.join(", ")}`,
+        "meshctl upgrade # after installing a newer version",
       ),
     );
   for (const { found, next } of status.warnings ?? []) findings.push(error("member", found, next));
@@ -147,7 +147,7 @@ function unitFindings(unit: Unit): readonly Finding[] {
     findings.push(
       error(
         "unit-enabled",
-        `${name} is ${enabled || "not enabled"}: it does not come back after a reboot`,
+        `${name} is ${enabled || "not enabled"}: it will not start after a reboot`,
         `systemctl enable ${name}`,
       ),
     );

@@ -27,7 +27,7 @@ export function checkCallers(facts: Facts): readonly Finding[] {
     ...callers.confined.map((unit) =>
       warning(
         "confined",
-        `${unit} may not send to this host itself (IPAddressDeny=), where the agent takes calls: its calls to services of the mesh hang`,
+        `${unit} may not connect to the local agent (IPAddressDeny=), so its calls to mesh services hang`,
         `systemctl set-property ${unit} IPAddressAllow="${ALLOWED}"`,
       ),
     ),
@@ -37,7 +37,7 @@ export function checkCallers(facts: Facts): readonly Finding[] {
       .map(({ address, port, process: { name, pid, uid } }) =>
         warning(
           "opened-as-root",
-          `${name} (pid ${pid}) runs as uid ${uid} and calls ${address}:${port} by a socket that root opened: policies see root, not a Workload of uid ${uid}`,
+          `${name} (pid ${pid}) runs as uid ${uid} and calls ${address}:${port} through a socket that root opened: policies see root, not a Workload of uid ${uid}`,
           "name its slice in the Workload (`process: { slice: NAME.slice }`), write `Slice=NAME.slice` into its unit, enable the slice and restart the unit: /usr/share/doc/ironmesh/docs/tasks/workloads.md",
         ),
       ),

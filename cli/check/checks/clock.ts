@@ -57,7 +57,7 @@ function offset(
     return [
       error(
         "offset",
-        `this clock is ${text}: more than certificates bear, so peers refuse each other`,
+        `this clock is ${text}: that exceeds the tolerance of certificates, so TLS handshakes with peers fail`,
         SET,
       ),
     ];
@@ -74,9 +74,9 @@ function daemon({ processes }: Facts): readonly Finding[] {
     ? [
         warning(
           "daemon",
-          "no program keeps this clock right",
+          "no time synchronization service is running",
           "apt-get install systemd-timesyncd # or chrony",
         ),
       ]
-    : [ok("daemon", `${found.name} keeps it`)];
+    : [ok("daemon", `${found.name} synchronizes the clock`)];
 }

@@ -21,10 +21,10 @@ export function checkHost(facts: Facts): readonly Finding[] {
   const { host, isRoot } = facts;
   return [
     isRoot
-      ? ok("root", "run as root: everything could be looked at")
+      ? ok("root", "running as root, so no check is skipped")
       : warning(
           "root",
-          "this user may not look at everything: what is missing is told below",
+          "not running as root, so the checks marked below are skipped",
           AS_ROOT.next,
         ),
     ...architecture(facts),
@@ -34,12 +34,12 @@ export function checkHost(facts: Facts): readonly Finding[] {
       ? ok(
           "disk",
           host.diskFreeBytes === undefined
-            ? "no figure for the disk"
+            ? "the free disk space is unknown"
             : `${mb(host.diskFreeBytes)} free for the agent's state`,
         )
       : error(
           "disk",
-          `only ${mb(host.diskFreeBytes)} are free where ${facts.options.stateDir} lies: a new version or certificate may not reach the disk`,
+          `only ${mb(host.diskFreeBytes)} are free for ${facts.options.stateDir}: the agent may fail to store a new version or certificate`,
           `free some space: df -h ${facts.options.stateDir}`,
         ),
   ];
@@ -52,7 +52,7 @@ function architecture({ host }: Facts): readonly Finding[] {
     : [
         error(
           "architecture",
-          `${host.architecture} is no architecture this program is made for`,
+          `${host.architecture} is not a supported architecture`,
           `use a host of ${ARCHITECTURES.join(" or ")}`,
         ),
       ];
@@ -65,7 +65,7 @@ function memory({ host }: Facts): readonly Finding[] {
     findings.push(
       warning(
         "memory-limit",
-        `the agent's cgroup may use ${mb(limit)}: under load it is ended by the kernel`,
+        `the agent's cgroup may use ${mb(limit)}: the kernel may kill it under load`,
         `systemctl set-property ironmesh-agent.service MemoryMax=${MEMORY_MIN_BYTES / 1_048_576}M`,
       ),
     );

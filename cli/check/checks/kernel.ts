@@ -70,23 +70,23 @@ const selinux = ({ kernel }: Facts): readonly Finding[] =>
 
 function uring(facts: Facts): readonly Finding[] {
   const io = agentOf(facts)?.status.io;
-  if (facts.options.io === "epoll") return [ok("io_uring", "not wanted (--io epoll)")];
+  if (facts.options.io === "epoll") return [ok("io_uring", "disabled (--io epoll)")];
   if (facts.kernel.uringDisabled === URING_FORBIDDEN)
     return [
       warning(
         "io_uring",
-        "io_uring is switched off: socket calls are made one by one, which costs a little more CPU and nothing else",
-        "sysctl -w kernel.io_uring_disabled=0 where your policy allows it, or --io epoll to be told no more",
+        "io_uring is disabled, so the agent uses epoll, which costs slightly more CPU",
+        "sysctl -w kernel.io_uring_disabled=0 # if your policy allows it; the agent's option --io epoll silences this warning",
       ),
     ];
   if (io === "epoll")
     return [
       ok(
         "io_uring",
-        "not to be had for the agent (its unit's filter, or an older kernel): epoll serves",
+        "unavailable to the agent (system call filter or old kernel), so it uses epoll",
       ),
     ];
-  return [ok("io_uring", io === undefined ? "not forbidden" : "used by the agent")];
+  return [ok("io_uring", io === undefined ? "allowed" : "used by the agent")];
 }
 
 /**
@@ -122,7 +122,7 @@ function portRange(facts: Facts): readonly Finding[] {
     );
   return findings.length > 0
     ? findings
-    : [ok("port-range", `outgoing ports ${first} to ${last} leave the agent's alone`)];
+    : [ok("port-range", `outgoing ports ${first} to ${last} do not overlap the agent's ports`)];
 }
 
 export const isReserved = (port: number, reserved: string): boolean =>
@@ -140,7 +140,7 @@ const cookies = ({ kernel: { synCookies } }: Facts): readonly Finding[] =>
     ? [
         error(
           "syn-cookies",
-          "every connection is answered by a SYN cookie, with which the redirect cannot work",
+          "SYN cookies are forced for every connection, which breaks the redirect",
           "sysctl -w net.ipv4.tcp_syncookies=1 # and in /etc/sysctl.d",
         ),
       ]

@@ -20,7 +20,7 @@ export function checkPorts(facts: Facts): readonly Finding[] {
       "ports",
       agentOf(facts) === undefined && facts.agentPids.length === 0
         ? `${ports} are free`
-        : `${ports} are the agent's`,
+        : `the agent listens on ${ports}`,
     ),
   ];
 }
@@ -39,7 +39,7 @@ function checkPort(wanted: AgentPort, facts: Facts): readonly Finding[] {
       error(
         "not-listening",
         `the agent does not listen on ${title}`,
-        "journalctl -u ironmesh-agent -n 50 # or its log: it says why",
+        "journalctl -u ironmesh-agent -n 50 # the agent's log shows the reason",
       ),
     ];
   }
@@ -53,7 +53,7 @@ function checkPort(wanted: AgentPort, facts: Facts): readonly Finding[] {
             "sudo meshctl check # names the process",
           ),
         ]
-      : [unseen("holder", `who holds ${title}`, AS_ROOT)];
+      : [unseen("holder", `the owner of ${title}`, AS_ROOT)];
   return [
     error(
       "taken",

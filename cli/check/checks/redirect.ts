@@ -8,7 +8,7 @@ const { ok, warning, error, unseen } = findingsFor("redirect");
 const LINES_MAX = 8;
 
 export function checkRedirect(facts: Facts): readonly Finding[] {
-  if (facts.options.redirect === "none") return [ok("rules", "not wanted here (--redirect none)")];
+  if (facts.options.redirect === "none") return [ok("rules", "disabled (--redirect none)")];
   return [...state(facts), ...dryRun(facts), ...conflictingRules(facts)];
 }
 
@@ -24,7 +24,7 @@ function state({ redirect }: Facts): readonly Finding[] {
         error(
           "rules",
           value.reason,
-          "mend it; the agent applies it with the next version, `meshctl redirect apply` at once",
+          "fix the cause; the agent retries with the next version, or run `meshctl redirect apply`",
         ),
       ];
     case "differences": {
@@ -33,7 +33,7 @@ function state({ redirect }: Facts): readonly Finding[] {
       return [
         error(
           "rules",
-          `not as planned: ${lines}${more > 0 ? `; and ${more} more` : ""}`,
+          `the rules differ from the plan: ${lines}${more > 0 ? `; and ${more} more` : ""}`,
           "meshctl redirect apply",
         ),
       ];
@@ -48,7 +48,7 @@ const older = (warnings: readonly string[]): readonly Finding[] =>
 
 function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
   if (tried === undefined) return [];
-  if (!tried.ok) return [unseen("trial", "whether the redirect works here", tried.error)];
+  if (!tried.ok) return [unseen("trial", "the kernel's support for the redirect", tried.error)];
   const { value } = tried;
   switch (value.is) {
     case "works":
@@ -63,23 +63,19 @@ function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
         error(
           "trial",
           `the redirect does not work here: ${value.reason}`,
-          "mend it before joining",
+          "fix the cause before you join",
         ),
       ];
     case "not_tried":
       return [
-        warning(
-          "trial",
-          `whether the redirect works here could not be tried: ${value.reason}`,
-          "join tells",
-        ),
+        warning("trial", `cannot test the redirect on this host: ${value.reason}`, "join tells"),
       ];
   }
 }
 
 const conflictingRules = ({ firewall }: Facts): readonly Finding[] => {
-  if (!firewall.ok) return [unseen("order", "whose rules come before ours", firewall.error)];
+  if (!firewall.ok) return [unseen("order", "the order of the firewall rules", firewall.error)];
   return conflictingRulesOf(firewall.value).map(({ where, rule, next }) =>
-    warning("order", `${where}: a rule before ours may take the mesh's traffic: ${rule}`, next),
+    warning("order", `${where}: an earlier rule may intercept mesh traffic: ${rule}`, next),
   );
 };

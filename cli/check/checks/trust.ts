@@ -18,9 +18,7 @@ export function checkTrust(facts: Facts): readonly Finding[] {
   if (!files.ok) return [unseen("files", "keys and trust", files.error)];
   return [
     ...permissions(files.value),
-    ...files.value.damaged.map((path) =>
-      error("damaged", `${path} is not what this program writes`, JOIN),
-    ),
+    ...files.value.damaged.map((path) => error("damaged", `${path} is corrupt`, JOIN)),
     ...roots(files.value, nowMs),
     ...files.value.certificates.map((one) => checkCertificate(one, nowMs)),
     ...missing(facts, files.value),
@@ -35,7 +33,7 @@ function permissions({ directory, files }: HostFiles): readonly Finding[] {
     ...open.map(({ path, mode }) =>
       error(
         "mode",
-        `others than the owner may use ${path} (mode ${mode.toString(8)})`,
+        `other users can access ${path} (mode ${mode.toString(8)})`,
         `chmod ${path === directory.path ? 700 : 600} ${path}`,
       ),
     ),
@@ -49,12 +47,17 @@ function permissions({ directory, files }: HostFiles): readonly Finding[] {
   ];
   return findings.length > 0
     ? findings
-    : [ok("modes", `${files.length} files under ${directory.path} are their owner's alone`)];
+    : [
+        ok(
+          "modes",
+          `${files.length} files under ${directory.path} are accessible only to their owner`,
+        ),
+      ];
 }
 
 function roots({ roots: all, trustDomain }: HostFiles, nowMs: number): readonly Finding[] {
   if (all.length === 0)
-    return [error("roots", "this host believes no root: it trusts nobody", JOIN)];
+    return [error("roots", "this host has no root certificate, so it trusts no peer", JOIN)];
   return all.map(({ sha256, notAfterMs }) => {
     const text = `root of ${trustDomain}, SHA-256 ${sha256}`;
     const until = date(notAfterMs);
@@ -111,10 +114,10 @@ function missing(facts: Facts, { certificates }: HostFiles): readonly Finding[] 
   return lacking.map(({ identity, namespace, serviceAccount }) =>
     error(
       "missing",
-      `there is no certificate for ${identity}: its workload takes part in nothing`,
+      `there is no certificate for ${identity}: its workload cannot use mTLS`,
       isGranted(facts, `${namespace}/${serviceAccount}`)
-        ? "meshctl renew # it is granted; the agent's log says why it could not be had"
-        : `meshctl grant add ${filesHost(facts)} ${namespace}/${serviceAccount} # an operator, where he is logged in`,
+        ? "meshctl renew # the account is granted; the agent's log shows why the request failed"
+        : `meshctl grant add ${filesHost(facts)} ${namespace}/${serviceAccount} # on an operator's machine`,
     ),
   );
 }

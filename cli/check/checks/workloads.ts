@@ -15,7 +15,7 @@ export function checkWorkloads(facts: Facts): readonly Finding[] {
   const missing = (agentOf(facts)?.status.redirect.missing ?? []).map((text) =>
     warning(
       "missing",
-      `${text}: no process has its identity until then; the agent looks every second`,
+      `${text}: no process has its identity until then; the agent checks every second`,
       "make it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see /usr/share/doc/ironmesh/docs/tasks/platforms.md",
     ),
   );
@@ -23,7 +23,7 @@ export function checkWorkloads(facts: Facts): readonly Finding[] {
     error(
       "conflict",
       text,
-      "correct the Workload's `process` or port; for a task see /usr/share/doc/ironmesh/docs/tasks/platforms.md; all others hold",
+      "correct the Workload's `process` or port; for a task see /usr/share/doc/ironmesh/docs/tasks/platforms.md; the other Workloads are not affected",
     ),
   );
   return [...missing, ...conflicts, ...neighbours(facts), ...listeners(facts)];
@@ -41,7 +41,7 @@ function neighbours(facts: Facts): readonly Finding[] {
   return [
     warning(
       "bridge",
-      `programs of this host and tasks on the same bridge can call the own addresses of ${exposed.join(", ")}, past all policies`,
+      `programs of this host and tasks on the same bridge can connect directly to ${exposed.join(", ")}, bypassing all policies`,
       "give tasks that do not trust each other separate networks: /usr/share/doc/ironmesh/docs/tasks/platforms.md",
     ),
   ];
@@ -51,7 +51,7 @@ function listeners(facts: Facts): readonly Finding[] {
   const workloads = agentOf(facts)?.snapshot?.workloads;
   if (workloads === undefined) return [];
   if (workloads.length === 0)
-    return [ok("none", "no Workload names this host: it calls others, and backs no service")];
+    return [ok("none", "no Workload names this host: it is only a client")];
   return workloads.flatMap((workload) => {
     const findings = workload.ports.flatMap((port) => [
       ...undeclared(workload, port),
@@ -92,7 +92,7 @@ function checkPort(
     return [
       error(
         "address",
-        `${title} listens on ${here.map(({ address }) => address).join(", ")}:${appPort}, and the agent dials ${appAddress}`,
+        `${title} listens on ${here.map(({ address }) => address).join(", ")}:${appPort}, but the agent connects to ${appAddress}`,
         isLoopback(here[0]?.address ?? "")
           ? "`address: loopback` in the Workload, or have the app listen on 0.0.0.0"
           : "have the app listen on 0.0.0.0",
@@ -111,8 +111,8 @@ const undeclared = (
     : [
         warning(
           "protocol",
-          `port ${appPort} of ${namespace}/${name} has no protocol: its app is not told who calls (x-forwarded-client-cert), and rate limits do not count callers that do not begin with HTTP`,
-          "say `protocol: HTTP` (or HTTP2, GRPC, TCP) at that port in the Workload",
+          `port ${appPort} of ${namespace}/${name} has no protocol: its app does not receive the client's identity (x-forwarded-client-cert), and rate limits skip clients that do not start with HTTP`,
+          "set `protocol: HTTP` (or HTTP2, GRPC, TCP) at that port in the Workload",
         ),
       ];
 
@@ -135,7 +135,7 @@ function owner(
   return [
     warning(
       "owner",
-      `port ${port} of ${title} is served by uid ${uid}, and the Workload is uid ${selector.uid}: what that process calls is not called as ${title}`,
+      `port ${port} of ${title} is served by uid ${uid}, and the Workload is uid ${selector.uid}: that process's calls lack the identity of ${title}`,
       `run the app as uid ${selector.uid}, or name its user in the Workload`,
     ),
   ];

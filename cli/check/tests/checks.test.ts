@@ -173,7 +173,7 @@ test("agent checks: not running, version skew, no snapshot, rejected config, rep
   expect(only(withStatus({ problems: ["spec.http is odd"] })).found).toContain("spec.http is odd");
   expect(only(withStatus({ threadsReplaced: 2 })).level).toBe("warning");
   const closed = [{ document: "AuthorizationPolicy a/b", unknown: ["spec.x"] }];
-  expect(only(withStatus({ failClosed: closed })).found).toContain("does not know spec.x");
+  expect(only(withStatus({ failClosed: closed })).found).toContain("does not support spec.x");
   expect(only(withAgent({ uid: 0 })).level).toBe("error");
 });
 
@@ -523,7 +523,7 @@ test("cross-network gateways are listed, and unresponsive ones are reported", ()
   const [open, silent] = [gateway("203.0.113.1", true), gateway("203.0.113.2", false)];
   expect(findingsFor()).toEqual([]);
   expect(findingsFor(open, silent)).toEqual([
-    ["gateways", "ok", "hosts of other networks are called by 203.0.113.1 port 15443"],
+    ["gateways", "ok", "other networks are reached through 203.0.113.1 port 15443"],
     ["silent", "warning", "gateways that do not answer: 203.0.113.2 port 15443"],
   ]);
   expect(findingsFor(silent)).toEqual([

@@ -77,7 +77,7 @@ async function changeGrant(
   request: GrantRequest,
   options: GrantOptions,
 ): Promise<void> {
-  if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is no host name`);
+  if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
   const response = await clientOf(cli, options).changeGrant(host, request);
   const { serviceAccounts, isChanged } = response;
   await print(cli.terminal, options.output, response, () => ({

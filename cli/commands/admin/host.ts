@@ -125,7 +125,7 @@ async function listHosts(cli: CommandContext, options: Options): Promise<void> {
 
 async function setHost(cli: CommandContext, name: string, options: SetOptions): Promise<void> {
   const { label = {}, unlabel = [], removeAfter: after, dryRun } = options;
-  if (!isHostName(name)) throw usage(`${JSON.stringify(name)} is no host name`);
+  if (!isHostName(name)) throw usage(`${JSON.stringify(name)} is not a valid host name`);
   const labels = { ...label, ...Object.fromEntries(unlabel.map((one) => [one, null])) };
   if (unlabel.some((one) => Object.hasOwn(label, one)))
     throw usage("--label and --unlabel name the same label");
@@ -149,7 +149,7 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
 }
 
 async function removeHost(cli: CommandContext, host: string, options: Options): Promise<void> {
-  if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is no host name`);
+  if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
   const { epoch, version, validGroupToken } = await clientOf(cli, options).expel(host);
   await print(cli.terminal, options.output, { host, epoch, version }, () => ({
     columns: [],

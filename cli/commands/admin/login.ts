@@ -120,7 +120,7 @@ async function readToken(terminal: Terminal, file: string): Promise<string> {
   const token = await readSecret(terminal, "operator token", file);
   if (/^[\x21-\x7e]{8,4096}$/.test(token)) return token;
   throw new CommandFailure(
-    "that is no operator token",
-    "the first one lies in the server's state directory, in operator-token",
+    "that is not an operator token",
+    "the first one is the file operator-token in the server's state directory",
   );
 }

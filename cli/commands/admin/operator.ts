@@ -230,7 +230,7 @@ async function revoke(cli: CommandContext, name: string, options: TargetOptions)
   const { terminal } = cli;
   const response = await clientFor(cli, options).revokeOperator(checked(name));
   const { uninvited, made, left } = response;
-  terminal.out(`${name} is no operator any more`);
+  terminal.out(`${name} is no longer an operator`);
   if (uninvited.length > 0)
     terminal.err(`unused join tokens that ${name} made ended too, for ${uninvited.join(", ")}`);
   warnOfRevokedGroupTokens(terminal, response);

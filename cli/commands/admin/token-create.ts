@@ -100,7 +100,10 @@ export const addTokenCreate: AddCommand = (token, cli) => {
 export function parseAccount(text: string): string {
   const account = text.includes("/") ? text : `${DEFAULT_NAMESPACE}/${text}`;
   if (!isGrantableAccount(account))
-    throw usage(`${JSON.stringify(text)} is no service account`, "write NAMESPACE/ACCOUNT");
+    throw usage(
+      `${JSON.stringify(text)} is not a valid service account`,
+      "write NAMESPACE/ACCOUNT",
+    );
   return account;
 }
 
@@ -135,7 +138,7 @@ function forHost({ host, ttl = HOST_TTL_SECONDS }: CreateOptions): Invited {
   if (host === undefined) throw usage("the token needs --host NAME or --group NAME");
   if (!isHostName(host))
     throw usage(
-      `${JSON.stringify(host)} is no host name`,
+      `${JSON.stringify(host)} is not a valid host name`,
       host.includes("*") ? "a pattern needs --group and --names" : "use a-z, 0-9, - and .",
     );
   return { host, ttlSeconds: ttl };
@@ -150,7 +153,7 @@ function forGroup(
   { names = `${name}-*`, maxHosts, ttl, from }: CreateOptions,
 ): Invited {
   if (!isHostName(name) || name.includes("."))
-    throw usage(`${JSON.stringify(name)} is no group name`, "use a-z, 0-9 and -");
+    throw usage(`${JSON.stringify(name)} is not a valid group name`, "use a-z, 0-9 and -");
   if (!isNamePattern(names))
     throw usage(
       `${JSON.stringify(names)} is no name pattern`,

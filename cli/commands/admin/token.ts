@@ -85,7 +85,7 @@ function groupText({ group }: TokenView): string {
 
 async function revokeToken(cli: CommandContext, id: string, options: RevokeOptions) {
   if (!/^[0-9a-f]{12}$/.test(id))
-    throw usage("that is no id of a join token", "`meshctl token list` shows them");
+    throw usage("that is not the id of a join token", "`meshctl token list` shows them");
   const client = clientOf(cli, options);
   const { remaining = [], expelled = [] } = await client.revokeJoinToken(
     id,

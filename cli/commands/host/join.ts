@@ -199,7 +199,7 @@ async function preflight({ programs }: CommandContext): Promise<void> {
   if (known !== undefined)
     throw new CommandFailure(
       known,
-      `options of the agent belong into ${AGENT_CONFIG}, one a line without dashes (\`no-dns\`); the token is still good`,
+      `put the agent's options in ${AGENT_CONFIG}, one a line without dashes (\`no-dns\`); the token is still good`,
     );
 }
 
@@ -216,7 +216,7 @@ async function untilServing({ terminal }: CommandContext): Promise<string> {
     if (terminal.nowMs() > untilMs)
       throw new CommandFailure(
         `the agent runs but serves nothing: ${why}`,
-        `\`journalctl -u ${AGENT_UNIT} -n 50\` says more; it goes on trying`,
+        `\`journalctl -u ${AGENT_UNIT} -n 50\` shows the reason; the agent keeps retrying`,
       );
     await terminal.sleep(20);
   }

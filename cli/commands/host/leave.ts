@@ -44,7 +44,7 @@ async function leave(
   if (outcome.is === "failed")
     throw new CommandFailure(
       `the redirect is still there: ${outcome.reason}`,
-      "mend it, then `meshctl leave` again: nothing else was removed",
+      "fix the cause, then run `meshctl leave` again; nothing else was removed",
     );
   terminal.out("the redirect is cleared");
   await deregister(terminal, options.stateDir);

@@ -64,7 +64,7 @@ function membersTable({ observer, members }: MembersResponse, nowMs: number): Ta
       member.rttMs === undefined ? "-" : `${member.rttMs} ms`,
       trafficOf(member),
     ]),
-    empty: `${observer} knows of no other member: has another host joined, and is port 15946 open (UDP and TCP)?`,
+    empty: `${observer} knows no other member: check that another host has joined, and that port 15946 is open for UDP and TCP`,
   };
 }
 

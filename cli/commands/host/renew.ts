@@ -35,7 +35,7 @@ export const addRenew: AddCommand = (program, cli) => {
         if (terminal.nowMs() > deadline)
           throw new CommandFailure(
             `${old.length} of ${now.length} certificates are not renewed yet: ${old.map(({ identity }) => identity).join(", ")}`,
-            "the agent goes on trying and its log says why it cannot; `meshctl status --agent` says whether it reaches its server",
+            "the agent keeps retrying and logs the reason; `meshctl status --agent` shows whether it reaches its server",
           );
         await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
       }

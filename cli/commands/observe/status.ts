@@ -160,7 +160,7 @@ function agentTable(status: AgentStatus): Table {
     ...status.problems.map((problem): [string, string] => ["PROBLEM", problem]),
     ...(status.failClosed ?? []).map(({ document, unknown }): [string, string] => [
       "CLOSED",
-      `${document} refuses more than it says: this agent does not know ${unknown.join(", ")}; upgrade it`,
+      `${document} denies more traffic than it specifies: this agent does not support ${unknown.join(", ")}; upgrade it`,
     ]),
     ...(status.warnings ?? []).flatMap(({ found, next }): [string, string][] => [
       ["PROBLEM", found],

@@ -101,7 +101,9 @@ export async function showApplied(
     `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${applied.version} after ${tookMs} ms`,
   );
   if (disconnected.length > 0)
-    terminal.err(`not connected, they get it when they are back: ${disconnected.join(", ")}`);
+    terminal.err(
+      `these hosts are disconnected and get it when they reconnect: ${disconnected.join(", ")}`,
+    );
 }
 
 const tableOf = ({ results }: ApplyResponse, isDryRun: boolean) => ({

@@ -95,13 +95,13 @@ async function awaitCertificate(
     if (now.order.problem !== undefined)
       throw new CommandFailure(
         `the authority gave no certificate: ${now.order.problem}`,
-        "does each name lead to hosts that serve the Gateway, and is port 80 open there? The server tries again by itself: `meshctl secret list`",
+        "check that each name resolves to hosts that serve the Gateway, and that port 80 is open. The server retries; see `meshctl secret list`",
       );
     if (now.certificate !== undefined && now.order.isDue !== true) return now;
     await terminal.sleep(POLL_INTERVAL_MS);
   }
   throw new CommandFailure(
     `secret ${name} has no certificate yet`,
-    "the server goes on trying: `meshctl secret list` shows how it stands",
+    "the server keeps retrying; `meshctl secret list` shows the state",
   );
 }

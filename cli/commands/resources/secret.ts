@@ -88,7 +88,10 @@ async function create(
   const client = clientOf(cli, options);
   for (const { name: called, ...parts } of given) {
     if (!CREDENTIAL_NAME.test(called))
-      throw usage(`${JSON.stringify(called)} is no name for a secret`, "use a-z, 0-9, - and .");
+      throw usage(
+        `${JSON.stringify(called)} is not a valid name for a secret`,
+        "use a-z, 0-9, - and .",
+      );
     const { credential, isNew, warnings } = await client.putCredential(called, parts);
     for (const warning of warnings) terminal.err(`warning: ${called}: ${warning}`);
     await print(terminal, options.output, credential, () => ({

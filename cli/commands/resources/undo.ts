@@ -16,7 +16,7 @@ export const addUndo: AddCommand = (program, cli) => {
     .argument("<version>", "version from `meshctl audit`, or the id that the dashboard shows")
     .action(async (id: string, options: ChangeOptions) => {
       if (!CHANGE_ID.test(id))
-        throw usage(`${JSON.stringify(id)} is no version`, "`meshctl audit` lists the versions");
+        throw usage(`${JSON.stringify(id)} is not a version`, "`meshctl audit` lists the versions");
       const client = clientOf(cli, options);
       const undone = await client.undo(id, { isDryRun: options.dryRun, isForced: options.force });
       await printProblems(undone.warnings, cli.terminal);

@@ -235,7 +235,7 @@ suite("Nomad tasks", () => {
       expect([name, plain.stdout, plain.code === 0]).toEqual([name, "", false]);
     }
     expect((await mesh.check("b")).stdout).toMatch(
-      /own addresses of default\/docker-cni-\w+, default\/exec-cni-/,
+      /connect directly to default\/docker-cni-\w+, default\/exec-cni-/,
     );
     const planned = await mesh.redirect("b", "status", "--redirect", "nft");
     expect(planned.stdout + planned.stderr).toContain("as planned");
