@@ -35,7 +35,7 @@ export const POLICY_KINDS: ReadonlySet<string> = new Set(kindsWith("appliesTo", 
 /** Kinds that agents receive only as Workloads or as endpoints. */
 const MEMBERS: ReadonlySet<string> = new Set(kindsWith("appliesTo", "endpoints"));
 /** Kinds, other than services, that rules refer to by name. */
-const NAMED: ReadonlySet<string> = new Set(["VirtualService", "Gateway", "ListenerSet"]);
+const NAMED: ReadonlySet<string> = new Set(kindsWith("isReferenced", true));
 const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 
 export interface Slice {
