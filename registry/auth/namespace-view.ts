@@ -119,7 +119,8 @@ export class NamespaceView {
     if (found === undefined) return [];
     return readGateway(found).servers.flatMap(({ hosts, port }) =>
       hosts.map(readServerHost).map(({ host, namespace }) => ({
-        ...{ host, port: port.number },
+        host,
+        port: port.number,
         namespace: namespace === "." ? found.metadata.namespace : namespace,
       })),
     );
@@ -167,7 +168,8 @@ function indexOf(documents: readonly ResourceDocument[]): MeshIndex {
   const declared = [...all("Workload"), ...all("TaskWorkload")].flatMap((document) => {
     const { namespace } = document.metadata;
     return serviceNamesOf(document).map((name) => ({
-      ...{ name, namespace },
+      name,
+      namespace,
       host: meshHost(name, namespace),
     }));
   });

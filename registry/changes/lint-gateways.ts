@@ -36,7 +36,9 @@ export function lintGatewayBindings(
   const names = gateways.map((one) => qualifiedGateway(one, document.metadata.namespace));
   const known = all.filter((one) => kindOf(one) === "Gateway");
   const warn = (path: string, reason: string): Problem => ({
-    ...{ document: titleOf(document), path, reason },
+    document: titleOf(document),
+    path,
+    reason,
     severity: "warning",
   });
   const missing = names.flatMap((name, i) => {

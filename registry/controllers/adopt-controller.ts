@@ -123,12 +123,21 @@ export class AdoptController {
         message: `the step would take all calls of the service ${found.name} from the source ${sourceOf(found)}: rename the service in the file, or declare it with \`meshctl apply\``,
       });
     const step: StepRecord = {
-      ...{ id: crypto.randomUUID().slice(0, 13), by, checks, phase: "preparing" },
+      id: crypto.randomUUID().slice(0, 13),
+      by,
+      checks,
+      phase: "preparing",
       put: withCreationTimes(documents, stored, nowMs),
-      ...{ remove, content, isLocating: callersOf({ checks }).length > 0 },
+      remove,
+      content,
+      isLocating: callersOf({ checks }).length > 0,
       replaces: documents.map(refOf).filter((ref) => stored.has(ref)),
-      ...{ version: state.version, sinceMs: nowMs, untilMs: nowMs + PREPARES_MAX_MS },
-      ...{ ready: [], passed: [], notes: [] },
+      version: state.version,
+      sinceMs: nowMs,
+      untilMs: nowMs + PREPARES_MAX_MS,
+      ready: [],
+      passed: [],
+      notes: [],
     };
     const whole = { put: step.put, remove: step.remove, putHosts: [], what: ["adopt"] };
     const busy = this.#refuseStart(state, checks.host);

@@ -322,7 +322,9 @@ const workloadOf = (
 ): ResourceDocument => ({
   ...typeOf("Workload"),
   metadata: {
-    ...{ namespace, labels, ...own },
+    namespace,
+    labels,
+    ...own,
     ...(creationTimestamp === undefined ? {} : { creationTimestamp }),
   },
   spec,

@@ -162,8 +162,13 @@ const isListener = ({ protocol, tls, allowedRoutes }: Mapping): boolean =>
   orNone(onlyWith(["namespaces", "kinds"]))(allowedRoutes);
 
 const FILTERS = [
-  ...["type", "requestHeaderModifier", "responseHeaderModifier", "requestRedirect"],
-  ...["urlRewrite", "requestMirror", "cors"],
+  "type",
+  "requestHeaderModifier",
+  "responseHeaderModifier",
+  "requestRedirect",
+  "urlRewrite",
+  "requestMirror",
+  "cors",
 ];
 const isRouteRule = ({ matches, filters }: Mapping): boolean =>
   orNone(everyWith(["path", "method", "headers", "queryParams"]))(matches) &&
@@ -212,7 +217,10 @@ export const FORMS = {
     ["Service", "ServiceEntry"].includes(String(kind)),
   ),
   backendValidation: onlyWith([
-    ...["hostname", "caCertificateRefs", "wellKnownCACertificates", "subjectAltNames"],
+    "hostname",
+    "caCertificateRefs",
+    "wellKnownCACertificates",
+    "subjectAltNames",
   ]),
   backendTls: isBackendTls,
   gatewayTls: (value: unknown) =>

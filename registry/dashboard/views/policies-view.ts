@@ -113,7 +113,9 @@ export async function resourcePage(
       : withoutUrlSecrets(`${path} ${reason}`),
   );
   const stored = {
-    ...{ ...resourceText(document), effect: effectOf(document), warnings },
+    ...resourceText(document),
+    effect: effectOf(document),
+    warnings,
     reach: matchedOf(deps.hub.latest?.facts).reach.of(document),
     author: authors(all)(found),
   };
