@@ -16,9 +16,8 @@ import {
 import type { ClientView, MeshView } from "../context/mesh-view.ts";
 import { OutboundFamilies } from "../context/outbound-metrics.ts";
 import type { ProxyContext } from "../context/proxy-context.ts";
-import { route } from "../filters/chain.ts";
-import { DelayedReply } from "../filters/fault-delay.ts";
-import { Routing } from "../filters/routing.ts";
+import { DelayedReply } from "../filters/router/fault-delay.ts";
+import { Routing } from "../filters/router/routing.ts";
 import type { Exchange } from "../http/exchange.ts";
 import type { RequestHandler } from "../http/handler.ts";
 import { HttpConnection } from "../http/http-connection.ts";
@@ -64,7 +63,7 @@ function protocolOf(
   original: OriginalDestination,
 ): Protocol {
   if (destination.is === "listener") return "http";
-  if (destination.is === "stranger") {
+  if (destination.is === "unknown") {
     // Detect the protocol only on ports where a Host header could name a mesh service. Elsewhere it
     // would only delay server-first protocols.
     return view.isHttpPort(original.port) ? "auto" : "tcp";
@@ -139,7 +138,7 @@ class OutboundHandler implements RequestHandler {
   ): ForwardPlan | LocalReply | Pause {
     this.refresh();
     if (pause instanceof DelayedReply) return pause.reply;
-    return route(this.#routing, head, pause, from);
+    return this.#routing.route(head, pause, from);
   }
 
   fieldsFor(): Uint8Array {
@@ -160,7 +159,7 @@ class OutboundHandler implements RequestHandler {
    * reach it again.
    */
   get isObsolete(): boolean {
-    return this.#destination.is === "stranger" && entersDirectly(this.#client, this.#original);
+    return this.#destination.is === "unknown" && entersDirectly(this.#client, this.#original);
   }
 
   /** The destination's agent does the authorization. */
