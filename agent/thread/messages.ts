@@ -6,6 +6,7 @@ import type { threadCalls } from "../os/thread-listeners.ts";
 import type { SnapshotPiece } from "../policy/lookup/snapshot-chunks.ts";
 import type { HboneDialer } from "../protocol/http2/pools/hbone-dialer.ts";
 import type { DnsRefresher } from "../proxy/dns/refresher.ts";
+import { jwtAuthenticators } from "../proxy/filters/jwt.ts";
 import type { Drain, DrainDeps } from "./drain.ts";
 import type { HeartbeatSender } from "./heartbeats.ts";
 import type { Rebalancer } from "./rebalance.ts";
@@ -66,7 +67,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
         plane.onNamesResolved(message.names);
         return;
       case "issuer_keys":
-        plane.endUsers.onKeys(message.keys);
+        jwtAuthenticators(plane).onKeys(message.keys);
         return;
       case "forgotten":
         calls.container.restore(message.container);
