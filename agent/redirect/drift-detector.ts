@@ -4,17 +4,13 @@
 // kernel does not report.
 import { SLACK_MS, type Timer, type Timers } from "../base/clock.ts";
 import type { Log } from "../base/log.ts";
-import { chainName, setName } from "./backends/iptables.ts";
-import { NFT_TABLE, nftChains } from "./backends/nft.ts";
+import type { NftObject } from "../os/netlink/nft-socket.ts";
+import { FIREWALL_BACKENDS } from "./backends/apply.ts";
+import { setName } from "./backends/iptables.ts";
+import { NFT_TABLE } from "./backends/nft.ts";
 import type { Growth } from "./guard/apply.ts";
 import { guardChains, NOTIFY_QUOTA, REFUSED_SECONDS } from "./guard/ruleset.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
-
-export interface NftObject {
-  readonly family: "inet" | "ip" | "ip6";
-  readonly table: string;
-  readonly name: string;
-}
 
 /** agent/os/netlink/kernel-rules.ts */
 export interface KernelRules {
@@ -83,7 +79,7 @@ const CLIENTS_LOGGED_MAX = 5;
 const REDIRECT = NFT_TABLE.replace("inet ", "");
 const GUARD = "ironmesh_guard";
 const COPY = "ironmesh_guard_copy";
-const UNTRACKED_COUNTER = { family: "inet", table: GUARD, name: "forgotten" } as const;
+const UNTRACKED_COUNTER = { family: "inet", table: GUARD, name: "unknown_flow" } as const;
 
 /** Packet counts of the guards. */
 interface Counts {
@@ -98,6 +94,16 @@ interface Counts {
 
 /** State fingerprints, keyed by the object that they were read from. */
 type Reading = ReadonlyMap<string, string>;
+
+/** The detector's view of the kernel's rules. */
+type SyncState =
+  | "in_sync"
+  /** A precautionary comparison is running, although no change was detected. */
+  | "verifying"
+  /** A change was detected, and is not repaired yet. */
+  | "drifted"
+  /** The operator removed the rules (`meshctl redirect remove`). */
+  | "removed";
 
 export class DriftDetector {
   readonly #deps: DriftDetectorDeps;
@@ -118,7 +124,7 @@ export class DriftDetector {
   #knownLegacy = "";
   /** The chains belong to legacy iptables, which cannot be queried individually. */
   #isLegacy = false;
-  #isIntact = true;
+  #state: SyncState = "in_sync";
   #repairs = 0;
   #refused = 0;
   /** Packets of untracked connections: now, and when the notify quota was last reset. */
@@ -127,10 +133,7 @@ export class DriftDetector {
   #loggedRefused = 0;
   /** Counters of rejected connections, the owned guard's first. */
   #counters: readonly NftObject[] = [];
-  #isRemoved = false;
-  /** A precautionary comparison is running, although no change was detected. */
-  #isComparing = false;
-  /** True until start() provides the plan. */
+  /** True before start(), and while the agent changes the rules. This can occur in every state. */
   #isStopped = true;
   #needsCompare = false;
   /** Whether the guard existed when the kernel last matched the plan. */
@@ -149,7 +152,7 @@ export class DriftDetector {
 
   /** False from the moment a change is detected until it is repaired. */
   get isIntact(): boolean {
-    return this.#isIntact;
+    return this.#state !== "drifted";
   }
 
   /**
@@ -158,17 +161,17 @@ export class DriftDetector {
    * have changed them again before this read, so everything is compared once more.
    */
   start(plan: RedirectPlan, openTable: string | undefined, hasChanged = false): void {
-    if (hasChanged && this.#isComparing && this.#isIntact)
+    if (hasChanged && this.#state === "verifying")
       this.#deps.log.warn("another program changed the redirect rules; they are restored");
     const isFirst = this.#known.size === 0;
-    this.#isIntact = true;
+    if (this.#state === "drifted") this.#state = "in_sync";
     this.#counters = [GUARD, COPY, openTable]
       .filter((table) => table !== undefined)
       .map((table) => ({ family: "inet", table, name: "refused" }));
-    this.#chains = chainObjects(plan);
+    const { chains, ipsets } = FIREWALL_BACKENDS[plan.backend].objects(plan);
+    this.#chains = chains;
     this.#guardChains = guardChainObjects(plan);
-    this.#ipsets =
-      plan.backend === "nft" ? [] : plan.families.map((family) => setName("endpoints", family));
+    this.#ipsets = ipsets;
     this.#generation = this.#deps.kernel.generation();
     const counts = this.#count();
     this.#known = this.#read(counts);
@@ -240,7 +243,8 @@ export class DriftDetector {
   checkNow(): void {
     const counts = this.#count();
     this.#checkUntracked(counts);
-    if (!this.#isIntact || this.#isRemoved || this.#repairs >= REPAIRS_MAX) return;
+    if (this.#state === "drifted" || this.#state === "removed" || this.#repairs >= REPAIRS_MAX)
+      return;
     if (this.#isStopped) {
       // We are changing the rules ourselves, but never remove all of them. start() compares the
       // rest.
@@ -318,17 +322,17 @@ export class DriftDetector {
 
   /** True for every condition that the fingerprint does not cover. */
   #hasWork(): boolean {
-    const isBusy = this.#isRemoved || this.#needsCompare || this.#repairs > 0;
+    const isBusy = this.#state === "removed" || this.#needsCompare || this.#repairs > 0;
     return (
       isBusy || this.#refused !== this.#loggedRefused || this.#isLegacy || this.#deps.isRemoved()
     );
   }
 
   async #fullCheck(): Promise<void> {
-    const wasRemoved = this.#isRemoved;
-    this.#isRemoved = this.#deps.isRemoved();
-    if (!this.#isRemoved && !wasRemoved) return await this.#checkRules();
-    if (!this.#isRemoved) {
+    const [wasRemoved, isRemoved] = [this.#state === "removed", this.#deps.isRemoved()];
+    if (!isRemoved && !wasRemoved) return await this.#checkRules();
+    this.#state = isRemoved ? "removed" : "in_sync";
+    if (!isRemoved) {
       // `meshctl redirect apply` may not have finished, so compare at the next check.
       this.#deps.log.info("the redirect is applied again");
       this.#needsCompare = true;
@@ -344,7 +348,6 @@ export class DriftDetector {
   }
 
   async #checkRules(): Promise<void> {
-    const { repair } = this.#deps;
     this.#checksSinceLog++;
     const counts = this.#count();
     this.#checkUntracked(counts);
@@ -359,15 +362,18 @@ export class DriftDetector {
     if (changed.length === 0) this.#repairs = Math.max(0, this.#repairs - REPAIR_DECAY);
     if (changed.length === 0 && !needsCompare) this.#scheduleCheck();
     else if (changed.length > 0 && this.#repairs++ >= REPAIRS_MAX) this.scheduleRepair();
-    else {
-      this.#isComparing = changed.length === 0;
-      await repair(); // a repair calls start() again
-      this.#isComparing = false;
-    }
+    else await this.#repair();
+  }
+
+  /** Without a detected change, the repair is only a precautionary comparison. */
+  async #repair(): Promise<void> {
+    if (this.#state === "in_sync") this.#state = "verifying";
+    await this.#deps.repair(); // a repair calls start() again
+    if (this.#state === "verifying") this.#state = "in_sync";
   }
 
   #logChanged(changed: readonly string[]): void {
-    this.#isIntact = false;
+    this.#state = "drifted";
     const { log } = this.#deps;
     if (this.#hadGuard && this.#count().refused[0] === undefined)
       log.warn("the guard is gone because its owner process exited; recreating it");
@@ -471,15 +477,7 @@ const textOf = ({ family, table, name }: NftObject): string => `${family} ${tabl
 
 /** The plain guard has the same name as the owned one, and no additional chain. */
 const guardChainObjects = (plan: RedirectPlan): NftObject[] =>
-  (["held", "copy"] as const).flatMap((form) => {
-    const table = form === "held" ? GUARD : COPY;
+  (["owned", "copy"] as const).flatMap((form) => {
+    const table = form === "owned" ? GUARD : COPY;
     return guardChains(plan, form).map(({ name }) => ({ family: "inet" as const, table, name }));
   });
-
-function chainObjects(plan: RedirectPlan): NftObject[] {
-  if (plan.backend === "nft")
-    return nftChains(plan).map(({ name }) => ({ family: "inet", table: REDIRECT, name }));
-  return plan.families.flatMap((family) =>
-    plan.chains.map(({ table, name }) => ({ family, table, name: chainName(name) })),
-  );
-}

@@ -4,11 +4,12 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { parseJoinToken } from "../../agent/api/session/join-token.ts";
 import type { JoinToken } from "../../agent/api/session/session.ts";
+import { messageOf } from "../../agent/base/errors.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
 import { CommandFailure, usage } from "../base/failure.ts";
 import { VERSION } from "../base/version.ts";
-import { AdminClient } from "../client/admin-client.ts";
+import { AdminClient, StaleAdminSocket } from "../client/admin-client.ts";
 import type { CommandContext } from "../client/command-context.ts";
 import type { NotChecked } from "../host/finding.ts";
 import { AS_ROOT } from "../host/finding.ts";
@@ -136,12 +137,9 @@ const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<
 
 const failed = (error: unknown): Result<never, NotChecked> =>
   err({
-    why: reasonOf(error),
+    why: messageOf(error),
     next: "run `meshctl check` again: what it asked may have ended just now",
   });
-
-const reasonOf = (error: unknown): string =>
-  error instanceof Error ? error.message : String(error);
 
 function within<T>(ms: number, wanted: Promise<T>, instead: () => T): Promise<T> {
   return new Promise((resolve, reject) => {
@@ -193,8 +191,8 @@ async function queryAgent(
       uid: processes.find(({ pid }) => pid === status.pid)?.uid,
     });
   } catch (error) {
+    if (error instanceof StaleAdminSocket) return undefined;
     if (!(error instanceof CommandFailure)) throw error;
-    if (error.message.includes("ECONNREFUSED")) return undefined; // stale socket of a killed agent
     return err({ why: error.message, next: error.next ?? AS_ROOT.next });
   }
 }
@@ -266,7 +264,7 @@ async function readNames(
   const [resolver] = resolvers;
   const service = meshService(options, agent);
   const [refusal, mesh, byResolved, ...external] = await Promise.all([
-    refuseHost(options).catch(reasonOf),
+    refuseHost(options).catch(messageOf),
     resolver === undefined || service === undefined
       ? undefined
       : resolveMeshName(resolver, service),
