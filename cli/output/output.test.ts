@@ -1,7 +1,7 @@
 // Tests the CLI's output: tables, diffs, durations, and the removal of control characters.
 import { expect, test } from "bun:test";
 import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
-import { lineDiff } from "../../agent/base/line-diff.ts";
+import { lineDiff } from "../../agent/base/format/line-diff.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { processTerminal } from "../base/terminal.ts";
 import { waitForAgents } from "../client/wait-for-agents.ts";

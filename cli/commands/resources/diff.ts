@@ -1,7 +1,7 @@
 // Implements `meshctl diff`: compares resource files with the stored resources.
 import { canonicalJson, refOf, titleOf } from "../../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
-import { lineDiff } from "../../../agent/base/line-diff.ts";
+import { lineDiff } from "../../../agent/base/format/line-diff.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
 import {
   type AddCommand,

@@ -7,7 +7,7 @@ import type {
 } from "../../../agent/api/operator/page-views.ts";
 import { titleOf } from "../../../agent/api/resource.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
-import { lineDiff } from "../../../agent/base/line-diff.ts";
+import { lineDiff } from "../../../agent/base/format/line-diff.ts";
 import {
   type RecordedChange,
   readChange,
