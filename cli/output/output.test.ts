@@ -1,7 +1,7 @@
 // Tests the CLI's output: tables, diffs, durations, and the removal of control characters.
 import { expect, test } from "bun:test";
 import type { MeshStatus } from "../../agent/api/operator/operator-api.ts";
-import { lineDiff } from "../../agent/base/line-diff.ts";
+import { lineDiff } from "../../agent/base/format/line-diff.ts";
 import { CommandFailure } from "../base/failure.ts";
 import { processTerminal } from "../base/terminal.ts";
 import { waitForAgents } from "../client/wait-for-agents.ts";
@@ -80,6 +80,15 @@ test("a diff shows changed lines with context", () => {
   const long = "same\n".repeat(3_000);
   expect(lineDiff(`${long}a\n${long}`, `${long}b\n${long}`)).toHaveLength(10);
   expect(lineDiff("", "a\nb\n")).toEqual(["+ a", "+ b"]);
+});
+
+test("a diff with too many edits shows all lines as removed and added", () => {
+  const textOf = (edits: number, mark: string): string =>
+    Array.from({ length: edits / 2 }, (_, i) => `same ${i}\n${mark} ${i}\n`).join("");
+  const marksOf = (edits: number) =>
+    new Set(lineDiff(textOf(edits, "old"), textOf(edits, "new")).map((line) => line[0]));
+  expect(marksOf(1_000)).toEqual(new Set([" ", "-", "+"]));
+  expect(marksOf(1_002)).toEqual(new Set(["-", "+"]));
 });
 
 test("durations are printed in their short form", () => {
