@@ -41,7 +41,7 @@ for (const [what, response] of [
     expect(findings.length).toBeGreaterThan(10);
     expect(findings.find(({ check }) => check === "running")).toMatchObject({
       ...{ group: "agent", level: "warning" },
-      message: expect.stringContaining("the agent could not be looked at: "),
+      message: expect.stringContaining("the agent could not be checked: "),
       hint: expect.stringContaining("meshctl check"),
     });
   });

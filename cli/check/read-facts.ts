@@ -44,6 +44,7 @@ const AGENT_MS = 800;
 const SETTLE_MS = 800;
 /** Longer than the DNS capture lease of an agent that has just died. */
 const RESOLVER_MS = 1_700;
+const AGENT_LOG = "journalctl -u ironmesh-agent -n 50";
 
 export interface CheckGiven {
   /** Agent options that locate the agent. If it responds, its actual options are used. */
@@ -112,7 +113,7 @@ export async function readFacts(
 const late = (): Result<never, NotChecked> =>
   err({
     why: `no answer within ${PROBE_TIMEOUT_MS} ms`,
-    next: "run `meshctl check` again; if it stays so, look at this host's load",
+    next: "run `meshctl check` again; if this persists, check this host's load",
   });
 
 /**
@@ -138,7 +139,7 @@ const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<
 const failed = (error: unknown): Result<never, NotChecked> =>
   err({
     why: messageOf(error),
-    next: "run `meshctl check` again: what it asked may have ended just now",
+    next: "run `meshctl check` again: a process may have exited during the check",
   });
 
 function within<T>(ms: number, wanted: Promise<T>, instead: () => T): Promise<T> {
@@ -193,7 +194,8 @@ async function queryAgent(
   } catch (error) {
     if (error instanceof StaleAdminSocket) return undefined;
     if (!(error instanceof CommandFailure)) throw error;
-    return err({ why: error.message, next: error.next ?? AS_ROOT.next });
+    // The client's own hint names --admin, which this command does not have.
+    return err({ why: error.message, next: isRoot() ? AGENT_LOG : AS_ROOT.next });
   }
 }
 

@@ -9,7 +9,7 @@ import type { JoinResponse } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
 import { type Registry, startRegistry } from "../../registry/registry.ts";
 import { meshctl as runMeshctl } from "../../test/support/base/cli-terminal.ts";
 import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";
@@ -251,7 +251,7 @@ test("apply names the host and field that an agent cannot enforce; after --force
     /vm-old .*CLOSED: PeerAuthentication istio-system\/all \(spec\.mtls\.mode\)/,
   );
   agent.socket.close();
-  expect((await meshctl("expel", "vm-old")).exitCode).toBe(0);
+  expect((await meshctl("host", "remove", "vm-old")).exitCode).toBe(0);
   expect((await meshctl("delete", "-f", everywhere)).exitCode).toBe(0);
 });
 
@@ -314,7 +314,7 @@ test("an operator is created, logs in from standard input, is warned before expi
   const local = ["--state-dir", join(directory, "server")];
   expect((await meshctl("operator", "list", ...local)).out).toMatch(/^ann +admin +admin /m);
   expect((await meshctl("operator", "revoke", "ann", ...local)).out).toContain(
-    "no operator any more",
+    "no longer an operator",
   );
   const refused = await runMeshctl(["status"], { env: ann });
   expect(refused.exitCode).toBe(1);

@@ -36,7 +36,7 @@ export async function waitForAgents(
     if (tookMs >= timeoutMs)
       throw new CommandFailure(
         `after ${tookMs} ms not on version ${version}: ${late.map((h) => h.name).join(", ")}`,
-        "it is stored and will be sent on; `meshctl status` shows who runs what",
+        "the change is stored and will still be delivered; `meshctl status` shows each host's version",
       );
     await terminal.sleep(POLL_MS);
   }
@@ -55,7 +55,7 @@ function refused(hosts: readonly HostStatus[], version: number): CommandFailure 
 // `apply --wait` prints these phrases, and the demo reads them from its output.
 export const reachedText = (version: number, tookMs: number): string =>
   `version ${version} after ${tookMs} ms`;
-export const DISCONNECTED_TEXT = "not connected, they get it when they are back";
+export const DISCONNECTED_TEXT = "these hosts are disconnected and get it when they reconnect";
 
 /** The milliseconds in reachedText(). Undefined if they are missing, or a host was disconnected. */
 export function reachedAllAfterMs(output: string): number | undefined {

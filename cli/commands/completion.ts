@@ -1,73 +1,91 @@
 // Implements `meshctl completion`: generates the bash and zsh completion script from the command
 // tree.
-import type { Command } from "commander";
 import { usage } from "../base/failure.ts";
-import { type AddCommand, examples } from "../client/command-context.ts";
+import type { AddCommand } from "../client/command-context.ts";
+import { allCommands, type CommandHelp, examples, helpOf } from "../help/help.ts";
 import { FORMATS } from "../output/output.ts";
 import { KIND_WORDS } from "./kinds.ts";
 
 export const addCompletion: AddCommand = (program, { terminal }) => {
   const command = program
     .command("completion")
-    .summary("completion for a shell")
-    .description("Prints a script that completes meshctl's commands and options.")
-    .argument("<shell>", "bash or zsh")
-    .action((shell: string) => terminal.out(completionScript(program, shell)));
+    .summary("print a shell completion script")
+    .description(
+      "Prints a script that completes meshctl's commands and options. The .deb and .rpm packages already install it for bash and zsh.",
+    )
+    .argument("<shell>", "name of the shell: bash or zsh")
+    .action((shell: string) => terminal.out(completionScript(helpOf(program), shell)));
   examples(
     command,
     "source <(meshctl completion bash)",
-    "meshctl completion zsh > ~/.zfunc/_meshctl   # a folder of $fpath",
+    "meshctl completion zsh > ~/.zfunc/_meshctl   # a directory in $fpath",
   );
 };
 
 /**
  * Builds the script, with the completions of each command path taken from the commands themselves.
  */
-export function completionScript(program: Command, shell: string): string {
+export function completionScript(help: CommandHelp, shell: string): string {
   if (shell !== "bash" && shell !== "zsh")
-    throw usage(`${JSON.stringify(shell)} is no shell we complete in`, "known are bash, zsh");
-  const cases = pathsOf(program, []).map(
-    ([path, words]) => `    ${JSON.stringify(path)}) words=${JSON.stringify(words.join(" "))} ;;`,
-  );
-  // zsh runs bash completions through bashcompinit.
-  const layer =
-    shell === "zsh" ? "#compdef meshctl\nautoload -U +X bashcompinit && bashcompinit\n" : "";
-  return `${layer}${FUNCTION.replace("@CASES@", cases.join("\n"))}`;
+    throw usage(`${JSON.stringify(shell)} is not a supported shell`, "choose one of bash, zsh");
+  const cases = allCommands(help)
+    .map(wordsOf)
+    .map(
+      ([path, words]) => `    ${JSON.stringify(path)}) echo ${JSON.stringify(words.join(" "))} ;;`,
+    );
+  const script = shell === "zsh" ? ZSH : BASH;
+  return script.replace("@CASES@", cases.join("\n"));
 }
 
-function pathsOf(command: Command, path: readonly string[]): [string, string[]][] {
-  const below = command.commands.filter((c) => c.name() !== "help");
-  const words = [
-    ...below.map((c) => c.name()),
-    ...(path.length === 1 && ["get", "delete"].includes(path[0] ?? "") ? KIND_WORDS : []),
-    ...command.options.flatMap((o) => [o.short, o.long].filter((flag) => flag !== undefined)),
-    "--help",
+/** The command's path without `meshctl`, and the words that may follow it. */
+function wordsOf({ name, commands, options }: CommandHelp): [path: string, words: string[]] {
+  const path = name.split(" ").slice(1).join(" ");
+  return [
+    path,
+    [
+      ...commands.map((one) => one.name.slice(name.length + 1)),
+      ...(["get", "describe", "delete"].includes(path) ? KIND_WORDS : []),
+      ...options.flatMap(([flags]) => flags.split(/,? /).filter((word) => word.startsWith("-"))),
+      "--help",
+    ],
   ];
-  return [[path.join(" "), words], ...below.flatMap((c) => pathsOf(c, [...path, c.name()]))];
 }
 
-const FUNCTION = `_meshctl() {
-  local cur prev path words i
-  cur="\${COMP_WORDS[COMP_CWORD]}"
-  prev="\${COMP_WORDS[COMP_CWORD-1]}"
-  case "$prev" in
-    -o|--output) COMPREPLY=($(compgen -W "${FORMATS.join(" ")}" -- "$cur")); return ;;
-    -f|--filename|--token-file|--admin) COMPREPLY=($(compgen -f -- "$cur")); return ;;
-  esac
-  path=""
-  for ((i = 1; i < COMP_CWORD; i++)); do
-    case "\${COMP_WORDS[i]}" in -*) break ;; esac
-    path="\${path:+$path }\${COMP_WORDS[i]}"
-  done
-  words=""
-  while :; do
-    case "$path" in
+/** Both shells run this. `_meshctl_words ARG...` prints the words that may follow those arguments. */
+const FUNCTIONS = `_meshctl_after() {
+  case "$1" in
 @CASES@
-    esac
-    [ -n "$words" ] && break
-    [ -z "$path" ] && break
-    case "$path" in *" "*) path="\${path% *}" ;; *) path="" ;; esac
-  done
-  COMPREPLY=($(compgen -W "$words" -- "$cur"))
+  esac
 }
-complete -F _meshctl meshctl`;
+_meshctl_words() {
+  local known="" arg
+  for arg in "$@"; do
+    [ -n "$(_meshctl_after "\${known:+$known }$arg")" ] || break
+    known="\${known:+$known }$arg"
+  done
+  _meshctl_after "$known"
+}`;
+const TAKES_FILE = "-f|--filename|--*-file|--*config|--admin|--cert|--key";
+
+const BASH = `${FUNCTIONS}
+_meshctl() {
+  local cur="\${COMP_WORDS[COMP_CWORD]}"
+  case "\${COMP_WORDS[COMP_CWORD-1]}" in
+    -o|--output) COMPREPLY=($(compgen -W "${FORMATS.join(" ")}" -- "$cur")) ;;
+    ${TAKES_FILE}) COMPREPLY=() ;; # falls back to file names
+    *) COMPREPLY=($(compgen -W "$(_meshctl_words "\${COMP_WORDS[@]:1:COMP_CWORD-1}")" -- "$cur")) ;;
+  esac
+}
+complete -o default -F _meshctl meshctl`;
+
+/** The last line makes it work both as an autoloaded file in $fpath and when sourced. */
+const ZSH = `#compdef meshctl
+${FUNCTIONS}
+_meshctl() {
+  case "\${words[CURRENT-1]}" in
+    -o|--output) compadd ${FORMATS.join(" ")} ;;
+    ${TAKES_FILE}) _files ;;
+    *) compadd -- $(_meshctl_words \${words[2,CURRENT-1]}) ;;
+  esac
+}
+if [ "\${funcstack[1]}" = _meshctl ]; then _meshctl; else compdef _meshctl meshctl; fi`;

@@ -106,8 +106,26 @@ test("every command of meshctl and every option that a document names exists", a
   expect(missing).toEqual([]);
 });
 
-/** The demo parses its own words, and ends the process after its help. */
-const helps = new Map([["demo", textOf("cli/demo/command.ts")]]);
+test("every command of meshctl that a message names exists, with its options", async () => {
+  const sources = FILES.filter((file) =>
+    /^(agent|registry|cli)\/.*(?<!\.test)\.ts$|^systemd\/.*\.sh$/.test(file),
+  );
+  const hints = sources.flatMap((document) =>
+    [
+      ...textOf(document)
+        .replace(/^\s*(\/\/|\/?\*|#).*/gm, "")
+        .matchAll(/`meshctl ([a-z][^`\\]*)\\?`/g),
+    ].map(([, text = ""]) => ({ document, text })),
+  );
+  expect(hints.length).toBeGreaterThan(150);
+  const missing: string[] = [];
+  for (const hint of hints)
+    if (hint.text === "get" || (await whatIsMissing(hint.text.split(" "))) !== undefined)
+      missing.push(told(hint));
+  expect(missing).toEqual([]);
+});
+
+const helps = new Map<string, string>();
 /** Empty: there is no such command. */
 async function helpOf(path: readonly string[]): Promise<string> {
   const key = path.join(" ");

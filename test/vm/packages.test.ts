@@ -243,7 +243,7 @@ test.skipIf(!isHere)("after leave and purge nothing is left", async () => {
 test.skipIf(!isHere)(
   "the .rpm upgrades an agent under load, and removes its redirect",
   async () => {
-    await operator(c, "meshctl expel a");
+    await operator(c, "meshctl host remove a");
     const tokens = new Map([
       [a, await joinToken(c, "a", ["reviews"])],
       [b, await joinToken(c, "b", ["productpage"])],
@@ -278,7 +278,10 @@ test.skipIf(!isHere)("purging keeps the CA of a config server", async () => {
 test.skipIf(!isHere)("the .rpm has the same files and scripts as the .deb", async () => {
   const inspect = (...args: readonly string[]): Promise<string> =>
     runOrThrow([...args, join(directory, args[0] === "rpm" ? rpm : deb)]);
-  const inRpm = (await inspect("rpm", "-qlp")).trim().split("\n");
+  const inRpm = (await inspect("rpm", "-qlvp"))
+    .split("\n")
+    .filter((line) => !line.startsWith("d") && line !== "")
+    .map((line) => line.replace(/.* /, ""));
   const listed = await runOrThrow(["sh", "-c", `dpkg-deb -c ${join(directory, deb)}`]);
   const inDeb = listed.split("\n").filter((line) => line.startsWith("-"));
   expect(inDeb.map((line) => line.replace(/.* \./, "")).sort()).toEqual(inRpm.sort());

@@ -74,7 +74,7 @@ const processes = fields(
     notYet: {
       systemdUnit:
         "a unit's cgroup is new after each restart, so nothing can hold on to it; write the unit's `user`, or `slice`",
-      mesosTask: "write a TaskWorkload (docs/tasks/platforms.md)",
+      mesosTask: "write a TaskWorkload (/usr/share/doc/ironmesh/docs/tasks/platforms.md)",
     },
   },
 ).check(
@@ -207,3 +207,10 @@ export const workloadSpec = fields({
 export type WrittenWorkloadSpec = z.infer<typeof workloadSpec>;
 /** As readWorkload() returns it. The config server turns `hostSelector` into `hosts`, so agents never see a selector. */
 export type WorkloadSpec = WrittenWorkloadSpec & { hosts: string[] };
+
+export const workloadSchema = {
+  spec: workloadSpec,
+  description:
+    "Processes on hosts of the mesh: who they are and which services they back. Labels that subsets and selectors choose by (`app`, `version`) stand in `metadata.labels`. Only declared ports are reachable over the mesh.",
+  example: "workloads.yaml",
+};

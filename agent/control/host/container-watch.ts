@@ -108,7 +108,7 @@ export class ContainerWatch {
       return {
         code: "container_helper_unreachable",
         message: `${found}: the agent cannot ask for names (ironmesh-containers.socket: ${this.#code})`,
-        hint: "systemctl enable --now ironmesh-containers.socket # where it is not installed: docs/tasks/containers.md",
+        hint: "systemctl enable --now ironmesh-containers.socket # where it is not installed: /usr/share/doc/ironmesh/docs/tasks/containers.md",
       };
     if (this.#lastReport?.runtimes.length !== 0) return undefined;
     return {

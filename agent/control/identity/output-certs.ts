@@ -29,7 +29,7 @@ export class OutputCerts {
     const warning: AgentWarning = {
       code: "certificate_write_failed",
       message: `cannot write the certificate of ${wanted.account} to ${wanted.directory}`,
-      hint: "see docs/tasks/metrics.md#scraping-by-mtls",
+      hint: "see /usr/share/doc/ironmesh/docs/tasks/metrics.md#scraping-by-mtls",
     };
     this.#task = new RetriedTask(warning, () => this.#write(), deps);
   }

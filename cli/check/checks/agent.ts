@@ -10,7 +10,9 @@ const { ok, warning, error, unseen } = findingsFor("agent");
 export const NO_AGENT = "not-running";
 
 export function checkAgent(facts: Facts): readonly Finding[] {
-  return [...running(facts), ...(facts.units ?? []).flatMap(unitFindings)];
+  // The package installs the agent's units disabled on every machine, and only a join enables them.
+  const check = hasJoined(facts) ? unitFindings : unitFailure;
+  return [...running(facts), ...(facts.units ?? []).flatMap(check)];
 }
 
 function running(facts: Facts): readonly Finding[] {
@@ -19,12 +21,11 @@ function running(facts: Facts): readonly Finding[] {
   const known = agentOf(facts);
   if (known !== undefined)
     return [...version(known, facts.version), ...health(known), ...oldProcesses(known)];
-  if (!hasJoined(facts))
-    return [ok("running", "this host has not joined: there is nothing to run yet")];
+  if (!hasJoined(facts)) return [ok("running", "this host has not joined, so it needs no agent")];
   return [
     error(
       NO_AGENT,
-      `no agent answers at ${options.adminSocket}: what the mesh declares is refused on this host, except ports with whileAgentIsDown: OPEN`,
+      `no agent answers at ${options.adminSocket}: this host refuses mesh traffic, except ports with whileAgentIsDown: OPEN`,
       units === undefined
         ? "meshctl agent"
         : "systemctl restart ironmesh-agent # journalctl -u ironmesh-agent -n 50 says why it ended",
@@ -56,7 +57,7 @@ function version({ status }: AgentFacts, own: string): readonly Finding[] {
     warning(
       "version",
       `the agent runs ${status.agentVersion}, and this meshctl is ${own}`,
-      "meshctl upgrade # if the newer one lies where the agent's executable is",
+      "meshctl upgrade # after installing the newer executable at the agent's path",
     ),
   ];
 }
@@ -84,8 +85,8 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
     findings.push(
       error(
         "user",
-        "the agent runs as root, so root's traffic could not be told from its own",
-        "run it as a user of its own (docs/operations/installing.md)",
+        "the agent runs as root, so the redirect cannot distinguish its traffic from root's",
+        "run it as a user of its own (/usr/share/doc/ironmesh/docs/operations/installing.md)",
       ),
     );
   if (snapshot === undefined)
@@ -101,15 +102,15 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
       error(
         "refused",
         `the agent refused the last version: ${problem}`,
-        "mend the resource and apply it again",
+        "fix the resource and apply it again",
       ),
     );
   for (const { document, unknown } of status.failClosed ?? [])
     findings.push(
       warning(
         "closed",
-        `${document} refuses more here than it says: this agent does not know ${unknown.join(", ")}`,
-        "meshctl upgrade # with an executable that knows them",
+        `${document} denies more traffic than it specifies: this agent does not support ${unknown.join(", ")}`,
+        "meshctl upgrade # after installing a newer version",
       ),
     );
   for (const { message, hint } of status.warnings) findings.push(error("member", message, hint));
@@ -127,22 +128,26 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
 /** These units are not enabled on a healthy host: only images enable the first, and a path unit starts the second. */
 const ON_DEMAND = new Set(["ironmesh-join.service", "ironmesh-undo.service"]);
 
-function unitFindings({ name, active, enabled, result, restarts }: Unit): readonly Finding[] {
-  const findings: Finding[] = [];
-  if (active === "failed" || (active !== "active" && result !== "success"))
-    findings.push(
-      error(
-        "unit",
-        `${name} failed (${result})`,
-        `journalctl -u ${name} -n 50; systemctl restart ${name}`,
-      ),
-    );
+function unitFailure({ name, active, result }: Unit): readonly Finding[] {
+  if (active === "active" || (active !== "failed" && result === "success")) return [];
+  return [
+    error(
+      "unit",
+      `${name} failed (${result})`,
+      `journalctl -u ${name} -n 50; systemctl restart ${name}`,
+    ),
+  ];
+}
+
+function unitFindings(unit: Unit): readonly Finding[] {
+  const { name, active, enabled, restarts } = unit;
+  const findings = [...unitFailure(unit)];
   if (ON_DEMAND.has(name)) return findings;
   if (enabled !== "enabled")
     findings.push(
       error(
         "unit-enabled",
-        `${name} is ${enabled || "not enabled"}: it does not come back after a reboot`,
+        `${name} is ${enabled || "not enabled"}: it will not start after a reboot`,
         `systemctl enable ${name}`,
       ),
     );

@@ -59,6 +59,23 @@ test("an unresponsive agent is not reported as a port conflict on its own ports"
   });
 });
 
+test("the package's disabled units are no error before a join, with or without root", () => {
+  const unit = { active: "inactive", enabled: "disabled", result: "success", restarts: 0 };
+  const units = ["ironmesh-agent.service", "ironmesh-redirect.service"].map((name) => ({
+    name,
+    ...unit,
+  }));
+  expect(problems(bareFacts({ units }))).toEqual([]);
+  const asUser = bareFacts({ units, isRoot: false, files: { ok: false, error: AS_ROOT } });
+  expect(problems(asUser).filter(({ level }) => level === "error")).toEqual([]);
+  const failed = { ...unit, name: "ironmesh-join.service", active: "failed", result: "exit-code" };
+  expect(only(bareFacts({ units: [...units, failed] })).check).toBe("unit");
+  expect(problems(healthyFacts({ units })).map(({ check }) => check)).toEqual([
+    "unit-enabled",
+    "unit-enabled",
+  ]);
+});
+
 test("every warning and error has a next step", () => {
   const worst = healthyFacts({
     ...{ agent: undefined, isRoot: false, sockets: [], redirect: { ok: false, error: AS_ROOT } },
@@ -158,7 +175,7 @@ test("agent checks: not running, version skew, no snapshot, rejected config, rep
   );
   expect(only(withStatus({ threadsReplaced: 2 })).level).toBe("warning");
   const closed = [{ document: "AuthorizationPolicy a/b", unknown: ["spec.x"] }];
-  expect(only(withStatus({ failClosed: closed })).message).toContain("does not know spec.x");
+  expect(only(withStatus({ failClosed: closed })).message).toContain("does not support spec.x");
   expect(only(withAgent({ uid: 0 })).level).toBe("error");
 });
 
@@ -518,7 +535,7 @@ test("cross-network gateways are listed, and unresponsive ones are reported", ()
   const [open, silent] = [gateway("203.0.113.1", true), gateway("203.0.113.2", false)];
   expect(findingsFor()).toEqual([]);
   expect(findingsFor(open, silent)).toEqual([
-    ["gateways", "ok", "hosts of other networks are called by 203.0.113.1 port 15443"],
+    ["gateways", "ok", "other networks are reached through 203.0.113.1 port 15443"],
     ["silent", "warning", "gateways that do not answer: 203.0.113.2 port 15443"],
   ]);
   expect(findingsFor(silent)).toEqual([

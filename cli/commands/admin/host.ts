@@ -1,23 +1,24 @@
-// Implements `meshctl host`: lists, labels and prunes hosts, and waits for the local agent.
+// Implements `meshctl host`: lists, labels and removes hosts, and waits for the local agent.
 import type { HostView } from "../../../agent/api/operator/operator-api.ts";
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
 import { isHostName } from "../../../agent/api/session/join-token.ts";
 import { labelsText } from "../../../agent/api/summary.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { adminOf } from "../../client/local-agent.ts";
+import { examples } from "../../help/help.ts";
 import { clean, print, shortDuration, type Table } from "../../output/output.ts";
 import { whyNotServing } from "../../service/membership.ts";
 import { addLabel, type Labels, parseSeconds, removalText } from "../host-settings.ts";
+import { addHostDescribe } from "./host-describe.ts";
 
 type Options = OutputOptions & ServerOptions;
 interface SetOptions extends Options {
@@ -34,48 +35,65 @@ interface WaitOptions {
 const WAIT_POLL_MS = 250;
 
 export const addHost: AddCommand = (program, cli) => {
-  const host = program.command("host").description("Labels of hosts, and removal of absent ones.");
+  const host = program.command("host").summary("list, describe, label and remove hosts");
   const list = host
     .command("list")
-    .summary("show each host's labels, Workloads, group and absence")
+    .summary("list the hosts with their addresses, labels and Workloads")
     .action((options: Options) => listHosts(cli, options));
   examples(withServer(withOutput(list)), "meshctl host list");
+  addHostDescribe(host, cli);
   const set = host
     .command("set")
     .summary("change a host's labels or removal time")
-    .argument("<host>", "its name in the mesh")
-    .option("--label <name=value>", "add or change a label; may be repeated", addLabel)
+    .argument("<host>", "name of the host")
+    .option("--label <name=value>", "add or change a label; repeatable", addLabel)
     .option<readonly string[]>(
       "--unlabel <name>",
-      "remove a label; may be repeated",
+      "remove a label; repeatable",
       (name, before = []) => [...before, name],
     )
     .option(
       "--remove-after <duration>",
-      "remove the host when it has been away for this long, or `never`",
+      "remove the host after it has been disconnected for this long, or `never`",
     )
-    .option("--dry-run", "only show which Workloads the host would gain and lose")
+    .option("--dry-run", "show which Workloads the host would gain and lose, and change nothing")
     .action((name: string, options: SetOptions) => setHost(cli, name, options));
   examples(withServer(withOutput(set)), "meshctl host set vm1 --label role=web --remove-after 1h");
+  addRemove(host, cli);
   const prune = host
     .command("prune")
-    .summary("remove all hosts that are past their removal time, even if the server holds that")
+    .summary("remove all hosts that are past their removal time")
+    .description(
+      "Removes all hosts that have been disconnected for longer than their --remove-after time. The server normally does this itself, but pauses when most hosts are disconnected.",
+    )
     .action((options: Options) => pruneHosts(cli, options));
   examples(withServer(withOutput(prune)), "meshctl host prune");
   const wait = host
     .command("wait")
-    .summary("wait until this host has joined and its agent serves")
+    .summary("wait until this host's agent is ready")
     .description(
-      "Exits with 0 once this host's agent has a configuration and its redirect is in place, and with 1 after the timeout. It asks only the local agent, so a config server that is down later does not make it fail.",
+      "Exits with 0 when this host's agent has a configuration and its redirect rules are installed, or with 1 after the timeout. It queries only the local agent.",
     )
     .option("--timeout <duration>", "how long to wait", "5m")
-    .option("--admin <path>", `the agent's admin socket (default: ${ADMIN_SOCKET})`)
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action((options: WaitOptions) => waitForAgent(cli, options));
   examples(wait, "meshctl host wait --timeout 2m");
 };
 
+const addRemove: AddCommand = (host, cli) => {
+  const command = host
+    .command("remove")
+    .summary("remove an unreachable or compromised host from the mesh")
+    .description(
+      "Ends the host's session, removes its endpoints and frees its name. The host receives no more certificates or configuration, but its agent keeps running. Other hosts accept its certificates until they expire, within 24 hours. On a host that you can reach, run `meshctl leave` instead.",
+    )
+    .argument("<host>", "name of the host")
+    .action((name: string, options: Options) => removeHost(cli, name, options));
+  examples(withServer(withOutput(command)), "meshctl host remove vm1");
+};
+
 const tableOf = (hosts: readonly HostView[]): Table => ({
-  columns: ["host", "labels", "workloads", "group", "remove after", "away"],
+  columns: ["host", "labels", "workloads", "group", "remove after", "disconnected for"],
   rows: hosts.map(({ name, labels, workloads, group, removeAfterMs, disconnectedMs: absentMs }) => [
     name,
     labelsText(labels),
@@ -84,17 +102,30 @@ const tableOf = (hosts: readonly HostView[]): Table => ({
     removalText(removeAfterMs),
     absentMs === undefined ? "-" : shortDuration(absentMs),
   ]),
-  empty: "no host has joined yet; `meshctl token create` invites some",
+  empty: "no host has joined yet; create a join token with `meshctl token create --host NAME`",
 });
 
 async function listHosts(cli: CommandContext, options: Options): Promise<void> {
-  const { hosts } = await clientOf(cli, options).hosts();
-  await print(cli.terminal, options.output, hosts, () => tableOf(hosts));
+  const client = clientOf(cli, options);
+  const [views, mesh] = await Promise.all([client.hosts(), client.status()]);
+  const statuses = new Map(mesh.hosts.map((one) => [one.name, one]));
+  const hosts = views.hosts.map((view) => {
+    const status = statuses.get(view.name);
+    return { ...view, address: status?.address, isConnected: status?.isConnected === true };
+  });
+  const { columns, rows, empty } = tableOf(hosts);
+  await print(cli.terminal, options.output, hosts, () => ({
+    columns: columns.toSpliced(1, 0, "address", "connected"),
+    rows: hosts.map(({ address = "-", isConnected }, i) =>
+      (rows[i] ?? []).toSpliced(1, 0, address, isConnected ? "yes" : "no"),
+    ),
+    empty,
+  }));
 }
 
 async function setHost(cli: CommandContext, name: string, options: SetOptions): Promise<void> {
   const { label = {}, unlabel = [], removeAfter: after, dryRun } = options;
-  if (!isHostName(name)) throw usage(`${JSON.stringify(name)} is no host name`);
+  if (!isHostName(name)) throw usage(`${JSON.stringify(name)} is not a valid host name`);
   const labels = { ...label, ...Object.fromEntries(unlabel.map((one) => [one, null])) };
   if (unlabel.some((one) => Object.hasOwn(label, one)))
     throw usage("--label and --unlabel name the same label");
@@ -117,6 +148,20 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
     );
 }
 
+async function removeHost(cli: CommandContext, host: string, options: Options): Promise<void> {
+  if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
+  const { epoch, version, validGroupToken } = await clientOf(cli, options).expel(host);
+  await print(cli.terminal, options.output, { host, epoch, version }, () => ({
+    columns: [],
+    rows: [],
+    empty: `removed ${host} from the mesh in version ${epoch}.${version}`,
+  }));
+  if (validGroupToken !== undefined)
+    cli.terminal.err(
+      `warning: ${host} can join again with its group token. To prevent that: meshctl token revoke ${validGroupToken}`,
+    );
+}
+
 async function pruneHosts(cli: CommandContext, options: Options): Promise<void> {
   const { removed } = await clientOf(cli, options).pruneHosts();
   await print(cli.terminal, options.output, { removed }, () => ({
@@ -126,9 +171,10 @@ async function pruneHosts(cli: CommandContext, options: Options): Promise<void> 
   }));
 }
 
-async function waitForAgent({ terminal }: CommandContext, options: WaitOptions): Promise<void> {
+async function waitForAgent(cli: CommandContext, options: WaitOptions): Promise<void> {
+  const { terminal } = cli;
   const pollsMax = (parseSeconds("--timeout", options.timeout) * 1_000) / WAIT_POLL_MS;
-  const admin = new AdminClient(options.admin);
+  const admin = adminOf(cli, options);
   // Counts polls instead of reading the clock, because NTP may step it during a first boot.
   for (let polls = 0; ; polls++) {
     const why = await admin.status().then(whyNotServing, (cause: unknown) => {

@@ -12,12 +12,12 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { print } from "../../output/output.ts";
 import { addLabel, type Labels, parseSeconds } from "../host-settings.ts";
 
@@ -42,50 +42,50 @@ export const addTokenCreate: AddCommand = (token, cli) => {
     new Option(flags, `with --group: ${prose}`).conflicts("host");
   const create = token
     .command("create")
-    .summary("make a join token for a host, or for a group of hosts")
+    .summary("create a join token for a host or a scaling group")
     .description(
-      "Makes a token with which one host joins once (--host), or many hosts join (--group). It carries the server's address, the hash of the mesh's CA and the service accounts the hosts may hold. Treat it as a password while it can be used.",
+      "Creates a single-use token for one host (--host), or a reusable token for a scaling group (--group). The token contains the server's address and the CA's hash, and grants the given service accounts. Treat it like a password.",
     )
     .option("--host <name>", "name of the host in the mesh")
     .addOption(
       new Option(
         "--group <name>",
-        "name of a scaling group; needs --max-hosts and --ttl",
+        "name of a scaling group; requires --max-hosts and --ttl",
       ).conflicts(["host", "address"]),
     )
-    .addOption(forGroup("--names <pattern>", "host names, with one * (default: GROUP-*)"))
-    .addOption(forGroup("--max-hosts <count>", "most members at one time").argParser(parseCount))
     .addOption(
-      forGroup("--from <cidr>", "admit only hosts from this block; may be repeated").argParser<
+      forGroup("--names <pattern>", "pattern for the host names, with one * (default: GROUP-*)"),
+    )
+    .addOption(
+      forGroup("--max-hosts <count>", "maximum number of hosts at a time").argParser(parseCount),
+    )
+    .addOption(
+      forGroup("--from <cidr>", "accept only hosts from this address range; repeatable").argParser<
         readonly string[]
       >((text, before = []) => [...before, text]),
     )
     .addOption(
       new Option(
         "--service-account <namespace/account>",
-        "service account the host may hold (namespace default if left out); may be repeated",
+        "service account to grant, as NAMESPACE/ACCOUNT, or ACCOUNT for the namespace `default`; repeatable",
       )
         .argParser<readonly string[]>((text, before) => [...before, parseAccount(text)])
-        .default([], "none"),
+        .default([]),
     )
-    .option(
-      "--label <name=value>",
-      "label of the host, for `hostSelector`; may be repeated",
-      addLabel,
-    )
+    .option("--label <name=value>", "label of the host, for `hostSelector`; repeatable", addLabel)
     .option(
       "--ttl <duration>",
-      "how long it can be used: up to 7d for a host (default: 1h), 366d for a group",
+      "lifetime of the token, up to 7d for a host and 366d for a group (default: 1h for a host)",
       (text) => parseSeconds("--ttl", text),
     )
     .option(
       "--remove-after <duration>",
-      "remove the host when it has been away for this long (default: never)",
+      "remove the host after it has been disconnected for this long (default: never)",
       (text) => parseSeconds("--remove-after", text),
     )
     .option(
       "--address <ip>",
-      "address the host's services are reached at (default: where it joins from)",
+      "address at which other hosts reach this host (default: the address that it joins from)",
     )
     .action((options: CreateOptions) => createToken(cli, options));
   withServer(withOutput(create));
@@ -100,7 +100,10 @@ export const addTokenCreate: AddCommand = (token, cli) => {
 export function parseAccount(text: string): string {
   const account = text.includes("/") ? text : `${DEFAULT_NAMESPACE}/${text}`;
   if (!isGrantableAccount(account))
-    throw usage(`${JSON.stringify(text)} is no service account`, "write NAMESPACE/ACCOUNT");
+    throw usage(
+      `${JSON.stringify(text)} is not a valid service account`,
+      "write NAMESPACE/ACCOUNT",
+    );
   return account;
 }
 
@@ -125,7 +128,7 @@ async function createToken(cli: CommandContext, options: CreateOptions): Promise
   cli.terminal.err(
     group === undefined
       ? `next, on ${host}: \`meshctl join -\`, then paste the token. It works once, and must not be an argument: others can read those`
-      : "next, on each host: write the token to /etc/ironmesh/join-token (mode 600) and run `meshctl join --at-boot`. See docs/tasks/scaling-groups.md",
+      : "next, on each host: write the token to /etc/ironmesh/join-token (mode 600) and run `meshctl join --at-boot`. See /usr/share/doc/ironmesh/docs/tasks/scaling-groups.md",
   );
 }
 
@@ -135,7 +138,7 @@ function forHost({ host, ttl = HOST_TTL_SECONDS }: CreateOptions): Invited {
   if (host === undefined) throw usage("the token needs --host NAME or --group NAME");
   if (!isHostName(host))
     throw usage(
-      `${JSON.stringify(host)} is no host name`,
+      `${JSON.stringify(host)} is not a valid host name`,
       host.includes("*") ? "a pattern needs --group and --names" : "use a-z, 0-9, - and .",
     );
   return { host, ttlSeconds: ttl };
@@ -150,7 +153,7 @@ function forGroup(
   { names = `${name}-*`, maxHosts, ttl, from }: CreateOptions,
 ): Invited {
   if (!isHostName(name) || name.includes("."))
-    throw usage(`${JSON.stringify(name)} is no group name`, "use a-z, 0-9 and -");
+    throw usage(`${JSON.stringify(name)} is not a valid group name`, "use a-z, 0-9 and -");
   if (!isNamePattern(names))
     throw usage(
       `${JSON.stringify(names)} is no name pattern`,

@@ -4,40 +4,32 @@ import { existsSync } from "node:fs";
 import { CommandFailure } from "../../base/failure.ts";
 import type { Terminal } from "../../base/terminal.ts";
 import type { AddCommand, CommandContext } from "../../client/command-context.ts";
-import { agentOptionLines, parseAgentOptions } from "../../options/agent-options.ts";
+import { examples, withRawOptions } from "../../help/help.ts";
+import { agentOptionHelp, parseAgentOptions } from "../../options/agent-options.ts";
 import { deregisterHost } from "../../service/deregister.ts";
 import { removeFiles, stopAgent } from "../../service/remove.ts";
 import { isSystemdHost } from "../../service/system.ts";
 import { AGENT_CONFIG } from "../../service/unit-files.ts";
 
 export const addLeave: AddCommand = (program, cli) => {
-  program
+  const command = program
     .command("leave")
-    .summary("take this host out of the mesh")
-    .helpOption(false)
-    .allowUnknownOption()
-    .argument("[options...]")
-    .action((args: string[]) =>
-      args.includes("--help") || args.includes("-h") ? cli.terminal.out(help()) : leave(cli, args),
-    );
+    .summary("remove this host from the mesh")
+    .description(
+      "Stops the agent, removes the redirect rules, and deregisters the host from the config server. On a systemd host, it also removes the units. The agent's configuration file stays, for a later join. All options of `meshctl agent` are accepted.",
+    )
+    .action((args: string[]) => leave(cli, args));
+  withRawOptions(command, [
+    ["--purge", "also remove keys, configuration, logs, the agent's user and the executable"],
+    ...agentOptionHelp(["config", "state-dir", "admin-socket"]),
+  ]);
+  examples(
+    command,
+    "meshctl leave",
+    "meshctl leave --purge",
+    "meshctl leave --purge --state-dir /srv/ironmesh --admin-socket /srv/ironmesh/admin.sock",
+  );
 };
-
-const help = (): string =>
-  [
-    "Usage: meshctl leave [--purge] [options]",
-    "",
-    "Stops this host's agent, clears the redirect, tells the config server, which forgets the host and frees its name, and on a systemd",
-    "host removes the units. Configuration stays, for a host that joins again. Any option of `meshctl agent` is accepted; these matter here.",
-    "",
-    "Options:",
-    `  ${"--purge".padEnd(28)} also remove keys, configuration, logs, the agent's user and the installed executable`,
-    ...agentOptionLines(["config", "state-dir", "admin-socket"]),
-    "",
-    "Examples:",
-    "  meshctl leave",
-    "  meshctl leave --purge",
-    "  meshctl leave --purge --state-dir /srv/ironmesh --admin-socket /srv/ironmesh/admin.sock",
-  ].join("\n");
 
 async function leave(
   { terminal, programs }: CommandContext,
@@ -52,7 +44,7 @@ async function leave(
   if (outcome.is === "failed")
     throw new CommandFailure(
       `the redirect is still there: ${outcome.reason}`,
-      "mend it, then `meshctl leave` again: nothing else was removed",
+      "fix the cause, then run `meshctl leave` again; nothing else was removed",
     );
   terminal.out("the redirect is cleared");
   await deregister(terminal, options.stateDir);
@@ -75,13 +67,11 @@ async function deregister(terminal: Terminal, stateDir: string): Promise<void> {
     terminal.out(`this machine may be a copy, so ${result.host} stays in the mesh (${result.why})`);
   if (result.is === "copy" || result.is === "kept")
     terminal.out(
-      `only if ${result.host} itself must leave too, an operator runs: meshctl expel ${result.host}`,
+      `only if ${result.host} itself must leave too, an operator runs: meshctl host remove ${result.host}`,
     );
   if (result.is !== "untold") return;
   terminal.err(`the config server could not be told that this host leaves: ${result.why}`);
-  terminal.err(
-    `next: if \`meshctl status\` still lists it, an operator runs: meshctl expel ${result.host}`,
-  );
+  terminal.err(`next: to free its name, an operator runs: meshctl host remove ${result.host}`);
 }
 
 /** On a systemd host the agent's options are in its file. */

@@ -7,17 +7,17 @@ import {
   wrongClockOf,
 } from "../../../agent/api/session/gossip.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { adminOf, usesAgent } from "../../client/local-agent.ts";
+import { examples } from "../../help/help.ts";
 import { clockSkewText, print, shortDuration, type Table } from "../../output/output.ts";
 
 interface MembersOptions extends OutputOptions, ServerOptions {
@@ -28,21 +28,20 @@ interface MembersOptions extends OutputOptions, ServerOptions {
 export const addMembers: AddCommand = (program, cli) => {
   const command = program
     .command("members")
-    .summary("who of the gossip pool is alive")
+    .summary("list the gossip members and their health")
     .description(
-      "Shows the gossip pool as the config server sees it; exit code 1 if somebody should get no traffic. With --agent: as the agent of this host sees it, which is what its balancers go by.",
+      "Lists the gossip members as the config server sees them. With --agent, it shows the view of this host's agent, which its load balancers use. That is also the default on a meshed host without a context. Exits with 1 if a member is down.",
     )
-    .option("--agent", "ask this host's agent instead of the config server")
-    .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
+    .option("--agent", "query this host's agent instead of the config server")
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action((options: MembersOptions) => members(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl members", "meshctl members -o json", "meshctl members --agent");
 };
 
 async function members(cli: CommandContext, options: MembersOptions): Promise<void> {
-  const usesAgent = options.agent === true || options.admin !== undefined;
-  const response = usesAgent
-    ? await new AdminClient(options.admin).members()
+  const response = usesAgent(cli, options)
+    ? await adminOf(cli, options).members()
     : await clientOf(cli, options).members();
   if (response.members.some(({ isDown }) => isDown)) cli.setExitCode(EXIT_FAILED);
   await print(cli.terminal, options.output, response, () =>
@@ -50,7 +49,7 @@ async function members(cli: CommandContext, options: MembersOptions): Promise<vo
   );
   if (response.unlisted !== undefined)
     cli.terminal.err(
-      `${response.unlisted} more members are not shown: in a large pool an agent talks to only a few. \`meshctl members\` lists all.`,
+      `${response.unlisted} more members are not shown: in a large pool an agent talks to only a few. On an operator's machine, \`meshctl members\` lists all.`,
     );
 }
 
@@ -65,7 +64,7 @@ function membersTable({ observer, members }: MembersResponse, nowMs: number): Ta
       member.rttMs === undefined ? "-" : `${member.rttMs} ms`,
       trafficOf(member),
     ]),
-    empty: `${observer} knows of no other member: has another host joined, and is port 15946 open (UDP and TCP)?`,
+    empty: `${observer} knows no other member: check that another host has joined, and that port 15946 is open for UDP and TCP`,
   };
 }
 

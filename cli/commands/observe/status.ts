@@ -8,17 +8,18 @@ import type {
 import type { AgentStatus } from "../../../agent/api/session/admin.ts";
 import { ADMIN_SOCKET } from "../../../agent/api/session/admin.ts";
 import { EXIT_FAILED } from "../../base/failure.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { adminOf, usesAgent } from "../../client/local-agent.ts";
+import { examples } from "../../help/help.ts";
+import { certificateText, configVersionText, hostWarnings } from "../../output/host-text.ts";
 import {
   clean,
   clockSkewText,
@@ -36,16 +37,14 @@ interface StatusOptions extends OutputOptions, ServerOptions {
 export const addStatus: AddCommand = (program, cli) => {
   const command = program
     .command("status")
-    .summary("who is in the mesh and runs what")
+    .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Shows every host, whether it is connected and whether it runs the latest version, and resources that its agent cannot enforce as they are and so refuses more by (CLOSED); exit code 1 if a connected agent refused it. Below the hosts: each source (Mesos, Nomad, Kubernetes, Consul, file) and its state. With --agent: the agent of this host, also when the server is away.",
+      "Shows each host's connection, configuration version and certificate, and the state of each service discovery source. CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a connected agent rejected the configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
-    .option("--agent", "ask this host's agent instead of the config server")
-    .option("--admin <path>", `its admin socket (default: ${ADMIN_SOCKET})`)
+    .option("--agent", "query this host's agent instead of the config server")
+    .option("--admin <path>", `path of the agent's admin socket (default: ${ADMIN_SOCKET})`)
     .action((options: StatusOptions) =>
-      options.agent === true || options.admin !== undefined
-        ? agentStatus(cli, options)
-        : meshStatus(cli, options),
+      usesAgent(cli, options) ? agentStatus(cli, options) : meshStatus(cli, options),
     );
   withServer(withOutput(command));
   examples(command, "meshctl status", "meshctl status -o json", "meshctl status --agent");
@@ -62,7 +61,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     );
   }
   for (const text of status.groupWarnings ?? []) cli.terminal.err(`warning: ${clean(text)}`);
-  const hasWarnings = status.hosts.some((host) => warningsOf(host, nowMs).length > 0);
+  const hasWarnings = status.hosts.some((host) => hostWarnings(host, nowMs).length > 0);
   await print(cli.terminal, options.output, status, () => ({
     columns: [
       ...["host", "address", "connected", "agent", "version", "certificate"],
@@ -73,9 +72,9 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
       host.address ?? "-",
       host.isConnected ? "yes" : "no",
       host.agentVersion ?? "-",
-      versionOf(host, status),
-      host.certificateExpiresAtMs === undefined ? "-" : expiry(host.certificateExpiresAtMs - nowMs),
-      ...(hasWarnings ? [warningsOf(host, nowMs).join("; ") || "-"] : []),
+      configVersionText(host, status),
+      certificateText(host, nowMs),
+      ...(hasWarnings ? [hostWarnings(host, nowMs).join("; ") || "-"] : []),
     ]),
     empty: "no host has joined yet; `meshctl token create --host NAME` invites one",
   }));
@@ -117,45 +116,8 @@ function buildRows({ builds }: AgentStatus): [string, string][] {
   return [["build", parts.join(", ")]];
 }
 
-function warningsOf(
-  { copies = [], flappingAddress, clockAheadMs }: HostStatus,
-  nowMs: number,
-): string[] {
-  const ago = (sinceMs: number): string => `for ${shortDuration(nowMs - sinceMs)}`;
-  return [
-    ...copies.map(
-      ({ address, sinceMs }) =>
-        `a copy of this machine at ${address} is refused ${ago(sinceMs)}: \`meshctl join\` there, with a token of its own`,
-    ),
-    ...(flappingAddress === undefined
-      ? []
-      : [
-          `keeps changing its address ${ago(flappingAddress.sinceMs)}, last seen at ${flappingAddress.address}: this one is kept`,
-        ]),
-    ...(clockAheadMs === undefined ? [] : [`gets no traffic: ${clockSkewText(clockAheadMs)}`]),
-  ];
-}
-
-const expiry = (leftMs: number): string =>
-  leftMs > 0 ? `${shortDuration(leftMs)} left` : "EXPIRED";
-
-function versionOf(host: HostStatus, status: MeshStatus): string {
-  const closed = (host.failClosed ?? []).map(
-    ({ document, unknown }) => `${document} (${unknown.join(", ")})`,
-  );
-  const version = runningVersion(host, status);
-  return closed.length === 0 ? version : `${version}, FAIL-CLOSED: ${closed.join("; ")}`;
-}
-
-function runningVersion({ ackedVersion, nack }: HostStatus, { version }: MeshStatus): string {
-  if (nack !== undefined)
-    return `${ackedVersion ?? "none"}, REFUSED ${nack.version}: ${nack.reasons.join("; ")}`;
-  if (ackedVersion === undefined) return "none";
-  return ackedVersion >= version ? String(ackedVersion) : `${ackedVersion}, behind ${version}`;
-}
-
 async function agentStatus(cli: CommandContext, options: StatusOptions): Promise<void> {
-  const status = await new AdminClient(options.admin).status();
+  const status = await adminOf(cli, options).status();
   const { problems, warnings = [] } = status;
   if (problems.length + warnings.length > 0) cli.setExitCode(EXIT_FAILED);
   await print(cli.terminal, options.output, status, () => agentTable(status));
@@ -198,7 +160,7 @@ function agentTable(status: AgentStatus): Table {
     ...status.problems.map((problem): [string, string] => ["PROBLEM", problem]),
     ...(status.failClosed ?? []).map(({ document, unknown }): [string, string] => [
       "FAIL-CLOSED",
-      `${document} refuses more than it says: this agent does not know ${unknown.join(", ")}; upgrade it`,
+      `${document} denies more traffic than it specifies: this agent does not support ${unknown.join(", ")}; upgrade it`,
     ]),
     ...status.warnings.flatMap(({ message: found, hint: next }): [string, string][] => [
       ["PROBLEM", found],

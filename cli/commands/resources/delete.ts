@@ -1,5 +1,6 @@
 // Implements `meshctl delete`: removes resources by name or by file.
-import { titleOf, typeOf } from "../../../agent/api/resource.ts";
+import { typeOf } from "../../../agent/api/kinds.ts";
+import { titleOf } from "../../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../../agent/api/schema/constants.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { usage } from "../../base/failure.ts";
@@ -7,14 +8,14 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type FileOptions,
   type ServerOptions,
   withFiles,
   withServer,
 } from "../../client/command-context.ts";
 import { Refusal } from "../../client/server-client.ts";
-import { parseTarget } from "../kinds.ts";
+import { examples } from "../../help/help.ts";
+import { parseKind, splitTarget } from "../kinds.ts";
 import { readValidFiles } from "../resource-files.ts";
 
 interface DeleteOptions extends FileOptions, ServerOptions {
@@ -27,13 +28,13 @@ type Target = Omit<ResourceDocument, "spec">;
 export const addDelete: AddCommand = (program, cli) => {
   const command = program
     .command("delete")
-    .summary("remove resources")
-    .description("Removes one resource by KIND and NAME, or all that stand in files.")
-    .argument("[kind]", "KIND or KIND/NAME")
-    .argument("[name]")
-    .option("-n, --namespace <name>", "its namespace", DEFAULT_NAMESPACE)
-    .option("--ignore-not-found", "what is not there is as good as removed")
-    .option("--force", "remove it although a writer's resource would then exceed its role")
+    .summary("delete resources")
+    .description("Deletes one resource by kind and name, or all resources in the given files.")
+    .argument("[kind]", "kind of the resource, or KIND/NAME")
+    .argument("[name]", "name of the resource")
+    .option("-n, --namespace <name>", "namespace of the resource", DEFAULT_NAMESPACE)
+    .option("--ignore-not-found", "succeed even if a resource does not exist")
+    .option("--force", "delete it even if a writer's resource would then exceed its role")
     .action((kind: string | undefined, name: string | undefined, options: DeleteOptions) =>
       remove(cli, kind, name, options),
     );
@@ -72,7 +73,9 @@ async function targetsOf(
     return (await readValidFiles(options.filename, terminal)).resources;
   }
   if (options.filename.length > 0) throw usage("give KIND NAME or -f FILE, not both");
-  const { kind, name } = parseTarget(first, second);
-  if (name === undefined) throw usage(`which ${kind}?`, "give its name; `meshctl get` lists them");
+  const [word, name] = splitTarget(first, second);
+  const kind = parseKind(word);
+  if (name === undefined)
+    throw usage(`which ${kind}?`, `give its name; \`meshctl get ${first}\` lists them`);
   return [{ ...typeOf(kind), metadata: { name, namespace: options.namespace } }];
 }

@@ -1,5 +1,5 @@
 // Implements `meshctl get`: lists stored resources.
-import { KINDS, type Kind, kindOf, typeOf } from "../../../agent/api/resource.ts";
+import { type Kind, kindOf, typeOf } from "../../../agent/api/kinds.ts";
 import type { ResourceDocument } from "../../../agent/api/schema/document.ts";
 import { summaryOf } from "../../../agent/api/summary.ts";
 import { CommandFailure, usage } from "../../base/failure.ts";
@@ -7,15 +7,16 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
 import type { ResourceFilter } from "../../client/server-client.ts";
+import { examples } from "../../help/help.ts";
 import { print, yamlText } from "../../output/output.ts";
-import { parseTarget } from "../kinds.ts";
+import { isServiceWord, KINDS_TEXT, parseKind, splitTarget } from "../kinds.ts";
+import { getServices } from "./services.ts";
 
 interface GetOptions extends OutputOptions, ServerOptions {
   readonly namespace?: string;
@@ -24,23 +25,13 @@ interface GetOptions extends OutputOptions, ServerOptions {
 export const addGet: AddCommand = (program, cli) => {
   const command = program
     .command("get")
-    .summary("show resources as they are stored")
+    .summary("list resources")
     .description(
-      "Shows resources. KIND is `all`, a kind, its plural or short form: " +
-        `${Object.entries(KINDS)
-          .map(
-            ([
-              kind,
-              {
-                shortNames: [short],
-              },
-            ]) => (short === undefined ? kind : `${kind} (${short})`),
-          )
-          .join(", ")}.`,
+      `Lists stored resources. KIND is \`all\`, or a kind's name, plural or short name. With \`services\` (svc), it lists the services that those resources and the discovery sources declare. The kinds are: ${KINDS_TEXT}.`,
     )
-    .argument("<kind>", "KIND, KIND/NAME or all")
-    .argument("[name]", "only the one of that name")
-    .option("-n, --namespace <name>", "only of this namespace (default: all)")
+    .argument("<kind>", "kind of the resources, KIND/NAME or `all`")
+    .argument("[name]", "show only the resource with this name")
+    .option("-n, --namespace <name>", "show only this namespace (default: all)")
     .action((kind: string, name: string | undefined, options: GetOptions) =>
       get(cli, kind, name, options),
     );
@@ -48,6 +39,7 @@ export const addGet: AddCommand = (program, cli) => {
   examples(
     command,
     "meshctl get all",
+    "meshctl get svc",
     "meshctl get vs",
     "meshctl get virtualservice reviews -o yaml > reviews.yaml",
   );
@@ -59,14 +51,15 @@ async function get(
   second: string | undefined,
   options: GetOptions,
 ): Promise<void> {
-  const { only, ...filter } = filterOf(first, second, options);
+  const [word, name] = splitTarget(first, second);
+  if (isServiceWord(word)) return getServices(cli, name, options);
+  const { only, ...filter } = filterOf(word, name, options);
   const { resources: found } = await clientOf(cli, options).list(filter);
   const resources = found.filter((doc) => only === undefined || kindOf(doc) === only);
-  const { name } = filter;
   if (name !== undefined && resources.length === 0)
     throw new CommandFailure(
-      `there is no ${first.split("/")[0]} ${name}${options.namespace ? ` in ${options.namespace}` : ""}`,
-      "`meshctl get all` shows what there is",
+      `there is no ${word} ${name}${options.namespace ? ` in ${options.namespace}` : ""}`,
+      "`meshctl get all` lists all resources",
     );
   // A single named resource is printed as is, and several in a form that `apply` accepts.
   if (options.output === "yaml") {
@@ -82,23 +75,23 @@ async function get(
 }
 
 function filterOf(
-  first: string,
-  second: string | undefined,
+  word: string,
+  name: string | undefined,
   { namespace }: GetOptions,
 ): ResourceFilter & { readonly only?: Kind } {
   const where = namespace === undefined ? {} : { namespace };
-  if (first === "all") {
-    if (second !== undefined) throw usage("give a KIND with a name");
+  if (word === "all") {
+    if (name !== undefined) throw usage("give a KIND with a name");
     return where;
   }
-  const { kind, name } = parseTarget(first, second);
+  const kind = parseKind(word);
   // Two API groups have a kind of the same name, and the server returns both.
   const wanted = { kind: typeOf(kind).kind, only: kind };
   return { ...wanted, ...where, ...(name === undefined ? {} : { name }) };
 }
 
 const tableOf = (resources: readonly ResourceDocument[]) => ({
-  columns: ["kind", "namespace", "name", "what"],
+  columns: ["kind", "namespace", "name", "summary"],
   rows: resources.map((doc) => [
     doc.kind,
     doc.metadata.namespace,
