@@ -2,12 +2,12 @@
 // Consul's KV store. test/contract/store.contract.ts tests both. Each write is one transaction and
 // names the version that it was computed from. So servers that share a store never lose each
 // other's changes: on `conflict`, reread and recompute.
-import type { Role } from "../../agent/api/operator/roles.ts";
 
 import { groupOf } from "../../agent/api/kinds.ts";
 import type { AuditFilter, AuditRecord } from "../../agent/api/operator/audit.ts";
 import type { DiscoveredService, DiscoveredTask } from "../../agent/api/operator/discovered.ts";
 import type { TokenGroup } from "../../agent/api/operator/operator-api.ts";
+import type { Role } from "../../agent/api/operator/roles.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase } from "../../agent/api/session/adoption.ts";
 import { matchesPattern } from "../../agent/api/session/join-token.ts";

@@ -187,7 +187,10 @@ test("an OIDC login begins at one server and ends at another, and both see the s
     const started = await apiRequest<StartResponse>(first, "POST", "/v1/oidc/start", {
       isPasted: true,
     });
-    const finish = { handle: started.body.handle, redirectUrl: await browse(started.body.url, "ann") };
+    const finish = {
+      handle: started.body.handle,
+      redirectUrl: await browse(started.body.url, "ann"),
+    };
     const { body } = await apiRequest<FinishResponse>(second, "POST", "/v1/oidc/finish", finish);
     if (body.is !== "done") throw new Error(JSON.stringify(body));
     const hasStatus = async (status: number) =>

@@ -285,7 +285,9 @@ test("a pending step is undone in packed services too", async () => {
   const host = new Host(0);
   await host.accept(1, unitsAt(1));
   const before = contentOf(host.snapshot);
-  await host.accept(2, unitsAt(2, { hash: "step", body: '{"is":"step","step":{}}' }));
+  const content = { resources: [], services: ["n"] };
+  const step = { host: "far", workload: { namespace: "default", serviceAccount: "n" }, content };
+  await host.accept(2, unitsAt(2, { hash: "step", body: JSON.stringify({ is: "step", step }) }));
   expect(contentOf(host.snapshot)).not.toEqual(before);
   expect(await host.plane.fallBack()).toBe(true);
   expect(contentOf(host.snapshot)).toEqual(before);
