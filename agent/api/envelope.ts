@@ -118,7 +118,7 @@ function kindNamed(apiVersion: string, kind: string): Kind | undefined {
 }
 
 const skippedText = (apiVersion: string, kind: string): string =>
-  `${apiVersion} ${kind} is Kubernetes' own and skipped${kind === "Secret" ? ": `meshctl secret create -f` takes certificates" : ""}`;
+  `${apiVersion} ${kind} is a Kubernetes kind and is skipped${kind === "Secret" ? ": import certificates with `meshctl secret create -f`" : ""}`;
 
 const apiVersionsOf = (kind: Kind): string =>
   KINDS[kind].versions.map((version) => `${KINDS[kind].group}/${version}`).join(" or ");

@@ -34,11 +34,11 @@ test("an EnvoyFilter is rejected with an equivalent for each known patch", () =>
     [{ response_headers_to_add: [] }, "headers"],
     [{ typed_config: { stream_idle_timeout: "0s" } }, "`timeout` in a VirtualService"],
     [{ connectTimeout: "1s" }, "`connectTimeout`"],
-    [{ per_connection_buffer_limit_bytes: 1 }, "limits of buffers"],
+    [{ per_connection_buffer_limit_bytes: 1 }, "buffer limits"],
   ] as const)
     expect([value, instead(value)]).toEqual([value, expect.stringContaining(expected)]);
   expect(instead({ typed_config: { access_log: [], perConnectionBufferLimitBytes: 1 } })).toBe(
-    "error spec.configPatches[0]: has no effect here: for an access log start agents with `--access-log on`; leave out limits of buffers: agents bound theirs themselves",
+    "error spec.configPatches[0]: has no effect here: for an access log start agents with `--access-log on`; leave out buffer limits: agents limit their own buffers",
   );
   expect(instead({ something: "else" })).toBeUndefined();
 });

@@ -5,7 +5,7 @@ import { isMapping } from "./schema/document.ts";
 import type { Finding } from "./schema/metadata.ts";
 
 const DECIDE =
-  "to let a program of yours decide about requests, write an AuthorizationPolicy with `action: CUSTOM`";
+  "to authorize requests with your own program, write an AuthorizationPolicy with `action: CUSTOM`";
 const HEADERS = "for headers write `headers` in a VirtualService";
 
 type Advice = readonly [names: RegExp, instead: string];
@@ -29,7 +29,7 @@ const FILTERS: readonly Advice[] = [
   [/filters\.http\.fault/, "write `fault` in a VirtualService"],
   [
     /filters\.http\.buffer|envoy\.buffer/,
-    "leave it out: agents pass bodies on as they come, and do not limit them",
+    "leave it out: agents stream bodies and do not limit their size",
   ],
   [/filters\.listener\.proxyprotocol/, "write `proxyProtocol: true` in the gateway's Workload"],
 ];
@@ -44,7 +44,7 @@ const SETTINGS: readonly Advice[] = [
     /timeout"|"maxstreamduration"/,
     "for time-outs write `timeout` in a VirtualService, and `connectTimeout` or `idleTimeout` in the `connectionPool` of a DestinationRule",
   ],
-  [/bufferlimitbytes"/, "leave out limits of buffers: agents bound theirs themselves"],
+  [/bufferlimitbytes"/, "leave out buffer limits: agents limit their own buffers"],
   [/"tcpkeepalive"/, "write `tcpKeepalive` in the `connectionPool` of a DestinationRule"],
   [/"xffnumtrustedhops"/, "write `numTrustedProxies` in the Workload"],
   [

@@ -100,10 +100,10 @@ test("a consistent hash has exactly one key, and no other balancer beside it", (
     `${path}.consistentHash.httpHeaderName must be the name of a header`,
   ]);
   expect(byHash({ consistentHash: { useSourceIp: true, ringHash: {}, maglev: {} } })).toEqual([
-    `${path}.consistentHash.maglev must not be there beside ringHash`,
+    `${path}.consistentHash.maglev must not be set together with ringHash`,
   ]);
   expect(byHash({ simple: "RANDOM", consistentHash: { useSourceIp: true } })).toEqual([
-    `${path}.simple must not be there beside consistentHash`,
+    `${path}.simple must not be set together with consistentHash`,
   ]);
 });
 
@@ -113,7 +113,7 @@ test("a ServiceEntry without a virtual IP has no endpoints, and fields that Isti
   for (const resolution of ["NONE", undefined])
     expect(entry({ ...byName, resolution })).toEqual([]);
   expect(entry({ resolution: "NONE" })).toEqual([
-    "spec.endpoints must not be there with resolution NONE",
+    "spec.endpoints must not be set with resolution NONE",
   ]);
   const unused = (spec: Spec) =>
     checkResource(resource("networking.istio.io/v1", "ServiceEntry", spec)).problems.map(
@@ -149,7 +149,7 @@ test("DNS resolution needs host names, and DNS_ROUND_ROBIN allows at most one en
     const below = { resolution, hosts: ["*.example.com"], ports: https };
     expect(entry({ ...below, endpoints: [name] })).toEqual([]);
     expect(entry({ ...below, endpoints: undefined })).toEqual([
-      `spec.hosts[0] is no name to look up with ${resolution}; write \`endpoints\``,
+      `spec.hosts[0] is a wildcard, which resolution ${resolution} cannot resolve; write \`endpoints\``,
     ]);
     expect(entry({ resolution, ports: [{ number: 53, name: "dns", protocol: "UDP" }] })).toEqual(
       [],
@@ -163,7 +163,7 @@ test("DNS resolution needs host names, and DNS_ROUND_ROBIN allows at most one en
   expect(entry({ resolution: "DNS", ...selecting })).toEqual([]);
   expect(entry({ resolution: "DNS_ROUND_ROBIN", ...selecting })).toEqual([]);
   expect(entry({ resolution: "DNS_ROUND_ROBIN", endpoints: [name, name] })).toEqual([
-    "spec.endpoints must be one at most with DNS_ROUND_ROBIN",
+    "spec.endpoints must have at most one entry with DNS_ROUND_ROBIN",
   ]);
   expect(entry({ endpoints: [name] })).toEqual([
     "spec.endpoints[0].address must be an IP address with resolution STATIC",
@@ -174,15 +174,15 @@ test("a `tls` route needs valid sniHosts", () => {
   const route = [{ destination: { host: "reviews" } }];
   expect(virtualService({ tls: [{ route }] })).toEqual(["spec.tls[0].match is missing"]);
   expect(virtualService({ tls: [{ match: [], route }] })).toEqual([
-    "spec.tls[0].match must not be empty: `sniHosts` say what it is for",
+    "spec.tls[0].match must not be empty: a TLS route needs `sniHosts`",
   ]);
   expect(virtualService({ tls: [{ match: [{ sniHosts: [] }, {}], route }] })).toEqual([
     "spec.tls[0].match[0].sniHosts must not be empty",
     "spec.tls[0].match[1].sniHosts is missing",
   ]);
   expect(virtualService({ tls: [{ match: [{ sniHosts: ["10.0.0.1", "*"] }], route }] })).toEqual([
-    "spec.tls[0].match[0].sniHosts[0] must be a name: a ClientHello names no address",
-    "spec.tls[0].match[0].sniHosts[1] must not be `*`: name what is within this resource's hosts",
+    "spec.tls[0].match[0].sniHosts[0] must be a host name: SNI cannot contain an IP address",
+    "spec.tls[0].match[0].sniHosts[1] must not be `*`: write a name that this resource's hosts cover",
   ]);
   expect(
     virtualService({ hosts: ["*.x"], tls: [{ match: [{ sniHosts: ["a.x"] }], route }] }),
@@ -208,7 +208,7 @@ test("built-in Kubernetes kinds are skipped with a warning", () => {
     {
       severity: "warning",
       path: "kind",
-      reason: "apps/v1 Deployment is Kubernetes' own and skipped",
+      reason: "apps/v1 Deployment is a Kubernetes kind and is skipped",
     },
   ]);
   expect(problemsIn(resource("v1", "Service", {}))[0]).toContain("v1 Service");
@@ -244,7 +244,7 @@ test("the error for a wrong apiVersion or kind suggests the right one", () => {
 test("the host `*` is allowed only for gateways", () => {
   const http = [{ directResponse: { status: 200 } }];
   const reason =
-    "spec.hosts must not be `*` for callers within the mesh: name the hosts, or `gateways`";
+    "spec.hosts must not be `*` for clients in the mesh: name the hosts, or `gateways`";
   expect(virtualService({ hosts: ["*"], http })).toEqual([reason]);
   expect(virtualService({ hosts: ["*"], gateways: ["mesh", "public"], http })).toEqual([reason]);
   expect(virtualService({ hosts: ["*"], gateways: ["infra/public"], http })).toEqual([]);
@@ -265,7 +265,7 @@ test("all errors of a document are reported at once", () => {
       ],
     }),
   ).toEqual([
-    "spec.hosts[2] must be a host name, perhaps with a `*` at its beginning",
+    "spec.hosts[2] must be a host name, optionally with a leading `*`",
     "spec.hosts[1] is named twice",
     "spec.http[0].match[0].uri must have exactly one of exact, prefix, regex",
     expect.stringContaining(
@@ -303,7 +303,7 @@ test("a delegate VirtualService cannot delegate further", () => {
   const http = [{ delegate: { name: "a" } }];
   expect(virtualService({ http })).toEqual([]);
   expect(virtualService({ http, hosts: undefined })).toEqual([
-    "spec.http[0].delegate must not be there: others delegate here, and no further",
+    "spec.http[0].delegate must not be set: a delegate VirtualService cannot delegate again",
   ]);
 });
 
@@ -317,7 +317,7 @@ test("a rule after a catch-all rule gives a warning", () => {
 test("retries, faults, redirects and rewrites are validated as in Istio", () => {
   expect(route({ retries: { attempts: 3, perTryTimeout: "2s", retryOn: "5xx, 503" } })).toEqual([]);
   expect(route({ retries: { attempts: 1, retryOn: "5xx,retriable-headers" } })).toEqual([
-    "spec.http[0].retries.retryOn has `retriable-headers`, which is never the case, as in Istio",
+    "spec.http[0].retries.retryOn has `retriable-headers`, which never triggers a retry, as in Istio",
   ]);
   expect(route({ retries: {} })).toEqual([]);
   for (const attempts of [0, undefined])
@@ -340,7 +340,7 @@ test("retries, faults, redirects and rewrites are validated as in Istio", () => 
     "spec.http[0].rewrite must have only one of uri, uriRegexRewrite",
   ]);
   expect(route({ headers: { request: { set: { Host: "x y" } } } })).toEqual([
-    "spec.http[0].headers.request.set.Host must be a host, perhaps with a port",
+    "spec.http[0].headers.request.set.Host must be a host with an optional port",
   ]);
   expect(route({ headers: { response: { set: { Host: "x" } } } })[0]).toContain("cannot be edited");
   expect(route({ headers: { request: { add: { "x-a": "a\r\nb" } } } })[0]).toContain(
@@ -378,7 +378,7 @@ test("a direct response or redirect rejects a fault and warns about unused forwa
   ]);
   const fault = { delay: { fixedDelay: "1s", percentage: { value: 1 } } };
   expect(virtualService({ http: [{ redirect: { uri: "/" }, fault }] })).toEqual([
-    "spec.http[0].fault holds only for a route that forwards",
+    "spec.http[0].fault is allowed only for a route that forwards requests",
   ]);
 });
 
@@ -415,7 +415,7 @@ test("DestinationRule subsets have unique names and label values without wildcar
 
 test("retryBudget overrides maxRetries, with a warning", () => {
   const both = { retryBudget: {}, connectionPool: { http: { maxRetries: 3 } } };
-  const at = "trafficPolicy.connectionPool.http.maxRetries is not used: retryBudget holds instead";
+  const at = "trafficPolicy.connectionPool.http.maxRetries is not used: retryBudget takes precedence";
   expect(rule({ trafficPolicy: both })).toEqual([`spec.${at}`]);
   expect(rule({ subsets: [{ name: "v1", trafficPolicy: both }] })).toEqual([
     `spec.subsets[0].${at}`,
@@ -506,7 +506,7 @@ test("AuthorizationPolicy: no rules or an empty rule is valid, but empty lists i
   expect(policy({})).toEqual([]);
   expect(policy({ rules: [{}] })).toEqual([]);
   expect(policy({ rules: [{ from: [] }] })[0]).toContain("must not be empty");
-  expect(policy({ rules: [{ from: [{ source: {} }] }] })[0]).toContain("hold for everybody");
+  expect(policy({ rules: [{ from: [{ source: {} }] }] })[0]).toContain("match everything");
   expect(policy({ rules: [{ from: [{ source: { principals: [] } }] }] })[0]).toContain(
     "spec.rules[0].from[0].source.principals must not be empty",
   );
@@ -515,7 +515,7 @@ test("AuthorizationPolicy: no rules or an empty rule is valid, but empty lists i
   );
   expect(policy({ rules: [{ to: [{ operation: { ports: ["http"] } }] }] })[0]).toContain("a port");
   expect(policy({ rules: [{ from: [{ source: { ipBlocks: ["10.0.0.0/33"] } }] }] })[0]).toContain(
-    "must be an IP address or a block",
+    "must be an IP address or a CIDR block",
   );
   expect(policy({ rules: null })).toEqual(["spec.rules is empty: write a list or remove it"]);
   expect(policy({ action: "DENY" })).toEqual([
@@ -583,7 +583,7 @@ test("AuthorizationPolicy: service account wildcards, invalid addresses and `:me
   expect(when("destination.ip", "10.0.0.0/8")).toEqual([]);
   expect(when("request.headers[:authority]", "a")).toEqual([]);
   expect(when("request.headers[:method]", "GET")).toEqual([
-    "spec.rules[0].when[0].key is no header: write methods or paths into an operation",
+    "spec.rules[0].when[0].key is a pseudo-header: match methods or paths in an operation",
   ]);
 });
 

@@ -122,7 +122,7 @@ export function checkResource(document: unknown, location: SourceLocation = ""):
     ? withoutEmpty(schema, found.spec, {
         hasZeros: found.apiVersion.startsWith("networking.istio.io/"),
         onDropped: (path) =>
-          report("warning", ["spec", ...path], "is empty, which means left out, as in Istio"),
+          report("warning", ["spec", ...path], "is empty and is treated as unset, as in Istio"),
       })
     : found.spec;
   const parsed = schema.safeParse(spec, { error: errorMap });
@@ -134,7 +134,7 @@ export function checkResource(document: unknown, location: SourceLocation = ""):
     report(
       "error",
       ["metadata", "namespace"],
-      `must not be ${SYSTEM_NAMESPACE}: it is the mesh's own`,
+      `must not be ${SYSTEM_NAMESPACE}: that namespace is reserved for the mesh`,
     );
   if (resource !== undefined && canonicalJson(resource).length > UNIT_BYTES_MAX / 4)
     report("error", [], `is too large: more than ${UNIT_BYTES_MAX / 4} characters`);
@@ -220,8 +220,8 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
     const isAudit = action === "AUDIT";
     const does = {
       AUDIT: "logs nothing",
-      DENY: "refuses nobody",
-      CUSTOM: "asks nothing",
+      DENY: "denies nothing",
+      CUSTOM: "checks nothing",
       ALLOW: "",
     };
     return [
@@ -231,11 +231,11 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
       ]),
       ...warningIf(action === "CUSTOM" && isDryRun(metadata?.annotations), [
         ["metadata", "annotations", DRY_RUN],
-        "switches this CUSTOM policy off: no authority is asked as a dry run",
+        "disables this CUSTOM policy: a dry run does not call the ext_authz provider",
       ]),
       ...warningIf(isAudit && isDryRun(metadata?.annotations), [
         ["metadata", "annotations", DRY_RUN],
-        "switches this AUDIT policy off: it decides nothing anyway",
+        "disables this AUDIT policy, which never denies anyway",
       ]),
     ];
   }

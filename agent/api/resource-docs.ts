@@ -8,133 +8,133 @@ import { KIND_NAMES, KINDS, type Kind } from "./resource.ts";
 const ABOUT: Readonly<Record<Kind, { readonly prose: string; readonly example?: string }>> = {
   Workload: {
     prose:
-      "Processes on hosts of the mesh: who they are and which services they back. Labels that subsets and selectors choose by (`app`, `version`) stand in `metadata.labels`. Only declared ports are reachable over the mesh.",
+      "Gives processes on mesh hosts an identity and declares the services that they back. Subsets and selectors match the labels in `metadata.labels`, such as `app` and `version`. Only declared ports are reachable over the mesh.",
     example: "workloads.yaml",
   },
   VirtualService: {
     prose:
-      "Where requests for a host go: matched, split by weight, rewritten, retried, timed out. The caller's agent does it. With several VirtualServices for one host the oldest holds (then the first by name), and the others are warned about.",
+      "Routes the requests for a host: matches, weighted splits, rewrites, retries and timeouts. The client's agent applies it. If several VirtualServices name one host, the oldest applies (then the first by name), and the others get a warning.",
     example: "canary.yaml",
   },
   DestinationRule: {
     prose:
-      "Subsets of a service, and how its endpoints are balanced, limited and ejected. The caller's agent does it. Rules for one host and namespace are merged: subsets add up, the first traffic policy stays.",
+      "Defines the subsets of a service, and load balancing, limits and outlier detection for its endpoints. The client's agent applies it. Rules for the same host and namespace are merged: subsets are combined, and the first traffic policy wins.",
     example: "canary.yaml",
   },
   Gateway: {
     prose:
-      "Ports on which hosts at the edge take clients from outside. A host is at the edge when a Workload with `process: {agent: true}` runs there and the selector names its labels; several hosts can serve one Gateway. VirtualServices that name it in `gateways` say where the requests go. The AuthorizationPolicies, RequestAuthentications and limits that hold for that Workload hold for its clients.",
+      "Defines the ports on which gateway hosts accept external clients. A host serves a Gateway if it runs a Workload with `process: {agent: true}` whose labels match the selector. Several hosts can serve one Gateway. VirtualServices that list it in `gateways` route its requests. That Workload's AuthorizationPolicies, RequestAuthentications and limits apply to the Gateway's clients.",
     example: "gateway.yaml",
   },
   ServiceEntry: {
-    prose: "A service that no Workload backs: a database outside, an API on the internet.",
+    prose: "Declares a service that no Workload backs, such as an external database or an API on the internet.",
     example: "outside-tls.yaml",
   },
   WorkloadEntry: {
-    prose: "A machine without an agent, to be picked by the labels of a ServiceEntry.",
+    prose: "Declares a machine without an agent. A ServiceEntry selects it by its labels.",
   },
   WorkloadGroup: {
     prose:
-      "Machines that run one app. Each host that may hold the group's service account (`meshctl token create --host HOST --service-account NAMESPACE/ACCOUNT`) is a member: its programs are the workload, as with a Workload of `process: {others: true}`. ServiceEntries pick the members by their labels. A host on which a Workload has that account is none, and one that could be in several groups is in the oldest.",
+      "Declares a group of machines that run one app. Each host that is granted the group's service account (`meshctl token create --host HOST --service-account NAMESPACE/ACCOUNT`) is a member. Its programs form the workload, as with a Workload that has `process: {others: true}`. ServiceEntries select the members by their labels. A host is not a member if a Workload on it has that account. A host that qualifies for several groups joins the oldest.",
     example: "workload-group.yaml",
   },
   Sidecar: {
     prose:
-      "What workloads see of the mesh, and what becomes of their other calls. The caller's agent does it. It keeps honest programs to a list; who may call a service says its AuthorizationPolicy.",
+      "Limits the services that workloads can see, and sets the policy for their other outbound traffic. The client's agent applies it. It is not a security boundary: use an AuthorizationPolicy to control access to a service.",
     example: "sidecar.yaml",
   },
   ProxyConfig: {
     prose:
-      "How many threads carry the traffic of workloads. The one that selects a workload holds, then its namespace's, then that of the root namespace `istio-system`.",
+      "Sets the number of threads that carry the traffic of workloads. The ProxyConfig that selects a workload applies, then its namespace's, then that of the root namespace `istio-system`.",
   },
   PeerAuthentication: {
     prose:
-      "Whether callers must use mTLS. The most specific one holds: port, then selector, then namespace, then root namespace `istio-system`. Default PERMISSIVE.",
+      "Sets whether clients must use mTLS. The most specific setting applies: port, then selector, then namespace, then the root namespace `istio-system`. The default is PERMISSIVE.",
     example: "strict-mtls.yaml",
   },
   RequestAuthentication: {
     prose:
-      "Whose tokens (JWT) name the end user of a request; enforced by the agent of the host that is called, on HTTP requests. A request without a token passes: an AuthorizationPolicy says who needs one. An invalid token gets 401 with `www-authenticate`, one for another audience 403. CORS preflights pass. One in the root namespace `istio-system` holds in all namespaces.",
+      "Lists the trusted issuers of end-user tokens (JWT). The destination host's agent enforces it on HTTP requests. A request without a token passes: use an AuthorizationPolicy to require one. An invalid token gets 401 with `www-authenticate`, and a token for another audience gets 403. CORS preflights pass. A resource in the root namespace `istio-system` applies to all namespaces.",
     example: "end-users.yaml",
   },
   AuthorizationPolicy: {
     prose:
-      "Who may do what with a workload; enforced by the agent of the host that is called. One in the root namespace `istio-system` holds in all namespaces. A refused HTTP request gets 403 with the policy's name, a refused TCP connection is closed.",
+      "Controls access to a workload. The destination host's agent enforces it. A policy in the root namespace `istio-system` applies to all namespaces. A denied HTTP request gets 403 with the policy's name, and a denied TCP connection is closed.",
     example: "authorize-reviews.yaml",
   },
   Telemetry: {
     prose:
-      "What agents report about the traffic of workloads. Up to three apply, and each overrides the one before. These are the one in the root namespace `istio-system`, the one of the workload's namespace, and the one that selects it. Of several on one level the oldest applies. See docs/tasks/tracing.md.",
+      "Configures the metrics, traces and access logs of workloads. Up to three apply, and each overrides the previous one: that of the root namespace `istio-system`, that of the workload's namespace, and the one that selects the workload. If one level has several, the oldest applies. See docs/tasks/tracing.md.",
     example: "tracing.yaml",
   },
   RateLimit: {
     prose:
-      "How many requests a workload takes. Counted and enforced by the agent of the host that is called, for that host alone and over all its threads: a service on three hosts takes three times as much. A request beyond it gets 429 with `retry-after` and `x-ratelimit-limit`, `-remaining`, `-reset`; flag RL in log and metrics. Looked at after authorization, so what is refused counts nothing. Opaque TCP is not limited. One in the root namespace `istio-system` holds in all namespaces.",
+      "Limits a workload's request rate. The destination host's agent enforces it, across all its threads and for that host only: a service on three hosts accepts three times the rate. An excess request gets 429 with `retry-after` and `x-ratelimit-limit`, `-remaining` and `-reset`. Logs and metrics show the flag RL. Limits are checked after authorization, so denied requests do not count. Opaque TCP is not limited. A resource in the root namespace `istio-system` applies to all namespaces.",
     example: "rate-limit.yaml",
   },
   ConcurrencyLimit: {
     prose:
-      "How many requests a workload answers at once, and whose are next when there are more. Enforced by the agent of the host that is called. While there is room everybody is let in. When there is none, requests wait, and the caller with the fewest under way for its weight is next: one that sends 50 times its share only makes its own queue longer. What cannot be served in time gets 429 with `retry-after`; flag RL. Callers are told apart by identity, those without one by address. Looked at last, so what policies and RateLimits refuse takes no place. Opaque TCP is not limited. The most specific one holds: selector, namespace, root namespace `istio-system`.",
+      "Limits a workload's concurrent requests and queues the excess fairly. The destination host's agent enforces it. Below the limit, every request is admitted. At the limit, requests wait, and the client with the fewest active requests for its weight goes next. A client that sends 50 times its share only lengthens its own queue. A request that cannot be served in time gets 429 with `retry-after` and the flag RL. Clients are distinguished by identity, or by address if they have none. This limit is checked last, so requests that policies or RateLimits reject do not count. Opaque TCP is not limited. The most specific resource applies: selector, then namespace, then the root namespace `istio-system`.",
     example: "concurrency-limit.yaml",
   },
   Rollout: {
     prose:
-      "Moves requests from one version of a service to the next, step by step, and back at once if the new one fails more or is slower. It holds for HTTP routes that lead to `from`, or to its service as a whole; their own weights between the two versions do not count meanwhile. Routes that lead to `to` alone stay. `meshctl rollout` shows, pauses, promotes and aborts it.",
+      "Shifts requests from one version of a service to the next in steps. It rolls back at once if the new version fails more often or is slower. It applies to HTTP routes that lead to `from` or to its whole service, and overrides their weights between the two versions. Routes that lead only to `to` are unchanged. `meshctl rollout` shows, pauses, promotes and aborts it.",
     example: "rollout.yaml",
   },
   MeshConfig: {
     prose:
-      "What holds for the whole mesh. There is one: `metadata: { name: mesh, namespace: istio-system }`. Its fields are those of Istio's MeshConfig, which stands in the ConfigMap `istio` there. Its annotation `ironmesh.dev/trace-url`, such as `https://jaeger.example/trace/{traceId}`, links recorded requests on the page to their traces.",
+      "Holds the mesh-wide settings. A mesh has one: `metadata: { name: mesh, namespace: istio-system }`. Its fields are those of Istio's MeshConfig, which Istio stores in the ConfigMap `istio`. The annotation `ironmesh.dev/trace-url`, such as `https://jaeger.example/trace/{traceId}`, links recorded requests in the dashboard to their traces.",
     example: "mesh-config.yaml",
   },
   TaskWorkload: {
     prose:
-      "Gives tasks of Mesos or Nomad an identity. The server makes a Workload for each selected task, on the host that runs it, if that host may hold the account. Of several TaskWorkloads that select a task, the oldest holds. See docs/tasks/platforms.md.",
+      "Gives Mesos or Nomad tasks an identity. The server creates a Workload for each selected task on the host that runs it, if that host is granted the account. If several TaskWorkloads select a task, the oldest applies. See docs/tasks/platforms.md.",
     example: "task-workload.yaml",
   },
   KubernetesGateway: {
     prose:
-      "The same as Istio's Gateway, as Kubernetes' Gateway API writes it; HTTPRoutes say where the requests go. Every Workload with `process: {agent: true}` serves it. One whose label `gateway.networking.k8s.io/gateway-name` names a Gateway serves that one of its namespace alone. `meshctl` knows it as `gtw`.",
+      "The Kubernetes Gateway API's equivalent of Istio's Gateway. HTTPRoutes route its requests. Every Workload with `process: {agent: true}` serves it. A Workload with the label `gateway.networking.k8s.io/gateway-name` serves only the Gateway of that name in its namespace. Its short name in `meshctl` is `gtw`.",
     example: "gateway-api.yaml",
   },
   GatewayClass: {
     prose:
-      "Says whose Gateways of that class are. There need be none: a Gateway whose class nobody describes is served.",
+      "Names the controller that serves the Gateways of a class. It is optional: the mesh serves a Gateway whose class is not defined.",
   },
   HTTPRoute: {
     prose:
-      "Where requests go that come to a Gateway of the Gateway API, or to a Service from within the mesh. A VirtualService for the same Service holds in its place. What is attached to nothing is told when it is applied.",
+      "Routes requests that arrive at a Gateway API Gateway, or at a Service from within the mesh. A VirtualService for the same Service takes precedence. Applying a route that attaches to nothing gives a warning.",
     example: "gateway-api.yaml",
   },
   GRPCRoute: {
     prose:
-      "Where gRPC calls go that come to a Gateway of the Gateway API, or to a Service from within the mesh, by service and method. Where a host has HTTPRoutes too, gRPC calls meet the GRPCRoutes first, and other requests skip them.",
+      "Routes gRPC calls by service and method, at a Gateway API Gateway or at a Service from within the mesh. If a host also has HTTPRoutes, gRPC calls are matched against the GRPCRoutes first, and other requests skip them.",
   },
   TCPRoute: {
     prose:
-      "Where connections go that come to a listener of protocol TCP, or of TLS that the agent ends, or to a Service from within the mesh. Of several for one listener the oldest holds.",
+      "Routes connections that arrive at a TCP listener, at a TLS listener that the agent terminates, or at a Service from within the mesh. If a listener has several, the oldest applies.",
   },
   TLSRoute: {
     prose:
-      "Where TLS connections go, by the server name that the client asks for: at a listener of protocol TLS, whether the agent ends the TLS or not, or at a Service's ports of protocol TLS or HTTPS within the mesh. There a name that no TLSRoute has is refused.",
+      "Routes TLS connections by server name (SNI). It applies at a TLS listener, with or without termination, or at a Service's TLS and HTTPS ports within the mesh. A connection whose server name matches no TLSRoute is rejected.",
   },
   UDPRoute: {
     prose:
-      "Where datagrams go that come to a listener of protocol UDP: to UDP ports of services. Datagrams of one client address and port go to one backend until 60 s pass without any. Of several routes for one listener the oldest holds.",
+      "Routes datagrams from a UDP listener to UDP ports of services. Datagrams from one client address and port go to the same backend until the flow is idle for 60 s. If a listener has several routes, the oldest applies.",
   },
   BackendTLSPolicy: {
     prose:
-      "Has Gateways of the Gateway API call a service by TLS, where their routes lead to it. Callers within the mesh, and Istio's Gateways, go by DestinationRules. One with `tls` for the same service holds in the policy's place.",
+      "Makes Gateway API Gateways use TLS to a backend service. Clients in the mesh and Istio's Gateways use DestinationRules instead. A DestinationRule with `tls` for the same service takes precedence.",
     example: "backend-tls-policy.yaml",
   },
   ListenerSet: {
     prose:
-      "Adds listeners to a Gateway of the Gateway API, so that each team keeps its own. The Gateway says in `allowedListeners` whose. `XListenerSet` of `gateway.networking.x-k8s.io/v1alpha1` is kept as a ListenerSet.",
+      "Adds listeners to a Gateway API Gateway, so that each team can manage its own. The Gateway's `allowedListeners` selects the ListenerSets that it accepts. An `XListenerSet` of `gateway.networking.x-k8s.io/v1alpha1` is stored as a ListenerSet.",
     example: "listener-set.yaml",
   },
   ReferenceGrant: {
     prose:
-      "Lets routes of other namespaces lead to Services of this one, and Gateways of others use its certificates. Certificates are known by their names alone, which are the same in every namespace.",
+      "Lets routes in other namespaces refer to Services in this one, and lets Gateways in other namespaces use its certificates. Certificates are identified by name only, and a name means the same certificate in every namespace.",
   },
 };
 

@@ -64,7 +64,7 @@ export function summaryOf(doc: ResourceDocument): string {
       return `hosts with the service account ${readWorkloadGroup(doc).template.serviceAccount ?? "default"}`;
     case "Sidecar": {
       const { workloadSelector, egress = [] } = readSidecar(doc);
-      const seen = egress.flatMap(({ hosts }) => hosts).join(", ") || "all that is exported";
+      const seen = egress.flatMap(({ hosts }) => hosts).join(", ") || "all exported services";
       return `${selected(workloadSelector?.labels)} see ${seen}`;
     }
     case "ProxyConfig": {
@@ -82,7 +82,7 @@ export function summaryOf(doc: ResourceDocument): string {
     case "RequestAuthentication": {
       const { jwtRules = [], ...policy } = readRequestAuthentication(doc);
       const issuers = jwtRules.map(({ issuer = "any issuer" }) => issuer);
-      return `tokens of ${issuers.join(", ") || "nobody"} for ${targetsText(policy)}`;
+      return `tokens of ${issuers.join(", ") || "no issuer"} for ${targetsText(policy)}`;
     }
     case "AuthorizationPolicy": {
       const { action = "ALLOW", rules = [], ...policy } = readAuthorizationPolicy(doc);

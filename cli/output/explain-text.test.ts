@@ -47,7 +47,7 @@ const ADMIT = `
 to admit it:
   in AuthorizationPolicy default/p, at spec.rules[0].from[0].source.principals, add
     - mesh/ns/default/sa/client
-    this admits the caller, to all that spec.rules[0] allows`;
+    this admits this client, to everything that spec.rules[0] allows`;
 
 const textOf = (version: number, ...rules: AuthorizationRule[]): Promise<string> => {
   const then = workload(rule("mesh/ns/default/sa/other"));
@@ -84,6 +84,6 @@ test("a denial without a policy is printed with its cause and the next step", as
     "DENIED  spiffe://mesh/ns/default/sa/client -> default/server port 8080: a connection",
     "no Workload of the host declares that port",
     "",
-    "declare it in the Workload's `services`; `meshctl get workloads` shows what there is",
+    "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads",
   ]);
 });

@@ -155,9 +155,9 @@ spec: { mtls: { mode: DISABLE } }
       .at("a")
       .problems.filter(({ reason }) => reason.includes("in another network"))
       .map(({ reason }) => reason.slice(reason.lastIndexOf(": ") + 2));
-  expect(warningsOf(resources())).toEqual(["gateways between networks carry no datagrams"]);
+  expect(warningsOf(resources())).toEqual(["cross-network gateways do not carry UDP"]);
   expect(warningsOf(resources({ more }))).toContain(
-    "gateways between networks carry mTLS between agents alone",
+    "cross-network gateways carry only mTLS between agents",
   );
   expect(warningsOf(resources({ hosts: "other/*" }))).toContain(
     "no gateway there has the service among its `hosts`",

@@ -43,7 +43,7 @@ const subjectAltName = fields({
     const [wanted, other] = type === "URI" ? [uri, host] : [host, uri];
     const [name, idle] = type === "URI" ? ["uri", "hostname"] : ["hostname", "uri"];
     if (wanted === undefined) report(`is missing: the type is ${type}`, name ?? "");
-    if (other !== undefined) report(`must not be there: the type is ${type}`, idle ?? "");
+    if (other !== undefined) report(`must not be set: the type is ${type}`, idle ?? "");
   }),
 );
 
@@ -72,9 +72,9 @@ const validation = fields({
 }).check(
   across(({ caCertificateRefs = [], wellKnownCACertificates: known }, report) => {
     if (caCertificateRefs.length === 0 && known === undefined)
-      report("is missing: name authorities, or wellKnownCACertificates", "caCertificateRefs");
+      report("is missing: name CA certificates, or wellKnownCACertificates", "caCertificateRefs");
     if (caCertificateRefs.length > 0 && known !== undefined)
-      report("must not be there with caCertificateRefs", "wellKnownCACertificates");
+      report("must not be set together with caCertificateRefs", "wellKnownCACertificates");
   }),
 );
 
@@ -84,9 +84,9 @@ function checkTargets(refs: TargetRef[], report: Report): void {
     if ((kind === "Service") !== (group === ""))
       report(`is not the group of a ${kind}`, i, "group");
     const before = refs.slice(0, i).filter((one) => one.kind === kind && one.name === name);
-    if (before.some((one) => one.sectionName === sectionName)) report("is there twice", i);
+    if (before.some((one) => one.sectionName === sectionName)) report("is listed twice", i);
     else if (before.some((one) => (one.sectionName ?? sectionName) === undefined))
-      report(`must name a port: ${kind} ${name} is there twice`, i, "sectionName");
+      report(`must name a port: ${kind} ${name} is listed twice`, i, "sectionName");
   });
 }
 

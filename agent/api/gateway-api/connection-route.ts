@@ -16,7 +16,7 @@ const rulesFor = (what: "connections" | "datagrams") =>
   )
     .check(
       across((all, report) => {
-        if (all.length !== 1) report(`must be one rule: nothing tells ${what} apart`);
+        if (all.length !== 1) report(`must be exactly one rule: rules cannot match on ${what}`);
       }),
     )
     .describe(`Exactly one rule, which routes the ${what}.`);
@@ -30,7 +30,7 @@ export const tlsRouteSpec = fields(
     parentRefs,
     hostnames: nonEmptyList(
       hostname.refine((name) => !isAddress(name), {
-        error: "must be a name: a ClientHello names no address",
+        error: "must be a host name: SNI cannot contain an IP address",
       }),
     )
       .optional()
@@ -50,7 +50,7 @@ export const udpRouteSpec = fields(
         refs?.forEach(({ kind }, i) => {
           if (kind === "Service")
             report(
-              "must be Gateway: callers within the mesh reach a UDP port by the name of its service",
+              "must be Gateway: clients in the mesh reach a UDP port by its service name",
               i,
               "kind",
             );

@@ -44,7 +44,7 @@ const namespaces = <From extends z.ZodType<string | undefined>>(from: From) =>
     across(({ from: chosen, selector: given }: FromSpec, report) => {
       if (chosen === "Selector" && given === undefined) report("is missing", "selector");
       if (chosen !== "Selector" && given !== undefined)
-        report("holds only with `from: Selector`", "selector");
+        report("is allowed only with `from: Selector`", "selector");
     }),
   );
 
@@ -82,7 +82,7 @@ const listener = fields({
     .enum(PROTOCOLS, {
       error: ({ input }) =>
         input === "HBONE"
-          ? "is HBONE, which waypoints of Istio's ambient mode speak: leave this Gateway out, because the agents of the apps' hosts do their work"
+          ? "is HBONE, the protocol of Istio's ambient waypoints: leave this Gateway out, because the agents on the apps' hosts replace waypoints"
           : undefined,
     })
     .describe("Client protocol. HTTP and HTTPS accept both HTTP/1.1 and HTTP/2."),
@@ -95,11 +95,11 @@ function checkListeners(all: ListenerSpec[], report: Report): void {
     `${at} ${protocol} ${host}`;
   all.forEach((one, i) => {
     const before = all.slice(0, i);
-    if (before.some(({ name }) => name === one.name)) report("is there twice", i, "name");
+    if (before.some(({ name }) => name === one.name)) report("is listed twice", i, "name");
     const other = before.findIndex((it) => keyOf(it) === keyOf(one));
-    if (other >= 0) report(`has port, protocol and hostname of listener ${other}: change one`, i);
+    if (other >= 0) report(`has the same port, protocol and hostname as listener ${other}: change one`, i);
     if ((one.protocol === "TCP" || one.protocol === "UDP") && one.hostname !== undefined)
-      report(`holds for no ${one.protocol}: its clients name no host`, i, "hostname");
+      report(`is not allowed for ${one.protocol}: its clients send no host name`, i, "hostname");
     checkTls(one, (reason, ...path) => {
       report(reason, i, "tls", ...path);
     });
@@ -110,14 +110,14 @@ function checkTls({ protocol, tls: given }: ListenerSpec, report: Report): void 
   const { mode = "Terminate", certificateRefs = [] } = given ?? {};
   const isForMesh = given?.options?.[TERMINATE_MODE] === "ISTIO_MUTUAL";
   if (protocol !== "HTTPS" && protocol !== "TLS") {
-    if (given !== undefined) report("holds only for HTTPS and TLS");
+    if (given !== undefined) report("is allowed only for HTTPS and TLS");
   } else if (mode === "Terminate" && certificateRefs.length === 0 && !isForMesh)
     report("is missing: name a certificate", "certificateRefs");
   else if (mode === "Passthrough" && protocol === "HTTPS")
-    report("holds only for protocol TLS", "mode");
+    report("is allowed only for protocol TLS", "mode");
   for (const name of ["frontendValidation", "options"] as const)
     if (mode === "Passthrough" && given?.[name] !== undefined)
-      report("holds only for mode Terminate", name);
+      report("is allowed only for mode Terminate", name);
 }
 
 export const listeners = nonEmptyList(listener).check(across(checkListeners));

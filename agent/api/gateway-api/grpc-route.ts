@@ -23,7 +23,7 @@ const method = fields({
       const isName = /^[A-Za-z_][A-Za-z_0-9]*(?:\.[A-Za-z_][A-Za-z_0-9]*)*$/.test(text);
       const reason = type === "RegularExpression" ? regexReason(text) : undefined;
       if (reason !== undefined) report(reason, field);
-      if (type !== "RegularExpression" && !isName) report("must be a name of gRPC", field);
+      if (type !== "RegularExpression" && !isName) report("must be a valid gRPC name", field);
     }
   }),
 );

@@ -52,7 +52,7 @@ const pathMatch = fields({
     checkRegex(given, report);
     const { type, value = "/" } = given;
     if (type !== "RegularExpression" && (!value.startsWith("/") || UNNORMALIZED_PATH.test(value)))
-      report("must be a path from `/` on, without `//`, `/../`, query and fragment", "value");
+      report("must be a path that starts with `/`, without `//`, `/../`, query or fragment", "value");
   }),
 );
 
@@ -123,7 +123,7 @@ function checkRule(rule: RuleSpec, report: Report): void {
     const field = requestRedirect === undefined ? "urlRewrite" : "requestRedirect";
     const replaces = (requestRedirect ?? urlRewrite)?.path?.replacePrefixMatch !== undefined;
     if (replaces && matches.some(({ path }) => (path?.type ?? "PathPrefix") !== "PathPrefix"))
-      report("needs matches of type PathPrefix alone", ...fieldPath, field, "path", "type");
+      report("requires every match to be of type PathPrefix", ...fieldPath, field, "path", "type");
   };
   const ofRule = rule.filters ?? [];
   ofRule.forEach((filter, i) => {
@@ -136,11 +136,11 @@ function checkRule(rule: RuleSpec, report: Report): void {
       if (filter.requestRedirect === undefined && filter.urlRewrite === undefined) return;
       if (backendRefs.length > 1)
         report(
-          "holds only for the only backend of a rule: write it for the whole rule",
+          "is allowed only if the rule has a single backend: write it for the whole rule",
           ...fieldPath,
         );
       else if (ofRule.some((one) => (one.requestRedirect ?? one.urlRewrite) !== undefined))
-        report("must not be there besides that of the rule", ...fieldPath);
+        report("must not be set together with the rule's own redirect or rewrite", ...fieldPath);
     });
   });
 }
@@ -176,7 +176,7 @@ const rule = fields(
   {
     notYet: {
       sessionPersistence:
-        "a DestinationRule can keep clients at one endpoint by a cookie (`consistentHash`)",
+        "for session affinity by cookie, use `consistentHash` in a DestinationRule",
     },
   },
 );

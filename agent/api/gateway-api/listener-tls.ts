@@ -67,7 +67,7 @@ const options = fields(
       .check(
         across((text, report) => {
           const odd = suitesIn(text).find((name) => !cipherSuite.safeParse(name).success);
-          if (odd !== undefined) report(`has ${odd || "an empty name"}, which is no cipher suite`);
+          if (odd !== undefined) report(`has ${odd || "an empty name"}, which is not a cipher suite`);
         }),
       )
       .optional()
@@ -127,7 +127,7 @@ export const gatewayTls = fields({
         across((all, report) => {
           all.forEach((one, i) => {
             if (all.findIndex((other) => other.port === one.port) < i)
-              report("is there twice", i, "port");
+              report("is listed twice", i, "port");
           });
         }),
       )

@@ -170,7 +170,7 @@ function checkFilters(
       else if (field !== FIELD_OF[type] && filter[field] !== undefined)
         report(`is not used: the type is ${type}`, i, field);
     if (type !== "RequestMirror" && filters.findIndex((one) => one.type === type) < i)
-      report(`is there twice: ${type}`, i, "type");
+      report(`is listed twice: ${type}`, i, "type");
   });
   const types = filters.map(({ type }) => type);
   if (types.includes("RequestRedirect") && types.includes("URLRewrite"))
@@ -191,7 +191,7 @@ export const filters = list(
         .describe("Mirrors requests to another backend. May be repeated."),
       cors: cors.optional().describe("CORS policy for browser requests from other origins."),
     },
-    { notYet: { extensionRef: "", externalAuth: "an AuthorizationPolicy can ask (CUSTOM)" } },
+    { notYet: { extensionRef: "", externalAuth: "use an AuthorizationPolicy with `action: CUSTOM`" } },
   ),
 ).check(across(checkFilters));
 export type FilterSpec = z.infer<typeof filters>[number];

@@ -78,7 +78,7 @@ const extensionProvider = fields(
         pathPrefix: z
           .string()
           .regex(/^\/[\x21-\x22\x24-\x7e]{0,1024}$/, {
-            error: "must begin with / and hold no blanks",
+            error: "must begin with / and contain no spaces",
           })
           .optional()
           .describe("Prefix added to the path of the check request."),

@@ -40,7 +40,7 @@ const by = fields({
 }).check(
   across((given, report) => {
     if (Object.values(given).every((one) => one === undefined))
-      report("must name identity, address or header; without `by` there is one bucket for all");
+      report("must name identity, address or header; omit `by` for one shared bucket");
   }),
 );
 

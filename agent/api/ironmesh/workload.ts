@@ -73,7 +73,7 @@ const processes = fields(
   {
     notYet: {
       systemdUnit:
-        "a unit's cgroup is new after each restart, so nothing can hold on to it; write the unit's `user`, or `slice`",
+        "systemd recreates a unit's cgroup on each restart, so rules cannot match it; write the unit's `user`, or `slice`",
       mesosTask: "write a TaskWorkload (docs/tasks/platforms.md)",
     },
   },
@@ -197,9 +197,9 @@ export const workloadSpec = fields({
     if (hosts === undefined && hostSelector === undefined)
       report("is missing: name the hosts it runs on, or write a `hostSelector`", "hosts");
     if (publicAddress === undefined) return;
-    if (served.agent !== true) report("is for `process: {agent: true}` alone", "publicAddress");
+    if (served.agent !== true) report("is allowed only with `process: {agent: true}`", "publicAddress");
     else if (hosts?.length !== 1 || hostSelector !== undefined)
-      report("is one host's: write a Workload for each gateway", "publicAddress");
+      report("applies to a single host: write a Workload for each gateway", "publicAddress");
   }),
 );
 

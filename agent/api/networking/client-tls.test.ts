@@ -13,10 +13,10 @@ test("each client TLS mode validates its required, conflicting and unused fields
   expect(problems({ mode: "MUTUAL", credentialName: "partner" })).toEqual([]);
   expect(problems({ mode: "MUTUAL", credentialName: "../a" })[0]).toContain("credential's name");
   expect(problems({ mode: "SIMPLE", credentialName: "a", caCertificates: "/ca" })).toEqual([
-    "caCertificates must not be there with credentialName",
+    "caCertificates must not be set together with credentialName",
   ]);
   expect(problems({ mode: "SIMPLE", credentialName: "a", insecureSkipVerify: true })).toEqual([
-    "credentialName must not be there with insecureSkipVerify, which verifies nothing",
+    "credentialName must not be set together with insecureSkipVerify, which disables verification",
   ]);
   expect(problems({ mode: "MUTUAL", clientCertificate })).toEqual([
     "privateKey is missing: MUTUAL needs it",
@@ -27,9 +27,9 @@ test("each client TLS mode validates its required, conflicting and unused fields
     "sni",
   ]);
   expect(problems({ mode: "SIMPLE", caCertificates: "ca.pem" })).toEqual([
-    "caCertificates must be the absolute path of a file on the callers' hosts",
+    "caCertificates must be the absolute path of a file on the clients' hosts",
   ]);
   expect(problems({ mode: "SIMPLE", insecureSkipVerify: true, caCertificates: "/ca" })).toEqual([
-    "caCertificates must not be there with insecureSkipVerify, which verifies nothing",
+    "caCertificates must not be set together with insecureSkipVerify, which disables verification",
   ]);
 });

@@ -6,7 +6,7 @@ import { CREDENTIAL_NAME } from "../session/credentials.ts";
 
 const path = z
   .string()
-  .regex(/^\/./, { error: "must be the absolute path of a file on the callers' hosts" });
+  .regex(/^\/./, { error: "must be the absolute path of a file on the clients' hosts" });
 
 /**
  * The fields that each mode uses. Istio also ignores the others, except `sni` with ISTIO_MUTUAL.
@@ -99,7 +99,7 @@ interface ClientTlsFields {
 function checkFiles(given: ClientTlsFields, report: Report): void {
   if (given.credentialName !== undefined) {
     for (const name of ["caCertificates", "clientCertificate", "privateKey"] as const)
-      if (given[name] !== undefined) report("must not be there with credentialName", name);
+      if (given[name] !== undefined) report("must not be set together with credentialName", name);
   } else if (given.mode === "MUTUAL")
     for (const name of ["clientCertificate", "privateKey"] as const)
       if (given[name] === undefined) report("is missing: MUTUAL needs it", name);
@@ -111,7 +111,7 @@ function checkSkipVerify(given: ClientTlsFields, report: Report): void {
   const idle = ["caCertificates", "subjectAltNames", "caCrl"] as const;
   for (const name of mode === "SIMPLE" ? ([...idle, "credentialName"] as const) : idle)
     if (given[name] !== undefined)
-      report("must not be there with insecureSkipVerify, which verifies nothing", name);
+      report("must not be set together with insecureSkipVerify, which disables verification", name);
 }
 
 const isExternalMode = (mode: string): boolean => mode === "SIMPLE" || mode === "MUTUAL";

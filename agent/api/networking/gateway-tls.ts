@@ -6,7 +6,7 @@ import { CREDENTIAL_NAME } from "../session/credentials.ts";
 
 const file = nonEmpty.check(
   across((path, report) => {
-    if (!path.startsWith("/")) report("must be a path on the hosts that serve it, from `/` on");
+    if (!path.startsWith("/")) report("must be an absolute path on the hosts that serve the Gateway");
   }),
 );
 const credential = z.string().regex(CREDENTIAL_NAME, {
@@ -123,7 +123,7 @@ function checkTls(given: TlsSpec, report: Report): void {
   if (caFields.length > 1) report(`must have only one of ${caFields.join(", ")}`);
   const hasCa = given.credentialName ?? caFields[0];
   if (isMutual && hasCa === undefined)
-    report(`needs the authorities of its clients for ${mode}`, "caCertificates");
+    report(`needs CA certificates to verify clients for ${mode}`, "caCertificates");
 }
 
 interface TlsSpec {

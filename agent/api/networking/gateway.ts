@@ -34,7 +34,7 @@ const protocol = z.string().check(
     const known = [...HTTP, ...TLS, ...OPAQUE];
     if (name.toUpperCase() === "UDP")
       report(
-        "must not be UDP, which Istio's Gateway has not: write a Gateway of gateway.networking.k8s.io and a UDPRoute",
+        "must not be UDP, which Istio's Gateway does not support: write a Gateway of gateway.networking.k8s.io and a UDPRoute",
       );
     else if (!known.includes(name.toUpperCase()))
       report(`must be ${known.join(", ")}, not ${JSON.stringify(name)}`);
@@ -87,14 +87,14 @@ function checkServers(servers: ServerSpec[], report: Report): void {
     const reportTls = (reason: string, ...path: string[]): void =>
       report(reason, i, "tls", ...path);
     if (settings?.httpsRedirect === true && !isHttpProtocol(portProtocol))
-      reportTls("holds only for protocol HTTP", "httpsRedirect");
+      reportTls("is allowed only for protocol HTTP", "httpsRedirect");
     if (isTlsProtocol(portProtocol)) {
       if (settings === undefined) reportTls(`is missing: protocol ${portProtocol} needs it`);
     } else if (settings !== undefined && !isHttpProtocol(portProtocol))
-      reportTls(`must not be there for ${portProtocol}: write protocol TLS`);
+      reportTls(`must not be set for ${portProtocol}: write protocol TLS`);
     else
       for (const name of misplacedIn(settings))
-        reportTls("holds only for protocol HTTPS and TLS", name);
+        reportTls("is allowed only for protocols HTTPS and TLS", name);
   });
 }
 

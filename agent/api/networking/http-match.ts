@@ -38,7 +38,7 @@ const kindsOf = (match: StringMatchSpec): number =>
 export const singleStringMatch = stringMatch.check(
   across((match, report) => {
     if (kindsOf(match) !== 1) report("must have exactly one of exact, prefix, regex");
-    if (match.regex === MATCH_ANY) report(`must be a regex of RE2, such as \`.*\``, "regex");
+    if (match.regex === MATCH_ANY) report(`must be an RE2 regex, such as \`.*\``, "regex");
   }),
 );
 /** `{}` only requires the field to be present. */

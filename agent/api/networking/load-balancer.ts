@@ -94,7 +94,7 @@ const consistentHash = fields(
         "must have exactly one of httpHeaderName, httpCookie, httpQueryParameterName, useSourceIp",
       );
     if (given.ringHash !== undefined && given.maglev !== undefined)
-      report("must not be there beside ringHash", "maglev");
+      report("must not be set together with ringHash", "maglev");
   }),
 );
 
@@ -211,8 +211,8 @@ export const loadBalancer = fields(
 ).check(
   across((given, report) => {
     if (given.localityLbSetting !== undefined && given.zoneAwareLbSetting !== undefined)
-      report("must not be there beside localityLbSetting", "zoneAwareLbSetting");
+      report("must not be set together with localityLbSetting", "zoneAwareLbSetting");
     if (given.simple !== undefined && given.consistentHash !== undefined)
-      report("must not be there beside consistentHash", "simple");
+      report("must not be set together with consistentHash", "simple");
   }),
 );

@@ -17,7 +17,7 @@ export function trafficPolicyWarnings(
   return [
     ...warningIf(retryBudget !== undefined && connectionPool?.http?.maxRetries !== undefined, [
       [...path, "connectionPool", "http", "maxRetries"],
-      "is not used: retryBudget holds instead",
+      "is not used: retryBudget takes precedence",
     ]),
     ...unusedErrors(path, policy),
     ...unusedFailover(path, policy),
@@ -39,7 +39,7 @@ function unusedFailover(
   const isUnused = policy?.outlierDetection === undefined;
   return warningIf(isUnused && (failover ?? failoverPriority) !== undefined, [
     [...path, "loadBalancer", "localityLbSetting", name],
-    "is ignored without outlierDetection, as in Istio: nothing tells which endpoints fail",
+    "is ignored without outlierDetection, as in Istio: failing endpoints would not be detected",
   ]);
 }
 
@@ -50,7 +50,7 @@ function unusedErrors(
   const { consecutiveErrors, consecutive5xxErrors = 5 } = policy?.outlierDetection ?? {};
   return warningIf(consecutiveErrors !== undefined, [
     [...path, "outlierDetection", "consecutiveErrors"],
-    `is ignored, as in Istio: consecutive5xxErrors holds, which is ${consecutive5xxErrors}`,
+    `is ignored, as in Istio: consecutive5xxErrors applies, which is ${consecutive5xxErrors}`,
   ]);
 }
 

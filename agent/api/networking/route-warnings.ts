@@ -14,7 +14,7 @@ export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warn
     RETRY_NEVER.filter((word) => retries?.retryOn?.includes(word)).map(
       (word): Warning => [
         ["spec", "http", i, "retries", "retryOn"],
-        `has \`${word}\`, which is never the case, as in Istio`,
+        `has \`${word}\`, which never triggers a retry, as in Istio`,
       ],
     ),
   ),
@@ -46,7 +46,7 @@ export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warn
         : [
             [
               ["spec", "tcp", i, "match", j, "sourceSubnet"],
-              "is ignored, as in Istio: choose callers by sourceLabels or sourceNamespace",
+              "is ignored, as in Istio: match clients by sourceLabels or sourceNamespace",
             ],
           ],
     ),
@@ -56,7 +56,7 @@ export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warn
     const isForAll = allowOrigins?.some(({ exact }) => exact === "*") === true;
     const path = ["spec", "http", i, "corsPolicy", "allowCredentials"];
     return isForAll && corsPolicy.allowCredentials === true
-      ? [[path, "lets pages of every origin use their visitors' logins: name the origins"]]
+      ? [[path, "lets pages of every origin send requests with their visitors' credentials: list the origins"]]
       : [];
   }),
 ];
@@ -72,7 +72,7 @@ function clientCertHeaderEdits(
       .map(
         (name): Warning => [
           [...path, "request", where, name],
-          "is ignored: apps learn by it who calls, so agents alone write it",
+          "is ignored: this header identifies the client to the app, so only agents set it",
         ],
       ),
   );
@@ -123,7 +123,7 @@ const ignoredSourceMatches = (
       : [
           [
             [...path, name],
-            "is not used beside `gateways`: remove `gateways` to choose callers by it",
+            "is not used together with `gateways`: remove `gateways` to match clients by it",
           ],
         ],
   );

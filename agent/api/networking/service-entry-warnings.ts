@@ -11,9 +11,9 @@ export function serviceEntryWarnings(spec: ServiceEntrySpec): Warning[] {
   const found: Warning[] = ports.flatMap((port, i): Warning[] => {
     const at = ["spec", "ports", i];
     if (isUdpPort(port) && (isOriginal || isWild))
-      return [[at, "is not used, as in Istio: datagrams go where their sender wants"]];
+      return [[at, "is not used, as in Istio: datagrams go to their original destination"]];
     if (!isOriginal || port.targetPort === undefined) return [];
-    return [[[...at, "targetPort"], "is not used with resolution NONE: the dialled port holds"]];
+    return [[[...at, "targetPort"], "is not used with resolution NONE: connections keep their original port"]];
   });
   if (resolution === "DYNAMIC_DNS" && endpoints.length > 0)
     found.push([["spec", "endpoints"], "are not used with resolution DYNAMIC_DNS, as in Istio"]);
@@ -22,6 +22,6 @@ export function serviceEntryWarnings(spec: ServiceEntrySpec): Warning[] {
   if (isOriginal || resolution === "DYNAMIC_DNS")
     found.push([selector, `is not used with resolution ${resolution}, as in Istio`]);
   else if (Object.keys(workloadSelector.labels).length === 0)
-    found.push([selector, "has no labels, so it picks every workload of the namespace"]);
+    found.push([selector, "has no labels, so it selects every workload of the namespace"]);
   return found;
 }

@@ -167,7 +167,7 @@ export const serviceEntrySpec = fields({
         report("must be an IP address with resolution STATIC", "endpoints", i, "address");
       for (const name of Object.keys(endpoint.ports ?? {})) {
         if (!spec.ports.some((p) => p.name === name))
-          report("is no port name of this service", "endpoints", i, "ports", name);
+          report("is not a port name of this service", "endpoints", i, "ports", name);
       }
     });
     const mayHaveBlocks = ["NONE", "STATIC"].includes(spec.resolution ?? "NONE");
@@ -190,7 +190,7 @@ interface ResolutionFields {
 /** Resolution NONE forwards to the original destination, so it has no endpoints. */
 function checkNoEndpoints(spec: ResolutionFields, report: Report): void {
   if ((spec.resolution ?? "NONE") === "NONE" && (spec.endpoints ?? []).length > 0)
-    report("must not be there with resolution NONE", "endpoints");
+    report("must not be set with resolution NONE", "endpoints");
 }
 
 /** Rejects the same DNS configurations as Istio. */
@@ -200,10 +200,10 @@ function checkDnsResolution(spec: ResolutionFields, report: Report): void {
   if (resolution !== "DNS" && resolution !== "DNS_ROUND_ROBIN") return;
   const isOne = resolution === "DNS_ROUND_ROBIN";
   if (isOne && (endpoints?.length ?? 0) > 1)
-    report("must be one at most with DNS_ROUND_ROBIN", "endpoints");
+    report("must have at most one entry with DNS_ROUND_ROBIN", "endpoints");
   hosts.forEach((host, i) => {
     if (host.startsWith("*") && (endpoints?.length ?? 0) === 0 && workloadSelector === undefined)
-      report(`is no name to look up with ${resolution}; write \`endpoints\``, "hosts", i);
+      report(`is a wildcard, which resolution ${resolution} cannot resolve; write \`endpoints\``, "hosts", i);
   });
 }
 

@@ -28,7 +28,7 @@ test("a Sidecar is rejected where Istio rejects it", () => {
     "ingress.1.port.number is declared twice: 80",
   ]);
   expect(refusals({ egress: [{ bind: "127.0.0.1", hosts }] })).toEqual([
-    "egress.0.bind needs a port beside it",
+    "egress.0.bind requires `port` to be set",
   ]);
   for (const bind of ["localhost", "127.0.0.1:80", "10.0.0.0/8", ""])
     expect(refusals({ egress: [{ port, bind, hosts }], ingress: [{ port, bind }] })).toEqual([
@@ -53,13 +53,13 @@ test("ingress TLS termination needs certificate files and a TLS port", () => {
   );
   const named = { mode: "SIMPLE", credentialName: "shop" };
   expect(refusals({ ingress: [{ port: https, tls: named }] })).toEqual([
-    "ingress.0.tls.credentialName is not for Sidecars: write serverCertificate, privateKey and caCertificates",
+    "ingress.0.tls.credentialName is not allowed in a Sidecar: write serverCertificate, privateKey and caCertificates",
   ]);
 });
 
 test("unsupported Sidecar fields are rejected by name", () => {
   expect(refusals({ egress: [{ port, bind: "unix:///run/mesh.sock", hosts }] })).toEqual([
-    "egress.0.bind must be an IP address: sockets in the file system are not supported yet",
+    "egress.0.bind must be an IP address: Unix sockets are not supported yet",
   ]);
   const http = { useClientProtocol: true };
   expect(refusals({ inboundConnectionPool: { http } })[0]).toStartWith(

@@ -41,7 +41,7 @@ const listenerPort = fields({
 const boundAddress = z.string().check(
   across((text, report) => {
     if (text.startsWith("unix:"))
-      report("must be an IP address: sockets in the file system are not supported yet");
+      report("must be an IP address: Unix sockets are not supported yet");
     else if (!isAddress(text)) report("must be an IP address");
   }),
 );
@@ -68,7 +68,7 @@ const egress = fields({
   ),
 }).check(
   across(({ port, bind }, report) => {
-    if (bind !== undefined && port === undefined) report("needs a port beside it", "bind");
+    if (bind !== undefined && port === undefined) report("requires `port` to be set", "bind");
   }),
 );
 
@@ -97,7 +97,7 @@ const inboundPool = connectionPool.check(
     if (tcp === undefined && http === undefined) report("must have one of tcp, http");
     if (http?.useClientProtocol === true)
       report(
-        "is not supported here: agents carry HTTP/2 among themselves as HTTP/1.1, so declare the port's protocol",
+        "is not supported here: agents carry HTTP/2 between them as HTTP/1.1, so declare the port's protocol",
         "http",
         "useClientProtocol",
       );
@@ -111,7 +111,7 @@ const ingressTls = gatewayTls.check(
       report("must be SIMPLE, MUTUAL or OPTIONAL_MUTUAL", "mode");
     for (const name of NOT_IN_SIDECARS)
       if (tls[name] !== undefined)
-        report("is not for Sidecars: write serverCertificate, privateKey and caCertificates", name);
+        report("is not allowed in a Sidecar: write serverCertificate, privateKey and caCertificates", name);
   }),
 );
 

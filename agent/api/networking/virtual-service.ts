@@ -136,7 +136,7 @@ const httpRoute = fields(
       report("must have exactly one of route, redirect, directResponse, delegate");
     if ((value.route ?? value.delegate) !== undefined) return;
     for (const name of ["rewrite", "fault"] as const)
-      if (value[name] !== undefined) report("holds only for a route that forwards", name);
+      if (value[name] !== undefined) report("is allowed only for a route that forwards requests", name);
   }),
 );
 
@@ -175,9 +175,9 @@ const tlsRoute = fields({
             across((hosts, report) => {
               if (hosts.length === 0) report("must not be empty");
               hosts.forEach((host, at) => {
-                if (isAddress(host)) report("must be a name: a ClientHello names no address", at);
+                if (isAddress(host)) report("must be a host name: SNI cannot contain an IP address", at);
                 if (host === "*")
-                  report("must not be `*`: name what is within this resource's hosts", at);
+                  report("must not be `*`: write a name that this resource's hosts cover", at);
               });
             }),
           )
@@ -201,7 +201,7 @@ const tlsRoute = fields({
   )
     .check(
       across((matches, report) => {
-        if (matches.length === 0) report("must not be empty: `sniHosts` say what it is for");
+        if (matches.length === 0) report("must not be empty: a TLS route needs `sniHosts`");
       }),
     )
     .describe("Any entry may match, and all conditions within an entry must match."),
@@ -259,11 +259,11 @@ export const virtualServiceSpec = fields(
     if (spec.hosts === undefined)
       spec.http?.forEach(({ delegate }, i) => {
         if (delegate === undefined) return;
-        report("must not be there: others delegate here, and no further", "http", i, "delegate");
+        report("must not be set: a delegate VirtualService cannot delegate again", "http", i, "delegate");
       });
     const { gateways: gatewayNames = [], hosts = [] } = spec;
     if (hosts.includes("*") && (gatewayNames.length === 0 || gatewayNames.includes("mesh")))
-      report("must not be `*` for callers within the mesh: name the hosts, or `gateways`", "hosts");
+      report("must not be `*` for clients in the mesh: name the hosts, or `gateways`", "hosts");
   }),
 );
 

@@ -11,6 +11,6 @@ export const gatewayPort = port.check(
   across((number, report) => {
     const isOutbound = number >= OUTBOUND.first && number <= OUTBOUND.last;
     if (isOutbound || AGENT_PORTS.includes(number))
-      report(`must not be ${number}, on which every agent listens itself: choose another`);
+      report(`must not be ${number}, which the agent itself listens on: choose another port`);
   }),
 );

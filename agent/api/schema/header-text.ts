@@ -13,7 +13,7 @@ export const headerText = z.string().refine((value) => VALUE.test(value) && valu
 
 /** A literal header value, without operators. */
 export const plainHeaderValue = headerText.refine((value) => !operatorsIn(value)?.length, {
-  error: "has an operator such as %REQ(NAME)%, which only VirtualServices know",
+  error: "has an operator such as %REQ(NAME)%, which only VirtualServices support",
 });
 
 const REQUEST_OPERATORS = [
@@ -81,7 +81,7 @@ const ALTERNATIVES: ReadonlyMap<string, string> = new Map(
       "DOWNSTREAM_LOCAL_DNS_SAN",
     ],
     "the value itself, because hosts have different environments": ["ENVIRONMENT"],
-    "`outputClaimToHeaders` in a RequestAuthentication, if you want a claim: no filter of Envoy runs here":
+    "`outputClaimToHeaders` in a RequestAuthentication, if you want a claim: Envoy filters do not run here":
       ["DYNAMIC_METADATA", "FILTER_STATE", "PER_REQUEST_STATE"],
     "the labels themselves, in the destination of each subset": [
       "UPSTREAM_METADATA",
@@ -99,7 +99,7 @@ const HEADER_OR_OTHER = /^:?[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?:\?:?[!#$%&'*+\-.^_`|~
 function operatorReason({ name, argument }: Operator, isResponse: boolean): string | undefined {
   const written = `\`%${name}%\``;
   if (!isResponse && RESPONSE_OPERATORS.includes(name))
-    return `has ${written}, which no request knows yet: write it in headers.response`;
+    return `has ${written}, which is available only for responses: write it in headers.response`;
   const instead = ALTERNATIVES.get(name);
   if (instead !== undefined) return `has ${written}, which is not supported: write ${instead}`;
   if (![...REQUEST_OPERATORS, ...RESPONSE_OPERATORS].includes(name))
@@ -122,7 +122,7 @@ export const headerFormat = (isResponse: boolean) =>
     across((value, report) => {
       const operators = operatorsIn(value);
       if (operators === undefined)
-        report("has a `%` that begins no operator such as %REQ(NAME)%: write `%%` for the sign");
+        report("has a `%` that starts no operator such as %REQ(NAME)%: write `%%` for a literal percent sign");
       for (const one of operators ?? []) {
         const reason = operatorReason(one, isResponse);
         if (reason !== undefined) report(reason);

@@ -54,7 +54,7 @@ const AUTHORITY = /^(?:[A-Za-z0-9._~!$&'()*+,;=-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]{
 export const authorityText = z
   .string()
   .refine((value) => AUTHORITY.test(value) && value.length <= 261, {
-    error: "must be a host, perhaps with a port, such as `reviews` or `reviews.default.mesh:9080`",
+    error: "must be a host with an optional port, such as `reviews` or `reviews.default.mesh:9080`",
   });
 
 /** Bytes that the data path reserves for header edits, for a route and its destination together. */
@@ -84,7 +84,7 @@ const editsOf = (header: typeof editableHeader, named: string, value: typeof hea
       for (const [where, edits = {}] of Object.entries({ set, add }))
         for (const [name, value] of Object.entries(edits))
           if (isHostHeader(name) && !AUTHORITY.test(value))
-            report("must be a host, perhaps with a port", where, name);
+            report("must be a host with an optional port", where, name);
     }),
   );
 

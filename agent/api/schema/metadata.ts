@@ -95,7 +95,7 @@ function checkDryRun(kind: Kind, text: string, findings: Finding[]): void {
   const path = ["metadata", "annotations", DRY_RUN];
   if (kind !== "AuthorizationPolicy") {
     const reason =
-      "is not used: only an AuthorizationPolicy can be a dry run, and this is enforced";
+      "is not used: only an AuthorizationPolicy supports dry runs, so this resource is enforced";
     findings.push({ path, reason, severity: "warning" });
   } else if (!isDryRunText(text))
     findings.push({ path, reason: 'must be "true" or "false"', severity: "error" });

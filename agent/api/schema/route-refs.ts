@@ -9,7 +9,7 @@ export const resourceName = z
   .string()
   .refine(isDomain, { error: "must be the name of a resource: letters, digits, - and ." });
 export const groupName = z.string().refine((name) => name === "" || isDomain(name), {
-  error: `must be a group such as ${GATEWAY_API_GROUP}, or "" for Kubernetes' own`,
+  error: `must be a group such as ${GATEWAY_API_GROUP}, or "" for the Kubernetes core group`,
 });
 export const kindName = z
   .string()

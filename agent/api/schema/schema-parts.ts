@@ -132,7 +132,7 @@ export const servedHost = text((v) =>
 export const wildcardHost = text((v) =>
   v === "*" || isWildcardDomain(v) || isAddress(v)
     ? undefined
-    : "must be a host name, perhaps with a `*` at its beginning",
+    : "must be a host name, optionally with a leading `*`",
 );
 
 export const subsetName = text((v) =>
@@ -140,7 +140,7 @@ export const subsetName = text((v) =>
 );
 
 export const cidr = text((v) =>
-  CIDRS.safeParse(v).success ? undefined : "must be an IP address or a block such as 10.0.0.0/8",
+  CIDRS.safeParse(v).success ? undefined : "must be an IP address or a CIDR block such as 10.0.0.0/8",
 );
 
 export const port = z
@@ -187,12 +187,12 @@ export const regex = text(regexReason);
 export function regexReason(pattern: string): string | undefined {
   if (pattern === "") return "must not be empty";
   if (pattern.length > REGEX_LENGTH_MAX)
-    return `must be at most ${REGEX_LENGTH_MAX} characters of regex`;
+    return `must be a regex of at most ${REGEX_LENGTH_MAX} characters`;
   try {
     RE2JS.compile(pattern);
     return undefined;
   } catch (error) {
-    return `must be a regex of RE2: ${error instanceof Error ? error.message : "it does not compile"}`;
+    return `must be an RE2 regex: ${error instanceof Error ? error.message : "it does not compile"}`;
   }
 }
 
@@ -235,7 +235,7 @@ const LOCALITY_PART = /^[^/*\s]+$/;
 export const locality = text((v) =>
   v.split("/").length <= 3 && v.split("/").every((part) => LOCALITY_PART.test(part))
     ? undefined
-    : "must be a place such as `us-west/zone1`",
+    : "must be a locality such as `us-west/zone1`",
 );
 /** A locality, or a pattern that matches everything below one. */
 export const localityPattern = text((v) =>
@@ -246,5 +246,5 @@ export const localityPattern = text((v) =>
       .split("/")
       .every((part) => LOCALITY_PART.test(part)))
     ? undefined
-    : "must be a place such as `us-west/zone1` or `us-west/*`",
+    : "must be a locality such as `us-west/zone1` or `us-west/*`",
 );

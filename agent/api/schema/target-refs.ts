@@ -28,7 +28,7 @@ const targetRef = fields(
       "Name of the target, in the policy's namespace. A GatewayClass has no namespace.",
     ),
   },
-  { notYet: { namespace: "a policy is for targets of its own namespace" } },
+  { notYet: { namespace: "a policy can target only resources in its own namespace" } },
 ).check(
   across(({ kind, group = "" }, report) => {
     if (GROUPS[kind].includes(group)) return;
@@ -55,6 +55,6 @@ export function checkSelectorOrTargets(
   report: Report,
 ): void {
   if (selector !== undefined && targets !== undefined)
-    report("cannot stand beside selector: the targets say which workloads are meant", "targetRefs");
+    report("must not be set together with selector: the targets already select the workloads", "targetRefs");
 }
 export type TargetRef = z.infer<typeof targetRef>;

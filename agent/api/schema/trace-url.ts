@@ -15,7 +15,7 @@ const TRACE_ID = /^(?!0{32})[0-9a-f]{32}$/;
 export function traceUrlProblem(template: string): string | undefined {
   const isUrl = template.length <= TEMPLATE_CHARS_MAX && TEMPLATE.test(template);
   if (isUrl && template.includes(PLACEHOLDER) && URL.canParse(template)) return undefined;
-  return `must be an http or https URL in ASCII, without a password or blanks, with ${PLACEHOLDER} after the host: https://jaeger.example/trace/${PLACEHOLDER}`;
+  return `must be an http or https URL in ASCII, without a password or spaces, with ${PLACEHOLDER} after the host: https://jaeger.example/trace/${PLACEHOLDER}`;
 }
 
 /**

@@ -71,7 +71,7 @@ export function keySetProblem(text: string): string | undefined {
     isMapping(key) && (key["kty"] === "oct" || key["d"] !== undefined);
   const secret = keys.findIndex(isSecret);
   if (secret >= 0)
-    return `has a secret as keys[${secret}]: write public keys only, and replace that one, since others may have read it`;
+    return `has a private or symmetric key as keys[${secret}]: write public keys only, and rotate that key, since others may have read it`;
   if (parseKeySet(text)?.length === 0)
     return "has no key that verifies signatures (RSA, EC or OKP)";
   return undefined;
@@ -81,7 +81,7 @@ export function keysUrlProblem(text: string): string | undefined {
   const url = URL.parse(text);
   if (url === null || text.length > 2048 || !/^https?:$/.test(url.protocol) || url.hostname === "")
     return "must be a URL with http:// or https://, of at most 2048 characters";
-  if (url.username !== "" || url.password !== "") return "must not hold a user or password";
+  if (url.username !== "" || url.password !== "") return "must not contain a user or password";
   return undefined;
 }
 

@@ -36,7 +36,7 @@ test("every field of a JWT rule is accepted", () => {
 test("a JWT rule without a key source is rejected with advice", () => {
   expect(problemsOf({})).toEqual(["[0] must have an issuer, jwks or jwksUri"]);
   expect(problemsOf({ issuer: "testing@secure.istio.io" })).toEqual([
-    "[0].issuer is no URL, so its keys cannot be found: add jwks or jwksUri beside it",
+    "[0].issuer is not a URL, so its keys cannot be discovered: add jwks or jwksUri",
   ]);
   expect(problemsOf({ issuer: ISSUER, jwks: keySet(RSA), jwksUri: ISSUER })).toEqual([
     "[0] must have only one of jwks and jwksUri",
@@ -46,8 +46,8 @@ test("a JWT rule without a key source is rejected with advice", () => {
 test("key sets with secrets, or without a key that verifies, are refused", () => {
   const reasons = (jwks: string) => problemsOf({ issuer: ISSUER, jwks }).join();
   expect(reasons("{")).toContain('[0].jwks must be a JSON Web Key Set: {"keys": [...]}');
-  expect(reasons(keySet(RSA, { kty: "oct", k: "c2VjcmV0" }))).toContain("has a secret as keys[1]");
-  expect(reasons(keySet({ ...RSA, d: "AQAB" }))).toContain("has a secret as keys[0]");
+  expect(reasons(keySet(RSA, { kty: "oct", k: "c2VjcmV0" }))).toContain("has a private or symmetric key as keys[1]");
+  expect(reasons(keySet({ ...RSA, d: "AQAB" }))).toContain("has a private or symmetric key as keys[0]");
   expect(reasons(keySet({ ...RSA, use: "enc" }))).toContain("has no key that verifies signatures");
 });
 
@@ -55,7 +55,7 @@ test("URLs of keys are http or https, and hold no password", () => {
   const reasons = (jwksUri: string) => problemsOf({ jwksUri }).join();
   expect(reasons("file:///etc/passwd")).toContain("must be a URL with http:// or https://");
   expect(reasons("keys")).toContain("must be a URL with http:// or https://");
-  expect(reasons("https://me:secret@login.example.com")).toContain("must not hold a user");
+  expect(reasons("https://me:secret@login.example.com")).toContain("must not contain a user");
 });
 
 test("claims cannot be written to framing or identity headers, or twice to one header", () => {
@@ -66,7 +66,7 @@ test("claims cannot be written to framing or identity headers, or twice to one h
     }).join();
   expect(to("Host")).toContain("[0].outputClaimToHeaders[0].header cannot hold claims");
   expect(to("x-forwarded-client-cert")).toContain("cannot hold claims");
-  expect(to("x-user", "X-User")).toContain("outputClaimToHeaders[1].header is the header of");
+  expect(to("x-user", "X-User")).toContain("outputClaimToHeaders[1].header is already the header of");
   expect(problemsOf({ issuer: ISSUER, outputPayloadToHeader: "te" }).join()).toContain("cannot");
 });
 

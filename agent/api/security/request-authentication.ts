@@ -129,11 +129,11 @@ function checkKeySource(rule: KeyFields, report: Report): void {
   if (given > 1) report("must have only one of jwks and jwksUri");
   if (given === 0 && issuer === undefined) report("must have an issuer, jwks or jwksUri");
   if (given === 0 && issuer !== undefined && keysUrlProblem(issuer) !== undefined)
-    report("is no URL, so its keys cannot be found: add jwks or jwksUri beside it", "issuer");
+    report("is not a URL, so its keys cannot be discovered: add jwks or jwksUri", "issuer");
   const seen = new Set<string>();
   outputClaimToHeaders.forEach(({ header }, i) => {
     if (seen.has(header.toLowerCase()))
-      report("is the header of another claim already", "outputClaimToHeaders", i, "header");
+      report("is already the header of another claim", "outputClaimToHeaders", i, "header");
     seen.add(header.toLowerCase());
   });
 }

@@ -73,13 +73,13 @@ const accounts = nonEmptyList(
 const paths = nonEmptyList(
   nonEmpty.refine((v) => !hasBraces(v) || isPathTemplate(v), {
     error:
-      "is no path template: write `{*}` for one whole segment, and `{**}` for any number of them, after which neither may follow",
+      "is not a valid path template: write `{*}` for one whole segment, and `{**}` for any number of them, after which neither may follow",
   }),
 );
 
 const notEmptyObject = (given: object, report: Report): void => {
   if (Object.keys(given).length === 0)
-    report("must not be empty: it would hold for everybody; remove it if that is meant");
+    report("must not be empty: it would match everything; remove it if that is intended");
 };
 
 const source = fields({
@@ -182,7 +182,7 @@ function knownKey(key: string, report: Report): void {
     return;
   if (KEYS_NOT_YET.test(key)) report(`\`${key}\` is not supported yet`);
   else if (key.startsWith("request.headers[:"))
-    report("is no header: write methods or paths into an operation");
+    report("is a pseudo-header: match methods or paths in an operation");
   else report(`must be request.headers[NAME], ${CLAIM_CAPABILITY}, ${KEYS.join(", ")}`);
 }
 
@@ -242,7 +242,7 @@ export const authorizationPolicySpec = fields(
     checkSelectorOrTargets(spec, report);
     const { action, provider } = spec;
     if (action === "CUSTOM" && provider === undefined)
-      report("is missing: a CUSTOM policy names the authority that it asks", "provider");
+      report("is missing: a CUSTOM policy must name its ext_authz provider", "provider");
     if (action !== "CUSTOM" && provider !== undefined)
       report("is for policies of action CUSTOM only", "provider");
   }),

@@ -34,7 +34,7 @@ export function parseServerList(message: {
     !servers.every((s) => isUrlList(s))
   )
     return err("the list of servers is malformed");
-  if (typeof spreadMs !== "number" || !(spreadMs >= 0)) return err("spreadMs is no duration");
+  if (typeof spreadMs !== "number" || !(spreadMs >= 0)) return err("spreadMs is not a duration");
   return ok({ type: "servers", servers, spreadMs: Math.min(spreadMs, SPREAD_MS_MAX) });
 }
 

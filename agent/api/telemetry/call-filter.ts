@@ -51,7 +51,7 @@ export function headerReader(
   written: string,
 ): Result<HeaderReader, string> {
   const name = written.toLowerCase();
-  if (!HEADER_NAME.test(name)) return err(`${JSON.stringify(written)} is no header name`);
+  if (!HEADER_NAME.test(name)) return err(`${JSON.stringify(written)} is not a header name`);
   if (CREDENTIALS.includes(name)) return err(`logs cannot read ${name}, which holds credentials`);
   const own = (of === "request" ? REQUEST_FIELDS : RESPONSE_FIELDS).get(name);
   return ok(own ?? ((call) => call.header(of, name)));

@@ -128,7 +128,7 @@ const lineFormat = fields(formatFields, { named: "LogFormat" })
   .check(
     across(({ text, labels }, report) => {
       if (text !== undefined && labels !== undefined)
-        report("cannot stand beside `text`: remove one of them", "labels");
+        report("must not be set together with `text`: remove one of them", "labels");
     }),
   )
   .optional()
@@ -211,7 +211,7 @@ export const logProviders = {
     .check(
       across(({ grpc, http }, report) => {
         if (grpc !== undefined && http !== undefined)
-          report("cannot stand beside `grpc`: remove one of them", "http");
+          report("must not be set together with `grpc`: remove one of them", "http");
       }),
     )
     .optional()

@@ -22,7 +22,7 @@ test("a GRPCRoute matches by gRPC names or by regular expressions", () => {
   expect(method("service: a.B, method: C")).toEqual([]);
   expect(method("type: RegularExpression, service: 'a.*'")).toEqual([]);
   expect(method("type: Exact")).toEqual([`${path} must have service or method`]);
-  expect(method("service: a/B")).toEqual([`${path}.service must be a name of gRPC`]);
+  expect(method("service: a/B")).toEqual([`${path}.service must be a valid gRPC name`]);
   expect(method("type: RegularExpression, method: '('")[0]).toStartWith(
     `${path}.method must be a regex of RE2`,
   );
@@ -33,11 +33,11 @@ test("TCPRoutes and TLSRoutes have one rule, and TLSRoutes no addresses", () => 
   for (const kind of ["TCPRoute", "TLSRoute"]) {
     expect(problemsIn(kind, `{ rules: [${rule}] }`)).toEqual([]);
     expect(problemsIn(kind, `{ rules: [${rule}, ${rule}] }`)).toEqual([
-      "spec.rules must be one rule: nothing tells connections apart",
+      "spec.rules must be exactly one rule: rules cannot match on connections",
     ]);
   }
   expect(problemsIn("TLSRoute", `{ hostnames: [10.0.0.1], rules: [${rule}] }`)).toEqual([
-    "spec.hostnames[0] must be a name: a ClientHello names no address",
+    "spec.hostnames[0] must be a host name: SNI cannot contain an IP address",
   ]);
 });
 
@@ -46,10 +46,10 @@ test("UDPRoutes are for Gateways of the Gateway API, with one rule", () => {
   const udp = (spec: string) => problemsIn("UDPRoute", spec, "gateway.networking.k8s.io/v1alpha2");
   expect(udp(`{ parentRefs: [{ name: a }], rules: [${rule}] }`)).toEqual([]);
   expect(udp(`{ rules: [${rule}, ${rule}] }`)).toEqual([
-    "spec.rules must be one rule: nothing tells datagrams apart",
+    "spec.rules must be exactly one rule: rules cannot match on datagrams",
   ]);
   expect(udp(`{ parentRefs: [{ name: a, group: "", kind: Service }], rules: [${rule}] }`)).toEqual([
-    "spec.parentRefs[0].kind must be Gateway: callers within the mesh reach a UDP port by the name of its service",
+    "spec.parentRefs[0].kind must be Gateway: clients in the mesh reach a UDP port by its service name",
   ]);
   const listener = (more: string) =>
     problemsIn(
@@ -58,11 +58,11 @@ test("UDPRoutes are for Gateways of the Gateway API, with one rule", () => {
     );
   expect(listener("")).toEqual([]);
   expect(listener(", hostname: a.b")).toEqual([
-    "spec.listeners[0].hostname holds for no UDP: its clients name no host",
+    "spec.listeners[0].hostname is not allowed for UDP: its clients send no host name",
   ]);
   const server = "{ port: { number: 53, name: dns, protocol: UDP }, hosts: ['*'] }";
   expect(problemsIn("Gateway", `{ servers: [${server}] }`, "networking.istio.io/v1")).toEqual([
-    "spec.servers[0].port.protocol must not be UDP, which Istio's Gateway has not: write a Gateway of gateway.networking.k8s.io and a UDPRoute",
+    "spec.servers[0].port.protocol must not be UDP, which Istio's Gateway does not support: write a Gateway of gateway.networking.k8s.io and a UDPRoute",
   ]);
 });
 
@@ -84,10 +84,10 @@ test("a listener accepts Istio's TLS `options`, only in mode Terminate", () => {
     `${path}.certificateRefs is missing: name a certificate`,
   ]);
   expect(withTls(`${shop}, options: { ${suites}: 'ECDHE-RSA-AES128-GCM-SHA256, DES' }`)).toEqual([
-    `${path}.options["${suites}"] has DES, which is no cipher suite`,
+    `${path}.options["${suites}"] has DES, which is not a cipher suite`,
   ]);
   expect(withTls(`mode: Passthrough, options: { ${mode}: SIMPLE }`, "TLS")).toEqual([
-    `${path}.options holds only for mode Terminate`,
+    `${path}.options is allowed only for mode Terminate`,
   ]);
   expect(withTls(`${shop}, options: { example.com/any: a }`)).toHaveLength(1);
 });
@@ -96,7 +96,7 @@ test("a waypoint Gateway is rejected with an explanation", () => {
   const spec =
     "{ gatewayClassName: istio-waypoint, listeners: [{ name: mesh, port: 15008, protocol: HBONE }] }";
   expect(problemsIn("Gateway", spec)).toContainEqual(
-    expect.stringContaining("spec.listeners[0].protocol is HBONE, which waypoints"),
+    expect.stringContaining("spec.listeners[0].protocol is HBONE, the protocol of Istio's ambient waypoints"),
   );
   expect(problemsIn("Gateway", spec.replace("HBONE", "http"))).toContainEqual(
     'spec.listeners[0].protocol must be HTTP or HTTPS or TLS or TCP or UDP, not "http"',
@@ -111,11 +111,11 @@ test("a plaintext server of an Istio Gateway rejects settings that terminate TLS
   const path = "spec.servers[0].tls";
   expect(withTls("HTTP", "mode: PASSTHROUGH")).toEqual([]);
   expect(withTls("HTTP", "mode: SIMPLE, credentialName: a")).toEqual([
-    `${path}.mode holds only for protocol HTTPS and TLS`,
+    `${path}.mode is allowed only for protocols HTTPS and TLS`,
   ]);
   // Clients would connect in plaintext.
   expect(withTls("HTTP", "serverCertificate: /a, privateKey: /b")).toHaveLength(2);
   expect(withTls("TCP", "credentialName: a")).toEqual([
-    `${path} must not be there for TCP: write protocol TLS`,
+    `${path} must not be set for TCP: write protocol TLS`,
   ]);
 });

@@ -137,15 +137,15 @@ const originOf = (listener: Listener): string =>
 
 function exclusionReason({ listener, callers }: Port): string | undefined {
   const { program, addresses, isDeclared, container } = listener;
-  if (isDeclared === true) return "a Workload names it already";
+  if (isDeclared === true) return "a Workload already declares it";
   if (container === undefined) {
     if (program === "") return "the kernel serves it, or its program is unknown";
-    if (program === "docker-proxy") return "no call from another host reached its container";
-    if (HOST_PROGRAMS.test(program)) return "it belongs to the host";
+    if (program === "docker-proxy") return "no connection from another host reached its container";
+    if (HOST_PROGRAMS.test(program)) return "it is a system service of the host";
     if (CRITICAL_PROGRAMS.test(program))
       return "logins or repairs may depend on it: declare it by hand";
   }
-  if (addresses.every(isLoopback)) return "only this host's own programs reach it";
+  if (addresses.every(isLoopback)) return "it listens only on loopback";
   return callers.length === 0 ? "nothing called it" : undefined;
 }
 

@@ -18,7 +18,7 @@ const OPENING_NAMES: Readonly<Record<Opening, string>> = {
   http: "HTTP/1",
   http2: "HTTP/2",
   tls: "TLS",
-  greeting: "a greeting of the server",
+  greeting: "a server greeting",
   other: "other bytes",
 };
 

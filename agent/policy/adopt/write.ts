@@ -22,7 +22,7 @@ export function writeProposal(
   const head = [
     ...warnings.map((line) => `WARNING: ${line}.`),
     ...observations.map(({ host, from, until }) => `Seen on ${host} from ${from} to ${until}.`),
-    "Calls of other times are missing, and would be refused: watch for as long as your rarest job needs.",
+    "Connections outside this period are missing and would be denied: observe for long enough to include your rarest job.",
     ...(workloads.length === 0
       ? []
       : [
@@ -30,7 +30,7 @@ export function writeProposal(
           "`meshctl adopt --apply` makes these grants. Before a plain `meshctl apply`, make them yourself:",
         ]),
     ...grantsOf(workloads).map((line) => `  ${line}`),
-    ...(leftAlone.length === 0 ? [] : ["", "Left alone, and as it was before:"]),
+    ...(leftAlone.length === 0 ? [] : ["", "Excluded and unchanged:"]),
     ...leftAlone.map(({ host, what, why }) => `  ${host}: ${what}: ${why}`),
   ];
   const documents = workloads.flatMap((one) => [workloadText(one), ...policyText(one)]);
@@ -57,7 +57,7 @@ function workloadText({
   const [field, value] = Object.entries(owner)[0] ?? [];
   const evidence =
     services.length === 0
-      ? "it only calls: the policies list its calls"
+      ? "client only: the policies list its connections"
       : "it serves the ports below";
   return [
     "apiVersion: ironmesh.dev/v1",
@@ -104,7 +104,7 @@ function ruleText({ port, protocol, callers, isOpen }: ProposedPort): readonly s
   const to = `to: [{ operation: { ports: ["${port}"] } }]`;
   if (isOpen)
     return [
-      `    ${comment(`${callers.length} callers, too many to name or from the internet: open to all`)}`,
+      `    ${comment(`${callers.length} clients, too many to list or from the internet: open to all`)}`,
       `    - ${to}`,
     ];
   const accounts = callers.flatMap(({ account }) => account ?? []);

@@ -141,7 +141,7 @@ export function authorizationFor(authorization: Authorization, input: AuthzInput
  */
 function deniedWithoutExtAuthz({ provider, policies }: ExtAuthzRules): Verdict {
   const policy = policies.map((one) => one.policy).join(", ");
-  const reason = `${provider.name} is asked about HTTP alone, and this is none`;
+  const reason = `ext_authz provider ${provider.name} checks only HTTP, and this traffic is not HTTP`;
   return { allowed: false, policy, reason };
 }
 

@@ -77,9 +77,9 @@ test("the hosts of a DNS ServiceEntry are resolved, and unresolvable endpoints a
   expect(dialled("c.example")).toEqual([["w.example:6432", 3, "all"], fixed]);
   expect(dialled("d.example")).toEqual([fixed]);
   expect(problems.map(({ document, reason }) => `${document} ${reason}`)).toEqual([
-    "ServiceEntry default/c leaves out endpoint reviews.default.mesh: it is a name of the mesh, which no resolver of a host knows",
-    "ServiceEntry default/d leaves out endpoint w.example: it is a host name, and only resolution DNS looks names up",
-    "ServiceEntry default/d leaves out endpoint reviews.default.mesh: it is a host name, and only resolution DNS looks names up",
+    "ServiceEntry default/c leaves out endpoint reviews.default.mesh: it is a mesh name, which the host's resolver cannot resolve",
+    "ServiceEntry default/d leaves out endpoint w.example: it is a host name, which needs resolution DNS",
+    "ServiceEntry default/d leaves out endpoint reviews.default.mesh: it is a host name, which needs resolution DNS",
   ]);
 });
 
@@ -159,10 +159,10 @@ test("an HBONE endpoint is tunnelled with its declared account, and unsupported 
   expect(dialled).toContainEqual(["10.0.0.7:8080", undefined]); // The endpoint of y.example.
   expect(dialled).toHaveLength(4);
   expect(problems.map(({ reason }) => reason.split(": ")[1])).toEqual([
-    "without a serviceAccount nobody can tell whether it is who answers",
+    "its identity cannot be verified without a serviceAccount",
     "a host name is not supported yet",
     "a port of HTTP2 or GRPC is not supported yet",
-    "without a serviceAccount nobody can tell whether it is who answers",
+    "its identity cannot be verified without a serviceAccount",
     "a host name is not supported yet",
   ]);
 });
@@ -177,7 +177,7 @@ test("the hundredth workload of a host is refused", () => {
   const { problems, snapshot } = compile(inputWith(workloads));
   expect(snapshot.workloads.length).toBe(99);
   expect(problems.map((p) => p.reason)).toEqual([
-    "is one workload too many for vm1: a host holds 99",
+    "is one workload too many for vm1: the limit is 99 per host",
   ]);
 });
 
@@ -214,7 +214,7 @@ test("a condition on connection.sni warns about ports without TLS", () => {
     [
       "AuthorizationPolicy default/names",
       "warning",
-      "ask for connection.sni, and there is none at port 80 of default/w: it is not of protocol TLS or HTTPS",
+      "match on connection.sni, but port 80 of default/w has no SNI: its protocol is not TLS or HTTPS",
     ],
   ]);
   const [only] = snapshot.workloads;
@@ -313,13 +313,13 @@ describe("a port without a protocol", () => {
         "Workload default/w",
         "spec.services",
         "warning",
-        "declare no protocol for port 8080, so the app is not told who calls (x-forwarded-client-cert): if it speaks HTTP, say `protocol: HTTP`",
+        "declare no protocol for port 8080, so the app does not get the client's identity (x-forwarded-client-cert): if it speaks HTTP, write `protocol: HTTP`",
       ],
       [
         "RateLimit default/five",
         "spec.limits",
         "warning",
-        "do not count callers that do not begin with HTTP at port 8080 of default/w: declare `protocol: HTTP` there",
+        "do not apply to connections that do not begin with HTTP at port 8080 of default/w: declare `protocol: HTTP` there",
       ],
     ]);
     expect(compile(inputWith(resourcesWith({ port: 8080, protocol: "HTTP" }))).problems).toEqual(
@@ -333,7 +333,7 @@ describe("a port without a protocol", () => {
       const { problems, snapshot } = compile(inputWith(resourcesWith(...some)));
       expect(snapshot.workloads[0]?.ports).toMatchObject([{ protocol: "http", speaks: "http2" }]);
       expect(problems.map(({ reason }) => reason)).toEqual([
-        "speak both http2 and auto at port 8080; http2 holds",
+        "declare both http2 and auto for port 8080; http2 is used",
       ]);
     }
   });

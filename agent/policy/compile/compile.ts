@@ -284,7 +284,7 @@ function listenersOf(
   problems.warn(
     scopes.sidecarOf(workload)?.title ?? "",
     "spec.egress",
-    `cannot be called at ports of this host by ${workload.namespace}/${workload.name}: its Workload names no user, group or slice`,
+    `has local ports that ${workload.namespace}/${workload.name} cannot use: its Workload names no user, group or slice`,
   );
   return {};
 }
@@ -303,7 +303,7 @@ function warnAboutPublicNames(services: readonly ServiceSource[], problems: Prob
       problems.warn(
         `Namespace ${namespace}`,
         "",
-        `is also a public top-level domain: its services answer only as NAME.${namespace}.mesh`,
+        `is also a public top-level domain: its services resolve only as NAME.${namespace}.mesh`,
       );
 }
 

@@ -8,23 +8,23 @@ export function denialMessage(code: string): DenialMessage {
   const [kind = "", name] = code.split(" ", 2);
   if (name !== undefined && kind === "outside_too_long")
     return {
-      reason: `the outside authority ${name} wants to see the whole body, and takes none of this length`,
+      reason: `the body is too large for the ext_authz provider ${name}, which requires the whole body`,
       next: "raise `maxRequestBytes` of the provider in the MeshConfig, or set `allowPartialMessage`",
     };
   if (name !== undefined && kind.startsWith("outside_"))
     return {
-      reason: `the outside authority ${name} ${kind === "outside_denied" ? "denied it" : "did not decide about it, and it does not fail open"}`,
+      reason: `the ext_authz provider ${name} ${kind === "outside_denied" ? "denied it" : "gave no decision, and it does not fail open"}`,
       next:
         kind === "outside_denied"
-          ? "ask whoever runs that authority: it saw the caller, the method, the path and the headers"
+          ? "ask the provider's operator: it received the client, the method, the path and the headers"
           : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig",
     };
   const found = DENIAL_MESSAGES.get(code);
   if (found !== undefined) return found;
   return code.startsWith("Jwt")
     ? {
-        reason: `the token of its end user is no valid JWT: ${code}`,
-        next: "does the client send an opaque token, or one of another kind? it must be a signed JWT (RFC 7519)",
+        reason: `the end user's token is not a valid JWT: ${code}`,
+        next: "check whether the client sends an opaque token or another format: it must be a signed JWT (RFC 7519)",
       }
     : { reason: `it was refused: ${code}`, next: "see docs/operations/troubleshooting.md" };
 }
@@ -37,14 +37,14 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   [
     "Jwt is expired",
     {
-      reason: "the token of its end user has expired",
-      next: "the client must get a new token; is the clock of this host right (`meshctl check`)?",
+      reason: "the end user's token has expired",
+      next: "the client must get a new token; also check this host's clock (`meshctl check`)",
     },
   ],
   [
     "Jwt not yet valid",
     {
-      reason: "the token of its end user is not valid yet (`nbf`)",
+      reason: "the end user's token is not valid yet (`nbf`)",
       next: "compare the clocks of the issuer and of this host (`meshctl check`)",
     },
   ],
@@ -52,21 +52,21 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "Jwt issuer is not configured",
     {
       reason:
-        "the token of its end user comes from an issuer that no RequestAuthentication names here",
-      next: "compare the token's `iss` with `spec.jwtRules[].issuer` of those that hold for the workload, byte for byte",
+        "the issuer of the end user's token is not in any RequestAuthentication for this workload",
+      next: "compare the token's `iss` with `spec.jwtRules[].issuer` of the workload's RequestAuthentications, byte for byte",
     },
   ],
   [
     "Audiences in Jwt are not allowed",
     {
-      reason: "the token of its end user is for somebody else",
+      reason: "the end user's token is for another audience",
       next: "compare the token's `aud` with `spec.jwtRules[].audiences`, or let the client ask for the right audience",
     },
   ],
   [
     "Jwt verification fails",
     {
-      reason: "the signature of its end user's token is wrong",
+      reason: "the end user's token has an invalid signature",
       next: "the token was changed or forged, or the issuer's keys in the RequestAuthentication belong to another issuer",
     },
   ],
@@ -74,72 +74,72 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "Jwks doesn't have key to match kid or alg from Jwt",
     {
       reason:
-        "the issuer of its end user's token publishes no key by which the token could be signed",
+        "the issuer publishes no key that matches the end user's token",
       next: "compare the `kid` and `alg` of the token's header with the issuer's key set; algorithms with a shared secret (HS256) are not accepted",
     },
   ],
   [
     "Jwt header [alg] is not supported",
     {
-      reason: "the token of its end user is signed in a way that is not accepted",
-      next: "let the issuer sign by RS, PS, ES or EdDSA; never `none`, nor a shared secret (HS256), nor with `crit`",
+      reason: "the end user's token uses an unsupported signature algorithm",
+      next: "have the issuer sign with RS, PS, ES or EdDSA; `none`, shared secrets (HS256) and `crit` are not accepted",
     },
   ],
   [
     "Jwt has more claims than fit into the headers that are asked for",
     {
-      reason: "the claims of its end user's token are too long for the headers that the app wants",
+      reason: "the claims of the end user's token are too large for the configured output headers",
       next: "name fewer claims in `outputClaimToHeaders`, or leave out `outputPayloadToHeader`",
     },
   ],
   [
     "more than 8 tokens in one request",
     {
-      reason: "it brought more than 8 tokens, and each would have to be valid",
-      next: "does the client repeat a header, a cookie or a parameter that `spec.jwtRules[]` looks at?",
+      reason: "the request has more than 8 tokens, and each would have to be valid",
+      next: "check whether the client repeats a header, cookie or parameter that `spec.jwtRules[]` reads",
     },
   ],
   [
     "Jwks remote fetch is failed",
     {
       reason: "the issuer's keys could not be fetched, so its tokens cannot be verified",
-      next: "`meshctl status --agent` on the called host says why; or write the keys into the RequestAuthentication (`jwks`)",
+      next: "`meshctl status --agent` on the destination host shows why; or write the keys into the RequestAuthentication (`jwks`)",
     },
   ],
   [
     "no_snapshot",
     {
       reason: "the agent had no configuration yet",
-      next: "`meshctl status --agent` there says whether it reaches its server",
+      next: "`meshctl status --agent` on that host shows whether it reaches its server",
     },
   ],
   [
     "too_many",
     {
-      reason: "the agent had all the connections it may have, and this caller held most of them",
-      next: "the agent's log names the caller once a minute; does it leak connections? otherwise raise `--connections-max`",
+      reason: "the agent reached its connection limit, and this client had the most connections",
+      next: "the agent logs the client once a minute; check it for a connection leak, or raise `--connections-max`",
     },
   ],
   [
     "not_declared",
     {
       reason: "no Workload of the host declares that port",
-      next: "declare it in the Workload's `services`; `meshctl get workloads` shows what there is",
+      next: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads",
     },
   ],
   [
     "tunnels_by_gateway",
     {
       reason:
-        "it came by a gateway between networks and spoke HBONE, whose tunnels would reach ports that the gateway does not expose",
-      next: "let an agent call from that network: it names the port that it wants",
+        "HBONE is not accepted through a cross-network gateway, because its tunnels could reach ports that the gateway does not expose",
+      next: "connect from that network through an agent, which names the destination port",
     },
   ],
   [
     "tls_changed",
     {
       reason:
-        "the port's TLS, or what it asks of callers' certificates, was changed while the connection was open",
+        "the port's TLS settings or client certificate requirements changed while the connection was open",
       next: "connect again",
     },
   ],
@@ -147,15 +147,15 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "tls_by_mesh",
     {
       reason:
-        "the agent ends the TLS of that port's callers, and this one came by the service's name from the same host",
-      next: "let programs of the same host call the host's own address, or end TLS in the app: see `ingress[].tls` of the Sidecar",
+        "the agent terminates TLS on that port, and this client connected by service name from the same host",
+      next: "have programs on the same host connect to the host's own address, or terminate TLS in the app: see `ingress[].tls` of the Sidecar",
     },
   ],
   [
     "declared_http",
     {
       reason:
-        "the port was declared HTTP while the connection was open, and what was said on it was carried unread",
+        "the port was declared HTTP while the connection was open as opaque TCP",
       next: "connect again; if the app does not speak HTTP, declare its port TCP",
     },
   ],
@@ -163,141 +163,141 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "no_service",
     {
       reason: "no service has that virtual address",
-      next: "was the service deleted? callers must look its name up again; or a Sidecar with REGISTRY_ONLY does not let this caller see it",
+      next: "if the service was deleted, clients must resolve its name again; or a Sidecar with REGISTRY_ONLY hides it from this client",
     },
   ],
   [
     "no_route",
     {
-      reason: "no route leads to where the connection was going",
-      next: "`meshctl config routes` on the caller's host shows which there are, of TLS by server name; with outboundPolicy registry_only what is outside needs a ServiceEntry",
+      reason: "no route matches the connection's destination",
+      next: "`meshctl config routes` on the client's host lists the routes, for TLS by server name; with outboundPolicy registry_only, external hosts need a ServiceEntry",
     },
   ],
   [
     "not_tls",
     {
       reason:
-        "its port is routed or admitted by the server name of TLS, and the client began with something else, or with no ClientHello that a strict reader takes",
-      next: "does the client speak TLS there? if the port is for something else, declare it TCP",
+        "the port routes or authorizes by TLS server name (SNI), and the client did not send a valid ClientHello",
+      next: "check that the client uses TLS on this port; for any other protocol, declare the port TCP",
     },
   ],
   [
     "hello_timeout",
     {
       reason:
-        "its port is routed or admitted by the server name of TLS, and the client's ClientHello did not come in time",
-      next: "a protocol in which the server speaks first cannot be on such a port: declare it TCP",
+        "the port routes or authorizes by TLS server name (SNI), and the client's ClientHello timed out",
+      next: "such a port cannot carry a server-first protocol: declare it TCP",
     },
   ],
   [
     "no_healthy_upstream",
     {
-      reason: "no endpoint was left to go to",
-      next: "`meshctl config endpoints` on the caller's host, and `meshctl members`",
+      reason: "no healthy endpoint was available",
+      next: "`meshctl config endpoints` on the client's host, and `meshctl members`",
     },
   ],
   [
     "overflow",
     {
-      reason: "the DestinationRule's limit of connections was reached",
-      next: "raise connectionPool.tcp.maxConnections, or look who holds them",
+      reason: "the DestinationRule's connection limit was reached",
+      next: "raise connectionPool.tcp.maxConnections, or find the clients that hold the connections",
     },
   ],
   [
     "registry_only",
     {
-      reason: "outboundPolicy is registry_only, and the host that was asked for is not in the mesh",
+      reason: "outboundPolicy is registry_only, and the requested host is not in the mesh",
       next: "apply a ServiceEntry for it",
     },
   ],
   [
     "untrusted_issuer",
     {
-      reason: "the caller's certificate is of another CA",
-      next: "has its host joined this mesh? `meshctl join` there with a token of this server",
+      reason: "the client's certificate was issued by another CA",
+      next: "if its host has not joined this mesh, run `meshctl join` there with a token from this server",
     },
   ],
   [
     "expired",
     {
-      reason: "the caller's certificate has expired, or is not valid yet",
-      next: "`meshctl check` on the caller's host: is its clock right, does it reach the config server? `meshctl renew` there",
+      reason: "the client's certificate has expired, or is not valid yet",
+      next: "`meshctl check` on the client's host tests its clock and its connection to the config server; then run `meshctl renew` there",
     },
   ],
   [
     "no_certificate",
     {
-      reason: "the caller showed no certificate at the mesh port",
-      next: "it is no agent of the mesh: other hosts call the app's own port, where PeerAuthentication decides",
+      reason: "the client presented no certificate at the mesh port",
+      next: "the client is not a mesh agent: other hosts must connect to the app's own port, where PeerAuthentication applies",
     },
   ],
   [
     "not_spiffe",
     {
-      reason: "the caller's certificate names no SPIFFE ID, or several",
-      next: "it is none that the mesh's CA has issued: look who made it",
+      reason: "the client's certificate has no SPIFFE ID, or several",
+      next: "the mesh's CA did not issue this certificate: check its issuer",
     },
   ],
   [
     "no_server_name",
-    { reason: "the caller named no server", next: "it is no agent of the mesh, or a port scan" },
+    { reason: "the client sent no server name (SNI)", next: "the client is not a mesh agent, or it is a port scan" },
   ],
   [
     "overloaded",
     {
       reason:
-        "more new connections came than this host makes handshakes: it waited 2 s for its turn, or its address had the most under way",
-      next: "does that address begin handshakes and never finish them? otherwise give the agent more threads (`meshctl agent --workers`), or let callers keep their connections",
+        "too many TLS handshakes on this host: the connection waited 2 s in the queue, or its address had the most handshakes in progress",
+      next: "check whether that address leaves handshakes unfinished; otherwise give the agent more threads (`meshctl agent --workers`), or have clients reuse connections",
     },
   ],
   [
     "ambiguous_identity",
     {
       reason:
-        "a peer of HBONE named no server, and the workloads of this host have more identities than one: none could be shown to it",
-      next: "let it send the server name of the workload's port as SNI (docs/tasks/traffic.md, HBONE), or give the workload a host, or an account, of its own",
+        "an HBONE peer sent no server name, and this host's workloads have several identities, so no certificate could be chosen",
+      next: "have the peer send the server name of the workload's port as SNI (docs/tasks/traffic.md, HBONE), or give the workload its own host or account",
     },
   ],
   [
     "authority_invalid",
     {
-      reason: "a peer of HBONE asked for something else than an IP address and port",
-      next: "dial the workload's address and port: names are resolved where the caller is",
+      reason: "an HBONE peer requested a destination that is not an IP address and port",
+      next: "dial the workload's address and port: the client must resolve names itself",
     },
   ],
   [
     "another_identity",
     {
-      reason: "a peer of HBONE asked, speaking with one workload, for the port of another",
-      next: "dial that one by a connection of its own, with its server name as SNI (docs/tasks/traffic.md, HBONE)",
+      reason: "an HBONE peer connected to one workload and requested a port of another",
+      next: "open a separate connection to that workload, with its server name as SNI (docs/tasks/traffic.md, HBONE)",
     },
   ],
   [
     "unknown_server_name",
     {
-      reason: "the caller asked for a workload or port that this host does not serve",
-      next: "was the Workload moved or changed? `meshctl status`: does the caller's agent run the newest version?",
+      reason: "the client requested a workload or port that this host does not serve",
+      next: "if the Workload was moved or changed, check with `meshctl status` that the client's agent has the latest configuration",
     },
   ],
   [
     "no_alpn",
     {
-      reason: "the caller offered no protocol of the mesh",
-      next: "it is no agent of the mesh, or of a version that speaks another wire",
+      reason: "the client offered no mesh protocol (ALPN)",
+      next: "the client is not a mesh agent, or its version uses an incompatible protocol",
     },
   ],
   [
     "tls_error",
     {
       reason: "the TLS handshake failed",
-      next: "what does the caller's agent log? the mesh speaks TLS 1.3 only",
+      next: "check the log of the client's agent; the mesh supports only TLS 1.3",
     },
   ],
   [
     "listener_dialled",
     {
       reason:
-        "a listener of the agent itself was dialled: a loop, or an attempt to borrow a workload's identity",
+        "a client connected directly to one of the agent's listeners: a loop, or an attempt to use a workload's identity",
       next: "dial the service by its name; the agent's own ports (docs/operations/ports.md) serve redirected connections only",
     },
   ],

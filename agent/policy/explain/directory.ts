@@ -126,7 +126,7 @@ function ofIdentity(directory: Directory, identity: string): Result<KnownCaller,
   const holder = directory.workloads.find((one) => one.identity === identity);
   if (holder !== undefined)
     return ok({ identity, address: addressOf(directory, holder), host: holder.hosts[0] });
-  const note = `nobody who is known here has the identity ${identity}`;
+  const note = `no known workload or host has the identity ${identity}`;
   return ok({ identity, address: undefined, note });
 }
 
@@ -200,7 +200,7 @@ function unknown(
   const near = suggest(text, [...new Set([...names, ...otherNames])]);
   return {
     code: "unknown_name",
-    message: `nobody here is called ${JSON.stringify(text.slice(0, 200))}${near === undefined ? "" : `; did you mean ${near}?`}`,
+    message: `no workload, service or host named ${JSON.stringify(text.slice(0, 200))}${near === undefined ? "" : `; did you mean ${near}?`}`,
     next: `${takes}; \`meshctl get workloads\` shows them`,
   };
 }

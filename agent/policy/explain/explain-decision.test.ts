@@ -26,7 +26,7 @@ const withRules = (...rules: AuthorizationRule[]) =>
 test("a denial whose policies are no longer stored is explained by the current ones", () => {
   const now = snapshot("north", { version: 9, workloads: [withRules()] });
   const result = explainDecision({ record: record(), workload: undefined }, now);
-  expect(result.reason).toContain("the policies of that moment are not kept any more");
+  expect(result.reason).toContain("the policies of that time are no longer stored");
   expect(result.next).toContain("meshctl config policies");
   expect(result.now).toMatchObject({ verdict: "denied" });
 });
@@ -69,7 +69,7 @@ test("ext_authz and JWT denials come with a hint", () => {
   for (const [cause, by, next] of [
     ["connection", "outside_too_long gate", "maxRequestBytes"],
     ["connection", "outside_failed gate", "the agent's log"],
-    ["connection", "outside_denied gate", "whoever runs that authority"],
+    ["connection", "outside_denied gate", "the provider's operator"],
     ["authentication", "Jwt header [alg] is not supported", "EdDSA"],
     ["authentication", "Jwt has more claims than fit into the headers that are asked for", "fewer"],
     ["authentication", "more than 8 tokens in one request", "jwtRules"],

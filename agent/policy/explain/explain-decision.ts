@@ -109,7 +109,7 @@ function asRateLimited(
   return {
     ...explanation,
     verdict: "denied",
-    reason: `RateLimit ${policy} had no room left: ${path} takes ${rate}${each === "" ? "" : ` for each ${each}`}`,
+    reason: `RateLimit ${policy} was exceeded: ${path} allows ${rate}${each === "" ? "" : ` for each ${each}`}`,
     steps: explanation.steps.map((step) =>
       step.kind === "RateLimit" && step.name === policy && step.rules[0]?.path === path
         ? { ...step, outcome: "refuses" }
@@ -129,21 +129,21 @@ function asConcurrencyLimited(
 ): Explanation {
   if (explanation.verdict === "denied" || concurrencyLimit?.name !== by) return explanation;
   const { maxRequests, queueMs, queueRequests } = concurrencyLimit;
-  const most = maxRequests === undefined ? "as many as it was measured to" : `${maxRequests}`;
+  const most = maxRequests === undefined ? "a measured number of requests" : `${maxRequests}`;
   return {
     ...explanation,
     verdict: "denied",
-    reason: `ConcurrencyLimit ${by}: the app answers ${most} at once, and this caller had its share of them; ${queueRequests} of its requests may wait, for ${queueMs} ms`,
+    reason: `ConcurrencyLimit ${by}: the app handles ${most} at once, and this client had used its share; ${queueRequests} of its requests may wait, for ${queueMs} ms`,
     notes: [
       ...explanation.notes,
-      `wait as \`retry-after\` says, send less at once, or change \`maxRequests\`, \`queue\` or this caller's \`weight\` in ConcurrencyLimit ${by}`,
+      `wait as \`retry-after\` says, send fewer requests at once, or change \`maxRequests\`, \`queue\` or this client's \`weight\` in ConcurrencyLimit ${by}`,
     ],
   };
 }
 
 const forgotten = ({ by, to }: DecisionRecord): Pick<DecisionResponse, "reason" | "next"> => ({
-  reason: `${by} refused it; the policies of that moment are not kept any more`,
-  next: `what holds at ${to.workload ?? "the host"} now: \`meshctl config policies\` there, or ask again and explain the new id`,
+  reason: `${by} denied it; the policies of that time are no longer stored`,
+  next: `for the current policies of ${to.workload ?? "the host"}, run \`meshctl config policies\` there, or repeat the request and explain the new id`,
 });
 
 /** Drops rules until the response fits the size limit, however large the policies are. */

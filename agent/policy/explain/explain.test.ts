@@ -59,7 +59,7 @@ describe("the first failing clause and the suggested edit", () => {
         edit: "add",
         path: "spec.rules[0].from[0].source.principals",
         value: "lab/ns/shop/sa/curl",
-        widens: "the caller, to all that spec.rules[0] allows",
+        widens: "this client, to everything that spec.rules[0] allows",
       },
     ]);
   });
@@ -119,13 +119,13 @@ describe("the first failing clause and the suggested edit", () => {
   test("for plaintext under STRICT, the resource is named and a port exception is suggested", () => {
     const found = explain(workloadWith({}), STRICT, explainQuery(PLAINTEXT_CLIENT));
     expect(found.reason).toBe(
-      "PeerAuthentication istio-system/default is STRICT, and the caller comes in plaintext",
+      "PeerAuthentication istio-system/default is STRICT, and the client uses plaintext",
     );
     expect(found.steps[0]).toMatchObject({ says: "STRICT", outcome: "refuses" });
     const [change] = found.admit;
     expect(change).toMatchObject({ edit: "create", name: "default/reviews-v1-permissive" });
     expect(checkResource(change?.value).problems).toEqual([]);
-    expect(found.notes).toEqual([expect.stringContaining("give the caller an identity")]);
+    expect(found.notes).toEqual([expect.stringContaining("give the client an identity")]);
     expect(explain(workloadWith({}), STRICT, explainQuery(CURL)).verdict).toBe("allowed");
   });
 
@@ -165,7 +165,7 @@ describe("the first failing clause and the suggested edit", () => {
     const input = explainQuery(PAGE, request(), new Set(["x-token"]));
     const found = explain(workloadWith(policies), PORT, input);
     expect(found.steps[1]).toMatchObject({ outcome: "unknown" });
-    expect(found.steps[1]?.rules[0]?.clauses[0]?.asked).toBe("a value that is not kept");
+    expect(found.steps[1]?.rules[0]?.clauses[0]?.asked).toBe("a value that was not recorded");
     expect(found.admit[0]?.path).toBe("spec.rules");
   });
 
@@ -177,7 +177,7 @@ describe("the first failing clause and the suggested edit", () => {
     ]) {
       const { admit, notes } = explain(workloadWith(ONLY_PAGE), PORT, explainQuery(CURL, input));
       expect(admit).toEqual([]);
-      expect(notes).toEqual([expect.stringContaining("would be read as a pattern")]);
+      expect(notes).toEqual([expect.stringContaining("would read it as a pattern")]);
     }
   });
 
@@ -243,8 +243,8 @@ describe("policies with ext_authz", () => {
       "default/c": customPolicy("open"),
     };
     expect(notesOf(twice)).toEqual([
-      "the outside authority gate is asked about it first, and may refuse; without an answer it is refused",
-      "the outside authority open is asked about it first, and may refuse; without an answer it passes",
+      "the ext_authz provider gate checks it first and may deny it; without a response it is refused",
+      "the ext_authz provider open checks it first and may deny it; without a response it passes",
     ]);
     expect(notesOf(twice, explainQuery(PAGE, request({ method: "POST" })))).toEqual([]);
   });
@@ -258,7 +258,7 @@ describe("policies with ext_authz", () => {
     expect([verdict, notes]).toEqual([
       "denied",
       [
-        "default/a asks the outside authority gone, which cannot be asked: look for it in extensionProviders of the MeshConfig",
+        "default/a names the ext_authz provider gone, which is unavailable: check extensionProviders in the MeshConfig",
       ],
     ]);
   });

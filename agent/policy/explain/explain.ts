@@ -94,23 +94,23 @@ const customPoliciesOf = ({ outside = [] }: Authorization, input: ExplainInput) 
         policy,
         "deny",
         input,
-        input.request && `CUSTOM, which asks ${provider.name}`,
+        input.request && `CUSTOM, checked by ${provider.name}`,
       ),
     })),
   );
 
 function extAuthzNote({ name, failsOpen }: ExtAuthzProvider, { request }: ExplainInput): string {
   if (request === undefined)
-    return `${name} is asked about HTTP alone, so a connection that its policies match is refused`;
+    return `${name} checks only HTTP, so a connection that its policies match is denied`;
   const otherwise = failsOpen ? "it passes" : "it is refused";
-  return `the outside authority ${name} is asked about it first, and may refuse; without an answer ${otherwise}`;
+  return `the ext_authz provider ${name} checks it first and may deny it; without a response ${otherwise}`;
 }
 
 const missingProviderNote = ({ policy: { policy, lacks }, outcome }: EvaluatedPolicy): string[] =>
   lacks === undefined || outcome !== "refuses"
     ? []
     : [
-        `${policy} asks the outside authority ${lacks}, which cannot be asked: look for it in extensionProviders of the MeshConfig`,
+        `${policy} names the ext_authz provider ${lacks}, which is unavailable: check extensionProviders in the MeshConfig`,
       ];
 
 /** Evaluates the AUDIT policies, which never deny. */
@@ -173,7 +173,7 @@ function verdictOf(
 ): Pick<Explanation, "verdict" | "reason"> {
   if (peer.outcome === "refuses") {
     const by = peer.name === undefined ? "PeerAuthentication" : `PeerAuthentication ${peer.name}`;
-    return { verdict: "denied", reason: `${by} is STRICT, and the caller comes in plaintext` };
+    return { verdict: "denied", reason: `${by} is STRICT, and the client uses plaintext` };
   }
   const denies = deny.find(({ outcome }) => outcome === "refuses");
   if (denies !== undefined)
@@ -181,7 +181,7 @@ function verdictOf(
   if (allow.length === 0)
     return {
       verdict: "allowed",
-      reason: "no ALLOW policy holds for the workload, so all may call",
+      reason: "no ALLOW policy applies to the workload, so all clients are allowed",
     };
   const allows = allow.find(({ outcome }) => outcome === "allows");
   if (allows !== undefined)

@@ -127,7 +127,7 @@ function unavailableNotes({ workloads }: KnownTarget, candidates: readonly Candi
     .slice(0, RESULTS_MAX)
     .filter((one) => !candidates.some(({ known }) => known === one));
   const names = left.map(({ namespace, name, hosts }) => `${namespace}/${name}${onHosts(hosts)}`);
-  return left.length === 0 ? [] : [`not known here: who may call ${names.slice(0, 8).join(", ")}`];
+  return left.length === 0 ? [] : [`the policies of these workloads are not known here: ${names.slice(0, 8).join(", ")}`];
 }
 
 const onHosts = (hosts: readonly string[]): string =>
@@ -137,19 +137,19 @@ function notHere(to: string, { workloads, service }: KnownTarget): ExplainError 
   if (workloads.length === 0 && service !== undefined && !isMeshHost(service))
     return {
       code: "not_here",
-      message: `${JSON.stringify(to)} is what a ServiceEntry declares, and no workload of the mesh is behind it: no agent stands there, so nothing is enforced`,
+      message: `${JSON.stringify(to)} is a ServiceEntry with no mesh workload behind it: it has no agent, so no policy is enforced`,
       next: "`meshctl config endpoints` on the calling host shows where calls go",
     };
   if (workloads.length === 0)
     return {
       code: "not_here",
-      message: `no workload of the mesh is behind ${JSON.stringify(to)}: no agent stands there, so nothing is enforced`,
-      next: "declare it by a Workload, on a host that joined",
+      message: `no workload of the mesh is behind ${JSON.stringify(to)}: it has no agent, so no policy is enforced`,
+      next: "declare it in a Workload, on a host that has joined",
     };
   const hosts = [...new Set(workloads.flatMap((one) => one.hosts))];
   return {
     code: "not_here",
-    message: `who may call ${JSON.stringify(to)} is not known here: it runs elsewhere${onHosts(hosts)}`,
+    message: `the policies of ${JSON.stringify(to)} are not known here: it runs elsewhere${onHosts(hosts)}`,
     next: "ask the config server (without --admin), or the agent there",
   };
 }
@@ -255,7 +255,7 @@ const serverNameError = (
 ): Result<never, ExplainError> | undefined =>
   serverName === undefined || isTls === true
     ? undefined
-    : err(invalid(`port ${appPort} is not of TLS: its clients name no server there`));
+    : err(invalid(`port ${appPort} is not a TLS port, so its clients send no server name`));
 
 const requestOf = (port: InboundPort, query: ExplainQuery) =>
   serverNameError(port, query) ?? requestAt(port, query);
@@ -315,16 +315,16 @@ const invalid = (message: string): ExplainError => ({
 
 function queryProblem(query: ExplainQuery): ExplainError | undefined {
   const { method, path, headers, address, serverName } = query;
-  if (method !== undefined && !TOKEN.test(method)) return invalid("the method is no HTTP method");
+  if (method !== undefined && !TOKEN.test(method)) return invalid("the method is not a valid HTTP method");
   if (path !== undefined && (!path.startsWith("/") || NOT_NORMAL.test(path)))
     return invalid(
-      "the path must begin with `/`, and be normalised as agents do it: no `.`, `..` or empty segments, and what is not visible ASCII percent-encoded",
+      "the path must begin with `/` and be normalised: no `.`, `..` or empty segments, and all but visible ASCII percent-encoded",
     );
   const field = headers?.find(([name]) => !TOKEN.test(name) && claimPathOf(name) === undefined);
-  if (field !== undefined) return invalid(`${JSON.stringify(field[0])} is no header name`);
+  if (field !== undefined) return invalid(`${JSON.stringify(field[0])} is not a header name`);
   if (address !== undefined && canonicalAddress(address) === undefined)
-    return invalid(`${JSON.stringify(address)} is no IP address`);
+    return invalid(`${JSON.stringify(address)} is not an IP address`);
   if (serverName !== undefined && !SERVER_NAME.test(serverName))
-    return invalid(`${JSON.stringify(serverName)} is no server name`);
+    return invalid(`${JSON.stringify(serverName)} is not a server name`);
   return undefined;
 }

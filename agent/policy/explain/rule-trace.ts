@@ -74,7 +74,7 @@ const HTTP_ONLY: ClauseMiss = {
   asked: "an opaque connection",
 };
 
-const NOT_KEPT = "a value that is not kept";
+const NOT_KEPT = "a value that was not recorded";
 
 /** The clauses that depend on unrecorded values. */
 function unrecordedClauses(rule: AuthorizationRule, { notKept }: ExplainInput): ClauseMiss[] {

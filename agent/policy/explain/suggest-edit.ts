@@ -68,7 +68,7 @@ export function suggestEdits(
 const hostNotes = ({ identity }: Caller): string[] =>
   namespaceOf(identity) === SYSTEM_NAMESPACE
     ? [
-        `the caller is a host: that is every process there that no Workload names; better declare the one that calls`,
+        `the client is a host identity, which covers every process there that no Workload selects; prefer a Workload for the calling process`,
       ]
     : [];
 
@@ -89,7 +89,7 @@ function isAllowed(allow: readonly AuthorizationRules[], input: ExplainInput): b
 // PeerAuthentication edits.
 
 const BETTER =
-  "better than to let plaintext in: give the caller an identity, by a Workload for its process on a host that joined (`meshctl token create`)";
+  "safer than allowing plaintext: give the client an identity, with a Workload for its process on a host that has joined (`meshctl token create`)";
 
 function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: InboundPort): Part {
   const { mtlsBy, appPort } = port;
@@ -98,7 +98,7 @@ function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: Inbou
   const whole = mtlsBy?.policy ?? `${namespace}/default`;
   if (mtlsBy?.selects === true) {
     const path = `spec.portLevelMtls["${appPort}"].mode`;
-    const widens = "everybody who reaches the port, in plaintext";
+    const widens = "every client that reaches the port, in plaintext";
     return {
       changes: [{ ...base, name: whole, edit: "set", path, value: "PERMISSIVE", widens }],
       notes,
@@ -107,7 +107,7 @@ function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: Inbou
   if (Object.keys(labels).length === 0) {
     const path = "spec.mtls.mode";
     const widens =
-      "everybody, in plaintext, to every workload it holds for: this one has no labels to select it by";
+      "every client, in plaintext, to every workload that the policy applies to: this workload has no labels to select it by";
     return {
       changes: [{ ...base, name: whole, edit: "set", path, value: "PERMISSIVE", widens }],
       notes,
@@ -123,7 +123,7 @@ function allowPlaintext({ name, namespace, labels }: CalledWorkload, port: Inbou
       portLevelMtls: { [appPort]: { mode: "PERMISSIVE" } },
     },
   };
-  const widens = "everybody who reaches the port, in plaintext";
+  const widens = "every client that reaches the port, in plaintext";
   return {
     changes: [{ ...base, name: `${namespace}/${own}`, edit: "create", path: "", value, widens }],
     notes,
@@ -138,11 +138,11 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
     const excluded = exclusionOf(input.caller);
     if (excluded === undefined)
       return [
-        impossible(`${policy} denies it, and nothing is known of the caller to except it by`),
+        impossible(`${policy} denies it, and the client has no known identity or address to exempt`),
       ];
     const path = `spec.rules[${i}].from`;
     const base = { kind: "AuthorizationPolicy", name: policy } as const;
-    const widens = `whatever else ${policy} spec.rules[${i}] denies the caller`;
+    const widens = `everything else that ${policy} spec.rules[${i}] denies this client`;
     const [clause, value] = excluded;
     if (rule.from.length === 0) {
       const source = { source: { [clause]: [value] } };
@@ -205,7 +205,7 @@ function byCaller(rule: AuthorizationRule, input: ExplainInput): Found | undefin
       source[clause] !== undefined &&
       sourceMiss({ ...source, [clause]: undefined }, input) === undefined,
   );
-  const widens = (path: string): string => `the caller, to all that ${path} allows`;
+  const widens = (path: string): string => `this client, to everything that ${path} allows`;
   return at < 0
     ? { path: "from", value: { source: { [clause]: [value] } }, widens }
     : { path: `from[${at}].source.${clause}`, value, widens };
@@ -226,7 +226,7 @@ function byOperation(rule: AuthorizationRule, input: ExplainInput): Found | unde
     if (operationMiss({ ...operation, [clause]: undefined }, input) !== undefined) continue;
     const value = valueFor(clause, input);
     if (value === undefined || unrecordedField(operation, input.notKept) !== undefined) continue;
-    const widens = (path: string): string => `all callers that ${path} names, to the same`;
+    const widens = (path: string): string => `all clients that ${path} names, to the same operation`;
     return { path: `to[${i}].operation.${clause}`, value, widens };
   }
   return undefined;
@@ -266,7 +266,7 @@ function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | unde
   if (conditionMiss(condition, input) !== "values") return undefined;
   if (conditionMiss({ ...condition, values: undefined }, input) !== undefined) return undefined;
   const value = literalConditionValue(condition, input);
-  const widens = (path: string): string => `all callers that ${path} names, with that value`;
+  const widens = (path: string): string => `all clients that ${path} names, with that value`;
   return value === undefined ? undefined : { path: `when[${i}].values`, value, widens };
 }
 
@@ -285,11 +285,11 @@ function ownRule({ namespace, authorization }: CalledWorkload, input: ExplainInp
   const policy = (allow.find((one) => one.policy.startsWith(`${namespace}/`)) ?? allow[0])?.policy;
   const sourceClause = sourceOf(input.caller);
   if (policy === undefined || sourceClause === undefined)
-    return impossible("no line is offered: nothing is known of the caller to name it by");
+    return impossible("no edit is suggested: the client has no known identity or address");
   const operation = operationOf(input);
   if (operation === undefined)
     return impossible(
-      "no line is offered: the method or path would be read as a pattern in a policy, or is not kept",
+      "no edit is suggested: the method or path was not recorded, or a policy would read it as a pattern",
     );
   const [clause, value] = sourceClause;
   const rule = { from: [{ source: { [clause]: [value] } }], to: [{ operation }] };

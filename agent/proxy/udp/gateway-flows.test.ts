@@ -210,6 +210,6 @@ spec: { hosts: [apps], serviceAccount: web, process: { user: web }, services: [{
   const edge = new UdpGateway(DNS + web + udp(["web"]));
   expect(edge.send(53)).toBe("nothing");
   expect(warningsOf(edge.world)).toEqual([
-    "UDPRoute default/dns: spec.rules[0].backendRefs[0].port is 53, no UDP port of the service: none",
+    "UDPRoute default/dns: spec.rules[0].backendRefs[0].port is 53, which is not a UDP port of the service: none",
   ]);
 });

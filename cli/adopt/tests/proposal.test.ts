@@ -85,10 +85,10 @@ test("clients on observed hosts are allowed by service account, and others by ad
 test("system, loopback-only, idle and already declared listeners are excluded, each with a reason", () => {
   const { leftAlone } = propose([DB]);
   expect(leftAlone.map(({ what, why }) => `${what}: ${why}`)).toEqual([
-    "sshd at TCP 22: it belongs to the host",
-    "redis at TCP 6379: only this host's own programs reach it",
+    "sshd at TCP 22: it is a system service of the host",
+    "redis at TCP 6379: it listens only on loopback",
     "idle at TCP 7000: nothing called it",
-    "in-mesh at TCP 7001: a Workload names it already",
+    "in-mesh at TCP 7001: a Workload already declares it",
   ]);
 });
 

@@ -60,7 +60,7 @@ describe("explain of a denied request", () => {
       "to admit it:",
       "  in AuthorizationPolicy default/shop-readers, at spec.rules[0].from[0].source.principals, add",
       "    - mesh.test/ns/default/sa/batch",
-      "    this admits the caller, to all that spec.rules[0] allows",
+      "    this admits this client, to everything that spec.rules[0] allows",
     ]);
   });
 
@@ -105,7 +105,7 @@ test("explain of an allowed request exits with 0 and names the rule", async () =
 test("--from HOST uses the host's identity, and --from plaintext uses none", async () => {
   const host = await explain("--from", "vm1", "--to", "shop");
   expect(host.out).toContain("asked mesh.test/ns/ironmesh-system/sa/host.vm1");
-  expect(host.out).toContain("every process there that no Workload names");
+  expect(host.out).toContain("every process there that no Workload selects");
   const plaintext = await explain("--from", "plaintext", "--to", "shop", "--address", "10.9.9.9");
   expect(plaintext.out).toContain("plaintext from 10.9.9.9");
   expect(plaintext.out).toContain("asked no identity");
@@ -119,7 +119,7 @@ test("an invalid explain query fails with a suggestion", async () => {
     [["--from", "web", "--to", "shop", "--port", "81"], 1, "its ports: 80; choose one with --port"],
     [["--from", "web", "--to", "shop", "--tcp"], 1, "port 20002 speaks HTTP"],
     [["--from", "web", "--to", "shop", "--sni", "shop"], 1, "port 20002 is not of TLS"],
-    [["--from", "web", "--to", "shop", "--sni", "a/b"], 1, '"a/b" is no server name'],
+    [["--from", "web", "--to", "shop", "--sni", "a/b"], 1, '"a/b" is not a server name'],
     [["--from", "web", "--to", "shop", "--path", "a"], 1, "must begin with `/`"],
     [["nonsense"], 1, "x-ironmesh-decision, and in the agent's log"],
     [["000000-00000-1"], 1, "no host of this mesh has made that decision"],

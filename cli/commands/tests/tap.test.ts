@@ -181,7 +181,7 @@ test("only an admin reads the headers of providers, and a reader's copy cannot b
   const documents = await read(await operator("reader", "write:default"));
   expect(JSON.stringify(documents)).not.toContain("s3cret");
   const { body } = await mesh.request("POST", "/v1/apply", { documents });
-  expect(JSON.stringify(body).match(/write the true value/g)).toHaveLength(3);
+  expect(JSON.stringify(body).match(/write the real value/g)).toHaveLength(3);
 });
 
 test("a log directory inside the state directory is rejected", () => {

@@ -151,7 +151,7 @@ test("a change is rejected if it activates an invalid stored rule", async () => 
   );
   const services = [{ name: "vault", ports: [{ port: 443, protocol: "TLS" }] }];
   const refused = await world.apply([workload("shop/vault", ["a"], 1002, { services })]);
-  expect(JSON.stringify(refused)).toContain("within none of this resource's hosts");
+  expect(JSON.stringify(refused)).toContain("which none of this resource's hosts covers");
 });
 
 test("a rule gets a warning that another rule has its host, even if that host is not a service", async () => {

@@ -143,7 +143,7 @@ if (can)
       const { code, stderr } = await mesh.explainThere("a", ...args);
       expect([code, stderr]).toEqual([
         1,
-        expect.stringContaining("is what a ServiceEntry declares"),
+        expect.stringContaining("is a ServiceEntry with no mesh workload"),
       ]);
       expect(stderr).toContain("meshctl config endpoints");
     });

@@ -166,7 +166,7 @@ function autoPassthroughOf(
     deps.problems.warn(
       gateway.title,
       path,
-      `passes nothing on at ${deps.host.name}, which is in no network: give its Workload the label ${NETWORK}`,
+      `forwards nothing on ${deps.host.name}, which is in no network: give its Workload the label ${NETWORK}`,
     );
   if (selector.is === "agent" && selector.hasProxyHeader === true)
     deps.problems.warn(

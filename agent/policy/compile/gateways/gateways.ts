@@ -40,7 +40,7 @@ export function compileGateways(deps: GatewaysDeps): GatewayPort[] {
         deps.problems.warn(
           first.gateway.title,
           pathOf(first, "number"),
-          `is served by Workload ${other} on ${deps.host.name}, so ${workload.namespace}/${workload.name} does not`,
+          `is already served by Workload ${other} on ${deps.host.name}, so ${workload.namespace}/${workload.name} does not serve it`,
         );
     }
   });
@@ -108,7 +108,7 @@ function warnAboutDuplicateHosts(servers: readonly Server[], problems: ProblemLi
       const first = owners.get(host) ?? server;
       owners.set(host, first);
       if (first === server) continue;
-      const reason = `has ${host}, which port ${server.spec.port.number} serves as ${serverPath(first)} of ${first.gateway.title} says`;
+      const reason = `has ${host}, which port ${server.spec.port.number} already serves by ${serverPath(first)} of ${first.gateway.title}`;
       problems.warn(server.gateway.title, serverPath(server), reason);
     }
   }
@@ -130,7 +130,7 @@ function compilePort(
       deps.problems.warn(
         server.gateway.title,
         pathOf(server, "protocol"),
-        `is not served: port ${spec.port.number} speaks ${spec.port.protocol}, as ${servers[0].gateway.title} says`,
+        `is not served: port ${spec.port.number} already has protocol ${spec.port.protocol} in ${servers[0].gateway.title}`,
       );
     return isAlike;
   });

@@ -44,7 +44,7 @@ function notServedReason(
   if (hasProxyHeader === true)
     return `is not served by Workload ${self}: it has proxyProtocol, and datagrams have no such header`;
   if (other === undefined || `${other.namespace}/${other.name}` === self) return undefined;
-  return `is served by Workload ${other.namespace}/${other.name} on ${host.name}, so ${self} does not`;
+  return `is already served by Workload ${other.namespace}/${other.name} on ${host.name}, so ${self} does not serve it`;
 }
 
 const portOf = (

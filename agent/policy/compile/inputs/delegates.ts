@@ -28,7 +28,7 @@ export function withDelegates(
       const part = parts.get(`${namespace}/${name}`);
       const path = `spec.http[${i}].delegate`;
       if (part === undefined || !isExportedTo(rule.namespace, namespace, part.spec.exportTo)) {
-        const why = part === undefined ? "there is none without hosts" : "it is not exported here";
+        const why = part === undefined ? "it does not exist, or it has hosts" : "it is not exported to this namespace";
         problems.warn(rule.title, path, `means VirtualService ${namespace}/${name}, and ${why}`);
         return [];
       }
@@ -52,7 +52,7 @@ function merged(
   return (part.spec.http ?? []).flatMap((own, i) => {
     const matches = mergedMatches(match ?? [], own.match ?? []);
     if (matches === undefined) {
-      const reason = `is left out for ${title}, whose route takes less than these matches`;
+      const reason = `is ignored for ${title}, whose delegating route does not cover these matches`;
       problems.warn(part.title, `spec.http[${i}].match`, reason);
       return [];
     }

@@ -39,7 +39,7 @@ export function withListenerSets<Gateway extends Resource<ListenersSpec>>(
       problems.warn(
         set.title,
         "spec.parentRef",
-        `names ${called}, which takes no ListenerSets of namespace ${set.namespace}: say so in its allowedListeners`,
+        `names ${called}, which accepts no ListenerSets from namespace ${set.namespace}: allow them in its allowedListeners`,
       );
   }
   return gateways.map((gateway) => {

@@ -67,4 +67,4 @@ export const PROBLEMS_MAX = 1000;
 const FAIL_CLOSED_MAX = 100;
 
 const UNKNOWN_PART =
-  "is unknown to this version, which therefore refuses more than the resource says: upgrade the agent";
+  "is unknown to this version, which fails closed and denies more than the resource specifies: upgrade the agent";

@@ -83,7 +83,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
       this.#deps.problems.warn(
         route.title,
         `${path}.kind`,
-        `is ${kind} of group "${group}", which takes no routes here: name a Gateway, a ListenerSet or a ServiceEntry, or a Service with \`group: ""\``,
+        `is ${kind} of group "${group}", which cannot be a route's parent: name a Gateway, a ListenerSet or a ServiceEntry, or a Service with \`group: ""\``,
       );
   }
 
@@ -154,7 +154,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     if (found.length === 0)
       problems.warn(route.title, `${path}.name`, `means ${title}: there is none`);
     else if (having.length === 0)
-      problems.warn(route.title, path, `names a port that ${title} has not`);
+      problems.warn(route.title, path, `names a port that ${title} does not have`);
     for (const index of having)
       this.#byService.set(index, [...(this.#byService.get(index) ?? []), { route, to }]);
   }
@@ -187,23 +187,23 @@ function conditions(
     [
       ({ spec }) => isWanted(ref.port, spec.port),
       `${path}.port`,
-      () => `is ${ref.port}, where ${gateway} has no such listener`,
+      () => `is ${ref.port}, but ${gateway} has no matching listener on that port`,
     ],
     [
       (one) => acceptsKind(one, kind),
       path,
-      () => `names ${gateway}, whose listener takes no ${kind} there`,
+      () => `names ${gateway}, whose listener does not accept the kind ${kind}`,
     ],
     [
       (one) => acceptsNamespace(one, namespace),
       path,
       () =>
-        `names ${gateway}, which takes no routes of namespace ${namespace}: say so in allowedRoutes of its listener`,
+        `names ${gateway}, which accepts no routes from namespace ${namespace}: allow them in allowedRoutes of its listener`,
     ],
     [
       (one) => commonHosts(route, one).length > 0,
       "spec.hostnames",
-      (left) => `has no host that ${gateway} has too: ${left.map(({ host }) => host).join(", ")}`,
+      (left) => `has no host in common with ${gateway}: ${left.map(({ host }) => host).join(", ")}`,
     ],
   ];
 }

@@ -178,5 +178,5 @@ const NOTHING_MATCHED: HttpRoute = {
   name: "no-route",
   matches: [],
   headers: NO_HEADERS,
-  action: { is: "direct", status: 404, body: "no rule of an HTTPRoute takes this request" },
+  action: { is: "direct", status: 404, body: "no HTTPRoute rule matches this request" },
 };

@@ -193,7 +193,7 @@ const everythingTo = (cluster: number): Destination => ({
 const noBackend = (status: number): HttpRoute["action"] => ({
   is: "direct",
   status,
-  body: "no backend of this route can take requests",
+  body: "this route has no valid backend",
 });
 
 type Modifier = FilterSpec["requestHeaderModifier"];

@@ -62,7 +62,7 @@ const distinct = (own: readonly Listener[], problems?: ProblemList): Listener[] 
       problems?.warn(
         one.owner.title,
         `spec.listeners[${one.at}]`,
-        `is not served, nor is listener ${other.spec.name}: clients of port ${one.spec.port} could mean either`,
+        `is not served, nor is listener ${other.spec.name}: they conflict on port ${one.spec.port}`,
       );
     return other === undefined;
   });

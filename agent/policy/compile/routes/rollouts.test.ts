@@ -118,7 +118,7 @@ test("of two Rollouts for one service the older wins", () => {
   const { actions, warnings } = compiled(`${SHOP}${rollout(V1, V2, "a")}${rollout(V2, V1, "b")}`);
   expect(actions).toEqual(["90% v1|shop.example, 10% v2|shop.example by Rollout default/a"]);
   expect(warnings).toEqual([
-    "spec.from.host has a Rollout already: this one does nothing until Rollout default/a is deleted",
+    "spec.from.host already has a Rollout: this one has no effect until Rollout default/a is deleted",
   ]);
 });
 

@@ -54,7 +54,7 @@ export class Rollouts {
     if (from === undefined || to === undefined) return;
     const other = this.#shifts.find((one) => one.from.service === from.service);
     if (other !== undefined) {
-      const reason = `has a Rollout already: this one does nothing until ${other.title} is deleted`;
+      const reason = `already has a Rollout: this one has no effect until ${other.title} is deleted`;
       problems.warn(rule.title, "spec.from.host", reason);
       return;
     }
@@ -93,7 +93,7 @@ export class Rollouts {
     );
     const blocks = allocated.filter((one) => one !== undefined);
     if (blocks.length < BLOCKS) {
-      this.#deps.problems.warn(title, "", "finds no shared counter left on this agent");
+      this.#deps.problems.warn(title, "", "cannot be applied: this agent has no shared counters left");
       return undefined;
     }
     const { cookie } = spec;

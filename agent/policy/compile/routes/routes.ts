@@ -168,7 +168,7 @@ export class Routes {
       problems.warn(
         rule.title,
         `spec.hosts[${at}]`,
-        `is taken by the http rules of ${first.title}, which is older, or first by name; these hold only for ports those leave out`,
+        `is already routed by the http rules of ${first.title}, which is older, or first by name; these rules apply only to ports that it omits`,
       );
     if (known === undefined) this.#exact.set(host, [rule]);
     else if (!known.includes(rule)) known.push(rule);
@@ -182,8 +182,8 @@ export class Routes {
       const wider = services.find((one) => wildcardMatches(one.host, host));
       const reason =
         wider === undefined
-          ? "and there is no such service: nobody can call it"
-          : `which is part of ${wider.host}, and no connection to its ports says a name: write a ServiceEntry for ${host} with \`addresses\`, or the rules hold for no call`;
+          ? "and there is no such service: the rules are unused"
+          : `which is part of ${wider.host}, and connections to its ports carry no host name: write a ServiceEntry for ${host} with \`addresses\`, or the rules never apply`;
       problems.warn(title, path, `means ${host}, ${reason}`);
       return;
     }
@@ -193,7 +193,7 @@ export class Routes {
       problems.warn(
         title,
         path,
-        `has \`tls\` rules that never hold: no port of ${host} is of protocol TLS or HTTPS`,
+        `has \`tls\` rules that never apply: no port of ${host} has protocol TLS or HTTPS`,
       );
     for (const [is, rules] of [
       ["tcp", spec.http],
@@ -203,7 +203,7 @@ export class Routes {
         problems.warn(
           title,
           path,
-          `has rules that never hold: all ports of ${host} are ${[...new Set(protocols)].join(" or ")}`,
+          `has rules that never apply: all ports of ${host} are ${[...new Set(protocols)].join(" or ")}`,
         );
   }
 
@@ -271,7 +271,7 @@ export class Routes {
         this.#deps.problems.warn(
           rule.title,
           `${path}.fault.${kind}`,
-          "happens to nobody: write `percentage: {value: 100}` for everybody",
+          "affects no requests: write `percentage: {value: 100}` to affect all",
         );
     return {
       is: "forward",
@@ -384,7 +384,7 @@ export class Routes {
         const name = hosts.resolve(written, namespace);
         if (own.includes(name) || own.some((host) => wildcardMatches(host, name))) return;
         const at = `${path}.match[${i}].sniHosts[${j}]`;
-        problems.error(title, at, `is ${written}, which is within none of this resource's hosts`);
+        problems.error(title, at, `is ${written}, which none of this resource's hosts covers`);
       });
     });
   }

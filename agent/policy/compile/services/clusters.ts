@@ -244,7 +244,7 @@ export class Clusters {
     if (secured === undefined) return policy;
     const { title, tls, client } = secured;
     if (policy.tls !== undefined) {
-      const reason = `is not used: ${rule?.titles[0]} has \`tls\` for the same`;
+      const reason = `is not used: ${rule?.titles[0]} has \`tls\` for the same service`;
       this.#deps.problems.warn(title, "spec.targetRefs", reason);
       return policy;
     }
@@ -266,7 +266,7 @@ export class Clusters {
       this.#deps.problems.warn(
         rule?.titles[0] ?? host,
         "spec.trafficPolicy.loadBalancer.consistentHash",
-        `finds no ${hashBy.is} on port ${port} of ${host}, which is no HTTP: any endpoint is taken; only useSourceIp holds there`,
+        `cannot hash by ${hashBy.is} on port ${port} of ${host}, which is not HTTP: any endpoint is chosen; only useSourceIp works there`,
       );
   }
 
@@ -312,7 +312,7 @@ export class Clusters {
     this.#deps.problems.warn(
       rule?.titles[0] ?? host,
       "spec.trafficPolicy.outlierDetection.maxEjectionPercent",
-      `is ${percent}, so of fewer than ${Math.ceil(100 / percent)} endpoints none is ever ejected, as in Envoy: ${host} or a subset of it has fewer`,
+      `is ${percent}, so no endpoint is ever ejected when there are fewer than ${Math.ceil(100 / percent)}, as in Envoy: ${host} or a subset of it has fewer`,
     );
   }
 
@@ -333,8 +333,8 @@ export class Clusters {
         `${what} for ${host}, whose resolution is NONE`,
       );
     if (subset !== undefined) warn("spec.subsets", `${subset} has no endpoint`);
-    if (outlier !== undefined) warn("spec.trafficPolicy.outlierDetection", "ejects nobody");
-    if (tls === "mutual") warn("spec.trafficPolicy.tls.mode", "ISTIO_MUTUAL leaves nobody");
+    if (outlier !== undefined) warn("spec.trafficPolicy.outlierDetection", "ejects no endpoint");
+    if (tls === "mutual") warn("spec.trafficPolicy.tls.mode", "ISTIO_MUTUAL leaves no endpoint");
   }
 
   #endpointsOf(
@@ -393,10 +393,10 @@ export class Clusters {
       return { mesh: { ...route, serverName, gateways } };
     }
     const why = isUdp
-      ? "gateways between networks carry no datagrams"
+      ? "cross-network gateways do not carry UDP"
       : isPeer
         ? `no gateway there has the service among its \`hosts\``
-        : "gateways between networks carry mTLS between agents alone";
+        : "cross-network gateways carry only mTLS between agents";
     const reason = `leaves out ${id}, which is in another network: ${why}`;
     this.#deps.problems.warn(service.host, "spec.endpoints", reason);
     return "none";
@@ -431,13 +431,13 @@ export class Clusters {
     const warn = (field: string, what: string): void =>
       problems.warn(ruleTitle, `spec.trafficPolicy.tls.${field}`, what);
     if (policy.tls === "outside" && source.hasAgent)
-      warn("mode", `calls ${id} past its agent, as nobody: write ISTIO_MUTUAL for workloads`);
+      warn("mode", `bypasses the agent of ${id} and sends no identity: write ISTIO_MUTUAL for workloads`);
     const mesh = this.#meshRoute(service, source, target, policy);
     if (policy.tls !== "mutual") return { mesh };
     if (mesh === undefined)
-      warn("mode", `ISTIO_MUTUAL leaves out ${id}: no agent runs there to answer with mTLS`);
+      warn("mode", `ISTIO_MUTUAL leaves out ${id}: it has no agent to accept mTLS`);
     else if (policy.peers?.includes(mesh.identity) === false)
-      warn("subjectAltNames", `leaves out ${id}, which is ${mesh.identity}`);
+      warn("subjectAltNames", `leaves out ${id}, whose identity is ${mesh.identity}`);
     else return { mesh };
     return "none";
   }
@@ -562,7 +562,7 @@ function proxyHeaderProblem(
   const acceptsHeader = !hasAgent || tls === "disable" || tls === "outside" || protocol === "tcp";
   return options.greeting?.is !== "proxy_header" || acceptsHeader
     ? undefined
-    : "whose agent reads requests: it tells the app itself";
+    : "whose agent parses HTTP and identifies the client to the app itself";
 }
 
 const hostPort = (address: string, port: number): string => {

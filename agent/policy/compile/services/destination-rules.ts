@@ -130,8 +130,8 @@ export class DestinationRules {
     if (others.length === 0) return `which no DestinationRule for ${host} declares`;
     const advice = others.includes(service.namespace)
       ? "widen its exportTo"
-      : `write one in ${service.namespace} for all`;
-    return `which DestinationRules for ${host} declare for clients in ${others.join(", ")} alone: ${advice}`;
+      : `write one in ${service.namespace} for all clients`;
+    return `which DestinationRules for ${host} declare only for clients in ${others.join(", ")}: ${advice}`;
   }
 
   #in(

@@ -60,7 +60,7 @@ export class PeerAuthentications {
       problems.warn(
         policy.title,
         "spec.selector",
-        "holds for nobody: in the root namespace a PeerAuthentication must have no selector",
+        "matches no workload: in the root namespace a PeerAuthentication must have no selector",
       );
       return;
     }
@@ -74,7 +74,7 @@ export class PeerAuthentications {
       problems.warn(
         policy.title,
         "spec",
-        `is ignored: ${first.title} holds here: it is older, or first by name`,
+        `is ignored: ${first.title} takes precedence, because it is older, or first by name`,
       );
   }
 }

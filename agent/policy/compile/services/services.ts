@@ -338,9 +338,9 @@ function withLookup(
     return [];
   };
   if (lookup === undefined)
-    return leaveOut("it is a host name, and only resolution DNS looks names up");
+    return leaveOut("it is a host name, which needs resolution DNS");
   if (address.endsWith(".mesh"))
-    return leaveOut("it is a name of the mesh, which no resolver of a host knows");
+    return leaveOut("it is a mesh name, which the host's resolver cannot resolve");
   return [{ ...endpoint, address, lookup }];
 }
 

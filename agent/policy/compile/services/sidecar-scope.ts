@@ -46,7 +46,7 @@ export class SidecarScopes {
       if (spec.workloadSelector !== undefined) continue;
       const first = forAll.get(namespace);
       if (first === undefined) forAll.set(namespace, title);
-      else problems.warn(title, "spec", `is ignored: ${first} holds for the same workloads`);
+      else problems.warn(title, "spec", `is ignored: ${first} applies to the same workloads`);
     }
   }
 

@@ -32,7 +32,7 @@ export function compileExtAuthzProviders(
       problems.warn(
         config.title,
         `spec.extensionProviders[${i}]`,
-        `${compiled}; what CUSTOM policies ask of it is refused`,
+        `${compiled}; requests that CUSTOM policies send to it are denied`,
       );
   });
   for (const { title, spec } of sources.AuthorizationPolicy) {
@@ -40,12 +40,12 @@ export function compileExtAuthzProviders(
     const named = config?.spec.extensionProviders?.find((one) => one.name === name);
     if (name === undefined || named?.envoyExtAuthzGrpc || named?.envoyExtAuthzHttp) continue;
     const reason = named
-      ? "is no outside authority"
-      : "is in no `extensionProviders` of the MeshConfig";
+      ? "is not an ext_authz provider"
+      : "is not in the MeshConfig's `extensionProviders`";
     problems.warn(
       title,
       "spec.provider.name",
-      `${JSON.stringify(name)} ${reason}, so what the rules match is refused`,
+      `${JSON.stringify(name)} ${reason}, so traffic that matches the rules is denied`,
     );
   }
   return found;
@@ -154,15 +154,15 @@ export function findProviderPort(
 ): ProviderAddress | string {
   const [written = "", namespace = ownNamespace] = spec.service.split("/").reverse();
   const service = services[hosts.find(written, namespace) ?? -1];
-  if (service === undefined) return `asks ${spec.service}, which is no service of the mesh`;
+  if (service === undefined) return `names ${spec.service}, which is not a service of the mesh`;
   const port = service.ports.find((one) => one.port === Number(spec.port));
-  if (port === undefined) return `asks port ${spec.port}, which ${service.host} does not have`;
+  if (port === undefined) return `names port ${spec.port}, which ${service.host} does not have`;
   if ((service.vip4 ?? service.vip6) === undefined)
-    return `asks ${service.host}, which has no virtual address`;
+    return `names ${service.host}, which has no virtual address`;
   const isRight = port.protocol === "http" && (!isGrpc || port.speaks === "http2");
   return isRight
     ? { host: service.host, port: port.port }
-    : `asks port ${spec.port} of ${service.host}, which must be of protocol ${isGrpc ? "GRPC" : "HTTP"}`;
+    : `names port ${spec.port} of ${service.host}, which must have protocol ${isGrpc ? "GRPC" : "HTTP"}`;
 }
 
 const httpLists = (http: NonNullable<ExtensionProviderSpec["envoyExtAuthzHttp"]>) => ({

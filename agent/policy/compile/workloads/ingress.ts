@@ -45,7 +45,7 @@ export function withIngress(
       deps.problems.warn(
         sidecar.title,
         `spec.ingress[${i}].tls`,
-        `is not used: a PeerAuthentication must say DISABLE for port ${number}, as in Istio`,
+        `is not used: a PeerAuthentication must set DISABLE for port ${number}, as in Istio`,
       );
   });
   return [...found.values()].map((port) => {
@@ -53,7 +53,7 @@ export function withIngress(
     if (pool === undefined || port.protocol === "udp") return port;
     const limits = poolAt(`${workload.namespace}/${workload.name}|${port.appPort}`, pool, deps);
     if (limits === undefined)
-      deps.problems.error(sidecar.title, "", "finds no shared counter left on this agent");
+      deps.problems.error(sidecar.title, "", "cannot be applied: this agent has no shared counters left");
     return { ...port, pool: limits };
   });
 }

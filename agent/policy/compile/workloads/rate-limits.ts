@@ -42,7 +42,7 @@ export const compileRateLimits = (
         deps.problems.warn(
           policy.title,
           "spec.limits",
-          `do not count callers that do not begin with HTTP at ${deps.undeclared} of ${workload.namespace}/${workload.name}: declare \`protocol: HTTP\` there`,
+          `do not apply to connections that do not begin with HTTP at ${deps.undeclared} of ${workload.namespace}/${workload.name}: declare \`protocol: HTTP\` there`,
         );
       return policy.spec.limits.map((limit) => compileLimit(policy, limit, workload, deps));
     });
@@ -61,7 +61,7 @@ function compileLimit(
   const key = `limit|${name}|${workload.namespace}/${workload.name}|${requests}/${perMs}/${burst}`;
   const slot = slots.take(key);
   if (slot === undefined)
-    problems.error(policy.title, "", "finds no shared counter left on this agent: remove limits");
+    problems.error(policy.title, "", "cannot be applied: this agent has no shared counters left; remove limits");
   return {
     name,
     to: (limit.to ?? []).map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),

@@ -60,7 +60,7 @@ export class TelemetryProviders {
     if (forms.some((form) => provider?.[form] !== undefined)) return;
     const reason =
       provider === undefined
-        ? "is in no `extensionProviders` of the MeshConfig: add it there"
+        ? "is not in the MeshConfig's `extensionProviders`: add it there"
         : `is a provider of another kind: name one with \`${forms.join("` or `")}\``;
     this.#problems.warn(document, path, `${JSON.stringify(name)} ${reason}`);
   }

@@ -71,7 +71,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       deps.problems.error(
         title,
         "spec.process",
-        `are the processes of ${other} too, on host ${deps.host.name}: give one of them a ${areContainers(selector) ? selector.is : "user"} of its own`,
+        `selects the same processes as ${other} on host ${deps.host.name}: give one of them a ${areContainers(selector) ? selector.is : "user"} of its own`,
       );
     seen.set(processes, title);
     const outboundPort = deps.ports.take(`${namespace}/${name}`);
@@ -79,7 +79,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       deps.problems.error(
         title,
         "spec.hosts",
-        `is one workload too many for ${deps.host.name}: a host holds 99`,
+        `is one workload too many for ${deps.host.name}: the limit is 99 per host`,
       );
       continue;
     }
@@ -190,7 +190,7 @@ function warnIfNoSni(
       problems.warn(
         `AuthorizationPolicy ${policy.policy}`,
         "spec.rules",
-        `ask for connection.sni, and there is none at port ${appPort} of ${workload}: it is not of protocol TLS or HTTPS`,
+        `match on connection.sni, but port ${appPort} of ${workload} has no SNI: its protocol is not TLS or HTTPS`,
       );
   }
 }
@@ -209,7 +209,7 @@ function warnIfNoEndUser(
       problems.warn(
         `AuthorizationPolicy ${policy}`,
         "spec.rules",
-        `ask for the end user, and no RequestAuthentication holds for ${workload}: no token is verified there`,
+        `match on the end user, but no RequestAuthentication applies to ${workload}: no token is verified there`,
       );
 }
 
@@ -225,7 +225,7 @@ function warnIfNoProtocol(
   problems.warn(
     title,
     "spec.services",
-    `declare no protocol for ${portsIn(undeclared)}, so the app is not told who calls (x-forwarded-client-cert): if it speaks HTTP, say \`protocol: HTTP\``,
+    `declare no protocol for ${portsIn(undeclared)}, so the app does not get the client's identity (x-forwarded-client-cert): if it speaks HTTP, write \`protocol: HTTP\``,
   );
 }
 
@@ -285,7 +285,7 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
         deps.problems.warn(
           title,
           "spec.services",
-          `speak both ${differ.holds} and ${differ.other} at port ${declared.targetPort}; ${differ.holds} holds`,
+          `declare both ${differ.holds} and ${differ.other} for port ${declared.targetPort}; ${differ.holds} is used`,
         );
       known.services.push({ service, port: declared.port });
     }

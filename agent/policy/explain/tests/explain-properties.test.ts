@@ -49,7 +49,7 @@ function ruleMatches(
 }
 
 const isAboutExtAuthz = (note: string): boolean =>
-  / (is asked about|asks the outside authority) /.test(note);
+  / (checks it first|checks only HTTP,|names the ext_authz provider) /.test(note);
 const isAboutDryRuns = (note: string): boolean => note.startsWith("if the dry runs were enforced");
 
 function checkRules(workload: CalledWorkload, step: ExplainStep, call: ExplainInput): void {

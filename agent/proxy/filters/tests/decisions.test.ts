@@ -116,7 +116,7 @@ describe("a request", () => {
     const { record, explanation } = explained(mesh.server, idIn(response), limits);
     expect(record).toMatchObject({ cause: "rate_limit", by: "default/server:all" });
     expect(explanation?.reason).toBe(
-      "RateLimit default/server had no room left: spec.limits[0] takes 1 requests in 10000 ms, 1 at once for each identity",
+      "RateLimit default/server was exceeded: spec.limits[0] allows 1 requests in 10000 ms, 1 at once for each identity",
     );
     expect(explanation?.steps.at(-1)).toMatchObject({ kind: "RateLimit", outcome: "refuses" });
   });

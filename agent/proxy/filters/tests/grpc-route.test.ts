@@ -238,7 +238,7 @@ test("a listener with allowed kinds accepts GRPCRoutes only if it lists them", (
     gateway(HTTP.replace(" }", `, allowedRoutes: { kinds: [${kinds}] } }`)) + callRules(to("v1"));
   expectCalls(of("{ kind: GRPCRoute }"), [["a.B/C", "v1"]]);
   expect(warningsOf(expectCalls(of("{ kind: HTTPRoute }"), [["a.B/C", "12"]]))).toEqual([
-    "GRPCRoute default/calls: spec.parentRefs[0] names Gateway default/public, whose listener takes no GRPCRoute there",
+    "GRPCRoute default/calls: spec.parentRefs[0] names Gateway default/public, whose listener does not accept the kind GRPCRoute",
   ]);
 });
 

@@ -146,7 +146,7 @@ describe("filters", () => {
     expect(world.reached.map(({ text }) => text.split(" ")[1])).toEqual(["/full", "/new/x"]);
     const two = `backendRefs: [{ name: v1, port: 80 }, { name: v2, port: 80, filters: [${redirects(full)}] }]`;
     expect(readResources(rules(two), "the test").problems.map(({ reason }) => reason)).toEqual([
-      "holds only for the only backend of a rule: write it for the whole rule",
+      "is allowed only if the rule has a single backend: write it for the whole rule",
     ]);
   });
 
@@ -232,8 +232,8 @@ describe("backends", () => {
     );
     expect(warningsOf(world)).toEqual([
       "HTTPRoute default/web: spec.rules[0].backendRefs[0].name means absent.default.mesh, which does not exist",
-      'HTTPRoute default/web: spec.rules[1].backendRefs[0].kind is Thing of group "unknown.io": only Service and Hostname get requests',
-      "HTTPRoute default/web: spec.rules[2].backendRefs[0].port is 81, which the service has not: 80",
+      'HTTPRoute default/web: spec.rules[1].backendRefs[0].kind is Thing of group "unknown.io": only Service and Hostname can be backends',
+      "HTTPRoute default/web: spec.rules[2].backendRefs[0].port is 81, which the service does not have: 80",
     ]);
   });
 
@@ -382,11 +382,11 @@ test("an unattached route gives a warning with the field's path", () => {
     ],
     [
       "{ name: public, port: 81 }",
-      "spec.parentRefs[0].port is 81, where Gateway default/public has no such listener",
+      "spec.parentRefs[0].port is 81, but Gateway default/public has no matching listener on that port",
     ],
     [
       "{ name: public, kind: Service }",
-      'spec.parentRefs[0].kind is Service of group "gateway.networking.k8s.io", which takes no routes here: name a Gateway, a ListenerSet or a ServiceEntry, or a Service with `group: ""`',
+      'spec.parentRefs[0].kind is Service of group "gateway.networking.k8s.io", which cannot be a route\'s parent: name a Gateway, a ListenerSet or a ServiceEntry, or a Service with `group: ""`',
     ],
     [
       "{ name: absent, kind: ServiceEntry, group: networking.istio.io }",

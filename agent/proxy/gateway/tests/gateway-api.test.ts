@@ -219,7 +219,7 @@ describe("hosts", () => {
       ],
     );
     expect(warningsOf(world)).toEqual([
-      `HTTPRoute default/s5: spec.hostnames has no host that Gateway default/public has too: ${hosts.join(", ")}`,
+      `HTTPRoute default/s5: spec.hostnames has no host in common with Gateway default/public: ${hosts.join(", ")}`,
     ]);
   });
 

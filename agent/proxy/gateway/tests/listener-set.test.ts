@@ -90,7 +90,7 @@ spec:
       const namespace = "more" in options ? "elsewhere" : "default";
       expect(responseFor(closed, options)).toEqual([
         "nobody listens",
-        `ListenerSet ${namespace}/team: spec.parentRef names Gateway default/public, which takes no ListenerSets of namespace ${namespace}: say so in its allowedListeners`,
+        `ListenerSet ${namespace}/team: spec.parentRef names Gateway default/public, which accepts no ListenerSets from namespace ${namespace}: allow them in its allowedListeners`,
         `HTTPRoute ${namespace}/web: spec.parentRefs[0].name means ListenerSet ${namespace}/team of gateway.networking.k8s.io: no Gateway serves one`,
       ]);
     }
@@ -146,7 +146,7 @@ spec:
       8080,
     );
     expect(warningsOf(world)).toEqual([
-      "HTTPRoute elsewhere/two: spec.parentRefs[0] names ListenerSet default/team, which takes no routes of namespace elsewhere: say so in allowedRoutes of its listener",
+      "HTTPRoute elsewhere/two: spec.parentRefs[0] names ListenerSet default/team, which accepts no routes from namespace elsewhere: allow them in allowedRoutes of its listener",
     ]);
   });
 

@@ -35,10 +35,10 @@ describe("a route without a listener gives a warning, and its clients get 404", 
         "sectionName: three",
         ".sectionName is three, and the listeners of Gateway default/public are one, two",
       ],
-      ["port: 81", ".port is 81, where Gateway default/public has no such listener"],
+      ["port: 81", ".port is 81, but Gateway default/public has no matching listener on that port"],
       [
         "sectionName: one, port: 8080",
-        ".port is 8080, where Gateway default/public has no such listener",
+        ".port is 8080, but Gateway default/public has no matching listener on that port",
       ],
     ] as const)
       expectRefused(gateway(two) + at(`name: public, ${ref}`, all("v1")), `${parent}${warning}`);
@@ -79,7 +79,7 @@ spec:
     ])
       expectRefused(
         from(namespaces),
-        "HTTPRoute elsewhere/web: spec.parentRefs[0] names Gateway default/public, which takes no routes of namespace elsewhere: say so in allowedRoutes of its listener",
+        "HTTPRoute elsewhere/web: spec.parentRefs[0] names Gateway default/public, which accepts no routes from namespace elsewhere: allow them in allowedRoutes of its listener",
       );
   });
 
@@ -88,7 +88,7 @@ spec:
       gateway(HTTP.replace(" }", `, allowedRoutes: { kinds: [${names}] } }`)) +
       at("name: public", all("v1"));
     const warning =
-      "HTTPRoute default/web: spec.parentRefs[0] names Gateway default/public, whose listener takes no HTTPRoute there";
+      "HTTPRoute default/web: spec.parentRefs[0] names Gateway default/public, whose listener does not accept the kind HTTPRoute";
     expectRefused(kinds("{ kind: GRPCRoute }"), warning);
     expectRefused(kinds("{ kind: InvalidRoute }"), warning);
     expectRefused(kinds("{ group: example.org, kind: HTTPRoute }"), warning);

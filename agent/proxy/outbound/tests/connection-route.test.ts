@@ -110,7 +110,7 @@ describe("TCPRoutes", () => {
     const yaml = gateway("[{ name: http, port: 80, protocol: HTTP }]");
     const world = expectServers(yaml + tcp(`${TO_GATEWAY}, ${to("one")}`), []);
     expect(warningsOf(world)).toEqual([
-      "TCPRoute default/tcp: spec.parentRefs[0] names Gateway default/public, whose listener takes no TCPRoute there",
+      "TCPRoute default/tcp: spec.parentRefs[0] names Gateway default/public, whose listener does not accept the kind TCPRoute",
     ]);
   });
 });
@@ -158,13 +158,13 @@ describe("TLSRoutes", () => {
   test("TLSRouteInvalidNoMatchingListener, and a passthrough listener accepts no TCPRoute", () => {
     const yaml = tls("abc.example.com", "one") + tcp(`${TO_GATEWAY}, ${to("one")}`);
     expect(warningsOf(expectServers(gateway(`[${listener("a", 7001)}]`) + yaml, []))).toEqual([
-      "TLSRoute default/of-one: spec.parentRefs[0] names Gateway default/public, whose listener takes no TLSRoute there",
+      "TLSRoute default/of-one: spec.parentRefs[0] names Gateway default/public, whose listener does not accept the kind TLSRoute",
     ]);
     const passed = expectServers(gateway(`[${secure(PASSED)}]`) + yaml, [
       [443, "refused", "other.example.com"],
     ]);
     expect(warningsOf(passed)).toEqual([
-      "TCPRoute default/tcp: spec.parentRefs[0] names Gateway default/public, whose listener takes no TCPRoute there",
+      "TCPRoute default/tcp: spec.parentRefs[0] names Gateway default/public, whose listener does not accept the kind TCPRoute",
     ]);
   });
 });

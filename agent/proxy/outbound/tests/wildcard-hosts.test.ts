@@ -201,7 +201,7 @@ test("on a TCP port rules for one name match nothing, and give a warning", () =>
     tcp + other + virtualService("a.example", `tcp: [{ route: ${to("other.test")} }]`),
   );
   expect(problemsOf(mesh)).toEqual([
-    "means a.example, which is part of *.example, and no connection to its ports says a name: write a ServiceEntry for a.example with `addresses`, or the rules hold for no call",
+    "means a.example, which is part of *.example, and connections to its ports carry no host name: write a ServiceEntry for a.example with `addresses`, or the rules never apply",
   ]);
   expect(reached(mesh, "a.example")).toBe(THERE);
 });

@@ -52,7 +52,7 @@ const textOf = ({ method, path, authority, header }: RequestView): string => {
 function predicted({ verdict, notes }: ReturnType<typeof explain>, behaviours: Behaviours) {
   const names: string[] = [];
   for (const { name, failsOpen } of PROVIDERS) {
-    const note = notes.find((one) => one.startsWith(`the outside authority ${name} `));
+    const note = notes.find((one) => one.startsWith(`the ext_authz provider ${name} `));
     if (note === undefined) continue;
     expect(note.endsWith(failsOpen ? "it passes" : "it is refused")).toBe(true);
     names.push(name);
