@@ -309,7 +309,7 @@ test("an agent that floods its session is disconnected", async () => {
     for (let i = 0; i < 1_000; i++) agent.socket.ping();
     await new Promise((resolve) => setImmediate(resolve));
   }
-  expect(agent.closed).toEqual({ code: 1008, reason: "the agent says too much" });
+  expect(agent.closed).toEqual({ code: 1008, reason: "the agent exceeded its message rate limit" });
 });
 
 test("an apply with one invalid document changes nothing and reports every problem", async () => {

@@ -519,7 +519,7 @@ test("AuthorizationPolicy: no rules or an empty rule is valid, but empty lists i
   );
   expect(policy({ rules: null })).toEqual(["spec.rules is empty: write a list or remove it"]);
   expect(policy({ action: "DENY" })).toEqual([
-    "spec.rules is empty, so this DENY policy refuses nobody",
+    "spec.rules is empty, so this DENY policy denies nothing",
   ]);
 });
 
@@ -637,7 +637,7 @@ test("resources in the reserved mesh namespace are rejected", () => {
       ...resource(SECURITY, "PeerAuthentication", {}),
       metadata: { name: "x", namespace: "ironmesh-system" },
     }),
-  ).toEqual(["metadata.namespace must not be ironmesh-system: it is the mesh's own"]);
+  ).toEqual(["metadata.namespace must not be ironmesh-system: that namespace is reserved for the mesh"]);
 });
 
 test("garbage of any type is rejected without throwing", () => {

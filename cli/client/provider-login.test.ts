@@ -88,7 +88,7 @@ test("a provider is stored only if its certificate is trusted and its issuer URL
     (await mesh.request("PUT", "/v1/oidc", { ...issuer.settings, ...more })).body.error;
   expect((await refusalOf({ caPem: undefined })).message).toMatch(/certificate/i);
   expect((await refusalOf({ issuer: `${issuer.settings.issuer}/` })).message).toContain(
-    "calls itself",
+    "issuer mismatch",
   );
   expect((await refusalOf({ issuer: "http://id.example.com" })).code).toBe("invalid_body");
   const set = await setProvider(...CONFIDENTIAL);
@@ -168,7 +168,7 @@ test("an ID token with a wrong signature, audience, issuer, nonce or expiry is r
 
 test("binding changes apply to an open session, and revoke and logout end it", async () => {
   await as("admin", "oidc", "unbind", "group:shop-team");
-  expect((await as("ann", "whoami")).err).toContain("no binding gives you a role any more");
+  expect((await as("ann", "whoami")).err).toContain("you no longer have a role binding");
   await as("admin", "oidc", "bind", "group:shop-team", "admin");
   expect((await as("ann", "token", "create", "--host", "vm-9")).exitCode).toBe(0);
   expect((await as("ann", "operator", "create", "spare")).exitCode).toBe(0);

@@ -48,14 +48,14 @@ interface LoginsDeps {
   readonly log: Log;
 }
 
-const AGAIN = "begin the login again";
+const AGAIN = "start the login again";
 export const NO_PROVIDER: LoginFailure = {
   ...{ status: 404, code: "no_provider", message: "login by OpenID Connect is not set up" },
   next: "an admin sets it up with `meshctl oidc set`; operator tokens work without it",
 };
 const STALE: LoginFailure = {
   ...{ status: 400, code: "login_over", next: AGAIN },
-  message: "this login took too long, or the provider's settings changed meanwhile",
+  message: "this login timed out, or the provider's settings changed meanwhile",
 };
 
 export class Logins {
@@ -84,7 +84,7 @@ export class Logins {
           code: "other_origin",
           next: "or add this address with `meshctl oidc set --url`",
         },
-        message: `the provider returns to ${first}: open the page there`,
+        message: `the provider redirects to ${first}: open the dashboard there`,
       });
     const untilMs = this.#deps.clock.wallMs() + LOGIN_LIFETIME_MS;
     const sealed = (flow: Handle["flow"]): string =>
@@ -131,7 +131,7 @@ export class Logins {
     if ("state" in flow && query?.get("state") !== flow.state)
       return err({
         ...{ status: 400, code: "other_login", next: AGAIN },
-        message: "this is not the whole URL at which this login ended in the browser",
+        message: "this is not the complete URL that the browser was redirected to for this login",
       });
     const verified = await this.#callProvider<VerifiedLogin | "pending" | "slow_down">(
       provider,
@@ -152,7 +152,7 @@ export class Logins {
     const { user } = verified;
     if (this.#rateLimiter.take(user.name) > 0)
       return err({
-        ...{ status: 429, code: "too_many_logins", message: `${user.name} logs in too often` },
+        ...{ status: 429, code: "too_many_logins", message: `too many logins by ${user.name}` },
         next: "wait a minute; scripts log in with an operator token",
       });
     const created = await sessions.create(user, provider, client);
@@ -164,7 +164,7 @@ export class Logins {
     if (created.error === "changed") return err(STALE);
     if (created.error === "unbound") return err(noRoleFailure(verified, provider));
     return err({
-      ...{ status: 409, code: "too_many_sessions", message: "too many people are logged in" },
+      ...{ status: 409, code: "too_many_sessions", message: "too many users are logged in" },
       next: "an admin ends sessions with `meshctl oidc revoke`",
     });
   }

@@ -65,10 +65,10 @@ export async function operatorOf(
 }
 
 export const OPERATOR_REFUSALS: Readonly<Record<OperatorRefusal, string>> = {
-  unknown: "this is no operator's token, or it was revoked",
-  expired: "this operator's token has expired",
+  unknown: "the operator token is unknown or revoked",
+  expired: "the operator token has expired",
 };
 
 /** Recovery hint that works even when all operators are locked out. */
 export const NEW_OPERATOR_TOKEN =
-  "another operator makes a new token (`meshctl operator create NAME`), or root on the server's machine, who needs none (`--state-dir`); then `meshctl login`";
+  "get a new token from another operator (`meshctl operator create NAME`), or as root on the server's machine (`--state-dir`); then run `meshctl login`";

@@ -49,7 +49,7 @@ export class ProviderClient {
     // oidc.discovery() is avoided because it accepts every tenant of Entra ID's `common` issuer.
     if (found["issuer"] !== issuer)
       throw new Error(
-        `the provider calls itself ${JSON.stringify(found["issuer"])}, not "${issuer}"`,
+        `issuer mismatch: the provider reports ${JSON.stringify(found["issuer"])}, not "${issuer}"`,
       );
     const metadata = found as oidc.ServerMetadata;
     const client = { [oidc.clockTolerance]: CLOCK_SKEW_SECONDS };
@@ -170,7 +170,7 @@ export function reasonOf(cause: unknown): string {
   if (cause instanceof oidc.ResponseBodyError || cause instanceof oidc.AuthorizationResponseError)
     parts.push(cause.error, cause.error_description ?? "");
   else if (cause instanceof oidc.WWWAuthenticateChallengeError)
-    parts.push("the provider refuses the client id or the client secret");
+    parts.push("the provider rejected the client id or the client secret");
   else
     for (let at = cause; at instanceof Error && parts.length < 3; at = at.cause)
       parts.push(at.message);

@@ -72,7 +72,7 @@ async function bytesOf(body: AsyncIterable<Uint8Array>): Promise<Buffer<ArrayBuf
   for await (const part of body) {
     length += part.length;
     if (length > RESPONSE_BYTES_MAX)
-      throw new Error(`answer of more than ${RESPONSE_BYTES_MAX} bytes`);
+      throw new Error(`response larger than ${RESPONSE_BYTES_MAX} bytes`);
     parts.push(part);
   }
   return Buffer.concat(parts);

@@ -21,7 +21,7 @@ type VirtualService = SpecOfKind["VirtualService"];
 const MESH = "mesh";
 
 export const notOwn = (host: string, { name }: NamespaceView): string =>
-  `is ${host}, which is no service of namespace ${name} (write NAME.${name}.mesh for a future service)`;
+  `is ${host}, which is not a service of namespace ${name} (write NAME.${name}.mesh for a future service)`;
 
 export const KEEP_PRIVATE = 'add `exportTo: ["."]` to change the calls of your own workloads only';
 
@@ -54,9 +54,9 @@ function* destinationViolations(
 ): Iterable<Violation> {
   for (const [path, host] of destinationsOf(spec)) {
     if (isForOwnCallers && !own.sees(host))
-      yield [path, `is ${host}, which is no service that namespace ${own.name} sees`];
+      yield [path, `is ${host}, which is not a service visible to namespace ${own.name}`];
     if (!isForOwnCallers && !own.owns(host))
-      yield [path, `${notOwn(host, own)}: other callers would reach it with their identity`];
+      yield [path, `${notOwn(host, own)}: other clients would reach it with their own identity`];
   }
 }
 
@@ -78,7 +78,7 @@ function* serverNameViolations(
         if (!patterns.some((pattern) => covers(pattern, own.resolve(name))))
           yield [
             `spec.tls[${i}].match[${j}].sniHosts[${k}]`,
-            `is ${name}, which is within none of this resource's hosts`,
+            `is ${name}, which none of this resource's hosts covers`,
           ];
 }
 

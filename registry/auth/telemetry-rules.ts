@@ -17,7 +17,7 @@ export function* telemetryViolations({
       yield [`spec.tracing[${i}].customTags`, "read the environment of agents: write `literal`"];
   for (const [i, { reportingInterval }] of metrics.entries())
     if (reportingInterval !== undefined)
-      yield [`spec.metrics[${i}].reportingInterval`, "sets the interval of whole hosts: remove it"];
+      yield [`spec.metrics[${i}].reportingInterval`, "sets the interval for entire hosts: remove it"];
   const tags = metrics
     .flatMap(({ overrides = [] }) => overrides)
     .flatMap(({ tagOverrides = {} }) => Object.entries(tagOverrides));

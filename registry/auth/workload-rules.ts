@@ -38,13 +38,13 @@ export function* workloadViolations(
   }
   const [old, now] = [readWorkload(before), readWorkload(after)];
   if (old.process.agent === true) {
-    yield ["spec.process.agent", "makes a gateway, whose labels attract Gateways and their keys"];
+    yield ["spec.process.agent", "makes a gateway, whose labels select which Gateways and keys it receives"];
     return;
   }
   const [oldFields, fields] = [new Map(Object.entries(old)), new Map(Object.entries(now))];
   for (const name of new Set([...oldFields.keys(), ...fields.keys()]))
     if (!WRITABLE.includes(name) && !isSame(oldFields.get(name), fields.get(name)))
-      yield [`spec.${name}`, "decides where and as whom the workload runs"];
+      yield [`spec.${name}`, "decides where and with which identity the workload runs"];
   yield* metadataViolations(before, after);
   if (!isSame(namesOf(old), namesOf(now)))
     yield ["spec.services", "add or remove a service name, which resolves on every host"];
@@ -74,7 +74,7 @@ function* probeViolations(spec: WorkloadSpec): Iterable<Violation> {
   const target = httpGet ?? tcpSocket ?? grpc;
   if (target === undefined) yield ["spec.probe.exec", "runs a program on the hosts"];
   else if ("host" in target || !appPortsOf(spec).includes(`${target.port}`))
-    yield ["spec.probe", "must ask a port of the workload's own services, and name no host"];
+    yield ["spec.probe", "must probe a port of the workload's own services, and name no host"];
 }
 
 const isSame = (a: unknown, b: unknown): boolean => canonicalJson(a) === canonicalJson(b);

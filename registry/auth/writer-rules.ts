@@ -210,8 +210,8 @@ function* sidecarViolations({
   ingress = [],
   egress = [],
 }: SpecOfKind["Sidecar"]): Iterable<Violation> {
-  if (ingress.length > 0) yield ["spec.ingress", "takes ports, sockets and files of hosts"];
+  if (ingress.length > 0) yield ["spec.ingress", "uses ports, sockets and files of hosts"];
   for (const [i, { bind, captureMode }] of egress.entries())
     if (bind !== undefined || captureMode === "NONE")
-      yield [`spec.egress[${i}]`, "takes a port of hosts (bind, captureMode NONE)"];
+      yield [`spec.egress[${i}]`, "binds a port on hosts (bind, captureMode NONE)"];
 }

@@ -39,8 +39,8 @@ test("a certificate or key that clients would not accept is rejected with advice
     ...{ cipher: "aes-256-cbc", passphrase: "x" },
   }) as string;
   expect(flawOf({ certificate })).toContain("give both");
-  expect(flawOf({})).toContain("nothing is given");
-  expect(flawOf({ certificate: full, key: other.keyPem })).toContain("another certificate's");
+  expect(flawOf({})).toContain("the secret is empty");
+  expect(flawOf({ certificate: full, key: other.keyPem })).toContain("does not match the certificate");
   expect(flawOf({ certificate: `${root.pem}${certificate}`, key })).toContain("must come first");
   expect(flawOf({ certificate: `${certificate}\n${other.certificates.join("")}`, key })).toContain(
     "certificate 1 of the chain was not signed",
@@ -49,7 +49,7 @@ test("a certificate or key that clients would not accept is rejected with advice
   expect(flawOf({ certificate: "binary", key })).toContain("not PEM");
   expect(flawOf({ certificate: full, key: certificate })).toContain("the key is not PEM");
   expect(flawOf({ certificate: full, key: locked })).toContain("passphrase");
-  expect(flawOf({ authorities: "x" })).toContain("the authorities of clients");
+  expect(flawOf({ authorities: "x" })).toContain("the client CA certificates");
 });
 
 test("an empty file is rejected, because it would erase the stored secret", () => {
@@ -77,7 +77,7 @@ test("keys that gateways cannot use, and certificates that are not for servers, 
 });
 
 test("a client CA must be a CA certificate, and an expired one gives a warning", () => {
-  expect(flawOf({ authorities: certificate })).toContain("is no authority");
+  expect(flawOf({ authorities: certificate })).toContain("is not a CA");
   const checked = checkCredential({ authorities: root.pem }, NOW + 2 * DAY);
   expect(checked.ok && checked.value.warnings.join()).toMatch(/^authority Root 7 ended on /);
 });
@@ -87,11 +87,11 @@ test("a missing chain, near expiry and missing alternative names are warnings", 
     const checked = checkCredential({ certificate: text, key: keyPem }, nowMs);
     return checked.ok ? checked.value.warnings.join() : checked.error;
   };
-  expect(warningsOf(certificate, key)).toContain("only the certificate itself");
+  expect(warningsOf(certificate, key)).toContain("no intermediate certificates");
   expect(warningsOf(full, key, NOW + 80 * DAY)).toContain("renew it soon");
   const nameless = await testLeaf(root, [], 90 * DAY);
   expect(warningsOf(`${nameless.certificates.join("")}${root.pem}`, nameless.keyPem)).toContain(
-    "no alternative names",
+    "no subject alternative names",
   );
 });
 

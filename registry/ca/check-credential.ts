@@ -19,7 +19,7 @@ export interface CheckedCredential {
 /** Extended key usage, RFC 5280 4.2.1.12. */
 const FOR_SERVERS = "1.3.6.1.5.5.7.3.1";
 const FOR_ALL = "2.5.29.37.0";
-const KINDS = "get a certificate for one of RSA (2048 bits or more), P-256 or P-384";
+const KINDS = "get a certificate with an RSA (2048 bits or more), P-256 or P-384 key";
 const isSelfSigned = (one: X509Certificate): boolean => one.verify(one.publicKey);
 
 /** The browsers' minimum (CA/Browser Forum, Baseline Requirements 6.1.5). */
@@ -37,22 +37,22 @@ export function checkCredential(
   if ((certificate === undefined) !== (key === undefined))
     return err("a certificate and its key belong together: give both");
   if (certificate === undefined && authorities === undefined)
-    return err("nothing is given: a certificate with its key, authorities of clients, or both");
+    return err("the secret is empty: give a certificate with its key, client CA certificates, or both");
   // An empty file is a mistake, and must not remove the stored value.
   const pair =
     certificate !== undefined && key !== undefined ? checkPair(certificate, key, nowMs) : undefined;
   if (pair?.ok === false) return pair;
   const clientCas = authorities === undefined ? undefined : readChain(authorities);
-  if (clientCas?.ok === false) return err(`the authorities of clients: ${clientCas.error}`);
+  if (clientCas?.ok === false) return err(`the client CA certificates: ${clientCas.error}`);
   const nonCa = clientCas?.value.find((one) => !one.ca && !isSelfSigned(one));
   if (nonCa !== undefined)
     return err(
-      `the authorities of clients: ${nameIn(nonCa.subject)} is no authority: give the certificate that signed those of the clients`,
+      `the client CA certificates: ${nameIn(nonCa.subject)} is not a CA: give the certificate that signed the clients' certificates`,
     );
   const expired = clientCas?.value.filter((one) => Date.parse(one.validTo) <= nowMs) ?? [];
   const expiryWarnings = expired.map(
     (one) =>
-      `authority ${nameIn(one.subject)} ended on ${dateOf(Date.parse(one.validTo))}: its clients are refused`,
+      `CA ${nameIn(one.subject)} expired on ${dateOf(Date.parse(one.validTo))}: its clients are rejected`,
   );
   return ok({
     ...pair?.value,
@@ -96,20 +96,20 @@ function flawOf(
 ): string | undefined {
   if (!leaf.checkPrivateKey(key))
     return intermediates.some((one) => one.checkPrivateKey(key))
-      ? "the certificate of the key must come first, then those above it"
-      : "the key is another certificate's: give the one that the certificate was requested with";
+      ? "the chain is out of order: the key's certificate must come first, then its issuers"
+      : "the key does not match the certificate: give the key that the certificate was requested with";
   const { modulusLength: bits = RSA_BITS_MIN } = key.asymmetricKeyDetails ?? {};
   if (bits < RSA_BITS_MIN)
-    return `the key has ${bits} bits, and clients want ${RSA_BITS_MIN}: get a certificate for a longer one`;
+    return `the key has ${bits} bits, and clients require ${RSA_BITS_MIN}: get a certificate with a longer key`;
   if (leaf.keyUsage?.some((one) => one === FOR_SERVERS || one === FOR_ALL) === false)
     return "the certificate is not for servers: get one whose extended key usage has serverAuth";
   const until = Date.parse(leaf.validTo);
-  if (until <= nowMs) return `the certificate ended on ${dateOf(until)}: give its successor`;
+  if (until <= nowMs) return `the certificate expired on ${dateOf(until)}: give a renewed one`;
   const chain = [leaf, ...intermediates];
   const gap = intermediates.findIndex((one, i) => !chain[i]?.verify(one.publicKey));
   return gap < 0
     ? undefined
-    : `certificate ${gap + 1} of the chain was not signed by the one after it: give the chain as the authority made it (fullchain.pem)`;
+    : `certificate ${gap + 1} of the chain was not signed by the one after it: give the chain as the CA issued it (fullchain.pem)`;
 }
 
 function warningsOf(
@@ -121,20 +121,20 @@ function warningsOf(
   return [
     ...(names.length > 0
       ? []
-      : ["the certificate has no alternative names: browsers refuse it, whatever its subject"]),
+      : ["the certificate has no subject alternative names: browsers reject it, whatever its subject"]),
     ...(notBeforeMs <= nowMs
       ? []
       : [`the certificate is valid only from ${dateOf(notBeforeMs)} on`]),
     ...(notAfterMs - nowMs > EXPIRES_SOON_MS
       ? []
-      : [`the certificate ends on ${dateOf(notAfterMs)}: renew it soon`]),
+      : [`the certificate expires on ${dateOf(notAfterMs)}: renew it soon`]),
     ...(leaf.publicKey.asymmetricKeyType === "ed25519"
-      ? [`browsers refuse keys of Ed25519: ${KINDS}`]
+      ? [`browsers reject Ed25519 keys: ${KINDS}`]
       : []),
     ...(intermediates.length > 0 || isSelfSigned(leaf)
       ? []
       : [
-          `the chain is only the certificate itself: clients that do not know ${issuer} refuse it. Authorities give the whole as fullchain.pem`,
+          `the chain has no intermediate certificates: clients that do not trust ${issuer} reject it. CAs provide the full chain as fullchain.pem`,
         ]),
   ];
 }
@@ -183,12 +183,12 @@ function readKey(pem: string): Result<KeyObject, string> {
   if (block === undefined)
     return err("the key is not PEM, which has a line -----BEGIN PRIVATE KEY-----");
   if (/ENCRYPTED/.test(block))
-    return err("the key has a passphrase: take it off with `openssl pkey -in FILE -out NEW_FILE`");
+    return err("the key has a passphrase: remove it with `openssl pkey -in FILE -out NEW_FILE`");
   try {
     return ok(createPrivateKey(block));
   } catch {
     return err(
-      `the key is damaged, or of a kind that clients do not know: copy the file again, or ${KINDS}`,
+      `the key is damaged, or of a type that clients do not support: copy the file again, or ${KINDS}`,
     );
   }
 }

@@ -100,7 +100,7 @@ export class Issuer {
     const { leafLifetimeMs = LEAF_LIFETIME_MS } = deps;
     if (leafLifetimeMs < LEAF_LIFETIME_MIN_MS) {
       throw new Error(
-        `certificates must live ${LEAF_LIFETIME_MIN_MS / 1000} s at least, not ${leafLifetimeMs / 1000}: a renewal that must be tried again would come too late`,
+        `the certificate lifetime must be at least ${LEAF_LIFETIME_MIN_MS / 1000} s, not ${leafLifetimeMs / 1000}: a retried renewal would come too late`,
       );
     }
     const { files } = deps;
@@ -202,7 +202,7 @@ export class Issuer {
     const identity = serverIdentity(this.trustDomain);
     const { csrPem, keyPem } = await createCsr(identity);
     const csr = await readCsr(csrPem);
-    if (!csr.ok) throw new Error(`our own certificate request is refused: ${csr.error}`);
+    if (!csr.ok) throw new Error(`the server's own certificate request is invalid: ${csr.error}`);
     return { ...(await this.#sign(identity, csr.value.publicKey, names)), keyPem };
   }
 

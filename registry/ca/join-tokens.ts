@@ -105,11 +105,11 @@ export function problemsOfAccounts(
     report("serviceAccounts", `has more than ${TOKEN_ACCOUNTS_MAX} items`);
   }
   if (new Set([...existingAccounts, ...serviceAccounts]).size > HOST_ACCOUNTS_MAX) {
-    report("serviceAccounts", `a host holds at most ${HOST_ACCOUNTS_MAX}: remove some first`);
+    report("serviceAccounts", `a host can have at most ${HOST_ACCOUNTS_MAX}: remove some first`);
   }
   for (const [i, account] of serviceAccounts.entries()) {
     if (account.startsWith(`${SYSTEM_NAMESPACE}/`)) {
-      report(`serviceAccounts[${i}]`, `must not be in ${SYSTEM_NAMESPACE}: it is the mesh's own`);
+      report(`serviceAccounts[${i}]`, `must not be in ${SYSTEM_NAMESPACE}: that namespace is reserved for the mesh`);
     } else if (!isGrantableAccount(account)) {
       report(`serviceAccounts[${i}]`, "must be NAMESPACE/ACCOUNT, such as `default/reviews`");
     }

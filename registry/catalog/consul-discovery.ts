@@ -167,7 +167,7 @@ class FilteredResponseError extends Error {
     'give the server\'s Consul token `service_prefix "" { policy = "read" }` and `node_prefix "" { policy = "read" }`';
 
   constructor() {
-    super("Consul's answer does not show Consul's own service: the token may not read services");
+    super("the Consul token cannot read services: the catalog omits Consul's own service");
   }
 }
 

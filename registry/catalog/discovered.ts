@@ -50,7 +50,7 @@ export function addDiscovered(
       warnings.push({
         document: titleOf(service),
         path: "",
-        reason: `has ${undeclared.length} instances (${some.join(", ")}) that are no Workload's, and ${known.host} is declared: they get no traffic; declare them by a Workload, or by a ServiceEntry of another host`,
+        reason: `has ${undeclared.length} instances (${some.join(", ")}) that belong to no Workload, and ${known.host} is declared: they get no traffic; declare them in a Workload, or in a ServiceEntry with another host`,
         severity: "warning",
       });
     }

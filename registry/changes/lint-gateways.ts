@@ -52,7 +52,7 @@ export function lintGatewayBindings(
   const idle = RULES.filter((kind) => hasRules(document, kind) && !wanted.has(kind)).map((kind) =>
     warn(
       `spec.${kind}`,
-      `leads no client of ${names.join(", ")}: the servers there follow ${[...wanted].map((one) => `\`${one}\``).join(" and ")} rules`,
+      `routes no traffic at ${names.join(", ")}: the servers there use ${[...wanted].map((one) => `\`${one}\``).join(" and ")} rules`,
     ),
   );
   const unknown = hosts.flatMap((host, i) =>
@@ -60,7 +60,7 @@ export function lintGatewayBindings(
       ? []
       : warn(
           `spec.hosts[${i}]`,
-          `is ${host}, which clients cannot ask ${names.join(", ")} for: ${offered.length === 0 ? `no server there is for namespace ${document.metadata.namespace}` : `the hosts there are ${[...new Set(offered)].join(", ")}`}`,
+          `is ${host}, which is not served by ${names.join(", ")}: ${offered.length === 0 ? `no server there is for namespace ${document.metadata.namespace}` : `the hosts there are ${[...new Set(offered)].join(", ")}`}`,
         ),
   );
   return [...idle, ...unknown];
@@ -119,4 +119,4 @@ export function lintListeners(
 const NO_GATEWAY_WORKLOAD = "no Workload has `process: {agent: true}`";
 const NO_SERVICE =
   "no Workload with `process: {agent: true}` has such a service: list it in its `services`";
-const OTHER_LABELS = "the labels of the Workloads with `process: {agent: true}` say so";
+const OTHER_LABELS = "the labels of the Workloads with `process: {agent: true}` exclude it";

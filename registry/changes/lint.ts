@@ -69,7 +69,7 @@ function unmatchedSelector(
     .map(labelsOf);
   if (labels.some((given) => labelsMatch(wanted, given))) return [];
   const where = isEverywhere ? "" : ` of namespace ${namespace}`;
-  const without = WITHOUT[document.kind] ?? "holds for nobody";
+  const without = WITHOUT[document.kind] ?? "has no effect";
   const what = isGateway ? "Workload with `process: {agent: true}`" : "Workload";
   const reason = `matches no ${what}${where}, so this ${document.kind} ${without}: ${advice(wanted, labels)}`;
   return [{ document: titleOf(document), path, reason, severity: "warning" }];
@@ -91,8 +91,8 @@ function memberless(document: ResourceDocument, workloads: readonly ResourceDocu
     return [];
   const reason =
     same === undefined
-      ? `has no member yet: \`meshctl token create --host HOST --service-account ${account}\` makes a host one, \`meshctl grant add HOST ${account}\` one that has joined`
-      : `has no members: Workload ${namespace}/${name} has its name`;
+      ? `has no member yet: add a new host with \`meshctl token create --host HOST --service-account ${account}\`, or a joined one with \`meshctl grant add HOST ${account}\``
+      : `has no members: Workload ${namespace}/${name} has the same name`;
   return [{ document: titleOf(document), path: "spec.template", reason, severity: "warning" }];
 }
 
@@ -123,7 +123,7 @@ function unknownTargets(
     const about = { document: titleOf(document), severity: "warning" } as const;
     const isMisplaced = kind === "GatewayClass" && namespace !== ROOT_NAMESPACE;
     if (isMisplaced) {
-      const reason = `is GatewayClass, which only policies of namespace ${ROOT_NAMESPACE} can be for, so the policy holds for nobody there`;
+      const reason = `is GatewayClass, which only policies in namespace ${ROOT_NAMESPACE} can target, so this target has no effect`;
       return { ...about, path: `spec.targetRefs[${i}].kind`, reason };
     }
     const names = known.flatMap((one) => (one.kind === kind ? one.name : []));
@@ -131,7 +131,7 @@ function unknownTargets(
     const meant = suggest(name, names);
     const advice = meant === undefined ? "" : `: did you mean \`${meant}\`?`;
     const where = kind === "GatewayClass" ? "" : ` in namespace ${namespace}`;
-    const reason = `is no ${TARGETS[kind]}${where}, so the policy holds for nobody there${advice}`;
+    const reason = `is not a ${TARGETS[kind]}${where}, so this target has no effect${advice}`;
     return { ...about, path: `spec.targetRefs[${i}].name`, reason };
   });
 }

@@ -138,7 +138,7 @@ test("a policy for a service that no Workload backs is accepted with a warning",
   };
   expect(await reasons("reviews")).toEqual([]);
   expect(await reasons("reviws")).toEqual([
-    "is no Service of a Workload in namespace default, so the policy holds for nobody there: did you mean `reviews`?",
+    "is not a Service of a Workload in namespace default, so this target has no effect: did you mean `reviews`?",
   ]);
   expect((await reasons("reviews", "shop"))[0]).toContain("in namespace shop");
   expect((await reasons("reviews", "default", "ServiceEntry"))[0]).toContain("workloadSelector");
@@ -225,11 +225,11 @@ test("rules for a host that their Gateway does not have are accepted with a warn
     ]);
     const warnings = applied.ok ? applied.value.warnings : [];
     return warnings.flatMap(({ path, reason }) =>
-      reason.includes("clients cannot ask") ? `${path} ${reason}` : [],
+      reason.includes("which is not served by") ? `${path} ${reason}` : [],
     );
   };
   const warning = (i: number, host: string, why: string) =>
-    `spec.hosts[${i}] is ${host}, which clients cannot ask default/public for: ${why}`;
+    `spec.hosts[${i}] is ${host}, which is not served by default/public: ${why}`;
   expect(await reasons(["*.example.com"], ["a.example.com", "*", "b.example.org"])).toEqual([
     warning(2, "b.example.org", "the hosts there are *.example.com"),
   ]);
@@ -259,7 +259,7 @@ test("rules of a kind that their Gateway's servers do not use are accepted with 
       { apiVersion, kind: "VirtualService", metadata: { name: "shop" }, spec },
     ]);
     const warnings = applied.ok ? applied.value.warnings : [];
-    const idle = warnings.filter(({ reason }) => reason.startsWith("leads no client"));
+    const idle = warnings.filter(({ reason }) => reason.startsWith("routes no traffic"));
     return Object.keys(rules).filter((kind) => !idle.some(({ path }) => path === `spec.${kind}`));
   };
   expect(await kindsUsed("HTTP")).toEqual(["http"]);
@@ -299,7 +299,7 @@ test("an unserved Gateway API Gateway, and an HTTPRoute without its Gateway, are
   ]);
   expect(await reasons(edge, gateway("edge"), route("public"))).toEqual([]);
   expect(await reasons(gateway("other"))).toEqual([
-    "spec.listeners is served by no host: the labels of the Workloads with `process: {agent: true}` say so",
+    "spec.listeners is served by no host: the labels of the Workloads with `process: {agent: true}` exclude it",
   ]);
   const addresses = [{ type: "Hostname", value: "front" }];
   const addressed = {
@@ -331,7 +331,7 @@ test("a selector that matches no Workload is accepted with a warning that names 
   expect(await reasons({ ...labelled, metadata }, selecting("reviews"))).toEqual([]);
   expect(await reasons(selecting("reviews", "istio-system"))).toEqual([]);
   expect(await reasons(selecting("reviws"))).toEqual([
-    "matches no Workload of namespace default, so this AuthorizationPolicy holds for nobody: did you mean `app: reviews`?",
+    "matches no Workload of namespace default, so this AuthorizationPolicy has no effect: did you mean `app: reviews`?",
   ]);
   expect((await reasons(selecting("reviews", "shop")))[0]).toContain("of namespace shop");
   const entry = (app: string) => ({

@@ -436,7 +436,7 @@ export class Mesh {
     const planned = await this.#plan(state, { ...computed, change: { ...change, putHosts } });
     if (planned.ok) return undefined;
     const reason =
-      "this change fits the mesh only with the pending step of `meshctl adopt --apply`: repeat it when the step is kept";
+      "this change is valid only with the pending step of `meshctl adopt --apply`: repeat it when the step is kept";
     const { code, problems } = planned.error;
     return { code, problems: [{ path: "", reason, severity: "error" }, ...problems] };
   }
@@ -565,7 +565,7 @@ export function checkDocuments(values: readonly unknown[]): {
     if (documents.has(ref)) {
       const document = titleOf(checked.resource);
       const location = `document ${i + 1}`;
-      const reason = "stands twice in this apply: keep one";
+      const reason = "appears twice in this apply: keep one";
       problems.push({ document, location, path: "metadata.name", reason, severity: "error" });
     }
     documents.set(ref, checked.resource);

@@ -7,7 +7,7 @@ import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/enforced-fields.
 import type { Hub } from "../push/hub.ts";
 
 const HOSTS_LISTED_MAX = 10;
-const FAIL_CLOSED = "they refuse more than the resource says until they are upgraded";
+const FAIL_CLOSED = "they deny more than the resource specifies until they are upgraded";
 
 /**
  * Returns errors. With `isForced` it returns warnings instead, which state how those hosts will
@@ -33,8 +33,8 @@ export const versionSkewProblems = (
         : [
             problem(
               "kind",
-              `the agents of ${named(without)} say that they cannot run ${kind}`,
-              ENFORCED_BY_ALL.includes(kind) ? "they are sent it all the same" : FAIL_CLOSED,
+              `the agents of ${named(without)} do not support ${kind}`,
+              ENFORCED_BY_ALL.includes(kind) ? "it is sent to them anyway" : FAIL_CLOSED,
             ),
           ]),
       ...hub

@@ -211,8 +211,8 @@ export class ConsulCatalogApi {
     if (parsed.success) return parsed.data;
     throw new ConsulFailure(
       "unexpected",
-      `Consul at ${this.#client.url} answered in a shape that it does not have: ${parsed.error.issues[0]?.path.join(".")}`,
-      "is this address really Consul's HTTP API? see Consul's own log",
+      `Consul at ${this.#client.url} sent a malformed response: ${parsed.error.issues[0]?.path.join(".")}`,
+      "check that this address is Consul's HTTP API, and see Consul's log",
     );
   }
 }

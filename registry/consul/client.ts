@@ -324,13 +324,13 @@ export class ConsulClient {
       return new ConsulFailure(
         "unreachable",
         `${at} cannot be reached or has no leader (${why})`,
-        "start it, or mend the network to it; the mesh's traffic goes on meanwhile",
+        "start Consul, or repair the network to it; the mesh's traffic is unaffected",
       );
     }
     if (status === 401 || status === 403 || errorsOf(cause).some((e) => /denied/i.test(e))) {
       return new ConsulFailure(
         "refused",
-        `${at} refuses to ${what}: the token may not (${status})`,
+        `${at} refuses to ${what}: the token lacks permission (${status})`,
         "give the server's Consul token the rights that docs/operations/consul.md lists, and name its file in --consul-token-file",
       );
     }
@@ -341,7 +341,7 @@ export class ConsulClient {
     return new ConsulFailure(
       "unexpected",
       `Consul at ${this.url} answered ${what}`,
-      "is this address really Consul's HTTP API? see Consul's own log",
+      "check that this address is Consul's HTTP API, and see Consul's log",
     );
   }
 }

@@ -97,7 +97,7 @@ export class AdoptController {
     const { put: given, remove: names, ...checks } = request;
     const { documents, problems } = checkDocuments(given);
     const all = [...problems, ...versionSkewProblems(documents, hub, false)];
-    if (hasError(all)) return err({ message: "the step's resources are refused", problems: all });
+    if (hasError(all)) return err({ message: "the step's resources are invalid", problems: all });
     const foreign = documents.find(
       ({ kind, metadata }) =>
         !KINDS.includes(kind) || metadata.namespace !== checks.workload.namespace,
@@ -119,7 +119,7 @@ export class AdoptController {
     );
     if (found !== undefined)
       return err({
-        message: `the step would take all calls of the service ${found.name} from the source ${sourceOf(found)}: rename the service in the file, or declare it with \`meshctl apply\``,
+        message: `the step would take over all traffic of the service ${found.name} from the source ${sourceOf(found)}: rename the service in the file, or declare it with \`meshctl apply\``,
       });
     const step: StepRecord = {
       ...{ id: crypto.randomUUID().slice(0, 13), by, checks, phase: "preparing" },
@@ -133,7 +133,7 @@ export class AdoptController {
     const busy = this.#refuseStart(state, checks.host);
     if (busy !== undefined) return err({ message: busy });
     const dryRun = await mesh.change({ who: by, isDryRun: true }, () => whole);
-    if (!dryRun.ok) return err({ message: "the step does not fit the mesh", ...dryRun.error });
+    if (!dryRun.ok) return err({ message: "the step conflicts with the mesh's configuration", ...dryRun.error });
     return await this.#commit(by, step.id, (now) => {
       const host = now.hosts.find(({ name }) => name === checks.host);
       const refusal = this.#refuseStart(now, checks.host);
@@ -211,7 +211,7 @@ export class AdoptController {
       return typeof change === "string" ? NO_CHANGE : change;
     });
     if (refusal !== undefined) return err({ message: refusal });
-    if (!done.ok) return err({ message: "the mesh cannot be changed so", ...done.error });
+    if (!done.ok) return err({ message: "the mesh rejected this change", ...done.error });
     const view = (await this.views()).find((one) => one.id === id);
     return view === undefined ? err({ message: `there is no step ${id}` }) : ok(view);
   }

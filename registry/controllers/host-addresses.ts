@@ -187,7 +187,7 @@ export class HostAddresses {
         host: session.host,
         kept: stored,
         seen: to,
-        next: "look at its network, or state its address: `meshctl token create --address`",
+        next: "check its network, or pin its address: `meshctl token create --address`",
       });
     }
     const sinceMs = before?.sinceMs ?? this.#deps.clock.wallMs();

@@ -200,7 +200,7 @@ describe("a rollout", () => {
     server.connectedHosts = [];
     await pass(100_000);
     expect(server.controller.views()).toMatchObject([
-      { weight: 10, waitsFor: "requests: no agent tells of any" },
+      { weight: 10, waitsFor: "requests: no agent has reported any" },
     ]);
     server.connectedHosts = ["vm1"];
     server.isMute = true;

@@ -94,7 +94,7 @@ export async function orderCertificate(
     const identifiers = hosts.map((value) => ({ type: "dns", value }));
     const order = await client.createOrder({ identifiers });
     if (order.authorizations.length > hosts.length)
-      throw new AcmeFailure("the authority asks for proofs of hosts that were not ordered");
+      throw new AcmeFailure("the ACME server requires authorizations for hosts that were not ordered");
     const open = (await client.getAuthorizations(order)).filter(({ status }) => status !== "valid");
     const challenges = open.map(httpChallenge);
     const responses = challenges.map(async (one) => ({
@@ -120,10 +120,10 @@ export async function orderCertificate(
 function httpChallenge({ identifier, challenges }: Authorization) {
   const found = challenges.find(({ type }) => type === "http-01");
   if (found === undefined)
-    throw new AcmeFailure(`the authority offers no HTTP-01 challenge for ${identifier.value}`);
+    throw new AcmeFailure(`the ACME server offers no HTTP-01 challenge for ${identifier.value}`);
   // The token becomes a file name on the gateway hosts.
   if (!CHALLENGE_TOKEN.test(found.token))
-    throw new AcmeFailure("the authority gave a token that is not base64url (RFC 8555 8.3)");
+    throw new AcmeFailure("the ACME server sent a token that is not base64url (RFC 8555 8.3)");
   return found;
 }
 
@@ -148,8 +148,8 @@ function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>
     const untilMs = Date.now() + REQUESTS_FOR_MS;
     interceptors.request.use((config) => {
       if (config.url?.startsWith("https://") !== true)
-        throw new AcmeFailure(`the authority names a URL without TLS: ${config.url}`);
-      if (Date.now() > untilMs) throw new AcmeFailure("the authority was not ready in 5 minutes");
+        throw new AcmeFailure(`the ACME server sent a URL without TLS: ${config.url}`);
+      if (Date.now() > untilMs) throw new AcmeFailure("the ACME order timed out after 5 minutes");
       return config;
     });
     defaults.timeout = REQUEST_TIMEOUT_MS;

@@ -124,7 +124,7 @@ export class CertificateOrders {
         },
       );
       const checked = checkCredential(got, clock.wallMs());
-      if (!checked.ok) throw new AcmeFailure(`what the authority gave: ${checked.error}`);
+      if (!checked.ok) throw new AcmeFailure(`the ACME server issued an unusable certificate: ${checked.error}`);
       const { pair = "", certificate } = checked.value;
       const flaw = certificate && flawOf(certificate, hosts, clock.wallMs());
       if (flaw !== undefined) throw new AcmeFailure(flaw);
@@ -252,9 +252,9 @@ export class CertificateOrders {
  */
 function flawOf(got: CertificateView, hosts: readonly string[], nowMs: number): string | undefined {
   const missing = hosts.filter((host) => !got.names.includes(host));
-  if (missing.length > 0) return `the authority's certificate is not for ${missing.join(", ")}`;
+  if (missing.length > 0) return `the issued certificate does not cover ${missing.join(", ")}`;
   if (renewalMs(got) > nowMs) return undefined;
-  return `the authority's certificate ends on ${new Date(got.notAfterMs).toISOString()}, which is too soon to renew it in time`;
+  return `the issued certificate expires on ${new Date(got.notAfterMs).toISOString()}, which is too soon to renew it in time`;
 }
 
 const changeOf = (parts: Partial<AccessChange>, atMs: number): AccessChange => ({

@@ -12,7 +12,7 @@ export function bundled(entry: string): string {
   const args = ["build", "--target=browser", "--minify", pathOf(entry)];
   const bundler = process.versions.bun === undefined ? BUNDLER : process.execPath;
   if (!existsSync(bundler)) {
-    throw new Error(`the dashboard's script cannot be made: there is no ${bundler}; run npm ci`);
+    throw new Error(`cannot bundle the dashboard's script: ${bundler} is missing; run npm ci`);
   }
   return execFileSync(bundler, args, {
     encoding: "utf8",

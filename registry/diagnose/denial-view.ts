@@ -38,7 +38,7 @@ export function refusalPage(
   const now = workload && explainRecord(record, workload, true);
   if (now === undefined) return { ...known, notes: ["the workload or its port is gone"] };
   if (now.verdict === "allowed" && now.steps.some(({ outcome }) => outcome === "unknown"))
-    return { ...known, notes: ["the decision depends on a value that the agent did not keep"] };
+    return { ...known, notes: ["the decision depends on a value that the agent did not record"] };
   return {
     ...known,
     now: { isAdmitted: now.verdict === "allowed", reason: now.reason },

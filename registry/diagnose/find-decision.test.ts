@@ -151,7 +151,7 @@ test("a reply for another decision is rejected", async () => {
   const { turn } = await mesh.nextDecisionQuery("vm1");
   const record = { ...reply.record, id: `${reply.record.id}d` };
   mesh.agent("vm1").send({ type: "decision", turn, answer: { ...reply, record } });
-  expect((await pending).body.error.next).toContain("for another decision");
+  expect((await pending).body.error.next).toContain("a different decision");
 });
 
 test("the host's error for an expired decision is passed on, attributed to its agent", async () => {
@@ -214,9 +214,9 @@ test("a malformed reply ends the session and the pending query, and the host is 
     turn,
     answer: { ...replyOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
   });
-  expect((await pending).body.error.next).toContain("session ended meanwhile");
+  expect((await pending).body.error.next).toContain("disconnected meanwhile");
   expect((await decision(idOf("vm1"))).body.error).toMatchObject({
     code: "host_away",
-    next: expect.stringContaining("ask on the host itself"),
+    next: expect.stringContaining("--agent` on the host itself"),
   });
 });

@@ -156,26 +156,26 @@ async function queryHost(
   return err({
     code: "unknown_decision",
     message: `host ${host} made that decision and cannot explain it`,
-    next: found.ok ? "its agent answered for another decision: report it" : found.error,
+    next: found.ok ? "its agent returned a different decision: report this as a bug" : found.error,
   });
 }
 
 const NO_ID: NotFound = {
   code: "invalid_id",
-  message: "that is no decision id",
-  next: "it stands in the answer's x-ironmesh-decision, and in the agent's log: 3h7k2q-0a1b2-c",
+  message: "that is not a valid decision id",
+  next: "copy it from the response header x-ironmesh-decision or the agent's log; it looks like 3h7k2q-0a1b2-c",
 };
 
 const NO_SUCH_HOST: NotFound = {
   code: "unknown_decision",
   message: "no host of this mesh has made that decision",
-  next: "is it of another mesh? `meshctl login` and --context choose the server",
+  next: "it may belong to another mesh: `meshctl login` and --context choose the server",
 };
 
 const hostDisconnected = (host: string): NotFound => ({
   code: "host_away",
   message: `host ${host} made that decision, and its agent is not connected`,
-  next: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl status\` shows since when it is away`,
+  next: `run \`meshctl explain ID --agent\` on the host itself; \`meshctl status\` shows when it disconnected`,
 });
 
 const tooOld = (host: string): NotFound => ({

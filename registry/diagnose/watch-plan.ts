@@ -152,7 +152,7 @@ const withAdvice = (refusal: ExplainError, advice: string): ExplainError =>
 
 const NEEDS_SERVICE: ExplainError = {
   code: "invalid_question",
-  message: "--callers needs a service, and this name is a workload's",
+  message: "--callers needs a service, but this name is a workload",
   next: "name one of its services",
 };
 const NO_AGENT: ExplainError = {

@@ -108,8 +108,8 @@ export function refuseJoin(c: Context, refusal: JoinRefusal, host: string): Resp
 
 const REFUSALS: Readonly<Record<JoinRefusal, string>> = {
   token_unknown:
-    "the token was revoked, or this server never made it, or forgot it long after it expired",
-  token_used: "the token was used already: each joins one host once",
+    "the join token is unknown: it was revoked, expired long ago, or was not created by this server",
+  token_used: "the token was already used: a token joins one host once",
   token_expired: "the token expired before it was used",
   token_wrong_host: "the token is for another host",
   token_wrong_address: "the token does not admit hosts from this address",
@@ -120,7 +120,7 @@ const REFUSALS: Readonly<Record<JoinRefusal, string>> = {
 function nextAfter(refusal: JoinRefusal, host: string): string {
   switch (refusal) {
     case "token_used": // The party that used the token now holds the host's certificate.
-      return `${NEW_TOKEN.next}. If ${host} did not use this one, somebody else did: first run \`meshctl expel ${host}\``;
+      return `${NEW_TOKEN.next}. If ${host} did not use this one, another machine did: first run \`meshctl expel ${host}\``;
     case "token_wrong_address":
       return "`meshctl token list` shows the address blocks that the token admits";
     case "name_taken":

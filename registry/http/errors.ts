@@ -29,7 +29,7 @@ export function tooSoon(c: Context, waitMs: number, what: string): Response {
   const seconds = Math.ceil(waitMs / 1_000);
   c.header("retry-after", String(seconds));
   c.header("connection", "close");
-  return refuse(c, 429, "too_many_requests", `${what}: ask again in ${seconds} s`);
+  return refuse(c, 429, "too_many_requests", `${what}: retry in ${seconds} s`);
 }
 
 export const bounded = (bytesMax: number) =>
@@ -57,6 +57,6 @@ export async function readBody<T>(c: Context, schema: z.ZodType<T>): Promise<Res
     severity: "error" as const,
   }));
   return err(
-    refuse(c, 400, "invalid_body", "the body is not what this request takes", { problems }),
+    refuse(c, 400, "invalid_body", "the request body is invalid", { problems }),
   );
 }

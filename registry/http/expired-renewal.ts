@@ -62,7 +62,7 @@ export async function returningHost(
   // valid moment.
   const trust = { trustDomain: issuer.trustDomain, roots: issuer.trustBundle };
   const identity = await verifyChain(chain, trust, notAfterMs, "client");
-  if (!identity.ok) return refuse(`the client certificate is refused: ${identity.error}`);
+  if (!identity.ok) return refuse(`the client certificate is rejected: ${identity.error}`);
   const presented = { is: "verified", ...facts, identity: identity.value } as const;
   const host = await hostOf(presented, issuer.trustDomain, store);
   if (!host.ok) return refuse(host.error);
@@ -75,11 +75,11 @@ export async function returningHost(
   const newestMs = hub.certificateExpiryOf(name) ?? notAfterMs;
   if (newestMs > clock.wallMs() || newestMs - notAfterMs > notAfterMs - notBeforeMs)
     return refuse(
-      `${name} has had newer certificates: this machine is a copy of it, or was restored`,
+      `${name} has had newer certificates: this machine is a clone of it, or was restored`,
     );
   // Any session counts, even from the same address: a connected host would have renewed over it.
   const isSeenByOthers = deps.isElsewhere(name).catch(() => true); // Consul is unavailable: deny for now
   if ((await hub.cloneDetector.liveSession(name)) !== undefined || (await isSeenByOthers))
-    return refuse(`another machine serves as ${name}: this one is a copy of it`);
+    return refuse(`another machine is connected as ${name}: this one is a clone of it`);
   return ok({ host: host.value, issuedAtMs: issuedAt(presented) });
 }

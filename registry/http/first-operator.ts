@@ -103,7 +103,7 @@ function warnOfEndless(operators: readonly OperatorRecord[], log: Log): void {
     if (expiresAtMs === undefined)
       log.warn("operator token never expires; it was created by an older version", {
         operator: name,
-        next: `meshctl operator extend ${name}, which gives it an end`,
+        next: `set an expiry with meshctl operator extend ${name}`,
       });
 }
 

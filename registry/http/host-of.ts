@@ -8,7 +8,7 @@ import type { Peer } from "./peer.ts";
 
 /** Certificate times have a resolution of one second. */
 const SECOND_MS = 1_000;
-const EARLIER_MEMBER = "the client certificate is of an earlier host of this name";
+const EARLIER_MEMBER = "the client certificate belongs to an earlier host of this name";
 export const NOT_A_MEMBER = "this host is not a member any more";
 const HOST_ACCOUNT = "host.";
 
@@ -22,8 +22,8 @@ export async function hostOf(
   store: Store,
 ): Promise<Result<HostRecord, string>> {
   if (peer.is === "none") return err("this needs the host's client certificate");
-  if (peer.is === "refused") return err(`the client certificate is refused: ${peer.reason}`);
-  if (peer.is === "expired") return err("the client certificate is refused: it has expired");
+  if (peer.is === "refused") return err(`the client certificate is rejected: ${peer.reason}`);
+  if (peer.is === "expired") return err("the client certificate is rejected: it has expired");
   const identity = parseSpiffeId(peer.identity);
   if (
     !identity.ok ||
@@ -31,7 +31,7 @@ export async function hostOf(
     identity.value.namespace !== SYSTEM_NAMESPACE ||
     !identity.value.serviceAccount.startsWith(HOST_ACCOUNT)
   ) {
-    return err("the client certificate is not a host's of this mesh");
+    return err("the client certificate does not belong to a host of this mesh");
   }
   const host = await store.host(identity.value.serviceAccount.slice(HOST_ACCOUNT.length));
   if (host === undefined) return err(NOT_A_MEMBER);

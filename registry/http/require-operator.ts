@@ -32,7 +32,7 @@ const LOCAL_PATHS = /^\/v1\/operators(?:\/|$)/;
 const SESSION_REFUSALS: Readonly<Record<SessionRefusal, string>> = {
   unknown: OPERATOR_REFUSALS.unknown,
   session_over: "your session has expired",
-  unbound: "no binding gives you a role any more",
+  unbound: "you no longer have a role binding",
 };
 const LOG_IN_AGAIN = `with an OpenID provider: \`meshctl login --oidc\`. With a token: ${NEW_OPERATOR_TOKEN}`;
 
@@ -133,5 +133,5 @@ function refuseRoles(c: Context, name: string, roles: readonly Role[], need: Nee
   const next = "use another context (`--context`), or ask an admin for the role";
   return meets(roles, "write")
     ? refuse(c, 403, "forbidden", `${needed}, and ${name} has ${roles.join(", ")}`, { next })
-    : refuse(c, 403, "read_only", `the token of operator ${name} only reads: ${needed}`, { next });
+    : refuse(c, 403, "read_only", `the token of operator ${name} is read-only: ${needed}`, { next });
 }

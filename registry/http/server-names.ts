@@ -68,7 +68,7 @@ export function splitAdvertised(advertised: string): { host: string; port: numbe
   const name = host6 ?? host;
   const isPort = port === undefined || (Number(port) >= 1 && Number(port) <= 65_535);
   if (name === undefined || !isHost(name) || !isPort)
-    throw new Error(`--advertise ${advertised}: write a name or an address, perhaps with :PORT`);
+    throw new Error(`--advertise ${advertised}: write a name or an address, optionally with :PORT`);
   return { host: name, port: port === undefined ? undefined : Number(port) };
 }
 

@@ -67,7 +67,7 @@ export class Sessions {
 
   async #admit(request: IncomingMessage, socket: TLSSocket, head: Buffer): Promise<void> {
     if (request.url !== SESSION_PATH) {
-      refuse(socket, 404, "no_such_route", "there is no session here");
+      refuse(socket, 404, "no_such_route", "no session endpoint at this path");
       return;
     }
     const { peer, remoteAddress } = bindingsOf(socket);
@@ -84,7 +84,7 @@ export class Sessions {
     const waitMs = this.#deps.limits.session(name, remoteAddress);
     if (waitMs > 0) {
       const seconds = Math.ceil(waitMs / 1_000);
-      refuse(socket, 429, "too_many_requests", `too many sessions: come again in ${seconds} s`);
+      refuse(socket, 429, "too_many_requests", `too many sessions: retry in ${seconds} s`);
       return;
     }
     if (peer.is === "verified") this.#deps.hub.noteCertificate(name, peer.notAfterMs);
@@ -104,13 +104,13 @@ export class Sessions {
       socketOf(ws, socket, silentMs, this.#deps.timers),
     );
     if (session === undefined) {
-      ws.close(1013, "this server has all the sessions it takes");
+      ws.close(1013, "this server has reached its session limit");
       return;
     }
     const stopPinging = keepAlive(ws, this.#deps.timers, silentMs);
     const isTooMuch = (bytes: number): boolean => {
       if (this.#deps.limits.sessionMessage(host, agent.remoteAddress, bytes) === 0) return false;
-      session.close(1008, "the agent says too much");
+      session.close(1008, "the agent exceeded its message rate limit");
       return true;
     };
     ws.on("ping", () => void isTooMuch(0));
@@ -141,7 +141,7 @@ export class Sessions {
         host,
         cause: String(cause),
       });
-      session.close(1011, "the server failed at this message");
+      session.close(1011, "internal server error while handling a message");
     }
   }
 }

@@ -96,7 +96,7 @@ test("apply names the hosts and fields that cannot be enforced; if forced, those
   const forced = await apply(policy(GET), true);
   expect(forced).toMatchObject({ ok: true, value: { version: 1 } });
   expect(forced.ok && forced.value.warnings.map(({ reason }) => reason)).toEqual([
-    "cannot be enforced by the agents of old: they refuse more than the resource says until they are upgraded",
+    "cannot be enforced by the agents of old: they deny more than the resource specifies until they are upgraded",
   ]);
   expect(sentTo("new")).toEqual([policy(GET)]);
   expect(sentTo("old").map(({ spec }) => spec)).toEqual([{ rules: [] }]);
@@ -126,7 +126,7 @@ test("a host that claims no capabilities cannot block a forced policy, and still
   await connect("other", SUPPORTED_KINDS);
   const stopped = await apply(policy({}));
   expect(stopped.ok ? [] : stopped.error.problems.map(({ reason }) => reason)).toEqual([
-    "the agents of hostile say that they cannot run security.istio.io/v1/AuthorizationPolicy",
+    "the agents of hostile do not support security.istio.io/v1/AuthorizationPolicy",
   ]);
   expect(await apply(policy({}), true)).toMatchObject({ ok: true, value: { version: 1 } });
   expect([sentTo("hostile"), sentTo("other")]).toEqual([[policy({})], [policy({})]]);

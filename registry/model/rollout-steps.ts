@@ -113,7 +113,7 @@ const ROLLBACK_REASONS = {
 
 function rollbackReason(verdict: Verdict, { stoppedAt }: RolloutCounts): string | undefined {
   if (verdict.is === "return") return ROLLBACK_REASONS[verdict.because];
-  return stoppedAt && `the agent of ${stoppedAt} saw it do worse than the old version`;
+  return stoppedAt && `the agent of ${stoppedAt} measured worse results than for the old version`;
 }
 
 const figuresOf = ({ before, now }: RolloutCounts): string =>
@@ -136,7 +136,7 @@ export function waitsFor(
   const verdict = verdictOn(spec, seen);
   if (verdict.is === "go_on") return "the end of its step";
   if (verdict.is === "pause" && verdict.because === "doubt") return "a clearer difference";
-  if (seen.agents === 0) return "requests: no agent tells of any";
+  if (seen.agents === 0) return "requests: no agent has reported any";
   const { stepRequests = STEP_REQUESTS } = spec;
   const requestCount = requestsOf(seen.now);
   if (requestCount >= stepRequests) return "requests to the old version, to compare with";
@@ -161,12 +161,12 @@ export function applyRolloutAction(
 ): Result<RolloutStatus, string> {
   const { phase } = status;
   if (phase === "done" && action !== "abort")
-    return err("it is done, the new version has all requests: `abort` gives them back");
+    return err("it is done and the new version has all requests: `abort` sends them back to the old one");
   switch (action) {
     case "pause":
-      if (phase === "paused") return err("it is paused already: `promote` goes on");
+      if (phase === "paused") return err("it is already paused: `promote` resumes it");
       if (phase === "returned")
-        return err("the old version has all requests: `promote` begins anew");
+        return err("the old version has all requests: `promote` restarts the Rollout");
       // `sinceMs` is unchanged, so the counters continue.
       return ok({ ...status, phase: "paused", reason: `paused by ${who} at ${status.weight} %` });
     case "promote":

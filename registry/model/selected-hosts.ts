@@ -142,7 +142,7 @@ export function selectionProblems(
     problems.set(`${document} ${other}`, {
       document,
       path: "spec.process",
-      reason: `are the processes of ${other} too, on host ${host}: change the process or the hosts of one of them`,
+      reason: `selects the same processes as ${other} on host ${host}: change the process or the hosts of one of them`,
       severity: changed.has(winner) || changed.has(loser) ? "error" : "warning",
     });
   }

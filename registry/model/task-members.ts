@@ -162,7 +162,7 @@ class Members {
     const hash = createHash("sha256").update(taskKey(task)).digest("hex");
     const name = taskName(rule.metadata.name, hash);
     const refusal = this.#names.has(`${rule.metadata.namespace}/${name}`)
-      ? `a Workload is called ${name} already`
+      ? `a Workload named ${name} already exists`
       : this.#refuse(rule, task, hosts);
     const [host] = hosts;
     if (host === undefined || refusal !== undefined) {
@@ -226,7 +226,7 @@ class Members {
     if (other !== undefined)
       return `hosts ${host.name} and ${other.name} both have the address ${task.address}`;
     if (!host.serviceAccounts.includes(account))
-      return `host ${host.name} may not hold ${account}: run \`meshctl grant add ${host.name} ${account}\``;
+      return `host ${host.name} is not granted ${account}: run \`meshctl grant add ${host.name} ${account}\``;
     const hasCapacity = (this.#occupiedOn(host.name).capacity.get(rule) ?? 0) > 0;
     return hasCapacity
       ? undefined

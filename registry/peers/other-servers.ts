@@ -131,7 +131,7 @@ export class OtherServers {
     if (known !== undefined) return known as Promise<Shares<T>>;
     if (this.#cache.size >= QUERIES_MAX && query.deadlineMs === undefined) {
       const missing = servers.map((urls) =>
-        missingDataMessage(urls[0], "readers ask too much at once"),
+        missingDataMessage(urls[0], "too many concurrent queries"),
       );
       return Promise.resolve({ shares: [], missing });
     }

@@ -256,7 +256,7 @@ export class AgentSession {
     this.#offerPublishedAtMs = this.#deps.publishedAtMs();
     this.#throttle.sent(this.#deps.clock.nowMs());
     this.#deadline = this.#deps.timers.after(ACK_TIMEOUT_MS, () =>
-      this.close(CLOSE.tooSlow, "no answer to a version in time"),
+      this.close(CLOSE.tooSlow, "timed out waiting for the agent to acknowledge a version"),
     );
     void this.#send(feed, position, view, edit);
     return true;
@@ -381,7 +381,7 @@ export class AgentSession {
       return;
     }
     if (hello.host !== this.host) {
-      this.close(CLOSE.notEntitled, "hello names another host than the certificate");
+      this.close(CLOSE.notEntitled, "the host in hello does not match the certificate");
       return;
     }
     this.#capabilities = hello.runs;
@@ -488,7 +488,7 @@ export class AgentSession {
       reply.epoch !== epoch ||
       reply.version !== version
     ) {
-      this.close(CLOSE.badMessage, "an answer to what was not sent");
+      this.close(CLOSE.badMessage, "ack or nack for a version that was not sent");
       return;
     }
     this.#deadline.cancel();

@@ -160,7 +160,7 @@ export class Hub {
     const before = this.#sessions.get(session.host);
     const first = before?.remoteAddress ?? this.#hosts.get(session.host)?.addresses[0];
     if (verdict === "copy") session.close(CLOSE.copy, cloneReason(first ?? "another address"));
-    else if (verdict === "busy") session.close(1013, "several sessions of this host wait already");
+    else if (verdict === "busy") session.close(1013, "too many sessions of this host are waiting");
     if (!this.#waiting.delete(session)) return; // it was closed meanwhile
     this.#sessions.set(session.host, session);
     before?.close(CLOSE.replaced, "replaced by a newer session of this host");

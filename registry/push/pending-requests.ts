@@ -43,12 +43,12 @@ export class PendingRequests<T> {
    */
   request(send: (requestId: number) => void): Promise<Result<T, string>> {
     if (this.#open.size >= REQUESTS_MAX)
-      return Promise.resolve(err("its agent is being asked too much at once: ask again"));
+      return Promise.resolve(err("its agent has too many pending requests: try again"));
     const requestId = ++this.#lastRequestId;
     this.#owed = Math.min(this.#owed + 1, OWED_MAX);
     return new Promise((settle) => {
       const timer = this.#timers.after(REPLY_TIMEOUT_MS, () =>
-        this.#settle(requestId, err("its agent did not answer in time: ask again")),
+        this.#settle(requestId, err("its agent did not answer in time: try again")),
       );
       this.#open.set(requestId, { timer, settle });
       send(requestId);
@@ -67,7 +67,7 @@ export class PendingRequests<T> {
   /** Fails all pending requests when the session ends. */
   end(): void {
     for (const requestId of [...this.#open.keys()])
-      this.#settle(requestId, err("its agent's session ended meanwhile: ask again"));
+      this.#settle(requestId, err("its agent disconnected meanwhile: try again"));
   }
 
   #settle(requestId: number, found: Result<T, string>): void {

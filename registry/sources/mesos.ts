@@ -129,6 +129,6 @@ export class MesosSource implements Source {
           307,
         );
     }
-    throw new SourceFailure("the masters redirect in a circle", "wait for their election", 307);
+    throw new SourceFailure("redirect loop between the masters", "wait until they elect a leader", 307);
   }
 }

@@ -155,7 +155,7 @@ export function foundAllocation(
     );
     const port = ports.find(({ Label }) => Label === PortLabel);
     if (port === undefined || name.includes("${")) {
-      const why = port === undefined ? "it has no port of the host" : "its name has a variable";
+      const why = port === undefined ? "it has no host port" : "its name has a variable";
       notes.push(`service ${name} of job ${Job.ID} is left out: ${why}`);
       return [];
     }

@@ -160,7 +160,7 @@ function admitted(
   return found.flatMap((service) => {
     const holder = holders.get(fullName(service));
     let reason = refusalOf(service);
-    if (holder !== undefined && holder !== source) reason = `source ${holder} has that name`;
+    if (holder !== undefined && holder !== source) reason = `source ${holder} already has a service of that name`;
     else if (reason === undefined && holder === undefined && capacity-- < 1)
       reason = "sources have too many services";
     else if (
@@ -190,7 +190,7 @@ function addressesFor(source: string, reserved: Stored["allocations"]): number {
 }
 
 function refusalOf({ name, namespace = "default" }: DiscoveredService): string | undefined {
-  if (!LABEL.test(name) || !LABEL.test(namespace)) return "its name is no DNS label";
+  if (!LABEL.test(name) || !LABEL.test(namespace)) return "its name is not a DNS label";
   const isReserved = name === "localhost" || namespace === SYSTEM_NAMESPACE;
   return isReserved ? "its name is reserved" : undefined;
 }

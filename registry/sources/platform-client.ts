@@ -165,7 +165,7 @@ export function parseResponse<T>(url: URL, bytes: Buffer, schema: z.ZodType<T>):
   try {
     value = JSON.parse(bytes.toString("utf8"));
   } catch {
-    throw unexpected(url, "it is no JSON");
+    throw unexpected(url, "it is not JSON");
   }
   const parsed = schema.safeParse(value);
   if (parsed.success) return parsed.data;
@@ -178,7 +178,7 @@ export function parseResponse<T>(url: URL, bytes: Buffer, schema: z.ZodType<T>):
 function readPrivate(file: string): string {
   const text = readBounded(file);
   if ((statSync(file).mode & 0o007) !== 0)
-    throw new SourceFailure(`every user can read ${file}`, `chmod o= ${file}`);
+    throw new SourceFailure(`${file} is readable by all users`, `chmod o= ${file}`);
   return text;
 }
 
@@ -189,5 +189,5 @@ function readPrivate(file: string): string {
 export function readCredential(file: string): string {
   const text = readPrivate(file).trim();
   if (/^[\x20-\x7e]{1,16384}$/.test(text)) return text;
-  throw new SourceFailure(`${file} does not hold one credential`, "write it there as one line");
+  throw new SourceFailure(`${file} must contain exactly one credential`, "write it there as one line");
 }

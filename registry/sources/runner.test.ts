@@ -111,7 +111,7 @@ test("an outage changes nothing, and an empty response after it is trusted only 
   report({});
   await pass(DISTRUST_EMPTY_MS - 1);
   expect(await stored()).toEqual(["a web 10.0.0.1"]);
-  expect(runner.status.notes[0]).toContain("check the rights");
+  expect(runner.status.notes[0]).toContain("check the permissions");
   await pass(COMPARE_EVERY_MS);
   expect(await stored()).toEqual([]);
 });

@@ -153,7 +153,7 @@ export class SourceRunner {
       });
       if (!done.ok) {
         const { code, problems } = done.error;
-        throw new Error(`the mesh refuses its changes: ${problems[0]?.reason ?? code}`);
+        throw new Error(`the mesh rejected its changes: ${problems[0]?.reason ?? code}`);
       }
       if (this.#read !== undefined) this.#markHealthy();
     } catch (cause) {
@@ -176,7 +176,7 @@ export class SourceRunner {
       clock.nowMs() < (this.#distrustUntilMs ?? Number.NEGATIVE_INFINITY)
     ) {
       this.#notes = [
-        "the platform shows nothing; the last known state stays for 10 minutes: check the rights of the source's credentials",
+        "the platform reports no services or tasks; the last known state is kept for 10 minutes: check the permissions of the source's credentials",
       ];
       return undefined;
     }

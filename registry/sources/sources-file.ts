@@ -93,7 +93,7 @@ const source = fields({
     if (KINDS.filter((kind) => given[kind] !== undefined).length !== 1)
       report(`must have exactly one of ${KINDS.join(", ")}`);
     if (given.name === REGISTRY_SOURCE)
-      report("is the name of the Consul of `--registry consul`: choose another", "name");
+      report("is reserved for the Consul of `--registry consul`: choose another", "name");
   }),
 );
 

@@ -52,7 +52,7 @@ const service = fields({
     endpoints.forEach((one, i) => {
       for (const name of Object.keys(one.ports ?? {}))
         if (!ports.some((p) => p.name === name))
-          report("is no name of a port of the service", "endpoints", i, "ports", name);
+          report("is not a port name of the service", "endpoints", i, "ports", name);
     });
   }),
 );

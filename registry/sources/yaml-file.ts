@@ -17,7 +17,7 @@ export function readBounded(path: string): string {
     const { code } = cause as NodeJS.ErrnoException;
     throw new SourceFailure(`cannot read ${path}: ${code}`, "let the server's user read that file");
   }
-  throw new SourceFailure(`${path} is no regular file of at most 4 MiB`, "name another file");
+  throw new SourceFailure(`${path} is not a regular file of at most 4 MiB`, "name another file");
 }
 
 /** Throws a SourceFailure: `PATH:LINE: FIELD REASON` for the first mistakes. */

@@ -193,8 +193,8 @@ export class ConsulState {
 
   #lost(found: string, { version, epoch }: Position): StoreUnavailable {
     return new StoreUnavailable(
-      `Consul at ${this.#deps.consul.url} holds ${found} under ${this.#headKey}, and this server knew version ${version} of epoch ${epoch}: Consul lost its data, is another one, or hides it from our token`,
-      "restore Consul's data or mend the address and the token; or, to go on with what is there, start once with --new-epoch",
+      `Consul at ${this.#deps.consul.url} holds ${found} under ${this.#headKey}, but this server last saw version ${version} of epoch ${epoch}: Consul lost its data, is a different cluster, or hides the data from this token`,
+      "restore Consul's data, or correct the address and the token; to continue with the data that is there, start once with --new-epoch",
     );
   }
 
@@ -300,7 +300,7 @@ export class ConsulState {
       }
       throw new StoreUnavailable(
         `${cause.message}, and whether it stored the change is not known`,
-        "look with `meshctl get` or `meshctl diff` once Consul answers, then apply again",
+        "check with `meshctl get` or `meshctl diff` once Consul is back, then apply again",
       );
     }
   }
@@ -364,8 +364,8 @@ export class ConsulState {
     if (head !== undefined) return head;
     throw new StoreUnavailable(
       text === undefined
-        ? `what Consul at ${this.#deps.consul.url} holds under ${this.#headKey} is not sealed by this mesh's servers: another mesh has its place there, or somebody wrote to it`
-        : `what Consul at ${this.#deps.consul.url} holds under ${this.#headKey} is of another format: a newer meshctl wrote it`,
+        ? `the data in Consul at ${this.#deps.consul.url} under ${this.#headKey} is not sealed by this mesh's servers: it belongs to another mesh, or was tampered with`
+        : `the data in Consul at ${this.#deps.consul.url} under ${this.#headKey} has an unknown format: a newer meshctl wrote it`,
       text === undefined
         ? "copy STATE_DIR/ca from a server of that mesh into this one's state directory, or restore Consul's data"
         : "run the newer meshctl",
@@ -389,7 +389,7 @@ export class ConsulState {
       entry = again;
     }
     throw new StoreUnavailable(
-      `pages of the mesh's state are missing in Consul at ${this.#deps.consul.url}, or are not what was written`,
+      `pages of the mesh's state are missing or corrupt in Consul at ${this.#deps.consul.url}`,
       "restore Consul's data from its last snapshot (consul snapshot restore)",
     );
   }

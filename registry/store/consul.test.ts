@@ -191,7 +191,7 @@ test("a page with altered content is rejected", async () => {
   await store.close();
   const [page] = await server.request<string[]>("GET", `/v1/kv/${prefix}/page/?keys`);
   await server.putText(page ?? "", "[]");
-  await expect(open(prefix)).rejects.toThrow("are missing in Consul");
+  await expect(open(prefix)).rejects.toThrow("are missing or corrupt in Consul");
 });
 
 test("a server with another mesh's key fails to open the store, and the error names the files to copy", async () => {

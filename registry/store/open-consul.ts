@@ -66,7 +66,7 @@ function emptyInitialState({ stateDir, url, epoch }: ConsulStoreOptions): Initia
   const embedded = embeddedFile(stateDir);
   if (!existsSync(embedded)) return { position: { epoch, version: 0 }, rows: [], audit: [] };
   throw new StoreUnavailable(
-    `Consul at ${url} holds no mesh yet, and this server's is in ${embedded}`,
+    `Consul at ${url} holds no mesh yet, and this server's mesh is in ${embedded}`,
     "`meshctl server migrate` with the same options moves it to Consul; or, to begin an empty mesh there, start once with --new-epoch",
   );
 }
@@ -84,7 +84,7 @@ export function readToken(file: string): string {
   }
   const token = readFileSync(file, "utf8").trim();
   if (!/^[\x21-\x7e]{1,256}$/.test(token))
-    throw new Error(`--consul-token-file ${file} does not hold one token: write Consul's SecretID`);
+    throw new Error(`--consul-token-file ${file} must contain exactly one token: write Consul's SecretID`);
   return token;
 }
 

@@ -359,5 +359,5 @@ test("a Consul token file that other users can read, or that holds no token, is 
   await expect(starting()).rejects.toThrow(`chmod 600 ${tokenFile}`);
   rmSync(tokenFile);
   writeFileSync(tokenFile, "two words\n", { mode: 0o600 });
-  await expect(starting()).rejects.toThrow("does not hold one token");
+  await expect(starting()).rejects.toThrow("must contain exactly one token");
 });

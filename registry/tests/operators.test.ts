@@ -170,7 +170,7 @@ test("an operator token expires, and can be extended before that", async () => {
   laterMs = 89 * DAY_MS;
   expect(await as(ann, "GET", "/v1/status")).toMatchObject({
     status: 401,
-    body: { error: { message: "this operator's token has expired" } },
+    body: { error: { message: "the operator token has expired" } },
   });
   expect(await statusOf(admin)).toBe(200);
   laterMs = 91 * DAY_MS;

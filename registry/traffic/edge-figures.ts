@@ -108,7 +108,7 @@ export function problemOf(
   if (isTcp && at(sum, FIELD.refused) >= broken)
     return `${percent(refusedRatioOf(sum) ?? 0)} of connections refused by policy`;
   if (isTcp) {
-    return `${percent(broken / connectionsOf(sum))} of connections were not opened or broke off`;
+    return `${percent(broken / connectionsOf(sum))} of connections failed to open or were reset`;
   }
   const failed = 1 - (successRatioOf(sum) ?? 1);
   const isFailing = failed >= DEGRADED_RATIO;
@@ -142,12 +142,12 @@ const FLAGS: Readonly<Record<string, string>> = {
   UH: "no endpoint left",
   UF: "the endpoint could not be reached",
   UO: "a connection pool limit",
-  UC: "the upstream closed in the middle",
+  UC: "the upstream closed the connection early",
   UPE: "the app's answer is not valid HTTP",
   UT: "the route's timeout",
-  SI: "no byte for the idle timeout",
+  SI: "the stream's idle timeout",
   DPE: "the client's request is not valid",
-  DC: "the client went away",
+  DC: "the client disconnected",
   FI: "an injected fault",
   RL: "a rate limit",
 };

@@ -307,7 +307,7 @@ describe("the graph", () => {
     report("vm1", [sample("web", "shop", refused), sample("web", "shop", broken)]);
     clock.pass(10_000);
     expect(graph().edges.map(({ health, problem }) => [health, problem])).toEqual([
-      ["failing", "40 % of connections were not opened or broke off"],
+      ["failing", "40 % of connections failed to open or were reset"],
       ["degraded", "100 % refused, most by 403 (a policy, or the app)"],
     ]);
   });

@@ -72,7 +72,7 @@ export class MeshTraffic {
       refused: Object.fromEntries(refused),
       missing: [
         ...missing,
-        ...cut.map(({ url }) => missingDataMessage(url, "not all of its edges fit")),
+        ...cut.map(({ url }) => missingDataMessage(url, "its list of edges was truncated")),
       ],
     };
   }

@@ -76,7 +76,7 @@ describe("dashboard with six services", () => {
       await page.fill("#token", "wrong");
       await page.click("button[type=submit]");
       await page.waitForSelector(".told:not(:empty)");
-      expect(await textOf(page, ".told")).toBe("this is no operator's token, or it was revoked");
+      expect(await textOf(page, ".told")).toBe("the operator token is unknown or revoked");
       await logIn(browser, mesh);
       expect(await page.locator(".cards g").count()).toBe(5);
       expect(await page.evaluate("document.cookie")).toBe("");
@@ -199,7 +199,7 @@ describe("dashboard with six services", () => {
       await mesh.request("POST", "/v1/apply?force=1", { documents: [rollout] });
       await page.waitForSelector(".rollouts li[data-health=ok]");
       const traffic = await textOf(page, ".rollouts li");
-      for (const part of ["default/page", "running, 10 %", "no agent tells of any"])
+      for (const part of ["default/page", "running, 10 %", "no agent has reported any"])
         expect(traffic).toContain(part);
       await mesh.request("POST", "/v1/rollouts/default/page", { action: "abort" });
       await page.waitForSelector(".rollouts li[data-health=failing]");
@@ -214,7 +214,7 @@ describe("dashboard with six services", () => {
     async () => {
       const { page } = browser;
       const spoken = () => page.locator(".bar > [role=status]").textContent();
-      expect(await spoken()).toMatch(/^(The one edge is|All \d+ edges are) well$/);
+      expect(await spoken()).toMatch(/^(The only edge is|All \d+ edges are) healthy$/);
       const failing = { failed: 240 };
       await mesh.steady({ web: [sample("cart", "orders", failing)] });
       await page.waitForSelector(".sentence:text-is('cart → orders is failing')");
@@ -255,7 +255,7 @@ describe("dashboard with six services", () => {
       await page.click("text=Log out");
       await page.waitForSelector("#token");
       await other.waitForSelector("#token");
-      expect(await other.innerText(".told")).toBe("Your session is over: log in again.");
+      expect(await other.innerText(".told")).toBe("Your session has ended: log in again.");
       await other.close();
     },
     TIMEOUT_MS,
@@ -285,7 +285,7 @@ test(
     await mesh.registry.close();
     await browser.page.waitForSelector(".mesh.stale");
     expect(await textOf(browser.page, ".sentence")).toBe(
-      "The server does not answer; shown is what it said last",
+      "The server is not responding; showing the last known state",
     );
     await mesh.restart();
     await browser.page.waitForSelector("#token");

@@ -108,7 +108,7 @@ test(
   "revoking a user ends the open dashboard's session, and logging out deletes the session",
   async () => {
     await mesh.request("DELETE", "/v1/oidc/sessions/oidc:ann@example.com");
-    expect(await errorText()).toContain("Your session is over");
+    expect(await errorText()).toContain("Your session has ended");
     await logIn("ann");
     await page.click("text=Log out");
     await page.waitForSelector("#provider");
@@ -128,7 +128,7 @@ test(
       return (await response.json()) as { url: string };
     });
     await page.goto(await browse(url, "ann"));
-    expect(await errorText()).toContain("This tab did not begin that login");
+    expect(await errorText()).toContain("That login was not started in this tab");
   },
   TIMEOUT_MS,
 );

@@ -147,7 +147,7 @@ test.skipIf(!can)(
     expect(await textOf("/status/201")).toMatch(/^default\/client default\/backend:\d+ POST/);
     await page.getByText("2 of 2 hosts answered").waitFor();
     await screenshots("refused");
-    await rowOf("/status/201").getByText("What would admit it").click();
+    await rowOf("/status/201").getByText("How to allow it").click();
     const line = await page.locator(".admit pre").innerText();
     decisionId = page.url().split("id=")[1] ?? "";
     await screenshots("refusal");

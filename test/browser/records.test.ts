@@ -138,7 +138,7 @@ test("explain: the URL holds the query without credentials, and the result match
   await checkView("explain");
   await page.goto(page.url().split("&header")[0] ?? "");
   await page.reload();
-  const command = await page.getByLabel("The same question for a shell").innerText();
+  const command = await page.getByLabel("The same query as a command").innerText();
   const { out } = await run(command);
   const verdict = await page.locator(".verdict").innerText();
   const lines = out.split("\n").filter((line) => /^ {4}spec\.rules\[0\]/.test(line));
@@ -146,7 +146,7 @@ test("explain: the URL holds the query without credentials, and the result match
   for (const line of ["denied", out.split("\n")[1] ?? "", ...lines])
     expect(verdict).toContain(line.trim());
   await page.fill("main [name=method]", "GET");
-  await shows("The question has changed.");
+  await shows("The query has changed.");
   await page.keyboard.press("Enter");
   await page.locator(".verdict .mark:text-is('allowed')").waitFor();
 });

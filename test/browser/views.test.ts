@@ -144,7 +144,7 @@ describe("5 services", () => {
       expect(await linesOf("tbody td[data-title=Ended]")).toBe(1);
       const faults = await faultsOf("5-recording");
       await page.click("nav a:text-is('Refused')");
-      await page.waitForSelector("a:text-is('What would admit it')");
+      await page.waitForSelector("a:text-is('How to allow it')");
       expect([await linesOf("tbody th"), await linesOf("tbody td[data-title=Last]")]).toEqual([
         1, 1,
       ]);
@@ -231,7 +231,7 @@ describe("5 services", () => {
       const errors = page.locator(".chart", { hasText: "Errors" });
       await errors.locator("canvas").waitFor();
       expect(await errors.locator(".notes").innerText()).toMatch(/^Highest: failed 20(\.\d)? % at/);
-      expect(await page.innerText(".kept")).toContain("This server began to count at");
+      expect(await page.innerText(".kept")).toContain("This server has data only since");
       const { x = 0, y = 0, width = 0 } = (await errors.locator(".u-over").boundingBox()) ?? {};
       await page.mouse.move(x + 0.1 * width, y + 20);
       await page.mouse.down();

@@ -113,7 +113,7 @@ test("a ServiceEntry of resolution NONE uses the original destination, and warns
     [
       "DestinationRule default/x",
       "spec.trafficPolicy.outlierDetection",
-      "ejects nobody for *.x.example, whose resolution is NONE",
+      "ejects no endpoint for *.x.example, whose resolution is NONE",
     ],
   ]);
 });

@@ -121,7 +121,7 @@ test("an invalid explain query fails with a suggestion", async () => {
     [["--from", "web", "--to", "shop", "--sni", "shop"], 1, "port 20002 is not of TLS"],
     [["--from", "web", "--to", "shop", "--sni", "a/b"], 1, '"a/b" is not a server name'],
     [["--from", "web", "--to", "shop", "--path", "a"], 1, "must begin with `/`"],
-    [["nonsense"], 1, "x-ironmesh-decision, and in the agent's log"],
+    [["nonsense"], 1, "x-ironmesh-decision or the agent's log"],
     [["000000-00000-1"], 1, "no host of this mesh has made that decision"],
     [["000000-00000-1", "--from", "web"], 2, "leave --from and --to out"],
     [["--from", "web"], 2, "or give the id of a decision"],

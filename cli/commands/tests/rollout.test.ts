@@ -46,7 +46,7 @@ test("pause, promote and abort change a Rollout's state and report it", async ()
     "default/page",
     "running",
     "5 %",
-    "waits for requests: no agent tells of any",
+    "waits for requests: no agent has reported any",
   ])
     expect(out).toContain(part);
   const runVerb = async (verb: string) => {
@@ -54,7 +54,7 @@ test("pause, promote and abort change a Rollout's state and report it", async ()
     return `${exitCode} ${stdout}${err}`;
   };
   expect(await runVerb("pause")).toMatch(/^0 default\/page is paused: paused by \S+ at 5 %/);
-  expect(await runVerb("pause")).toMatch(/^1 .*it is paused already/);
+  expect(await runVerb("pause")).toMatch(/^1 .*it is already paused/);
   expect(await runVerb("promote")).toMatch(/^0 default\/page is running: 50 % to next.default/);
   expect(await runVerb("abort")).toMatch(/^0 default\/page is returned: aborted by \S+ at 50 %/);
   expect(await runVerb("abort")).toMatch(/^1 .*the old version has all requests already/);

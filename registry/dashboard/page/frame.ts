@@ -45,7 +45,7 @@ export class Frame {
       onLost: (isBlocked) => this.#lost(isBlocked),
       onLoggedOut: () => {
         this.#close();
-        onOver("Your session is over: log in again.");
+        onOver("Your session has ended: log in again.");
       },
     });
     const skip = h("button", { type: "button", class: "skip" }, "Skip to the content");
@@ -208,7 +208,7 @@ export class Frame {
   #lost(isBlocked: boolean): void {
     this.element.classList.add("stale");
     const blocked = "No live updates: a proxy drops WebSockets, or too many pages are open";
-    const unreachable = "The server does not answer; shown is what it said last";
+    const unreachable = "The server is not responding; showing the last known state";
     this.#setSummary(isBlocked ? blocked : unreachable, "degraded");
     setAttribute(this.#pulse, "data-health", "failing");
   }
@@ -233,7 +233,7 @@ function sentenceOf({ nodes, edges }: GraphView): { text: string; health: string
   }
   if (busy.length === 0) return { text: "No traffic", health: "idle" };
   return {
-    text: busy.length === 1 ? "The one edge is well" : `All ${busy.length} edges are well`,
+    text: busy.length === 1 ? "The only edge is healthy" : `All ${busy.length} edges are healthy`,
     health: "ok",
   };
 }

@@ -22,7 +22,7 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
     { class: "login" },
     h("img", { src: "/dashboard/icon.svg", alt: "", width: 48, height: 48 }),
     h("h1", {}, "Ironmesh"),
-    h("p", { class: "notes" }, "Who calls whom, how well, and whether it is encrypted."),
+    h("p", { class: "notes" }, "Your services' traffic, health and encryption."),
     label,
     token,
     button,
@@ -49,7 +49,7 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
       },
       () => {
         button.disabled = false;
-        setText(message, "the server does not answer");
+        setText(message, "the server is not responding");
       },
     );
   });
@@ -75,7 +75,7 @@ function providerButton(name: string, message: HTMLElement): HTMLElement {
   button.addEventListener("click", () => {
     visitProvider().then(
       (refusal) => setText(message, refusal ?? ""),
-      () => setText(message, "the server does not answer"),
+      () => setText(message, "the server is not responding"),
     );
   });
   return button;

@@ -21,7 +21,7 @@ function start(): void {
   }
   (callbackUrl === undefined ? session() : finishLogin(callbackUrl)).then(
     (found) => (typeof found === "object" ? enter(found) : leave(found)),
-    () => leave("The server does not answer."),
+    () => leave("The server is not responding."),
   );
 }
 

@@ -49,7 +49,7 @@ export const isForCli = (callbackUrl: URL): boolean =>
 export function finishLogin(callbackUrl: URL): Promise<Session | string> {
   const handle = sessionStorage.getItem(HANDLE_KEY);
   sessionStorage.removeItem(HANDLE_KEY);
-  if (handle === null) return Promise.resolve("This tab did not begin that login: log in again.");
+  if (handle === null) return Promise.resolve("That login was not started in this tab: log in again.");
   return post<Session>("/dashboard/oidc/finish", { handle, answer: callbackUrl.href });
 }
 
@@ -78,7 +78,7 @@ export function pasteCard(callbackUrl: URL): HTMLElement {
       h(
         "p",
         { class: "told" },
-        "This text logs a terminal in as you. If you did not run meshctl login yourself, close this tab and give the text to nobody.",
+        "This text logs a terminal in as you. If you did not run meshctl login yourself, close this tab and do not share the text.",
       ),
     ),
   );

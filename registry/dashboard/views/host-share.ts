@@ -74,7 +74,7 @@ export async function meshReports(
     remote: new Map(hosts.map((one) => [one.name, one])),
     missing: [
       ...missing,
-      ...cut.map(({ url }) => missingDataMessage(url, "not all of its hosts fit")),
+      ...cut.map(({ url }) => missingDataMessage(url, "its list of hosts was truncated")),
     ],
   };
 }

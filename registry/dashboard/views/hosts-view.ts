@@ -155,7 +155,7 @@ function failuresOf(
   return [
     !isConnected && "the agent is not connected: run `meshctl check` on the host",
     isUnredirected && "the redirect rules are not applied: run `meshctl check` on the host",
-    nack !== undefined && `the agent refused version ${nack.version}: ${nack.reasons.join("; ")}`,
+    nack !== undefined && `the agent rejected version ${nack.version}: ${nack.reasons.join("; ")}`,
     clockAheadMs !== undefined &&
       `the host gets no traffic, because its clock is off by ${Math.round(clockAheadMs / 1_000)} s`,
   ].filter((text) => text !== false);
@@ -174,9 +174,9 @@ function warningsOf(status: HostStatus, report: HostReport | undefined, version:
   return [
     ...(report?.problems ?? []).map((text) => `the agent reports: ${text}`),
     ...closed.map(
-      ({ document }) => `the agent cannot enforce all of ${document} and refuses more: upgrade it`,
+      ({ document }) => `the agent cannot enforce all of ${document} and fails closed: upgrade it`,
     ),
-    ...copies.map(({ address }) => `a copy of this machine at ${address} is refused`),
+    ...copies.map(({ address }) => `a clone of this machine at ${address} is rejected`),
     ...(restless ? [`the host keeps changing its address, last to ${restless.address}`] : []),
     ...(isBehind ? [`the agent has not acknowledged version ${version} yet`] : []),
   ];

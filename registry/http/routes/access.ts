@@ -114,7 +114,7 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
         return refuse(c, 409, created.error, `there are ${OPERATORS_MAX} operators already`, {
           next: "revoke some: `meshctl operator list`",
         });
-      return refuse(c, 409, created.error, `there is an operator ${wanted.name} already`, {
+      return refuse(c, 409, created.error, `operator ${wanted.name} already exists`, {
         next: "choose another name, or give this one a new token with --replace",
       });
     })

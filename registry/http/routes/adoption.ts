@@ -122,7 +122,7 @@ async function senderOf(
   const host = await hostOf(c.env.peer, issuer.trustDomain, store);
   if (!host.ok) return err(refuse(c, 401, "not_a_host", host.error));
   return hub.cloneDetector.isCopy({ host: host.value.name, remoteAddress: c.env.remoteAddress })
-    ? err(refuse(c, 403, "machine_is_a_copy", "another machine serves as this host"))
+    ? err(refuse(c, 403, "machine_is_a_copy", "another machine is connected as this host"))
     : host;
 }
 
@@ -142,7 +142,7 @@ export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
         existingAccounts,
       );
       if (problems.length > 0)
-        return refuse(c, 400, "invalid_grant", "the step's grant cannot be made", { problems });
+        return refuse(c, 400, "invalid_grant", "the step's grant is invalid", { problems });
       return respond(c, await steps.start(body.value, c.get("operator")));
     })
     .post("/v1/adoption/steps/:id", bounded(REPORT_BYTES_MAX), async (c) => {

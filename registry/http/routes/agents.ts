@@ -156,7 +156,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
         .slice(0, READY_MAX);
       if (ready.join() === before.join()) return c.json({ ready });
       const waitMs = deps.limits.readiness(name, remoteAddress);
-      if (waitMs > 0) return tooSoon(c, waitMs, `apps of ${name} keep coming and going`);
+      if (waitMs > 0) return tooSoon(c, waitMs, `the readiness of apps on ${name} changes too often`);
       return unlessLost(c, await mesh.report(name, setReadyWorkloads(name, ready)), { ready });
     });
 }
@@ -193,7 +193,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   const secretSha256 = hashOfSecret(secret);
   const isStored = (await deps.store.token(secretSha256)) !== undefined;
   const waitMs = deps.limits.join(remoteAddress, isStored ? secretSha256 : "");
-  if (waitMs > 0) return tooSoon(c, waitMs, "too many tokens from here were refused");
+  if (waitMs > 0) return tooSoon(c, waitMs, "too many rejected join tokens from this address");
   const use = {
     secretSha256,
     host,
@@ -216,9 +216,9 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
       c,
       409,
       "host_is_connected",
-      `${host} is a member and answers at ${otherAddress}`,
+      `${host} is already a member, connected from ${otherAddress}`,
       {
-        next: `the token was not used. Join here under a name of this machine's own; if it is to replace that one, first run \`meshctl expel ${host}\``,
+        next: `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl expel ${host}\``,
       },
     );
   const groupWaitMs =
@@ -279,7 +279,7 @@ async function membershipResponse(
   };
   if (peer.is === "expired") {
     const waitMs = deps.limits.expiredCheck(remoteAddress); // Any client can present an expired certificate.
-    if (waitMs > 0) return tooSoon(c, waitMs, "too many expired certificates from here");
+    if (waitMs > 0) return tooSoon(c, waitMs, "too many expired certificates from this address");
     const found = await returningHost(peer, deps);
     return respond(!found.ok && found.error.is === "refused" ? found.error.why : undefined);
   }
@@ -303,7 +303,7 @@ async function issueToReturning(
       ? tooSoon(
           c,
           found.error.waitMs,
-          "this server has just started, and hosts that are on come first",
+          "this server has just started, and waits for running hosts to reconnect first",
         )
       : refuse(c, 401, "not_a_host", found.error.why, NEW_TOKEN);
   const { host, issuedAtMs }: Returning = found.value;
@@ -315,7 +315,7 @@ async function issueToReturning(
   const issued = await deps.issuer.issue(csr, { ...host, serviceAccounts: [] });
   if (!issued.ok || others.length > 0)
     return refuse(c, 403, "own_certificate_first", "this host's own certificate has expired", {
-      next: "ask for that one alone, then for the others",
+      next: "renew only that certificate first, then the others",
     });
   // Audited, because a clone of this host's disk would return the same way.
   const back = recordHostReturn(host.name, issuedAtMs, whereText(remoteAddress));
@@ -378,9 +378,9 @@ async function issueAll(
   return c.json({ issued, trustBundle: issuer.trustBundle } satisfies CertificateResponse);
 }
 
-const A_COPY = "another machine serves as this host: this one is a copy of it";
-const UNPROVEN = "this host is known at other addresses: try again when this one is stored";
-const JOIN_ANEW = { next: "join here with a token of this machine's own: meshctl join" };
+const A_COPY = "another machine is connected as this host: this one is a clone of it";
+const UNPROVEN = "this host is known at other addresses: try again when the server has stored this address";
+const JOIN_ANEW = { next: "join this machine with its own token: meshctl join" };
 const SET_CLOCK = {
   next: "set the clock (timedatectl set-ntp true), then join with the same token: it was not used",
 };
@@ -389,8 +389,8 @@ const RETRY_JOIN = { next: "run `meshctl join -` again: the token was not used" 
 const CSR_REFUSALS: Readonly<Record<IssueRefusal, string>> = {
   csr_too_large: "the certificate request is too large",
   csr_malformed: "the certificate request is not PKCS#10 in PEM",
-  csr_bad_signature: "the certificate request does not prove its key",
+  csr_bad_signature: "the certificate request has an invalid signature",
   csr_wrong_key: "the certificate request's key is not ECDSA P-256",
   csr_not_spiffe: "the certificate request does not name exactly one SPIFFE ID",
-  identity_not_granted: "the host's grant does not hold this identity",
+  identity_not_granted: "the host is not granted this identity",
 };

@@ -39,8 +39,8 @@ export function createApp(deps: AppDeps) {
       path: c.req.path,
       cause: cause instanceof Error ? (cause.stack ?? cause.message) : "not an Error",
     });
-    return refuse(c, 500, "bug", "the server failed at this request", {
-      next: "look for it in the server's log",
+    return refuse(c, 500, "bug", "internal server error", {
+      next: "see the server's log",
     });
   });
   app.use(async (c, next) => {
@@ -59,7 +59,7 @@ export function createApp(deps: AppDeps) {
   });
   app.use(async (c, next) => {
     const waitMs = deps.limits.request(c.env);
-    return waitMs > 0 ? tooSoon(c, waitMs, "too many requests from here") : next();
+    return waitMs > 0 ? tooSoon(c, waitMs, "too many requests from this address") : next();
   });
   app.notFound((c) => refuse(c, 404, "no_such_route", `there is no ${c.req.method} ${c.req.path}`));
   return app

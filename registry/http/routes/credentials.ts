@@ -41,7 +41,7 @@ const host = z
   .string()
   .regex(/^(?=.{4,253}$)(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]*[a-z0-9]$/, {
     error:
-      "must be a host name such as shop.example.com: HTTP-01 proves no wildcard and no address",
+      "must be a host name such as shop.example.com: HTTP-01 cannot validate wildcards or addresses",
   });
 const hosts = z.array(host).min(1).max(100);
 const orderBody: z.ZodType<OrderRequest> = z.strictObject({
@@ -102,7 +102,7 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
     });
 }
 
-const BAD_NAME = ["invalid_name", "the name must be of a-z, 0-9, `-` and `.`"] as const;
+const BAD_NAME = ["invalid_name", "the name may contain only a-z, 0-9, `-` and `.`"] as const;
 const TOO_MANY = [
   "too_many",
   `there are ${CREDENTIALS_MAX} secrets already: \`meshctl secret list\` shows those that no host needs`,
@@ -158,11 +158,11 @@ async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promi
   const named = wanted.hosts ?? gatewayHostsOf(name, state.resources);
   const flaw = named.length === 0 ? NO_HOSTS : flawOf(named);
   if (flaw !== undefined)
-    return refuse(c, 400, "invalid_hosts", flaw, { next: "name them by --host" });
+    return refuse(c, 400, "invalid_hosts", flaw, { next: "list them with --host" });
   if (!agreesToTerms) {
     const terms = await termsOf(server).catch((cause: unknown) => `${directory}: ${String(cause)}`);
-    return refuse(c, 409, "terms_not_agreed", `the authority has terms of service: ${terms}`, {
-      next: "read them; --agree-to-terms says that you agree",
+    return refuse(c, 409, "terms_not_agreed", `the ACME server has terms of service: ${terms}`, {
+      next: "read them, then accept them with --agree-to-terms",
     });
   }
   const { authorities } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
@@ -187,7 +187,7 @@ async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promi
 
 const NO_HOSTS = "no Gateway names this credential yet, so its hosts are not known";
 const NO_PORT =
-  "no Gateway serves port 80 with protocol HTTP, where the authority asks: add such a server (`httpsRedirect: true` may be all that it does)";
+  "no Gateway serves port 80 with protocol HTTP, which the ACME challenge needs: add such a server (`httpsRedirect: true` is enough)";
 
 function flawOf(named: readonly string[]): string | undefined {
   const checked = hosts.safeParse(named);

@@ -43,7 +43,7 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
       const problems =
         change === "remove" ? [] : problemsOfAccounts(requested, change === "add" ? before : []);
       if (problems.length > 0)
-        return refuse(c, 400, "invalid_grant", "this grant cannot be made", { problems });
+        return refuse(c, 400, "invalid_grant", "this grant is invalid", { problems });
       let accounts: readonly string[] = [];
       const compute: Compute = (now) => {
         accounts = CHANGES[change](requested)(now);
@@ -57,9 +57,9 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
       }
       if (changed.error.code === "not_found")
         return refuse(c, 404, "not_found", `no host ${JSON.stringify(host)} has joined`, {
-          next: "`meshctl grant list` shows those that have; `meshctl token create` invites one",
+          next: "`meshctl grant list` shows the joined hosts; `meshctl token create` invites one",
         });
-      return refuse(c, 409, changed.error.code, "the mesh cannot be changed so", {
+      return refuse(c, 409, changed.error.code, "the mesh rejected this change", {
         next: "try again",
         problems: changed.error.problems,
       });

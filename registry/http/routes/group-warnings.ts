@@ -35,7 +35,7 @@ export function groupWarnings(
     ...(deferredCount === 0
       ? []
       : [
-          `most hosts are away, so the removal of ${deferredCount} is held: check the server's network, or run \`meshctl host prune\` if they are gone`,
+          `most hosts are unreachable, so the removal of ${deferredCount} is deferred: check the server's network, or run \`meshctl host prune\` if they are gone`,
         ]),
   ];
   return warnings.length === 0 ? {} : { groupWarnings: warnings };
@@ -57,7 +57,7 @@ function aboutGroup(
   const size = sizeOfGroup(name, hosts);
   const isFull = tokens.every(({ group }) => size >= (group?.hostsMax ?? 0));
   return [
-    ...(endsSoon ? [`the last token of group ${name} ends on ${date}: ${create}`] : []),
+    ...(endsSoon ? [`the last token of group ${name} expires on ${date}: ${create}`] : []),
     ...(isFull ? [`group ${name} is full with ${size} hosts: no further host can join`] : []),
   ];
 }

@@ -56,7 +56,7 @@ export function issuerKeyRoutes({ store, issuer, clock }: IssuerKeysDeps) {
           keyUrlsOf(readRequestAuthentication(document)).includes(url),
       );
       if (!isNamed)
-        return refuse(c, 404, "unknown_issuer", "no RequestAuthentication leads to that URL");
+        return refuse(c, 404, "unknown_issuer", "no RequestAuthentication uses that URL");
       const keys = await keysOf(url);
       if (!keys.ok) return refuse(c, 502, "issuer_away", keys.error);
       return c.json({ keys: keys.value });

@@ -40,7 +40,7 @@ export async function leave(
   const { name, addresses, areAddressesPinned } = host.value;
   const servesAt = await servesElsewhere(deps, { host: name, remoteAddress });
   if (servesAt !== undefined)
-    return refuse(c, 409, "serves_elsewhere", `${name} serves at ${servesAt}, not here`, {
+    return refuse(c, 409, "serves_elsewhere", `${name} is connected from ${servesAt}, not from this machine`, {
       next: `run \`meshctl leave\` there, or let an operator run \`meshctl expel ${name}\``,
     });
   // A host need not connect from its pinned address. But it stops its agent before leaving, so a
@@ -60,7 +60,7 @@ export async function leave(
   if (removed.ok) return c.json({ host: name } satisfies LeaveResponse);
   return removed.error.code === "not_found"
     ? refuse(c, 401, "not_a_host", NOT_A_MEMBER)
-    : refuse(c, 409, removed.error.code, "others change the mesh all the time: try again");
+    : refuse(c, 409, removed.error.code, "conflict with concurrent changes to the mesh: try again");
 }
 
 /**

@@ -146,7 +146,7 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   });
   deps.accessEnded();
   if (stored.ok) return c.json(viewOf(provider));
-  return refuse(c, 409, stored.error, "the bindings name groups and people of another issuer", {
+  return refuse(c, 409, stored.error, "the bindings name groups and users of another issuer", {
     next: "note them (`meshctl oidc show`), run `meshctl oidc remove`, then set the new provider and bind again",
   });
 }

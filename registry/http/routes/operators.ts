@@ -291,14 +291,14 @@ const REVEALS =
 const EXCEEDS = "nothing was changed: resources that writers control depend on it";
 const EDIT_OR_FORCE = "change or delete those resources first, or skip this check with --force";
 const UPGRADE_OR_FORCE =
-  "upgrade those agents, or store it with `meshctl apply --force`: what they cannot enforce they then refuse";
+  "upgrade those agents, or store it with `meshctl apply --force`: they then deny the traffic that they cannot check";
 
 function errorResponseOf({
   code,
 }: Refusal): [status: 400 | 403 | 404 | 409, code: string, message: string] {
   switch (code) {
     case "invalid_resource":
-      return [400, code, "nothing was applied: correct what the problems name"];
+      return [400, code, "nothing was applied: correct the listed problems"];
     case "agents_cannot_run":
       return [409, code, "nothing was applied: connected agents cannot enforce all of it"];
     case "forbidden":
@@ -308,6 +308,6 @@ function errorResponseOf({
     case "changed_since":
       return [409, code, "nothing was undone: undo the later changes first, the newest first"];
     case "conflict":
-      return [409, code, "others kept changing the mesh meanwhile: try again"];
+      return [409, code, "conflict with concurrent changes to the mesh: try again"];
   }
 }

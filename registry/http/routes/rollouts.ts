@@ -32,7 +32,7 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
       const { namespace, name } = c.req.param();
       const who = c.get("operator");
       let status: RolloutStatus | undefined;
-      let problem = "others changed it meanwhile: try again";
+      let problem = "conflict with a concurrent change: try again";
       const steer: RolloutUpdate = (spec, before) => {
         const wanted = { spec, status: before, who, nowMs: clock.wallMs() };
         const next = applyRolloutAction(request.value.action, wanted);

@@ -72,7 +72,7 @@ async function create(c: Context<OperatorEnv>, deps: AccessRoutesDeps): Promise<
     },
   );
   if (!made.ok)
-    return refuse(c, 400, "invalid_grant", "this grant cannot be made", { problems: made.error });
+    return refuse(c, 400, "invalid_grant", "this grant is invalid", { problems: made.error });
   await mesh.addToken(made.value.record, createdLine(made.value.record));
   return c.json({ token: made.value.text } satisfies TokenResponse);
 }
@@ -99,7 +99,7 @@ async function revoke(
   const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
   if (!revoked.ok && !(expels && names.length > 0))
     return refuse(c, 404, "not_found", "no unused join token has this id", {
-      next: "`meshctl token list` shows them; a host that joined by one leaves by `meshctl expel`",
+      next: "`meshctl token list` shows them; remove a host that already joined with `meshctl expel`",
     });
   if (!expels) return c.json({ remaining: names } satisfies RevokeTokenResponse);
   const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);

@@ -87,7 +87,7 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       if (!plan.ok) return plan.error;
       const [who, atMs] = [c.get("operator"), clock.wallMs()];
       const waitMs = limits.write(who);
-      if (waitMs > 0) return tooSoon(c, waitMs, "too many watches by this operator");
+      if (waitMs > 0) return tooSoon(c, waitMs, "too many tap or log requests by this operator");
       const { target, side } = plan.value;
       const request = { ...body.value, side };
       const change = { putOperators: [], removeOperators: [], removeTokens: [], who, atMs };
@@ -109,12 +109,12 @@ export function watchRoutes(deps: WatchRoutesDeps) {
           "watch_expired",
           "this ticket has expired, or is another operator's",
           {
-            next: "start the watch again",
+            next: "run the command again",
           },
         );
       const { request } = ticket;
       const waitMs = limits.poll(c.get("operator"));
-      if (waitMs > 0) return tooSoon(c, waitMs, "too many watches by this operator");
+      if (waitMs > 0) return tooSoon(c, waitMs, "too many tap or log requests by this operator");
       const plan = permittedPlan(c, deps, request);
       if (!plan.ok) return plan.error;
       const id = hashOfSecret(JSON.stringify([c.get("operator"), request]));
@@ -139,7 +139,7 @@ function permittedPlan(
 ): Result<WatchPlan, Response> {
   const { latest } = hub;
   if (latest === undefined)
-    return err(refuse(c, 503, "no_version", "nothing is published yet", { next: "ask again" }));
+    return err(refuse(c, 503, "no_version", "the server has not published a configuration yet", { next: "ask again" }));
   const plan = planWatch(request, meshDirectory(latest, mesh.settings), latest.facts);
   if (!plan.ok) {
     const { code, message, next } = plan.error;

@@ -81,7 +81,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
     const { stdout, stderr } = await mesh.leaveFromCopy();
     expect(stdout).toContain("the agent is stopped");
     expect(stdout).toContain(
-      `its original stays in the mesh (409 b serves at ${ADDRESS.b}, not here)`,
+      `its original stays in the mesh (409 b is connected from ${ADDRESS.b}, not from this machine)`,
     );
     expect(stderr).not.toContain("expel");
     expect((await hostB())?.isConnected).toBe(true);

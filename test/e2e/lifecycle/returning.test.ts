@@ -19,7 +19,7 @@ if (isFull)
   describe.skipIf(!can)("another machine with a token for a host that is online", () => {
     test("is rejected with the host's address, and its token stays unused", async () => {
       const refused = await mesh.joinAs("b");
-      expect(refused.stderr).toContain(`b is a member and answers at ${ADDRESS.b}`);
+      expect(refused.stderr).toContain(`b is already a member, connected from ${ADDRESS.b}`);
       expect(refused.stderr).toContain("the token was not used");
       expect((await mesh.curl("http://web/still")).code).toBe("200");
     });

@@ -158,7 +158,7 @@ suite("Mesos tasks", () => {
         onlyCallers("api", "front", "api") +
         onlyCallers("front", "api", "front"),
     );
-    await untilText("host a may not hold default/front", () => mesh.meshctl("status"));
+    await untilText("host a is not granted default/front", () => mesh.meshctl("status"));
     expect(await asClient(mesh, "http://api/")).toStartWith("503");
   });
 

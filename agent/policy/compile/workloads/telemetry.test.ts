@@ -63,7 +63,7 @@ test("a second Telemetry of one level, an unknown provider and a missing service
   ]);
   expect(tracingOf(sampling(7), providerDocuments("", "gone.example"))).toMatchObject({
     client: undefined,
-    warnings: [expect.stringContaining("gone.example, which is no service")],
+    warnings: [expect.stringContaining("gone.example, which is not a service")],
   });
 });
 

@@ -36,6 +36,6 @@ function reasonsIn({ results }: ExplainResponse): string[] {
   const denied = results.filter(({ explanation }) => explanation.verdict === "denied");
   if (denied.length > 0) return [...new Set(denied.map(({ explanation }) => explanation.reason))];
   return [
-    "Policies admit GET /. Refused is another method or path, or what exceeds a rate limit, or the app itself refuses.",
+    "Policies allow GET /. The refused requests use another method or path, exceed a rate limit, or are refused by the app itself.",
   ];
 }

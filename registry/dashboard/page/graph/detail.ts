@@ -150,7 +150,7 @@ export class Detail {
       ),
       h("h3", {}, "Last changes"),
       view.changes.length === 0
-        ? h("p", { class: "notes" }, "None that the server remembers.")
+        ? h("p", { class: "notes" }, "None in the retained audit log.")
         : h(
             "ol",
             { class: "plain changes" },
@@ -181,8 +181,8 @@ function linksOf({ id }: NodeView): HTMLElement[] {
 const KINDS: Readonly<Record<NodeView["kind"], string>> = {
   service: "service",
   workload: "workload that backs no service",
-  host: "processes of no workload on this host",
-  outside: "not of this mesh",
+  host: "processes on this host outside any workload",
+  outside: "outside the mesh",
 };
 const whereOf = ({ kind, namespace }: NodeView): string =>
   namespace === "" ? KINDS[kind] : `${KINDS[kind]} in ${namespace}`;

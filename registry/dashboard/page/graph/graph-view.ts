@@ -151,7 +151,7 @@ function emptyTexts(graph: GraphView, drawn: GraphView): [string, string, string
   if (graph.nodes.length === 0)
     return [
       "No service is declared yet",
-      "Declare a Workload, and what it serves shows up here:",
+      "Declare a Workload, and its services appear here:",
       "meshctl apply -f workloads.yaml",
     ];
   if (graph.edges.length === 0)

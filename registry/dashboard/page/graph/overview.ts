@@ -88,8 +88,8 @@ export class Overview {
     setText(
       this.#calm,
       graph.edges.length === 0
-        ? "No traffic was reported yet. Agents tell every five seconds of what goes through them."
-        : "Nothing. Every edge with traffic is well.",
+        ? "No traffic was reported yet. Agents report their traffic every five seconds."
+        : "Nothing. Every edge with traffic is healthy.",
     );
     this.#table.hidden = edges.length === 0;
     this.#rows.show(inStableOrder(edges, ROWS_MAX), ({ id }) => id);

@@ -24,7 +24,7 @@ export async function get<T extends object>(
   try {
     return await bodyOf<T>(await fetch(path, { signal: signal ?? null }), true);
   } catch {
-    return "The server does not answer.";
+    return "The server is not responding.";
   }
 }
 

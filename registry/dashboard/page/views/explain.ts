@@ -67,7 +67,7 @@ function openExplain(closed: AbortSignal): View {
             isHidden ? CREDENTIAL_NOTE : undefined,
             `The answer is for version ${version} of the configuration.`,
           ]),
-          copyable(page.command, "The same question for a shell"),
+          copyable(page.command, "The same query as a command"),
         ];
       },
     },
@@ -83,7 +83,7 @@ function openExplain(closed: AbortSignal): View {
     if (version !== undefined && outdated.textContent === "")
       setText(outdated, `${reason} Choose Explain for a new answer.`);
   };
-  form.addEventListener("input", () => markOutdated("The question has changed."));
+  form.addEventListener("input", () => markOutdated("The query has changed."));
   form.addEventListener("submit", (event) => {
     event.preventDefault();
     const values = Object.fromEntries(
@@ -234,7 +234,7 @@ function admitParts({ kind, name, edit, path, yaml, widens }: Verdict["admit"][n
           h("code", {}, path),
           action,
         ),
-    copyable(yaml.trimEnd(), "The lines that admit the call"),
+    copyable(yaml.trimEnd(), "The edit that allows the call"),
     remarks([widens && `This admits ${widens}.`], "degraded"),
   ];
 }

@@ -46,7 +46,7 @@ export const RECORDINGS: ViewKind = {
 export const recordingLink = ({ id }: EdgeView): HTMLElement =>
   link(addressOf("recordings", { edge: id }), "Recorded calls");
 
-const FULL = "More edges are red than the server has room for. Some of them have no recording.";
+const FULL = "Too many edges are red to record them all. Some of them have no recording.";
 
 function url(params: URLSearchParams): string {
   const name = ["id", "edge"].find((one) => params.has(one));

@@ -26,7 +26,7 @@ const REFRESH_MS = 5_000;
 export const REFUSED: ViewKind = {
   path: "refused",
   title: "Refused",
-  about: "Calls that agents refused in the last hour, why, and the line that would admit them.",
+  about: "Calls that agents refused in the last hour, the reasons, and the policy edit that would allow them.",
   open(closed) {
     const [table, head] = [refusalTable(), reuseIfEqual()];
     const show = (page: RefusalsPage | RefusalPage): Child[] =>
@@ -69,13 +69,13 @@ const callText = ({ method, path }: RefusedCall): string =>
 function actionOf({ call, cause, role }: RefusalRow): Child {
   if (call === undefined) return h("span", { class: "notes" }, `Details need the role ${role}`);
   const isPolicy = cause === "authorization" || cause === "peer_authentication";
-  return link(addressOf("refused", { id: call.id }), isPolicy ? "What would admit it" : "Details");
+  return link(addressOf("refused", { id: call.id }), isPolicy ? "How to allow it" : "Details");
 }
 
 const refusalTable = () =>
   new Table<RefusalRow>({
     caption: "Refused calls",
-    empty: "The hosts that answered refused nothing in the last hour.",
+    empty: "No responding host refused a call in the last hour.",
     keyOf: (row) =>
       row.call?.id ?? JSON.stringify([row.identity, row.workload, row.service, row.reason]),
     textOf: (row) =>
@@ -106,7 +106,7 @@ const refusalTable = () =>
   });
 
 function coverageOf({ hosts, hostsAnswered, gaps, isCut, missing }: RefusalsPage): HTMLElement {
-  const cut = isCut ? " The list is cut: it has the newest calls of each caller and reason." : "";
+  const cut = isCut ? " The list is truncated to the newest calls of each caller and reason." : "";
   const text = `${hostsAnswered} of ${hosts} hosts answered.${cut}`;
   return h(
     "div",
@@ -137,13 +137,13 @@ function detailOf(page: RefusalPage): HTMLElement {
       Now: now?.reason,
       "Clause by clause": h("code", {}, `meshctl explain ${call.id}`),
     }),
-    edits.length === 0 ? undefined : h("h2", {}, "What would admit it"),
+    edits.length === 0 ? undefined : h("h2", {}, "How to allow it"),
     edits.length === 0
       ? undefined
       : h(
           "p",
           { class: "notes" },
-          "The caller chose this request. Admit it only if you expect it.",
+          "The caller chose this request. Allow it only if you expect it.",
         ),
     ...edits.map(editOf),
     ...notes.map((text) => h("p", { class: "notes" }, ...withCode(`Note: ${text}.`))),

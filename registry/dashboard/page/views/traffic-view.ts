@@ -120,7 +120,7 @@ class Traffic implements View {
       mesh.connected < mesh.hosts &&
         `${mesh.connected} of ${mesh.hosts} hosts report now. Only their reports count.`,
       ...(graph.notes.missing ?? []),
-      graph.notes.omitted > 0 && `${graph.notes.omitted} calls exceeded the limits of edges.`,
+      graph.notes.omitted > 0 && `${graph.notes.omitted} calls are not itemised because of the limit on edges.`,
     ];
     setText(this.#partial, missing.filter(Boolean).join(" "));
   }
@@ -147,7 +147,7 @@ class Traffic implements View {
 function retentionText(series: SeriesView, isOutOfRange: boolean): string {
   const { isKept, sinceMs, fromMs, stepMs, values, partial } = series;
   if (!isKept)
-    return "The server has no room for the series of this service. It counts for the mesh.";
+    return "The server has reached its limit of time series, so this service counts only in the mesh total.";
   const zone = new Intl.DateTimeFormat("en").resolvedOptions().timeZone;
   return [
     isOutOfRange && "The times of this link are outside the range that the server keeps.",
@@ -157,7 +157,7 @@ function retentionText(series: SeriesView, isOutOfRange: boolean): string {
     partial &&
       `Another config server's traffic is missing from ${partial.minutes} min, last at ${clockText(partial.lastAtMs / 1_000)}.`,
     sinceMs > fromMs &&
-      `This server began to count at ${clockText(sinceMs / 1_000)} and keeps nothing older.`,
+      `This server has data only since ${clockText(sinceMs / 1_000)}.`,
   ]
     .filter(Boolean)
     .join(" ");
@@ -181,7 +181,7 @@ function valueTable(): Table<Step> {
     caption: "Values of the charts",
     columns: [{ title: "At", cell: ({ at }) => clockText(at) }, ...columns],
     keyOf: ({ at }) => `${at}`,
-    empty: "No step is complete yet.",
+    empty: "No interval is complete yet.",
     prefix: "steps-",
   });
 }
