@@ -8,7 +8,7 @@ const utf8 = (text: string): Uint8Array<ArrayBuffer> => new TextEncoder().encode
 /** `keyPem` is PKCS#8. Keep the result of openSigningKey when signing often. */
 export async function openSigningKey(keyPem: string): Promise<CryptoKey> {
   const der = readPem(keyPem, "PRIVATE KEY");
-  if (der === undefined) throw new Error("the signing key is no PKCS#8 PEM");
+  if (der === undefined) throw new Error("the signing key is not PKCS#8 PEM");
   return crypto.subtle.importKey("pkcs8", der, P256, false, ["sign"]);
 }
 

@@ -38,13 +38,13 @@ export class TrustBundle implements TrustRoots {
    * it would cut the host off permanently.
    */
   replace(roots: readonly string[]): Result<boolean, string> {
-    if (roots.length === 0) return err("a trust bundle without roots trusts nobody");
+    if (roots.length === 0) return err("the trust bundle has no roots");
     if (roots.length > ROOTS_MAX) return err(`a trust bundle has at most ${ROOTS_MAX} roots`);
     const parsed = new Map<string, string>();
     for (const root of roots) {
       const der = readPem(root, "CERTIFICATE");
       if (der === undefined)
-        return err(`a root is no certificate in PEM of at most ${PEM_BYTES_MAX} bytes`);
+        return err(`a root is not a PEM certificate of at most ${PEM_BYTES_MAX} bytes`);
       parsed.set(Buffer.from(der).toString("base64"), root);
     }
     const before = this.#roots;

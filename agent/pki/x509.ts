@@ -226,7 +226,7 @@ async function parseCa(ca: CaKeyPair): Promise<ParsedCa> {
   const known = opened.get(ca);
   if (known !== undefined) return known;
   const der = readPem(ca.keyPem, "PRIVATE KEY");
-  if (der === undefined) throw new Error("the authority's key is no PKCS#8 PEM");
+  if (der === undefined) throw new Error("the CA's key is not PKCS#8 PEM");
   const certificate = new x509.X509Certificate(ca.certificatePem);
   const open = {
     certificate,

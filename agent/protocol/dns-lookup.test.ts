@@ -59,7 +59,7 @@ describe("a DNS response", () => {
       value: { addresses: ["192.0.2.1"], ttlSeconds: 20 },
     });
     const circle = [alias(NAME, "b.example"), alias("b.example", NAME)];
-    expect(read(response(circle))).toEqual({ ok: false, error: "aliases that lead nowhere" });
+    expect(read(response(circle))).toEqual({ ok: false, error: "a broken CNAME chain" });
   });
 
   test("without addresses is cached for the zone's negative TTL (RFC 2308 5)", () => {

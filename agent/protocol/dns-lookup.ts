@@ -75,11 +75,11 @@ export function readLookup(
     packet = decode(Buffer.from(message));
   } catch {
     // dns-packet reports malformed input only by throwing.
-    return err("an answer that is none");
+    return err("a malformed response");
   }
   if (((message[2] as number) & 2) !== 0) return err("truncated");
   const found = followAliases(packet.answers ?? [], name.toLowerCase(), type);
-  if (found === undefined) return err("aliases that lead nowhere");
+  if (found === undefined) return err("a broken CNAME chain");
   return ok(found.addresses.length > 0 ? found : { addresses: [], ttlSeconds: absentFor(packet) });
 }
 

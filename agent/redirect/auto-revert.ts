@@ -127,7 +127,7 @@ export class RedirectCommand {
     const now = await this.#statusWith(tried);
     if (now.is === "failed") return now;
     if (now.is === "done")
-      return done("the host was as planned already, so there is nothing to confirm");
+      return done("the rules already match the plan, so there is nothing to confirm");
     const back = await this.#formerOptions();
     if (back === "damaged") return failed(CANNOT_UNDO);
     const arming = {
@@ -144,7 +144,7 @@ export class RedirectCommand {
       const undoing = transition(armed.value, "undoing");
       const restored = await this.#restore(armed.value, 0);
       if (undoing !== undefined && restored.is === "done") transition(undoing, "undone");
-      return isLate ? failed("the time ran out while the rules were applied: allow more") : outcome;
+      return isLate ? failed("the confirmation period ended while the rules were being applied: allow more time") : outcome;
     }
     const seconds = Math.floor(leftMs(armed.value) / 1_000);
     const undo = back === undefined ? "removes all rules of the mesh" : "restores the former rules";
@@ -174,7 +174,7 @@ export class RedirectCommand {
     if (state === "kept") return done("the change was confirmed already");
     return failed(
       state === undefined
-        ? "no change waits for a confirmation"
+        ? "no change is waiting for confirmation"
         : "too late: the change is already undone; apply it again",
     );
   }
@@ -182,7 +182,7 @@ export class RedirectCommand {
   async #undoNow(): Promise<RedirectOutcome> {
     const pending = this.#pending;
     const undoing = pending && transition(pending, "undoing");
-    if (undoing === undefined) return failed("no change waits for a confirmation");
+    if (undoing === undefined) return failed("no change is waiting for confirmation");
     const restored = await this.#undo(undoing, 0);
     return restored.is === "done" ? done("undone") : restored;
   }

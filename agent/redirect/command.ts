@@ -60,7 +60,7 @@ export async function runRedirect(
     return removed.ok
       ? {
           is: "done",
-          text: "everything of ours is gone; a running agent puts it back when its snapshot changes",
+          text: "all rules of the mesh are removed; a running agent restores them when its configuration changes",
         }
       : { is: "failed", reason: removed.error };
   }
@@ -80,11 +80,11 @@ export async function runRedirect(
     const how = { conntrack: new ConntrackSocket() };
     const applied = await applyGuarded(plan.value, undefined, guardOwner, runner, how);
     if (!applied.ok)
-      return { is: "failed", reason: `${applied.error}; the host is as it was before` };
+      return { is: "failed", reason: `${applied.error}; the host is unchanged` };
     const { weakness } = applied.value;
     return {
       is: "done",
-      text: `${applied.value.hasChanged ? "applied" : "the host was as planned already"}${without}${weakness === undefined ? "" : `; ${weakness}`}`,
+      text: `${applied.value.hasChanged ? "applied" : "the rules already match the plan"}${without}${weakness === undefined ? "" : `; ${weakness}`}`,
     };
   }
   return await statusOf(planned.value, settings, runner);
@@ -114,11 +114,11 @@ async function statusOf(
   );
   return {
     is: "done",
-    text: ["the host is as planned", ...exceptions].join("; "),
+    text: ["the rules match the plan", ...exceptions].join("; "),
     warnings: old.ok
       ? old.value.map(
           ({ app, caller }) =>
-            `${unmapped(caller)} is connected to ${unmapped(app)} in plaintext and past the agent, since before that port was declared`,
+            `${unmapped(caller)} is connected to ${unmapped(app)} in plaintext, bypassing the agent: the connection is older than that port's declaration`,
         )
       : [old.error],
   };

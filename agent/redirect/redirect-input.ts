@@ -226,7 +226,7 @@ function refuseOwner(
   const rival = claimedOwners.get(text);
   return rival === undefined
     ? checkOwner(owner, agentUid)
-    : `${text} is ${rival} already: the kernel could not tell them apart, give each its own user`;
+    : `${text} already belongs to ${rival}: the kernel could not tell them apart, give each its own user`;
 }
 
 function portsOf(
@@ -302,7 +302,7 @@ function lackOf(workload: LocalWorkload, owners: HostOwners): string | undefined
   if (selector.is === "user") return `user ${selector.user}`;
   if (selector.is === "slice") return `slice ${selector.slice}`;
   if (owners.isBridged?.(`${namespace}/${name}`) === true) return undefined;
-  const effect = "in the host's network it calls as its host or user";
+  const effect = "in the host's network it uses the identity of its host or user";
   const container = containersOf(workload).find((one) => owners.cgroupOfContainer?.(one));
   if (container !== undefined)
     return `cgroup of version 2 and no net_cls class id for container ${container}: ${effect} (docs/tasks/containers.md)`;

@@ -35,7 +35,7 @@ export function startConnectCheck(
     (packet, report) => forgotten.check(packet, report),
     (code) =>
       plane.deps.log.warn("connections to a server that is down are accepted and then closed", {
-        reason: `the kernel does not let the agent hold them (NFQUEUE): ${code}`,
+        reason: `the kernel does not let the agent queue them (NFQUEUE): ${code}`,
       }),
   );
   return {

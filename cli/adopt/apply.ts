@@ -48,7 +48,7 @@ export async function applySteps(
   const connected = hosts.filter(({ isConnected }) => isConnected);
   const addresses = new Map(connected.map(({ name, address }) => [name, address]));
   const steps = planSteps(wanted, resources, addresses, timing);
-  if (steps.length === 0) return terminal.out("nothing to do: the mesh has all of it");
+  if (steps.length === 0) return terminal.out("nothing to do: the mesh already has all these resources");
   for (const [i, step] of steps.entries()) terminal.out(`${i + 1}. ${planText(step)}`);
   const shared = warnOfShared(steps, new SharedAccounts(grants.hosts, resources), terminal);
   if (isDryRun) return;
@@ -70,7 +70,7 @@ export async function applySteps(
     if (ended.phase === "undone")
       throw new CommandFailure(
         `${ended.title} was undone: ${ended.notes.join("; ")}`,
-        `${i} earlier ${i === 1 ? "step stays" : "steps stay"}. Mend the cause and run this command again: it resumes here`,
+        `${i} earlier ${i === 1 ? "step stays" : "steps stay"}. Fix the cause and run this command again: it resumes here`,
       );
     terminal.out("  kept");
   }

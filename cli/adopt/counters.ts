@@ -92,7 +92,7 @@ export class TrafficCounters {
       const [first = "nft does not answer"] = counters.#stderr.trim().split("\n");
       throw new CommandFailure(
         `calls cannot be counted on this host: ${first}`,
-        "it takes nft 1.0 and Linux 5.12; nothing was changed",
+        "this needs nft 1.0 and Linux 5.12; nothing was changed",
       );
     }
     return counters;
@@ -145,7 +145,7 @@ export async function readCounters(
     if (listed.ok && listed.value[0] !== undefined) return countedIn(listed.value[0]);
     reason = listed.ok ? "the nft process that counts them has ended" : listed.error;
   }
-  throw new CommandFailure(`failed to read the counted calls: ${reason}`, "start the watch again");
+  throw new CommandFailure(`failed to read the counted calls: ${reason}`, "start the observation again");
 }
 
 const protocolOf = (word: string | undefined): Protocol =>

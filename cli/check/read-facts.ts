@@ -111,7 +111,7 @@ export async function readFacts(
 const late = (): Result<never, NotChecked> =>
   err({
     why: `no answer within ${PROBE_TIMEOUT_MS} ms`,
-    next: "run `meshctl check` again; if it stays so, look at this host's load",
+    next: "run `meshctl check` again; if this persists, check this host's load",
   });
 
 /**
@@ -137,7 +137,7 @@ const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<
 const failed = (error: unknown): Result<never, NotChecked> =>
   err({
     why: reasonOf(error),
-    next: "run `meshctl check` again: what it asked may have ended just now",
+    next: "run `meshctl check` again: the process that it queried may have just exited",
   });
 
 const reasonOf = (error: unknown): string =>
@@ -168,7 +168,7 @@ async function readAgent(
   const admin = new AdminClient(path);
   const silent = (): Probed<AgentFacts> =>
     err({
-      why: `${path} took no question within ${AGENT_MS} ms`,
+      why: `${path} did not respond within ${AGENT_MS} ms`,
       next: "is the agent stuck? `systemctl restart ironmesh-agent`, and report its log",
     });
   const queried = queryAgent(admin, processes).catch(failed);

@@ -192,7 +192,7 @@ const PROTECT_FIRST =
   "protect the gateway by a RequestAuthentication and policies, remove the field, and import again";
 const PROTECTION: Advice = [
   "refuses",
-  "checks of tokens and outside authorities at a gateway are not imported",
+  "token validation and external authorization at a gateway are not imported",
   PROTECT_FIRST,
 ];
 const LISTENER_LEFT_OUT: Advice = [
@@ -205,4 +205,4 @@ const RULE_CLOSED: Advice = [
   "the rule answers 403, because it has a protection or an unknown filter",
   PROTECT_FIRST,
 ];
-const UNATTACHED: Advice = ["unused", "no listener of the input takes this route", NO_ACTION];
+const UNATTACHED: Advice = ["unused", "no listener in the input accepts this route", NO_ACTION];

@@ -107,14 +107,14 @@ function compareWorkload(
       report(
         path,
         "refuses",
-        `the import does not know ${name}, and the policy ${NAMESPACE_POLICY} holds for it`,
+        `the import does not know ${name}, and the policy ${NAMESPACE_POLICY} applies to it`,
         "write an ALLOW policy for it, or import with --scope services",
       );
     if (wanted !== undefined && serviceAccount !== name)
       report(
         "spec.serviceAccount",
         "opens",
-        `${name} calls as ${serviceAccount}, so it gets that account's rights and avoids its own denies`,
+        `${name} uses the account ${serviceAccount}, so it gets that account's rights and avoids its own denies`,
         `give it a Workload with the service account ${name}`,
       );
     const protocol = wanted?.protocol;

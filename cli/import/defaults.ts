@@ -79,7 +79,7 @@ const PLAINTEXT: Advice = [
 export const EXTENSION: Advice = [
   "differs",
   "agents run no Envoy extensions",
-  "use the agents' access log, or a ServiceEntry for an outside function",
+  "use the agents' access log, or a ServiceEntry for an external function",
 ];
 const CLOSED: Advice = [
   "refuses",

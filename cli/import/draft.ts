@@ -59,7 +59,7 @@ export class Draft {
     if (name === "" || first !== undefined)
       throw new CommandFailure(
         name === ""
-          ? `the service ${JSON.stringify(service)} has no name that is a DNS label`
+          ? `the name of the service ${JSON.stringify(service)} cannot be converted to a DNS label`
           : `the services ${JSON.stringify(first)} and ${JSON.stringify(service)} would both be ${name}, and share their rights`,
         "give it another name: --rename OLD=NEW",
       );

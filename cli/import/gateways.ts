@@ -95,7 +95,7 @@ export function readTlsLimits(tls: Fields): object {
       .replaceAll("_", "-"),
   );
   if (suites.some((name) => !cipherSuite.safeParse(name).success))
-    tls.fail("CipherSuites", "hold an unknown cipher suite");
+    tls.fail("CipherSuites", "contain an unknown cipher suite");
   const all = {
     minProtocolVersion: versionOf("Min"),
     maxProtocolVersion: versionOf("Max"),

@@ -198,7 +198,7 @@ export class Intentions {
     const listed = fields.children("Permissions");
     if (listed.length === 0)
       return requiringTokens(tokens, [always(fields.oneOf("Action", ["allow", "deny"]))]);
-    if (fields.text("Action") !== "") fields.fail("Action", "must not be there beside Permissions");
+    if (fields.text("Action") !== "") fields.fail("Action", "must not be set together with Permissions");
     if (destination === ANY_SERVICE) fields.fail("Permissions", "need an exact destination");
     if (this.#deps.isTcp(destination)) {
       fields.lose("Permissions", L7_ON_TCP);
@@ -229,7 +229,7 @@ function requiringTokens(
 
 const disputed = (source: string, destination: string): Advice => [
   "refuses",
-  `Consul's precedence and its sidecars disagree about ${source} => ${destination}, so the stricter verdict holds`,
+  `Consul's precedence and its sidecars disagree about ${source} => ${destination}, so the stricter verdict applies`,
   `add the intention ${source} => ${destination} if these calls must pass`,
 ];
 

@@ -129,7 +129,7 @@ function matchOf(
 ): (Bounds & { readonly name: string }) | undefined {
   const [matchType, second] = matchTypes.filter((one) => fields.text(stem + one) !== "");
   if (second !== undefined)
-    fields.fail(stem + second, `must not be there beside ${stem}${matchType}`);
+    fields.fail(stem + second, `must not be set together with ${stem}${matchType}`);
   return (
     matchType && { name: stem + matchType, ...boundsOf(matchType, fields.text(stem + matchType)) }
   );

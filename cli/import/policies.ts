@@ -87,7 +87,7 @@ function writeForNamespace(known: Known, isClosed: boolean): boolean {
   addPolicies(draft, NAMESPACE_POLICY, { action: "ALLOW" }, rules);
   draft.report("default policy", [
     "todo",
-    `the policy ${NAMESPACE_POLICY} holds for every Workload of the namespace ${namespace}, also those that Consul never knew`,
+    `the policy ${NAMESPACE_POLICY} applies to every Workload of the namespace ${namespace}, including those unknown to Consul`,
     "use --scope services or another --namespace if such Workloads exist",
   ]);
   return true;

@@ -186,7 +186,7 @@ function upstreamLimitsOf(
     for (const name of known.filter((one) => one !== ANY_SERVICE)) set(name, {});
     config.report("Defaults", [
       "differs",
-      "the limits hold only for upstreams that an override, a registration or an intention names",
+      "the limits apply only to upstreams that an override, a registration or an intention names",
       "add an override for each other upstream",
     ]);
   }

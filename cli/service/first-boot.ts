@@ -38,7 +38,7 @@ const RETRY = { baseMs: 1_000, maxMs: 30_000 };
 const TEMPORARY = ["unreachable", "wrong_clock", "group_full", "name_taken"];
 /** The files that a join produces. `host.json` comes last, because it marks the host as joined. */
 const JOIN_RESULT = ["identities", "trust.json", "host.json"];
-const AGAIN = "correct that; the next run goes on from here";
+const AGAIN = "correct that; the next run resumes here";
 
 /**
  * The staging directories: for a join in progress, and for a finished join that is not yet
@@ -158,7 +158,7 @@ async function readToken(
   if (stats.size === 0) return { isReady: false, text: `${file} is empty` };
   // The token names the server and the CA that this host will trust.
   if (!stats.isFile() || (stats.uid !== 0 && stats.uid !== process.getuid?.()))
-    throw new CommandFailure(`${file} is not a regular file of root`, `chown root ${file}`);
+    throw new CommandFailure(`${file} is not a regular file owned by root`, `chown root ${file}`);
   const text = await readSecret(terminal, "join token", file);
   const parsed = parseJoinToken(text);
   return parsed.ok ? { isReady: true, text } : { isReady: false, text: `${file}: ${parsed.error}` };

@@ -14,7 +14,7 @@ import {
   SERVER_USER,
 } from "./unit-files.ts";
 
-const AGAIN = "mend it, then the same command again";
+const AGAIN = "fix the cause, then run the same command again";
 const CONFIG_HEAD = `# Options of the config server, one a line, as \`meshctl server --help\` lists them but without the dashes.
 # Check with \`meshctl server --check-config ${SERVER_CONFIG}\`; then \`systemctl restart ${SERVER_UNIT}\`.
 `;
@@ -45,7 +45,7 @@ function preflight(lines: readonly string[]): void {
     throw new CommandFailure(
       isRoot() ? "this machine has no systemd" : "only root can install a service",
       isRoot()
-        ? "run `meshctl server` by the service manager that it has"
+        ? "run `meshctl server` with this machine's service manager"
         : "sudo meshctl server install",
     );
   const refusal = refuseSources("run `meshctl server` yourself");
@@ -54,7 +54,7 @@ function preflight(lines: readonly string[]): void {
     existsSync(SERVER_CONFIG) && readFileSync(SERVER_CONFIG, "utf8") !== configText(lines);
   if (lines.length > 0 && isOther)
     throw new CommandFailure(
-      `${SERVER_CONFIG} is there already, and says something else`,
+      `${SERVER_CONFIG} already exists with different options`,
       `write the options there, then \`meshctl server install\` without any`,
     );
 }
@@ -65,7 +65,7 @@ function refuseSecret(file: string): void {
   if (`${owner}` === run("id", "-u", SERVER_USER).out) return;
   throw new CommandFailure(
     `the service could not read ${file}: it runs as ${SERVER_USER}`,
-    `chown ${SERVER_USER} ${file}, then the same command again`,
+    `chown ${SERVER_USER} ${file}, then run the same command again`,
   );
 }
 
@@ -76,6 +76,6 @@ function start(): void {
   const reason = log.findLast((line) => line.startsWith("error:")) ?? stderr;
   throw new CommandFailure(
     `${SERVER_UNIT} does not start: ${reason}`,
-    `\`journalctl -u ${SERVER_UNIT} -n 50\` says more; it goes on trying`,
+    `\`journalctl -u ${SERVER_UNIT} -n 50\` has the details; systemd keeps retrying`,
   );
 }

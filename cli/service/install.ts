@@ -36,8 +36,8 @@ import {
 } from "./unit-files.ts";
 
 const SEE_JOURNAL = `\`journalctl -u ${AGENT_UNIT} -n 50\` says why`;
-const AGAIN = "mend it, then join with the same token: it was not used";
-const START = `mend it, then: systemctl enable --now ${REDIRECT_UNIT} ${AGENT_UNIT}; the host has joined, and needs no new token`;
+const AGAIN = "fix the cause, then join with the same token: it was not used";
+const START = `fix the cause, then run: systemctl enable --now ${REDIRECT_UNIT} ${AGENT_UNIT}; the host has joined, and needs no new token`;
 
 /**
  * Returns a failure when running from source, or undefined for the built executable, which can be

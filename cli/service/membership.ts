@@ -65,5 +65,5 @@ function wasExpelled(stateDir: string): boolean {
 export function whyNotServing({ version, redirect, server }: AgentStatus): string | undefined {
   if (version !== undefined && (redirect.isApplied || redirect.backend === "none"))
     return undefined;
-  return redirect.problem ?? server.lastError ?? "no version has come";
+  return redirect.problem ?? server.lastError ?? "no configuration was received";
 }

@@ -35,7 +35,7 @@ const hasUnits = (): boolean =>
 /** Call first, because a running agent would restore its redirect. Resolves when no agent runs. */
 export async function stopAgent(options: AgentOptions, terminal: Terminal): Promise<boolean> {
   if (hasUnits()) {
-    const hint = `\`systemctl status ${AGENT_UNIT}\` shows what holds it`;
+    const hint = `\`systemctl status ${AGENT_UNIT}\` shows why it does not stop`;
     for (const unit of [JOIN_UNIT, AGENT_UNIT, REDIRECT_UNIT, CONTAINERS_UNIT]) {
       if (run("systemctl", "cat", unit).code !== 0) continue;
       runOrFail(hint, "systemctl", "disable", "--quiet", "--now", unit);
@@ -50,7 +50,7 @@ export async function stopAgent(options: AgentOptions, terminal: Terminal): Prom
   if (await hasEnded(pid, options.drainTimeoutMs + STOP_GRACE_MS, terminal)) return true;
   process.kill(pid, "SIGKILL");
   if (await hasEnded(pid, STOP_GRACE_MS, terminal)) return true;
-  throw new CommandFailure(`the agent (pid ${pid}) does not end`, "end it, then leave again");
+  throw new CommandFailure(`the agent (pid ${pid}) does not exit`, "stop it, then leave again");
 }
 
 /**
@@ -120,7 +120,7 @@ export function removeFiles(options: AgentOptions, isPurged: boolean): readonly 
   removeIfEmpty(dirname(AGENT_CONFIG));
   if (isPackaged()) return removed; // the package owns the user and the executable
   if (run("getent", "passwd", AGENT_USER).code === 0) {
-    runOrFail("what still runs as it? `ps -u ironmesh`", "userdel", AGENT_USER);
+    runOrFail("stop the processes that still run as this user: `ps -u ironmesh`", "userdel", AGENT_USER);
     removed.push(`user ${AGENT_USER}`);
   }
   if (!existsSync(SERVER_UNIT_FILE)) remove(EXECUTABLE);

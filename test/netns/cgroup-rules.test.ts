@@ -58,7 +58,7 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
       first: `add element inet ironmesh dns_ip { ${PEER.ip} . udp . 53 timeout 1m }`,
     });
     expect(outcome).toMatchObject({ backend: "nft", changed: true, after: [], listings: [] });
-    expect(outcome.before).toContain("chain owner holds other rules than planned");
+    expect(outcome.before).toContain("chain owner has rules that differ from the plan");
     expect(outcome.loaded).toMatch(/set dns_ip .*elements = \{ 10\.77\.1\.2 \. udp \. 53 \}/);
   });
 
@@ -74,7 +74,7 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
     const outcome = await run({ plan: planFor(newPath) });
     expect(outcome).toMatchObject({ changed: true, after: [], listings: [] });
     expect(outcome.before).toEqual([
-      "chain owner holds other rules than planned",
+      "chain owner has rules that differ from the plan",
       "chain foreign is not planned",
       "endpoint 10.77.1.1 . tcp . 7000 is missing",
     ]);

@@ -180,7 +180,7 @@ test.skipIf(!isHere)("a rollback lasts through a broken package and a reboot", a
     async () => (await canary("--dry-run")).stdout.includes("a -> 3.0"),
     60_000,
   );
-  expect((await canary("")).stderr).toContain("a: the new process ended with 1");
+  expect((await canary("")).stderr).toContain("a: the new process exited with 1");
   await a.reboot();
   await isCalled();
   expect(await running(a)).toBe("1.0");

@@ -193,7 +193,7 @@ class Parser<S> {
   }
 
   #entry(map: string, key: string): Term<S>["read"] {
-    const read = this.#environment.maps.get(map)?.(key) ?? err(`${map} is no map`);
+    const read = this.#environment.maps.get(map)?.(key) ?? err(`${map} is not a map`);
     return read.ok ? read.value : this.#fail(read.error, -1);
   }
 

@@ -174,7 +174,7 @@ test("a stalled log destination has a bounded queue, counts dropped lines and re
   for (const line of "abcde") queue.add(`${line}\n`);
   stall.resolve();
   await queue.flush();
-  expect(events).toEqual(["a\n", 1, "the destination does not keep up", 1, "b\nc\n", "lost 2"]);
+  expect(events).toEqual(["a\n", 1, "the destination is too slow", 1, "b\nc\n", "lost 2"]);
 });
 
 fullTierTest()(

@@ -12,7 +12,7 @@ export interface ExplainHandlerDeps {
 }
 
 const UNKNOWN_DECISION =
-  "this agent does not know that decision: it keeps the last few hundred kinds of refusals, and none over a restart; let the call be refused again and explain the new id";
+  "this agent does not know that decision: it keeps only the last few hundred distinct denials, and none across a restart; repeat the request and explain the new id";
 
 export class ExplainHandler {
   readonly #deps: ExplainHandlerDeps;
@@ -24,7 +24,7 @@ export class ExplainHandler {
   /** The error is one sentence that includes the remedy. */
   async explain(id: string): Promise<Result<DecisionResponse, string>> {
     if (tagOf(id) === undefined)
-      return err("that is no decision id: it stands in x-ironmesh-decision, and in the log");
+      return err("that is not a valid decision id: copy it from the header x-ironmesh-decision, or from the log");
     const recorded = await this.#deps.find(id);
     const snapshot = this.#deps.snapshot();
     if (recorded === undefined || snapshot === undefined) return err(UNKNOWN_DECISION);

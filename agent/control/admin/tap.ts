@@ -52,14 +52,14 @@ export class TapHandler {
   async read(request: unknown): Promise<Result<WatchResult, string>> {
     if (isRecall(request)) return this.#recall(request);
     const watch = parseWatch(request);
-    if (watch === undefined) return err("it cannot read this watch: upgrade it");
+    if (watch === undefined) return err("it does not support this tap request: upgrade it");
     const nowMs = this.#deps.clock.nowMs();
     for (const [id, { readMs }] of this.#leases)
       if (nowMs - readMs >= WATCH_LEASE_MS) this.#leases.delete(id);
     const { holder = "" } = watch;
     const isNew = !this.#leases.has(watch.id);
     if (isNew && !this.#admit(holder))
-      return err(`it serves ${WATCHES_MAX} watches already; each ends 15 s after its command`);
+      return err(`it is at its limit of ${WATCHES_MAX} taps; each ends 15 s after its command`);
     if (isNew) this.#deps.log.info("operator started a tap or log watch", { kind: watch.kind });
     this.#leases.set(watch.id, { holder, readMs: nowMs });
     const replies = await this.#queryThreads({

@@ -93,7 +93,7 @@ export async function postJson(
           bytes += part.length;
           if (bytes > RESPONSE_BYTES_MAX) {
             sent.destroy();
-            fail(`the answer is larger than ${RESPONSE_BYTES_MAX} bytes`);
+            fail(`the response is larger than ${RESPONSE_BYTES_MAX} bytes`);
           } else parts.push(part);
         });
         response.on("end", () =>
@@ -122,7 +122,7 @@ export async function postJson(
 function tooSoon(retryAfter: string | undefined): RequestFailure {
   const requested = /^\d{1,9}$/.test(retryAfter ?? "") ? Number(retryAfter) : RETRY_AFTER_SECONDS;
   const seconds = Math.min(RETRY_AFTER_SECONDS_MAX, Math.max(1, requested));
-  const reason = `the server was asked too often: again in ${seconds} s`;
+  const reason = `the server is rate limiting this host: retrying in ${seconds} s`;
   return { is: "too_soon", reason, retryAfterMs: seconds * 1_000 };
 }
 

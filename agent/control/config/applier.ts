@@ -269,7 +269,7 @@ export class ConfigApplier {
   ): Promise<Result<Position, VersionRejection>> {
     const running = this.position;
     if (isLower(manifest, running)) {
-      const reason = `version ${manifest.epoch}.${manifest.version} is lower than ${running.epoch}.${running.version}, which runs: if the server was restored from a copy, start it once with --new-epoch`;
+      const reason = `version ${manifest.epoch}.${manifest.version} is lower than the running version ${running.epoch}.${running.version}: if the server was restored from a backup, start it once with --new-epoch`;
       return err({ is: "refused", reasons: [reason] });
     }
     const change = this.#changeTo(manifest, (hash) => arrived.get(hash) ?? this.unit(hash));
@@ -278,7 +278,7 @@ export class ConfigApplier {
     const step = stepIn(change.value);
     const verdict = step === undefined ? "settled" : await steps?.evaluate(step);
     if (typeof verdict !== "string")
-      return err({ is: "refused", reasons: [verdict?.refusal ?? "this process runs no steps"] });
+      return err({ is: "refused", reasons: [verdict?.refusal ?? "this process cannot run adoption steps"] });
     const accepted = await this.#run(change.value, signed, verdict === "pending");
     if (accepted.ok) steps?.update(step);
     if (accepted.ok && step !== undefined && verdict === "pending")

@@ -217,8 +217,8 @@ export class GossipSession {
     const seconds = Math.round(Math.abs(aheadMs) / 1_000);
     const meaning =
       this.#config.name === SERVER_MEMBER
-        ? "hosts refuse the certificates it signs"
-        : "certificates do not hold here, and other hosts send it no traffic";
+        ? "hosts reject the certificates that it signs"
+        : "certificate validation fails here, and other hosts send it no traffic";
     const found = `this machine's clock is ${seconds} s ${aheadMs < 0 ? "behind" : "ahead of"} most of the mesh: ${meaning}`;
     this.#warning = { found, next: "set it: timedatectl set-ntp true; chronyc makestep" };
     log.error(found, { next: this.#warning.next });

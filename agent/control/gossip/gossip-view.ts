@@ -20,7 +20,7 @@ type Fields = { readonly [name: string]: unknown };
 
 export function parseGossipView(value: unknown): Result<GossipView, string> {
   const { keys, members } = (value ?? {}) as Fields;
-  if (!areKeys(keys)) return err("gossip keys are not what they must be");
+  if (!areKeys(keys)) return err("the gossip keys are malformed");
   if (!isList(members)) return err("gossip members are not a list, or too many");
   if (!members.every(isPeer)) return err("a gossip member without name, address or port");
   const peers = members.map(({ name, address, port, generation }) => ({

@@ -76,7 +76,7 @@ export class PoolList {
     const keys = access?.keys ?? base?.keys;
     const accessTag = access?.tag ?? this.tags?.access;
     if ((from !== undefined && base === undefined) || !keys || !accessTag)
-      return this.#reject("a member change is for another list than this host has");
+      return this.#reject("a member change does not apply to this host's member list");
     const peers = put.map(peerOfEntry);
     const hosts = base?.roster.changed(peers, remove) ?? Roster.of(peers);
     const roster = access === undefined ? hosts : withServer(hosts, access);

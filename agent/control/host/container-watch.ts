@@ -103,10 +103,10 @@ export class ContainerWatch {
 
   get warning(): AgentWarning | undefined {
     const names = this.#wanted.join(", ");
-    const found = `containers that Workloads name (${names}) call as their host`;
+    const found = `containers that Workloads name (${names}) use the host's identity`;
     if (this.#code !== undefined)
       return {
-        found: `${found}: the agent cannot ask for names (ironmesh-containers.socket: ${this.#code})`,
+        found: `${found}: the agent cannot query container names (ironmesh-containers.socket: ${this.#code})`,
         next: "systemctl enable --now ironmesh-containers.socket # where it is not installed: docs/tasks/containers.md",
       };
     if (this.#lastReport?.runtimes.length !== 0) return undefined;

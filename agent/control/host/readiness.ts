@@ -41,7 +41,7 @@ export class Readiness {
         ? []
         : {
             found: `the app of ${name} is not ready: ${reason}`,
-            next: "see why its probe fails; callers leave this host out until then",
+            next: "find out why its probe fails; clients skip this host until it passes",
           },
     );
   }

@@ -77,7 +77,7 @@ test("grpc: only SERVING for the requested service is ready", async () => {
   const port = await listen(server);
   expect(await check({ grpc: { port } })).toBeUndefined();
   expect(await check({ grpc: { port, service: "a" } })).toBeUndefined();
-  expect(await check({ grpc: { port, service: "b" } })).toBe("does not say SERVING");
+  expect(await check({ grpc: { port, service: "b" } })).toBe("does not report SERVING");
 });
 
 test("exec: exit code 0 is ready; without privileges, and only where the host allows it", async () => {

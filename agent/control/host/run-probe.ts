@@ -24,7 +24,7 @@ export async function runProbe(
   if (exec !== undefined)
     return mayExec
       ? within(timeoutMs, run(exec.command))
-      : "this agent runs no programs as probes: start it with --exec-probes";
+      : "exec probes are disabled on this agent: start it with --exec-probes";
   const given = httpGet?.host ?? tcpSocket?.host;
   const addresses = given === undefined ? ["127.0.0.1", address ?? "::1"] : [given];
   let reason: string | undefined;
@@ -114,7 +114,7 @@ const checkHealth =
         response = Buffer.concat([response, bytes]).subarray(0, 64);
       })
       .on("error", (error) => end(reasonOf(error)))
-      .on("end", () => end(response.equals(SERVING) ? undefined : "does not say SERVING"));
+      .on("end", () => end(response.equals(SERVING) ? undefined : "does not report SERVING"));
     stream.end(healthRequest(service));
     return () => session.destroy();
   };

@@ -78,6 +78,6 @@ test("a task that joined the Docker network of another workload is reported", ()
     ["shop/w0", "10.1.0.2"],
   ]);
   expect(networks.conflicts).toEqual([
-    "workload shop/w1: its address 10.1.0.2 belongs to a container of shop/w0, so it calls as that workload",
+    "workload shop/w1: its address 10.1.0.2 belongs to a container of shop/w0, so it uses that workload's identity",
   ]);
 });

@@ -143,19 +143,19 @@ function claimsOf(found: readonly Found[], holders: ReadonlyMap<string, string>)
     const holder = holders.get(address);
     if (holder === name) return undefined;
     if (holder !== undefined)
-      return `workload ${name}: its address ${address} belongs to a container of ${holder}, so it calls as that workload`;
+      return `workload ${name}: its address ${address} belongs to a container of ${holder}, so it uses that workload's identity`;
     const rival = byAddress.get(address)?.find(([other]) => other !== name)?.[0];
     return rival === undefined
       ? undefined
-      : `workload ${name}: ${rival} has its address ${address} too, so neither calls as its identity`;
+      : `workload ${name}: ${rival} has its address ${address} too, so neither gets its identity`;
   };
   const conflicts = [
     ...all.flatMap((claim) => refusalOf(claim) ?? []),
     ...found.flatMap((one) => {
       if (one.is === "routed")
-        return `workload ${one.name}: its network has no bridge of containers only, so it calls in plaintext and without an identity`;
+        return `workload ${one.name}: its network is not a container-only bridge, so it connects in plaintext and without an identity`;
       return one.is === "bridged" && one.addresses.length === 0
-        ? `workload ${one.name}: the kernel shows no address of its network (needs Linux 4.20), so it calls as its host`
+        ? `workload ${one.name}: the kernel shows no address of its network (needs Linux 4.20), so it uses the host's identity`
         : [];
     }),
   ];

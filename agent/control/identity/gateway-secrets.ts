@@ -71,7 +71,7 @@ export class GatewaySecrets {
           {
             name: one.name,
             cause: String(cause),
-            next: "does the state directory's file system have room, and does the directory belong to the agent?",
+            next: "check that the state directory has free space and belongs to the agent's user",
           },
         ),
       );
@@ -152,7 +152,7 @@ export function parseCredentials(message: {
     const { name, pair, authorities } = isMapping(one) ? one : {};
     if (typeof name !== "string" || !CREDENTIAL_NAME.test(name))
       return err("a credential without a name");
-    if (!isPart(pair) || !isPart(authorities)) return err("a credential that is no text");
+    if (!isPart(pair) || !isPart(authorities)) return err("a credential is not text");
     parsed.push({ name, pair, authorities });
   }
   if (
@@ -160,7 +160,7 @@ export function parseCredentials(message: {
     challenges.length > CHALLENGES_MAX ||
     !challenges.every(isChallenge)
   )
-    return err("challenges that are none");
+    return err("the ACME challenges are malformed");
   return ok({ type: "credentials", credentials: parsed, challenges, isLast: isLast === true });
 }
 

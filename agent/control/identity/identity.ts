@@ -281,14 +281,14 @@ export class CertificateRenewer {
     if (!result.ok) return result;
     const response = readResponse(result.value, requests.length);
     if (response === undefined)
-      return err({ is: "unreachable", reason: "the answer is not of the form agreed on" });
+      return err({ is: "unreachable", reason: "the server's response is malformed" });
     await this.#replaceRoots(response.trustBundle);
     let count = 0;
     for (const [at, { identity, keyPem }] of requests.entries()) {
       const certificates = response.issued[at]?.certificates ?? [];
       const checked = await maker.check({ identity, keyPem }, certificates, trust.roots);
       if (!checked.ok) {
-        this.#postpone([identity], `the certificate that came is not ours: ${checked.error}`);
+        this.#postpone([identity], `the issued certificate is invalid: ${checked.error}`);
         continue;
       }
       if (!this.#wanted.has(identity)) continue; // its workload was removed meanwhile

@@ -95,7 +95,7 @@ export async function joinHost(
     return err({
       code: "token_expired",
       message: `the token expired at ${expired}, and it is ${new Date(nowMs).toISOString()} by this host's clock`,
-      next: `if that is not the time, set the clock; else ${NEW_TOKEN}`,
+      next: `if this host's clock is wrong, set it; otherwise ${NEW_TOKEN}`,
     });
   }
   // The token is single-use, so check first that the disk can store the host's keys.
@@ -144,10 +144,10 @@ async function tryWriting(stateDir: string): Promise<Result<void, JoinRefusal>> 
     const isForRoot = code === "EACCES" || code === "EPERM";
     return err({
       code: "cannot_write",
-      message: `this host's keys cannot be kept in ${stateDir}: ${message}. The token was not used`,
+      message: `cannot store this host's keys in ${stateDir}: ${message}. The token was not used`,
       next: isForRoot
         ? "join as root: sudo meshctl join -; or choose another --state-dir"
-        : "make room, or choose another --state-dir; then join with the same token",
+        : "free some space, or choose another --state-dir; then join with the same token",
     });
   }
 }
@@ -185,7 +185,7 @@ async function joinByEach(
   }
   return err({
     code: "unreachable",
-    message: `no config server of the token answers (${reasons.join("; ")})`,
+    message: `cannot reach any config server in the token (${reasons.join("; ")})`,
     next: "check that the server runs and that this host may reach it; then join again with the same token",
     ...(waits.length === 0 ? {} : { retryAfterMs: Math.min(...waits) }),
   });
@@ -220,8 +220,8 @@ async function joinBy(
   const hasPinned = roots.some((pem) => sha256OfCertificate(pem) === token.caSha256);
   const checked = await maker.check({ identity, keyPem }, response?.certificates ?? [], [root]);
   if (response === undefined || !checked.ok || response.host !== token.host || !hasPinned) {
-    const why = checked.ok ? "of an unknown form" : checked.error;
-    const message = `the server's answer is not what a config server gives: ${why}`;
+    const why = checked.ok ? "unknown format" : checked.error;
+    const message = `invalid response from the config server: ${why}`;
     return err({ code: "bad_answer", message, next: NEW_TOKEN });
   }
   const { certificates } = response;
@@ -284,7 +284,7 @@ async function peek(url: URL): Promise<Result<PeerChain, JoinRefusal>> {
     socket.on("error", ({ message, code }: NodeJS.ErrnoException) =>
       finish(err(unreachable(message || code || "failed", code === "ECONNRESET"))),
     );
-    socket.on("close", () => fail("the connection closed before TLS was up"));
+    socket.on("close", () => fail("the connection closed during the TLS handshake"));
   });
 }
 
@@ -318,13 +318,13 @@ function findAnchor(
     const presented = sha256OfCertificate(peer.chain.at(-1) ?? "") ?? "none";
     return err({
       code: "wrong_ca",
-      message: `${server} does not show the CA that the token pins: the token says ${token.caSha256}, the server ${presented}. Nothing was sent to it`,
-      next: "if the server was set up anew, ask for a new token; if not, somebody else is answering on its address",
+      message: `${server} does not present the CA that the token pins: the token has ${token.caSha256}, the server ${presented}. Nothing was sent to it`,
+      next: "if the server was reinstalled, ask for a new token; if not, another machine is answering at its address",
     });
   }
   const identity = parseSpiffeId(peer.identity ?? "");
   if (!identity.ok) {
-    const message = `${server} has no SPIFFE ID: it is no config server. Nothing was sent to it`;
+    const message = `${server} has no SPIFFE ID: it is not a config server. Nothing was sent to it`;
     return err({
       code: "not_a_config_server",
       message,
@@ -348,7 +348,7 @@ function checkClock(
   return {
     code: "wrong_clock",
     message: `it is ${now} by this host's clock, and the certificate of ${server} is valid from ${begin} to ${end}. The token was not used`,
-    next: "set this host's clock (timedatectl set-ntp true), then join with the same token; if it is right, look at the server's",
+    next: "set this host's clock (timedatectl set-ntp true), then join with the same token; if the clock is right, check the server's",
   };
 }
 

@@ -30,7 +30,7 @@ export async function fetchIssuerKeys(
     : "reason" in response.error
       ? response.error.reason
       : response.error.message;
-  return err(`${own.error}; nor by the config server: ${reason}`);
+  return err(`${own.error}; fetching through the config server also failed: ${reason}`);
 }
 
 /**

@@ -23,8 +23,8 @@ export async function verifyManifest(
   const payload = await verifySigned(signed, trust, nowMs);
   if (!payload.ok) return payload;
   const manifest = parseManifest(payload.value);
-  if (manifest === undefined) return err("the manifest is not of a form this agent knows");
-  if (manifest.host !== host) return err(`the manifest is made for another host, ${manifest.host}`);
+  if (manifest === undefined) return err("the manifest has an unknown format");
+  if (manifest.host !== host) return err(`the manifest is for another host, ${manifest.host}`);
   return ok(manifest);
 }
 
@@ -35,12 +35,12 @@ export async function verifySigned(
   nowMs: number,
 ): Promise<Result<string, string>> {
   const chain = await verifyChain(signed.certificates, trust, nowMs);
-  if (!chain.ok) return err(`the manifest's signer is not believed: ${chain.error}`);
+  if (!chain.ok) return err(`the manifest's signer is not trusted: ${chain.error}`);
   if (chain.value !== serverIdentity(trust.trustDomain))
-    return err(`the manifest is signed by ${chain.value}, which is no config server`);
+    return err(`the manifest is signed by ${chain.value}, which is not a config server`);
   const [leaf = ""] = signed.certificates;
   if (!(await isSignedBy(leaf, signed.payload, signed.signature)))
-    return err("the manifest's signature does not hold");
+    return err("the manifest's signature is invalid");
   return ok(signed.payload);
 }
 

@@ -62,7 +62,7 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
       const { turn: requestId, watch } = message;
       return isRequestId(requestId)
         ? ok({ type: "watch", turn: requestId, watch })
-        : err("a watch without its turn");
+        : err("a tap request without a request id");
     }
     case "servers":
       return parseServerList(message);
@@ -79,7 +79,7 @@ const isRequestId = (requestId: unknown): requestId is number =>
 const parseReport = (requestId: unknown): Result<ServerMessage, string> =>
   isRequestId(requestId)
     ? ok({ type: "report", turn: requestId })
-    : err("a report without its turn");
+    : err("a report request without a request id");
 
 function parseOrder(value: unknown): UpgradeOrder | undefined {
   const { action, build, trialSeconds } = (value ?? {}) as { readonly [name: string]: unknown };
@@ -99,9 +99,9 @@ function parseDecisionRequest({
 }: {
   readonly [name: string]: unknown;
 }): Result<ServerMessage, string> {
-  if (!isRequestId(requestId)) return err("a decision without its turn");
+  if (!isRequestId(requestId)) return err("a decision request without a request id");
   if (typeof id !== "string" || id.length > DECISION_ID_CHARS_MAX)
-    return err("a decision without its id");
+    return err("a decision request without a decision id");
   return ok({ type: "decision", turn: requestId, id });
 }
 

@@ -199,7 +199,7 @@ test("a decision query gets a reply with its request id, even if the lookup fail
   await world.receive({ type: "decision", turn: 8, id: "bug" });
   expect(world.last.sent.slice(1)).toEqual([
     { type: "decision", turn: 7, error: "gone: 3h7k2q-0a1b2-c" },
-    { type: "decision", turn: 8, error: "the agent failed at it: see its log" },
+    { type: "decision", turn: 8, error: "internal error in the agent: see its log" },
   ]);
   for (const invalid of [{ turn: -1, id: "a" }, { turn: 1 }, { turn: 1, id: "a".repeat(65) }])
     expect(parseServerMessage(JSON.stringify({ type: "decision", ...invalid })).ok).toBe(false);
@@ -305,7 +305,7 @@ test("an agent rejected as a clone warns with a hint, retries slowly, and clears
   const closed = { code: CLONE_CLOSE_CODE, text: cloneReason("10.0.0.7") };
   world.last.events.onClose("closed", closed);
   expect(world.session.warning).toMatchObject({
-    found: expect.stringContaining("another machine serves as vm-1, at 10.0.0.7"),
+    found: expect.stringContaining("another machine is connected as vm-1, at 10.0.0.7"),
     next: expect.stringContaining("meshctl join"),
   });
   const { length } = world.dialled;

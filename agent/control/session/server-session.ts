@@ -289,7 +289,7 @@ export class ServerSession {
     if (this.#status.copyOf !== undefined) this.#status = { ...this.#status, copyOf: undefined };
     const message = parseServerMessage(text);
     if (!message.ok) {
-      this.#fail(attempt, `the server sent nonsense: ${message.error}`);
+      this.#fail(attempt, `the server sent an invalid message: ${message.error}`);
       return;
     }
     if (message.value.type === "report") {
@@ -381,7 +381,7 @@ export class ServerSession {
       this.#send(attempt, {
         type: "decision",
         turn: requestId,
-        error: "the agent failed at it: see its log",
+        error: "internal error in the agent: see its log",
       });
     }
   }
@@ -489,7 +489,7 @@ export class ServerSession {
     const afterMs = copyOf === undefined ? waitMs : RECONNECT_MAX_MS;
     // Only the first failure is a warning. Repeats are logged at debug level.
     const level = this.#status.lastError === undefined ? "warn" : "debug";
-    const message = "no config server; the last good version goes on";
+    const message = "no connection to a config server; serving the last good version";
     this.#deps.log[level](message, { server, reason, afterMs });
     this.#setStatus({ state: "waiting", server: undefined, lastError: reason });
     this.#timer = this.#deps.timers.after(afterMs, () => this.#connect());
@@ -506,6 +506,6 @@ export class ServerSession {
 }
 
 const cloneWarning = (host: string, first: string): AgentWarning => ({
-  found: `another machine serves as ${host}, at ${first}: this one is taken for a copy of it, and gets no configuration and no new certificates`,
-  next: "join here with a token of its own: `meshctl token create --host NAME`, then `meshctl join`",
+  found: `another machine is connected as ${host}, from ${first}: this one is treated as its clone, and gets no configuration and no new certificates`,
+  next: "join this machine with its own token: `meshctl token create --host NAME`, then `meshctl join`",
 });

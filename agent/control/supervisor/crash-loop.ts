@@ -24,4 +24,4 @@ export class CrashLoopDetector {
 }
 
 export const tooManyDeaths = (reason: string): string =>
-  `data threads died ${DEATHS_MAX + 1} times within ${DEATHS_WINDOW_MS / 60_000} minutes, so the agent ends; the last one by: ${reason.trim()}. That is a bug: report it with this log`;
+  `data threads died ${DEATHS_MAX + 1} times within ${DEATHS_WINDOW_MS / 60_000} minutes, so the agent exits; last cause: ${reason.trim()}. That is a bug: report it with this log`;

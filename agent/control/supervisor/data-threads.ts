@@ -127,7 +127,7 @@ export class DataThreads {
     if (thread.isEnding) return;
     thread.isEnding = true;
     thread.handle.end(
-      `it stalled: no turn of its loop in ${(STALLED_POLLS_MAX * POLL_INTERVAL_MS) / 1000} s`,
+      `it stalled: its event loop made no progress for ${(STALLED_POLLS_MAX * POLL_INTERVAL_MS) / 1000} s`,
     );
     thread.stallDetector.countCpuFrom(activityOf(thread));
     this.#awaitEnd(thread, END_WITHIN_MS + (thread.handle.exitDelayMs ?? 0));
@@ -141,7 +141,7 @@ export class DataThreads {
       if (afterMs > FINAL_CHECK_MS) return this.#awaitEnd(thread, FINAL_CHECK_MS);
       this.#deps.onFatal(
         new Error(
-          "a data thread stalled and cannot be ended, so the agent ends: that is a bug, report it with this log",
+          "a data thread stalled and cannot be terminated, so the agent exits: that is a bug, report it with this log",
         ),
       );
     });

@@ -184,11 +184,11 @@ export class BuildSwitch {
   }
 
   #try(build: string, canaryMs: number, builds: Builds): Result<void, string> {
-    if (this.#canary !== undefined) return err(`${builds.running} is already on trial`);
+    if (this.#canary !== undefined) return err(`${builds.running} is already running as a canary`);
     if (build !== builds.installed) return err(`its package has ${builds.installed}, not ${build}`);
     if (build === builds.running) return err(`it already runs ${build}`);
     if (!builds.has(builds.running))
-      return err(`${builds.running} is no longer on its disk, so a trial could not revert`);
+      return err(`${builds.running} is no longer on its disk, so a canary could not revert`);
     const pinned = pin(builds);
     const marked = pinned.ok ? writing(() => builds.write("trial", build)) : pinned;
     if (!marked.ok) return marked;

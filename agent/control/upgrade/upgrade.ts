@@ -70,7 +70,7 @@ export class Upgrade {
 
   /** Resolves to the successor's pid, or the reason for the failure. */
   async run(target?: SuccessorTarget): Promise<Result<number, string>> {
-    if (this.#state !== "none") return err("an upgrade is under way already, or done");
+    if (this.#state !== "none") return err("an upgrade is already running or has finished");
     this.#state = "under_way";
     const { log } = this.#deps;
     const { drainLimitMs } = this.#config;

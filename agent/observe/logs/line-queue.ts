@@ -39,7 +39,7 @@ export class LineQueue {
 
   add(lines: string): void {
     if (this.#pending.length + lines.length > this.#config.charsMax) {
-      this.#fail(lines, this.failure ?? "the destination does not keep up");
+      this.#fail(lines, this.failure ?? "the destination is too slow");
       return;
     }
     this.#pending += lines;

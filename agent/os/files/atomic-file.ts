@@ -63,7 +63,7 @@ export async function readIfExists(path: string, bytesMax: number): Promise<stri
   try {
     const { size } = await stat(path);
     if (size > bytesMax)
-      throw new Error(`${path} has ${size} bytes, more than the ${bytesMax} it may have`);
+      throw new Error(`${path} has ${size} bytes, more than the limit of ${bytesMax}`);
     return await readFile(path, "utf8");
   } catch (cause) {
     if (isMissing(cause)) return undefined;

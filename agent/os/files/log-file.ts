@@ -56,7 +56,7 @@ async function fill(
   const stats = await file.stat();
   const { size } = stats;
   if (!stats.isFile() || stats.nlink > 1)
-    throw new Error(`${path} is a link, or no regular file: remove it`);
+    throw new Error(`${path} is a link, or not a regular file: remove it`);
   if (size === 0 && stats.uid === process.getuid?.()) await file.chmod(MODE); // the unit's umask is 0077
   const capacity = maxBytes === 0 ? bytes.length : Math.max(0, maxBytes - size);
   const fitting = bytes.subarray(0, capacity).lastIndexOf(LINE_FEED) + 1;

@@ -110,7 +110,7 @@ function setKeepalive(loop: Loop, fd: number): void {
 /** Opens a listening TCP socket shared by all threads (SO_REUSEPORT). `::` also accepts IPv4. */
 export function listenTcp(loop: Loop, address: string, port: number): Result<number, string> {
   const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, address, port);
-  if (length === 0) return err(`${address} is no IP address`);
+  if (length === 0) return err(`${address} is not an IP address`);
   const fd = loop.libc.socket(length === 16 ? AF_INET : AF_INET6, SOCK_STREAM | SOCK_FLAGS, 0);
   if (fd < 0) return err(errnoName(loop.errno()));
   setOption(loop, fd, SOL_SOCKET, SO_REUSEADDR, 1);

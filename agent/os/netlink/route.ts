@@ -35,7 +35,7 @@ export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
   const fd = libc.socket(AF_NETLINK, SOCK_RAW | SOCK_FLAGS, NETLINK_ROUTE);
   if (fd < 0)
     throw new Error(
-      "the kernel gives no netlink socket: do the agent's limits or its unit forbid AF_NETLINK?",
+      "cannot open a netlink socket: check the agent's limits, and that its unit allows AF_NETLINK",
     );
   libc.send(fd, loop.at(REQUEST_AT), length, 0);
   const count = libc.recv(fd, loop.at(RESPONSE_AT), RESPONSE_BYTES, 0); // the kernel responds within send()

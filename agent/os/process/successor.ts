@@ -69,7 +69,7 @@ export function startSuccessor(
     return Promise.resolve(err("under Deno an agent cannot be upgraded in place: restart it"));
   }
   if (sockets.length > SOCKETS_MAX) {
-    return Promise.resolve(err(`${sockets.length} sockets are more than can be passed on`));
+    return Promise.resolve(err(`too many sockets to hand over: ${sockets.length}`));
   }
   return new Promise((resolve) => {
     const { spawn } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
@@ -95,7 +95,7 @@ export function startSuccessor(
     );
     child.once("error", (cause) => end(err(`${executable} cannot be started: ${cause.message}`)));
     child.once("exit", (code, signal) =>
-      end(err(`the new process ended with ${code ?? signal}: its log says why`)),
+      end(err(`the new process exited with ${code ?? signal}: its log says why`)),
     );
     child.on("message", (message) => {
       if (message === TAKES_RELAYS) onTakesRelays?.();
@@ -133,7 +133,7 @@ function handedSockets(): readonly NamedDescriptor[] {
   if (text === undefined || process.send === undefined) return [];
   const names: unknown = JSON.parse(text);
   if (!Array.isArray(names) || !names.every((name) => typeof name === "string")) {
-    throw new Error(`${NAMES} is not what an agent passes on: start meshctl agent without it`);
+    throw new Error(`${NAMES} is malformed: start meshctl agent without it`);
   }
   return names.map((name: string, at) => ({ name, fd: FIRST_FD + at }));
 }

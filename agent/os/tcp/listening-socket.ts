@@ -72,7 +72,7 @@ export function closeListener(fd: number): void {
 function openTcpSocket(address: string, port: number): Result<number, string> {
   memory ??= mapArena(4_096);
   const length = writeSockaddr(memory.bytes, 0, address, port);
-  if (length === 0) return err(`${address} is no IP address`);
+  if (length === 0) return err(`${address} is not an IP address`);
   return open(memory, length === 16 ? AF_INET : AF_INET6, length);
 }
 
@@ -81,7 +81,7 @@ function openUnixSocket(path: string): Result<number, string> {
   memory ??= mapArena(4_096);
   const bytes = new TextEncoder().encode(path);
   if (bytes.length >= PATH_BYTES_MAX) {
-    return err(`a unix socket's path has less than ${PATH_BYTES_MAX} bytes`);
+    return err(`the path of a unix socket must be shorter than ${PATH_BYTES_MAX} bytes`);
   }
   memory.bytes.fill(0, 0, 2 + PATH_BYTES_MAX);
   memory.bytes[0] = AF_UNIX;

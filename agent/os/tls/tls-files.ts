@@ -153,7 +153,7 @@ export class TlsFiles {
     const textOf = (file: string): string => {
       const text = texts.get(file) ?? readFileSync(file, "utf8");
       // With an empty CA list, the runtime would trust all public CAs.
-      if (!text.includes("-----BEGIN ")) throw new Error(`${file} is empty, or no PEM`);
+      if (!text.includes("-----BEGIN ")) throw new Error(`${file} is empty, or not PEM`);
       texts.set(file, text);
       return text;
     };
@@ -171,11 +171,11 @@ export class TlsFiles {
       const isGone = files.some((file) => versionOf(file) === "none");
       const previous = isGone ? undefined : before?.context;
       const effect =
-        previous === undefined ? "connections that need them fail" : "the earlier are kept";
+        previous === undefined ? "connections that need them fail" : "keeping the previous ones";
       this.#log.warn(`cannot use certificate files: ${effect}`, {
         files,
         reason: error instanceof Error ? error.message : "unreadable",
-        next: "make them PEM files that the agent's user can read, the key that of the certificate",
+        next: "make them PEM files that the agent's user can read, and check that the key matches the certificate",
       });
       return previous;
     }

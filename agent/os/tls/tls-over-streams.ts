@@ -142,14 +142,14 @@ export function acceptOver(loop: Loop, { fd, data, received, tls, socket }: Acce
 /** See tls-runtime.ts. Deno accepts these settings but ignores them, or fails every handshake. */
 export function contextFlaw({ cert, key, crl, ciphers }: ContextParts): string | undefined {
   if (crl !== undefined)
-    return "Deno reads no lists of revoked certificates: run this agent on Bun";
-  if (ciphers !== undefined) return "Deno chooses ciphers by itself: run this agent on Bun";
+    return "Deno does not support certificate revocation lists: run this agent on Bun";
+  if (ciphers !== undefined) return "Deno does not support choosing cipher suites: run this agent on Bun";
   const keys = [key ?? []].flat();
   const isPair = [cert ?? []].flat().every((chain, i) => {
     const leaf = new X509Certificate(blockIn(chain, "CERTIFICATE"));
     return leaf.checkPrivateKey(createPrivateKey(blockIn(keys[i] ?? "", "PRIVATE KEY")));
   });
-  return isPair ? undefined : "the key is another certificate's";
+  return isPair ? undefined : "the key does not match the certificate";
 }
 
 /** Extracts the first PEM block of this kind, because key and chain may be in one text. */
@@ -438,7 +438,7 @@ class StreamSocket implements RawSocket {
     return typeof name === "string" ? name : this.#requestedName;
   }
   exportKeyingMaterial(): Uint8Array {
-    throw new Error("this runtime exports no keys of a TLS session");
+    throw new Error("this runtime cannot export TLS keying material");
   }
   getPeerX509Certificate(): PeerCertificate | undefined {
     return this.#tls && certificateOf(this.#tls);

@@ -71,5 +71,5 @@ export class OsDatagrams implements DatagramNetwork {
 
 function meshStream(stream: Stream): TlsStream {
   if (stream instanceof TlsStream) return stream;
-  throw new Error("datagrams go beside a mesh connection of its own only");
+  throw new Error("datagrams require a dedicated mesh connection");
 }

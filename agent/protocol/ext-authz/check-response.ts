@@ -19,7 +19,7 @@ export function readCheckResponse(bytes: Uint8Array): Result<CheckResult, string
     else if (reader.field === 2) denied = readDenied(reader);
     else if (reader.field === 3) allowed = readAllowed(reader);
   }
-  if (reader.isBroken) return err("is no CheckResponse");
+  if (reader.isBroken) return err("is not a CheckResponse");
   if ((code ?? 0) !== 0)
     return ok(deniedResult(denied ?? { status: FORBIDDEN, headers: [], body: "" }));
   // Envoy allows both of these cases, because it checks only the code, whose default is 0.
@@ -153,7 +153,7 @@ function allowedResult(allowed: Allowed | undefined): Result<CheckResult, string
   const wrong = unusable([...headers, ...response]);
   if (wrong !== undefined) return err(wrong);
   const forbidden = [...headers, ...response].find(({ field: [name] }) => !isEditable(name));
-  if (forbidden !== undefined) return err(`changes ${forbidden.field[0]}, which it may not`);
+  if (forbidden !== undefined) return err(`changes ${forbidden.field[0]}, which is not allowed`);
   const conditional = response.find(({ append, action }) => append === undefined && action % 2 > 0);
   if (conditional !== undefined)
     return err(`adds ${conditional.field[0]} on a condition, which is not supported yet`);

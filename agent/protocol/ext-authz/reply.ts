@@ -17,7 +17,7 @@ export interface Reply {
   readonly grpcStatus: string | undefined;
 }
 
-const UNREADABLE = "gave an answer that cannot be read";
+const UNREADABLE = "sent a malformed response";
 
 /** `bytes` is everything received until the connection closed. `isHead`: the request was HEAD. */
 export function readReply(
@@ -41,7 +41,7 @@ export function readReply(
 
 const PREFIX_BYTES = 5;
 
-export const CUT = "gave no whole answer";
+export const CUT = "sent an incomplete response";
 
 /** Returns the single message of a unary gRPC response. */
 export function messageIn({
@@ -59,5 +59,5 @@ export function messageIn({
     content.length >= PREFIX_BYTES &&
     content[0] === 0 &&
     length.getUint32(1) === content.length - PREFIX_BYTES;
-  return isOne ? ok(content.subarray(PREFIX_BYTES)) : err("answered no single message of gRPC");
+  return isOne ? ok(content.subarray(PREFIX_BYTES)) : err("did not send exactly one gRPC message");
 }

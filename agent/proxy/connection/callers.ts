@@ -5,7 +5,7 @@ import type { MeshPeer, Stream } from "../../base/net/net.ts";
 import type { CallerShares, Share } from "./caller-shares.ts";
 
 /** This share is subdivided by user. */
-export const NO_WORKLOAD = "programs of no workload";
+export const NO_WORKLOAD = "programs outside any workload";
 /** All external clients together have one share, subdivided by address. */
 const EXTERNAL_CLIENTS = "outsiders";
 

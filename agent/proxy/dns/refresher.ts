@@ -67,7 +67,7 @@ export class DnsRefresher {
       return;
     }
     if (this.#watched.size >= WATCHED_NAMES_MAX) {
-      const reason = `this host looks up ${WATCHED_NAMES_MAX} names already`;
+      const reason = `this host has reached its limit of ${WATCHED_NAMES_MAX} resolved names`;
       this.#deps.report({ is: "failed", name, reason });
       return;
     }

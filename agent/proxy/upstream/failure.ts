@@ -33,7 +33,7 @@ export const FAILURES = {
     flag: "NR",
     details: "misdirected_request",
     side: "policy",
-    body: "this connection is not for that host: ask on a new one",
+    body: "misdirected request: open a new connection for this host",
   },
   no_cluster: {
     status: 503,
@@ -61,14 +61,14 @@ export const FAILURES = {
     flag: "UAEX",
     details: "ext_authz_error",
     side: "policy",
-    body: "an outside authority decides about this request, and did not",
+    body: "the external authorization check failed",
   },
   ext_authz_too_long: {
     status: 413,
     flag: "-",
     details: "request_payload_too_large",
     side: "policy",
-    body: "an outside authority decides about this request, and takes no body of this length",
+    body: "the request body is too large for external authorization",
   },
   connect_failure: {
     status: 503,
@@ -96,7 +96,7 @@ export const FAILURES = {
     flag: "UO",
     details: "too_many_held_requests",
     side: "policy",
-    body: "too many requests wait here for a decision about them",
+    body: "too many requests are waiting for an authentication or authorization check",
   },
   too_many_connections: {
     status: 503,
@@ -181,7 +181,7 @@ export const FAILURES = {
     flag: "DPE",
     details: "grpc_base_64_decode_failed",
     side: "downstream",
-    body: "the call's body is no valid base64",
+    body: "the request body is not valid base64",
   },
   downstream_protocol_error: {
     status: 400,
@@ -237,14 +237,14 @@ export const FAILURES = {
     flag: "UPE",
     details: "upstream_offers_no_extended_connect",
     side: "upstream",
-    body: "the app speaks HTTP/2 and takes no WebSockets over it (RFC 8441: SETTINGS_ENABLE_CONNECT_PROTOCOL)",
+    body: "the app does not support WebSockets over HTTP/2 (RFC 8441: SETTINGS_ENABLE_CONNECT_PROTOCOL)",
   },
   websocket_invalid: {
     status: 400,
     flag: "DPE",
     details: "http1.codec_error",
     side: "downstream",
-    body: "a WebSocket is asked for by GET, without content, with one Sec-WebSocket-Key of 16 bytes",
+    body: "invalid WebSocket handshake: it must be a GET without a body, with one Sec-WebSocket-Key of 16 bytes",
   },
   not_mesh: {
     status: 502,

@@ -68,7 +68,7 @@ export async function applyRedirect(
   // from another program's.
   if (cookies.stdout.trim() === "2") {
     return err(
-      "this host answers every connection by a SYN cookie, which hides whose answer it is: set net.ipv4.tcp_syncookies to 1 (sysctl -w) and apply again",
+      "this host uses SYN cookies for every connection, so the redirect cannot tell which socket replied: set net.ipv4.tcp_syncookies to 1 (sysctl -w) and apply again",
     );
   }
   const routesBefore = await kernelRoutes(runner);
@@ -86,7 +86,7 @@ export async function applyRedirect(
   const error = `${rules.ok ? "" : rules.error}${sliceHint(plan)}`;
   const back = await reconcileRoutes(routesBefore.value.lines, runner);
   return err(
-    back.ok ? error : `${error}; and the routes before it could not be restored: ${back.error}`,
+    back.ok ? error : `${error}; and the previous routes could not be restored: ${back.error}`,
   );
 }
 
@@ -145,7 +145,7 @@ function sliceHint(plan: RedirectPlan): string {
     );
   return slices.length === 0
     ? ""
-    : `; a rule cannot wait for a slice that is not there: check that ${slices.join(", ")} runs (systemctl start), or pin the workload by its user`;
+    : `; a rule can only match a slice that exists: check that ${slices.join(", ")} runs (systemctl start), or select the workload by its user`;
 }
 
 /** Removes all our rules and routes, from both backends. */

@@ -78,7 +78,7 @@ export async function applyIptables(
   const back = await rollBack(before, sets.value, plan.variant, runner);
   return back.ok
     ? rules
-    : err(`${rules.error}; and what was there before could not be restored: ${back.error}`);
+    : err(`${rules.error}; and the previous rules could not be restored: ${back.error}`);
 }
 
 /** Records each family's state in `before`, before changing it. */

@@ -67,6 +67,6 @@ test("a foreign rule in the agent's chain is a difference", () => {
     "$1-A IRONMESH_OUT -j ACCEPT\n",
   );
   expect(tableDifferences("ip nat", WANTED, readState(meddled).get("nat"))).toContain(
-    "ip nat: chain IRONMESH_OUT holds other rules than planned",
+    "ip nat: chain IRONMESH_OUT has rules that differ from the plan",
   );
 });

@@ -79,7 +79,7 @@ export function tableDifferences(
   const found: string[] = [];
   for (const [name, lines] of wanted.chains) {
     if (stamps(lines) !== stamps(now.chains.get(name))) {
-      const what = now.chains.has(name) ? "holds other rules than planned" : "is missing";
+      const what = now.chains.has(name) ? "has rules that differ from the plan" : "is missing";
       found.push(`${where}: chain ${name} ${what}`);
     }
   }
@@ -90,10 +90,10 @@ export function tableDifferences(
   const jumps = now.jumps.map(jumpKey);
   for (const jump of wantedJumps)
     if (!jumps.includes(jump))
-      found.push(`${where}: ${jump.split(" ")[0]} does not enter our chain`);
+      found.push(`${where}: ${jump.split(" ")[0]} does not jump to our chain`);
   jumps.forEach((jump, i) => {
     if (!wantedJumps.includes(jump) || jumps.indexOf(jump) !== i)
-      found.push(`${where}: ${jump.split(" ")[0]} enters our chain by another rule`);
+      found.push(`${where}: ${jump.split(" ")[0]} has an unplanned jump to our chain`);
   });
   return found;
 }

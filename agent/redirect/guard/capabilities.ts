@@ -78,7 +78,7 @@ export async function withMatchableOwners(
     return { ...workload, owner, otherOwners };
   });
   const names = named.map(({ name }) => name).join(", ");
-  const weakness = `in the host's network, processes of ${names} call as their host or user: ${CGROUPS_NEED}`;
+  const weakness = `in the host's network, processes of ${names} use the identity of their host or user: ${CGROUPS_NEED}`;
   return { input: { ...input, workloads }, weakness };
 }
 

@@ -177,7 +177,7 @@ export async function restoreConntrackEntries(
   if (!older.ok) return older;
   outcomes.push(...older.value.map((one) => conntrack.restore(one)));
   if (outcomes.length > 0 && outcomes.every((outcome) => outcome === "refused"))
-    return err("the kernel takes no connections (is nf_conntrack_netlink missing?)");
+    return err("the kernel rejects new conntrack entries (is nf_conntrack_netlink missing?)");
   const untracked = lost.filter((caller) => !conntrack.has(caller));
   const cut = await resetSockets(
     untracked.map(({ socket }) => socket),

@@ -128,7 +128,7 @@ function checkAgent(input: RedirectInput): Problem[] {
     problems.push(
       problem(
         "agentUid",
-        `the agent's uid is ${input.agentUid}: its traffic is exempt by uid, so run it as a user of its own, not as root`,
+        `the agent's uid is ${input.agentUid}: its traffic is exempt by uid, so run it as a dedicated user, not as root`,
       ),
     );
   }
@@ -145,10 +145,10 @@ function checkAgent(input: RedirectInput): Problem[] {
     "listenerRange[0]": first,
     "listenerRange[1]": last,
   })) {
-    if (!isPort(port)) problems.push(problem(name, `${port} is no port: 1 to 65535`));
+    if (!isPort(port)) problems.push(problem(name, `${port} is not a port: 1 to 65535`));
   }
   for (const port of input.sshPorts) {
-    if (!isPort(port)) problems.push(problem("sshPorts", `${port} is no port: 1 to 65535`));
+    if (!isPort(port)) problems.push(problem("sshPorts", `${port} is not a port: 1 to 65535`));
   }
   return problems;
 }
@@ -162,7 +162,7 @@ function checkWorkloads(input: RedirectInput): Problem[] {
     const at = `workloads[${i}]`;
     if (!/^[A-Za-z0-9._/-]{1,128}$/.test(workload.name)) {
       problems.push(
-        problem(`${at}.name`, "a workload's name is letters, digits, dots, dashes and slashes"),
+        problem(`${at}.name`, "a workload's name may contain only letters, digits, dots, dashes and slashes"),
       );
     }
     for (const owner of ownersOf(workload))
@@ -191,7 +191,7 @@ const checkListenAddresses = ({ listensAt = [] }: RedirectWorkload, at: string):
   listensAt
     .filter(([address, port]) => ipFamily(address) === 0 || address.includes("%") || !isPort(port))
     .map(([address, port]) =>
-      problem(`${at}.listensAt`, `${address} ${port} is no address with a port`),
+      problem(`${at}.listensAt`, `${address} ${port} is not an address with a port`),
     );
 
 function ownerProblems(
@@ -238,12 +238,12 @@ export function checkOwner(owner: Owner, agentUid: number): string | undefined {
   if (owner.is === "slice") {
     return /^[A-Za-z0-9_.-]{1,120}\.slice$/.test(owner.slice) && !owner.slice.startsWith("-")
       ? undefined
-      : `"${owner.slice}" is no slice: name a systemd slice such as reviews.slice`;
+      : `"${owner.slice}" is not a slice: name a systemd slice such as reviews.slice`;
   }
   if (owner.is === "cgroup")
-    return isCgroupPath(owner.path) ? undefined : `"${owner.path}" is no path of a cgroup`;
+    return isCgroupPath(owner.path) ? undefined : `"${owner.path}" is not a cgroup path`;
   const id = owner.is === "uid" ? owner.uid : owner.is === "gid" ? owner.gid : owner.classId;
-  if (!isId(id)) return `${id} is no ${owner.is}`;
+  if (!isId(id)) return `${id} is not a valid ${owner.is}`;
   if (owner.is === "uid" && id === agentUid)
     return `uid ${id} is the agent's own, whose traffic is never redirected`;
   return undefined;
@@ -265,7 +265,7 @@ export function refuseAppPort(port: number, input: AgentPorts): string | undefin
   const { hostListenerPort, inboundPort, containerPort, meshPort, dnsPort } = input;
   const own = [hostListenerPort, inboundPort, containerPort, meshPort, dnsPort];
   const [first, last] = input.listenerRange;
-  if (!isPort(port)) return `${port} is no port: 1 to 65535`;
+  if (!isPort(port)) return `${port} is not a port: 1 to 65535`;
   if (own.includes(port) || (port >= first && port <= last))
     return `port ${port} is one of the agent's own ports`;
   if (input.sshPorts.includes(port))
@@ -285,7 +285,7 @@ function checkResolver(resolver: string, path: string): Problem[] {
   return [
     problem(
       path,
-      `"${resolver}" is no address the redirect can match; link-local resolvers with a zone are not supported`,
+      `"${resolver}" is not an address that the redirect can match; link-local resolvers with a zone are not supported`,
     ),
   ];
 }
@@ -293,12 +293,12 @@ function checkResolver(resolver: string, path: string): Problem[] {
 function checkAddresses(input: RedirectInput): Problem[] {
   const problems: Problem[] = [];
   if (!isCidr(input.vip4) || input.vip4.includes(":"))
-    problems.push(problem("vip4", `"${input.vip4}" is no IPv4 range`));
+    problems.push(problem("vip4", `"${input.vip4}" is not an IPv4 range`));
   if (!isCidr(input.vip6) || !input.vip6.includes(":"))
-    problems.push(problem("vip6", `"${input.vip6}" is no IPv6 range`));
+    problems.push(problem("vip6", `"${input.vip6}" is not an IPv6 range`));
   for (const [address, port] of [...input.endpoints, ...(input.portConflicts ?? [])]) {
     if (ipFamily(address) === 0 || address.includes("%") || !isPort(port)) {
-      problems.push(problem("endpoints", `"${address}" port ${port} is no endpoint`));
+      problems.push(problem("endpoints", `"${address}" port ${port} is not a valid endpoint`));
     }
   }
   return problems;
@@ -307,25 +307,25 @@ function checkAddresses(input: RedirectInput): Problem[] {
 const checkBridges = ({ containerBridges }: RedirectInput): Problem[] =>
   containerBridges
     .filter((name) => !/^[A-Za-z0-9_.:@-]{1,15}$/.test(name))
-    .map((name) => problem("containerBridges", `"${name}" is no interface that rules can name`));
+    .map((name) => problem("containerBridges", `"${name}" is not a valid interface name`));
 
 function checkExclusions({ mode, exclusions }: RedirectInput): Problem[] {
   const { uids, cidrs, ports } = exclusions;
   const cannot =
-    "exclusions mean something in mode `all` only: `declared` touches nothing undeclared";
+    "exclusions apply only in mode `all`: mode `declared` does not redirect undeclared traffic";
   if (mode === "declared" && uids.length + cidrs.length + ports.length > 0) {
     return [problem("exclusions", cannot)];
   }
   return [
     ...cidrs
       .filter((cidr) => !isCidr(cidr))
-      .map((cidr) => problem("exclusions.cidrs", `"${cidr}" is no address range`)),
+      .map((cidr) => problem("exclusions.cidrs", `"${cidr}" is not an address range`)),
     ...ports
       .filter((port) => !isPort(port))
-      .map((port) => problem("exclusions.ports", `${port} is no port: 1 to 65535`)),
+      .map((port) => problem("exclusions.ports", `${port} is not a port: 1 to 65535`)),
     ...uids
       .filter((uid) => !isId(uid))
-      .map((uid) => problem("exclusions.uids", `${uid} is no uid`)),
+      .map((uid) => problem("exclusions.uids", `${uid} is not a valid uid`)),
   ];
 }
 

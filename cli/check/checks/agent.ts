@@ -24,7 +24,7 @@ function running(facts: Facts): readonly Finding[] {
   return [
     error(
       NO_AGENT,
-      `no agent answers at ${options.adminSocket}: what the mesh declares is refused on this host, except ports with whileAgentIsDown: OPEN`,
+      `no agent answers at ${options.adminSocket}: connections to declared ports and services are refused on this host, except ports with whileAgentIsDown: OPEN`,
       units === undefined
         ? "meshctl agent"
         : "systemctl restart ironmesh-agent # journalctl -u ironmesh-agent -n 50 says why it ended",
@@ -38,7 +38,7 @@ function version({ status }: AgentFacts, own: string): readonly Finding[] {
     return [
       warning(
         "version",
-        `build ${running} is on trial, and reverts in ${trialSecondsLeft} s unless the canary upgrade keeps it`,
+        `build ${running} is a canary, and reverts in ${trialSecondsLeft} s unless the canary upgrade keeps it`,
         "meshctl upgrade --rollback # to revert now",
       ),
     ];
@@ -56,7 +56,7 @@ function version({ status }: AgentFacts, own: string): readonly Finding[] {
     warning(
       "version",
       `the agent runs ${status.agentVersion}, and this meshctl is ${own}`,
-      "meshctl upgrade # if the newer one lies where the agent's executable is",
+      "meshctl upgrade # after installing the newer executable at the agent's path",
     ),
   ];
 }
@@ -84,7 +84,7 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
     findings.push(
       error(
         "user",
-        "the agent runs as root, so root's traffic could not be told from its own",
+        "the agent runs as root, so the redirect cannot distinguish root's traffic from the agent's",
         "run it as a user of its own (docs/operations/installing.md)",
       ),
     );
@@ -100,16 +100,16 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
     findings.push(
       error(
         "refused",
-        `the agent refused the last version: ${problem}`,
-        "mend the resource and apply it again",
+        `the agent rejected the last version: ${problem}`,
+        "correct the resource and apply it again",
       ),
     );
   for (const { document, unknown } of status.failClosed ?? [])
     findings.push(
       warning(
         "closed",
-        `${document} refuses more here than it says: this agent does not know ${unknown.join(", ")}`,
-        "meshctl upgrade # with an executable that knows them",
+        `${document} fails closed here and denies more than it specifies: this agent does not support ${unknown.join(", ")}`,
+        "meshctl upgrade # to a version that supports them",
       ),
     );
   for (const { found, next } of status.warnings ?? []) findings.push(error("member", found, next));
@@ -150,7 +150,7 @@ function unitFindings({ name, active, enabled, result, restarts }: Unit): readon
     findings.push(
       warning(
         "restarts",
-        `systemd had to start ${name} again ${restarts} times`,
+        `systemd restarted ${name} ${restarts} times`,
         `journalctl -u ${name} | grep -i -e error -e watchdog; systemctl reset-failed ${name}`,
       ),
     );

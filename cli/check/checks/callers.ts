@@ -27,7 +27,7 @@ export function checkCallers(facts: Facts): readonly Finding[] {
     ...callers.confined.map((unit) =>
       warning(
         "confined",
-        `${unit} may not send to this host itself (IPAddressDeny=), where the agent takes calls: its calls to services of the mesh hang`,
+        `${unit} is not allowed to connect to this host (IPAddressDeny=), where the agent listens: its connections to mesh services hang`,
         `systemctl set-property ${unit} IPAddressAllow="${ALLOWED}"`,
       ),
     ),

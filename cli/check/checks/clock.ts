@@ -57,7 +57,7 @@ function offset(
     return [
       error(
         "offset",
-        `this clock is ${text}: more than certificates bear, so peers refuse each other`,
+        `this clock is ${text}: more than certificates tolerate, so peers reject each other`,
         SET,
       ),
     ];
@@ -74,7 +74,7 @@ function daemon({ processes }: Facts): readonly Finding[] {
     ? [
         warning(
           "daemon",
-          "no program keeps this clock right",
+          "no time synchronization daemon is running",
           "apt-get install systemd-timesyncd # or chrony",
         ),
       ]

@@ -11,10 +11,10 @@ export const SHARE_FULL = 0.9;
 
 export function checkConntrack({ kernel: { conntrack } }: Facts): readonly Finding[] {
   if (conntrack === undefined)
-    return [ok("table", "connections are not tracked yet: the redirect begins it")];
+    return [ok("table", "connection tracking is not active yet: the redirect enables it")];
   const { count, max, dropped, evicted } = conntrack;
   const share = count / max;
-  const figures = `${count} of ${max} places are taken (${Math.round(share * 100)} %)`;
+  const figures = `${count} of ${max} conntrack entries are in use (${Math.round(share * 100)} %)`;
   const more = `sysctl -w net.netfilter.nf_conntrack_max=${max * 2} # and in /etc/sysctl.d; 320 bytes each`;
   const findings: Finding[] = [];
   if (share >= SHARE_FULL)
@@ -30,7 +30,7 @@ export function checkConntrack({ kernel: { conntrack } }: Facts): readonly Findi
     findings.push(
       warning(
         "drops",
-        `since boot ${dropped} packets were dropped and ${evicted} connections forgotten early because the table was full`,
+        `since boot ${dropped} packets were dropped and ${evicted} connections evicted because the table was full`,
         more,
       ),
     );

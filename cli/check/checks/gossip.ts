@@ -20,7 +20,7 @@ export function checkGossip(facts: Facts): readonly Finding[] {
   const named = (names: readonly string[]): string =>
     `${names.slice(0, NAMED_MAX).join(", ")}${names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : ""}`;
   if (agent.status.uptimeSeconds < FIRST_SECONDS)
-    return [ok("pool", `${size} other members; the agent has only just begun to listen`)];
+    return [ok("pool", `${size} other members; the agent has only just started`)];
   // A server in another network may be reachable only by HTTPS.
   const mayBeCrossNetwork = ({ name }: { readonly name: string }): boolean =>
     name === SERVER_MEMBER && facts.gateways.length > 0;
@@ -34,13 +34,13 @@ export function checkGossip(facts: Facts): readonly Finding[] {
   const open = `open ${GOSSIP_PORT} (a server's ${GOSSIP_PORT + 1}), UDP and TCP, between this host and them`;
   const findings = [
     ...(neverSeen.length > 0
-      ? [warning("unheard", `never heard of: ${named(neverSeen)}`, open)]
+      ? [warning("unheard", `never reached: ${named(neverSeen)}`, open)]
       : []),
     ...(wrong.length > 0
       ? [
           warning(
             "clocks",
-            `get no traffic because of their clocks: ${named(wrong.map(({ name, clockAheadMs = 0 }) => `${name} (${clockSkewText(clockAheadMs)})`))}`,
+            `these hosts get no traffic because of clock skew: ${named(wrong.map(({ name, clockAheadMs = 0 }) => `${name} (${clockSkewText(clockAheadMs)})`))}`,
             "set the clocks of those hosts: timedatectl set-ntp true; chronyc makestep",
           ),
         ]
@@ -49,12 +49,12 @@ export function checkGossip(facts: Facts): readonly Finding[] {
       ? [
           warning(
             "down",
-            `get no traffic from this host: ${named(down)}`,
+            `these hosts are down and get no traffic from this host: ${named(down)}`,
             "meshctl members --agent; look at those hosts",
           ),
         ]
       : []),
   ];
   const reachable = unlisted === 0 ? size : `${members.length} of ${size}`;
-  return findings.length > 0 ? findings : [ok("pool", `${reachable} other members are heard`)];
+  return findings.length > 0 ? findings : [ok("pool", `${reachable} other members are reachable`)];
 }

@@ -21,10 +21,10 @@ export function checkHost(facts: Facts): readonly Finding[] {
   const { host, isRoot } = facts;
   return [
     isRoot
-      ? ok("root", "run as root: everything could be looked at")
+      ? ok("root", "running as root: all checks are possible")
       : warning(
           "root",
-          "this user may not look at everything: what is missing is told below",
+          "this user lacks the permissions for some checks: they are listed below",
           AS_ROOT.next,
         ),
     ...architecture(facts),
@@ -34,12 +34,12 @@ export function checkHost(facts: Facts): readonly Finding[] {
       ? ok(
           "disk",
           host.diskFreeBytes === undefined
-            ? "no figure for the disk"
+            ? "free disk space is unknown"
             : `${mb(host.diskFreeBytes)} free for the agent's state`,
         )
       : error(
           "disk",
-          `only ${mb(host.diskFreeBytes)} are free where ${facts.options.stateDir} lies: a new version or certificate may not reach the disk`,
+          `only ${mb(host.diskFreeBytes)} are free on the file system of ${facts.options.stateDir}: storing a new version or certificate may fail`,
           `free some space: df -h ${facts.options.stateDir}`,
         ),
   ];
@@ -52,7 +52,7 @@ function architecture({ host }: Facts): readonly Finding[] {
     : [
         error(
           "architecture",
-          `${host.architecture} is no architecture this program is made for`,
+          `${host.architecture} is not a supported architecture`,
           `use a host of ${ARCHITECTURES.join(" or ")}`,
         ),
       ];
@@ -65,7 +65,7 @@ function memory({ host }: Facts): readonly Finding[] {
     findings.push(
       warning(
         "memory-limit",
-        `the agent's cgroup may use ${mb(limit)}: under load it is ended by the kernel`,
+        `the agent's cgroup is limited to ${mb(limit)}: under load the kernel may kill it (OOM)`,
         `systemctl set-property ironmesh-agent.service MemoryMax=${MEMORY_MIN_BYTES / 1_048_576}M`,
       ),
     );
@@ -90,14 +90,14 @@ function openFiles(facts: Facts): readonly Finding[] {
       warning(
         "open-files",
         `the agent may open ${own} files: about ${Math.floor(own / 2)} connections at once`,
-        "start it with more: `LimitNOFILE=1048576` in its unit, or `ulimit -n 1048576` before `meshctl agent`",
+        "raise the limit: `LimitNOFILE=1048576` in its unit, or `ulimit -n 1048576` before `meshctl agent`",
       ),
     ];
   if (files !== undefined && files.open > files.max * FILES_SHARE_MAX)
     return [
       warning(
         "open-files",
-        `${files.open} of the ${files.max} files this machine may have open are open`,
+        `${files.open} of this machine's ${files.max} file handles are in use`,
         `sysctl -w fs.file-max=${files.max * 2}`,
       ),
     ];
@@ -105,7 +105,7 @@ function openFiles(facts: Facts): readonly Finding[] {
     ok(
       "open-files",
       own === undefined
-        ? "enough files may be opened"
+        ? "the open file limit is sufficient"
         : `the agent may open ${own === Number.POSITIVE_INFINITY ? "any number of" : own} files`,
     ),
   ];

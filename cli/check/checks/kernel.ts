@@ -70,20 +70,20 @@ const selinux = ({ kernel }: Facts): readonly Finding[] =>
 
 function uring(facts: Facts): readonly Finding[] {
   const io = agentOf(facts)?.status.io;
-  if (facts.options.io === "epoll") return [ok("io_uring", "not wanted (--io epoll)")];
+  if (facts.options.io === "epoll") return [ok("io_uring", "disabled (--io epoll)")];
   if (facts.kernel.uringDisabled === URING_FORBIDDEN)
     return [
       warning(
         "io_uring",
         "io_uring is switched off: socket calls are made one by one, which costs a little more CPU and nothing else",
-        "sysctl -w kernel.io_uring_disabled=0 where your policy allows it, or --io epoll to be told no more",
+        "sysctl -w kernel.io_uring_disabled=0 where your policy allows it, or --io epoll to silence this warning",
       ),
     ];
   if (io === "epoll")
     return [
       ok(
         "io_uring",
-        "not to be had for the agent (its unit's filter, or an older kernel): epoll serves",
+        "not available to the agent (its unit's system call filter, or an older kernel): it uses epoll",
       ),
     ];
   return [ok("io_uring", io === undefined ? "not forbidden" : "used by the agent")];
@@ -122,7 +122,7 @@ function portRange(facts: Facts): readonly Finding[] {
     );
   return findings.length > 0
     ? findings
-    : [ok("port-range", `outgoing ports ${first} to ${last} leave the agent's alone`)];
+    : [ok("port-range", `outgoing ports ${first} to ${last} do not conflict with the agent's`)];
 }
 
 export const isReserved = (port: number, reserved: string): boolean =>
@@ -140,7 +140,7 @@ const cookies = ({ kernel: { synCookies } }: Facts): readonly Finding[] =>
     ? [
         error(
           "syn-cookies",
-          "every connection is answered by a SYN cookie, with which the redirect cannot work",
+          "SYN cookies are used for every connection, which breaks the redirect",
           "sysctl -w net.ipv4.tcp_syncookies=1 # and in /etc/sysctl.d",
         ),
       ]

@@ -31,7 +31,7 @@ export function checkLeftovers(facts: Facts): readonly Finding[] {
   const findings = [...chains(facts), ...own(facts), ...processes(facts), ...demo(facts)];
   return findings.length > 0
     ? findings
-    : [ok("none", "no other mesh, and nothing of an earlier one")];
+    : [ok("none", "no other mesh, and no leftovers of an earlier one")];
 }
 
 function chains({ firewall }: Facts): readonly Finding[] {
@@ -42,7 +42,7 @@ function chains({ firewall }: Facts): readonly Finding[] {
       if (names.length === 0) return [];
       const { program } = table;
       const sweep = `${program}-save | grep -v -e ':${prefix}' -e '-A ${prefix}' -e '-[jg] ${prefix}' | ${program}-restore`;
-      const next = `${undo === "" ? "" : `${undo} # where it is at hand; else `}stop ${tool} on this host, then: ${sweep}`;
+      const next = `${undo === "" ? "" : `${undo} # if it is installed; otherwise `}stop ${tool} on this host, then: ${sweep}`;
       const where = `${program} ${table.table}`;
       return [
         isEntered(table, prefix)
@@ -74,7 +74,7 @@ function own(facts: Facts): readonly Finding[] {
     ? [
         error(
           "own-rules",
-          "rules of an earlier Ironmesh are in place, and this host is no member: what they redirect is refused",
+          "rules of an earlier Ironmesh are in place, and this host is not a member: the connections that they redirect are refused",
           "meshctl redirect remove",
         ),
       ]
@@ -89,7 +89,7 @@ const processes = (facts: Facts): readonly Finding[] =>
       : [
           warning(
             "process",
-            `${tool} runs here too (pid ${pid}, ${name}): two meshes do not share a host's traffic`,
+            `${tool} runs here too (pid ${pid}, ${name}): two meshes cannot share a host's traffic`,
             `systemctl status ${pid} # stop and disable it`,
           ),
         ];

@@ -12,7 +12,7 @@ export function checkNames(facts: Facts): readonly Finding[] {
     return [
       warning(
         "resolvers",
-        "/etc/resolv.conf names no resolver: no name resolves by DNS, the mesh's neither",
+        "/etc/resolv.conf names no resolver: DNS resolves no names, including the mesh's",
         "name one in /etc/resolv.conf",
       ),
     ];
@@ -26,7 +26,7 @@ export function checkNames(facts: Facts): readonly Finding[] {
             "echo no-dns >> /etc/ironmesh/agent.conf # and reach services by virtual IPs; or name the upstream resolvers",
           ),
         ]),
-    ...(options.dns ? [] : [ok("capture", "names of the mesh are not wanted here (--no-dns)")]),
+    ...(options.dns ? [] : [ok("capture", "DNS for mesh names is disabled (--no-dns)")]),
     ...names.external.map(({ resolver, result }) => externalLookup(resolver, result)),
     ...(names.mesh === undefined ? [] : [mesh(names.mesh)]),
     ...(names.byResolved === undefined ? [] : [byResolved(names.byResolved)]),
@@ -40,7 +40,7 @@ const inContainers = (facts: Facts): readonly Finding[] =>
     ? [
         warning(
           "containers",
-          "containers find no names of the mesh: the redirect is made by iptables, which cannot take their questions while br_netfilter is on",
+          "containers cannot resolve mesh names: the iptables backend cannot capture their DNS queries while br_netfilter is on",
           "echo redirect nft >> /etc/ironmesh/agent.conf; systemctl restart ironmesh-agent",
         ),
       ]
@@ -53,7 +53,7 @@ const externalLookup = (resolver: string, result: LookupResult): Finding =>
     : warning(
         "outside",
         `the resolver ${resolver} does not answer: ${result.why}`,
-        `dig @${resolver} . NS # mend it, or take it out of /etc/resolv.conf`,
+        `dig @${resolver} . NS # repair it, or remove it from /etc/resolv.conf`,
       );
 
 /**
@@ -66,8 +66,8 @@ function byResolved({ name, expected, result }: MeshLookup): Finding {
     return ok("resolved", `systemd-resolved finds ${name}`);
   return error(
     "resolved",
-    `programs that ask systemd-resolved without DNS do not find ${name}`,
-    "sed -i '/^hosts:/s/ resolve\\( \\[[^]]*\\]\\)*//' /etc/nsswitch.conf # they ask its DNS server then; running ones after a restart",
+    `programs that query systemd-resolved directly (nss-resolve) cannot resolve ${name}`,
+    "sed -i '/^hosts:/s/ resolve\\( \\[[^]]*\\]\\)*//' /etc/nsswitch.conf # they then use its DNS server; restart running programs",
   );
 }
 
@@ -81,7 +81,7 @@ function mesh({ name, expected, result }: MeshLookup): Finding {
   if (result.addresses.includes(expected)) return ok("mesh-name", `${name} is ${expected}`);
   return error(
     "mesh-name",
-    `${name} is ${result.addresses.join(", ") || result.code} and should be ${expected}: the question did not come to the agent`,
+    `${name} is ${result.addresses.join(", ") || result.code} and should be ${expected}: the query did not reach the agent`,
     "meshctl redirect status # the rules that capture DNS",
   );
 }

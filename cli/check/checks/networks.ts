@@ -11,7 +11,7 @@ export function checkNetworks({ gateways }: Facts): readonly Finding[] {
     `${address} port ${port}`;
   const silent = gateways.filter(({ isReachable }) => !isReachable);
   const open = gateways.filter(({ isReachable }) => isReachable);
-  const next = "open that port of theirs to this host; nc -vz ADDRESS PORT";
+  const next = "allow this host to reach that port; test with nc -vz ADDRESS PORT";
   if (open.length === 0)
     return [
       error(
@@ -21,7 +21,7 @@ export function checkNetworks({ gateways }: Facts): readonly Finding[] {
       ),
     ];
   return [
-    ok("gateways", `hosts of other networks are called by ${open.map(textOf).join(" or ")}`),
+    ok("gateways", `hosts of other networks are reached through ${open.map(textOf).join(" or ")}`),
     ...(silent.length === 0
       ? []
       : [warning("silent", `gateways that do not answer: ${silent.map(textOf).join(", ")}`, next)]),

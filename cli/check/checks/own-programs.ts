@@ -43,7 +43,7 @@ function refused(
   return {
     ...ok(
       "own-programs",
-      `${title} refuses programs of this host that no Workload names, health checks to 127.0.0.1 among them`,
+      `${title} denies this host's programs that no Workload selects, including health checks to 127.0.0.1`,
     ),
     next: `to admit them, and with them every user of this host, add to spec.rules of AuthorizationPolicy ${policy?.policy}: ${JSON.stringify(rule)}`,
   };

@@ -86,5 +86,5 @@ export function holderText(
 
 const freeText = ({ pids: [pid], port, protocol }: Listening): string =>
   pid === undefined
-    ? `ss -l${protocol === "tcp" ? "t" : "u"}np 'sport = :${port}' # in each network namespace's owner, then stop it`
+    ? `ss -l${protocol === "tcp" ? "t" : "u"}np 'sport = :${port}' # find the socket's owner, in each network namespace, then stop it`
     : `stop it, or have it listen elsewhere: systemctl status ${pid}; kill ${pid}`;

@@ -8,7 +8,7 @@ const { ok, warning, error, unseen } = findingsFor("redirect");
 const LINES_MAX = 8;
 
 export function checkRedirect(facts: Facts): readonly Finding[] {
-  if (facts.options.redirect === "none") return [ok("rules", "not wanted here (--redirect none)")];
+  if (facts.options.redirect === "none") return [ok("rules", "disabled (--redirect none)")];
   return [...state(facts), ...dryRun(facts), ...conflictingRules(facts)];
 }
 
@@ -24,7 +24,7 @@ function state({ redirect }: Facts): readonly Finding[] {
         error(
           "rules",
           value.reason,
-          "mend it; the agent applies it with the next version, `meshctl redirect apply` at once",
+          "fix the cause; the agent applies the rules with the next version, `meshctl redirect apply` at once",
         ),
       ];
     case "differences": {
@@ -55,7 +55,7 @@ function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
       return [
         ok(
           "trial",
-          `a redirect by ${value.backend} works on this kernel (tried in an empty network)`,
+          `a redirect by ${value.backend} works on this kernel (tested in an empty network namespace)`,
         ),
       ];
     case "fails":
@@ -63,23 +63,23 @@ function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
         error(
           "trial",
           `the redirect does not work here: ${value.reason}`,
-          "mend it before joining",
+          "fix the cause before joining",
         ),
       ];
     case "not_tried":
       return [
         warning(
           "trial",
-          `whether the redirect works here could not be tried: ${value.reason}`,
-          "join tells",
+          `cannot test whether the redirect works here: ${value.reason}`,
+          "joining will show whether it works",
         ),
       ];
   }
 }
 
 const conflictingRules = ({ firewall }: Facts): readonly Finding[] => {
-  if (!firewall.ok) return [unseen("order", "whose rules come before ours", firewall.error)];
+  if (!firewall.ok) return [unseen("order", "the order of firewall rules", firewall.error)];
   return conflictingRulesOf(firewall.value).map(({ where, rule, next }) =>
-    warning("order", `${where}: a rule before ours may take the mesh's traffic: ${rule}`, next),
+    warning("order", `${where}: a rule before ours may capture the mesh's traffic: ${rule}`, next),
   );
 };

@@ -16,7 +16,7 @@ export function checkServer(facts: Facts): readonly Finding[] {
         ? warning("reach", "this host's files name no config server", "meshctl join -")
         : ok(
             "reach",
-            "which server is not known before joining; `meshctl check --token -` looks at it",
+            "the server is unknown before joining; `meshctl check --token -` checks the token's server",
           ),
     ];
   }
@@ -62,9 +62,9 @@ function checkOneServer(
       return [
         error(
           "trust",
-          `${url} is not the config server this host believes: ${outcome.why}`,
+          `${url} is not a config server that this host trusts: ${outcome.why}`,
           outcome.validMs === undefined
-            ? "if the mesh's CA was made anew, join again with a new token; if not, somebody else answers there"
+            ? "if the mesh's CA was recreated, join again with a new token; if not, another machine is answering at that address"
             : "set the clock first: see below",
         ),
       ];
@@ -78,12 +78,12 @@ function checkOneServer(
       // Without a certificate, the server cannot identify this host.
       if (filesOf(facts)?.own === undefined || facts.token !== undefined)
         return facts.files?.ok === false
-          ? [unseen("accepted", "whether the server takes this host", AS_ROOT)]
-          : [ok("reach", `${url} answers and is proven`)];
+          ? [unseen("accepted", "whether the server accepts this host", AS_ROOT)]
+          : [ok("reach", `${url} is reachable and authenticated`)];
       return [
         error(
           "accepted",
-          `${url} does not take this host for a member: ${refusal}`,
+          `${url} does not accept this host as a member: ${refusal}`,
           "meshctl join - # with a new token: meshctl token create --host HOST",
         ),
       ];
@@ -93,7 +93,7 @@ function checkOneServer(
 
 function reachText(text: string): string {
   const url = URL.canParse(text) ? new URL(text) : undefined;
-  return `is it running, and open from here? nc -vz ${url?.hostname ?? text} ${url?.port || 15_010}`;
+  return `check that it is running and reachable from here: nc -vz ${url?.hostname ?? text} ${url?.port || 15_010}`;
 }
 
 /** Servers are upgraded before agents. */
@@ -105,7 +105,7 @@ function skew(server: string, facts: Facts): readonly Finding[] {
         warning(
           "version",
           `the server runs ${server}, this host ${agent}`,
-          "bring both to one version, the server first",
+          "upgrade both to the same version, the server first",
         ),
       ];
 }
@@ -116,8 +116,8 @@ function session(facts: Facts): readonly Finding[] {
   return [
     error(
       "session",
-      `the agent has no session with ${server.url}: ${server.lastError ?? "it is trying"}; traffic goes on with the last good version`,
-      "mend what stands above; it connects again by itself within 10 s",
+      `the agent has no session with ${server.url}: ${server.lastError ?? "it is connecting"}; traffic continues with the last good version`,
+      "fix the problems above; the agent reconnects within 10 s",
     ),
   ];
 }

@@ -19,7 +19,7 @@ export function checkTrust(facts: Facts): readonly Finding[] {
   return [
     ...permissions(files.value),
     ...files.value.damaged.map((path) =>
-      error("damaged", `${path} is not what this program writes`, JOIN),
+      error("damaged", `${path} is damaged`, JOIN),
     ),
     ...roots(files.value, nowMs),
     ...files.value.certificates.map((one) => checkCertificate(one, nowMs)),
@@ -35,7 +35,7 @@ function permissions({ directory, files }: HostFiles): readonly Finding[] {
     ...open.map(({ path, mode }) =>
       error(
         "mode",
-        `others than the owner may use ${path} (mode ${mode.toString(8)})`,
+        `${path} is accessible to other users (mode ${mode.toString(8)})`,
         `chmod ${path === directory.path ? 700 : 600} ${path}`,
       ),
     ),
@@ -49,12 +49,12 @@ function permissions({ directory, files }: HostFiles): readonly Finding[] {
   ];
   return findings.length > 0
     ? findings
-    : [ok("modes", `${files.length} files under ${directory.path} are their owner's alone`)];
+    : [ok("modes", `${files.length} files under ${directory.path} are accessible only to their owner`)];
 }
 
 function roots({ roots: all, trustDomain }: HostFiles, nowMs: number): readonly Finding[] {
   if (all.length === 0)
-    return [error("roots", "this host believes no root: it trusts nobody", JOIN)];
+    return [error("roots", "this host has no trusted root certificate", JOIN)];
   return all.map(({ sha256, notAfterMs }) => {
     const text = `root of ${trustDomain}, SHA-256 ${sha256}`;
     const until = date(notAfterMs);
@@ -62,7 +62,7 @@ function roots({ roots: all, trustDomain }: HostFiles, nowMs: number): readonly 
     if (notAfterMs - nowMs < ROOT_WARN_MS)
       return warning(
         "roots",
-        `the ${text} ends on ${until}`,
+        `the ${text} expires on ${until}`,
         "plan a new CA before that day: every host then joins again",
       );
     return ok("roots", `${text}, until ${until}`);
@@ -91,14 +91,14 @@ function checkCertificate(
   if (left <= 0)
     return error(
       "certificate",
-      `${identity} expired on ${date(notAfterMs)}: peers refuse it`,
+      `${identity} expired on ${date(notAfterMs)}: peers reject it`,
       `meshctl renew # if the server refuses: ${JOIN}`,
     );
   if (left < (notAfterMs - notBeforeMs) * LATE_SHARE)
     return warning(
       "certificate",
-      `${identity} should have been renewed by now, and ends on ${date(notAfterMs)}`,
-      "meshctl renew; the agent's log says why it could not be",
+      `${identity} should have been renewed by now, and expires on ${date(notAfterMs)}`,
+      "meshctl renew; the agent's log says why renewal failed",
     );
   return ok("certificate", `${identity}, until ${date(notAfterMs)}`);
 }
@@ -111,10 +111,10 @@ function missing(facts: Facts, { certificates }: HostFiles): readonly Finding[] 
   return lacking.map(({ identity, namespace, serviceAccount }) =>
     error(
       "missing",
-      `there is no certificate for ${identity}: its workload takes part in nothing`,
+      `there is no certificate for ${identity}: its workload cannot use the mesh`,
       isGranted(facts, `${namespace}/${serviceAccount}`)
-        ? "meshctl renew # it is granted; the agent's log says why it could not be had"
-        : `meshctl grant add ${filesHost(facts)} ${namespace}/${serviceAccount} # an operator, where he is logged in`,
+        ? "meshctl renew # the account is granted; the agent's log says why the request failed"
+        : `meshctl grant add ${filesHost(facts)} ${namespace}/${serviceAccount} # run this as a logged-in operator`,
     ),
   );
 }

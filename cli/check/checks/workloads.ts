@@ -15,15 +15,15 @@ export function checkWorkloads(facts: Facts): readonly Finding[] {
   const missing = (agentOf(facts)?.status.redirect.missing ?? []).map((text) =>
     warning(
       "missing",
-      `${text}: no process has its identity until then; the agent looks every second`,
-      "make it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see docs/tasks/platforms.md",
+      `${text}: no process has its identity until it exists; the agent checks every second`,
+      "create it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see docs/tasks/platforms.md",
     ),
   );
   const conflicts = (agentOf(facts)?.status.redirect.conflicts ?? []).map((text) =>
     error(
       "conflict",
       text,
-      "correct the Workload's `process` or port; for a task see docs/tasks/platforms.md; all others hold",
+      "correct the Workload's `process` or port; for a task see docs/tasks/platforms.md; other Workloads are unaffected",
     ),
   );
   return [...missing, ...conflicts, ...neighbours(facts), ...listeners(facts)];
@@ -41,7 +41,7 @@ function neighbours(facts: Facts): readonly Finding[] {
   return [
     warning(
       "bridge",
-      `programs of this host and tasks on the same bridge can call the own addresses of ${exposed.join(", ")}, past all policies`,
+      `programs of this host and tasks on the same bridge can connect directly to the addresses of ${exposed.join(", ")}, bypassing all policies`,
       "give tasks that do not trust each other separate networks: docs/tasks/platforms.md",
     ),
   ];
@@ -111,8 +111,8 @@ const undeclared = (
     : [
         warning(
           "protocol",
-          `port ${appPort} of ${namespace}/${name} has no protocol: its app is not told who calls (x-forwarded-client-cert), and rate limits do not count callers that do not begin with HTTP`,
-          "say `protocol: HTTP` (or HTTP2, GRPC, TCP) at that port in the Workload",
+          `port ${appPort} of ${namespace}/${name} has no protocol: its app does not get the client's identity (x-forwarded-client-cert), and rate limits do not apply to connections that do not begin with HTTP`,
+          "write `protocol: HTTP` (or HTTP2, GRPC, TCP) at that port in the Workload",
         ),
       ];
 
@@ -135,7 +135,7 @@ function owner(
   return [
     warning(
       "owner",
-      `port ${port} of ${title} is served by uid ${uid}, and the Workload is uid ${selector.uid}: what that process calls is not called as ${title}`,
+      `port ${port} of ${title} is served by uid ${uid}, and the Workload is uid ${selector.uid}: that process's outbound connections do not get the identity of ${title}`,
       `run the app as uid ${selector.uid}, or name its user in the Workload`,
     ),
   ];

@@ -74,7 +74,7 @@ const hasLegacyTables = (): boolean =>
 
 const failed = (command: string, { code, stderr }: Finished): NotChecked => ({
   why: `${command} ${code === 124 ? "did not answer in time" : `ended with ${code}: ${stderr.trim().slice(0, 200)}`}`,
-  next: `run \`${command}\` yourself and mend what it says`,
+  next: `run \`${command}\` yourself and fix the error that it reports`,
 });
 
 export function parseSaved(program: string, text: string): readonly SavedTable[] {

@@ -506,7 +506,7 @@ test("cross-network gateways are listed, and unresponsive ones are reported", ()
   const [open, silent] = [gateway("203.0.113.1", true), gateway("203.0.113.2", false)];
   expect(findingsFor()).toEqual([]);
   expect(findingsFor(open, silent)).toEqual([
-    ["gateways", "ok", "hosts of other networks are called by 203.0.113.1 port 15443"],
+    ["gateways", "ok", "hosts of other networks are reached through 203.0.113.1 port 15443"],
     ["silent", "warning", "gateways that do not answer: 203.0.113.2 port 15443"],
   ]);
   expect(findingsFor(silent)).toEqual([

@@ -107,7 +107,7 @@ function tokenOf(env: Environment): string {
   const file = env["CONSUL_HTTP_TOKEN_FILE"];
   const token = ((file ? readBounded(file).trim() : "") || (env["CONSUL_HTTP_TOKEN"] ?? "")).trim();
   if (/^[\x21-\x7e]*$/.test(token)) return token;
-  throw usage("Consul's token holds blanks or control characters", "give only the SecretID");
+  throw usage("Consul's token contains spaces or control characters", "give only the SecretID");
 }
 
 function tlsOf(env: Environment): RequestOptions {

@@ -61,7 +61,7 @@ export class Fields {
     const isNumber = typeof value === "number" || typeof value === "string";
     return isNumber && /^\d+(?:\.\d+)?$/.test(String(value))
       ? Number(value)
-      : this.fail(name, "must be a number from 0");
+      : this.fail(name, "must be a number of at least 0");
   }
 
   /**

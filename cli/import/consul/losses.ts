@@ -33,7 +33,7 @@ const TWO_SITES = "join the sites into one mesh, with gateways between their net
 const COMMENT: Advice = ["unused", "descriptions and metadata are not copied", NO_ACTION];
 const TIMEOUT: Advice = [
   "differs",
-  "the called agent sets no timeout of its own",
+  "the destination's agent sets no timeout of its own",
   "set `timeout` in a VirtualService",
 ];
 const LOCALITY: Advice = [
@@ -105,7 +105,7 @@ const ADVICE: Readonly<Record<string, Advice>> = {
   CacheConfig: ["unused", "agents size their token cache themselves", NO_ACTION],
   CacheDuration: ["unused", "Ironmesh refreshes keys on its own schedule", NO_ACTION],
   FetchAsynchronously: ["unused", "Ironmesh refreshes keys on its own schedule", NO_ACTION],
-  ClockSkewSeconds: ["differs", "the tolerance for clocks is fixed", "keep the clocks in step"],
+  ClockSkewSeconds: ["differs", "the clock skew tolerance is fixed", "keep the clocks synchronized"],
   MaxRequestHeadersKB: PLAIN,
   MaximumRingSize: PLAIN,
   LeastRequestConfig: PLAIN,

@@ -92,7 +92,7 @@ describe.skipIf(!can)("an agent that is upgraded in place", () => {
     const { code, stderr } = await mesh.upgrade("a", good);
     renameSync(good, path);
     expect(code).toBe(1);
-    expect(stderr).toContain("the new process ended with 3");
+    expect(stderr).toContain("the new process exited with 3");
     expect(await pidOf("a")).toBe(before);
     expect((await mesh.curl("http://web/after-all")).code).toBe("200");
     await eventually("its session", async () => (await mesh.status("a"))?.server.isConnected);

@@ -225,8 +225,8 @@ describe("a CheckResponse", () => {
     expect(reasons).toEqual([
       "is empty",
       "has a denied_response and status OK",
-      "changes :path, which it may not",
-      "changes transfer-encoding, which it may not",
+      "changes :path, which is not allowed",
+      "changes transfer-encoding, which is not allowed",
       "has a control character in x",
       "adds x on a condition, which is not supported yet",
       "changes more than 256 query parameters",
