@@ -294,7 +294,7 @@ test("a host that floods certificate requests gets 429 with Retry-After, and oth
   for (let i = 0; i < 5 && response.status === 403; i++)
     response = await requestCertificates(greedy, nonsense);
   expect([response.status, response.body.error.code]).toEqual([429, "too_many_requests"]);
-  expect(response.body.error.message).toMatch(/^vm-greedy asked for too many .* again in \d+ s$/);
+  expect(response.body.error.message).toMatch(/^vm-greedy asked for too many .* retry in \d+ s$/);
   expect(Number(response.headers["retry-after"])).toBeGreaterThan(0);
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-modest"));
   expect((await requestCertificates(other, [csrPem])).status).toBe(200);

@@ -269,7 +269,7 @@ test("all errors of a document are reported at once", () => {
     "spec.hosts[1] is named twice",
     "spec.http[0].match[0].uri must have exactly one of exact, prefix, regex",
     expect.stringContaining(
-      'spec.http[0].match[0].headers["end-user"].regex must be a regex of RE2',
+      'spec.http[0].match[0].headers["end-user"].regex must be an RE2 regex',
     ),
     expect.stringContaining("spec.http[0].route[0].destination.host must be a host name"),
     "spec.http[0].route[1].destination.host is missing",
@@ -624,7 +624,7 @@ test("a Workload selects its processes in exactly one way, and not by systemd un
   expect(workload({ process: { user: "a", uid: 1 } })[0]).toContain("exactly one of");
   expect(workload({ process: { slice: "reviews.slice" } })).toEqual([]);
   expect(workload({ process: { systemdUnit: "a.service" } })[0]).toContain(
-    "spec.process.systemdUnit is not supported yet: a unit's cgroup is new",
+    "spec.process.systemdUnit is not supported yet: systemd recreates a unit's cgroup",
   );
   expect(workload({ services: [{ name: "a", ports: [] }] })[0]).toContain("must not be empty");
   for (const protocol of ["GRPC", "GRPC-WEB", "http2", "UDP", "udp"])

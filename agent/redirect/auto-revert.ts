@@ -127,7 +127,7 @@ export class RedirectCommand {
     const now = await this.#statusWith(tried);
     if (now.is === "failed") return now;
     if (now.is === "done")
-      return done("the rules already match the plan, so there is nothing to confirm");
+      return done("the rules are already as planned, so there is nothing to confirm");
     const back = await this.#formerOptions();
     if (back === "damaged") return failed(CANNOT_UNDO);
     const arming = {

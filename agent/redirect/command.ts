@@ -84,7 +84,7 @@ export async function runRedirect(
     const { weakness } = applied.value;
     return {
       is: "done",
-      text: `${applied.value.hasChanged ? "applied" : "the rules already match the plan"}${without}${weakness === undefined ? "" : `; ${weakness}`}`,
+      text: `${applied.value.hasChanged ? "applied" : "the rules are already as planned"}${without}${weakness === undefined ? "" : `; ${weakness}`}`,
     };
   }
   return await statusOf(planned.value, settings, runner);
@@ -114,7 +114,7 @@ async function statusOf(
   );
   return {
     is: "done",
-    text: ["the rules match the plan", ...exceptions].join("; "),
+    text: ["the rules are as planned", ...exceptions].join("; "),
     warnings: old.ok
       ? old.value.map(
           ({ app, caller }) =>

@@ -45,7 +45,7 @@ test("a certificate or key that clients would not accept is rejected with advice
   expect(flawOf({ certificate: `${certificate}\n${other.certificates.join("")}`, key })).toContain(
     "certificate 1 of the chain was not signed",
   );
-  expect(flawOf({ certificate: full, key }, NOW + 91 * DAY)).toMatch(/ended on \d{4}-\d\d-\d\d/);
+  expect(flawOf({ certificate: full, key }, NOW + 91 * DAY)).toMatch(/expired on \d{4}-\d\d-\d\d/);
   expect(flawOf({ certificate: "binary", key })).toContain("not PEM");
   expect(flawOf({ certificate: full, key: certificate })).toContain("the key is not PEM");
   expect(flawOf({ certificate: full, key: locked })).toContain("passphrase");
@@ -79,7 +79,7 @@ test("keys that gateways cannot use, and certificates that are not for servers, 
 test("a client CA must be a CA certificate, and an expired one gives a warning", () => {
   expect(flawOf({ authorities: certificate })).toContain("is not a CA");
   const checked = checkCredential({ authorities: root.pem }, NOW + 2 * DAY);
-  expect(checked.ok && checked.value.warnings.join()).toMatch(/^authority Root 7 ended on /);
+  expect(checked.ok && checked.value.warnings.join()).toMatch(/^CA Root 7 expired on /);
 });
 
 test("a missing chain, near expiry and missing alternative names are warnings", async () => {

@@ -62,7 +62,7 @@ test("certificates of a test mesh live as short as 10 seconds, counted from thei
     });
   const own = await (await openWith(10_000)).issueServer({ dns: [], ips: [] });
   expect([own.issuedAtMs, own.notAfterMs]).toEqual([nowMs, nowMs + 10_000]);
-  expect(openWith(9_999)).rejects.toThrow("must live 10 s at least");
+  expect(openWith(9_999)).rejects.toThrow("lifetime must be at least 10 s");
 });
 
 test("a CSR that is not PKCS#10 or has a bad signature is rejected", async () => {

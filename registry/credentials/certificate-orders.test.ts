@@ -188,7 +188,7 @@ test("a certificate that would need renewal at once is rejected, so orders do no
     expect(ordered).toHaveLength(before + 1);
     const { failed } = secretCodec.read<Order>(await secrets(), orderOf("shop")) ?? {};
     expect(failed?.reason).toContain(
-      wrong === undefined ? "too soon to renew it" : "not for shop.example.com",
+      wrong === undefined ? "too soon to renew it" : "does not cover shop.example.com",
     );
     expect(await certificate()).toBeUndefined();
   }

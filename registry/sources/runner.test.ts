@@ -76,7 +76,7 @@ test("a source changes only its own part, and the first source keeps a name unti
   await pass(0);
   expect(await stored()).toEqual(["k8s-prod web 10.0.0.1", "k8s db 10.0.0.2"]);
   expect(second.runner.status.notes).toEqual([
-    "service default/web is left out: source k8s-prod has that name",
+    "service default/web is left out: source k8s-prod already has a service of that name",
   ]);
   first.report({});
   await pass(1_000);

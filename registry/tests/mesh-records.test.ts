@@ -51,7 +51,7 @@ test("for a host with two sessions, this server's own report wins, or else the n
   const own = { read: async () => new Map([["vm1", err("own")]]) };
   const { reports, missing } = await meshReports({ reports: own, others: link.othersOf("a") });
   expect(Object.fromEntries(reports)).toEqual({ vm1: err("own"), vm2: err("2") });
-  expect(missing.join()).toMatch(/d:15010 .*malformed.*c:15010 .*not all/);
+  expect(missing.join()).toMatch(/d:15010 .*malformed.*c:15010 .*was truncated/);
 });
 
 test("a frozen agent does not block the other agents' reports", async () => {

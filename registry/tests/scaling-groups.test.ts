@@ -157,7 +157,7 @@ test("while most hosts are absent none is removed, status warns, and a new host 
   expect(await server.names()).toHaveLength(3);
   expect(await warnings()).toEqual([
     expect.stringContaining("group web is full"),
-    expect.stringContaining("the removal of 3 is held"),
+    expect.stringContaining("the removal of 3 is deferred"),
   ]);
   const other = await server.token({ group: { name: "other", hostsMax: 3 } });
   expect((await server.join(other, "web-1")).outcome).toBe("name_taken");

@@ -126,7 +126,7 @@ describe.skipIf(!canRun("meshctl check"))("meshctl check", () => {
     const script = `mount --bind ${scratch}/max /proc/sys/net/netfilter/nf_conntrack_max && exec "$@"`;
     const { problems } = await check(["unshare", "--mount", "sh", "-c", script, "sh"]);
     expect(problems).toMatchObject([{ check: "table-full", level: "error" }]);
-    expect(problems[0]?.found).toMatch(/^\d\d of 21 places are taken/);
+    expect(problems[0]?.found).toMatch(/^\d\d of 21 conntrack entries are in use/);
     expect((await check()).problems).toEqual([]);
   });
 

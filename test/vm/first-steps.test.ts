@@ -94,7 +94,7 @@ test.skipIf(!isHere)(
     await server().sh("meshctl server install");
     const refused = await server().exec("meshctl", "server", "install", "--advertise", "10.9.9.9");
     expect(refused.code).toBe(1);
-    expect(refused.stderr).toContain("/etc/ironmesh/server.conf is there already");
+    expect(refused.stderr).toContain("/etc/ironmesh/server.conf already exists");
     expect(await server().sh(config)).toBe(before);
   },
 );

@@ -144,7 +144,7 @@ test.skipIf(!isHere)(
     );
     await eventually("the redirect is as planned without it", async () => {
       const { stdout } = await b.exec("meshctl", "redirect", "status");
-      return stdout.includes("the rules match the plan; workload");
+      return stdout.includes("the rules are as planned; workload");
     });
     await b.sh("systemctl start batch.slice");
     await eventually("it is known again", async () => (await problems(b)).length === 0);
@@ -275,7 +275,7 @@ test.skipIf(!isHere)(
     expect(await a.sh("nft list tables")).toContain("table inet ironmesh_guard");
     await untilRestarted(a, count);
     expect(await held()).toBe(pid);
-    expect(await a.sh("meshctl redirect status")).toContain("the rules match the plan");
+    expect(await a.sh("meshctl redirect status")).toContain("the rules are as planned");
   },
 );
 

@@ -24,7 +24,7 @@ test("a GRPCRoute matches by gRPC names or by regular expressions", () => {
   expect(method("type: Exact")).toEqual([`${path} must have service or method`]);
   expect(method("service: a/B")).toEqual([`${path}.service must be a valid gRPC name`]);
   expect(method("type: RegularExpression, method: '('")[0]).toStartWith(
-    `${path}.method must be a regex of RE2`,
+    `${path}.method must be an RE2 regex`,
   );
 });
 

@@ -53,7 +53,7 @@ test("a shared address gives no identity, and every task without an identity is 
   expect(networks.conflicts).toEqual([
     expect.stringContaining("shop/w0: shop/w1 has its address 10.1.0.2"),
     expect.stringContaining("shop/w1: shop/w0 has its address 10.1.0.2"),
-    expect.stringContaining("shop/w2: its network has no bridge"),
+    expect.stringContaining("shop/w2: its network is not a container-only bridge"),
     expect.stringContaining("shop/w3: the kernel shows no address"),
   ]);
 });

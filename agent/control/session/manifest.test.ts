@@ -62,9 +62,9 @@ test("a manifest signed by a host or a workload of the same mesh is refused", as
 test("an altered manifest or a wrong signature is rejected", async () => {
   const signed = await signedBy(SERVER);
   const altered = { ...signed, payload: PAYLOAD.replace('"version":2', '"version":3') };
-  expect(await reasonFor(altered)).toContain("does not hold");
+  expect(await reasonFor(altered)).toContain("signature is invalid");
   const { signature } = await signedBy(SERVER);
-  expect(await reasonFor({ ...signed, signature })).toContain("does not hold");
+  expect(await reasonFor({ ...signed, signature })).toContain("signature is invalid");
 });
 
 test("a manifest for another host, by an expired certificate, or without a chain is refused", async () => {

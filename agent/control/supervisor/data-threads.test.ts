@@ -374,7 +374,7 @@ test("a thread that cannot be ended ends the agent", () => {
   clock.pass(1_900);
   expect(unable).toEqual([]);
   clock.pass(200);
-  expect(unable).toEqual([expect.stringContaining("cannot be ended")]);
+  expect(unable).toEqual([expect.stringContaining("cannot be terminated")]);
 });
 
 test.each([

@@ -178,7 +178,7 @@ describe("an impossible plan is rejected with a reason", () => {
     ],
   });
   const cases: [string, Partial<RedirectInput>, string][] = [
-    ["an agent that is root", { agentUid: 0 }, "run it as a user of its own"],
+    ["an agent that is root", { agentUid: 0 }, "run it as a dedicated user"],
     ["a link-local resolver", { resolvers: ["fe80::1%eth0"] }, "zone"],
     [
       "a workload with the agent's uid",
@@ -223,12 +223,12 @@ describe("an impossible plan is rejected with a reason", () => {
     [
       "a range that is none",
       { ...ALL, exclusions: { uids: [], cidrs: ["10.0.0.0/33"], ports: [] } },
-      "no address range",
+      "not an address range",
     ],
     [
       "exclusions in mode declared",
       { exclusions: { uids: [1], cidrs: [], ports: [] } },
-      "mode `all` only",
+      "only in mode `all`",
     ],
   ];
   for (const [name, changes, reason] of cases) {

@@ -141,7 +141,7 @@ test("two Workloads with the same processes are rejected, even on the last of ma
   const many = Array.from({ length: 40 }, (_, i) => `far-${i}`);
   await apply(...many.map((host, i) => workload(`shop/own-${i}`, [host], 2000 + i)));
   const refused = await world.apply([workload("shop/wide", many, 2039)]);
-  expect(JSON.stringify(refused)).toContain("on host far-39: ");
+  expect(JSON.stringify(refused)).toMatch(/selects the same processes as [^"]* on host far-39/);
 });
 
 test("a change is rejected if it activates an invalid stored rule", async () => {
@@ -176,7 +176,7 @@ test("a second policy for the whole mesh gets its warning while no host runs a W
   });
   await apply(policy("first"));
   const applied = await world.apply([policy("second")]);
-  expect(JSON.stringify(applied)).toContain("PeerAuthentication istio-system/first holds here");
+  expect(JSON.stringify(applied)).toContain("PeerAuthentication istio-system/first takes precedence");
 });
 
 test("a Telemetry of the root namespace warns if it selects only workloads of other namespaces", async () => {

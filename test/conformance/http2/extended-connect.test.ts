@@ -129,7 +129,7 @@ describe("RFC 8441 3: SETTINGS_ENABLE_CONNECT_PROTOCOL", () => {
     hop.client.send(GET_WEBSOCKET);
     hop.pass();
     expect(hop.statuses).toEqual([501]);
-    expect(hop.client.text).toContain("takes no WebSockets over it (RFC 8441");
+    expect(hop.client.text).toContain("does not support WebSockets over HTTP/2 (RFC 8441");
     expect(headsIn(hop)).toEqual([]);
     expect(hop.refused("no_tunnels")).toBe(1);
     hop.expectServing(0, 1);

@@ -48,7 +48,7 @@ describe.skipIf(!can)("meshctl check", () => {
       const texts = all.map(({ found }) => found).join("\n");
       expect(texts).toContain(`knows this host as ${host}`);
       expect(texts).toMatch(/^\S+ is 240\.240\.\d+\.\d+$/m);
-      expect(texts).toContain("the rules match the plan");
+      expect(texts).toContain("the rules are as planned");
       expect(texts).toMatch(/^within \d\.\d s of https:/m);
     });
   }

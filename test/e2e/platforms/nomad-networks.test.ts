@@ -211,7 +211,7 @@ suite("Nomad tasks", () => {
   test("in the host network on cgroups v1 have no identity, and the agent reports only those", async () => {
     expect(await asClient(mesh, "http://v1-host/call/docker-host")).toStartWith("200 403");
     expect(await statusOf("a")).toMatchObject({
-      missing: [expect.stringMatching(/default\/v1-host-.*calls as its host or user \(cgroups v1/)],
+      missing: [expect.stringMatching(/default\/v1-host-.*uses the identity of its host or user \(cgroups v1/)],
       conflicts: [],
     });
     expect(await statusOf("b")).toMatchObject({ missing: [], conflicts: [] });
@@ -235,7 +235,7 @@ suite("Nomad tasks", () => {
       expect([name, plain.stdout, plain.code === 0]).toEqual([name, "", false]);
     }
     expect((await mesh.check("b")).stdout).toMatch(
-      /own addresses of default\/docker-cni-\w+, default\/exec-cni-/,
+      /directly to the addresses of default\/docker-cni-\w+, default\/exec-cni-/,
     );
     const planned = await mesh.redirect("b", "status", "--redirect", "nft");
     expect(planned.stdout + planned.stderr).toContain("as planned");

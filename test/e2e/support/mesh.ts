@@ -26,7 +26,7 @@ export type Member = "a" | "b";
 const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 const CHECK_RUNS_MAX = 3;
-const RAN_OUT_OF_TIME = /(no answer|took no question) within \d+ ms/;
+const RAN_OUT_OF_TIME = /(no answer|did not respond) within \d+ ms/;
 
 export interface AccessLine {
   readonly method?: string;

@@ -263,7 +263,7 @@ describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`
     const loggedClients = (host: Member): string[] =>
       mesh.log(`agent-${host}`).match(/"caller":"[^"]+"/g) ?? [];
     for (const caller of [
-      `programs of no workload (uid ${UID.unmanaged})`,
+      `programs outside any workload (uid ${UID.unmanaged})`,
       "workload default/client",
     ])
       expect(loggedClients("a").join()).toContain(caller);

@@ -139,7 +139,7 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
   },
   gateways: [],
   firewall: { ok: true, value: { iptables: [], nft: [] } },
-  redirect: { ok: true, value: { is: "done", text: "the rules match the plan" } },
+  redirect: { ok: true, value: { is: "done", text: "the rules are as planned" } },
   dryRun: undefined,
   ...more,
 });

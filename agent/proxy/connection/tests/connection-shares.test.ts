@@ -92,7 +92,7 @@ function request(mesh: MeshFixture, dial: Dial): string {
 
 const KINDS: readonly [string, greedy: Dial, others: readonly Dial[]][] = [
   ["a workload", fromWorkload(1), [fromWorkload(0), fromWorkload("none")]],
-  ["programs of no workload", fromWorkload("none"), [fromWorkload(0), fromWorkload(1)]],
+  ["programs outside any workload", fromWorkload("none"), [fromWorkload(0), fromWorkload(1)]],
   [
     "another host",
     fromHost("10.0.0.7"),
@@ -296,7 +296,7 @@ test("a user outside any workload that uses every connection blocks no other use
     user = other;
     expect(request(mesh, dial)).toBe(ok());
   }
-  expect(mesh.client.warnings).toMatchObject([{ caller: "programs of no workload (uid 1000)" }]);
+  expect(mesh.client.warnings).toMatchObject([{ caller: "programs outside any workload (uid 1000)" }]);
 });
 
 test("silent connections on one thread are evicted for clients on another", () => {
