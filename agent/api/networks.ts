@@ -31,7 +31,10 @@ export function networksOfHosts(
       const before = found.get(host);
       if (before === undefined) found.set(host, { network, by: title });
       else if (before.network !== network)
-        warn(title, `is ignored for host ${host}, which ${before.by} already puts in network ${before.network}`);
+        warn(
+          title,
+          `is ignored for host ${host}, which ${before.by} already puts in network ${before.network}`,
+        );
     }
   }
   return new Map([...found].map(([host, { network }]) => [host, network]));

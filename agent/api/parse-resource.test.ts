@@ -268,9 +268,7 @@ test("all errors of a document are reported at once", () => {
     "spec.hosts[2] must be a host name, optionally with a leading `*`",
     "spec.hosts[1] is named twice",
     "spec.http[0].match[0].uri must have exactly one of exact, prefix, regex",
-    expect.stringContaining(
-      'spec.http[0].match[0].headers["end-user"].regex must be an RE2 regex',
-    ),
+    expect.stringContaining('spec.http[0].match[0].headers["end-user"].regex must be an RE2 regex'),
     expect.stringContaining("spec.http[0].route[0].destination.host must be a host name"),
     "spec.http[0].route[1].destination.host is missing",
     "spec.http[0].route[1].weight must be a whole number from 0 to 2147483647",
@@ -415,7 +413,8 @@ test("DestinationRule subsets have unique names and label values without wildcar
 
 test("retryBudget overrides maxRetries, with a warning", () => {
   const both = { retryBudget: {}, connectionPool: { http: { maxRetries: 3 } } };
-  const at = "trafficPolicy.connectionPool.http.maxRetries is not used: retryBudget takes precedence";
+  const at =
+    "trafficPolicy.connectionPool.http.maxRetries is not used: retryBudget takes precedence";
   expect(rule({ trafficPolicy: both })).toEqual([`spec.${at}`]);
   expect(rule({ subsets: [{ name: "v1", trafficPolicy: both }] })).toEqual([
     `spec.subsets[0].${at}`,
@@ -637,7 +636,9 @@ test("resources in the reserved mesh namespace are rejected", () => {
       ...resource(SECURITY, "PeerAuthentication", {}),
       metadata: { name: "x", namespace: "ironmesh-system" },
     }),
-  ).toEqual(["metadata.namespace must not be ironmesh-system: that namespace is reserved for the mesh"]);
+  ).toEqual([
+    "metadata.namespace must not be ironmesh-system: that namespace is reserved for the mesh",
+  ]);
 });
 
 test("garbage of any type is rejected without throwing", () => {

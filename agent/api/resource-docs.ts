@@ -27,7 +27,8 @@ const ABOUT: Readonly<Record<Kind, { readonly prose: string; readonly example?: 
     example: "gateway.yaml",
   },
   ServiceEntry: {
-    prose: "Declares a service that no Workload backs, such as an external database or an API on the internet.",
+    prose:
+      "Declares a service that no Workload backs, such as an external database or an API on the internet.",
     example: "outside-tls.yaml",
   },
   WorkloadEntry: {

@@ -144,7 +144,11 @@ export class RedirectCommand {
       const undoing = transition(armed.value, "undoing");
       const restored = await this.#restore(armed.value, 0);
       if (undoing !== undefined && restored.is === "done") transition(undoing, "undone");
-      return isLate ? failed("the confirmation period ended while the rules were being applied: allow more time") : outcome;
+      return isLate
+        ? failed(
+            "the confirmation period ended while the rules were being applied: allow more time",
+          )
+        : outcome;
     }
     const seconds = Math.floor(leftMs(armed.value) / 1_000);
     const undo = back === undefined ? "removes all rules of the mesh" : "restores the former rules";

@@ -79,8 +79,7 @@ export async function runRedirect(
   if (verb === "apply") {
     const how = { conntrack: new ConntrackSocket() };
     const applied = await applyGuarded(plan.value, undefined, guardOwner, runner, how);
-    if (!applied.ok)
-      return { is: "failed", reason: `${applied.error}; the host is unchanged` };
+    if (!applied.ok) return { is: "failed", reason: `${applied.error}; the host is unchanged` };
     const { weakness } = applied.value;
     return {
       is: "done",

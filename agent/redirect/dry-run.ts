@@ -64,7 +64,10 @@ async function tryIn(runner: Runner, settings: DryRunSettings): Promise<Result<s
   const different = await redirectStatus(plan.value, runner);
   if (!different.ok) return different;
   if (different.value.length === 0) return ok(backend.value);
-  return { ok: false, error: `the kernel accepted the rules but lists different ones: ${different.value[0]}` };
+  return {
+    ok: false,
+    error: `the kernel accepted the rules but lists different ones: ${different.value[0]}`,
+  };
 }
 
 /** The features that this host lacks, for `meshctl check`. Needs root. */

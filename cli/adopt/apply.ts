@@ -48,7 +48,8 @@ export async function applySteps(
   const connected = hosts.filter(({ isConnected }) => isConnected);
   const addresses = new Map(connected.map(({ name, address }) => [name, address]));
   const steps = planSteps(wanted, resources, addresses, timing);
-  if (steps.length === 0) return terminal.out("nothing to do: the mesh already has all these resources");
+  if (steps.length === 0)
+    return terminal.out("nothing to do: the mesh already has all these resources");
   for (const [i, step] of steps.entries()) terminal.out(`${i + 1}. ${planText(step)}`);
   const shared = warnOfShared(steps, new SharedAccounts(grants.hosts, resources), terminal);
   if (isDryRun) return;

@@ -145,7 +145,10 @@ export async function readCounters(
     if (listed.ok && listed.value[0] !== undefined) return countedIn(listed.value[0]);
     reason = listed.ok ? "the nft process that counts them has ended" : listed.error;
   }
-  throw new CommandFailure(`failed to read the counted calls: ${reason}`, "start the observation again");
+  throw new CommandFailure(
+    `failed to read the counted calls: ${reason}`,
+    "start the observation again",
+  );
 }
 
 const protocolOf = (word: string | undefined): Protocol =>

@@ -35,7 +35,10 @@ export async function watch(cli: CommandContext, given: WatchOptions): Promise<O
   const joined = files?.ok === true ? files.value : undefined;
   const host = given.host ?? joined?.host ?? hostname();
   if (!isHostName(host))
-    throw usage(`${JSON.stringify(host)} is not a valid host name`, "give --host, as it joined the mesh");
+    throw usage(
+      `${JSON.stringify(host)} is not a valid host name`,
+      "give --host, as it joined the mesh",
+    );
   const over = new AbortController();
   const end = (): void => over.abort();
   for (const signal of ["SIGINT", "SIGTERM"] as const) process.once(signal, end);

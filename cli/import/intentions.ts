@@ -198,7 +198,8 @@ export class Intentions {
     const listed = fields.children("Permissions");
     if (listed.length === 0)
       return requiringTokens(tokens, [always(fields.oneOf("Action", ["allow", "deny"]))]);
-    if (fields.text("Action") !== "") fields.fail("Action", "must not be set together with Permissions");
+    if (fields.text("Action") !== "")
+      fields.fail("Action", "must not be set together with Permissions");
     if (destination === ANY_SERVICE) fields.fail("Permissions", "need an exact destination");
     if (this.#deps.isTcp(destination)) {
       fields.lose("Permissions", L7_ON_TCP);

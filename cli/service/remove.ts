@@ -120,7 +120,11 @@ export function removeFiles(options: AgentOptions, isPurged: boolean): readonly 
   removeIfEmpty(dirname(AGENT_CONFIG));
   if (isPackaged()) return removed; // the package owns the user and the executable
   if (run("getent", "passwd", AGENT_USER).code === 0) {
-    runOrFail("stop the processes that still run as this user: `ps -u ironmesh`", "userdel", AGENT_USER);
+    runOrFail(
+      "stop the processes that still run as this user: `ps -u ironmesh`",
+      "userdel",
+      AGENT_USER,
+    );
     removed.push(`user ${AGENT_USER}`);
   }
   if (!existsSync(SERVER_UNIT_FILE)) remove(EXECUTABLE);

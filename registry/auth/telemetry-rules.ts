@@ -17,7 +17,10 @@ export function* telemetryViolations({
       yield [`spec.tracing[${i}].customTags`, "read the environment of agents: write `literal`"];
   for (const [i, { reportingInterval }] of metrics.entries())
     if (reportingInterval !== undefined)
-      yield [`spec.metrics[${i}].reportingInterval`, "sets the interval for entire hosts: remove it"];
+      yield [
+        `spec.metrics[${i}].reportingInterval`,
+        "sets the interval for entire hosts: remove it",
+      ];
   const tags = metrics
     .flatMap(({ overrides = [] }) => overrides)
     .flatMap(({ tagOverrides = {} }) => Object.entries(tagOverrides));

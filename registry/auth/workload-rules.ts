@@ -38,7 +38,10 @@ export function* workloadViolations(
   }
   const [old, now] = [readWorkload(before), readWorkload(after)];
   if (old.process.agent === true) {
-    yield ["spec.process.agent", "makes a gateway, whose labels select which Gateways and keys it receives"];
+    yield [
+      "spec.process.agent",
+      "makes a gateway, whose labels select which Gateways and keys it receives",
+    ];
     return;
   }
   const [oldFields, fields] = [new Map(Object.entries(old)), new Map(Object.entries(now))];

@@ -40,7 +40,9 @@ test("a certificate or key that clients would not accept is rejected with advice
   }) as string;
   expect(flawOf({ certificate })).toContain("give both");
   expect(flawOf({})).toContain("the secret is empty");
-  expect(flawOf({ certificate: full, key: other.keyPem })).toContain("does not match the certificate");
+  expect(flawOf({ certificate: full, key: other.keyPem })).toContain(
+    "does not match the certificate",
+  );
   expect(flawOf({ certificate: `${root.pem}${certificate}`, key })).toContain("must come first");
   expect(flawOf({ certificate: `${certificate}\n${other.certificates.join("")}`, key })).toContain(
     "certificate 1 of the chain was not signed",

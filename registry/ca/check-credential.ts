@@ -37,7 +37,9 @@ export function checkCredential(
   if ((certificate === undefined) !== (key === undefined))
     return err("a certificate and its key belong together: give both");
   if (certificate === undefined && authorities === undefined)
-    return err("the secret is empty: give a certificate with its key, client CA certificates, or both");
+    return err(
+      "the secret is empty: give a certificate with its key, client CA certificates, or both",
+    );
   // An empty file is a mistake, and must not remove the stored value.
   const pair =
     certificate !== undefined && key !== undefined ? checkPair(certificate, key, nowMs) : undefined;
@@ -121,7 +123,9 @@ function warningsOf(
   return [
     ...(names.length > 0
       ? []
-      : ["the certificate has no subject alternative names: browsers reject it, whatever its subject"]),
+      : [
+          "the certificate has no subject alternative names: browsers reject it, whatever its subject",
+        ]),
     ...(notBeforeMs <= nowMs
       ? []
       : [`the certificate is valid only from ${dateOf(notBeforeMs)} on`]),

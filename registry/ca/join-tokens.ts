@@ -109,7 +109,10 @@ export function problemsOfAccounts(
   }
   for (const [i, account] of serviceAccounts.entries()) {
     if (account.startsWith(`${SYSTEM_NAMESPACE}/`)) {
-      report(`serviceAccounts[${i}]`, `must not be in ${SYSTEM_NAMESPACE}: that namespace is reserved for the mesh`);
+      report(
+        `serviceAccounts[${i}]`,
+        `must not be in ${SYSTEM_NAMESPACE}: that namespace is reserved for the mesh`,
+      );
     } else if (!isGrantableAccount(account)) {
       report(`serviceAccounts[${i}]`, "must be NAMESPACE/ACCOUNT, such as `default/reviews`");
     }

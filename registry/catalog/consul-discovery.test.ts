@@ -88,7 +88,9 @@ test("a token that loses its read permission gets an empty list, which removes n
   warnings = [];
   await change('key_prefix "" { policy = "read" }');
   await register("db", "10.0.0.2");
-  await until("blindness", () => warnings.some((one) => one.includes("cannot read services: the catalog omits")));
+  await until("blindness", () =>
+    warnings.some((one) => one.includes("cannot read services: the catalog omits")),
+  );
   expect((await api.services()).value).toEqual([]);
   expect(names()).toBe("web");
   await change(RULES);

@@ -163,7 +163,9 @@ test("a policy for a Gateway that is not there, or for a class outside the root 
   expect((await reasons("Gateway", "publik", "default"))[0]).toEndWith("did you mean `public`?");
   expect((await reasons("Gateway", "public", "shop"))[0]).toContain("in namespace shop");
   expect(await reasons("GatewayClass", "istio", "istio-system")).toEqual([]);
-  expect((await reasons("GatewayClass", "isti", "istio-system"))[0]).toContain("not a GatewayClass");
+  expect((await reasons("GatewayClass", "isti", "istio-system"))[0]).toContain(
+    "not a GatewayClass",
+  );
   expect((await reasons("GatewayClass", "istio", "default"))[0]).toContain(
     "namespace istio-system",
   );

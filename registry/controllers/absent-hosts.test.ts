@@ -147,7 +147,9 @@ test("deferred removals happen when a new host needs the capacity, on prune, and
   expect(await world.absent.evictForJoin(() => true)).toBe(false);
   await world.pass(2 * AFTER_MS);
   expect(await world.absent.evictForJoin(({ name }) => name !== "b")).toBe(true);
-  expect(world.audit).toEqual([expect.stringMatching(/^remove host c: .* blocks a new host from joining$/)]);
+  expect(world.audit).toEqual([
+    expect.stringMatching(/^remove host c: .* blocks a new host from joining$/),
+  ]);
   world.connected = [];
   await world.pass(MINUTE_MS);
   expect(await world.absent.prune("ann")).toEqual(["a", "b"]);

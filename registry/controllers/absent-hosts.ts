@@ -124,7 +124,9 @@ export class AbsentHosts {
         .sort((a, b) => (this.absentMs(b) ?? 0) - (this.absentMs(a) ?? 0));
       chosen = oldest?.name;
       const reasonOf = (host: HostRecord) =>
-        host === oldest ? `${this.#reason(host)}, and it blocks a new host from joining` : undefined;
+        host === oldest
+          ? `${this.#reason(host)}, and it blocks a new host from joining`
+          : undefined;
       return removeHostsWhere(reasonOf)(hosts);
     };
     if (!this.#deps.hosts().some((host) => blocksJoin(host) && this.#isOverdue(host))) return false;

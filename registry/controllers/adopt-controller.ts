@@ -133,7 +133,8 @@ export class AdoptController {
     const busy = this.#refuseStart(state, checks.host);
     if (busy !== undefined) return err({ message: busy });
     const dryRun = await mesh.change({ who: by, isDryRun: true }, () => whole);
-    if (!dryRun.ok) return err({ message: "the step conflicts with the mesh's configuration", ...dryRun.error });
+    if (!dryRun.ok)
+      return err({ message: "the step conflicts with the mesh's configuration", ...dryRun.error });
     return await this.#commit(by, step.id, (now) => {
       const host = now.hosts.find(({ name }) => name === checks.host);
       const refusal = this.#refuseStart(now, checks.host);

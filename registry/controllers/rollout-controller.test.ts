@@ -168,7 +168,11 @@ describe("a rollout", () => {
   test.each<[string, Partial<RolloutFigures>, string]>([
     ["fails more", { before: group(900), now: group(100, { failed: 20 }) }, "it failed more"],
     ["is slower", { before: group(900), now: group(100, { ms: 60 }) }, "it was slower"],
-    ["was stopped by one agent", { ...GOOD, isStopped: true }, "the agent of vm1 measured worse results"],
+    [
+      "was stopped by one agent",
+      { ...GOOD, isStopped: true },
+      "the agent of vm1 measured worse results",
+    ],
   ])("rolls back at once when the new version %s", async (_what, figures, reason) => {
     server.report("vm1", figures);
     await pass(1_000);

@@ -94,7 +94,9 @@ export async function orderCertificate(
     const identifiers = hosts.map((value) => ({ type: "dns", value }));
     const order = await client.createOrder({ identifiers });
     if (order.authorizations.length > hosts.length)
-      throw new AcmeFailure("the ACME server requires authorizations for hosts that were not ordered");
+      throw new AcmeFailure(
+        "the ACME server requires authorizations for hosts that were not ordered",
+      );
     const open = (await client.getAuthorizations(order)).filter(({ status }) => status !== "valid");
     const challenges = open.map(httpChallenge);
     const responses = challenges.map(async (one) => ({

@@ -124,7 +124,8 @@ export class CertificateOrders {
         },
       );
       const checked = checkCredential(got, clock.wallMs());
-      if (!checked.ok) throw new AcmeFailure(`the ACME server issued an unusable certificate: ${checked.error}`);
+      if (!checked.ok)
+        throw new AcmeFailure(`the ACME server issued an unusable certificate: ${checked.error}`);
       const { pair = "", certificate } = checked.value;
       const flaw = certificate && flawOf(certificate, hosts, clock.wallMs());
       if (flaw !== undefined) throw new AcmeFailure(flaw);

@@ -224,6 +224,11 @@ const isFromDashboard = (c: Context): boolean =>
   });
 
 const rejectCrossOrigin = (c: Context): Response =>
-  refuse(c, 403, "wrong_origin", "cross-origin request: it did not come from this server's dashboard");
+  refuse(
+    c,
+    403,
+    "wrong_origin",
+    "cross-origin request: it did not come from this server's dashboard",
+  );
 const rejectAnonymous = (c: Context): Response =>
   refuse(c, 401, "not_logged_in", "log in with an operator's token");

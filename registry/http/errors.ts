@@ -56,7 +56,5 @@ export async function readBody<T>(c: Context, schema: z.ZodType<T>): Promise<Res
     reason: issue.message,
     severity: "error" as const,
   }));
-  return err(
-    refuse(c, 400, "invalid_body", "the request body is invalid", { problems }),
-  );
+  return err(refuse(c, 400, "invalid_body", "the request body is invalid", { problems }));
 }

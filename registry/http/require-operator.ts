@@ -133,5 +133,7 @@ function refuseRoles(c: Context, name: string, roles: readonly Role[], need: Nee
   const next = "use another context (`--context`), or ask an admin for the role";
   return meets(roles, "write")
     ? refuse(c, 403, "forbidden", `${needed}, and ${name} has ${roles.join(", ")}`, { next })
-    : refuse(c, 403, "read_only", `the token of operator ${name} is read-only: ${needed}`, { next });
+    : refuse(c, 403, "read_only", `the token of operator ${name} is read-only: ${needed}`, {
+        next,
+      });
 }

@@ -201,6 +201,8 @@ test("a host that two Workloads put in two networks is in the first one's, with 
   const more = workload("b", "topology.istio.io/network: elsewhere", "process: { uid: 1001 }");
   const { at } = meshOf(resources({ more: more.replace("on-b", "later-on-b") }));
   expect(at("b").problems.map(({ reason }) => reason)).toContainEqual(
-    expect.stringContaining("is ignored for host b, which Workload default/later-on-b already puts in network elsewhere"),
+    expect.stringContaining(
+      "is ignored for host b, which Workload default/later-on-b already puts in network elsewhere",
+    ),
   );
 });

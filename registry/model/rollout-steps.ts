@@ -161,7 +161,9 @@ export function applyRolloutAction(
 ): Result<RolloutStatus, string> {
   const { phase } = status;
   if (phase === "done" && action !== "abort")
-    return err("it is done and the new version has all requests: `abort` sends them back to the old one");
+    return err(
+      "it is done and the new version has all requests: `abort` sends them back to the old one",
+    );
   switch (action) {
     case "pause":
       if (phase === "paused") return err("it is already paused: `promote` resumes it");

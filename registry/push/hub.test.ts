@@ -200,7 +200,10 @@ test("an agent that stops reading is dropped with a reason, and at most one mess
   await settle();
   expect(socket.sent).toHaveLength(1);
   clock.pass(ACK_TIMEOUT_MS);
-  expect(socket.closed).toEqual({ code: 4408, reason: "timed out waiting for the agent to acknowledge a version" });
+  expect(socket.closed).toEqual({
+    code: 4408,
+    reason: "timed out waiting for the agent to acknowledge a version",
+  });
   socket.release();
   await settle();
   expect(socket.sent).toHaveLength(1);

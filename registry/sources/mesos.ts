@@ -129,6 +129,10 @@ export class MesosSource implements Source {
           307,
         );
     }
-    throw new SourceFailure("redirect loop between the masters", "wait until they elect a leader", 307);
+    throw new SourceFailure(
+      "redirect loop between the masters",
+      "wait until they elect a leader",
+      307,
+    );
   }
 }

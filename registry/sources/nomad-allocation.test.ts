@@ -98,7 +98,5 @@ test("a service uses its task's mapped port, and one without a host port gets a 
       },
     })),
   );
-  expect(notes).toEqual([
-    "service inner of job api/periodic-1 is left out: it has no host port",
-  ]);
+  expect(notes).toEqual(["service inner of job api/periodic-1 is left out: it has no host port"]);
 });

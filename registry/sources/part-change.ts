@@ -160,7 +160,8 @@ function admitted(
   return found.flatMap((service) => {
     const holder = holders.get(fullName(service));
     let reason = refusalOf(service);
-    if (holder !== undefined && holder !== source) reason = `source ${holder} already has a service of that name`;
+    if (holder !== undefined && holder !== source)
+      reason = `source ${holder} already has a service of that name`;
     else if (reason === undefined && holder === undefined && capacity-- < 1)
       reason = "sources have too many services";
     else if (

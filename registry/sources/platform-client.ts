@@ -189,5 +189,8 @@ function readPrivate(file: string): string {
 export function readCredential(file: string): string {
   const text = readPrivate(file).trim();
   if (/^[\x20-\x7e]{1,16384}$/.test(text)) return text;
-  throw new SourceFailure(`${file} must contain exactly one credential`, "write it there as one line");
+  throw new SourceFailure(
+    `${file} must contain exactly one credential`,
+    "write it there as one line",
+  );
 }

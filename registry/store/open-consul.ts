@@ -84,7 +84,9 @@ export function readToken(file: string): string {
   }
   const token = readFileSync(file, "utf8").trim();
   if (!/^[\x21-\x7e]{1,256}$/.test(token))
-    throw new Error(`--consul-token-file ${file} must contain exactly one token: write Consul's SecretID`);
+    throw new Error(
+      `--consul-token-file ${file} must contain exactly one token: write Consul's SecretID`,
+    );
   return token;
 }
 

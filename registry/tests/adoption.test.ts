@@ -219,7 +219,9 @@ test("a proposal flags an account that the mesh uses, and avoids the name of a d
   const { spec, ...rest } = workload("taker", 3_002);
   const services = [{ name: "billing", ports: [{ port: 81 }] }];
   const refused = await start("taker", 60_000, { put: [{ ...rest, spec: { ...spec, services } }] });
-  expect(refused.body.error.message).toContain("would take over all traffic of the service billing");
+  expect(refused.body.error.message).toContain(
+    "would take over all traffic of the service billing",
+  );
 });
 
 test("a restarted server undoes an overdue step, and a late report or confirmation does not revive it", async () => {

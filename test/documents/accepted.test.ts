@@ -78,7 +78,8 @@ const WARNED: Readonly<Record<string, readonly [path: string, message: string]>>
   "ProxyConfig default/willowki-proxy-lemonxe": ["spec.environmentVariables", "is ignored"],
 };
 /** Each document is compiled alone, so its references are unresolved. */
-const ALONE = /: there is none$|there is no such service|is not in the MeshConfig's `extensionProviders`/;
+const ALONE =
+  /: there is none$|there is no such service|is not in the MeshConfig's `extensionProviders`/;
 
 /** Paths of metric tag values that are expressions. These are rejected as unsupported. */
 function notYetIn(text: string): string[] {

@@ -97,7 +97,8 @@ function checkListeners(all: ListenerSpec[], report: Report): void {
     const before = all.slice(0, i);
     if (before.some(({ name }) => name === one.name)) report("is listed twice", i, "name");
     const other = before.findIndex((it) => keyOf(it) === keyOf(one));
-    if (other >= 0) report(`has the same port, protocol and hostname as listener ${other}: change one`, i);
+    if (other >= 0)
+      report(`has the same port, protocol and hostname as listener ${other}: change one`, i);
     if ((one.protocol === "TCP" || one.protocol === "UDP") && one.hostname !== undefined)
       report(`is not allowed for ${one.protocol}: its clients send no host name`, i, "hostname");
     checkTls(one, (reason, ...path) => {

@@ -52,7 +52,10 @@ const pathMatch = fields({
     checkRegex(given, report);
     const { type, value = "/" } = given;
     if (type !== "RegularExpression" && (!value.startsWith("/") || UNNORMALIZED_PATH.test(value)))
-      report("must be a path that starts with `/`, without `//`, `/../`, query or fragment", "value");
+      report(
+        "must be a path that starts with `/`, without `//`, `/../`, query or fragment",
+        "value",
+      );
   }),
 );
 

@@ -67,7 +67,8 @@ const options = fields(
       .check(
         across((text, report) => {
           const odd = suitesIn(text).find((name) => !cipherSuite.safeParse(name).success);
-          if (odd !== undefined) report(`has ${odd || "an empty name"}, which is not a cipher suite`);
+          if (odd !== undefined)
+            report(`has ${odd || "an empty name"}, which is not a cipher suite`);
         }),
       )
       .optional()

@@ -191,7 +191,12 @@ export const filters = list(
         .describe("Mirrors requests to another backend. May be repeated."),
       cors: cors.optional().describe("CORS policy for browser requests from other origins."),
     },
-    { notYet: { extensionRef: "", externalAuth: "use an AuthorizationPolicy with `action: CUSTOM`" } },
+    {
+      notYet: {
+        extensionRef: "",
+        externalAuth: "use an AuthorizationPolicy with `action: CUSTOM`",
+      },
+    },
   ),
 ).check(across(checkFilters));
 export type FilterSpec = z.infer<typeof filters>[number];

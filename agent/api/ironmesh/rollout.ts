@@ -43,7 +43,11 @@ function checkRollout({ from, to, steps = [], cookie }: Versions, report: Report
   else if (from.host === to.host && (from.subset ?? to.subset) !== undefined)
     for (const [name, { subset }] of Object.entries({ from, to }))
       if (subset === undefined)
-        report("is missing: without a subset, the service includes the other version too", name, "subset");
+        report(
+          "is missing: without a subset, the service includes the other version too",
+          name,
+          "subset",
+        );
   steps.forEach((step, i) => {
     if (step < 1 || step > 99)
       report("must be from 1 to 99: 100 follows the last step", "steps", i);

@@ -197,7 +197,8 @@ export const workloadSpec = fields({
     if (hosts === undefined && hostSelector === undefined)
       report("is missing: name the hosts it runs on, or write a `hostSelector`", "hosts");
     if (publicAddress === undefined) return;
-    if (served.agent !== true) report("is allowed only with `process: {agent: true}`", "publicAddress");
+    if (served.agent !== true)
+      report("is allowed only with `process: {agent: true}`", "publicAddress");
     else if (hosts?.length !== 1 || hostSelector !== undefined)
       report("applies to a single host: write a Workload for each gateway", "publicAddress");
   }),

@@ -6,7 +6,8 @@ import { CREDENTIAL_NAME } from "../session/credentials.ts";
 
 const file = nonEmpty.check(
   across((path, report) => {
-    if (!path.startsWith("/")) report("must be an absolute path on the hosts that serve the Gateway");
+    if (!path.startsWith("/"))
+      report("must be an absolute path on the hosts that serve the Gateway");
   }),
 );
 const credential = z.string().regex(CREDENTIAL_NAME, {

@@ -56,7 +56,12 @@ export const routeWarnings = ({ http = [], tcp = [] }: VirtualServiceSpec): Warn
     const isForAll = allowOrigins?.some(({ exact }) => exact === "*") === true;
     const path = ["spec", "http", i, "corsPolicy", "allowCredentials"];
     return isForAll && corsPolicy.allowCredentials === true
-      ? [[path, "lets pages of every origin send requests with their visitors' credentials: list the origins"]]
+      ? [
+          [
+            path,
+            "lets pages of every origin send requests with their visitors' credentials: list the origins",
+          ],
+        ]
       : [];
   }),
 ];

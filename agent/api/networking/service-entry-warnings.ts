@@ -13,7 +13,12 @@ export function serviceEntryWarnings(spec: ServiceEntrySpec): Warning[] {
     if (isUdpPort(port) && (isOriginal || isWild))
       return [[at, "is not used, as in Istio: datagrams go to their original destination"]];
     if (!isOriginal || port.targetPort === undefined) return [];
-    return [[[...at, "targetPort"], "is not used with resolution NONE: connections keep their original port"]];
+    return [
+      [
+        [...at, "targetPort"],
+        "is not used with resolution NONE: connections keep their original port",
+      ],
+    ];
   });
   if (resolution === "DYNAMIC_DNS" && endpoints.length > 0)
     found.push([["spec", "endpoints"], "are not used with resolution DYNAMIC_DNS, as in Istio"]);

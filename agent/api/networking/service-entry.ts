@@ -203,7 +203,11 @@ function checkDnsResolution(spec: ResolutionFields, report: Report): void {
     report("must have at most one entry with DNS_ROUND_ROBIN", "endpoints");
   hosts.forEach((host, i) => {
     if (host.startsWith("*") && (endpoints?.length ?? 0) === 0 && workloadSelector === undefined)
-      report(`is a wildcard, which resolution ${resolution} cannot resolve; write \`endpoints\``, "hosts", i);
+      report(
+        `is a wildcard, which resolution ${resolution} cannot resolve; write \`endpoints\``,
+        "hosts",
+        i,
+      );
   });
 }
 

@@ -111,7 +111,10 @@ const ingressTls = gatewayTls.check(
       report("must be SIMPLE, MUTUAL or OPTIONAL_MUTUAL", "mode");
     for (const name of NOT_IN_SIDECARS)
       if (tls[name] !== undefined)
-        report("is not allowed in a Sidecar: write serverCertificate, privateKey and caCertificates", name);
+        report(
+          "is not allowed in a Sidecar: write serverCertificate, privateKey and caCertificates",
+          name,
+        );
   }),
 );
 

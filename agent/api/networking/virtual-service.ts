@@ -136,7 +136,8 @@ const httpRoute = fields(
       report("must have exactly one of route, redirect, directResponse, delegate");
     if ((value.route ?? value.delegate) !== undefined) return;
     for (const name of ["rewrite", "fault"] as const)
-      if (value[name] !== undefined) report("is allowed only for a route that forwards requests", name);
+      if (value[name] !== undefined)
+        report("is allowed only for a route that forwards requests", name);
   }),
 );
 
@@ -175,7 +176,8 @@ const tlsRoute = fields({
             across((hosts, report) => {
               if (hosts.length === 0) report("must not be empty");
               hosts.forEach((host, at) => {
-                if (isAddress(host)) report("must be a host name: SNI cannot contain an IP address", at);
+                if (isAddress(host))
+                  report("must be a host name: SNI cannot contain an IP address", at);
                 if (host === "*")
                   report("must not be `*`: write a name that this resource's hosts cover", at);
               });
@@ -259,7 +261,12 @@ export const virtualServiceSpec = fields(
     if (spec.hosts === undefined)
       spec.http?.forEach(({ delegate }, i) => {
         if (delegate === undefined) return;
-        report("must not be set: a delegate VirtualService cannot delegate again", "http", i, "delegate");
+        report(
+          "must not be set: a delegate VirtualService cannot delegate again",
+          "http",
+          i,
+          "delegate",
+        );
       });
     const { gateways: gatewayNames = [], hosts = [] } = spec;
     if (hosts.includes("*") && (gatewayNames.length === 0 || gatewayNames.includes("mesh")))

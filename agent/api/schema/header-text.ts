@@ -122,7 +122,9 @@ export const headerFormat = (isResponse: boolean) =>
     across((value, report) => {
       const operators = operatorsIn(value);
       if (operators === undefined)
-        report("has a `%` that starts no operator such as %REQ(NAME)%: write `%%` for a literal percent sign");
+        report(
+          "has a `%` that starts no operator such as %REQ(NAME)%: write `%%` for a literal percent sign",
+        );
       for (const one of operators ?? []) {
         const reason = operatorReason(one, isResponse);
         if (reason !== undefined) report(reason);

@@ -140,7 +140,9 @@ export const subsetName = text((v) =>
 );
 
 export const cidr = text((v) =>
-  CIDRS.safeParse(v).success ? undefined : "must be an IP address or a CIDR block such as 10.0.0.0/8",
+  CIDRS.safeParse(v).success
+    ? undefined
+    : "must be an IP address or a CIDR block such as 10.0.0.0/8",
 );
 
 export const port = z

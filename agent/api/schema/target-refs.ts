@@ -55,6 +55,9 @@ export function checkSelectorOrTargets(
   report: Report,
 ): void {
   if (selector !== undefined && targets !== undefined)
-    report("must not be set together with selector: the targets already select the workloads", "targetRefs");
+    report(
+      "must not be set together with selector: the targets already select the workloads",
+      "targetRefs",
+    );
 }
 export type TargetRef = z.infer<typeof targetRef>;

@@ -46,8 +46,12 @@ test("a JWT rule without a key source is rejected with advice", () => {
 test("key sets with secrets, or without a key that verifies, are refused", () => {
   const reasons = (jwks: string) => problemsOf({ issuer: ISSUER, jwks }).join();
   expect(reasons("{")).toContain('[0].jwks must be a JSON Web Key Set: {"keys": [...]}');
-  expect(reasons(keySet(RSA, { kty: "oct", k: "c2VjcmV0" }))).toContain("has a private or symmetric key as keys[1]");
-  expect(reasons(keySet({ ...RSA, d: "AQAB" }))).toContain("has a private or symmetric key as keys[0]");
+  expect(reasons(keySet(RSA, { kty: "oct", k: "c2VjcmV0" }))).toContain(
+    "has a private or symmetric key as keys[1]",
+  );
+  expect(reasons(keySet({ ...RSA, d: "AQAB" }))).toContain(
+    "has a private or symmetric key as keys[0]",
+  );
   expect(reasons(keySet({ ...RSA, use: "enc" }))).toContain("has no key that verifies signatures");
 });
 
@@ -66,7 +70,9 @@ test("claims cannot be written to framing or identity headers, or twice to one h
     }).join();
   expect(to("Host")).toContain("[0].outputClaimToHeaders[0].header cannot hold claims");
   expect(to("x-forwarded-client-cert")).toContain("cannot hold claims");
-  expect(to("x-user", "X-User")).toContain("outputClaimToHeaders[1].header is already the header of");
+  expect(to("x-user", "X-User")).toContain(
+    "outputClaimToHeaders[1].header is already the header of",
+  );
   expect(problemsOf({ issuer: ISSUER, outputPayloadToHeader: "te" }).join()).toContain("cannot");
 });
 

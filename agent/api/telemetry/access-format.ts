@@ -106,7 +106,8 @@ function compileTemplate(
   escapes: boolean,
 ): Result<Renderer<string>, string> {
   const parts = partsOf(format);
-  if (parts === undefined) return err("has a `%` that starts no operator: write `%%` for a literal percent sign");
+  if (parts === undefined)
+    return err("has a `%` that starts no operator: write `%%` for a literal percent sign");
   const absent = options.omitsEmpty ? "" : "-";
   const renders: Renderer<string>[] = [];
   let isQuoted = false;

@@ -21,7 +21,9 @@ const headers = list(
         .describe("Name of the header."),
       value: z
         .string()
-        .regex(/^[\x20-\x7e]{0,2048}$/, { error: "must be at most 2048 printable ASCII characters" })
+        .regex(/^[\x20-\x7e]{0,2048}$/, {
+          error: "must be at most 2048 printable ASCII characters",
+        })
         .refine((value) => value !== HIDDEN_VALUE, { error: HIDDEN_REASON })
         .describe(
           "Value of the header. Admins, all agents and writers of the collector's namespace can read it.",
@@ -45,7 +47,9 @@ export const otlpEndpoint = {
   http: fields({
     path: z
       .string()
-      .regex(/^\/[\x21-\x22\x24-\x7e]{0,1024}$/, { error: "must begin with / and contain no spaces" })
+      .regex(/^\/[\x21-\x22\x24-\x7e]{0,1024}$/, {
+        error: "must begin with / and contain no spaces",
+      })
       .optional()
       .describe("Default: OTLP's path of the signal, such as `/v1/traces`."),
     timeout,

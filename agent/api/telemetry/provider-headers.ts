@@ -7,8 +7,7 @@ import type { ResourceDocument } from "../schema/document.ts";
  * overwrite a key.
  */
 export const HIDDEN_VALUE = "(hidden)";
-export const HIDDEN_REASON =
-  "is the placeholder that non-admin roles see: write the real value";
+export const HIDDEN_REASON = "is the placeholder that non-admin roles see: write the real value";
 
 /** Returns the document with the values of its providers' headers hidden. */
 export function withoutProviderHeaders(document: ResourceDocument): ResourceDocument {

@@ -96,7 +96,9 @@ test("a waypoint Gateway is rejected with an explanation", () => {
   const spec =
     "{ gatewayClassName: istio-waypoint, listeners: [{ name: mesh, port: 15008, protocol: HBONE }] }";
   expect(problemsIn("Gateway", spec)).toContainEqual(
-    expect.stringContaining("spec.listeners[0].protocol is HBONE, the protocol of Istio's ambient waypoints"),
+    expect.stringContaining(
+      "spec.listeners[0].protocol is HBONE, the protocol of Istio's ambient waypoints",
+    ),
   );
   expect(problemsIn("Gateway", spec.replace("HBONE", "http"))).toContainEqual(
     'spec.listeners[0].protocol must be HTTP or HTTPS or TLS or TCP or UDP, not "http"',

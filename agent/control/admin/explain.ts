@@ -24,7 +24,9 @@ export class ExplainHandler {
   /** The error is one sentence that includes the remedy. */
   async explain(id: string): Promise<Result<DecisionResponse, string>> {
     if (tagOf(id) === undefined)
-      return err("that is not a valid decision id: copy it from the header x-ironmesh-decision, or from the log");
+      return err(
+        "that is not a valid decision id: copy it from the header x-ironmesh-decision, or from the log",
+      );
     const recorded = await this.#deps.find(id);
     const snapshot = this.#deps.snapshot();
     if (recorded === undefined || snapshot === undefined) return err(UNKNOWN_DECISION);

@@ -278,7 +278,10 @@ export class ConfigApplier {
     const step = stepIn(change.value);
     const verdict = step === undefined ? "settled" : await steps?.evaluate(step);
     if (typeof verdict !== "string")
-      return err({ is: "refused", reasons: [verdict?.refusal ?? "this process cannot run adoption steps"] });
+      return err({
+        is: "refused",
+        reasons: [verdict?.refusal ?? "this process cannot run adoption steps"],
+      });
     const accepted = await this.#run(change.value, signed, verdict === "pending");
     if (accepted.ok) steps?.update(step);
     if (accepted.ok && step !== undefined && verdict === "pending")

@@ -142,7 +142,9 @@ export class ReplacedProcess {
         if (message.type === "stop") this.#stopped.resolve();
         this.#queue = this.#queue
           .then(() => apply(message))
-          .catch((cause: unknown) => this.#cut("cannot apply an update from the serving agent", String(cause)));
+          .catch((cause: unknown) =>
+            this.#cut("cannot apply an update from the serving agent", String(cause)),
+          );
       },
       onClose: () => {
         if (isCurrent()) this.#loseAgent(isExpected);

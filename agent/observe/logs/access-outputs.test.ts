@@ -212,7 +212,9 @@ test("named providers replace inherited ones; an entry without providers changes
     "syslog true",
   ]);
   expect(logsOf(root + logging("other/a", { disabled: true }))[1]).toBe("syslog all,stdout all");
-  expect(logsOf(logging("default/a", to("nope")))[2]).toContain("is not in the MeshConfig's `extensionProviders`");
+  expect(logsOf(logging("default/a", to("nope")))[2]).toContain(
+    "is not in the MeshConfig's `extensionProviders`",
+  );
 });
 
 test("an older agent ignores the access log fields instead of failing closed", () => {

@@ -143,7 +143,8 @@ export function acceptOver(loop: Loop, { fd, data, received, tls, socket }: Acce
 export function contextFlaw({ cert, key, crl, ciphers }: ContextParts): string | undefined {
   if (crl !== undefined)
     return "Deno does not support certificate revocation lists: run this agent on Bun";
-  if (ciphers !== undefined) return "Deno does not support choosing cipher suites: run this agent on Bun";
+  if (ciphers !== undefined)
+    return "Deno does not support choosing cipher suites: run this agent on Bun";
   const keys = [key ?? []].flat();
   const isPair = [cert ?? []].flat().every((chain, i) => {
     const leaf = new X509Certificate(blockIn(chain, "CERTIFICATE"));

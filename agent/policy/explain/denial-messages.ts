@@ -73,8 +73,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   [
     "Jwks doesn't have key to match kid or alg from Jwt",
     {
-      reason:
-        "the issuer publishes no key that matches the end user's token",
+      reason: "the issuer publishes no key that matches the end user's token",
       next: "compare the `kid` and `alg` of the token's header with the issuer's key set; algorithms with a shared secret (HS256) are not accepted",
     },
   ],
@@ -154,8 +153,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   [
     "declared_http",
     {
-      reason:
-        "the port was declared HTTP while the connection was open as opaque TCP",
+      reason: "the port was declared HTTP while the connection was open as opaque TCP",
       next: "connect again; if the app does not speak HTTP, declare its port TCP",
     },
   ],
@@ -240,7 +238,10 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   ],
   [
     "no_server_name",
-    { reason: "the client sent no server name (SNI)", next: "the client is not a mesh agent, or it is a port scan" },
+    {
+      reason: "the client sent no server name (SNI)",
+      next: "the client is not a mesh agent, or it is a port scan",
+    },
   ],
   [
     "overloaded",

@@ -127,7 +127,9 @@ function unavailableNotes({ workloads }: KnownTarget, candidates: readonly Candi
     .slice(0, RESULTS_MAX)
     .filter((one) => !candidates.some(({ known }) => known === one));
   const names = left.map(({ namespace, name, hosts }) => `${namespace}/${name}${onHosts(hosts)}`);
-  return left.length === 0 ? [] : [`the policies of these workloads are not known here: ${names.slice(0, 8).join(", ")}`];
+  return left.length === 0
+    ? []
+    : [`the policies of these workloads are not known here: ${names.slice(0, 8).join(", ")}`];
 }
 
 const onHosts = (hosts: readonly string[]): string =>
@@ -315,7 +317,8 @@ const invalid = (message: string): ExplainError => ({
 
 function queryProblem(query: ExplainQuery): ExplainError | undefined {
   const { method, path, headers, address, serverName } = query;
-  if (method !== undefined && !TOKEN.test(method)) return invalid("the method is not a valid HTTP method");
+  if (method !== undefined && !TOKEN.test(method))
+    return invalid("the method is not a valid HTTP method");
   if (path !== undefined && (!path.startsWith("/") || NOT_NORMAL.test(path)))
     return invalid(
       "the path must begin with `/` and be normalised: no `.`, `..` or empty segments, and all but visible ASCII percent-encoded",

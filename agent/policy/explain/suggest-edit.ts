@@ -138,7 +138,9 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
     const excluded = exclusionOf(input.caller);
     if (excluded === undefined)
       return [
-        impossible(`${policy} denies it, and the client has no known identity or address to exempt`),
+        impossible(
+          `${policy} denies it, and the client has no known identity or address to exempt`,
+        ),
       ];
     const path = `spec.rules[${i}].from`;
     const base = { kind: "AuthorizationPolicy", name: policy } as const;
@@ -226,7 +228,8 @@ function byOperation(rule: AuthorizationRule, input: ExplainInput): Found | unde
     if (operationMiss({ ...operation, [clause]: undefined }, input) !== undefined) continue;
     const value = valueFor(clause, input);
     if (value === undefined || unrecordedField(operation, input.notKept) !== undefined) continue;
-    const widens = (path: string): string => `all clients that ${path} names, to the same operation`;
+    const widens = (path: string): string =>
+      `all clients that ${path} names, to the same operation`;
     return { path: `to[${i}].operation.${clause}`, value, widens };
   }
   return undefined;

@@ -108,8 +108,12 @@ test("a gRPC response needs status 0 and exactly one complete, uncompressed mess
   expect(grpc("\0\0\0\0\x02hi", "grpc-status: 0\r\n")).toBe("hi");
   expect(grpc("\0\0\0\0\x02hi", "grpc-status: 14\r\n")).toBe("answered gRPC status 14");
   expect(grpc("\0\0\0\0\x02hi", "")).toBe("answered gRPC status not at all");
-  expect(grpc("\x01\0\0\0\x02hi", "grpc-status: 0\r\n")).toBe("did not send exactly one gRPC message");
-  expect(grpc("\0\0\0\0\x01hi", "grpc-status: 0\r\n")).toBe("did not send exactly one gRPC message");
+  expect(grpc("\x01\0\0\0\x02hi", "grpc-status: 0\r\n")).toBe(
+    "did not send exactly one gRPC message",
+  );
+  expect(grpc("\0\0\0\0\x01hi", "grpc-status: 0\r\n")).toBe(
+    "did not send exactly one gRPC message",
+  );
   const trailersOnly = reply("HTTP/1.1 200 OK\r\ngrpc-status: 12\r\ncontent-length: 0\r\n\r\n");
   expect(trailersOnly.ok && messageIn(trailersOnly.value)).toEqual({
     ok: false,

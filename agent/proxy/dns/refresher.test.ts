@@ -251,7 +251,11 @@ test("the numbers of names and of concurrent lookups are bounded, and queued nam
   expect(queries).toHaveLength(LOOKUPS_AT_ONCE_MAX);
   watch.want("one-too-many");
   expect(results).toEqual([
-    { is: "failed", name: "one-too-many", reason: "this host has reached its limit of 1024 resolved names" },
+    {
+      is: "failed",
+      name: "one-too-many",
+      reason: "this host has reached its limit of 1024 resolved names",
+    },
   ]);
   for (let i = 0; i < WATCHED_NAMES_MAX; i++) queries[i]?.respond([a(`n${i}`, "192.0.2.1")]);
   expect(new Set(queries.map(({ name }) => name)).size).toBe(WATCHED_NAMES_MAX);

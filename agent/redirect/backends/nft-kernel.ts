@@ -97,7 +97,8 @@ function chainDifferences(plan: RedirectPlan, table: TableView): string[] {
     const now = chains.get(name);
     const wanted = lines.map(readStamp).join(" ");
     if (now === undefined) found.push(`chain ${name} is missing`);
-    else if (now.join(" ") !== wanted) found.push(`chain ${name} has rules that differ from the plan`);
+    else if (now.join(" ") !== wanted)
+      found.push(`chain ${name} has rules that differ from the plan`);
   }
   const surplus = [...chains.keys()].filter(
     (name) => !planned.some((chain) => chain.name === name),

@@ -162,7 +162,10 @@ function checkWorkloads(input: RedirectInput): Problem[] {
     const at = `workloads[${i}]`;
     if (!/^[A-Za-z0-9._/-]{1,128}$/.test(workload.name)) {
       problems.push(
-        problem(`${at}.name`, "a workload's name may contain only letters, digits, dots, dashes and slashes"),
+        problem(
+          `${at}.name`,
+          "a workload's name may contain only letters, digits, dots, dashes and slashes",
+        ),
       );
     }
     for (const owner of ownersOf(workload))

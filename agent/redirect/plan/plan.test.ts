@@ -217,7 +217,7 @@ describe("an impossible plan is rejected with a reason", () => {
     ],
     ["an app on an agent port", workload({ appPorts: [15_008] }), "agent's own ports"],
     ["an app on the SSH session's port", workload({ appPorts: [22] }), "SSH session"],
-    ["a slice that is none", workload({ owner: { is: "slice", slice: "../x" } }), "no slice"],
+    ["a slice that is none", workload({ owner: { is: "slice", slice: "../x" } }), "not a slice"],
     ["text in a name that would end a comment", workload({ name: 'x" -j ACCEPT' }), "name"],
     ["an endpoint that is no address", { endpoints: [["10.0.0.1 }", 80]] }, "no endpoint"],
     [

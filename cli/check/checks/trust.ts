@@ -18,9 +18,7 @@ export function checkTrust(facts: Facts): readonly Finding[] {
   if (!files.ok) return [unseen("files", "keys and trust", files.error)];
   return [
     ...permissions(files.value),
-    ...files.value.damaged.map((path) =>
-      error("damaged", `${path} is damaged`, JOIN),
-    ),
+    ...files.value.damaged.map((path) => error("damaged", `${path} is damaged`, JOIN)),
     ...roots(files.value, nowMs),
     ...files.value.certificates.map((one) => checkCertificate(one, nowMs)),
     ...missing(facts, files.value),
@@ -49,12 +47,16 @@ function permissions({ directory, files }: HostFiles): readonly Finding[] {
   ];
   return findings.length > 0
     ? findings
-    : [ok("modes", `${files.length} files under ${directory.path} are accessible only to their owner`)];
+    : [
+        ok(
+          "modes",
+          `${files.length} files under ${directory.path} are accessible only to their owner`,
+        ),
+      ];
 }
 
 function roots({ roots: all, trustDomain }: HostFiles, nowMs: number): readonly Finding[] {
-  if (all.length === 0)
-    return [error("roots", "this host has no trusted root certificate", JOIN)];
+  if (all.length === 0) return [error("roots", "this host has no trusted root certificate", JOIN)];
   return all.map(({ sha256, notAfterMs }) => {
     const text = `root of ${trustDomain}, SHA-256 ${sha256}`;
     const until = date(notAfterMs);

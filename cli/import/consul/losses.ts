@@ -105,7 +105,11 @@ const ADVICE: Readonly<Record<string, Advice>> = {
   CacheConfig: ["unused", "agents size their token cache themselves", NO_ACTION],
   CacheDuration: ["unused", "Ironmesh refreshes keys on its own schedule", NO_ACTION],
   FetchAsynchronously: ["unused", "Ironmesh refreshes keys on its own schedule", NO_ACTION],
-  ClockSkewSeconds: ["differs", "the clock skew tolerance is fixed", "keep the clocks synchronized"],
+  ClockSkewSeconds: [
+    "differs",
+    "the clock skew tolerance is fixed",
+    "keep the clocks synchronized",
+  ],
   MaxRequestHeadersKB: PLAIN,
   MaximumRingSize: PLAIN,
   LeastRequestConfig: PLAIN,

@@ -49,7 +49,8 @@ export const isForCli = (callbackUrl: URL): boolean =>
 export function finishLogin(callbackUrl: URL): Promise<Session | string> {
   const handle = sessionStorage.getItem(HANDLE_KEY);
   sessionStorage.removeItem(HANDLE_KEY);
-  if (handle === null) return Promise.resolve("That login was not started in this tab: log in again.");
+  if (handle === null)
+    return Promise.resolve("That login was not started in this tab: log in again.");
   return post<Session>("/dashboard/oidc/finish", { handle, answer: callbackUrl.href });
 }
 

@@ -156,7 +156,8 @@ export function agentRoutes(deps: AgentRoutesDeps) {
         .slice(0, READY_MAX);
       if (ready.join() === before.join()) return c.json({ ready });
       const waitMs = deps.limits.readiness(name, remoteAddress);
-      if (waitMs > 0) return tooSoon(c, waitMs, `the readiness of apps on ${name} changes too often`);
+      if (waitMs > 0)
+        return tooSoon(c, waitMs, `the readiness of apps on ${name} changes too often`);
       return unlessLost(c, await mesh.report(name, setReadyWorkloads(name, ready)), { ready });
     });
 }
@@ -379,7 +380,8 @@ async function issueAll(
 }
 
 const A_COPY = "another machine is connected as this host: this one is a clone of it";
-const UNPROVEN = "this host is known at other addresses: try again when the server has stored this address";
+const UNPROVEN =
+  "this host is known at other addresses: try again when the server has stored this address";
 const JOIN_ANEW = { next: "join this machine with its own token: meshctl join" };
 const SET_CLOCK = {
   next: "set the clock (timedatectl set-ntp true), then join with the same token: it was not used",

@@ -124,7 +124,11 @@ type ExplainOutcome = Result<ExplainResponse, Response>;
 function evaluate(c: Context, { hub, mesh }: ExplainDeps, query: ExplainQuery): ExplainOutcome {
   const { latest } = hub;
   if (latest === undefined)
-    return err(refuse(c, 503, "no_version", "the server has not published a configuration yet", { next: "ask again" }));
+    return err(
+      refuse(c, 503, "no_version", "the server has not published a configuration yet", {
+        next: "ask again",
+      }),
+    );
   const result = explainQuery(meshDirectory(latest, mesh.settings), query);
   if (result.ok) return result;
   const { code, message, next } = result.error;

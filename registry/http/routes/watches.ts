@@ -139,7 +139,11 @@ function permittedPlan(
 ): Result<WatchPlan, Response> {
   const { latest } = hub;
   if (latest === undefined)
-    return err(refuse(c, 503, "no_version", "the server has not published a configuration yet", { next: "ask again" }));
+    return err(
+      refuse(c, 503, "no_version", "the server has not published a configuration yet", {
+        next: "ask again",
+      }),
+    );
   const plan = planWatch(request, meshDirectory(latest, mesh.settings), latest.facts);
   if (!plan.ok) {
     const { code, message, next } = plan.error;

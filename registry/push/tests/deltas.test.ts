@@ -176,7 +176,9 @@ test("a second policy for the whole mesh gets its warning while no host runs a W
   });
   await apply(policy("first"));
   const applied = await world.apply([policy("second")]);
-  expect(JSON.stringify(applied)).toContain("PeerAuthentication istio-system/first takes precedence");
+  expect(JSON.stringify(applied)).toContain(
+    "PeerAuthentication istio-system/first takes precedence",
+  );
 });
 
 test("a Telemetry of the root namespace warns if it selects only workloads of other namespaces", async () => {

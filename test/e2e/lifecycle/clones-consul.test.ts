@@ -47,7 +47,9 @@ if (isFull)
       expect(codes).toEqual(new Set(["200"]));
       expect((await status()).version).toBe(version);
       await eventually("it is told", async () =>
-        (await mesh.statusOfCopy()).stdout.includes(`another machine is connected as b, at ${ADDRESS.b}`),
+        (await mesh.statusOfCopy()).stdout.includes(
+          `another machine is connected as b, at ${ADDRESS.b}`,
+        ),
       );
     });
   });

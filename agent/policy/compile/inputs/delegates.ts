@@ -28,7 +28,10 @@ export function withDelegates(
       const part = parts.get(`${namespace}/${name}`);
       const path = `spec.http[${i}].delegate`;
       if (part === undefined || !isExportedTo(rule.namespace, namespace, part.spec.exportTo)) {
-        const why = part === undefined ? "it does not exist, or it has hosts" : "it is not exported to this namespace";
+        const why =
+          part === undefined
+            ? "it does not exist, or it has hosts"
+            : "it is not exported to this namespace";
         problems.warn(rule.title, path, `means VirtualService ${namespace}/${name}, and ${why}`);
         return [];
       }

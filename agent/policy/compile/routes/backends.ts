@@ -53,7 +53,9 @@ export class Backends {
     if (isThere !== true) {
       const suiting = services[service]?.ports.filter((one) => (one.protocol === "udp") === isUdp);
       const ports = suiting?.map((one) => one.port).join(", ") || "none";
-      const wanted = isUdp ? "which is not a UDP port of the service" : "which the service does not have";
+      const wanted = isUdp
+        ? "which is not a UDP port of the service"
+        : "which the service does not have";
       problems.warn(from.title, `${path}.port`, `is ${port}, ${wanted}: ${ports}`);
     }
     return found;
@@ -67,7 +69,10 @@ export class Backends {
     };
     const isHost = group === "networking.istio.io" && kind === "Hostname";
     if (!isHost && !(group === "" && kind === "Service"))
-      return warn("kind", `is ${kind} of group "${group}": only Service and Hostname can be backends`);
+      return warn(
+        "kind",
+        `is ${kind} of group "${group}": only Service and Hostname can be backends`,
+      );
     if (!isHost && !grants.allow(from, "Service", namespace, name))
       return warn(
         "namespace",

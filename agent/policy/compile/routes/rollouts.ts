@@ -93,7 +93,11 @@ export class Rollouts {
     );
     const blocks = allocated.filter((one) => one !== undefined);
     if (blocks.length < BLOCKS) {
-      this.#deps.problems.warn(title, "", "cannot be applied: this agent has no shared counters left");
+      this.#deps.problems.warn(
+        title,
+        "",
+        "cannot be applied: this agent has no shared counters left",
+      );
       return undefined;
     }
     const { cookie } = spec;

@@ -73,7 +73,8 @@ export class BackendTlsPolicies {
     const { hosts, services, problems } = this.#deps;
     const found = names.flatMap((host) => hosts.find(host, namespace) ?? []);
     const own = found.filter((service) => services[service]?.namespace === namespace);
-    if (own.length === 0) problems.warn(title, `${path}.name`, "names a service that does not exist");
+    if (own.length === 0)
+      problems.warn(title, `${path}.name`, "names a service that does not exist");
     for (const service of own) {
       const ports = services[service]?.ports ?? [];
       if (port !== undefined && !ports.some(({ name }) => name === port)) {

@@ -431,7 +431,10 @@ export class Clusters {
     const warn = (field: string, what: string): void =>
       problems.warn(ruleTitle, `spec.trafficPolicy.tls.${field}`, what);
     if (policy.tls === "outside" && source.hasAgent)
-      warn("mode", `bypasses the agent of ${id} and sends no identity: write ISTIO_MUTUAL for workloads`);
+      warn(
+        "mode",
+        `bypasses the agent of ${id} and sends no identity: write ISTIO_MUTUAL for workloads`,
+      );
     const mesh = this.#meshRoute(service, source, target, policy);
     if (policy.tls !== "mutual") return { mesh };
     if (mesh === undefined)

@@ -13,8 +13,7 @@ export function hboneProblem(
   { serviceAccount, lookup }: EndpointSource,
   { protocol, speaks }: PortSource,
 ): string | undefined {
-  if (serviceAccount === "")
-    return "its identity cannot be verified without a serviceAccount";
+  if (serviceAccount === "") return "its identity cannot be verified without a serviceAccount";
   if (lookup !== undefined) return "a host name is not supported yet";
   if (protocol === "udp") return "a UDP port is not supported yet";
   return speaks === "http2" ? "a port of HTTP2 or GRPC is not supported yet" : undefined;

@@ -337,8 +337,7 @@ function withLookup(
     problems.warn(title, "spec", `leaves out endpoint ${address}: ${why}`);
     return [];
   };
-  if (lookup === undefined)
-    return leaveOut("it is a host name, which needs resolution DNS");
+  if (lookup === undefined) return leaveOut("it is a host name, which needs resolution DNS");
   if (address.endsWith(".mesh"))
     return leaveOut("it is a mesh name, which the host's resolver cannot resolve");
   return [{ ...endpoint, address, lookup }];

@@ -33,13 +33,21 @@ export function compileConcurrencyLimit(
   if (first === undefined) return undefined;
   const owner = `${workload.namespace}/${workload.name}`;
   if (second !== undefined && rankOf(second) === rankOf(first))
-    problems.warn(second.title, "spec.selector", `is ignored for ${owner}: ${first.title} takes precedence`);
+    problems.warn(
+      second.title,
+      "spec.selector",
+      `is ignored for ${owner}: ${first.title} takes precedence`,
+    );
   const allocated = Array.from({ length: CALLER_BLOCKS + 1 }, (_, i) =>
     slots.take(`share|${owner}|${i}`),
   );
   const [slot, ...callerSlots] = allocated.filter((one) => one !== undefined);
   if (slot === undefined || callerSlots.length < CALLER_BLOCKS) {
-    problems.error(first.title, "", "cannot be applied: this agent has no shared counters left; remove limits");
+    problems.error(
+      first.title,
+      "",
+      "cannot be applied: this agent has no shared counters left; remove limits",
+    );
     return undefined;
   }
   const { maxRequests, queue, weights = [] } = first.spec;

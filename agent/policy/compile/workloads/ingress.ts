@@ -53,7 +53,11 @@ export function withIngress(
     if (pool === undefined || port.protocol === "udp") return port;
     const limits = poolAt(`${workload.namespace}/${workload.name}|${port.appPort}`, pool, deps);
     if (limits === undefined)
-      deps.problems.error(sidecar.title, "", "cannot be applied: this agent has no shared counters left");
+      deps.problems.error(
+        sidecar.title,
+        "",
+        "cannot be applied: this agent has no shared counters left",
+      );
     return { ...port, pool: limits };
   });
 }

@@ -61,7 +61,11 @@ function compileLimit(
   const key = `limit|${name}|${workload.namespace}/${workload.name}|${requests}/${perMs}/${burst}`;
   const slot = slots.take(key);
   if (slot === undefined)
-    problems.error(policy.title, "", "cannot be applied: this agent has no shared counters left; remove limits");
+    problems.error(
+      policy.title,
+      "",
+      "cannot be applied: this agent has no shared counters left; remove limits",
+    );
   return {
     name,
     to: (limit.to ?? []).map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),

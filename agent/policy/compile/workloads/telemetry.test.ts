@@ -58,7 +58,9 @@ test("a second Telemetry of one level, an unknown provider and a missing service
   const { client, warnings } = tracingOf(sampling(7) + second);
   expect(client?.client?.percent).toBe(7);
   expect(warnings).toEqual([
-    expect.stringMatching(/^Telemetry istio-system\/z "x" is not in the MeshConfig's `extensionProviders`/),
+    expect.stringMatching(
+      /^Telemetry istio-system\/z "x" is not in the MeshConfig's `extensionProviders`/,
+    ),
     expect.stringMatching(/^Telemetry istio-system\/z is ignored .* istio-system\/mesh is older/),
   ]);
   expect(tracingOf(sampling(7), providerDocuments("", "gone.example"))).toMatchObject({

@@ -296,7 +296,9 @@ test("a user outside any workload that uses every connection blocks no other use
     user = other;
     expect(request(mesh, dial)).toBe(ok());
   }
-  expect(mesh.client.warnings).toMatchObject([{ caller: "programs outside any workload (uid 1000)" }]);
+  expect(mesh.client.warnings).toMatchObject([
+    { caller: "programs outside any workload (uid 1000)" },
+  ]);
 });
 
 test("silent connections on one thread are evicted for clients on another", () => {

@@ -26,7 +26,8 @@ const REFRESH_MS = 5_000;
 export const REFUSED: ViewKind = {
   path: "refused",
   title: "Refused",
-  about: "Calls that agents refused in the last hour, the reasons, and the policy edit that would allow them.",
+  about:
+    "Calls that agents refused in the last hour, the reasons, and the policy edit that would allow them.",
   open(closed) {
     const [table, head] = [refusalTable(), reuseIfEqual()];
     const show = (page: RefusalsPage | RefusalPage): Child[] =>

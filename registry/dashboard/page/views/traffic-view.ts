@@ -120,7 +120,8 @@ class Traffic implements View {
       mesh.connected < mesh.hosts &&
         `${mesh.connected} of ${mesh.hosts} hosts report now. Only their reports count.`,
       ...(graph.notes.missing ?? []),
-      graph.notes.omitted > 0 && `${graph.notes.omitted} calls are not itemised because of the limit on edges.`,
+      graph.notes.omitted > 0 &&
+        `${graph.notes.omitted} calls are not itemised because of the limit on edges.`,
     ];
     setText(this.#partial, missing.filter(Boolean).join(" "));
   }
@@ -156,8 +157,7 @@ function retentionText(series: SeriesView, isOutOfRange: boolean): string {
     `One point is ${stepMs / 60_000} min. Times are in ${zone}.`,
     partial &&
       `Another config server's traffic is missing from ${partial.minutes} min, last at ${clockText(partial.lastAtMs / 1_000)}.`,
-    sinceMs > fromMs &&
-      `This server has data only since ${clockText(sinceMs / 1_000)}.`,
+    sinceMs > fromMs && `This server has data only since ${clockText(sinceMs / 1_000)}.`,
   ]
     .filter(Boolean)
     .join(" ");
