@@ -89,7 +89,7 @@ test("login with a wrong operator token fails and stores nothing", async () => {
     "wrong",
   ];
   const ran = await meshctl(...words);
-  expect(ran).toMatchObject({ exitCode: 1, err: expect.stringContaining("operator's token") });
+  expect(ran).toMatchObject({ exitCode: 1, err: expect.stringContaining("operator token is unknown") });
   expect(readFileSync(env.IRONMESH_CONFIG, "utf8")).not.toContain("wrong");
 });
 
@@ -318,7 +318,7 @@ test("an operator is created, logs in from standard input, is warned before expi
   );
   const refused = await runMeshctl(["status"], { env: ann });
   expect(refused.exitCode).toBe(1);
-  expect(refused.err).toContain("it was revoked");
+  expect(refused.err).toContain("unknown or revoked");
   expect(refused.err).toContain("meshctl operator create NAME");
   expect((await meshctl("audit")).out).toMatch(/ server\/root +revoke operator ann$/m);
 });

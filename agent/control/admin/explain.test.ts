@@ -39,7 +39,7 @@ test("a recorded decision is explained, and an unknown or invalid id gives a cle
   for (const text of ["", "x", "../status", `${id}/..`, "a".repeat(100)])
     expect(await handler.explain(text)).toEqual({
       ok: false,
-      error: expect.stringContaining("no decision id"),
+      error: expect.stringContaining("not a valid decision id"),
     });
 });
 

@@ -55,7 +55,7 @@ test("a manifest signed by a host or a workload of the same mesh is refused", as
     hostIdentity("mesh.test", "vm-2"),
     "spiffe://mesh.test/ns/default/sa/config-server",
   ]) {
-    expect(await reasonFor(await signedBy(identity))).toContain("no config server");
+    expect(await reasonFor(await signedBy(identity))).toContain("not a config server");
   }
 });
 

@@ -305,7 +305,7 @@ test("an agent rejected as a clone warns with a hint, retries slowly, and clears
   const closed = { code: CLONE_CLOSE_CODE, text: cloneReason("10.0.0.7") };
   world.last.events.onClose("closed", closed);
   expect(world.session.warning).toMatchObject({
-    found: expect.stringContaining("another machine is connected as vm-1, at 10.0.0.7"),
+    found: expect.stringContaining("another machine is connected as vm-1, from 10.0.0.7"),
     next: expect.stringContaining("meshctl join"),
   });
   const { length } = world.dialled;

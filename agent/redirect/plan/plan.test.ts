@@ -219,7 +219,7 @@ describe("an impossible plan is rejected with a reason", () => {
     ["an app on the SSH session's port", workload({ appPorts: [22] }), "SSH session"],
     ["a slice that is none", workload({ owner: { is: "slice", slice: "../x" } }), "not a slice"],
     ["text in a name that would end a comment", workload({ name: 'x" -j ACCEPT' }), "name"],
-    ["an endpoint that is no address", { endpoints: [["10.0.0.1 }", 80]] }, "no endpoint"],
+    ["an endpoint that is no address", { endpoints: [["10.0.0.1 }", 80]] }, "not a valid endpoint"],
     [
       "a range that is none",
       { ...ALL, exclusions: { uids: [], cidrs: ["10.0.0.0/33"], ports: [] } },

@@ -156,7 +156,7 @@ test("agent checks: not running, version skew, no snapshot, rejected config, rep
   expect(only(withStatus({ problems: ["spec.http is odd"] })).found).toContain("spec.http is odd");
   expect(only(withStatus({ threadsReplaced: 2 })).level).toBe("warning");
   const closed = [{ document: "AuthorizationPolicy a/b", unknown: ["spec.x"] }];
-  expect(only(withStatus({ failClosed: closed })).found).toContain("does not know spec.x");
+  expect(only(withStatus({ failClosed: closed })).found).toContain("does not support spec.x");
   expect(only(withAgent({ uid: 0 })).level).toBe("error");
 });
 

@@ -118,7 +118,7 @@ test("an invalid explain query fails with a suggestion", async () => {
     [["--from", "web", "--to", "shpo"], 1, "did you mean shop?"],
     [["--from", "web", "--to", "shop", "--port", "81"], 1, "its ports: 80; choose one with --port"],
     [["--from", "web", "--to", "shop", "--tcp"], 1, "port 20002 speaks HTTP"],
-    [["--from", "web", "--to", "shop", "--sni", "shop"], 1, "port 20002 is not of TLS"],
+    [["--from", "web", "--to", "shop", "--sni", "shop"], 1, "port 20002 is not a TLS port"],
     [["--from", "web", "--to", "shop", "--sni", "a/b"], 1, '"a/b" is not a server name'],
     [["--from", "web", "--to", "shop", "--path", "a"], 1, "must begin with `/`"],
     [["nonsense"], 1, "x-ironmesh-decision or the agent's log"],

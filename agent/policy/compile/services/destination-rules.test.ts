@@ -32,7 +32,7 @@ ${rules.join("")}`);
   expect(warningsWith(rule("outside", "v1"))).toEqual([]);
   // The rule is in the callers' namespace, but processes outside any Workload have no namespace.
   expect(warningsWith(rule("default", "v1"))).toEqual([
-    "is v1, which DestinationRules for shop.example declare only for clients in default: write one in outside for all",
+    "is v1, which DestinationRules for shop.example declare only for clients in default: write one in outside for all clients",
   ]);
   const hidden = rule("outside", "v1").replace("spec: {", "spec: { exportTo: [.],");
   expect(warningsWith(hidden)[0]).toEndWith("for clients in outside alone: widen its exportTo");

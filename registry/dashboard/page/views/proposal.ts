@@ -66,7 +66,7 @@ function parts({
     h("div", { class: "cards" }, ...cards),
     ...(rows.length === 0
       ? []
-      : [h("h2", {}, "Left alone"), h("table", {}, h("tbody", {}, ...rows))]),
+      : [h("h2", {}, "Excluded"), h("table", {}, h("tbody", {}, ...rows))]),
     h("details", {}, h("summary", {}, "As YAML"), h("pre", { class: "mono" }, yaml)),
   ];
 }
