@@ -287,7 +287,7 @@ function takeAppResponse(text: string, tries: readonly Seen[]): string {
     const taken = matchResponse(text, seen, tries);
     if (taken !== undefined) return taken.rest;
   }
-  throw new Error("asked of a malformed response");
+  throw new Error("asked of an answer that is none");
 }
 
 function takeTunnel(text: string, tries: readonly Seen[]): string {

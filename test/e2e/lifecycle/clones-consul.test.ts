@@ -48,7 +48,7 @@ if (isFull)
       expect((await status()).version).toBe(version);
       await eventually("it is told", async () =>
         (await mesh.statusOfCopy()).stdout.includes(
-          `another machine is connected as b, at ${ADDRESS.b}`,
+          `another machine is connected as b, from ${ADDRESS.b}`,
         ),
       );
     });

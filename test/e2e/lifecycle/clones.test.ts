@@ -48,7 +48,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
     expect(output).toContain(`a copy of this machine at ${ADDRESS.c} is refused`);
     const there = await mesh.statusOfCopy();
     expect(there.code).toBe(1);
-    expect(there.stdout).toContain(`another machine is connected as b, at ${ADDRESS.b}`);
+    expect(there.stdout).toContain(`another machine is connected as b, from ${ADDRESS.b}`);
     expect(mesh.log("copy")).toContain("meshctl token create");
   });
 

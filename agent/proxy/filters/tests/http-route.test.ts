@@ -332,7 +332,7 @@ spec: { hosts: [edge], serviceAccount: caller, process: { user: ${namespace} } }
     within(at("port: 80"), [["default", "GET /; host: v1", "200 v2"]]);
     const other = within(at("port: 81"), [["default", "GET /; host: v1", "200 v1"]]);
     expect(warningsOf(other)).toEqual([
-      "HTTPRoute default/web: spec.parentRefs[0] names a port that Service default/v1 has not",
+      "HTTPRoute default/web: spec.parentRefs[0] names a port that Service default/v1 does not have",
     ]);
   });
 

@@ -243,7 +243,7 @@ describe("HTTPS listeners", () => {
     expect(same.response("GET /; host: a.example.com", 443, "a.example.com")).toBe(
       "nobody listens",
     );
-    const mean = "clients of port 443 could mean either";
+    const mean = "they conflict on port 443";
     expect(warningsOf(same)).toEqual([
       "HTTPRoute default/web: spec.parentRefs[0].name means Gateway default/public, none of whose listeners is served",
       `Gateway default/public: spec.listeners[0] is not served, nor is listener passed: ${mean}`,
