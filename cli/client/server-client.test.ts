@@ -89,7 +89,10 @@ test("login with a wrong operator token fails and stores nothing", async () => {
     "wrong",
   ];
   const ran = await meshctl(...words);
-  expect(ran).toMatchObject({ exitCode: 1, err: expect.stringContaining("operator token is unknown") });
+  expect(ran).toMatchObject({
+    exitCode: 1,
+    err: expect.stringContaining("operator token is unknown"),
+  });
   expect(readFileSync(env.IRONMESH_CONFIG, "utf8")).not.toContain("wrong");
 });
 

@@ -35,7 +35,7 @@ ${rules.join("")}`);
     "is v1, which DestinationRules for shop.example declare only for clients in default: write one in outside for all clients",
   ]);
   const hidden = rule("outside", "v1").replace("spec: {", "spec: { exportTo: [.],");
-  expect(warningsWith(hidden)[0]).toEndWith("for clients in outside alone: widen its exportTo");
+  expect(warningsWith(hidden)[0]).toEndWith("only for clients in outside: widen its exportTo");
   expect(warningsWith(rule("default", "v2"), rule("outside", "v1"))).toEqual([
     "is v1, which no DestinationRule for shop.example declares for clients in default, which has a rule of its own",
   ]);
