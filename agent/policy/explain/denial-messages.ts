@@ -6,16 +6,16 @@ type DenialMessage = Pick<DecisionResponse, "reason" | "next">;
 /** Returns the explanation and next step for a reason code. */
 export function denialMessage(code: string): DenialMessage {
   const [kind = "", name] = code.split(" ", 2);
-  if (name !== undefined && kind === "outside_too_long")
+  if (name !== undefined && kind === "ext_authz_too_long")
     return {
       reason: `the body is too large for the ext_authz provider ${name}, which requires the whole body`,
       next: "raise `maxRequestBytes` of the provider in the MeshConfig, or set `allowPartialMessage`",
     };
-  if (name !== undefined && kind.startsWith("outside_"))
+  if (name !== undefined && kind.startsWith("ext_authz_"))
     return {
-      reason: `the ext_authz provider ${name} ${kind === "outside_denied" ? "denied it" : "gave no decision, and it does not fail open"}`,
+      reason: `the ext_authz provider ${name} ${kind === "ext_authz_denied" ? "denied it" : "gave no decision, and it does not fail open"}`,
       next:
-        kind === "outside_denied"
+        kind === "ext_authz_denied"
           ? "ask the provider's operator: it received the client, the method, the path and the headers"
           : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig",
     };
