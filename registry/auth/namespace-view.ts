@@ -1,7 +1,7 @@
 // Looks up which services a namespace owns and which hosts admins have shared with it. Pure; used
 // by writer-rules.ts.
+import { kindOf } from "../../agent/api/kinds.ts";
 import {
-  kindOf,
   readGateway,
   readKubernetesGateway,
   readRequestAuthentication,
@@ -119,7 +119,8 @@ export class NamespaceView {
     if (found === undefined) return [];
     return readGateway(found).servers.flatMap(({ hosts, port }) =>
       hosts.map(readServerHost).map(({ host, namespace }) => ({
-        ...{ host, port: port.number },
+        host,
+        port: port.number,
         namespace: namespace === "." ? found.metadata.namespace : namespace,
       })),
     );
@@ -167,7 +168,8 @@ function indexOf(documents: readonly ResourceDocument[]): MeshIndex {
   const declared = [...all("Workload"), ...all("TaskWorkload")].flatMap((document) => {
     const { namespace } = document.metadata;
     return serviceNamesOf(document).map((name) => ({
-      ...{ name, namespace },
+      name,
+      namespace,
       host: meshHost(name, namespace),
     }));
   });

@@ -1,8 +1,9 @@
 // Starts, advances and ends the steps of `meshctl adopt --apply`. The deadline is stored, so any
 // server undoes an overdue step, even after a restart.
 
+import { typeOf } from "../../agent/api/kinds.ts";
 import { sourceOf } from "../../agent/api/operator/discovered.ts";
-import { refOf, titleOf, typeOf } from "../../agent/api/resource.ts";
+import { refOf, titleOf } from "../../agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "../../agent/api/schema/constants.ts";
 import {
   isPendingPhase,
@@ -122,12 +123,21 @@ export class AdoptController {
         message: `the step would take over all traffic of the service ${found.name} from the source ${sourceOf(found)}: rename the service in the file, or declare it with \`meshctl apply\``,
       });
     const step: StepRecord = {
-      ...{ id: crypto.randomUUID().slice(0, 13), by, checks, phase: "preparing" },
+      id: crypto.randomUUID().slice(0, 13),
+      by,
+      checks,
+      phase: "preparing",
       put: withCreationTimes(documents, stored, nowMs),
-      ...{ remove, content, isLocating: callersOf({ checks }).length > 0 },
+      remove,
+      content,
+      isLocating: callersOf({ checks }).length > 0,
       replaces: documents.map(refOf).filter((ref) => stored.has(ref)),
-      ...{ version: state.version, sinceMs: nowMs, untilMs: nowMs + PREPARES_MAX_MS },
-      ...{ ready: [], passed: [], notes: [] },
+      version: state.version,
+      sinceMs: nowMs,
+      untilMs: nowMs + PREPARES_MAX_MS,
+      ready: [],
+      passed: [],
+      notes: [],
     };
     const whole = { put: step.put, remove: step.remove, putHosts: [], what: ["adopt"] };
     const busy = this.#refuseStart(state, checks.host);

@@ -103,3 +103,10 @@ export const backendTlsPolicySpec = fields(
   { notYet: { options: "" } },
 );
 export type BackendTlsPolicySpec = z.infer<typeof backendTlsPolicySpec>;
+
+export const backendTlsPolicySchema = {
+  spec: backendTlsPolicySpec,
+  description:
+    "Makes Gateway API Gateways use TLS to a backend service. Clients in the mesh and Istio's Gateways use DestinationRules instead. A DestinationRule with `tls` for the same service takes precedence.",
+  example: "backend-tls-policy.yaml",
+};

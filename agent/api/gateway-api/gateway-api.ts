@@ -12,7 +12,6 @@ import {
   list,
   nonEmpty,
   nonEmptyList,
-  port,
   type Report,
 } from "../schema/schema-parts.ts";
 import { backendTls, gatewayTls, listenerTls } from "./listener-tls.ts";
@@ -224,3 +223,22 @@ export const referenceGrantSpec = fields({
   ).describe("Resources in this namespace that may be referenced. Any entry may match."),
 });
 export type ReferenceGrantSpec = z.infer<typeof referenceGrantSpec>;
+
+export const kubernetesGatewaySchema = {
+  spec: listenersSpec,
+  description:
+    "The Kubernetes Gateway API's equivalent of Istio's Gateway. HTTPRoutes route its requests. Every Workload with `process: {agent: true}` serves it. A Workload with the label `gateway.networking.k8s.io/gateway-name` serves only the Gateway of that name in its namespace. Its short name in `meshctl` is `gtw`.",
+  example: "gateway-api.yaml",
+};
+
+export const gatewayClassSchema = {
+  spec: gatewayClassSpec,
+  description:
+    "Names the controller that serves the Gateways of a class. It is optional: the mesh serves a Gateway whose class is not defined.",
+};
+
+export const referenceGrantSchema = {
+  spec: referenceGrantSpec,
+  description:
+    "Lets routes in other namespaces refer to Services in this one, and lets Gateways in other namespaces use its certificates. Certificates are identified by name only, and a name means the same certificate in every namespace.",
+};

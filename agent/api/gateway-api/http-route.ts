@@ -201,3 +201,10 @@ export const httpRouteSpec = fields(
   { notYet: { useDefaultGateways: "" } },
 );
 export type HttpRouteSpec = z.infer<typeof httpRouteSpec>;
+
+export const httpRouteSchema = {
+  spec: httpRouteSpec,
+  description:
+    "Routes requests that arrive at a Gateway API Gateway, or at a Service from within the mesh. A VirtualService for the same Service takes precedence. Applying a route that attaches to nothing gives a warning.",
+  example: "gateway-api.yaml",
+};

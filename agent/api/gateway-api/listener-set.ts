@@ -19,3 +19,10 @@ export const listenerSetSpec = fields({
   ),
 });
 export type ListenerSetSpec = z.infer<typeof listenerSetSpec>;
+
+export const listenerSetSchema = {
+  spec: listenerSetSpec,
+  description:
+    "Adds listeners to a Gateway API Gateway, so that each team can manage its own. The Gateway's `allowedListeners` selects the ListenerSets that it accepts. An `XListenerSet` of `gateway.networking.x-k8s.io/v1alpha1` is stored as a ListenerSet.",
+  example: "listener-set.yaml",
+};

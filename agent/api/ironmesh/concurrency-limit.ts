@@ -47,3 +47,10 @@ export const concurrencyLimitSpec = fields({
     ),
 });
 export type ConcurrencyLimitSpec = z.infer<typeof concurrencyLimitSpec>;
+
+export const concurrencyLimitSchema = {
+  spec: concurrencyLimitSpec,
+  description:
+    "Limits a workload's concurrent requests and queues the excess fairly. The destination host's agent enforces it. Below the limit, every request is admitted. At the limit, requests wait, and the client with the fewest active requests for its weight goes next. A client that sends 50 times its share only lengthens its own queue. A request that cannot be served in time gets 429 with `retry-after` and the flag RL. Clients are distinguished by identity, or by address if they have none. This limit is checked last, so requests that policies or RateLimits reject do not count. Opaque TCP is not limited. The most specific resource applies: selector, then namespace, then the root namespace `istio-system`.",
+  example: "concurrency-limit.yaml",
+};

@@ -236,3 +236,10 @@ export const meshConfigSpec = fields(
 );
 export type MeshConfigSpec = z.infer<typeof meshConfigSpec>;
 export type ExtensionProviderSpec = NonNullable<MeshConfigSpec["extensionProviders"]>[number];
+
+export const meshConfigSchema = {
+  spec: meshConfigSpec,
+  description:
+    "Holds the mesh-wide settings. A mesh has one: `metadata: { name: mesh, namespace: istio-system }`. Its fields are those of Istio's MeshConfig, which Istio stores in the ConfigMap `istio`. The annotation `ironmesh.dev/trace-url`, such as `https://jaeger.example/trace/{traceId}`, links recorded requests in the dashboard to their traces.",
+  example: "mesh-config.yaml",
+};

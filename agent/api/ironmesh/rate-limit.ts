@@ -99,3 +99,10 @@ export const rateLimitSpec = fields({
     .describe("A request passes only if every limit that applies to it has capacity left."),
 });
 export type RateLimitSpec = z.infer<typeof rateLimitSpec>;
+
+export const rateLimitSchema = {
+  spec: rateLimitSpec,
+  description:
+    "Limits a workload's request rate. The destination host's agent enforces it, across all its threads and for that host only: a service on three hosts accepts three times the rate. An excess request gets 429 with `retry-after` and `x-ratelimit-limit`, `-remaining` and `-reset`. Logs and metrics show the flag RL. Limits are checked after authorization, so denied requests do not count. Opaque TCP is not limited. A resource in the root namespace `istio-system` applies to all namespaces.",
+  example: "rate-limit.yaml",
+};

@@ -79,3 +79,10 @@ export const rolloutSpec = fields({
     ),
 }).check(across(checkRollout));
 export type RolloutSpec = z.infer<typeof rolloutSpec>;
+
+export const rolloutSchema = {
+  spec: rolloutSpec,
+  description:
+    "Shifts requests from one version of a service to the next in steps. It rolls back at once if the new version fails more often or is slower. It applies to HTTP routes that lead to `from` or to its whole service, and overrides their weights between the two versions. Routes that lead only to `to` are unchanged. `meshctl rollout` shows, pauses, promotes and aborts it.",
+  example: "rollout.yaml",
+};

@@ -68,3 +68,10 @@ export const taskWorkloadSpec = fields({
 );
 
 export type TaskWorkloadSpec = z.infer<typeof taskWorkloadSpec>;
+
+export const taskWorkloadSchema = {
+  spec: taskWorkloadSpec,
+  description:
+    "Gives Mesos or Nomad tasks an identity. The server creates a Workload for each selected task on the host that runs it, if that host is granted the account. If several TaskWorkloads select a task, the oldest applies. See docs/tasks/platforms.md.",
+  example: "task-workload.yaml",
+};

@@ -208,3 +208,10 @@ export const workloadSpec = fields({
 export type WrittenWorkloadSpec = z.infer<typeof workloadSpec>;
 /** As readWorkload() returns it. The config server turns `hostSelector` into `hosts`, so agents never see a selector. */
 export type WorkloadSpec = WrittenWorkloadSpec & { hosts: string[] };
+
+export const workloadSchema = {
+  spec: workloadSpec,
+  description:
+    "Gives processes on mesh hosts an identity and declares the services that they back. Subsets and selectors match the labels in `metadata.labels`, such as `app` and `version`. Only declared ports are reachable over the mesh.",
+  example: "workloads.yaml",
+};

@@ -323,3 +323,10 @@ export const destinationRuleSpec = fields(
 
 export type DestinationRuleSpec = z.infer<typeof destinationRuleSpec>;
 export type TrafficPolicySpec = z.infer<typeof trafficPolicy>;
+
+export const destinationRuleSchema = {
+  spec: destinationRuleSpec,
+  description:
+    "Defines the subsets of a service, and load balancing, limits and outlier detection for its endpoints. The client's agent applies it. Rules for the same host and namespace are merged: subsets are combined, and the first traffic policy wins.",
+  example: "canary.yaml",
+};

@@ -123,3 +123,10 @@ export const gatewaySpec = fields({
 type ServerSpec = z.infer<typeof server>;
 export type GatewaySpec = z.infer<typeof gatewaySpec>;
 export type GatewayServerSpec = ServerSpec;
+
+export const gatewaySchema = {
+  spec: gatewaySpec,
+  description:
+    "Defines the ports on which gateway hosts accept external clients. A host serves a Gateway if it runs a Workload with `process: {agent: true}` whose labels match the selector. Several hosts can serve one Gateway. VirtualServices that list it in `gateways` route its requests. That Workload's AuthorizationPolicies, RequestAuthentications and limits apply to the Gateway's clients.",
+  example: "gateway.yaml",
+};

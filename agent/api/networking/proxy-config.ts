@@ -21,3 +21,9 @@ export const proxyConfigSpec = fields({
     .describe("Ignored with a warning: agents run from the host's executable, not from an image."),
 });
 export type ProxyConfigSpec = z.infer<typeof proxyConfigSpec>;
+
+export const proxyConfigSchema = {
+  spec: proxyConfigSpec,
+  description:
+    "Sets the number of threads that carry the traffic of workloads. The ProxyConfig that selects a workload applies, then its namespace's, then that of the root namespace `istio-system`.",
+};

@@ -225,3 +225,14 @@ function checkDynamicDns({ hosts, ports }: ResolutionFields, report: Report): vo
 
 export type ServiceEntrySpec = z.infer<typeof serviceEntrySpec>;
 export type WorkloadEntrySpec = z.infer<typeof workloadEntrySpec>;
+
+export const serviceEntrySchema = {
+  spec: serviceEntrySpec,
+  description: "Declares a service that no Workload backs, such as an external database or an API on the internet.",
+  example: "outside-tls.yaml",
+};
+
+export const workloadEntrySchema = {
+  spec: workloadEntrySpec,
+  description: "Declares a machine without an agent. A ServiceEntry selects it by its labels.",
+};

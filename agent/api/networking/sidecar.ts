@@ -217,3 +217,10 @@ export const sidecarSpec = fields({
 });
 
 export type SidecarSpec = z.infer<typeof sidecarSpec>;
+
+export const sidecarSchema = {
+  spec: sidecarSpec,
+  description:
+    "Limits the services that workloads can see, and sets the policy for their other outbound traffic. The client's agent applies it. It is not a security boundary: use an AuthorizationPolicy to control access to a service.",
+  example: "sidecar.yaml",
+};

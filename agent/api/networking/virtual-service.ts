@@ -279,3 +279,10 @@ export type HttpRouteSpec = z.infer<typeof httpRoute>;
 export type TcpRouteSpec = z.infer<typeof tcpRoute>;
 export type TlsRouteSpec = z.infer<typeof tlsRoute>;
 export type DestinationSpec = z.infer<typeof destination>;
+
+export const virtualServiceSchema = {
+  spec: virtualServiceSpec,
+  description:
+    "Routes the requests for a host: matches, weighted splits, rewrites, retries and timeouts. The client's agent applies it. If several VirtualServices name one host, the oldest applies (then the first by name), and the others get a warning.",
+  example: "canary.yaml",
+};

@@ -152,3 +152,10 @@ export const requestAuthenticationSpec = fields(
 ).check(across(checkSelectorOrTargets));
 export type RequestAuthenticationSpec = z.infer<typeof requestAuthenticationSpec>;
 export type JwtRuleSpec = NonNullable<RequestAuthenticationSpec["jwtRules"]>[number];
+
+export const requestAuthenticationSchema = {
+  spec: requestAuthenticationSpec,
+  description:
+    "Lists the trusted issuers of end-user tokens (JWT). The destination host's agent enforces it on HTTP requests. A request without a token passes: use an AuthorizationPolicy to require one. An invalid token gets 401 with `www-authenticate`, and a token for another audience gets 403. CORS preflights pass. A resource in the root namespace `istio-system` applies to all namespaces.",
+  example: "end-users.yaml",
+};

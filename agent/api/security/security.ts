@@ -249,3 +249,17 @@ export const authorizationPolicySpec = fields(
 );
 export type AuthorizationPolicySpec = z.infer<typeof authorizationPolicySpec>;
 export type AuthorizationRuleSpec = z.infer<typeof rule>;
+
+export const peerAuthenticationSchema = {
+  spec: peerAuthenticationSpec,
+  description:
+    "Sets whether clients must use mTLS. The most specific setting applies: port, then selector, then namespace, then the root namespace `istio-system`. The default is PERMISSIVE.",
+  example: "strict-mtls.yaml",
+};
+
+export const authorizationPolicySchema = {
+  spec: authorizationPolicySpec,
+  description:
+    "Controls access to a workload. The destination host's agent enforces it. A policy in the root namespace `istio-system` applies to all namespaces. A denied HTTP request gets 403 with the policy's name, and a denied TCP connection is closed.",
+  example: "authorize-reviews.yaml",
+};

@@ -162,3 +162,10 @@ export const telemetrySpec = fields(
 export type TelemetrySpec = z.infer<typeof telemetrySpec>;
 export type TracingSpec = z.infer<typeof tracing>;
 export type WorkloadMode = z.infer<typeof workloadMode>;
+
+export const telemetrySchema = {
+  spec: telemetrySpec,
+  description:
+    "Configures the metrics, traces and access logs of workloads. Up to three apply, and each overrides the previous one: that of the root namespace `istio-system`, that of the workload's namespace, and the one that selects the workload. If one level has several, the oldest applies. See docs/tasks/tracing.md.",
+  example: "tracing.yaml",
+};

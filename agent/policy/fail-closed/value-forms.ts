@@ -162,8 +162,13 @@ const isListener = ({ protocol, tls, allowedRoutes }: Mapping): boolean =>
   orNone(onlyWith(["namespaces", "kinds"]))(allowedRoutes);
 
 const FILTERS = [
-  ...["type", "requestHeaderModifier", "responseHeaderModifier", "requestRedirect"],
-  ...["urlRewrite", "requestMirror", "cors"],
+  "type",
+  "requestHeaderModifier",
+  "responseHeaderModifier",
+  "requestRedirect",
+  "urlRewrite",
+  "requestMirror",
+  "cors",
 ];
 const isRouteRule = ({ matches, filters }: Mapping): boolean =>
   orNone(everyWith(["path", "method", "headers", "queryParams"]))(matches) &&
@@ -212,7 +217,10 @@ export const FORMS = {
     ["Service", "ServiceEntry"].includes(String(kind)),
   ),
   backendValidation: onlyWith([
-    ...["hostname", "caCertificateRefs", "wellKnownCACertificates", "subjectAltNames"],
+    "hostname",
+    "caCertificateRefs",
+    "wellKnownCACertificates",
+    "subjectAltNames",
   ]),
   backendTls: isBackendTls,
   gatewayTls: (value: unknown) =>
@@ -231,6 +239,8 @@ export const FORMS = {
 } as const satisfies Readonly<Record<string, Form>>;
 
 export type FormName = keyof typeof FORMS;
+/** The form of a field's value, or its allowed values, which are announced individually. */
+export type FieldForm = FormName | readonly string[];
 
 /** Returns the form of a condition's values, which depends on its key. */
 export function conditionForm(key: unknown): Form {
