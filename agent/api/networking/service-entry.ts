@@ -228,7 +228,8 @@ export type WorkloadEntrySpec = z.infer<typeof workloadEntrySpec>;
 
 export const serviceEntrySchema = {
   spec: serviceEntrySpec,
-  description: "Declares a service that no Workload backs, such as an external database or an API on the internet.",
+  description:
+    "Declares a service that no Workload backs, such as an external database or an API on the internet.",
   example: "outside-tls.yaml",
 };
 
