@@ -1,5 +1,5 @@
 // Generates docs/reference/resources.md from the schemas, so that the reference matches the validation.
-// test/docs/write-resource-docs.ts writes the file.
+// test/docs/write-reference.ts writes the file.
 import * as z from "zod";
 import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
 import { KIND_NAMES, KINDS, type Kind } from "./kinds.ts";

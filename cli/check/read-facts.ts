@@ -44,6 +44,7 @@ const AGENT_MS = 800;
 const SETTLE_MS = 800;
 /** Longer than the DNS capture lease of an agent that has just died. */
 const RESOLVER_MS = 1_700;
+const AGENT_LOG = "journalctl -u ironmesh-agent -n 50";
 
 export interface CheckGiven {
   /** Agent options that locate the agent. If it responds, its actual options are used. */
@@ -138,7 +139,7 @@ const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<
 const failed = (error: unknown): Result<never, NotChecked> =>
   err({
     why: messageOf(error),
-    next: "run `meshctl check` again: the process that it queried may have just exited",
+    next: "run `meshctl check` again: a process may have exited during the check",
   });
 
 function within<T>(ms: number, wanted: Promise<T>, instead: () => T): Promise<T> {
@@ -193,7 +194,8 @@ async function queryAgent(
   } catch (error) {
     if (error instanceof StaleAdminSocket) return undefined;
     if (!(error instanceof CommandFailure)) throw error;
-    return err({ why: error.message, next: error.next ?? AS_ROOT.next });
+    // The client's own hint names --admin, which this command does not have.
+    return err({ why: error.message, next: isRoot() ? AGENT_LOG : AS_ROOT.next });
   }
 }
 

@@ -75,7 +75,7 @@ export class AdminClient {
     throw new CommandFailure(
       `the agent answered ${status}: ${body.trim().slice(0, 200)}`,
       status === 503
-        ? "it has not been told a configuration yet: `meshctl status --agent` says whether it reaches its server"
+        ? "the agent has no configuration yet; `meshctl status --agent` shows whether it reaches its server"
         : undefined,
     );
   }
@@ -100,6 +100,6 @@ function unreachable(path: string, error: NodeJS.ErrnoException): CommandFailure
   const Failure = error.code === "ECONNREFUSED" ? StaleAdminSocket : CommandFailure;
   return new Failure(
     `no agent answers at ${path}: ${error.code ?? error.message}`,
-    "is `meshctl agent` running on this host? name another socket with --admin PATH",
+    "check `systemctl status ironmesh-agent`, or name another socket with --admin PATH",
   );
 }

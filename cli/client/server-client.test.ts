@@ -254,7 +254,7 @@ test("apply names the host and field that an agent cannot enforce; after --force
     /vm-old .*CLOSED: PeerAuthentication istio-system\/all \(spec\.mtls\.mode\)/,
   );
   agent.socket.close();
-  expect((await meshctl("expel", "vm-old")).exitCode).toBe(0);
+  expect((await meshctl("host", "remove", "vm-old")).exitCode).toBe(0);
   expect((await meshctl("delete", "-f", everywhere)).exitCode).toBe(0);
 });
 
@@ -317,7 +317,7 @@ test("an operator is created, logs in from standard input, is warned before expi
   const local = ["--state-dir", join(directory, "server")];
   expect((await meshctl("operator", "list", ...local)).out).toMatch(/^ann +admin +admin /m);
   expect((await meshctl("operator", "revoke", "ann", ...local)).out).toContain(
-    "no operator any more",
+    "no longer an operator",
   );
   const refused = await runMeshctl(["status"], { env: ann });
   expect(refused.exitCode).toBe(1);

@@ -29,7 +29,7 @@ function parseWindow(text: string): number {
 }
 
 export const windowOption = (seconds: number): Option =>
-  new Option("-w, --window <time>", "10s to 1h")
+  new Option("-w, --window <time>", "time window of the figures, from 10s to 1h")
     .argParser(parseWindow)
     .default(seconds, `${seconds}s`);
 
@@ -112,12 +112,13 @@ export function statTable({ nodes, edges }: GraphView, colours?: HealthColours):
       colours,
       called.map(({ health }) => health),
     ),
-    empty: "no service is declared yet: apply a Workload (docs/reference/resources.md)",
+    empty:
+      "no service is declared yet: apply a Workload (/usr/share/doc/ironmesh/docs/reference/resources.md)",
   };
 }
 
 const NOTHING =
-  "no traffic was reported yet: agents tell every 5 s of what goes through them; `meshctl status` shows who is connected";
+  "no traffic was reported yet: agents report their traffic every 5 s; `meshctl status` shows which are connected";
 
 const MTLS: Readonly<Record<EdgeView["mtls"], string>> = {
   all: "yes",

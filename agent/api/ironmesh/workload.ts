@@ -74,7 +74,7 @@ const processes = fields(
     notYet: {
       systemdUnit:
         "systemd recreates a unit's cgroup on each restart, so rules cannot match it; write the unit's `user`, or `slice`",
-      mesosTask: "write a TaskWorkload (docs/tasks/platforms.md)",
+      mesosTask: "write a TaskWorkload (/usr/share/doc/ironmesh/docs/tasks/platforms.md)",
     },
   },
 ).check(

@@ -26,7 +26,10 @@ export function denialMessage(code: string): DenialMessage {
         reason: `the end user's token is not a valid JWT: ${code}`,
         next: "check whether the client sends an opaque token or another format: it must be a signed JWT (RFC 7519)",
       }
-    : { reason: `it was refused: ${code}`, next: "see docs/operations/troubleshooting.md" };
+    : {
+        reason: `it was refused: ${code}`,
+        next: "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md",
+      };
 }
 
 /**
@@ -256,7 +259,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "an HBONE peer sent no server name, and this host's workloads have several identities, so no certificate could be chosen",
-      next: "have the peer send the server name of the workload's port as SNI (docs/tasks/traffic.md, HBONE), or give the workload its own host or account",
+      next: "have the peer send the server name of the workload's port as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE), or give the workload its own host or account",
     },
   ],
   [
@@ -270,7 +273,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "another_identity",
     {
       reason: "an HBONE peer connected to one workload and requested a port of another",
-      next: "open a separate connection to that workload, with its server name as SNI (docs/tasks/traffic.md, HBONE)",
+      next: "open a separate connection to that workload, with its server name as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE)",
     },
   ],
   [
@@ -299,7 +302,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "a client connected directly to one of the agent's listeners: a loop, or an attempt to use a workload's identity",
-      next: "dial the service by its name; the agent's own ports (docs/operations/ports.md) serve redirected connections only",
+      next: "dial the service by its name; the agent's own ports (/usr/share/doc/ironmesh/docs/operations/ports.md) serve redirected connections only",
     },
   ],
 ]);

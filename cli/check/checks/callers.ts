@@ -27,7 +27,7 @@ export function checkCallers(facts: Facts): readonly Finding[] {
     ...callers.confined.map((unit) =>
       warning(
         "confined",
-        `${unit} is not allowed to connect to this host (IPAddressDeny=), where the agent listens: its connections to mesh services hang`,
+        `${unit} may not connect to the local agent (IPAddressDeny=), so its calls to mesh services hang`,
         `systemctl set-property ${unit} IPAddressAllow="${ALLOWED}"`,
       ),
     ),
@@ -37,8 +37,8 @@ export function checkCallers(facts: Facts): readonly Finding[] {
       .map(({ address, port, process: { name, pid, uid } }) =>
         warning(
           "opened-as-root",
-          `${name} (pid ${pid}) runs as uid ${uid} and calls ${address}:${port} by a socket that root opened: policies see root, not a Workload of uid ${uid}`,
-          "name its slice in the Workload (`process: { slice: NAME.slice }`), write `Slice=NAME.slice` into its unit, enable the slice and restart the unit: docs/tasks/workloads.md",
+          `${name} (pid ${pid}) runs as uid ${uid} and calls ${address}:${port} through a socket that root opened: policies see root, not a Workload of uid ${uid}`,
+          "name its slice in the Workload (`process: { slice: NAME.slice }`), write `Slice=NAME.slice` into its unit, enable the slice and restart the unit: /usr/share/doc/ironmesh/docs/tasks/workloads.md",
         ),
       ),
   ];

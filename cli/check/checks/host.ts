@@ -21,10 +21,10 @@ export function checkHost(facts: Facts): readonly Finding[] {
   const { host, isRoot } = facts;
   return [
     isRoot
-      ? ok("root", "running as root: all checks are possible")
+      ? ok("root", "running as root, so no check is skipped")
       : warning(
           "root",
-          "this user lacks the permissions for some checks: they are listed below",
+          "not running as root, so the checks marked below are skipped",
           AS_ROOT.next,
         ),
     ...architecture(facts),
@@ -34,12 +34,12 @@ export function checkHost(facts: Facts): readonly Finding[] {
       ? ok(
           "disk",
           host.diskFreeBytes === undefined
-            ? "free disk space is unknown"
+            ? "the free disk space is unknown"
             : `${mb(host.diskFreeBytes)} free for the agent's state`,
         )
       : error(
           "disk",
-          `only ${mb(host.diskFreeBytes)} are free on the file system of ${facts.options.stateDir}: storing a new version or certificate may fail`,
+          `only ${mb(host.diskFreeBytes)} are free for ${facts.options.stateDir}: the agent may fail to store a new version or certificate`,
           `free some space: df -h ${facts.options.stateDir}`,
         ),
   ];
@@ -65,7 +65,7 @@ function memory({ host }: Facts): readonly Finding[] {
     findings.push(
       warning(
         "memory-limit",
-        `the agent's cgroup is limited to ${mb(limit)}: under load the kernel may kill it (OOM)`,
+        `the agent's cgroup may use ${mb(limit)}: the kernel may kill it under load`,
         `systemctl set-property ironmesh-agent.service MemoryMax=${MEMORY_MIN_BYTES / 1_048_576}M`,
       ),
     );

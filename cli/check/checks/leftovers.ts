@@ -74,7 +74,7 @@ function own(facts: Facts): readonly Finding[] {
     ? [
         error(
           "own-rules",
-          "rules of an earlier Ironmesh are in place, and this host is not a member: the connections that they redirect are refused",
+          "this host has not joined, but old Ironmesh rules are still installed, so redirected connections are refused",
           "meshctl redirect remove",
         ),
       ]
@@ -89,7 +89,7 @@ const processes = (facts: Facts): readonly Finding[] =>
       : [
           warning(
             "process",
-            `${tool} runs here too (pid ${pid}, ${name}): two meshes cannot share a host's traffic`,
+            `${tool} runs here too (pid ${pid}, ${name}): two meshes cannot both redirect a host's traffic`,
             `systemctl status ${pid} # stop and disable it`,
           ),
         ];

@@ -12,7 +12,7 @@ export function checkNames(facts: Facts): readonly Finding[] {
     return [
       warning(
         "resolvers",
-        "/etc/resolv.conf names no resolver: DNS resolves no names, including the mesh's",
+        "/etc/resolv.conf names no resolver: DNS lookups fail, including those of mesh names",
         "name one in /etc/resolv.conf",
       ),
     ];
@@ -26,7 +26,7 @@ export function checkNames(facts: Facts): readonly Finding[] {
             "echo no-dns >> /etc/ironmesh/agent.conf # and reach services by virtual IPs; or name the upstream resolvers",
           ),
         ]),
-    ...(options.dns ? [] : [ok("capture", "DNS for mesh names is disabled (--no-dns)")]),
+    ...(options.dns ? [] : [ok("capture", "DNS capture is disabled (--no-dns)")]),
     ...names.external.map(({ resolver, result }) => externalLookup(resolver, result)),
     ...(names.mesh === undefined ? [] : [mesh(names.mesh)]),
     ...(names.byResolved === undefined ? [] : [byResolved(names.byResolved)]),
@@ -40,7 +40,7 @@ const inContainers = (facts: Facts): readonly Finding[] =>
     ? [
         warning(
           "containers",
-          "containers cannot resolve mesh names: the iptables backend cannot capture their DNS queries while br_netfilter is on",
+          "containers cannot resolve mesh names: the iptables back end cannot capture their DNS queries while br_netfilter is on",
           "echo redirect nft >> /etc/ironmesh/agent.conf; systemctl restart ironmesh-agent",
         ),
       ]
@@ -53,7 +53,7 @@ const externalLookup = (resolver: string, result: LookupResult): Finding =>
     : warning(
         "outside",
         `the resolver ${resolver} does not answer: ${result.why}`,
-        `dig @${resolver} . NS # repair it, or remove it from /etc/resolv.conf`,
+        `dig @${resolver} . NS # fix it, or remove it from /etc/resolv.conf`,
       );
 
 /**
@@ -66,8 +66,8 @@ function byResolved({ name, expected, result }: MeshLookup): Finding {
     return ok("resolved", `systemd-resolved finds ${name}`);
   return error(
     "resolved",
-    `programs that query systemd-resolved directly (nss-resolve) cannot resolve ${name}`,
-    "sed -i '/^hosts:/s/ resolve\\( \\[[^]]*\\]\\)*//' /etc/nsswitch.conf # they then use its DNS server; restart running programs",
+    `programs that query systemd-resolved through NSS cannot resolve ${name}`,
+    "sed -i '/^hosts:/s/ resolve\\( \\[[^]]*\\]\\)*//' /etc/nsswitch.conf # they then use its DNS stub; restart running programs",
   );
 }
 
@@ -76,7 +76,7 @@ function mesh({ name, expected, result }: MeshLookup): Finding {
     return error(
       "mesh-name",
       `${name} gets no answer: ${result.why}`,
-      "meshctl redirect status; the agent's log says whether its DNS sockets are open",
+      "meshctl redirect status # the agent's log shows whether its DNS sockets are open",
     );
   if (result.addresses.includes(expected)) return ok("mesh-name", `${name} is ${expected}`);
   return error(

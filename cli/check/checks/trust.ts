@@ -18,7 +18,7 @@ export function checkTrust(facts: Facts): readonly Finding[] {
   if (!files.ok) return [unseen("files", "keys and trust", files.error)];
   return [
     ...permissions(files.value),
-    ...files.value.damaged.map((path) => error("damaged", `${path} is damaged`, JOIN)),
+    ...files.value.damaged.map((path) => error("damaged", `${path} is corrupt`, JOIN)),
     ...roots(files.value, nowMs),
     ...files.value.certificates.map((one) => checkCertificate(one, nowMs)),
     ...missing(facts, files.value),
@@ -33,7 +33,7 @@ function permissions({ directory, files }: HostFiles): readonly Finding[] {
     ...open.map(({ path, mode }) =>
       error(
         "mode",
-        `${path} is accessible to other users (mode ${mode.toString(8)})`,
+        `other users can access ${path} (mode ${mode.toString(8)})`,
         `chmod ${path === directory.path ? 700 : 600} ${path}`,
       ),
     ),
@@ -56,7 +56,8 @@ function permissions({ directory, files }: HostFiles): readonly Finding[] {
 }
 
 function roots({ roots: all, trustDomain }: HostFiles, nowMs: number): readonly Finding[] {
-  if (all.length === 0) return [error("roots", "this host has no trusted root certificate", JOIN)];
+  if (all.length === 0)
+    return [error("roots", "this host has no root certificate, so it trusts no peer", JOIN)];
   return all.map(({ sha256, notAfterMs }) => {
     const text = `root of ${trustDomain}, SHA-256 ${sha256}`;
     const until = date(notAfterMs);
@@ -100,7 +101,7 @@ function checkCertificate(
     return warning(
       "certificate",
       `${identity} should have been renewed by now, and expires on ${date(notAfterMs)}`,
-      "meshctl renew; the agent's log says why renewal failed",
+      "meshctl renew # the agent's log shows why the renewal failed",
     );
   return ok("certificate", `${identity}, until ${date(notAfterMs)}`);
 }
@@ -113,10 +114,10 @@ function missing(facts: Facts, { certificates }: HostFiles): readonly Finding[] 
   return lacking.map(({ identity, namespace, serviceAccount }) =>
     error(
       "missing",
-      `there is no certificate for ${identity}: its workload cannot use the mesh`,
+      `there is no certificate for ${identity}: its workload cannot use mTLS`,
       isGranted(facts, `${namespace}/${serviceAccount}`)
-        ? "meshctl renew # the account is granted; the agent's log says why the request failed"
-        : `meshctl grant add ${filesHost(facts)} ${namespace}/${serviceAccount} # run this as a logged-in operator`,
+        ? "meshctl renew # the account is granted; the agent's log shows why the request failed"
+        : `meshctl grant add ${filesHost(facts)} ${namespace}/${serviceAccount} # on an operator's machine`,
     ),
   );
 }

@@ -6,18 +6,18 @@ import {
   type AddCommand,
   type CommandContext,
   clientOf,
-  examples,
   type OutputOptions,
   type ServerOptions,
   withOutput,
   withServer,
 } from "../../client/command-context.ts";
+import { examples } from "../../help/help.ts";
 import { clean, print, shortDuration } from "../../output/output.ts";
 import { removalText } from "../host-settings.ts";
 import { addTokenCreate } from "./token-create.ts";
 
 export const addToken: AddCommand = (program, cli) => {
-  const token = program.command("token").description("Invite hosts into the mesh.");
+  const token = program.command("token").summary("create, list and revoke join tokens");
   addList(token, cli);
   addRevoke(token, cli);
   addTokenCreate(token, cli);
@@ -26,31 +26,31 @@ export const addToken: AddCommand = (program, cli) => {
 const addList: AddCommand = (token, cli) => {
   const command = token
     .command("list")
-    .summary("show join tokens that can still be used")
+    .summary("list the valid join tokens")
     .action((options: OutputOptions & ServerOptions) => listTokens(cli, options));
   withServer(withOutput(command));
   examples(command, "meshctl token list");
 };
 
 interface RevokeOptions extends ServerOptions {
-  readonly expel?: true;
+  readonly removeHosts?: true;
 }
 
 const addRevoke: AddCommand = (token, cli) => {
   const command = token
     .command("revoke")
-    .summary("end a group token, or a join token that is still unused")
-    .argument("<id>", "as `meshctl token list` shows it; never the token itself")
+    .summary("revoke a group token or an unused host token")
+    .argument("<id>", "id from `meshctl token list`, not the token itself")
     .option(
-      "--expel",
-      "also remove all hosts that joined with this group token, even if it has ended",
+      "--remove-hosts",
+      "also remove all hosts that joined with this group token, even if it has expired",
     )
     .action((id: string, options: RevokeOptions) => revokeToken(cli, id, options));
   withServer(command);
   examples(
     command,
     "meshctl token revoke 5e0f9a3b1c2d",
-    "meshctl token revoke 5e0f9a3b1c2d --expel",
+    "meshctl token revoke 5e0f9a3b1c2d --remove-hosts",
   );
 };
 
@@ -85,17 +85,17 @@ function groupText({ group }: TokenView): string {
 
 async function revokeToken(cli: CommandContext, id: string, options: RevokeOptions) {
   if (!/^[0-9a-f]{12}$/.test(id))
-    throw usage("that is no id of a join token", "`meshctl token list` shows them");
+    throw usage("that is not the id of a join token", "`meshctl token list` shows them");
   const client = clientOf(cli, options);
   const { remaining = [], expelled = [] } = await client.revokeJoinToken(
     id,
-    options.expel === true,
+    options.removeHosts === true,
   );
   const { terminal } = cli;
   terminal.out("the join token has ended: no host can join by it");
-  for (const host of expelled) terminal.out(`expelled ${clean(host)}`);
+  for (const host of expelled) terminal.out(`removed ${clean(host)}`);
   if (remaining.length > 0)
     terminal.err(
-      `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl token revoke ${id} --expel`,
+      `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl token revoke ${id} --remove-hosts`,
     );
 }

@@ -1,14 +1,14 @@
 // Implements `meshctl config`: shows the compiled configuration that this host's agent is using.
 import { ADMIN_SOCKET, type DnsNameStatus } from "../../../agent/api/session/admin.ts";
 import type { Snapshot } from "../../../agent/policy/snapshot.ts";
-import { AdminClient } from "../../client/admin-client.ts";
 import {
   type AddCommand,
   type CommandContext,
-  examples,
   type OutputOptions,
   withOutput,
 } from "../../client/command-context.ts";
+import { adminOf } from "../../client/local-agent.ts";
+import { examples } from "../../help/help.ts";
 import { print, shortDuration, type Table } from "../../output/output.ts";
 import {
   endpointsTable,
@@ -18,7 +18,7 @@ import {
 } from "../../output/snapshot-tables.ts";
 
 interface ConfigOptions extends OutputOptions {
-  readonly admin: string;
+  readonly admin?: string;
 }
 
 interface View {
@@ -32,26 +32,25 @@ interface View {
 const VIEWS: readonly View[] = [
   {
     name: "services",
-    prose: "names this host can call, with their virtual IPs",
+    prose: "list the services that this host can reach, with their virtual IPs",
     pick: (snapshot) => snapshot.services,
     draw: servicesTable,
   },
   {
     name: "routes",
-    prose: "where requests for each service go",
+    prose: "list the routes of each service",
     pick: (snapshot) => snapshot.services.map(({ host, ports }) => ({ host, ports })),
     draw: routesTable,
   },
   {
     name: "endpoints",
-    prose:
-      "addresses behind each service and subset, how they are balanced, and what host names led to them",
+    prose: "list the endpoints and load balancing of each service and subset",
     pick: ({ clusters, endpoints }, names) => ({ clusters, endpoints, names }),
     draw: endpointsTable,
   },
   {
     name: "policies",
-    prose: "who may call the workloads of this host",
+    prose: "list the policies that protect this host's workloads",
     pick: (snapshot) => snapshot.workloads,
     draw: policiesTable,
   },
@@ -60,44 +59,40 @@ const VIEWS: readonly View[] = [
 export const addConfig: AddCommand = (program, cli) => {
   const config = program
     .command("config")
-    .description("Shows what this host's agent runs: compiled, as it decides by it.");
+    .summary("show the compiled configuration of this host's agent");
   for (const view of VIEWS) {
-    const command = viewCommand(config.command(view.name).description(view.prose)).action(
+    const command = viewCommand(config.command(view.name).summary(view.prose)).action(
       (options: ConfigOptions) => show(cli, view, options),
     );
     examples(command, `meshctl config ${view.name}`, `meshctl config ${view.name} -o json`);
   }
   const certs = viewCommand(config.command("certs"))
-    .description("identities this agent holds certificates for")
+    .summary("list the agent's certificates and their expiry times")
     .action((options: ConfigOptions) => showCertificates(cli, options));
   examples(certs, "meshctl config certs");
 };
 
 const viewCommand = (command: ReturnType<Parameters<AddCommand>[0]["command"]>) =>
-  withOutput(command).option("--admin <path>", "the agent's admin socket", ADMIN_SOCKET);
+  withOutput(command).option(
+    "--admin <path>",
+    `path of the agent's admin socket (default: ${ADMIN_SOCKET})`,
+  );
 
-async function show(
-  { terminal }: CommandContext,
-  view: View,
-  options: ConfigOptions,
-): Promise<void> {
-  const admin = new AdminClient(options.admin);
+async function show(cli: CommandContext, view: View, options: ConfigOptions): Promise<void> {
+  const admin = adminOf(cli, options);
   const snapshot = await admin.snapshot();
   // Request names only if there are any, because an older agent lacks the endpoint.
   const hasNames = snapshot.endpoints.some(({ lookup }) => lookup !== undefined);
   const names = hasNames ? await admin.names() : [];
-  await print(terminal, options.output, view.pick(snapshot, names), () =>
+  await print(cli.terminal, options.output, view.pick(snapshot, names), () =>
     view.draw(snapshot, names),
   );
 }
 
-async function showCertificates(
-  { terminal }: CommandContext,
-  options: ConfigOptions,
-): Promise<void> {
-  const certificates = await new AdminClient(options.admin).certificates();
-  const nowMs = terminal.nowMs();
-  await print(terminal, options.output, certificates, () => ({
+async function showCertificates(cli: CommandContext, options: ConfigOptions): Promise<void> {
+  const certificates = await adminOf(cli, options).certificates();
+  const nowMs = cli.terminal.nowMs();
+  await print(cli.terminal, options.output, certificates, () => ({
     columns: ["identity", "valid", "renews"],
     rows: certificates.map(({ identity, issuedAtMs, notAfterMs }) => [
       identity,

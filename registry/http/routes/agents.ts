@@ -219,7 +219,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
       "host_is_connected",
       `${host} is already a member, connected from ${otherAddress}`,
       {
-        next: `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl expel ${host}\``,
+        next: `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl host remove ${host}\``,
       },
     );
   const groupWaitMs =
