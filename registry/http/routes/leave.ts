@@ -40,9 +40,15 @@ export async function leave(
   const { name, addresses, areAddressesPinned } = host.value;
   const servesAt = await servesElsewhere(deps, { host: name, remoteAddress });
   if (servesAt !== undefined)
-    return refuse(c, 409, "serves_elsewhere", `${name} is connected from ${servesAt}, not from this machine`, {
-      next: `run \`meshctl leave\` there, or let an operator run \`meshctl host remove ${name}\``,
-    });
+    return refuse(
+      c,
+      409,
+      "serves_elsewhere",
+      `${name} is connected from ${servesAt}, not from this machine`,
+      {
+        next: `run \`meshctl leave\` there, or let an operator run \`meshctl host remove ${name}\``,
+      },
+    );
   // A host need not connect from its pinned address. But it stops its agent before leaving, so a
   // session that persists is another machine's.
   if (areAddressesPinned && remoteAddress !== undefined && !addresses.includes(remoteAddress)) {
