@@ -34,7 +34,7 @@ export function summaryOf(doc: ResourceDocument): string {
       return `hosts with the service account ${specOf(doc, "WorkloadGroup").template.serviceAccount ?? "default"}`;
     case "Sidecar": {
       const { workloadSelector, egress = [] } = specOf(doc, "Sidecar");
-      const seen = egress.flatMap(({ hosts }) => hosts).join(", ") || "all that is exported";
+      const seen = egress.flatMap(({ hosts }) => hosts).join(", ") || "all exported services";
       return `${selected(workloadSelector?.labels)} see ${seen}`;
     }
     case "ProxyConfig": {
@@ -52,7 +52,7 @@ export function summaryOf(doc: ResourceDocument): string {
     case "RequestAuthentication": {
       const { jwtRules = [], ...policy } = specOf(doc, "RequestAuthentication");
       const issuers = jwtRules.map(({ issuer = "any issuer" }) => issuer);
-      return `tokens of ${issuers.join(", ") || "nobody"} for ${targetsText(policy)}`;
+      return `tokens of ${issuers.join(", ") || "no issuer"} for ${targetsText(policy)}`;
     }
     case "AuthorizationPolicy": {
       const { action = "ALLOW", rules = [], ...policy } = specOf(doc, "AuthorizationPolicy");

@@ -167,7 +167,7 @@ async function readAgent(
   const admin = new AdminClient(path);
   const silent = (): Probed<AgentFacts> =>
     err({
-      why: `${path} took no question within ${AGENT_MS} ms`,
+      why: `${path} did not respond within ${AGENT_MS} ms`,
       next: "is the agent stuck? `systemctl restart ironmesh-agent`, and report its log",
     });
   const queried = queryAgent(admin, processes).catch(failed);

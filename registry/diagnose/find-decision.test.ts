@@ -147,7 +147,7 @@ test("a reply for another decision is rejected", async () => {
   const { requestId } = await mesh.nextDecisionQuery("vm1");
   const record = { ...reply.record, id: `${reply.record.id}d` };
   mesh.agent("vm1").send({ type: "decision", requestId, result: { ...reply, record } });
-  expect((await pending).body.error.next).toContain("for another decision");
+  expect((await pending).body.error.next).toContain("a different decision");
 });
 
 test("the host's error for an expired decision is passed on, attributed to its agent", async () => {
@@ -209,9 +209,9 @@ test("a malformed reply ends the session and the pending query, and the host is 
     requestId,
     result: { ...replyOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
   });
-  expect((await pending).body.error.next).toContain("session ended meanwhile");
+  expect((await pending).body.error.next).toContain("disconnected meanwhile");
   expect((await decision(idOf("vm1"))).body.error).toMatchObject({
     code: "host_disconnected",
-    next: expect.stringContaining("ask on the host itself"),
+    next: expect.stringContaining("--agent` on the host itself"),
   });
 });

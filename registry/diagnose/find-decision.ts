@@ -155,14 +155,14 @@ async function queryHost(
   return err({
     code: "unknown_decision",
     message: `host ${host} made that decision and cannot explain it`,
-    next: found.ok ? "its agent answered for another decision: report it" : found.error,
+    next: found.ok ? "its agent returned a different decision: report this as a bug" : found.error,
   });
 }
 
 const NO_ID: NotFound = {
   code: "invalid_id",
-  message: "that is no decision id",
-  next: "it stands in the answer's x-ironmesh-decision, and in the agent's log: 3h7k2q-0a1b2-c",
+  message: "that is not a valid decision id",
+  next: "copy it from the response header x-ironmesh-decision or the agent's log; it looks like 3h7k2q-0a1b2-c",
 };
 
 const NO_SUCH_HOST: NotFound = {

@@ -155,9 +155,9 @@ spec: { mtls: { mode: DISABLE } }
       .at("a")
       .problems.filter(({ reason }) => reason.includes("in another network"))
       .map(({ reason }) => reason.slice(reason.lastIndexOf(": ") + 2));
-  expect(warningsOf(resources())).toEqual(["gateways between networks carry no datagrams"]);
+  expect(warningsOf(resources())).toEqual(["cross-network gateways do not carry UDP"]);
   expect(warningsOf(resources({ more }))).toContain(
-    "gateways between networks carry mTLS between agents alone",
+    "cross-network gateways carry only mTLS between agents",
   );
   expect(warningsOf(resources({ hosts: "other/*" }))).toContain(
     "no gateway there has the service among its `hosts`",
@@ -201,6 +201,8 @@ test("a host that two Workloads put in two networks is in the first one's, with 
   const more = workload("b", "topology.istio.io/network: elsewhere", "process: { uid: 1001 }");
   const { at } = meshOf(resources({ more: more.replace("on-b", "later-on-b") }));
   expect(at("b").problems.map(({ reason }) => reason)).toContainEqual(
-    expect.stringContaining("is ignored for host b, which is in elsewhere by Workload"),
+    expect.stringContaining(
+      "is ignored for host b, which Workload default/later-on-b already puts in network elsewhere",
+    ),
   );
 });

@@ -267,7 +267,7 @@ test("with Consul stopped, changes fail and name it, certificates renew, and cha
   expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
   expect(refused.body.error.message).toContain(`Consul at ${consul.url}`);
   expect(refused.body.error.message).toContain("nothing was stored");
-  expect(refused.body.error.next).toContain("traffic goes on");
+  expect(refused.body.error.next).toContain("traffic is unaffected");
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-3"));
   const renewed = await apiRequest<CertificateResponse>(
     first,
@@ -362,5 +362,5 @@ test("a Consul token file that other users can read, or that holds no token, is 
   await expect(starting()).rejects.toThrow(`chmod 600 ${tokenFile}`);
   rmSync(tokenFile);
   writeFileSync(tokenFile, "two words\n", { mode: 0o600 });
-  await expect(starting()).rejects.toThrow("does not hold one token");
+  await expect(starting()).rejects.toThrow("must contain exactly one token");
 });

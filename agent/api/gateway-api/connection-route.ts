@@ -16,7 +16,7 @@ const rulesFor = (what: "connections" | "datagrams") =>
   )
     .check(
       across((all, report) => {
-        if (all.length !== 1) report(`must be one rule: nothing tells ${what} apart`);
+        if (all.length !== 1) report(`must be exactly one rule: rules cannot match on ${what}`);
       }),
     )
     .describe(`Exactly one rule, which routes the ${what}.`);
@@ -30,7 +30,7 @@ export const tlsRouteSpec = fields(
     parentRefs,
     hostnames: nonEmptyList(
       hostname.refine((name) => !isAddress(name), {
-        error: "must be a name: a ClientHello names no address",
+        error: "must be a host name: SNI cannot contain an IP address",
       }),
     )
       .optional()
@@ -50,7 +50,7 @@ export const udpRouteSpec = fields(
         refs?.forEach(({ kind }, i) => {
           if (kind === "Service")
             report(
-              "must be Gateway: callers within the mesh reach a UDP port by the name of its service",
+              "must be Gateway: clients in the mesh reach a UDP port by its service name",
               i,
               "kind",
             );
@@ -66,17 +66,17 @@ export type UdpRouteSpec = z.infer<typeof udpRouteSpec>;
 export const tcpRouteSchema = {
   spec: tcpRouteSpec,
   description:
-    "Where connections go that come to a listener of protocol TCP, or of TLS that the agent ends, or to a Service from within the mesh. Of several for one listener the oldest holds.",
+    "Routes connections that arrive at a TCP listener, at a TLS listener that the agent terminates, or at a Service from within the mesh. If a listener has several, the oldest applies.",
 };
 
 export const tlsRouteSchema = {
   spec: tlsRouteSpec,
   description:
-    "Where TLS connections go, by the server name that the client asks for: at a listener of protocol TLS, whether the agent ends the TLS or not, or at a Service's ports of protocol TLS or HTTPS within the mesh. There a name that no TLSRoute has is refused.",
+    "Routes TLS connections by server name (SNI). It applies at a TLS listener, with or without termination, or at a Service's TLS and HTTPS ports within the mesh. A connection whose server name matches no TLSRoute is rejected.",
 };
 
 export const udpRouteSchema = {
   spec: udpRouteSpec,
   description:
-    "Where datagrams go that come to a listener of protocol UDP: to UDP ports of services. Datagrams of one client address and port go to one backend until 60 s pass without any. Of several routes for one listener the oldest holds.",
+    "Routes datagrams from a UDP listener to UDP ports of services. Datagrams from one client address and port go to the same backend until the flow is idle for 60 s. If a listener has several routes, the oldest applies.",
 };

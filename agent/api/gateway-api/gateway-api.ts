@@ -43,7 +43,7 @@ const namespaces = <From extends z.ZodType<string | undefined>>(from: From) =>
     across(({ from: chosen, selector: given }: FromSpec, report) => {
       if (chosen === "Selector" && given === undefined) report("is missing", "selector");
       if (chosen !== "Selector" && given !== undefined)
-        report("holds only with `from: Selector`", "selector");
+        report("is allowed only with `from: Selector`", "selector");
     }),
   );
 
@@ -81,7 +81,7 @@ const listener = fields({
     .enum(PROTOCOLS, {
       error: ({ input }) =>
         input === "HBONE"
-          ? "is HBONE, which waypoints of Istio's ambient mode speak: leave this Gateway out, because the agents of the apps' hosts do their work"
+          ? "is HBONE, the protocol of Istio's ambient waypoints: leave this Gateway out, because the agents on the apps' hosts replace waypoints"
           : undefined,
     })
     .describe("Client protocol. HTTP and HTTPS accept both HTTP/1.1 and HTTP/2."),
@@ -94,11 +94,12 @@ function checkListeners(all: ListenerSpec[], report: Report): void {
     `${at} ${protocol} ${host}`;
   all.forEach((one, i) => {
     const before = all.slice(0, i);
-    if (before.some(({ name }) => name === one.name)) report("is there twice", i, "name");
+    if (before.some(({ name }) => name === one.name)) report("is listed twice", i, "name");
     const other = before.findIndex((it) => keyOf(it) === keyOf(one));
-    if (other >= 0) report(`has port, protocol and hostname of listener ${other}: change one`, i);
+    if (other >= 0)
+      report(`has the same port, protocol and hostname as listener ${other}: change one`, i);
     if ((one.protocol === "TCP" || one.protocol === "UDP") && one.hostname !== undefined)
-      report(`holds for no ${one.protocol}: its clients name no host`, i, "hostname");
+      report(`is not allowed for ${one.protocol}: its clients send no host name`, i, "hostname");
     checkTls(one, (reason, ...path) => {
       report(reason, i, "tls", ...path);
     });
@@ -109,14 +110,14 @@ function checkTls({ protocol, tls: given }: ListenerSpec, report: Report): void 
   const { mode = "Terminate", certificateRefs = [] } = given ?? {};
   const isForMesh = given?.options?.[TERMINATE_MODE] === "ISTIO_MUTUAL";
   if (protocol !== "HTTPS" && protocol !== "TLS") {
-    if (given !== undefined) report("holds only for HTTPS and TLS");
+    if (given !== undefined) report("is allowed only for HTTPS and TLS");
   } else if (mode === "Terminate" && certificateRefs.length === 0 && !isForMesh)
     report("is missing: name a certificate", "certificateRefs");
   else if (mode === "Passthrough" && protocol === "HTTPS")
-    report("holds only for protocol TLS", "mode");
+    report("is allowed only for protocol TLS", "mode");
   for (const name of ["frontendValidation", "options"] as const)
     if (mode === "Passthrough" && given?.[name] !== undefined)
-      report("holds only for mode Terminate", name);
+      report("is allowed only for mode Terminate", name);
 }
 
 export const listeners = nonEmptyList(listener).check(across(checkListeners));
@@ -226,18 +227,18 @@ export type ReferenceGrantSpec = z.infer<typeof referenceGrantSpec>;
 export const kubernetesGatewaySchema = {
   spec: listenersSpec,
   description:
-    "The same as Istio's Gateway, as Kubernetes' Gateway API writes it; HTTPRoutes say where the requests go. Every Workload with `process: {agent: true}` serves it. One whose label `gateway.networking.k8s.io/gateway-name` names a Gateway serves that one of its namespace alone. `meshctl` knows it as `gtw`.",
+    "The Kubernetes Gateway API's equivalent of Istio's Gateway. HTTPRoutes route its requests. Every Workload with `process: {agent: true}` serves it. A Workload with the label `gateway.networking.k8s.io/gateway-name` serves only the Gateway of that name in its namespace. Its short name in `meshctl` is `gtw`.",
   example: "gateway-api.yaml",
 };
 
 export const gatewayClassSchema = {
   spec: gatewayClassSpec,
   description:
-    "Says whose Gateways of that class are. There need be none: a Gateway whose class nobody describes is served.",
+    "Names the controller that serves the Gateways of a class. It is optional: the mesh serves a Gateway whose class is not defined.",
 };
 
 export const referenceGrantSchema = {
   spec: referenceGrantSpec,
   description:
-    "Lets routes of other namespaces lead to Services of this one, and Gateways of others use its certificates. Certificates are known by their names alone, which are the same in every namespace.",
+    "Lets routes in other namespaces refer to Services in this one, and lets Gateways in other namespaces use its certificates. Certificates are identified by name only, and a name means the same certificate in every namespace.",
 };

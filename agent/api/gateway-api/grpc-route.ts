@@ -23,7 +23,7 @@ const method = fields({
       const isName = /^[A-Za-z_][A-Za-z_0-9]*(?:\.[A-Za-z_][A-Za-z_0-9]*)*$/.test(text);
       const reason = type === "RegularExpression" ? regexReason(text) : undefined;
       if (reason !== undefined) report(reason, field);
-      if (type !== "RegularExpression" && !isName) report("must be a name of gRPC", field);
+      if (type !== "RegularExpression" && !isName) report("must be a valid gRPC name", field);
     }
   }),
 );
@@ -79,5 +79,5 @@ export type GrpcRouteSpec = z.infer<typeof grpcRouteSpec>;
 export const grpcRouteSchema = {
   spec: grpcRouteSpec,
   description:
-    "Where gRPC calls go that come to a Gateway of the Gateway API, or to a Service from within the mesh, by service and method. Where a host has HTTPRoutes too, gRPC calls meet the GRPCRoutes first, and other requests skip them.",
+    "Routes gRPC calls by service and method, at a Gateway API Gateway or at a Service from within the mesh. If a host also has HTTPRoutes, gRPC calls are matched against the GRPCRoutes first, and other requests skip them.",
 };

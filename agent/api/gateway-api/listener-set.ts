@@ -23,6 +23,6 @@ export type ListenerSetSpec = z.infer<typeof listenerSetSpec>;
 export const listenerSetSchema = {
   spec: listenerSetSpec,
   description:
-    "Adds listeners to a Gateway of the Gateway API, so that each team keeps its own. The Gateway says in `allowedListeners` whose. `XListenerSet` of `gateway.networking.x-k8s.io/v1alpha1` is kept as a ListenerSet.",
+    "Adds listeners to a Gateway API Gateway, so that each team can manage its own. The Gateway's `allowedListeners` selects the ListenerSets that it accepts. An `XListenerSet` of `gateway.networking.x-k8s.io/v1alpha1` is stored as a ListenerSet.",
   example: "listener-set.yaml",
 };

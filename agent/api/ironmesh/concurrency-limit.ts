@@ -51,6 +51,6 @@ export type ConcurrencyLimitSpec = z.infer<typeof concurrencyLimitSpec>;
 export const concurrencyLimitSchema = {
   spec: concurrencyLimitSpec,
   description:
-    "How many requests a workload answers at once, and whose are next when there are more. Enforced by the agent of the host that is called. While there is room everybody is let in. When there is none, requests wait, and the caller with the fewest under way for its weight is next: one that sends 50 times its share only makes its own queue longer. What cannot be served in time gets 429 with `retry-after`; flag RL. Callers are told apart by identity, those without one by address. Looked at last, so what policies and RateLimits refuse takes no place. Opaque TCP is not limited. The most specific one holds: selector, namespace, root namespace `istio-system`.",
+    "Limits a workload's concurrent requests and queues the excess fairly. The destination host's agent enforces it. Below the limit, every request is admitted. At the limit, requests wait, and the client with the fewest active requests for its weight goes next. A client that sends 50 times its share only lengthens its own queue. A request that cannot be served in time gets 429 with `retry-after` and the flag RL. Clients are distinguished by identity, or by address if they have none. This limit is checked last, so requests that policies or RateLimits reject do not count. Opaque TCP is not limited. The most specific resource applies: selector, then namespace, then the root namespace `istio-system`.",
   example: "concurrency-limit.yaml",
 };

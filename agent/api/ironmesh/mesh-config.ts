@@ -78,7 +78,7 @@ const extensionProvider = fields(
         pathPrefix: z
           .string()
           .regex(/^\/[\x21-\x22\x24-\x7e]{0,1024}$/, {
-            error: "must begin with / and hold no blanks",
+            error: "must begin with / and contain no spaces",
           })
           .optional()
           .describe("Prefix added to the path of the check request."),
@@ -240,6 +240,6 @@ export type ExtensionProviderSpec = NonNullable<MeshConfigSpec["extensionProvide
 export const meshConfigSchema = {
   spec: meshConfigSpec,
   description:
-    "What holds for the whole mesh. There is one: `metadata: { name: mesh, namespace: istio-system }`. Its fields are those of Istio's MeshConfig, which stands in the ConfigMap `istio` there. Its annotation `ironmesh.dev/trace-url`, such as `https://jaeger.example/trace/{traceId}`, links recorded requests on the page to their traces.",
+    "Holds the mesh-wide settings. A mesh has one: `metadata: { name: mesh, namespace: istio-system }`. Its fields are those of Istio's MeshConfig, which Istio stores in the ConfigMap `istio`. The annotation `ironmesh.dev/trace-url`, such as `https://jaeger.example/trace/{traceId}`, links recorded requests in the dashboard to their traces.",
   example: "mesh-config.yaml",
 };

@@ -40,7 +40,7 @@ const by = fields({
 }).check(
   across((given, report) => {
     if (Object.values(given).every((one) => one === undefined))
-      report("must name identity, address or header; without `by` there is one bucket for all");
+      report("must name identity, address or header; omit `by` for one shared bucket");
   }),
 );
 
@@ -103,6 +103,6 @@ export type RateLimitSpec = z.infer<typeof rateLimitSpec>;
 export const rateLimitSchema = {
   spec: rateLimitSpec,
   description:
-    "How many requests a workload takes. Counted and enforced by the agent of the host that is called, for that host alone and over all its threads: a service on three hosts takes three times as much. A request beyond it gets 429 with `retry-after` and `x-ratelimit-limit`, `-remaining`, `-reset`; flag RL in log and metrics. Looked at after authorization, so what is refused counts nothing. Opaque TCP is not limited. One in the root namespace `istio-system` holds in all namespaces.",
+    "Limits a workload's request rate. The destination host's agent enforces it, across all its threads and for that host only: a service on three hosts accepts three times the rate. An excess request gets 429 with `retry-after` and `x-ratelimit-limit`, `-remaining` and `-reset`. Logs and metrics show the flag RL. Limits are checked after authorization, so denied requests do not count. Opaque TCP is not limited. A resource in the root namespace `istio-system` applies to all namespaces.",
   example: "rate-limit.yaml",
 };

@@ -43,7 +43,11 @@ function checkRollout({ from, to, steps = [], cookie }: Versions, report: Report
   else if (from.host === to.host && (from.subset ?? to.subset) !== undefined)
     for (const [name, { subset }] of Object.entries({ from, to }))
       if (subset === undefined)
-        report("is missing: the service as a whole holds the other version too", name, "subset");
+        report(
+          "is missing: without a subset, the service includes the other version too",
+          name,
+          "subset",
+        );
   steps.forEach((step, i) => {
     if (step < 1 || step > 99)
       report("must be from 1 to 99: 100 follows the last step", "steps", i);
@@ -79,6 +83,6 @@ export type RolloutSpec = z.infer<typeof rolloutSpec>;
 export const rolloutSchema = {
   spec: rolloutSpec,
   description:
-    "Moves requests from one version of a service to the next, step by step, and back at once if the new one fails more or is slower. It holds for HTTP routes that lead to `from`, or to its service as a whole; their own weights between the two versions do not count meanwhile. Routes that lead to `to` alone stay. `meshctl rollout` shows, pauses, promotes and aborts it.",
+    "Shifts requests from one version of a service to the next in steps. It rolls back at once if the new version fails more often or is slower. It applies to HTTP routes that lead to `from` or to its whole service, and overrides their weights between the two versions. Routes that lead only to `to` are unchanged. `meshctl rollout` shows, pauses, promotes and aborts it.",
   example: "rollout.yaml",
 };

@@ -327,6 +327,6 @@ export type TrafficPolicySpec = z.infer<typeof trafficPolicy>;
 export const destinationRuleSchema = {
   spec: destinationRuleSpec,
   description:
-    "Subsets of a service, and how its endpoints are balanced, limited and ejected. The caller's agent does it. Rules for one host and namespace are merged: subsets add up, the first traffic policy stays.",
+    "Defines the subsets of a service, and load balancing, limits and outlier detection for its endpoints. The client's agent applies it. Rules for the same host and namespace are merged: subsets are combined, and the first traffic policy wins.",
   example: "canary.yaml",
 };

@@ -25,5 +25,5 @@ export type ProxyConfigSpec = z.infer<typeof proxyConfigSpec>;
 export const proxyConfigSchema = {
   spec: proxyConfigSpec,
   description:
-    "How many threads carry the traffic of workloads. The one that selects a workload holds, then its namespace's, then that of the root namespace `istio-system`.",
+    "Sets the number of threads that carry the traffic of workloads. The ProxyConfig that selects a workload applies, then its namespace's, then that of the root namespace `istio-system`.",
 };

@@ -136,7 +136,8 @@ const httpRoute = fields(
       report("must have exactly one of route, redirect, directResponse, delegate");
     if ((value.route ?? value.delegate) !== undefined) return;
     for (const name of ["rewrite", "fault"] as const)
-      if (value[name] !== undefined) report("holds only for a route that forwards", name);
+      if (value[name] !== undefined)
+        report("is allowed only for a route that forwards requests", name);
   }),
 );
 
@@ -175,9 +176,10 @@ const tlsRoute = fields({
             across((hosts, report) => {
               if (hosts.length === 0) report("must not be empty");
               hosts.forEach((host, at) => {
-                if (isAddress(host)) report("must be a name: a ClientHello names no address", at);
+                if (isAddress(host))
+                  report("must be a host name: SNI cannot contain an IP address", at);
                 if (host === "*")
-                  report("must not be `*`: name what is within this resource's hosts", at);
+                  report("must not be `*`: write a name that this resource's hosts cover", at);
               });
             }),
           )
@@ -201,7 +203,7 @@ const tlsRoute = fields({
   )
     .check(
       across((matches, report) => {
-        if (matches.length === 0) report("must not be empty: `sniHosts` say what it is for");
+        if (matches.length === 0) report("must not be empty: a TLS route needs `sniHosts`");
       }),
     )
     .describe("Any entry may match, and all conditions within an entry must match."),
@@ -259,11 +261,16 @@ export const virtualServiceSpec = fields(
     if (spec.hosts === undefined)
       spec.http?.forEach(({ delegate }, i) => {
         if (delegate === undefined) return;
-        report("must not be there: others delegate here, and no further", "http", i, "delegate");
+        report(
+          "must not be set: a delegate VirtualService cannot delegate again",
+          "http",
+          i,
+          "delegate",
+        );
       });
     const { gateways: gatewayNames = [], hosts = [] } = spec;
     if (hosts.includes("*") && (gatewayNames.length === 0 || gatewayNames.includes("mesh")))
-      report("must not be `*` for callers within the mesh: name the hosts, or `gateways`", "hosts");
+      report("must not be `*` for clients in the mesh: name the hosts, or `gateways`", "hosts");
   }),
 );
 
@@ -276,6 +283,6 @@ export type DestinationSpec = z.infer<typeof destination>;
 export const virtualServiceSchema = {
   spec: virtualServiceSpec,
   description:
-    "Where requests for a host go: matched, split by weight, rewritten, retried, timed out. The caller's agent does it. With several VirtualServices for one host the oldest holds (then the first by name), and the others are warned about.",
+    "Routes the requests for a host: matches, weighted splits, rewrites, retries and timeouts. The client's agent applies it. If several VirtualServices name one host, the oldest applies (then the first by name), and the others get a warning.",
   example: "canary.yaml",
 };

@@ -129,11 +129,11 @@ function checkKeySource(rule: KeyFields, report: Report): void {
   if (given > 1) report("must have only one of jwks and jwksUri");
   if (given === 0 && issuer === undefined) report("must have an issuer, jwks or jwksUri");
   if (given === 0 && issuer !== undefined && keysUrlProblem(issuer) !== undefined)
-    report("is no URL, so its keys cannot be found: add jwks or jwksUri beside it", "issuer");
+    report("is not a URL, so its keys cannot be discovered: add jwks or jwksUri", "issuer");
   const seen = new Set<string>();
   outputClaimToHeaders.forEach(({ header }, i) => {
     if (seen.has(header.toLowerCase()))
-      report("is the header of another claim already", "outputClaimToHeaders", i, "header");
+      report("is already the header of another claim", "outputClaimToHeaders", i, "header");
     seen.add(header.toLowerCase());
   });
 }
@@ -156,6 +156,6 @@ export type JwtRuleSpec = NonNullable<RequestAuthenticationSpec["jwtRules"]>[num
 export const requestAuthenticationSchema = {
   spec: requestAuthenticationSpec,
   description:
-    "Whose tokens (JWT) name the end user of a request; enforced by the agent of the host that is called, on HTTP requests. A request without a token passes: an AuthorizationPolicy says who needs one. An invalid token gets 401 with `www-authenticate`, one for another audience 403. CORS preflights pass. One in the root namespace `istio-system` holds in all namespaces.",
+    "Lists the trusted issuers of end-user tokens (JWT). The destination host's agent enforces it on HTTP requests. A request without a token passes: use an AuthorizationPolicy to require one. An invalid token gets 401 with `www-authenticate`, and a token for another audience gets 403. CORS preflights pass. A resource in the root namespace `istio-system` applies to all namespaces.",
   example: "end-users.yaml",
 };

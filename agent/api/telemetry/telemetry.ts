@@ -166,6 +166,6 @@ export type WorkloadMode = z.infer<typeof workloadMode>;
 export const telemetrySchema = {
   spec: telemetrySpec,
   description:
-    "What agents report about the traffic of workloads. Up to three apply, and each overrides the one before. These are the one in the root namespace `istio-system`, the one of the workload's namespace, and the one that selects it. Of several on one level the oldest applies. See docs/tasks/tracing.md.",
+    "Configures the metrics, traces and access logs of workloads. Up to three apply, and each overrides the previous one: that of the root namespace `istio-system`, that of the workload's namespace, and the one that selects the workload. If one level has several, the oldest applies. See docs/tasks/tracing.md.",
   example: "tracing.yaml",
 };

@@ -42,7 +42,7 @@ export class Readiness {
         : {
             code: "app_not_ready",
             message: `the app of ${name} is not ready: ${reason}`,
-            hint: "see why its probe fails; callers leave this host out until then",
+            hint: "find out why its probe fails; clients skip this host until it passes",
           },
     );
   }

@@ -54,16 +54,16 @@ test("a manifest signed by a host or a workload of the same mesh is refused", as
     hostIdentity("mesh.test", "vm-2"),
     "spiffe://mesh.test/ns/default/sa/config-server",
   ]) {
-    expect(await reasonFor(await signedBy(identity))).toContain("no config server");
+    expect(await reasonFor(await signedBy(identity))).toContain("not a config server");
   }
 });
 
 test("an altered manifest or a wrong signature is rejected", async () => {
   const signed = await signedBy(SERVER);
   const altered = { ...signed, payload: PAYLOAD.replace('"version":2', '"version":3') };
-  expect(await reasonFor(altered)).toContain("does not hold");
+  expect(await reasonFor(altered)).toContain("signature is invalid");
   const { signature } = await signedBy(SERVER);
-  expect(await reasonFor({ ...signed, signature })).toContain("does not hold");
+  expect(await reasonFor({ ...signed, signature })).toContain("signature is invalid");
 });
 
 test("a manifest signed by an expired certificate or without a chain is refused", async () => {

@@ -14,11 +14,11 @@ export async function verifySigned(
   nowMs: number,
 ): Promise<Result<string, string>> {
   const chain = await verifyChain(signed.certificates, trust, nowMs);
-  if (!chain.ok) return err(`the manifest's signer is not believed: ${chain.error}`);
+  if (!chain.ok) return err(`the manifest's signer is not trusted: ${chain.error}`);
   if (chain.value !== serverIdentity(trust.trustDomain))
-    return err(`the manifest is signed by ${chain.value}, which is no config server`);
+    return err(`the manifest is signed by ${chain.value}, which is not a config server`);
   const [leaf = ""] = signed.certificates;
   if (!(await isSignedBy(leaf, signed.payload, signed.signature)))
-    return err("the manifest's signature does not hold");
+    return err("the manifest's signature is invalid");
   return ok(signed.payload);
 }

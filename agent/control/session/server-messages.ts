@@ -44,7 +44,7 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
       const { requestId, tap: watch } = message;
       return isRequestId(requestId)
         ? ok({ type: "tap", requestId, tap: watch })
-        : err("a tap without its request id");
+        : err("a tap request without a request id");
     }
     case "servers":
       return parseServerList(message);
@@ -61,7 +61,7 @@ const isRequestId = (requestId: unknown): requestId is number =>
 const parseReport = (requestId: unknown): Result<ServerMessage, string> =>
   isRequestId(requestId)
     ? ok({ type: "report", requestId })
-    : err("a report without its request id");
+    : err("a report request without a request id");
 
 function parseOrder(value: unknown): UpgradeOrder | undefined {
   const { action, build, canarySeconds } = (value ?? {}) as { readonly [name: string]: unknown };
@@ -81,8 +81,8 @@ function parseDecisionRequest({
 }: {
   readonly [name: string]: unknown;
 }): Result<ServerMessage, string> {
-  if (!isRequestId(requestId)) return err("a decision without its request id");
+  if (!isRequestId(requestId)) return err("a decision request without a request id");
   if (typeof id !== "string" || id.length > DECISION_ID_CHARS_MAX)
-    return err("a decision without its id");
+    return err("a decision request without a decision id");
   return ok({ type: "decision", requestId, id });
 }

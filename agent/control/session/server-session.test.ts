@@ -211,7 +211,7 @@ test("a decision query gets a reply with its request id, even if the lookup fail
   await world.receive({ type: "decision", requestId: 8, id: "bug" });
   expect(world.last.sent.slice(1)).toEqual([
     { type: "decision", requestId: 7, error: "gone: 3h7k2q-0a1b2-c" },
-    { type: "decision", requestId: 8, error: "the agent failed at it: see its log" },
+    { type: "decision", requestId: 8, error: "internal error in the agent: see its log" },
   ]);
   for (const invalid of [
     { requestId: -1, id: "a" },
@@ -317,7 +317,7 @@ test("an agent rejected as a clone warns with a hint, retries slowly, and clears
   world.last.events.onClose("closed", closed);
   expect(world.session.warning).toMatchObject({
     code: "host_is_clone",
-    message: expect.stringContaining("another machine serves as vm-1, at 10.0.0.7"),
+    message: expect.stringContaining("another machine is connected as vm-1, from 10.0.0.7"),
     hint: expect.stringContaining("meshctl join"),
   });
   const { length } = world.dialled;

@@ -44,7 +44,7 @@ export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
   });
   if (count === undefined)
     throw new Error(
-      "the kernel gives no netlink socket: do the agent's limits or its unit forbid AF_NETLINK?",
+      "cannot open a netlink socket: check the agent's limits, and that its unit allows AF_NETLINK",
     );
   if (count < MESSAGE_BYTES) return false;
   return (

@@ -96,7 +96,7 @@ async function applyIptables(
     ? rules
     : err({
         ...rules.error,
-        message: `${rules.error.message}; and what was there before could not be restored: ${back.error.message}`,
+        message: `${rules.error.message}; and the previous rules could not be restored: ${back.error.message}`,
       });
 }
 

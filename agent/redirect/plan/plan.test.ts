@@ -178,7 +178,7 @@ describe("an impossible plan is rejected with a reason", () => {
     ],
   });
   const cases: [string, Partial<RedirectInput>, string][] = [
-    ["an agent that is root", { agentUid: 0 }, "run it as a user of its own"],
+    ["an agent that is root", { agentUid: 0 }, "run it as a dedicated user"],
     ["a link-local resolver", { resolvers: ["fe80::1%eth0"] }, "zone"],
     [
       "a workload with the agent's uid",
@@ -217,18 +217,18 @@ describe("an impossible plan is rejected with a reason", () => {
     ],
     ["an app on an agent port", workload({ appPorts: [15_008] }), "agent's own ports"],
     ["an app on the SSH session's port", workload({ appPorts: [22] }), "SSH session"],
-    ["a slice that is none", workload({ owner: { is: "slice", slice: "../x" } }), "no slice"],
+    ["a slice that is none", workload({ owner: { is: "slice", slice: "../x" } }), "not a slice"],
     ["text in a name that would end a comment", workload({ name: 'x" -j ACCEPT' }), "name"],
-    ["an endpoint that is no address", { endpoints: [["10.0.0.1 }", 80]] }, "no endpoint"],
+    ["an endpoint that is no address", { endpoints: [["10.0.0.1 }", 80]] }, "not a valid endpoint"],
     [
       "a range that is none",
       { ...ALL, exclusions: { uids: [], cidrs: ["10.0.0.0/33"], ports: [] } },
-      "no address range",
+      "not an address range",
     ],
     [
       "exclusions in mode declared",
       { exclusions: { uids: [1], cidrs: [], ports: [] } },
-      "mode `all` only",
+      "only in mode `all`",
     ],
   ];
   for (const [name, changes, reason] of cases) {

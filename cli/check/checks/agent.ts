@@ -39,7 +39,7 @@ function version({ status }: AgentFacts, own: string): readonly Finding[] {
     return [
       warning(
         "version",
-        `build ${running} is on trial, and reverts in ${canarySecondsLeft} s unless the canary upgrade keeps it`,
+        `build ${running} is a canary, and reverts in ${canarySecondsLeft} s unless the canary upgrade keeps it`,
         "meshctl upgrade --rollback # to revert now",
       ),
     ];
@@ -101,7 +101,7 @@ function health({ status, uid, snapshot }: AgentFacts): readonly Finding[] {
     findings.push(
       error(
         "refused",
-        `the agent refused the last version: ${problem}`,
+        `the agent rejected the last version: ${problem}`,
         "fix the resource and apply it again",
       ),
     );
@@ -155,7 +155,7 @@ function unitFindings(unit: Unit): readonly Finding[] {
     findings.push(
       warning(
         "restarts",
-        `systemd had to start ${name} again ${restarts} times`,
+        `systemd restarted ${name} ${restarts} times`,
         `journalctl -u ${name} | grep -i -e error -e watchdog; systemctl reset-failed ${name}`,
       ),
     );

@@ -90,14 +90,14 @@ function openFiles(facts: Facts): readonly Finding[] {
       warning(
         "open-files",
         `the agent may open ${own} files: about ${Math.floor(own / 2)} connections at once`,
-        "start it with more: `LimitNOFILE=1048576` in its unit, or `ulimit -n 1048576` before `meshctl agent`",
+        "raise the limit: `LimitNOFILE=1048576` in its unit, or `ulimit -n 1048576` before `meshctl agent`",
       ),
     ];
   if (files !== undefined && files.open > files.max * FILES_SHARE_MAX)
     return [
       warning(
         "open-files",
-        `${files.open} of the ${files.max} files this machine may have open are open`,
+        `${files.open} of this machine's ${files.max} file handles are in use`,
         `sysctl -w fs.file-max=${files.max * 2}`,
       ),
     ];
@@ -105,7 +105,7 @@ function openFiles(facts: Facts): readonly Finding[] {
     ok(
       "open-files",
       own === undefined
-        ? "enough files may be opened"
+        ? "the open file limit is sufficient"
         : `the agent may open ${own === Number.POSITIVE_INFINITY ? "any number of" : own} files`,
     ),
   ];

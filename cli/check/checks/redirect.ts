@@ -55,7 +55,7 @@ function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
       return [
         ok(
           "dry-run",
-          `a redirect by ${value.backend} works on this kernel (tried in an empty network)`,
+          `a redirect by ${value.backend} works on this kernel (tested in an empty network namespace)`,
         ),
       ];
     case "fails":

@@ -105,7 +105,7 @@ function skew(server: string, facts: Facts): readonly Finding[] {
         warning(
           "version",
           `the server runs ${server}, this host ${agent}`,
-          "bring both to one version, the server first",
+          "upgrade both to the same version, the server first",
         ),
       ];
 }

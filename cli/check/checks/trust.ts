@@ -65,7 +65,7 @@ function roots({ roots: all, trustDomain }: HostFiles, nowMs: number): readonly 
     if (notAfterMs - nowMs < ROOT_WARN_MS)
       return warning(
         "roots",
-        `the ${text} ends on ${until}`,
+        `the ${text} expires on ${until}`,
         "plan a new CA before that day: every host then joins again",
       );
     return ok("roots", `${text}, until ${until}`);
@@ -94,13 +94,13 @@ function checkCertificate(
   if (left <= 0)
     return error(
       "certificate",
-      `${identity} expired on ${date(notAfterMs)}: peers refuse it`,
+      `${identity} expired on ${date(notAfterMs)}: peers reject it`,
       `meshctl renew # if the server refuses: ${JOIN}`,
     );
   if (left < (notAfterMs - notBeforeMs) * LATE_SHARE)
     return warning(
       "certificate",
-      `${identity} should have been renewed by now, and ends on ${date(notAfterMs)}`,
+      `${identity} should have been renewed by now, and expires on ${date(notAfterMs)}`,
       "meshctl renew # the agent's log shows why the renewal failed",
     );
   return ok("certificate", `${identity}, until ${date(notAfterMs)}`);

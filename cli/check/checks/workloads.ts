@@ -16,7 +16,7 @@ export function checkWorkloads(facts: Facts): readonly Finding[] {
     warning(
       "missing",
       `${text}: no process has its identity until then; the agent checks every second`,
-      "make it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see /usr/share/doc/ironmesh/docs/tasks/platforms.md",
+      "create it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see /usr/share/doc/ironmesh/docs/tasks/platforms.md",
     ),
   );
   const conflicts = (agentOf(facts)?.status.redirect.conflicts ?? []).map((text) =>

@@ -142,7 +142,7 @@ test("two Workloads with the same processes are rejected, even on the last of ma
   const many = Array.from({ length: 40 }, (_, i) => `far-${i}`);
   await apply(...many.map((host, i) => workload(`shop/own-${i}`, [host], 2000 + i)));
   const refused = await world.apply([workload("shop/wide", many, 2039)]);
-  expect(JSON.stringify(refused)).toContain("too, on host far-39");
+  expect(JSON.stringify(refused)).toMatch(/selects the same processes as [^"]* on host far-39/);
 });
 
 test("a change is rejected if it activates an invalid stored rule", async () => {
@@ -152,7 +152,7 @@ test("a change is rejected if it activates an invalid stored rule", async () => 
   );
   const services = [{ name: "vault", ports: [{ port: 443, protocol: "TLS" }] }];
   const refused = await world.apply([workload("shop/vault", ["a"], 1002, { services })]);
-  expect(JSON.stringify(refused)).toContain("within none of this resource's hosts");
+  expect(JSON.stringify(refused)).toContain("which none of this resource's hosts covers");
 });
 
 test("a rule gets a warning that another rule has its host, even if that host is not a service", async () => {
@@ -177,7 +177,9 @@ test("a second policy for the whole mesh gets its warning while no host runs a W
   });
   await apply(policy("first"));
   const applied = await world.apply([policy("second")]);
-  expect(JSON.stringify(applied)).toContain("PeerAuthentication istio-system/first holds here");
+  expect(JSON.stringify(applied)).toContain(
+    "PeerAuthentication istio-system/first takes precedence",
+  );
 });
 
 test("a Telemetry of the root namespace warns if it selects only workloads of other namespaces", async () => {

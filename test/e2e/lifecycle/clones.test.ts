@@ -48,7 +48,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
     expect(output).toContain(`a copy of this machine at ${ADDRESS.c} is refused`);
     const there = await mesh.statusOfCopy();
     expect(there.code).toBe(1);
-    expect(there.stdout).toContain(`another machine serves as b, at ${ADDRESS.b}`);
+    expect(there.stdout).toContain(`another machine is connected as b, from ${ADDRESS.b}`);
     expect(mesh.log("copy")).toContain("meshctl token create");
   });
 
@@ -81,7 +81,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
     const { stdout, stderr } = await mesh.leaveFromCopy();
     expect(stdout).toContain("the agent is stopped");
     expect(stdout).toContain(
-      `its original stays in the mesh (409 b serves at ${ADDRESS.b}, not here)`,
+      `its original stays in the mesh (409 b is connected from ${ADDRESS.b}, not from this machine)`,
     );
     expect(stderr).not.toContain("host remove");
     expect((await hostB())?.isConnected).toBe(true);

@@ -32,10 +32,10 @@ ${rules.join("")}`);
   expect(warningsWith(rule("outside", "v1"))).toEqual([]);
   // The rule is in the callers' namespace, but processes outside any Workload have no namespace.
   expect(warningsWith(rule("default", "v1"))).toEqual([
-    "is v1, which DestinationRules for shop.example declare for clients in default alone: write one in outside for all",
+    "is v1, which DestinationRules for shop.example declare only for clients in default: write one in outside for all clients",
   ]);
   const hidden = rule("outside", "v1").replace("spec: {", "spec: { exportTo: [.],");
-  expect(warningsWith(hidden)[0]).toEndWith("for clients in outside alone: widen its exportTo");
+  expect(warningsWith(hidden)[0]).toEndWith("only for clients in outside: widen its exportTo");
   expect(warningsWith(rule("default", "v2"), rule("outside", "v1"))).toEqual([
     "is v1, which no DestinationRule for shop.example declares for clients in default, which has a rule of its own",
   ]);
