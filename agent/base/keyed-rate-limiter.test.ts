@@ -53,3 +53,9 @@ test("a charge applies to an empty bucket too, and the debt is bounded", () => {
   for (let i = 0; i < 100; i++) limiter.charge("a", 10);
   expect(limiter.take("a")).toBe(11_000);
 });
+
+test("charge() is bound by the same maximum number of buckets as take()", () => {
+  const limiter = new KeyedRateLimiter({ burst: 3, refillMs: 1_000 }, new VirtualClock());
+  for (let i = 0; i <= 20_000; i++) limiter.charge(`client ${i}`, 1);
+  expect([limiter.isFull("client 0"), limiter.isFull("client 1")]).toEqual([true, false]);
+});

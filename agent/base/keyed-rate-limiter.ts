@@ -33,10 +33,7 @@ export class KeyedRateLimiter {
     const fullAtMs = Math.max(nowMs, this.#fullAtMs.get(name) ?? nowMs);
     const waitMs = fullAtMs - nowMs - Math.max(0, burst - cost) * refillMs;
     if (waitMs > 0) return waitMs;
-    if (this.#fullAtMs.size >= NAMES_MAX) this.#evict(nowMs);
-    // Delete first, so that the map stays in least-recently-used order.
-    this.#fullAtMs.delete(name);
-    this.#fullAtMs.set(name, fullAtMs + cost * refillMs);
+    this.#store(name, fullAtMs + cost * refillMs, nowMs);
     return 0;
   }
 
@@ -48,7 +45,7 @@ export class KeyedRateLimiter {
     const { burst, refillMs } = this.#budget;
     const nowMs = this.#clock.nowMs();
     const fullAtMs = Math.max(nowMs, this.#fullAtMs.get(name) ?? nowMs) + cost * refillMs;
-    this.#fullAtMs.set(name, Math.min(fullAtMs, nowMs + (burst + cost) * refillMs));
+    this.#store(name, Math.min(fullAtMs, nowMs + (burst + cost) * refillMs), nowMs);
   }
 
   refund(name: string, cost = 1): void {
@@ -58,6 +55,13 @@ export class KeyedRateLimiter {
 
   isFull(name: string): boolean {
     return (this.#fullAtMs.get(name) ?? 0) <= this.#clock.nowMs();
+  }
+
+  #store(name: string, fullAtMs: number, nowMs: number): void {
+    // Delete first, so that the map stays in least-recently-used order.
+    this.#fullAtMs.delete(name);
+    if (this.#fullAtMs.size >= NAMES_MAX) this.#evict(nowMs);
+    this.#fullAtMs.set(name, fullAtMs);
   }
 
   #evict(nowMs: number): void {
