@@ -6,9 +6,15 @@ import { SeededRandom } from "../../agent/base/clock.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { TestConsul } from "../../test/support/server/consul.ts";
-import { ConsulCatalogApi } from "../consul/catalog-api.ts";
+import { ConsulCatalogApi, type Instance } from "../consul/catalog-api.ts";
 import { ConsulClient } from "../consul/client.ts";
-import { discoverServices, FORGET_AFTER_MS, mergeDiscovered } from "./consul-discovery.ts";
+import {
+  DISCOVERED_INSTANCES_MAX,
+  discoverServices,
+  FORGET_AFTER_MS,
+  mergeDiscovered,
+  serviceOf,
+} from "./consul-discovery.ts";
 
 const service = (name: string, ...addresses: readonly string[]): DiscoveredService => ({
   name,
@@ -36,6 +42,27 @@ test("a service without a healthy instance keeps those it had, and a new one beg
   expect(mergeDiscovered(new Map(), byName(none), new Map(), 0)).toEqual([none]);
   const other = service("web", "10.0.0.2");
   expect(mergeDiscovered(byName(web), byName(other), new Map(), 0)).toEqual([other]);
+});
+
+test("only healthy instances count against a service's limit of instances", () => {
+  const instances = (status: Instance["status"], first: number): Instance[] =>
+    Array.from({ length: DISCOVERED_INSTANCES_MAX + 1 }, (_, i) => ({
+      node: "node",
+      nodeAddress: "10.0.0.1",
+      id: `${first + i}`,
+      address: "",
+      port: first + i,
+      tags: [],
+      meta: {},
+      weight: 1,
+      status,
+    }));
+  const { endpoints } = serviceOf("web", [
+    ...instances("critical", 10_000),
+    ...instances("passing", 20_000),
+  ]);
+  expect(endpoints).toHaveLength(DISCOVERED_INSTANCES_MAX);
+  expect(endpoints[0]?.port).toBe(20_000);
 });
 
 const RULES = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }';

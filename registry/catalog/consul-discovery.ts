@@ -16,7 +16,7 @@ import { advertisableAddress } from "./addresses.ts";
 
 export const FORGET_AFTER_MS = 600_000;
 /**
- * Limits on services, and on instances per service. The excess is dropped; too many services are
+ * Limits on services, and on healthy instances per service. The excess is dropped; too many services are
  * logged.
  */
 export const DISCOVERED_SERVICES_MAX = 2_000;
@@ -174,10 +174,11 @@ class FilteredResponseError extends Error {
  * Builds a service from its healthy instances, sorted. Identity claims of the instances are
  * discarded.
  */
-function serviceOf(name: string, instances: readonly Instance[]): DiscoveredService {
+export function serviceOf(name: string, instances: readonly Instance[]): DiscoveredService {
   const endpoints = new Map<string, DiscoveredEndpoint>();
   const protocols = new Set<DiscoveredService["protocol"]>();
-  for (const instance of instances.slice(0, DISCOVERED_INSTANCES_MAX)) {
+  for (const instance of instances) {
+    if (endpoints.size === DISCOVERED_INSTANCES_MAX) break;
     const endpoint = endpointOf(instance);
     // Weight 0 in state warning means no traffic, as in Consul's own mesh.
     if (endpoint === undefined || instance.status === "critical" || instance.weight === 0) continue;
