@@ -354,7 +354,7 @@ const planDns = (input: RedirectInput): Chain => ({
     {
       matches: [udp, { is: "marked", mark: DNS_MARK }],
       verdict: { is: "mark", mark: 0 },
-      why: "the same",
+      why: "the agent may have ended",
     },
     {
       matches: [udp, { is: "in_set", set: "dns" }],
@@ -364,7 +364,7 @@ const planDns = (input: RedirectInput): Chain => ({
     {
       matches: [udp, { is: "marked", mark: DNS_MARK }],
       verdict: { is: "save_mark" },
-      why: "see dials.ts",
+      why: "identifies the replies",
     },
   ],
 });

@@ -69,7 +69,7 @@ export const planPublished = (input: RedirectInput): Chain[] =>
                   { is: "connection_marked", mark: PUBLISHED_MARK },
                 ],
                 verdict: { is: "mark", mark: CONTAINER_MARK + APP_MARK },
-                why: "the same",
+                why: "replies from containers",
               }),
             ),
           ],

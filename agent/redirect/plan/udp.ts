@@ -43,7 +43,7 @@ export function planUdp(input: RedirectInput, withDns: boolean): Chain[] {
       why: "other processes use the host identity",
     },
     ...ownerRules(input, udp, mark).reverse(),
-    { matches: [udp], verdict: { is: "save_mark" }, why: "see dials.ts" },
+    { matches: [udp], verdict: { is: "save_mark" }, why: "identifies the replies" },
   ];
   const listeners = [
     ...input.workloads.map(({ name, outboundPort }) => ({ name, port: outboundPort })),
