@@ -1,4 +1,5 @@
-// Full-jitter exponential back-off (AWS Architecture Blog 2015, "Exponential Backoff And Jitter").
+// Exponential back-off with equal jitter
+// (AWS Architecture Blog 2015, "Exponential Backoff And Jitter").
 import type { Random } from "./clock.ts";
 
 export class Backoff {

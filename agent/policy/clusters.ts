@@ -125,7 +125,6 @@ export interface ClusterLimits {
   readonly maxRequestsPerConnection: number;
   /** Applies only without a retry budget. */
   readonly maxRetries: number;
-  /** Absent in a snapshot that an older agent wrote to disk. */
   readonly retryBudget?: RetryBudget | undefined;
   readonly idleTimeoutMs: number;
   /** Idle timeout of opaque connections. 0 disables it. Absent: the agent's default. */

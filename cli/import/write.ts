@@ -1,4 +1,5 @@
-// Formats an import: a YAML file for `meshctl apply`, and the losses as lines.
+// Formats the output of `meshctl import consul`: the resources as YAML, and the settings that could
+// not be translated, each with its remedy.
 import { clean, cleanLines } from "../output/output.ts";
 import { stringify } from "../output/yaml-package.ts";
 import type { Loss } from "./consul/losses.ts";

@@ -1,4 +1,5 @@
-// Stores the results of `meshctl adopt --observe`, one file per host in the state directory.
+// Stores the results of `meshctl adopt --observe`, one file per host in the state directory, and
+// computes the adoption proposal from them.
 // Observations are large and change every minute, so they stay out of the store, where every write
 // is a version for all agents. A host sends its observation to each server.
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";

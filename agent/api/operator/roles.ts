@@ -1,5 +1,6 @@
-// Operator roles. Every role can read the whole mesh. docs/operations/operators.md lists the changes that each
-// role may make.
+// Validates and checks operator roles: read, write:NAMESPACE, tap:NAMESPACE and admin. Every role
+// reads the mesh's configuration, but only tap and admin see individual requests.
+// docs/operations/operators.md lists the changes that each role may make.
 import { ROOT_NAMESPACE } from "../schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "../schema/spiffe.ts";
 

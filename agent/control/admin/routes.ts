@@ -127,7 +127,7 @@ function handleFault(source: AdminSource, params: URLSearchParams): AdminRespons
   const kind = params.get("kind");
   const thread = params.get("thread") ?? "";
   if ((kind !== "throw" && kind !== "stall" && kind !== "toil") || !/^[0-9]{1,3}$/.test(thread)) {
-    return text(400, "it takes thread=N and kind=throw or kind=stall\n");
+    return text(400, "expected thread=N and kind=throw, stall or toil\n");
   }
   const done = source.fault(Number(thread), kind);
   if (done === "done") return json({ thread: Number(thread), kind });

@@ -1,5 +1,5 @@
-// Determines the verification result of a TLS peer's certificate, with node:tls under Deno
-// (tls-over-streams.ts).
+// Decides whether a TLS peer's certificate is valid under Deno (tls-over-streams.ts). It verifies
+// the chain of a resumed session again, and reports expiry as CERT_HAS_EXPIRED.
 import { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
 import type { PeerCertificate } from "./tls-stream.ts";
