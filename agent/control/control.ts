@@ -20,9 +20,9 @@ import { ConfigApplier, loadCompiler, type StepGate } from "./config/applier.ts"
 import { CompilerThreads } from "./config/compiler-threads.ts";
 import { DiskSnapshotStore } from "./config/snapshot-store.ts";
 import type { PoolList } from "./gossip/member-list.ts";
+import { CertificateRenewer } from "./identity/certificate-renewer.ts";
 import { PkiCertificateMaker } from "./identity/csr.ts";
 import { GatewaySecrets } from "./identity/gateway-secrets.ts";
-import { CertificateRenewer } from "./identity/identity.ts";
 import { DiskIdentityFiles } from "./identity/identity-files.ts";
 import { EdgeReporter } from "./session/edge-reporter.ts";
 import { RolloutReporter } from "./session/rollout-reporter.ts";

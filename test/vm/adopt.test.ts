@@ -5,7 +5,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import type { GraphView } from "../../agent/api/session/edges.ts";
 import { ADDRESS, eventually } from "../support/hosts/hosts.ts";
 import { Company, type Outcome } from "./probes/company.ts";
-import { imageOf } from "./probes/habit.ts";
+import { imageOf } from "./probes/profile.ts";
 import { programs } from "./probes/programs.ts";
 import { canBoot, type Machine } from "./support/machine.ts";
 import { installServer } from "./support/mesh.ts";

@@ -1,7 +1,7 @@
 // Creates CSRs and verifies issued certificates. The pki modules are loaded at the first
 // certificate request, not at startup.
 import { err, ok, type Result } from "../../base/result.ts";
-import type { CertificateMaker } from "./identity.ts";
+import type { CertificateMaker } from "./certificate-renewer.ts";
 
 export class PkiCertificateMaker implements CertificateMaker {
   readonly #trustDomain: string;

@@ -17,7 +17,6 @@ import {
 import type { TlsFacts } from "../../base/net/tls-settings.ts";
 import { FrameReceiver } from "./frame-receiver.ts";
 import { codeOf } from "./frames/field-rules.ts";
-import { WINDOWS, type Windows } from "./frames/flow-control.ts";
 import {
   CODE,
   FLAG,
@@ -30,6 +29,7 @@ import {
 import { FrameWriter } from "./frames/frame-writer.ts";
 import { PeerSettings } from "./frames/peer-settings.ts";
 import { StreamHistory } from "./frames/stream-history.ts";
+import { WINDOWS, type Windows } from "./frames/window-sizes.ts";
 import { trailerBlockBytesMax, writeTrailerBlock } from "./from-http1.ts";
 import { NO_TABLE } from "./hpack/encoder.ts";
 import type { FieldList } from "./hpack/field-list.ts";

@@ -4,7 +4,7 @@
 // stream are queued until the tunnel is open.
 import type { CloseReason, Stream } from "../../base/net/net.ts";
 import { ChunkQueue } from "./chunk-queue.ts";
-import type { Windows } from "./frames/flow-control.ts";
+import type { Windows } from "./frames/window-sizes.ts";
 import { copy } from "./hpack/copy.ts";
 import type { Http2Deps } from "./thread-state.ts";
 import { CHUNK_END, CHUNK_OVERHEAD, writeChunkSize } from "./to-http1.ts";

@@ -5,7 +5,6 @@ import { ADDRESS, ADDRESS6, eventually, Hosts } from "../../support/hosts/hosts.
 import type { ImageRecipe } from "../support/base-image.ts";
 import { Machine } from "../support/machine.ts";
 import { installServer, joinToken, shareRuntime } from "../support/mesh.ts";
-import { CONTAINER, openPorts, type Profile } from "./habit.ts";
 import {
   type Caller,
   type Probe,
@@ -14,6 +13,7 @@ import {
   probeRunsOf,
   type Way,
 } from "./probe.ts";
+import { CONTAINER, openPorts, type Profile } from "./profile.ts";
 
 const TO: { readonly [way in Way]: string } = {
   ipv4: ADDRESS.b,

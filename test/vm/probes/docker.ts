@@ -1,7 +1,8 @@
 // A profile with Debian's stock Docker: a service whose port Docker publishes by its proxy and its
 // rules, and client containers. The containers mount the host's own programs.
-import { FEW, type Profile } from "./habit.ts";
+
 import type { Program } from "./probe.ts";
+import { FEW, type Profile } from "./profile.ts";
 
 const create = (name: string, options: string, command: string): string =>
   `docker create --name ${name} --stop-signal KILL -v /usr:/usr:ro -v /etc:/etc:ro ${options} host ${command} > /dev/null`;

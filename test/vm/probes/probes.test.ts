@@ -1,4 +1,4 @@
-// Probes every program on stock Debian 12 machines. Other profiles are in habits/.
+// Probes every program on stock Debian 12 machines. Other profiles are in profiles/.
 import { expect, test } from "bun:test";
 import { probeRunsOf } from "./probe.ts";
 import { PROGRAMS } from "./programs.ts";

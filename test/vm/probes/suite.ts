@@ -5,8 +5,8 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { KnownDifferences } from "../../support/hosts/known-differences.ts";
 import { canBoot } from "../support/machine.ts";
 import { Company, type Outcome } from "./company.ts";
-import { FEW, imageOf, type Profile } from "./habit.ts";
 import { probeRunsOf } from "./probe.ts";
+import { FEW, imageOf, type Profile } from "./profile.ts";
 
 const show = ({ output, seen }: Outcome = { output: "", seen: "" }): string =>
   seen === "" ? output : `${output} seen from ${seen}`.trim();
@@ -16,10 +16,10 @@ const listAt = (name: string): string => new URL(name, import.meta.url).pathname
 const USUAL = listAt("./differences.txt");
 export const usualDifferences = (): KnownDifferences => new KnownDifferences(USUAL);
 const differencesOf = (name: string): KnownDifferences =>
-  new KnownDifferences(listAt(`./habits/${name}.txt`), USUAL);
+  new KnownDifferences(listAt(`./profiles/${name}.txt`), USUAL);
 
 /**
- * Registers the tests of one profile. habits/NAME.txt lists how its differences deviate from those
+ * Registers the tests of one profile. profiles/NAME.txt lists how its differences deviate from those
  * of stock machines.
  */
 export function probe(

@@ -1,7 +1,8 @@
 // The usual few programs, plus one whose port the firewall blocks. Declaring that port must not
 // open it.
-import { FEW } from "../habit.ts";
+
 import type { Program } from "../probe.ts";
+import { FEW } from "../profile.ts";
 
 const CLOSED: Program = {
   name: "closed-port",

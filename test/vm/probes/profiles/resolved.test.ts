@@ -1,7 +1,8 @@
 // Runs the probes with systemd-resolved, as on Ubuntu. The apps' host uses nss-resolve and gets its
 // DNS server per link, as from DHCP. The other hosts use the stub resolver on loopback.
-import { FEW } from "../habit.ts";
+
 import { NAMES } from "../names.ts";
+import { FEW } from "../profile.ts";
 import { probe } from "../suite.ts";
 
 const setUp = `

@@ -1,5 +1,5 @@
 // Defines a profile: how a company sets up its machines, and which programs it runs there. Each
-// profile has its own test file in habits/.
+// profile has its own test file in profiles/.
 import type { ImageRecipe } from "../support/base-image.ts";
 import type { Program, Way } from "./probe.ts";
 import { PROGRAMS, programs } from "./programs.ts";

@@ -8,7 +8,7 @@ import { err, ok, type Result } from "../../base/result.ts";
 import { TrustBundle } from "../../pki/trust-bundle.ts";
 import { createRoot } from "../../pki/x509.ts";
 import type { RequestFailure } from "../client/server-client.ts";
-import { CertificateRenewer, RETRY_MAX_MS } from "./identity.ts";
+import { CertificateRenewer, RETRY_MAX_MS } from "./certificate-renewer.ts";
 import type { IssuedIdentity } from "./identity-files.ts";
 
 const HOUR = 3_600_000;
