@@ -167,7 +167,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const trust = () => ({ trustDomain: config.trustDomain, roots: issuer.trustBundle });
     const ownId = randomBytes(8).toString("hex");
     const others: OtherServers = new OtherServers({
-      ...{ ownId, clock, timers },
+      ownId,
+      clock,
+      timers,
       servers: () => presence.peers,
       ownUrls: () => names.urls(port),
       post: (url, body, signal) =>
@@ -253,7 +255,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const secrets = new SecretCodec(vault);
     const orders = new CertificateOrders({
       ...deps,
-      ...{ store, secretCodec: secrets, order: orderCertificate },
+      store,
+      secretCodec: secrets,
+      order: orderCertificate,
       changeAccess: (compute) => mesh.changeAccess(compute),
       agents: () => hub.statuses(),
       random: new SeededRandom(randomBytes(4).readInt32LE()),
@@ -265,7 +269,9 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
       discover: (source, compute) => mesh.discover(source, compute),
     });
     const presence: ServerPresence = new ServerPresence({
-      ...{ store, timers, log },
+      store,
+      timers,
+      log,
       ownUrls: () => names.urls(port),
       hostCount: () => hub.latest?.hosts.length ?? 0,
       onList: (list) => {
@@ -279,9 +285,23 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     const localAccess = createLocalAccess(config.stateDir);
     const version = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
     const app = createApp({
-      ...{ store, mesh, hub, edges, traffic, others, issuer, clock, timers, log, limits },
+      store,
+      mesh,
+      hub,
+      edges,
+      traffic,
+      others,
+      issuer,
+      clock,
+      timers,
+      log,
+      limits,
       ...adoption,
-      ...{ secrets, orders, userSessions, logins, vault },
+      secrets,
+      orders,
+      userSessions,
+      logins,
+      vault,
       joins: new JoinBatches({
         ...deps,
         commit: (uses) => mesh.join(...uses),
@@ -308,7 +328,17 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route(
       "/",
       dashboardRoutes({
-        ...{ store, mesh, hub, clock, log, userSessions, logins, limits, series, traffic, changes },
+        store,
+        mesh,
+        hub,
+        clock,
+        log,
+        userSessions,
+        logins,
+        limits,
+        series,
+        traffic,
+        changes,
         sessions: operators,
         ...adoption,
       }),
@@ -317,7 +347,17 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route(
       "/",
       viewRoutes({
-        ...{ store, mesh, hub, traffic, others, issuer, secrets, vault, reports, clock, changes },
+        store,
+        mesh,
+        hub,
+        traffic,
+        others,
+        issuer,
+        secrets,
+        vault,
+        reports,
+        clock,
+        changes,
         sessions: operators,
         members: () => gossip?.members ?? [],
         flappingAddress: (host) => addresses?.flappingAddress(host),
@@ -344,13 +384,24 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
     app.route(
       "/",
       metricsRoutes({
-        ...{ store, hub, issuer, meter, secrets, version, clock, log, userSessions, limits },
+        store,
+        hub,
+        issuer,
+        meter,
+        secrets,
+        version,
+        clock,
+        log,
+        userSessions,
+        limits,
         localSha256: localAccess.sha256,
         isReady: () => presence.isReady,
       }),
     );
     const sessionFacts = {
-      ...{ hub, reports, members: () => gossip?.members ?? [] },
+      hub,
+      reports,
+      members: () => gossip?.members ?? [],
       flappingAddress: (host: string) => addresses?.flappingAddress(host),
     };
     const topics = {

@@ -98,9 +98,12 @@ export class Neighbours {
 
   #watch(member: Member): Watched {
     return {
-      ...{ member, address: member.address },
-      ...{ token: this.#deps.randomBytes(TOKEN_BYTES), isReceiving: false },
-      ...{ requestAtMs: this.#deps.clock.nowMs(), pauseMs: RETRY_MS },
+      member,
+      address: member.address,
+      token: this.#deps.randomBytes(TOKEN_BYTES),
+      isReceiving: false,
+      requestAtMs: this.#deps.clock.nowMs(),
+      pauseMs: RETRY_MS,
     };
   }
 

@@ -85,7 +85,10 @@ function sampleInput(
   { mode, dns, hasIpv6 }: DryRunSettings,
 ): RedirectInput {
   return {
-    ...{ backend, mode, hasIpv6, agentUid: AGENT_UID },
+    backend,
+    mode,
+    hasIpv6,
+    agentUid: AGENT_UID,
     workloads: [
       {
         name: "trial/app",
@@ -94,17 +97,18 @@ function sampleInput(
         appPorts: [8080],
       },
     ],
-    ...{
-      hostListenerPort: 15_001,
-      inboundPort: 15_006,
-      containerPort: 15_007,
-      meshPort: 15_008,
-      dnsPort: 15_053,
-    },
+    hostListenerPort: 15_001,
+    inboundPort: 15_006,
+    containerPort: 15_007,
+    meshPort: 15_008,
+    dnsPort: 15_053,
     containerBridges: ["docker0"],
     listenerRange: [OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST],
     resolvers: dns ? RESOLVERS : [],
-    ...{ vip4: VIP4_RANGE, vip6: VIP6_RANGE, endpoints: ENDPOINTS, sshPorts: [22] },
+    vip4: VIP4_RANGE,
+    vip6: VIP6_RANGE,
+    endpoints: ENDPOINTS,
+    sshPorts: [22],
     exclusions: { uids: [], cidrs: [], ports: [] },
   };
 }

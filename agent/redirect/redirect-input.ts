@@ -138,7 +138,10 @@ export function redirectInputOf(
     });
     const listensAt = workload.listeners?.map(({ address, port }) => [address, port] as const);
     workloads.push({
-      ...{ name, outboundPort: workload.outboundPort, owner, ...portsOf(ports) },
+      name,
+      outboundPort: workload.outboundPort,
+      owner,
+      ...portsOf(ports),
       ...(otherOwners.length === 0 ? {} : { otherOwners }),
       ...(listensAt === undefined ? {} : { listensAt }),
     });

@@ -115,8 +115,12 @@ function readRecord(stateDir: string, name: string): UndoRecord {
   const [, stem, kind, state] = NAME.exec(name) ?? [];
   const content = readJson(`${stateDir}/${name}`) as Partial<UndoRecord> | undefined;
   return {
-    ...{ sinceMs: 0, dueMs: 0, ...content },
-    ...{ path: `${stateDir}/${stem}`, kind: kind as UndoKind, state: state as UndoState },
+    sinceMs: 0,
+    dueMs: 0,
+    ...content,
+    path: `${stateDir}/${stem}`,
+    kind: kind as UndoKind,
+    state: state as UndoState,
   };
 }
 

@@ -82,7 +82,9 @@ export class ThreadLogs {
       .waitFor(import("../observe/logs/access-outputs.ts"))
       .then(({ AccessOutputs }) => {
         this.#outputs = new AccessOutputs({
-          ...{ accessLog: this.access, clock: loop, timers: loop.wheel },
+          accessLog: this.access,
+          clock: loop,
+          timers: loop.wheel,
           write: (to, lines, dropped) => send({ type: "access", to, lines, dropped }),
         });
         return this.#outputs;
@@ -105,7 +107,10 @@ function forwardingLog(clock: Clock, send: ThreadLogsDeps["send"]): ThreadLogs["
   const limiter = new KeyedRateLimiter(DEBUG_LINES, clock);
   const suppressed = new Map<string, number>();
   return {
-    ...{ isDebug: false, error: line("error"), warn: line("warn"), info: line("info") },
+    isDebug: false,
+    error: line("error"),
+    warn: line("warn"),
+    info: line("info"),
     debug(message, fields) {
       const before = suppressed.get(message);
       if (limiter.take(message) > 0) suppressed.set(message, (before ?? 0) + 1);

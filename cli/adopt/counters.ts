@@ -178,16 +178,25 @@ function countedIn({ sets }: ListedTable): Counted {
       .flatMap(({ key, packets }) => (key.at(-1) === "0" ? [] : [{ key, count: packets }]));
   const opened = (set: string) =>
     elements(set).map(({ key: [uid, to, port], count }) => ({
-      ...{ uid: Number(uid), to: String(to), port: Number(port), count },
+      uid: Number(uid),
+      to: String(to),
+      port: Number(port),
+      count,
     }));
   const containerCalls = (set: string): readonly ContainerCall[] =>
     elements(set).map(({ key: [from, to, protocol, port], count }) => ({
-      ...{ from: String(from), to: String(to), port: Number(port), count },
+      from: String(from),
+      to: String(to),
+      port: Number(port),
+      count,
       protocol: protocolOf(protocol),
     }));
   return {
     received: elements("in").map(({ key: [from, protocol, port], count }) => ({
-      ...{ from: String(from), protocol: protocolOf(protocol), port: Number(port), count },
+      from: String(from),
+      protocol: protocolOf(protocol),
+      port: Number(port),
+      count,
     })),
     opened: [...opened("out"), ...opened("sent").map((one) => ({ ...one, protocol: UDP }))],
     openings: OPENINGS.flatMap((opening) =>

@@ -156,7 +156,10 @@ export function gather(
     const before = found.get(key);
     const unit = served && unitOf(served.pid);
     found.set(key, {
-      ...{ protocol, port, uid, ...names.of(uid) },
+      protocol,
+      port,
+      uid,
+      ...names.of(uid),
       addresses: [...new Set([...(before?.addresses ?? []), address])],
       program: served?.name ?? "",
       ...(unit === undefined ? {} : { unit }),

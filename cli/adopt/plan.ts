@@ -240,7 +240,10 @@ class Plan {
       ...(services.length === 0 ? [] : policies.filter((one) => !this.has(one))),
     ];
     this.steps.push({
-      ...{ host, put, remove: hasPlaceholder ? [placeholder.metadata.name] : [], ...this.#timing },
+      host,
+      put,
+      remove: hasPlaceholder ? [placeholder.metadata.name] : [],
+      ...this.#timing,
       workload: { namespace, name, serviceAccount: readWorkload(workload).serviceAccount },
       isNewCaller: !hasPlaceholder && !this.#hostsOf(workload).includes(host),
       ...checksOf({ host, namespace, services }, policies, this.#neighbours),

@@ -51,7 +51,9 @@ export async function watch(cli: CommandContext, given: WatchOptions): Promise<O
     const last = await observe(
       { host, forMs: given.for, agentUid: joined?.directory.uid || undefined },
       {
-        ...{ counters, containers, nowMs: terminal.nowMs },
+        counters,
+        containers,
+        nowMs: terminal.nowMs,
         sleep: (ms) => sleep(ms, over.signal),
         isOver: () => over.signal.aborted,
         declared: () => declaredPorts(adminOf(cli, given)),

@@ -92,7 +92,9 @@ async function candidatesOf(
   });
   const rowsOf = Map.groupBy(rows, ({ host }) => host);
   return pending.map(({ host, services, report }) => ({
-    ...{ host, services, build: report?.installed ?? "" },
+    host,
+    services,
+    build: report?.installed ?? "",
     calls: (rowsOf.get(host) ?? []).reduce((sum, { calls }) => sum + calls, 0),
   }));
 }

@@ -187,7 +187,10 @@ async function queryAgent(
       admin.members(),
     ]);
     return ok({
-      ...{ status, snapshot, certificates, members },
+      status,
+      snapshot,
+      certificates,
+      members,
       openFilesMax: openFilesMaxOf(status.pid),
       uid: processes.find(({ pid }) => pid === status.pid)?.uid,
     });
@@ -275,7 +278,9 @@ async function readNames(
   ]);
   return {
     resolvers,
-    ...{ refusal, mesh, byResolved },
+    refusal,
+    mesh,
+    byResolved,
     external: resolvers.flatMap((one, i) => {
       const result = external[i];
       return result === undefined ? [] : [{ resolver: one, result }];

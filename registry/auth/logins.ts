@@ -50,11 +50,15 @@ interface LoginsDeps {
 
 const AGAIN = "start the login again";
 export const NO_PROVIDER: LoginFailure = {
-  ...{ status: 404, code: "no_provider", message: "login by OpenID Connect is not set up" },
+  status: 404,
+  code: "no_provider",
+  message: "login by OpenID Connect is not set up",
   next: "an admin sets it up with `meshctl oidc set`; operator tokens work without it",
 };
 const STALE: LoginFailure = {
-  ...{ status: 400, code: "login_over", next: AGAIN },
+  status: 400,
+  code: "login_over",
+  next: AGAIN,
   message: "this login timed out, or the provider's settings changed meanwhile",
 };
 
@@ -79,11 +83,9 @@ export class Logins {
     const [first = ""] = provider.urls;
     if (isPage && !provider.urls.includes(loginClient.origin))
       return err({
-        ...{
-          status: 400,
-          code: "other_origin",
-          next: "or add this address with `meshctl oidc set --url`",
-        },
+        status: 400,
+        code: "other_origin",
+        next: "or add this address with `meshctl oidc set --url`",
         message: `the provider redirects to ${first}: open the dashboard there`,
       });
     const untilMs = this.#deps.clock.wallMs() + LOGIN_LIFETIME_MS;
@@ -130,7 +132,9 @@ export class Logins {
     const query = URL.parse(callbackUrl)?.searchParams;
     if ("state" in flow && query?.get("state") !== flow.state)
       return err({
-        ...{ status: 400, code: "other_login", next: AGAIN },
+        status: 400,
+        code: "other_login",
+        next: AGAIN,
         message: "this is not the complete URL that the browser was redirected to for this login",
       });
     const verified = await this.#callProvider<VerifiedLogin | "pending" | "slow_down">(
@@ -152,7 +156,9 @@ export class Logins {
     const { user } = verified;
     if (this.#rateLimiter.take(user.name) > 0)
       return err({
-        ...{ status: 429, code: "too_many_logins", message: `too many logins by ${user.name}` },
+        status: 429,
+        code: "too_many_logins",
+        message: `too many logins by ${user.name}`,
         next: "wait a minute; scripts log in with an operator token",
       });
     const created = await sessions.create(user, provider, client);
@@ -164,7 +170,9 @@ export class Logins {
     if (created.error === "changed") return err(STALE);
     if (created.error === "unbound") return err(noRoleFailure(verified, provider));
     return err({
-      ...{ status: 409, code: "too_many_sessions", message: "too many users are logged in" },
+      status: 409,
+      code: "too_many_sessions",
+      message: "too many users are logged in",
       next: "an admin ends sessions with `meshctl oidc revoke`",
     });
   }
@@ -183,7 +191,9 @@ export class Logins {
         reason,
       });
       return err({
-        ...{ status: 502, code: "provider_failed", message: `${settings.issuer}: ${reason}` },
+        status: 502,
+        code: "provider_failed",
+        message: `${settings.issuer}: ${reason}`,
         next: "try again, or compare `meshctl oidc show` with the provider's settings; operator tokens work without the provider",
       });
     }
@@ -205,7 +215,8 @@ function noRoleFailure(
     ? ", and no groups because there are too many: use app roles (--groups-claim roles)"
     : `, and no groups in the claim "${groupsClaim}"`;
   return {
-    ...{ status: 403, code: "no_role" },
+    status: 403,
+    code: "no_role",
     message: `${name} has no role in this mesh. The provider sent ${listed}${hasGroups ? "" : why}`,
     next: "an admin gives one with `meshctl oidc bind SUBJECT ROLE`",
   };

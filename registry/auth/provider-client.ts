@@ -69,7 +69,10 @@ export class ProviderClient {
 
   async authorizationUrl({ redirectUri, state, nonce, verifier }: CodeChecks): Promise<string> {
     const url = oidc.buildAuthorizationUrl(this.#config, {
-      ...{ redirect_uri: redirectUri, scope: this.#scope, state, nonce },
+      redirect_uri: redirectUri,
+      scope: this.#scope,
+      state,
+      nonce,
       code_challenge: await oidc.calculatePKCECodeChallenge(verifier),
       code_challenge_method: "S256",
     });

@@ -114,7 +114,9 @@ export class SessionStore {
         ...NO_CHANGE,
         putSecrets: [this.#seal(keyOf(token), session)],
         removeSecrets: ended.map(({ key }) => key),
-        ...{ who: user.name, what: [what], atMs },
+        who: user.name,
+        what: [what],
+        atMs,
       });
     });
     return stored.ok ? ok({ ...session, roles, token }) : stored;

@@ -157,8 +157,12 @@ export class ConsulCatalogApi {
       (body) => Object.values(this.#parse(nodeServicesShape, body ?? undefined)?.Services ?? {}),
     );
     return response.value.map(({ ID, Service, Address, Port, Tags, Meta }) => ({
-      ...{ id: ID, service: Service, address: Address, port: Port },
-      ...{ tags: Tags ?? [], meta: Meta ?? {} },
+      id: ID,
+      service: Service,
+      address: Address,
+      port: Port,
+      tags: Tags ?? [],
+      meta: Meta ?? {},
     }));
   }
 

@@ -239,7 +239,10 @@ export class CertificateOrders {
     const reason = text.replace(/\p{C}+/gu, " ").slice(0, REASON_CHARS_MAX);
     const nextMs = Math.round(clock.wallMs() + waitMs);
     log.warn("failed to obtain a certificate by ACME; will retry", {
-      ...{ name, reason, tries, next: new Date(nextMs).toISOString() },
+      name,
+      reason,
+      tries,
+      next: new Date(nextMs).toISOString(),
     });
     const { claimedUntilMs: _, ...rest } = order;
     const failed = { tries, nextMs, reason };
@@ -260,7 +263,11 @@ function flawOf(got: CertificateView, hosts: readonly string[], nowMs: number): 
 }
 
 const changeOf = (parts: Partial<AccessChange>, atMs: number): AccessChange => ({
-  ...{ putOperators: [], removeOperators: [], removeTokens: [], what: [] },
-  ...{ who: AUTHOR, atMs },
+  putOperators: [],
+  removeOperators: [],
+  removeTokens: [],
+  what: [],
+  who: AUTHOR,
+  atMs,
   ...parts,
 });

@@ -70,14 +70,17 @@ function rowOf({ record }: Refusal): RefusalRow {
     identity: from.identity && sanitized(from.identity),
     workload: to.workload,
     service: to.service && sanitized(to.service),
-    ...{ cause, times, lastAtMs },
+    cause,
+    times,
+    lastAtMs,
     reason: reasonOf(record),
     role: tapperOf(namespaceOf(record)),
   };
 }
 
 const callOf = ({ host, record: { id, from, to, request } }: Refusal): RefusedCall => ({
-  ...{ id, host },
+  id,
+  host,
   fromAddress: from.address,
   toAddress: sanitized(to.address),
   port: to.port,

@@ -23,14 +23,20 @@ const time = z.number().min(0).max(1e15);
 const clamped = (atMs: number): number => Math.max(0, Math.min(atMs, 1e15));
 const edgeId = z.string().max(3_000);
 const node = z.strictObject({
-  ...{ id: text, name: text, namespace: text },
+  id: text,
+  name: text,
+  namespace: text,
   kind: z.enum(["service", "workload", "host", "external"]),
 });
 
 const recording = z.strictObject({
   id: z.string().regex(/^[0-9a-f]{16}$/),
   edge: z.strictObject({
-    ...{ id: edgeId, source: node, destination: node, problem: text, severity: z.number() },
+    id: edgeId,
+    source: node,
+    destination: node,
+    problem: text,
+    severity: z.number(),
     protocol: edgeFacts.shape.protocol,
     health: z.enum(["failing", "degraded"]),
   }),
@@ -40,7 +46,9 @@ const recording = z.strictObject({
     .array(
       z
         .strictObject({
-          ...{ host: hostName, facts: edgeFacts, error: text.optional() },
+          host: hostName,
+          facts: edgeFacts,
+          error: text.optional(),
           calls: z.array(failedCall.extend({ atMs: time })).max(FIRST_CALLS + LAST_CALLS),
         })
         .transform((one) => ({ ...one, error: one.error, queriedAtMs: 0, isDue: false })),
@@ -81,7 +89,9 @@ export function recordingShareOf({ all, isFull }: LocalRecordings, edge: string 
     .map((one) => ({
       ...one,
       witnesses: (edge === undefined ? [] : one.witnesses).map(({ host, facts, calls, error }) => ({
-        ...{ host, facts, calls },
+        host,
+        facts,
+        calls,
         error: error?.slice(0, TEXT_CHARS_MAX),
       })),
     }));
@@ -91,7 +101,9 @@ export function recordingShareOf({ all, isFull }: LocalRecordings, edge: string 
 export function roundShareOf({ refusals: all, isCut, hostsResponded, gaps }: Round) {
   const refusals = fitting(all);
   return {
-    ...{ refusals, hostsResponded, isCut: isCut || refusals.length < all.length },
+    refusals,
+    hostsResponded,
+    isCut: isCut || refusals.length < all.length,
     gaps: gaps.map(({ host, error }) => ({ host, error: error.slice(0, TEXT_CHARS_MAX) })),
   };
 }
@@ -176,7 +188,9 @@ export async function meshRefusals(own: Promise<Round>, others: OtherServers, hu
   const { refusals, isCut } = mergedRound([...byHost.values()]);
   const respondedCount = rounds.reduce((sum, one) => sum + one.hostsResponded, 0);
   return {
-    ...{ refusals, missing, isCut: isCut || rounds.some((one) => one.isCut) },
+    refusals,
+    missing,
+    isCut: isCut || rounds.some((one) => one.isCut),
     hostsResponded: Math.min(respondedCount, hub.latest?.facts.hostCount ?? 0),
     gaps: rounds.flatMap(({ gaps }) => gaps).slice(0, GAPS_MAX),
   };

@@ -85,7 +85,11 @@ export function contentOf(checks: StepChecks, touched: readonly ResourceDocument
 }
 
 export const viewOf = ({ name, step }: StepHost, leftMs: number): StepView => ({
-  ...{ id: step.id, host: name, title: stepTitle(step.checks), by: step.by, phase: step.phase },
+  id: step.id,
+  host: name,
+  title: stepTitle(step.checks),
+  by: step.by,
+  phase: step.phase,
   leftMs: Math.round(leftMs),
   notes: step.notes,
 });

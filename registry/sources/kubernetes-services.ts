@@ -136,7 +136,10 @@ function endpointsOf(
     ready.length > 0 ? ready : all.filter(({ conditions }) => conditions.serving === true);
   return used.flatMap(({ addresses, target, zone }) =>
     addresses.slice(0, 1).map((address) => ({
-      ...{ address, port: target, servicePort, weight: 1 },
+      address,
+      port: target,
+      servicePort,
+      weight: 1,
       labels: zone === undefined ? labels : { ...labels, [ZONE]: zone },
       ...(protocol === "UDP" ? { isUdp: true as const } : {}),
     })),

@@ -137,8 +137,10 @@ class Collection<T> {
   async #watchOnce(onChange: () => void): Promise<void> {
     const { client, signal } = this.#deps;
     const url = this.#urlWith({
-      ...{ watch: "true", allowWatchBookmarks: "true" },
-      ...{ resourceVersion: this.#version, timeoutSeconds: `${WATCH_SECONDS}` },
+      watch: "true",
+      allowWatchBookmarks: "true",
+      resourceVersion: this.#version,
+      timeoutSeconds: `${WATCH_SECONDS}`,
     });
     const silenceMs = () => WATCH_SECONDS * 1_000 + SILENCE_DEFAULT_MS;
     const { chunks } = await client.open(url, { signal, silenceMs });

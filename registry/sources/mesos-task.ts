@@ -121,7 +121,11 @@ function portsOf(
     const [, vipName, vipPort] = /^\/?([a-z][^:]*):(\d+)$/i.exec(vip ?? "") ?? [];
     const inner = mappings.find((one) => one.host_port === port)?.container_port;
     return {
-      ...{ name, address, port, isOfHost, vip: vipName },
+      name,
+      address,
+      port,
+      isOfHost,
+      vip: vipName,
       wanted:
         portOf(setting(PORT_LABEL)) ?? portOf(vipPort) ?? portOf(inner === port ? "" : `${inner}`),
       protocol: setting(PROTOCOL_LABEL) ?? labels.get(`HAPROXY_${index}_MODE`),

@@ -161,7 +161,10 @@ export function foundAllocation(
     }
     const own = new Map([...labels, ...Meta]);
     const described = {
-      ...{ name: port.Label, address: port.HostIP, port: port.Value, isUdp: false },
+      name: port.Label,
+      address: port.HostIP,
+      port: port.Value,
+      isUdp: false,
       wanted: portOf(own.get(PORT_LABEL)) ?? portOf(`${port.To}`),
       protocol: own.get(PROTOCOL_LABEL),
     };

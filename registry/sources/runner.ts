@@ -217,11 +217,15 @@ export class SourceRunner {
     // Consul's discovery logs its own failures.
     if (problem !== before && this.source.name !== REGISTRY_SOURCE)
       log.warn("cannot read a source; keeping its last known services and tasks", {
-        ...{ source: this.source.name, cause: problem, ...next },
+        source: this.source.name,
+        cause: problem,
+        ...next,
       });
     this.#health = {
-      ...{ state: "unreachable", sinceMs: state === "unreachable" ? sinceMs : clock.wallMs() },
-      ...{ problem, ...next },
+      state: "unreachable",
+      sinceMs: state === "unreachable" ? sinceMs : clock.wallMs(),
+      problem,
+      ...next,
     };
   }
 }

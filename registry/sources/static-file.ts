@@ -107,7 +107,10 @@ function serviceOf(
     })),
     endpoints: endpoints.flatMap(({ address, weight = 1, labels: given = {}, ports: own = {} }) =>
       ports.map((one) => ({
-        ...{ address, weight, labels: given, servicePort: one.port },
+        address,
+        weight,
+        labels: given,
+        servicePort: one.port,
         port: new Map(Object.entries(own)).get(one.name ?? "") ?? one.targetPort ?? one.port,
         ...(isUdpPort(one) ? { isUdp: true as const } : {}),
       })),

@@ -46,7 +46,10 @@ export async function openConsulStore(
   try {
     const store = await ConsulStore.open(
       {
-        ...{ prefix: PREFIX_DEFAULT, epoch, replaceEpoch, sealKey },
+        prefix: PREFIX_DEFAULT,
+        epoch,
+        replaceEpoch,
+        sealKey,
         ...(options.first === undefined
           ? { seen: readSeen(note), first: () => emptyInitialState(options) }
           : { first: options.first }),

@@ -54,7 +54,9 @@ export class MeshTraffic {
   async read(window: Window, deadlineMs?: number): Promise<WholeTraffic> {
     const { edges, others, hub } = this.#deps;
     const { shares, missing } = await others.query({
-      ...{ topic: "traffic", body: window, schema: trafficShare },
+      topic: "traffic",
+      body: window,
+      schema: trafficShare,
       sinceMs: window.firstSlot * window.slotMs,
       ...(deadlineMs === undefined ? {} : { deadlineMs }),
     });

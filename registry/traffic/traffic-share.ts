@@ -34,8 +34,12 @@ const sparseSum = z
   )
   .max(FIELDS);
 export const edgeFacts = edgeSample.pick({
-  ...{ reporter: true, source: true, destination: true },
-  ...{ service: true, protocol: true, security: true },
+  reporter: true,
+  source: true,
+  destination: true,
+  service: true,
+  protocol: true,
+  security: true,
 } as const);
 
 const slot = z.int().min(0);
@@ -111,7 +115,8 @@ export function trafficShareOf(
 /** These records cover only the window that was queried. */
 export const summedEdgesOf = ({ edges }: TrafficShare): SummedEdge[] =>
   edges.map(({ host, facts, sum, failedResponses: answers }) => ({
-    ...{ host, facts },
+    host,
+    facts,
     sum: (into) => void dense(sum, into as Float64Array<ArrayBuffer>),
     failedResponsesSince: () => answers,
   }));

@@ -74,7 +74,9 @@ export const recordedCall = (
   isFailed: boolean,
   record: AccessRecord,
 ): LoggedCall => ({
-  ...{ traffic, isFailed, record },
+  traffic,
+  isFailed,
+  record,
   status: Number(record["response_code"]) || undefined,
   flags: String(record["response_flags"]),
   durationMs: Number(record["duration"]),

@@ -80,7 +80,9 @@ export class TapHandler {
     });
     const left = earlier.length + fresh.length - lines.length;
     return ok({
-      ...{ lines, isNew, unseenConnections: this.#deps.unseenConnections() },
+      lines,
+      isNew,
+      unseenConnections: this.#deps.unseenConnections(),
       skipped: replies.reduce((sum, one) => sum + one.skipped, left),
       isLogged: replies.some((one) => one.isLogged),
     });

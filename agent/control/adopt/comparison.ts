@@ -120,7 +120,9 @@ export function callerChecks(step: PendingStep, caller: Caller): readonly Check[
     if (own === undefined) return [{ name, before: noKey, after: noKey }];
     const target = { address, port, kind };
     const mesh = {
-      ...{ own, roots: trust.roots, peer: spiffeIdOf({ trustDomain, ...step.workload }) },
+      own,
+      roots: trust.roots,
+      peer: spiffeIdOf({ trustDomain, ...step.workload }),
       serverName: writeServerName({ port, service: declared.service, workload, namespace }),
     };
     return [

@@ -102,9 +102,14 @@ function tunnel(
   then: (stream: Duplex) => void,
 ): void {
   const socket = connectTls({
-    ...{ host: to.address, port: MESH_PORT, servername: mesh.serverName },
-    ...{ cert: mesh.own.certificates.join(""), key: mesh.own.keyPem, ca: [...mesh.roots] },
-    ...{ ALPNProtocols: [MESH_ALPN_HBONE], minVersion: "TLSv1.3" },
+    host: to.address,
+    port: MESH_PORT,
+    servername: mesh.serverName,
+    cert: mesh.own.certificates.join(""),
+    key: mesh.own.keyPem,
+    ca: [...mesh.roots],
+    ALPNProtocols: [MESH_ALPN_HBONE],
+    minVersion: "TLSv1.3",
     checkServerIdentity: (_, { subjectaltname = "" }) =>
       uriIn(subjectaltname) === mesh.peer ? undefined : new Error("another identity answers"),
   });

@@ -355,7 +355,8 @@ export class ConfigApplier {
       compile: (input) => this.#deps.compile(input),
       threadCompiler: this.#deps.threadCompiler,
       host: { name: this.#config.host, addresses: this.#deps.hostAddresses() },
-      ...{ slots: this.#slots, ports: this.#ports },
+      slots: this.#slots,
+      ports: this.#ports,
       packsFromServices: this.#config.packsFromServices ?? PACKED_FROM_SERVICES,
     });
     if (!compiled.ok) return err<VersionRejection>({ is: "refused", reasons: compiled.error });

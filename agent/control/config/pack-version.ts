@@ -66,8 +66,11 @@ export function packVersion(input: PackInput): PackedVersion | undefined {
   const rowOf = ({ id, part }: Numbered) => ({ id, keys: keysOf(part), value: part });
   const parts: SnapshotParts = {
     table: withRows(before?.compiled.table, replaced.map(rowOf), created.map(rowOf)),
-    ...{ viewers, limited: facts("hides "), names },
-    ...{ httpPorts: facts("http ").map(Number), tlsPorts: facts("tls ").map(Number) },
+    viewers,
+    limited: facts("hides "),
+    names,
+    httpPorts: facts("http ").map(Number),
+    tlsPorts: facts("tls ").map(Number),
     // Taking the slot keeps it assigned to its host.
     hostSlots: facts("host ").map((host) => [host, input.slots.take(`host|${host}`) ?? 0]),
   };

@@ -252,7 +252,8 @@ function withBuffers(
     const { dictionary, records, index } = parts.table;
     const table = {
       dictionary: convert(dictionary),
-      ...{ records: records.map(convert), index: index.map(convert) },
+      records: records.map(convert),
+      index: index.map(convert),
     };
     return { ...parts, table };
   };

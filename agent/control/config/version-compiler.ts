@@ -99,7 +99,10 @@ function jobOf({ running, ...change }: VersionChange, deps: CompilerDeps): Compi
   const { host, packsFromServices, slots, ports } = deps;
   return {
     change: { ...change, running: running && { cache: running.cache, snapshot: running.snapshot } },
-    ...{ host, packsFromServices, slots: slots.state, ports: ports.state },
+    host,
+    packsFromServices,
+    slots: slots.state,
+    ports: ports.state,
   };
 }
 

@@ -24,7 +24,9 @@ export function parseGossipView(value: unknown): Result<GossipView, string> {
   if (!isList(members)) return err("gossip members are not a list, or too many");
   if (!members.every(isPeer)) return err("a gossip member without name, address or port");
   const peers = members.map(({ name, address, port, generation }) => ({
-    ...{ name, address, port },
+    name,
+    address,
+    port,
     ...(generation === undefined ? {} : { generation }),
   }));
   return ok({ keys, members: peers });

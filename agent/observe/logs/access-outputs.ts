@@ -83,7 +83,9 @@ export class AccessOutputs implements CallListener {
       },
       ...workloads.map(({ namespace, name, labels, outboundPort, identity, telemetry }) => ({
         name: `${namespace}/${taskWorkloadOf(name, labels) ?? name}`,
-        ...{ outboundPort, identity, logs: telemetry?.accessLogs },
+        outboundPort,
+        identity,
+        logs: telemetry?.accessLogs,
       })),
     ];
     const text = JSON.stringify(owners);

@@ -134,7 +134,9 @@ function storedOf({ record, status = 0, flags, attempts }: LoggedCall, count: nu
     method: text("method"),
     // Parameters after `;` may hold a session id.
     path: shortened(path?.toString().split(/[?#;]/, 1)[0], RECORDED_PATH_CHARS_MAX),
-    ...{ status, flags, attempts },
+    status,
+    flags,
+    attempts,
     grpcStatus: text("grpc_status"),
     details: text("response_code_details") ?? text("connection_termination_details"),
     transportFailure: text("upstream_transport_failure_reason"),

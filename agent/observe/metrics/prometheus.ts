@@ -87,7 +87,9 @@ export const familyOf = (
   help: string,
   values: number | readonly (readonly [labels: SeriesLabels, value: number])[],
 ): Family => ({
-  ...{ name, type, help },
+  name,
+  type,
+  help,
   samples: (typeof values === "number" ? [[{}, values] as const] : values).map(
     ([labels, value]) => ({ labels, buckets: undefined, cells: Float64Array.of(value) }),
   ),

@@ -108,7 +108,10 @@ export class HostUsers {
   #refresh(user: string): Promise<void> {
     const nowMs = this.#deps.nowMs();
     const entry = this.#cache.get(user) ?? {
-      ...{ uid: undefined, foundMs: 0, unfound: 0, pendingLookup: undefined },
+      uid: undefined,
+      foundMs: 0,
+      unfound: 0,
+      pendingLookup: undefined,
       lookedUpMs: Number.NEGATIVE_INFINITY,
     };
     this.#cache.set(user, entry);

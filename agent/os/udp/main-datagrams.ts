@@ -32,7 +32,9 @@ export async function openMainDatagrams(
   if (!isBun) return await openByNode(address, port, onDatagram);
   const { udpSocket } = (globalThis as unknown as { Bun: BunUdp }).Bun;
   return await udpSocket({
-    ...{ hostname: address, port, binaryType: "uint8array" },
+    hostname: address,
+    port,
+    binaryType: "uint8array",
     ...(address.includes(":") ? { flags: IPV6_ONLY } : {}),
     socket: {
       data: (_socket: unknown, bytes: Uint8Array, _port: number, from: string) =>

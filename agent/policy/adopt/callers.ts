@@ -82,7 +82,8 @@ function callersFrom(
 ): readonly ObservedCaller[] {
   if (home === undefined)
     return received.map(({ from, count }) => ({
-      ...{ address: from, count },
+      address: from,
+      count,
       who: `${from}, which was not observed`,
     }));
   const named = opened.filter(({ uid, container }) => uid !== 0 || container !== undefined);
@@ -90,11 +91,13 @@ function callersFrom(
   const addresses = received
     .filter(({ from }) => named.length === 0 || (byRoot && !containers.has(from)))
     .map(({ from, count }) => ({
-      ...{ address: from, count },
+      address: from,
+      count,
       who: `${byRoot ? "root" : "an unknown program"} on ${home.host} (${from})`,
     }));
   const accounts = named.map(({ uid, user, container, count }) => ({
-    ...{ account: accountOf({ uid, user, container }), count },
+    account: accountOf({ uid, user, container }),
+    count,
     who: `${container === undefined ? (user ?? `uid ${uid}`) : `container ${container}`} on ${home.host}`,
     by: { uid, user, container, host: home.host },
   }));

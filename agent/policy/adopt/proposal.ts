@@ -221,7 +221,11 @@ function proposedPort(
     addresses.length > ADDRESSES_MAX || addresses.some((one) => rangeOf(one) === "unicast");
   const openings = everywhere.map((one) => one.listener.openings ?? {});
   return {
-    ...{ port, protocol, program: programOf(listener), isOpen, callers: [...callers.values()] },
+    port,
+    protocol,
+    program: programOf(listener),
+    isOpen,
+    callers: [...callers.values()],
     ...protocolOf(listener, openings),
   };
 }

@@ -200,19 +200,17 @@ export function compile(input: CompileInput): Compiled {
     problems,
   });
   const gatewaysDeps = {
-    ...{
-      host,
-      workloads,
-      routes,
-      httpRoutes,
-      connectionRoutes,
-      rollouts,
-      rules,
-      grants,
-      hosts,
-      problems,
-      neighbours: new AutoPassthrough({ services, clusters, network: networks.own }),
-    },
+    host,
+    workloads,
+    routes,
+    httpRoutes,
+    connectionRoutes,
+    rollouts,
+    rules,
+    grants,
+    hosts,
+    problems,
+    neighbours: new AutoPassthrough({ services, clusters, network: networks.own }),
     sources: serving,
   };
   const gateways = compileGateways(gatewaysDeps);

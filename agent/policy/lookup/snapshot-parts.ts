@@ -106,7 +106,9 @@ export class OpenedSnapshot {
             ...snapshot,
             host: own(host, 0),
             workloads: workloads.map((workload, at) => own(workload, at + 1)),
-            ...{ services: [...services], clusters: [...clusters], endpoints: [...endpoints] },
+            services: [...services],
+            clusters: [...clusters],
+            endpoints: [...endpoints],
           };
   }
 

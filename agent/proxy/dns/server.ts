@@ -105,7 +105,9 @@ export class DnsServer {
     }
     const pending: PendingQuery = {
       bytes: new Uint8Array(bytes),
-      ...{ questionEnd, transport, reply },
+      questionEnd,
+      transport,
+      reply,
       query: query.ok ? query.value : undefined,
       // A message that is not a query may be a zone update, which is meant for one specific server.
       resolvers: query.ok ? this.#order(originalResolver) : [originalResolver],

@@ -73,7 +73,10 @@ export function recordLostRelay(proxy: ProxyContext, moved: MovedRelay): void {
 }
 
 const closedStreamOf = ({ down: { end } }: MovedRelay): Stream => ({
-  ...{ handler: IGNORE, isOpen: false, peerAddress: end.peerAddress, peerPort: end.peerPort },
+  handler: IGNORE,
+  isOpen: false,
+  peerAddress: end.peerAddress,
+  peerPort: end.peerPort,
   mesh: end.is === "link" ? end.peer : undefined,
   ...{ write: () => 0, pause() {}, resume() {}, endWrite() {}, close() {}, reset() {} },
 });

@@ -68,7 +68,10 @@ export class GatewayFlows {
       return this.#refuse("overflow", about);
     }
     const onward = new OutboundFlow(this.#udp, this.#sessions, client, plan, {
-      ...{ id: this.#sessions.newFlow(), from, original: to, caller: share },
+      id: this.#sessions.newFlow(),
+      from,
+      original: to,
+      caller: share,
       gatewayClient: {
         replySender: datagram.replySender(),
         replan: (now, before) => this.#planFor(now, to.port, before),

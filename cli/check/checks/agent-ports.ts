@@ -18,7 +18,9 @@ const DNS = 15_053;
 export function agentPorts(facts: Facts): readonly AgentPort[] {
   const { dns, redirect, metricsPort, metricsAddress } = facts.options;
   const tcp = (purpose: string, port: number, on: AgentPort["on"]): AgentPort => ({
-    ...{ purpose, port, on },
+    purpose,
+    port,
+    on,
     protocol: "tcp",
   });
   // The agent has no listener for a workload without a certificate. The `trust` group reports that.

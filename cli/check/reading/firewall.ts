@@ -104,7 +104,11 @@ export const nftChainsOf = ({ name: table, chains }: ListedTable): readonly NftC
   chains.map(({ name, base, rules }) => {
     const text = rules.join("\n").replace(/"[^"]*"/g, "");
     return {
-      ...{ table, name, hook: base?.hook, type: base?.type, priority: base?.priority },
+      table,
+      name,
+      hook: base?.hook,
+      type: base?.type,
+      priority: base?.priority,
       verdicts: text.replace(CALL, "").match(VERDICT) ?? [],
       calls: [...text.matchAll(CALL)].map(([, called = ""]) => called),
     };

@@ -102,7 +102,9 @@ async function set(cli: CommandContext, options: SetOptions): Promise<void> {
   if (clientSecretFile === undefined && options.publicClient !== true)
     throw usage("the client's secret is missing", "give --client-secret-file, or --public-client");
   const view = await clientOf(cli, options).setProvider({
-    ...{ issuer, clientId, groupsClaim },
+    issuer,
+    clientId,
+    groupsClaim,
     clientSecret:
       clientSecretFile && (await readSecret(cli.terminal, "client secret", clientSecretFile)),
     caPem: caFile && readFileSync(caFile, "utf8"),

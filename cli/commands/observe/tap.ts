@@ -150,7 +150,12 @@ async function watch(
   const rounds = new WatchRounds(
     contextOf(cli, options),
     {
-      ...{ kind, target, rate, tail, from, method },
+      kind,
+      target,
+      rate,
+      tail,
+      from,
+      method,
       side: options.callers ? "callers" : options.outbound && "outbound",
       statuses: options.status,
       isFailed: options.failed,

@@ -195,8 +195,12 @@ async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {
     throw usage("--share-accounts has no effect without --yes, or with -f", "leave it out");
   const { applySteps } = await import("../../adopt/apply.ts");
   await applySteps(clientOf(cli, given), cli.terminal, {
-    ...{ files: given.filename, withinMs, watchMs, ignoresTraffic: given.ignoreTraffic === true },
-    ...{ isDryRun: given.dryRun === true, isApproved: given.yes === true },
+    files: given.filename,
+    withinMs,
+    watchMs,
+    ignoresTraffic: given.ignoreTraffic === true,
+    isDryRun: given.dryRun === true,
+    isApproved: given.yes === true,
     sharedAccounts: given.shareAccounts?.split(",") ?? [],
   });
 }

@@ -65,7 +65,10 @@ async function order(cli: CommandContext, name: string, options: OrderOptions): 
   const { host: hosts, email, acmeServer: directory, acmeCa, agreeToTerms } = options;
   const roots = acmeCa === undefined ? undefined : await readPart(acmeCa, terminal);
   const request: OrderRequest = {
-    ...{ hosts, email, directory, roots },
+    hosts,
+    email,
+    directory,
+    roots,
     agreesToTerms: agreeToTerms === true,
   };
   const client = clientOf(cli, options);

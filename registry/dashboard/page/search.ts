@@ -36,15 +36,17 @@ export class Search {
   readonly element: HTMLElement;
   readonly #deps: SearchDeps;
   readonly #input = h("input", {
-    ...{
-      type: "search",
-      role: "combobox",
-      placeholder: "Search",
-      "aria-keyshortcuts": "/",
-      "aria-label": "Search",
-    },
-    ...{ "aria-controls": "results", "aria-autocomplete": "list", "aria-expanded": "false" },
-    ...{ autocomplete: "off", autocapitalize: "off", spellcheck: "false" },
+    type: "search",
+    role: "combobox",
+    placeholder: "Search",
+    "aria-keyshortcuts": "/",
+    "aria-label": "Search",
+    "aria-controls": "results",
+    "aria-autocomplete": "list",
+    "aria-expanded": "false",
+    autocomplete: "off",
+    autocapitalize: "off",
+    spellcheck: "false",
   });
   readonly #list = h("div", { id: "results", role: "listbox", "aria-label": "Results" });
   readonly #status = h("p", { role: "status" });

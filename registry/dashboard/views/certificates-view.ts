@@ -97,7 +97,9 @@ export function certificatesOfHost(
         expiry.state === "valid" ? "The agent renews it." : "Run `meshctl check` on the host.";
       return {
         ...expiry,
-        ...{ kind: identity === own ? "host" : "workload", name: identity, host: host.name },
+        kind: identity === own ? "host" : "workload",
+        name: identity,
+        host: host.name,
         note: identity === own && !isReported ? `As this server last saw it. ${advice}` : advice,
       };
     });
@@ -121,7 +123,9 @@ function ownRows(deps: CertificatesDeps): CertificateRow[] {
   return [
     ...issuer.trustBundle.map(read).map(
       (root): CertificateRow => ({
-        ...{ kind: "root", name: root.name, note: "It is not renewed." },
+        kind: "root",
+        name: root.name,
+        note: "It is not renewed.",
         ...expiryOf(root.notAfterMs, nowMs, "soon", ROOT_SOON_MS),
       }),
     ),

@@ -85,7 +85,9 @@ const ROW_LINES_MAX = 3;
 
 /** The table row for a change. It has the first few of the lines in `first`. */
 export const changeRow = (change: IndexedChange, first = change.lines): ChangeRow => ({
-  ...{ version: change.version, who: change.who, atMs: change.atMs },
+  version: change.version,
+  who: change.who,
+  atMs: change.atMs,
   lines: first.slice(0, ROW_LINES_MAX),
   lineCount: change.lines.length,
 });

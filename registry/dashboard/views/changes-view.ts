@@ -62,7 +62,9 @@ export async function changesPage(
     .take(PAGE_CHANGES + 1)
     .toArray();
   return {
-    ...{ nowMs: deps.clock.wallMs(), problem, oldestVersion: all.at(-1)?.version },
+    nowMs: deps.clock.wallMs(),
+    problem,
+    oldestVersion: all.at(-1)?.version,
     changes: found
       .slice(0, PAGE_CHANGES)
       .map((one) => changeRow(one, has(one.who) ? one.lines : one.lines.filter(has))),
@@ -86,7 +88,10 @@ export async function changePage(
   const diffed = new Set(edits.map(({ subject }) => titleOf(subject)));
   const others = change.records.filter(({ what }) => !diffed.has(what.replace(RESOURCE_LINE, "")));
   return {
-    ...{ nowMs: deps.clock.wallMs(), version, who, atMs },
+    nowMs: deps.clock.wallMs(),
+    version,
+    who,
+    atMs,
     diffs: edits.map(diffOf),
     records: others.slice(0, LISTED_MAX).map(({ what, changes = [] }) => ({ what, changes })),
     omitted: Math.max(0, others.length - LISTED_MAX),

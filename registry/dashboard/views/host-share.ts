@@ -95,7 +95,8 @@ export async function hostShareOf(
     if (!isConnected || reported === undefined) return [];
     const { agentVersion, ackedVersion, nack, copies, flappingAddress } = status;
     return {
-      ...{ name, sinceMs: since.get(name) ?? 0 },
+      name,
+      sinceMs: since.get(name) ?? 0,
       status: { agentVersion, ackedVersion, nack, copies, flappingAddress },
       report: reported.ok ? reported.value : reported.error.slice(0, ERROR_CHARS_MAX),
     };

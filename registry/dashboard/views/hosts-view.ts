@@ -53,7 +53,11 @@ export async function hostPage(name: string, deps: HostsDeps): Promise<HostPage 
   if (record === undefined || host === undefined) return undefined;
   const { joinedAtMs, serviceAccounts, group } = record;
   return {
-    ...{ nowMs: deps.clock.wallMs(), version: state.version, host, joinedAtMs, serviceAccounts },
+    nowMs: deps.clock.wallMs(),
+    version: state.version,
+    host,
+    joinedAtMs,
+    serviceAccounts,
     group: group?.name,
     certificates: certificatesOfHost(record, collected.reports.get(name), deps),
     missing: collected.missing,
@@ -94,7 +98,10 @@ async function rowsOf(
     const certificates = certificatesOfHost(record, reported, deps);
     const absence = since.has(name) ? "disconnected" : "unseen";
     return {
-      ...{ ...known, agentVersion, configVersion, sinceMs: shared?.sinceMs ?? since.get(name) },
+      ...known,
+      agentVersion,
+      configVersion,
+      sinceMs: shared?.sinceMs ?? since.get(name),
       session: isConnected ? "connected" : absence,
       calls: isConnected ? (calls.get(name) ?? { inbound: 0, outbound: 0 }) : undefined,
       ...evaluateHealth(status, reported, certificates, state.version),
@@ -111,7 +118,10 @@ function withShared(status: HostStatus, shared: SharedStatus | undefined): HostS
   const { nack: _, ...own } = status;
   const { agentVersion, ackedVersion, nack, copies, flappingAddress } = shared;
   return {
-    ...{ ...own, isConnected: true, agentVersion, ackedVersion },
+    ...own,
+    isConnected: true,
+    agentVersion,
+    ackedVersion,
     ...(nack && { nack }),
     ...(copies && { copies }),
     ...(flappingAddress && { flappingAddress }),

@@ -28,7 +28,12 @@ export function summaryOf(recording: Recording, atMs: number): RecordingSummary 
   const { id, edge, startedAtMs, lastRedAtMs } = recording;
   const { source, destination, protocol, health, problem } = edge;
   return {
-    ...{ id, protocol, health, problem, startedAtMs, lastRedAtMs },
+    id,
+    protocol,
+    health,
+    problem,
+    startedAtMs,
+    lastRedAtMs,
     edge: edge.id,
     source: nameOf(source),
     destination: nameOf(destination),
@@ -52,7 +57,9 @@ export function recordingPage(
   const closed = witnesses.filter((one) => !open.includes(one));
   const calls = open.flatMap(({ host, facts: { reporter }, calls: recorded }) =>
     recorded.map(({ agoMs: _, decision, ...call }) => ({
-      ...{ ...call, host, reporter },
+      ...call,
+      host,
+      reporter,
       id: `${host} ${call.id}`,
       meaning: call.flags === "-" ? responseOrigin(call, reporter) : describeFlags(call.flags),
       decision: decision && { id: decision.id, reason: reasonOf(decision) },

@@ -14,7 +14,8 @@ export const yamlOf = (value: unknown): string =>
 
 /** The fields that the author wrote. */
 const written = ({ apiVersion, kind, metadata, spec }: ResourceDocument) => ({
-  ...{ apiVersion, kind },
+  apiVersion,
+  kind,
   metadata: { ...metadata, creationTimestamp: undefined },
   spec,
 });

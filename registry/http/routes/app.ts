@@ -52,7 +52,9 @@ export function createApp(deps: AppDeps) {
     if (!deps.log.isDebug) return;
     const { peer, remoteAddress } = c.env;
     deps.log.debug("request handled", {
-      ...{ method: c.req.method, path: c.req.path.slice(0, 200), status: c.res.status },
+      method: c.req.method,
+      path: c.req.path.slice(0, 200),
+      status: c.res.status,
       ms: Math.round(deps.clock.nowMs() - startMs),
       address: remoteAddress,
       caller: peer.is === "verified" ? peer.identity : (c.var as { operator?: string }).operator,

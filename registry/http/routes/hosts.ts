@@ -124,7 +124,9 @@ function viewOf(
   const { name, labels = {}, group, removeAfterMs } = host;
   const awayMs = absent.absentMs(host);
   return {
-    ...{ name, labels, workloads: workloads.get(name) ?? [] },
+    name,
+    labels,
+    workloads: workloads.get(name) ?? [],
     ...(group === undefined ? {} : { group: { name: group.name, tokenId: group.tokenId } }),
     ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
     ...(awayMs === undefined ? {} : { disconnectedMs: awayMs }),

@@ -215,7 +215,9 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
       ...NO_CHANGE,
       removeTokens,
       removeSecrets: ended.map(({ key }) => key),
-      ...{ who: c.get("operator"), what: [`end the sessions of ${name}`, ...what], atMs },
+      who: c.get("operator"),
+      what: [`end the sessions of ${name}`, ...what],
+      atMs,
     });
   });
   deps.accessEnded();

@@ -136,7 +136,12 @@ async function applyAs(
   const check = isUnchecked ? undefined : await checkFor(roles, deps);
   const isByWriter = check !== undefined && !isAdmin(roles);
   const applied = await deps.mesh.apply({
-    ...{ ...change, who, isDryRun, isForced, check, isByWriter },
+    ...change,
+    who,
+    isDryRun,
+    isForced,
+    check,
+    isByWriter,
     ignoresProviderHeaders: !isAdmin(roles),
   });
   if (!applied.ok) return refuseChange(c, applied.error);

@@ -57,7 +57,9 @@ async function create(c: Context<OperatorEnv>, deps: AccessRoutesDeps): Promise<
   const { host, serviceAccounts, address, labels, removeAfterSeconds: seconds, group } = body.value;
   const made = makeJoinToken(
     {
-      ...{ host, serviceAccounts, ttlMs: body.value.ttlSeconds * 1000 },
+      host,
+      serviceAccounts,
+      ttlMs: body.value.ttlSeconds * 1000,
       addresses: address === undefined ? [] : [address],
       ...(labels === undefined ? {} : { labels }),
       ...(seconds === undefined ? {} : { removeAfterMs: seconds * 1000 }),
@@ -119,7 +121,11 @@ function viewOf(token: TokenRecord, hosts: readonly HostRecord[]): TokenView {
   const { labels, removeAfterMs, group } = token;
   return {
     id: token.secretSha256.slice(0, TOKEN_ID_CHARS),
-    ...{ host, serviceAccounts, createdBy, createdAtMs, expiresAtMs },
+    host,
+    serviceAccounts,
+    createdBy,
+    createdAtMs,
+    expiresAtMs,
     ...(labels === undefined ? {} : { labels }),
     ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
     ...(group === undefined ? {} : { group: { ...group, hosts: sizeOfGroup(group.name, hosts) } }),

@@ -150,7 +150,9 @@ export const tlsOf = (
       ? httpOf([server], workload, deps)
       : tcpOf([server], workload, deps);
     return {
-      ...{ serverNames, terms, serves },
+      serverNames,
+      terms,
+      serves,
       ...(server.listener === undefined ? {} : { isApart: true }),
     };
   }),

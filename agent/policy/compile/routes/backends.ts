@@ -45,7 +45,12 @@ export class Backends {
     const { port } = ref;
     const isUdp = from.kind === "UDPRoute";
     const found = clusters.find({
-      ...{ service, port, isUdp, subset: undefined, clientNamespace, gateway },
+      service,
+      port,
+      isUdp,
+      subset: undefined,
+      clientNamespace,
+      gateway,
     });
     const isThere = services[service]?.ports.some(
       (one) => one.port === port && (one.protocol === "udp") === isUdp,

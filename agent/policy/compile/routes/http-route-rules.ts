@@ -175,7 +175,9 @@ function retryOf(
     return perTryTimeoutMs === undefined ? DEFAULT_RETRY : { ...DEFAULT_RETRY, perTryTimeoutMs };
   const { attempts = DEFAULT_RETRY.attempts, codes: statusCodes = [], backoff } = spec;
   return {
-    ...{ attempts, perTryTimeoutMs, statusCodes },
+    attempts,
+    perTryTimeoutMs,
+    statusCodes,
     on: [
       ...DEFAULT_RETRY.on,
       ...(statusCodes.length > 0 ? ["retriable-status-codes" as const] : []),

@@ -81,7 +81,10 @@ const ownListeners = (
   listeners: ListenersSpec["listeners"],
 ): Listener[] =>
   listeners.map((spec, at) => ({
-    ...{ gateway, owner, at, spec },
+    gateway,
+    owner,
+    at,
+    spec,
     host: spec.hostname?.toLowerCase() ?? "*",
   }));
 

@@ -140,14 +140,16 @@ export class Clusters {
     if (known !== undefined) return known;
     const isThere = { port, targetPort: port };
     const external: EndpointSource = {
-      ...{
-        address: service.host,
-        host: "",
-        workload: "",
-        namespace: service.namespace,
-        labels: {},
-      },
-      ...{ serviceAccount: "", weight: 1, hasAgent: false, lookup: "all", ports: [isThere] },
+      address: service.host,
+      host: "",
+      workload: "",
+      namespace: service.namespace,
+      labels: {},
+      serviceAccount: "",
+      weight: 1,
+      hasAgent: false,
+      lookup: "all",
+      ports: [isThere],
     };
     const query = { service: index, port, isUdp: false, subset: undefined, clientNamespace: "" };
     const endpoints = service.isExternal ? [external] : service.endpoints;
@@ -172,13 +174,24 @@ export class Clusters {
     if (known !== undefined) return known;
     const first = this.#slots(name);
     this.endpoints.push({
-      ...{ id: hostPort(address, MESH_PORT), address, port: MESH_PORT, weight: 1, mesh: undefined },
-      ...{ workload: "", namespace: "", labels: {}, host },
+      id: hostPort(address, MESH_PORT),
+      address,
+      port: MESH_PORT,
+      weight: 1,
+      mesh: undefined,
+      workload: "",
+      namespace: "",
+      labels: {},
+      host,
       slots: this.#endpointSlots(name, host),
     });
     this.#clusterByKey.set(name, this.clusters.length);
     this.clusters.push({
-      ...{ name, service: -1, port: MESH_PORT, subset: undefined, endsWithHost: true },
+      name,
+      service: -1,
+      port: MESH_PORT,
+      subset: undefined,
+      endsWithHost: true,
       endpoints: [this.endpoints.length - 1],
       balancer: "round_robin",
       outlier: undefined,
@@ -226,7 +239,10 @@ export class Clusters {
         ? {}
         : { tls: { names: service.certificateNames, ...clientTls } }),
       slots: {
-        ...{ connections: first, pending: first + 1, requests: first + 2, retries: first + 3 },
+        connections: first,
+        pending: first + 1,
+        requests: first + 2,
+        retries: first + 3,
         ...(overMs && { recent: { first: this.#slots(`recent|${key}`), overMs } }),
       },
     };

@@ -38,9 +38,12 @@ const carriesHostName = ({ protocol, isTls }: PortSource): boolean =>
 
 const serviceBelow = (above: ServiceSource, host: string, within: number): ServiceSource => ({
   ...above,
-  ...{ host, name: host, within },
+  host,
+  name: host,
+  within,
   // Traffic to an address belongs to the wildcard until the client sends a name.
-  ...{ addresses: [], blocks: [] },
+  addresses: [],
+  blocks: [],
   ports: above.ports.filter(carriesHostName),
   endpoints: above.endpoints.map((endpoint) => ({
     ...endpoint,

@@ -67,7 +67,8 @@ export function withoutLoops(
   const { extAuthz } = authorization;
   if (extAuthz === undefined) return authorization;
   const providerPorts = [...extAuthzProviders.values()].map(({ name, host, port }) => ({
-    ...{ name, port },
+    name,
+    port,
     service: hosts.find(host, ""),
   }));
   /** The app ports at which provider `name` may be called. */

@@ -70,7 +70,10 @@ function portWith(
 ): InboundPort {
   const { number, name = "", protocol } = port;
   const base = declared ?? {
-    ...{ appAddress: deps.appAddress, appPort: number, protocol: "auto" as const, services: [] },
+    appAddress: deps.appAddress,
+    appPort: number,
+    protocol: "auto" as const,
+    services: [],
     ...deps.mtlsOf(number),
   };
   const { wireProtocol: _, isTls: __, takesGrpcWeb: ___, ...withoutProtocol } = base as InboundPort;

@@ -75,7 +75,9 @@ function collectorOf(
   const headers = http?.headers ?? grpc?.initialMetadata ?? [];
   const encoding = http?.encoding === "JSON" ? "json" : "protobuf";
   return {
-    ...{ name, host, port },
+    name,
+    host,
+    port,
     form: http === undefined ? "grpc" : encoding,
     ...(http?.path === undefined ? {} : { path: http.path }),
     headers: headers.map((one) => [one.name.toLowerCase(), one.value]),

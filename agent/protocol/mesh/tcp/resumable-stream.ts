@@ -228,8 +228,15 @@ export class ResumableStream implements MovableStream, TransportEvents {
     const ownEnd = this.#ownEnd === "sent" && !this.#isComplete ? "due" : this.#ownEnd;
     return {
       is: "link",
-      ...{ id: this.#id ?? "", peer, peerAddress, peerPort, target: this.#target },
-      ...{ sent: this.#sent, received: this.#receiver.received, ownEnd, isAnnounced },
+      id: this.#id ?? "",
+      peer,
+      peerAddress,
+      peerPort,
+      target: this.#target,
+      sent: this.#sent,
+      received: this.#receiver.received,
+      ownEnd,
+      isAnnounced,
       hasPeerEnded: this.#receiver.end !== "none",
     };
   }

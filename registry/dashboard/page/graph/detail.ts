@@ -182,7 +182,7 @@ const KINDS: Readonly<Record<NodeView["kind"], string>> = {
   service: "service",
   workload: "workload that backs no service",
   host: "processes on this host outside any workload",
-  outside: "outside the mesh",
+  external: "outside the mesh",
 };
 const whereOf = ({ kind, namespace }: NodeView): string =>
   namespace === "" ? KINDS[kind] : `${KINDS[kind]} in ${namespace}`;

@@ -69,4 +69,4 @@ const figuresLine = (node: NodeView, isCalling: boolean): string => {
   const hidden = health === "failing" ? { refusedRatio: 0 } : { successRatio: undefined };
   return `${figuresText(figures.refusedRatio ? { ...figures, ...hidden } : figures)}${versionsText}`;
 };
-const KIND_WORDS = { host: "processes outside workloads", outside: "outside the mesh" } as const;
+const KIND_WORDS = { host: "processes outside workloads", external: "outside the mesh" } as const;

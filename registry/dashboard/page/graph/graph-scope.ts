@@ -149,8 +149,14 @@ const worstOf = (edges: readonly EdgeView[]): Health =>
 
 /** `arriving` includes the edges between the group's members, so a group never hides a failure. */
 const groupNode = (id: string, arriving: readonly EdgeView[]): NodeView => ({
-  ...{ id, name: id.slice(GROUP.length), namespace: "", kind: "service" },
-  ...{ health: worstOf(arriving), figures: summed(arriving), endpoints: 0, versions: [] },
+  id,
+  name: id.slice(GROUP.length),
+  namespace: "",
+  kind: "service",
+  health: worstOf(arriving),
+  figures: summed(arriving),
+  endpoints: 0,
+  versions: [],
 });
 
 function foldedEdges(edges: readonly EdgeView[], groupOf: ReadonlyMap<string, string>): EdgeView[] {
@@ -193,6 +199,8 @@ function summed(edges: readonly EdgeView[]): Figures {
     receivedBytesPerSecond: sum((one) => one.receivedBytesPerSecond),
     successRatio: ratio((one) => one.successRatio ?? 1, served),
     refusedRatio: ratio((one) => one.refusedRatio ?? 0, calls),
-    ...{ p50Ms: undefined, p95Ms: undefined, p99Ms: undefined },
+    p50Ms: undefined,
+    p95Ms: undefined,
+    p99Ms: undefined,
   };
 }

@@ -92,7 +92,9 @@ function layoutTowards(rankdir: Layout["rankdir"], view: GraphView, compactGap?:
   return {
     width,
     height,
-    ...{ rankdir, isCompact, card },
+    rankdir,
+    isCompact,
+    card,
     nodes: new Map(graph.nodes().map((id) => [id, pointOf(graph.node(id))])),
     edges: edgesOf(graph, { rankdir, isCompact, card }),
     quiet: nodes.filter(({ id }) => !touched.has(id)),

@@ -4,8 +4,12 @@ import { type Child, h } from "./dom.ts";
 import { withCode } from "./parts.ts";
 
 const times = new Intl.DateTimeFormat("en", {
-  ...{ month: "short", day: "numeric", hourCycle: "h23" },
-  ...{ hour: "2-digit", minute: "2-digit", second: "2-digit" },
+  month: "short",
+  day: "numeric",
+  hourCycle: "h23",
+  hour: "2-digit",
+  minute: "2-digit",
+  second: "2-digit",
 } as const);
 
 /** In the browser's time zone, on one line. */

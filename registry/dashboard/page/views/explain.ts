@@ -121,7 +121,11 @@ function queryForm(closed: AbortSignal) {
   const field = ([name, label, placeholder]: readonly [string, string, string]): HTMLElement => {
     const isName = name === "from" || name === "to";
     const input = h(isList(name) ? "textarea" : "input", {
-      ...{ name, placeholder, autocomplete: "off", autocapitalize: "off", spellcheck: "false" },
+      name,
+      placeholder,
+      autocomplete: "off",
+      autocapitalize: "off",
+      spellcheck: "false",
       ...(isName && { required: true, list: "mesh-names" }),
       ...(name === "port" && { type: "number", min: 1, max: 65_535 }),
     });

@@ -34,7 +34,9 @@ export const HOSTS: ViewKind = {
   open: (closed) => listOrDetail("name", hostList(), hostDetail(), closed),
   find: async () =>
     (await knownNames()).hosts.map(({ name, addresses }) => ({
-      ...{ name, kind: "host", also: addresses.join(" ") },
+      name,
+      kind: "host",
+      also: addresses.join(" "),
       href: hostLink(name).hash,
     })),
 };

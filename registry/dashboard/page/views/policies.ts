@@ -41,7 +41,8 @@ export const POLICIES: ViewKind = {
   open: (closed) => listOrDetail("resource", policyList(), resourceDetail(), closed),
   find: async () =>
     (await knownNames()).resources.map((one) => ({
-      ...{ name: one.name, kind: `${one.kind} in ${one.namespace}` },
+      name: one.name,
+      kind: `${one.kind} in ${one.namespace}`,
       href: resourceLink(one).hash,
     })),
 };
