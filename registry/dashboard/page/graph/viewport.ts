@@ -1,7 +1,5 @@
-// Pans and zooms the drawing by drag, wheel and pinch (d3-zoom), and by keys and buttons. Fits the
+// Pans and zooms the drawing by drag, wheel, pinch (as wheel events), keys and buttons. Fits the
 // drawing automatically until the user moves it.
-import { type Selection, select } from "d3-selection";
-import { type D3ZoomEvent, zoom, zoomIdentity, zoomTransform } from "d3-zoom";
 import { h, setAttribute, svg } from "../ui/dom.ts";
 
 const ZOOM_MAX = 2.5;
@@ -16,19 +14,11 @@ export class Viewport {
   readonly controls: HTMLElement;
   #width = 1;
   #height = 1;
+  #x = 0;
+  #y = 0;
+  #zoom = 1;
   #isMoved = false;
-  readonly #selection: Selection<SVGSVGElement, unknown, null, undefined>;
-  readonly #zoom = zoom<SVGSVGElement, unknown>()
-    .scaleExtent([ZOOM_MIN, ZOOM_MAX])
-    .extent(() => [
-      [0, 0],
-      [this.root.clientWidth, this.root.clientHeight],
-    ])
-    .filter((event: Event) => this.#startsGesture(event))
-    .on("zoom", ({ transform }: D3ZoomEvent<SVGSVGElement, unknown>) => {
-      setAttribute(this.content, "transform", transform.toString());
-      this.#setMoved(true);
-    });
+  #dragged: { x: number; y: number; id: number } | undefined;
 
   constructor(label: string) {
     this.root = svg("svg", { class: "graph", role: "group", "aria-label": label }, this.content);
@@ -39,12 +29,14 @@ export class Viewport {
       this.#button("Zoom out", "−", () => this.#zoomBy(0.8)),
       this.#button("Fit all", "⤢", () => this.fit()),
     );
-    this.#selection = select(this.root).call(this.#zoom).on("dblclick.zoom", null);
-    // At a zoom limit, d3-zoom would let the wheel scroll the page.
-    this.root.addEventListener("wheel", (event) => event.preventDefault(), { passive: false });
-    new ResizeObserver(() => {
-      if (!this.#isMoved) this.fit();
-    }).observe(this.root);
+    this.root.addEventListener("wheel", (event) => this.#wheel(event), { passive: false });
+    this.root.addEventListener("pointerdown", (event) => this.#grab(event));
+    this.root.addEventListener("pointermove", (event) => this.#drag(event));
+    for (const over of ["pointerup", "pointercancel"] as const)
+      this.root.addEventListener(over, () => {
+        this.#dragged = undefined;
+      });
+    new ResizeObserver(() => (this.#isMoved ? this.#apply() : this.fit())).observe(this.root);
   }
 
   get size(): { width: number; height: number } {
@@ -61,18 +53,19 @@ export class Viewport {
 
   fit(): void {
     this.frame(0, 0, this.#width, this.#height);
-    this.#setMoved(false);
+    this.#isMoved = false;
+    this.#apply();
   }
 
   /** Centres this rectangle of the drawing, as large as fits. */
   frame(x: number, y: number, width: number, height: number): void {
     const { clientWidth, clientHeight } = this.root;
-    const scale = Math.min(clientWidth / width, clientHeight / height, FIT_ZOOM_MAX);
-    const centred = zoomIdentity
-      .translate(clientWidth / 2, clientHeight / 2)
-      .scale(scale)
-      .translate(-x - width / 2, -y - height / 2);
-    this.#zoom.transform(this.#selection, centred);
+    const zoom = Math.min(clientWidth / width, clientHeight / height, FIT_ZOOM_MAX);
+    this.#zoom = zoom;
+    this.#x = clientWidth / 2 - (x + width / 2) * this.#zoom;
+    this.#y = clientHeight / 2 - (y + height / 2) * this.#zoom;
+    this.#isMoved = true;
+    this.#apply();
   }
 
   /** Pans to centre this element, unless it is already visible. */
@@ -108,25 +101,49 @@ export class Viewport {
     return button;
   }
 
-  #startsGesture(event: Event): boolean {
-    if (event.type === "wheel") return true;
-    if ((event.target as Element).closest("[role=button], .label, .line") !== null) return false;
-    // While everything is visible, a swipe scrolls the page.
-    return event instanceof MouseEvent ? event.button === 0 : this.#isMoved;
+  #wheel(event: WheelEvent): void {
+    event.preventDefault();
+    const { left, top } = this.root.getBoundingClientRect();
+    this.#zoomBy(Math.exp(-event.deltaY / 500), event.clientX - left, event.clientY - top);
   }
 
-  /** `dx` and `dy` are in screen pixels. */
+  #grab(event: PointerEvent): void {
+    if (
+      event.button !== 0 ||
+      (event.target as Element).closest("[role=button], .label, .line") !== null
+    )
+      return;
+    this.#dragged = { x: event.clientX, y: event.clientY, id: event.pointerId };
+    this.root.setPointerCapture(event.pointerId);
+  }
+
+  #drag(event: PointerEvent): void {
+    const from = this.#dragged;
+    if (from?.id !== event.pointerId) return;
+    this.#moveBy(event.clientX - from.x, event.clientY - from.y);
+    this.#dragged = { x: event.clientX, y: event.clientY, id: event.pointerId };
+  }
+
   #moveBy(dx: number, dy: number): void {
-    const { k } = zoomTransform(this.root);
-    if (k > 0) this.#zoom.translateBy(this.#selection, dx / k, dy / k);
+    this.#x += dx;
+    this.#y += dy;
+    this.#isMoved = true;
+    this.#apply();
   }
 
-  #zoomBy(factor: number): void {
-    this.#zoom.scaleBy(this.#selection, factor);
+  #zoomBy(factor: number, atX = this.root.clientWidth / 2, atY = this.root.clientHeight / 2): void {
+    const zoom = Math.min(ZOOM_MAX, Math.max(ZOOM_MIN, this.#zoom * factor));
+    this.#x = atX - ((atX - this.#x) * zoom) / this.#zoom;
+    this.#y = atY - ((atY - this.#y) * zoom) / this.#zoom;
+    this.#zoom = zoom;
+    this.#isMoved = true;
+    this.#apply();
   }
 
-  #setMoved(isMoved: boolean): void {
-    this.#isMoved = isMoved;
-    this.root.classList.toggle("moved", isMoved);
+  #apply(): void {
+    const transform = `translate(${this.#x.toFixed(1)} ${this.#y.toFixed(1)}) scale(${this.#zoom.toFixed(4)})`;
+    // While everything is visible, a swipe scrolls the page.
+    this.root.classList.toggle("moved", this.#isMoved);
+    setAttribute(this.content, "transform", transform);
   }
 }
