@@ -313,6 +313,14 @@ test("after a crash the agent serves the last appended version, never the older 
   expect(existsSync(log)).toBe(false);
 });
 
+test("a security policy change rewrites the full files, so a corrupt log cannot undo it", async () => {
+  const { host, stateDir } = await storedThree();
+  for (const [at, more] of [[DENY_ALL], []].entries()) {
+    await host.store(4 + at, unitsAt(3, ...more));
+    expect(existsSync(`${stateDir}/snapshot/changes.log`)).toBe(false);
+  }
+});
+
 test("a security policy change survives a crash", async () => {
   const { host, stateDir } = await storedThree();
   await host.store(4, unitsAt(3, DENY_ALL));

@@ -103,7 +103,9 @@ export class VersionWriter {
     const isFull = before.appended >= APPENDED_MAX || before.chars > APPENDED_CHARS_MAX;
     if (isFull || store.append === undefined) return undefined;
     const { units, ...manifest } = now.manifest.parsed;
-    const { pieces, added: hashes } = changeBetween(old.manifest.parsed.units, units);
+    const { pieces, added: hashes, removed } = changeBetween(old.manifest.parsed.units, units);
+    // A corrupt log falls back to the versions before it, which must not allow more traffic.
+    if (hasSecurityPolicy(now, hashes) || hasSecurityPolicy(old, removed)) return undefined;
     const added = hashes.map((hash) => cachedUnit(now.cache, hash) as ConfigUnit);
     const change: StoredChange = { base: before.base, manifest, pieces, added };
     if (!(await store.append(change))) return undefined;
@@ -126,6 +128,12 @@ export class VersionWriter {
     return { version, base, appended: 0, chars: 0 };
   }
 }
+
+/** A MeshConfig counts too. Bodies are canonical JSON, and these resources are always in the core. */
+const hasSecurityPolicy = ({ cache }: RunningVersion, hashes: readonly string[]): boolean =>
+  hashes
+    .flatMap((hash) => cache.core.get(hash) ?? [])
+    .some(({ body }) => /"apiVersion":"security\.istio\.io\/|"kind":"MeshConfig"/.test(body));
 
 /** All units of the version, in manifest order. */
 export function unitsIn(
