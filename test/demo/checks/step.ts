@@ -1,4 +1,4 @@
-// The interface of a step of `meshctl demo --check`, with its assertion and measurement helpers.
+// The interface of a step of `npm start -- --check`, with its assertion and measurement helpers.
 
 import type { Demo } from "../../../cli/demo/lab/demo.ts";
 import { outboundTarget } from "../../../cli/demo/lab/rootless.ts";

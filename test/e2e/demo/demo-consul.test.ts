@@ -1,4 +1,4 @@
-// Runs step 12 of `meshctl demo --check` alone: the demo on a real Consul, from the built
+// Runs step 12 of `npm start -- --check` alone: the demo on a real Consul, from the built
 // executable.
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
