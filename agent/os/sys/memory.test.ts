@@ -101,71 +101,50 @@ test("pages that return right after a drop are not dropped again", () => {
   expect(w.take()).toEqual([]);
 });
 
-test("shrinking the heap collects garbage and leaves it usable", async () => {
-  let collected = 0;
-  const gone = new FinalizationRegistry(() => collected++);
-  const make = (): void => {
-    for (let i = 0; i < 64; i++) gone.register({ i }, i);
+/**
+ * Makes 64 unreachable objects, calls `collect`, and returns how many of them were finalized. It
+ * waits up to 5 s for half of them, because finalizers run when the thread is idle.
+ */
+async function finalizedAfter(collect: () => void): Promise<number> {
+  let finalized = 0;
+  const registry = new FinalizationRegistry(() => finalized++);
+  const makeGarbage = (): void => {
+    for (let i = 0; i < 64; i++) registry.register({ i }, i);
   };
-  make();
-  shrinkHeap();
-  // Collection happens when the thread is idle, which may take a while beside other tests.
-  for (let i = 0; i < 100 && collected <= 30; i++)
+  makeGarbage();
+  collect();
+  for (let i = 0; i < 100 && finalized <= 30; i++)
     await new Promise((resolve) => setTimeout(resolve, 50));
-  make();
-  expect(collected).toBeGreaterThan(30);
+  makeGarbage(); // keeps the registry alive, and shows that the heap is still usable
+  return finalized;
+}
+
+test("shrinking the heap collects garbage and leaves it usable", async () => {
+  expect(await finalizedAfter(shrinkHeap)).toBeGreaterThan(30);
 });
 
-test("garbage is collected at once", async () => {
-  let collected = 0;
-  const gone = new FinalizationRegistry(() => collected++);
-  const make = (): void => {
-    for (let i = 0; i < 64; i++) gone.register({ i }, i);
-  };
-  make();
-  collectGarbage();
-  await new Promise((resolve) => setTimeout(resolve, 50));
-  expect(collected).toBeGreaterThan(30);
+test("a full collection frees garbage", async () => {
+  expect(await finalizedAfter(collectGarbage)).toBeGreaterThan(30);
 });
 
-test("an idle thread collects only after 2,000 events", async () => {
-  let collected = 0;
-  const gone = new FinalizationRegistry(() => collected++);
-  const make = (): void => {
-    for (let i = 0; i < 64; i++) gone.register({ i }, i);
-  };
+// The runtime may collect at any time, so only a count of calls can show that we did not.
+test("an idle thread collects only after 2,000 events", () => {
+  let collections = 0;
   const loop = { events: 1_999 };
-  make();
-  collectWhenWorthIt(loop);
-  await new Promise((resolve) => setTimeout(resolve, 50));
-  expect([collected, loop.events]).toEqual([0, 1_999]);
+  collectWhenWorthIt(loop, () => collections++);
+  expect([collections, loop.events]).toEqual([0, 1_999]);
   loop.events++;
-  collectWhenWorthIt(loop);
-  await new Promise((resolve) => setTimeout(resolve, 50));
-  expect(collected).toBeGreaterThan(30);
-  expect(loop.events).toBe(0);
+  collectWhenWorthIt(loop, () => collections++);
+  expect([collections, loop.events]).toEqual([1, 0]);
 });
 
-test("short-lived buffers are collected once they total 4 MiB", () => {
-  let collected = 0;
-  const gone = new FinalizationRegistry(() => collected++);
-  const loop = { shortLivedBytes: 0 };
-  const make = (): void => {
-    for (let i = 0; i < 64; i++) gone.register(new Uint8Array(65_536), i);
-  };
-  make();
-  loop.shortLivedBytes = (4 << 20) - 1;
+test("short-lived buffers are collected once they total 4 MiB", async () => {
+  const loop = { shortLivedBytes: (4 << 20) - 1 };
   collectShortLived(loop);
   expect(loop.shortLivedBytes).toBe((4 << 20) - 1);
   loop.shortLivedBytes++;
-  collectShortLived(loop);
+  expect(await finalizedAfter(() => collectShortLived(loop))).toBeGreaterThan(30);
   expect(loop.shortLivedBytes).toBe(0);
-  return new Promise<void>((resolve) => {
-    setTimeout(() => {
-      expect(collected).toBeGreaterThan(30);
-      resolve();
-    }, 50);
-  });
 });
 
 describe("a chunk allocated for one event", () => {

@@ -74,10 +74,10 @@ const EVENTS_MIN = 2_000;
  * 50 requests, and discards compiled functions that were not called recently. Collecting after each
  * health check would be most of a quiet host's work.
  */
-export function collectWhenWorthIt(loop: { events: number }): void {
+export function collectWhenWorthIt(loop: { events: number }, collect = collectGarbage): void {
   if (loop.events < EVENTS_MIN) return;
   loop.events = 0;
-  collectGarbage();
+  collect();
 }
 
 /** A full collection stops a data thread for about 20 ms, so a busy one needs this much time and work between two. */
