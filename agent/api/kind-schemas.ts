@@ -1,3 +1,4 @@
+// Generated from the table of kinds by `npm run generate`. Do not edit.
 // Maps each kind to its schema. This file loads zod and every schema, so the agent's startup path
 // may import only its types.
 import type * as z from "zod";
