@@ -18,8 +18,9 @@ import {
 
 const UNITS = readdirSync("systemd").filter((name) => name.endsWith(".service"));
 const textOf = (name: string): string => readFileSync(join("systemd", name), "utf8");
-const hasSystemd = Bun.which("systemd-analyze") !== null;
-if (!hasSystemd) console.error("no systemd-analyze here: its judgement of the units is left out");
+/** Only the full tier's setup installs systemd. */
+const analyzesUnits =
+  process.env["IRONMESH_TIER"] === "full" || Bun.which("systemd-analyze") !== null;
 const root = mkdtempSync(join(tmpdir(), "im-units-"));
 afterAll(() => rmSync(root, { recursive: true }));
 
@@ -86,9 +87,8 @@ function makeRoot(): void {
   for (const name of UNITS) writeFileSync(join(root, "etc/systemd/system", name), textOf(name));
 }
 
-for (const name of UNITS) {
+for (const name of analyzesUnits ? UNITS : []) {
   test(`systemd-analyze accepts every line of ${name} and rates its exposure below 3`, () => {
-    if (!hasSystemd) return;
     makeRoot();
     const verify = ["verify", `--root=${root}`, `/etc/systemd/system/${name}`];
     const verified = spawnSync("systemd-analyze", verify, { encoding: "utf8" });

@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
+import type { LoginResponse } from "../../agent/api/operator/operator-api.ts";
 import { Ansible, changesOf, type Play, sshVariables } from "../ansible/ansible.ts";
 import { ADDRESS, eventually, Hosts } from "../support/hosts/hosts.ts";
 import { canBoot, Machine } from "./support/machine.ts";
@@ -93,6 +94,20 @@ test.skipIf(!isHere)("the second run changes nothing", async () => {
   const recap = await play(example("bookstore.yml"));
   expectGood(recap);
   expect(changesOf(recap)).toEqual([0, 0, 0]);
+});
+
+test.skipIf(!isHere)("the role replaces its operator token two weeks before expiry", async () => {
+  const meshctl = "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl";
+  const self = async (): Promise<LoginResponse> =>
+    JSON.parse(await machine("a").sh(`${meshctl} whoami -o json`));
+  const daysLeft = async () => (((await self()).expiresAtMs ?? 0) - Date.now()) / 86_400_000;
+  const state = "/var/lib/ironmesh/server";
+  await machine("a").sh(
+    `${meshctl} operator create ${(await self()).operator} --replace --ttl 13d --state-dir ${state} | ${meshctl} login "$(grep -o 'https://[^"]*' ${state}/local-access.json)" --ca-sha256 "$(cat ${state}/ca-sha256)"`,
+  );
+  expect(await daysLeft()).toBeLessThan(14);
+  expect((await play(SITE, "--limit", "store-1")).code).toBe(0);
+  expect(await daysLeft()).toBeGreaterThan(365);
 });
 
 test.skipIf(!isHere)(

@@ -42,7 +42,7 @@ async function whoami(cli: CommandContext, options: ServerOptions & OutputOption
     columns: [],
     rows: [
       ["operator", operator],
-      ["roles", roles.join(", ") || "not reported by this server"],
+      ["roles", roles.join(", ") || "none"],
       ...(expiresAtMs === undefined ? [] : [["until", new Date(expiresAtMs).toISOString()]]),
       ...subjects.map((subject) => ["subject", subject]),
     ],

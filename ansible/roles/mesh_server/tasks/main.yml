@@ -118,16 +118,17 @@
     timeout: 30
   when: not ansible_check_mode
 
-# The command fails if the token is expired or revoked. It warns on stderr if the token expires soon.
+# The command fails if the token is expired or revoked.
 - name: Check whether the operator's token is valid
   ansible.builtin.command:
-    cmd: meshctl operator list
+    cmd: meshctl whoami -o json
   environment:
     IRONMESH_CONFIG: "{{ mesh_server_contexts }}"
   register: mesh_server_login
   changed_when: false
   failed_when: false
 
+# A token that expires within 14 days is replaced.
 # The pipe keeps the token out of command lines and logs. local-access.json has the URL on which the server listens.
 - name: Create an operator and log in
   ansible.builtin.shell:
@@ -146,7 +147,8 @@
   delay: 1
   when: >-
     not ansible_check_mode and
-    (mesh_server_login.rc != 0 or mesh_server_login.stderr is search('ends on'))
+    (mesh_server_login.rc != 0 or
+    (mesh_server_login.stdout | from_json).expiresAtMs / 1000 - now().timestamp() < 14 * 86400)
 
 - name: Wait until the server responds
   ansible.builtin.command:
