@@ -161,5 +161,20 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       await ansible.play(...argsOf([]));
       expect(await stored()).toEqual(["a2", "manual"]);
     });
+
+    test("a resource set warns when it adopts a resource, and deletes none of another set", async () => {
+      const playSet = (name: string, ...names: string[]) =>
+        ansible.play(
+          ...argsOf([write(`${name}.yaml`, policies(...names))]),
+          ...["-e", `mesh_server_resource_set=${name}`],
+        );
+      const { stderr } = await playSet("shop", "a2", "shared", "shop");
+      expect(stderr.replaceAll(/\s+/g, " ").match(/default\/\w+ already exists/g)).toEqual([
+        "default/a2 already exists",
+      ]);
+      await playSet("billing", "billing", "shared");
+      await playSet("shop", "shop");
+      expect(await stored()).toEqual(["billing", "manual", "shared", "shop"]);
+    });
   });
 });

@@ -7,7 +7,7 @@ module: resources
 short_description: Apply and prune Ironmesh resources
 description:
   - Applies the resources of all files in one transaction.
-  - Then deletes each resource that an earlier run applied and that is no longer in the files. Other resources stay.
+  - Then deletes each resource that an earlier run applied for I(resource_set) and that is no longer in the files. Other resources stay.
   - In check mode the config server validates the resources in a dry run.
 author: Ironmesh
 options:
@@ -21,8 +21,12 @@ options:
     type: list
     elements: str
     required: true
+  resource_set:
+    description: The name of this list of files. Playbooks with different lists need different names.
+    type: str
+    required: true
   record:
-    description: The JSON file that lists the resources that this module has applied.
+    description: The JSON file that lists the resources that this module has applied, by resource set.
     type: path
     required: true
   context_file:
@@ -40,6 +44,7 @@ EXAMPLES = r"""
   ironmesh.mesh.resources:
     names: [mesh.yaml]
     contents: ["{{ lookup('ansible.builtin.file', 'mesh.yaml') }}"]
+    resource_set: default
     record: /var/lib/ironmesh/ansible-resources.json
     context_file: /etc/ironmesh/operator.json
     executable: /usr/local/bin/meshctl
@@ -50,9 +55,9 @@ changes:
   description: Maps each changed resource (GROUP/KIND/NAMESPACE/NAME) to C(created), C(configured) or C(deleted).
   type: dict
   returned: success
-record_text:
-  description: The content of I(record) after this run.
-  type: str
+record:
+  description: The content of the file I(record) after this run.
+  type: dict
   returned: success
 """
 
@@ -68,8 +73,8 @@ def ref_of(resource):
     return "/".join([group, resource["kind"], resource["metadata"]["namespace"], resource["metadata"]["name"]])
 
 
-def record_text(refs):
-    return json.dumps(sorted(refs), indent=2) + "\n"
+def is_record(value):
+    return isinstance(value, dict) and all(isinstance(refs, list) and all(isinstance(ref, str) for ref in refs) for refs in value.values())
 
 
 class Resources:
@@ -118,19 +123,19 @@ class Resources:
     def read_record(self):
         try:
             with open(self.record, encoding="utf-8") as file:
-                refs = json.load(file)
+                record = json.load(file)
         except FileNotFoundError:
-            return set()
+            return {}
         except ValueError:
-            refs = None
-        if not isinstance(refs, list) or not all(isinstance(ref, str) for ref in refs):
-            self.module.fail_json(msg="%s is not a JSON list of resources. Restore it, or remove it to prune nothing." % self.record)
-        return set(refs)
+            record = None
+        if not is_record(record):
+            self.module.fail_json(msg="%s is not a JSON object of resource lists. Restore it, or remove it to prune nothing." % self.record)
+        return record
 
-    def write_record(self, refs):
+    def write_record(self, record):
         draft = os.path.join(self.module.tmpdir, "record")
         with open(draft, "w", encoding="utf-8") as file:
-            file.write(record_text(refs))
+            json.dump(record, file, indent=4, sort_keys=True)  # as to_nice_json writes the other servers' copies
         self.module.atomic_move(draft, self.record)
         os.chmod(self.record, 0o600)
 
@@ -141,6 +146,7 @@ def main():
             "names": {"type": "list", "elements": "str", "required": True},
             # Keeps the text of the files out of the host's journal.
             "contents": {"type": "list", "elements": "str", "required": True, "no_log": True},
+            "resource_set": {"type": "str", "required": True},
             "record": {"type": "path", "required": True},
             "context_file": {"type": "path", "required": True},
             "executable": {"type": "path", "required": True},
@@ -151,29 +157,35 @@ def main():
         module.fail_json(msg="names and contents must have the same length")
     if module.check_mode and not os.path.exists(module.params["context_file"]):
         module.warn("The dry run of the resources was skipped, because the config server is not set up yet.")
-        module.exit_json(changed=bool(module.params["names"]), changes={}, record_text=record_text([]))
+        module.exit_json(changed=bool(module.params["names"]), changes={}, record={})
 
     resources = Resources(module)
-    previous = resources.read_record()
+    name = module.params["resource_set"]
+    record = resources.read_record()
+    previous = set(record.get(name, []))
+    of_other_sets = {ref for other, refs in record.items() if other != name for ref in refs}
     wanted, warnings = resources.apply("--dry-run")
-    dropped = previous - set(wanted)
+    for ref in sorted(ref for ref, change in wanted.items() if change != "created" and ref not in previous | of_other_sets):
+        module.warn("%s already exists. The resource set %s now manages it, and deletes it when it leaves the files." % (ref, name))
+    dropped = previous - set(wanted) - of_other_sets
     stored = resources.query("get", "all")[0]["items"] if dropped else []
     stale = [one for one in stored if ref_of(one) in dropped]
 
     if not module.check_mode:
         # Record new resources first, so that a later run can prune them even if this run is interrupted.
-        resources.write_record(previous | set(wanted))
+        resources.write_record({**record, name: sorted(previous | set(wanted))})
         # Apply before deleting, so that a renamed policy is always in force.
         wanted, warnings = resources.apply("--wait")
         resources.delete(stale)
-        resources.write_record(wanted)
+        record[name] = sorted(wanted)
+        resources.write_record(record)
 
     for warning in warnings:
         module.warn(warning)
     changes = {ref: change for ref, change in wanted.items() if change != "unchanged"}
     changes.update({ref_of(one): "deleted" for one in stale})
     summary = "".join("%s %s\n" % pair for pair in sorted(changes.items()))
-    module.exit_json(changed=bool(changes), changes=changes, record_text=record_text(wanted), diff={"prepared": summary})
+    module.exit_json(changed=bool(changes), changes=changes, record=record, diff={"prepared": summary})
 
 
 if __name__ == "__main__":

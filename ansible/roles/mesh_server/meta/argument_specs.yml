@@ -30,6 +30,10 @@ argument_specs:
           - Resource files on the control node.
           - A resource that an earlier run applied is deleted when it is no longer in these files.
           - If the variable is undefined, the role applies and deletes nothing.
+      mesh_server_resource_set:
+        type: str
+        default: default
+        description: The name of this list of resources. A run deletes only resources of its own set, so each playbook with another list needs its own name.
       mesh_server_cluster: *cluster
   context:
     short_description: Prints where the operator's context is, and how to log in.

@@ -7,6 +7,7 @@
       ironmesh.mesh.resources:
         names: "{{ mesh_server_resources }}"
         contents: "{{ query('ansible.builtin.file', *mesh_server_resources, rstrip=false) }}"
+        resource_set: "{{ mesh_server_resource_set }}"
         record: "{{ mesh_server_record }}"
         context_file: "{{ mesh_server_contexts }}"
         executable: "{{ mesh_server_executable }}"
@@ -15,7 +16,7 @@
     # Any server can be the first of the group in a later run.
     - name: Copy the list of applied resources to the other servers
       ansible.builtin.copy:
-        content: "{{ mesh_server_applied.record_text | string }}"
+        content: "{{ mesh_server_applied.record | to_nice_json }}"
         dest: "{{ mesh_server_record }}"
         owner: root
         group: root
