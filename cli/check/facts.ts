@@ -5,7 +5,7 @@ import type { MembersResponse } from "../../agent/api/session/gossip.ts";
 import type { JoinToken } from "../../agent/api/session/session.ts";
 import type { Result } from "../../agent/base/result.ts";
 import type { Snapshot } from "../../agent/policy/snapshot.ts";
-import type { NotChecked } from "../host/finding.ts";
+import { AS_ROOT, type NotChecked } from "../host/finding.ts";
 import type { HostFiles } from "../host/state.ts";
 import type { AgentOptions } from "../options/agent-options.ts";
 import type { KernelGap, RedirectDryRun, RedirectOutcome } from "../options/programs.ts";
@@ -81,9 +81,10 @@ export const filesOf = ({ files }: Facts): HostFiles | undefined =>
   files?.ok === true ? files.value : undefined;
 /**
  * Whether the host has joined. Only root can read the state directory, which the package creates on
- * every machine. For other users, a host whose units are all disabled has not joined.
+ * every machine. For other users, a host whose units are all disabled has probably not joined.
  */
 export function hasJoined({ files, agent, units }: Facts): boolean {
   if (agent !== undefined || files?.ok === true) return true;
-  return files !== undefined && units?.some(({ enabled }) => enabled === "enabled") !== false;
+  if (files === undefined) return false;
+  return files.error !== AS_ROOT || units?.some(({ enabled }) => enabled === "enabled") !== false;
 }

@@ -21,7 +21,10 @@ function running(facts: Facts): readonly Finding[] {
   const known = agentOf(facts);
   if (known !== undefined)
     return [...version(known, facts.version), ...health(known), ...oldProcesses(known)];
-  if (!hasJoined(facts)) return [ok("running", "this host has not joined, so it needs no agent")];
+  if (!hasJoined(facts))
+    return facts.files?.ok === false
+      ? [unseen("running", "whether this host has joined", facts.files.error)]
+      : [ok("running", "this host has not joined, so it needs no agent")];
   return [
     error(
       NO_AGENT,

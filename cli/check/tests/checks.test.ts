@@ -68,6 +68,12 @@ test("the package's disabled units are no error before a join, with or without r
   expect(problems(bareFacts({ units }))).toEqual([]);
   const asUser = bareFacts({ units, isRoot: false, files: { ok: false, error: AS_ROOT } });
   expect(problems(asUser).filter(({ level }) => level === "error")).toEqual([]);
+  // Without root, a host that joined with --no-service looks the same.
+  expect(problems(asUser).filter(({ check }) => check === "running")).toHaveLength(1);
+  const unreadable = { ok: false, error: { why: "host.json is not JSON", next: "" } } as const;
+  expect(problems(bareFacts({ units, files: unreadable })).map(({ check }) => check)).toContain(
+    "not-running",
+  );
   const failed = { ...unit, name: "ironmesh-join.service", active: "failed", result: "exit-code" };
   expect(only(bareFacts({ units: [...units, failed] })).check).toBe("unit");
   expect(problems(healthyFacts({ units })).map(({ check }) => check)).toEqual([
