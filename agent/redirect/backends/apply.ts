@@ -101,9 +101,7 @@ const withoutQueue = (plan: RedirectPlan): RedirectPlan => ({
  * chain; old versions of either program name nothing.
  */
 const isQueueError = ({ stderr }: ExecError): boolean =>
-  /queue num|NFQUEUE|_HELD|process rule: (No such file|Operation not supp)|line \d+ failed/.test(
-    stderr,
-  );
+  /queue num|NFQUEUE|process rule: (No such file|Operation not supp)|line \d+ failed/.test(stderr);
 
 async function applyRules(plan: RedirectPlan, runner: Runner): Promise<Result<boolean, ExecError>> {
   const whole = await reconcileRules(plan, runner);
