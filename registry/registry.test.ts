@@ -1,7 +1,15 @@
 // Tests the whole config server over real sockets on loopback. A host joins, gets certificates,
 // opens its session and receives changes.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { SUPPORTED_KINDS } from "../agent/api/kinds.ts";
@@ -33,7 +41,13 @@ const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-registry-"));
 let registry: Registry;
 let operatorToken: string;
 
+const DRAFTS = ["operator-token.1.draft", "ca/root.pem.1.draft"].map((name) =>
+  join(stateDir, name),
+);
+
 beforeAll(async () => {
+  mkdirSync(join(stateDir, "ca"));
+  for (const path of DRAFTS) writeFileSync(path, "left by a crash");
   registry = await startRegistry(
     {
       stateDir,
@@ -100,6 +114,10 @@ test("keys and secrets in the state directory are readable only by its owner", (
     expect(statSync(join(stateDir, path)).mode & 0o777).toBe(0o600);
   }
   expect(statSync(stateDir).mode & 0o777).toBe(0o700);
+});
+
+test("the start removes copies of keys and tokens that a crash left", () => {
+  expect(DRAFTS.filter((path) => existsSync(path))).toEqual([]);
 });
 
 test("a host joins, gets its workload's certificate, and receives changes as signed manifests", async () => {

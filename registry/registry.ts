@@ -15,7 +15,7 @@ import { postJson } from "../agent/control/client/server-client.ts";
 import { type OwnCertificate, serverTls } from "../agent/control/client/server-tls.ts";
 import { GossipSession } from "../agent/control/gossip/gossip-session.ts";
 import { PoolList } from "../agent/control/gossip/member-list.ts";
-import { writeAtomicSync } from "../agent/io/atomic-file.ts";
+import { removeDrafts, writeAtomicSync } from "../agent/io/atomic-file.ts";
 import { WATCHED_BY_OTHERS } from "../agent/membership/neighbours.ts";
 import { hostAddresses, listensIpv6 } from "../agent/os/host/host-facts.ts";
 import { openSigningKey, signText } from "../agent/pki/signature.ts";
@@ -154,6 +154,8 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
   });
   const store = await openStore(config, deps, issuer);
   try {
+    // A crash during a write can leave a copy of a key or token.
+    for (const directory of [".", "ca"]) await removeDrafts(join(config.stateDir, directory));
     const operatorTokenFile = await ensureTokenFile(config.stateDir, {
       store,
       clock,

@@ -11,7 +11,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { writeAtomicSync } from "./atomic-file.ts";
+import { copyAtomicSync, writeAtomicSync } from "./atomic-file.ts";
 
 const root = mkdtempSync(join(tmpdir(), "atomic-file-"));
 afterAll(() => rmSync(root, { recursive: true }));
@@ -46,4 +46,11 @@ test("a failed write leaves no temporary file", () => {
   mkdirSync(path);
   expect(() => writeAtomicSync(path, "new")).toThrow();
   expect(readdirSync(join(path, ".."))).toEqual(["file"]);
+});
+
+test("a copy removes the temporary file of an interrupted copy, and no other file", () => {
+  const [source, path] = [newPath(), newPath()];
+  for (const file of [source, `${path}.1234.draft`, `${path}s.draft`]) writeFileSync(file, "x");
+  copyAtomicSync(source, path, 0o755);
+  expect(readdirSync(join(path, "..")).sort()).toEqual(["file", "files.draft"]);
 });

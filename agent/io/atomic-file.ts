@@ -8,6 +8,7 @@ import {
   fchownSync,
   fsyncSync,
   openSync,
+  readdirSync,
   renameSync,
   rmSync,
   symlinkSync,
@@ -15,7 +16,7 @@ import {
 } from "node:fs";
 import type { FileHandle } from "node:fs/promises";
 import { mkdir, open, readdir, readFile, rename, rm, stat } from "node:fs/promises";
-import { dirname, join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { codeOf } from "../base/errors.ts";
 
 /** `mode` overrides 0600, regardless of the umask. */
@@ -74,8 +75,11 @@ export function writeAtomicSync(
   if (fsync === "file_and_directory") flushSync(dirname(path));
 }
 
-/** Replaces `path` by a copy of `source`, atomically and durably. */
+/** Replaces `path` by a copy of `source`, atomically and durably. Removes interrupted copies. */
 export function copyAtomicSync(source: string, path: string, mode: number): void {
+  for (const name of readdirSync(dirname(path)))
+    if (name.startsWith(`${basename(path)}.`) && name.endsWith(DRAFT_SUFFIX))
+      rmSync(join(dirname(path), name), { force: true });
   replaceSync(path, (draft) => {
     copyFileSync(source, draft);
     chmodSync(draft, mode);
