@@ -141,7 +141,7 @@ const TABLE = {
     role: "admin",
     recompiles: "custom",
     ifUnsupported: "ignore",
-    ifFieldUnsupported: "custom",
+    ifFieldUnsupported: "unchecked",
   },
   WorkloadEntry: {
     ...NETWORKING,

@@ -9,7 +9,7 @@ import type { JoinResponse } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
 import { systemClock, systemTimers } from "../../agent/os/sys/clock.ts";
 import { createCsr } from "../../agent/pki/x509.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
+import { ENFORCED } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { type Registry, startRegistry } from "../../registry/registry.ts";
 import { meshctl as runMeshctl } from "../../test/support/base/cli-terminal.ts";
 import { apiRequest, TestAgent } from "../../test/support/server/config-server-client.ts";
@@ -221,7 +221,7 @@ async function joinedAgent(host: string, hello: object = {}): Promise<TestAgent>
   const token = parseJoinToken(made.out);
   if (!token.ok) throw new Error(token.error);
   const { csrPem, keyPem } = await createCsr(hostIdentity("mesh.test", host));
-  const request = { secret: token.value.secret, host, csr: csrPem };
+  const request = { secret: token.value.secret, host, csr: csrPem, wallMs: Date.now() };
   const joined = await apiRequest<JoinResponse>(server, "POST", "/v1/join", request);
   const agent = new TestAgent(server, { cert: joined.body.certificates.join(""), key: keyPem });
   await agent.opened();
@@ -233,7 +233,7 @@ async function joinedAgent(host: string, hello: object = {}): Promise<TestAgent>
 
 test("apply names the host and field that an agent cannot enforce; after --force, status shows it as fail-closed", async () => {
   const lacking = "PeerAuthentication.mtls.mode=STRICT";
-  const runs = ENFORCED_BY_ALL.filter((word) => word !== lacking);
+  const runs = ENFORCED.filter((word) => word !== lacking);
   const agent = await joinedAgent("vm-old", { capabilities: runs });
   const everywhere = join(directory, "strict.yaml");
   const strict = readFileSync(join(examples, "strict-mtls.yaml"), "utf8");

@@ -3,7 +3,6 @@
 import { titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { Problem } from "../../agent/base/result.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
 import type { Hub } from "../push/hub.ts";
 
 const HOSTS_LISTED_MAX = 10;
@@ -21,26 +20,20 @@ export const versionSkewProblems = (
   documents.flatMap((document) => {
     const kind = `${document.apiVersion}/${document.kind}`;
     const without = hub.hostsThatCannotRun(kind);
-    const problem = (path: string, reason: string, instead: string): Problem => ({
+    const problem = (path: string, reason: string): Problem => ({
       document: titleOf(document),
       path,
-      reason: isForced ? `${reason}: ${instead}` : reason,
+      reason: isForced ? `${reason}: ${FAIL_CLOSED}` : reason,
       severity: isForced ? "warning" : "error",
     });
     return [
       ...(without.length === 0
         ? []
-        : [
-            problem(
-              "kind",
-              `the agents of ${named(without)} do not support ${kind}`,
-              ENFORCED_BY_ALL.includes(kind) ? "it is sent to them anyway" : FAIL_CLOSED,
-            ),
-          ]),
+        : [problem("kind", `the agents of ${named(without)} do not support ${kind}`)]),
       ...hub
         .hostsThatCannotEnforce(document)
         .map(([path, hosts]) =>
-          problem(path, `cannot be enforced by the agents of ${named(hosts)}`, FAIL_CLOSED),
+          problem(path, `cannot be enforced by the agents of ${named(hosts)}`),
         ),
     ];
   });

@@ -7,15 +7,13 @@ import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { UnitBody } from "../../agent/api/session/session.ts";
 import { SESSION_PROTOCOL } from "../../agent/api/session/session.ts";
 import { SILENT_LOG } from "../../agent/base/log.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
-import { ANNOUNCED, ENFORCED_SINCE } from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { ANNOUNCED, ENFORCED } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { EmbeddedCatalog } from "../catalog/embedded.ts";
 import { Mesh } from "../changes/mesh.ts";
 import { Hub } from "../push/hub.ts";
 import { SqliteStore } from "../store/sqlite.ts";
 
-const NOW = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
 const METHODS = "AuthorizationPolicy.rules.to.operation.methods";
 
 let store: SqliteStore;
@@ -75,7 +73,7 @@ test("apply names the hosts and fields that cannot be enforced; if forced, those
   await connect("new", ANNOUNCED);
   await connect(
     "old",
-    NOW.filter((word) => word !== METHODS),
+    ENFORCED.filter((word) => word !== METHODS),
   );
   const refused = await apply(policy(GET));
   expect(refused).toEqual({
@@ -115,14 +113,14 @@ test("an old agent that connects later gets the fail-closed form, and the full d
   const before = hashesOf("late");
   await connect(
     "late",
-    NOW.filter((word) => word !== METHODS),
+    ENFORCED.filter((word) => word !== METHODS),
   );
   expect(sentTo("late").map(({ spec }) => spec)).toEqual([{ rules: [] }]);
-  await connect("late", NOW);
+  await connect("late", ENFORCED);
   expect(hashesOf("late")).toEqual(before ?? []);
 });
 
-test("a host that claims no capabilities cannot block a forced policy, and still receives the baseline kinds", async () => {
+test("a host that claims no capabilities cannot block a forced policy, and receives one that denies all callers", async () => {
   await connect("hostile", []);
   await connect("other", SUPPORTED_KINDS);
   const stopped = await apply(policy({}));
@@ -130,10 +128,11 @@ test("a host that claims no capabilities cannot block a forced policy, and still
     "the agents of hostile do not support security.istio.io/v1/AuthorizationPolicy",
   ]);
   expect(await apply(policy({}), true)).toMatchObject({ ok: true, value: { version: 1 } });
-  expect([sentTo("hostile"), sentTo("other")]).toEqual([[policy({})], [policy({})]]);
+  expect(sentTo("other")).toEqual([policy({})]);
+  expect(sentTo("hostile").map(({ spec }) => spec)).toEqual([{ action: "DENY", rules: [{}] }]);
 });
 
-test("an agent that lists no fields enforces those of 0.1.0; a newer field fails closed only for agents that lack it", async () => {
+test("a field fails closed only for agents that lack it, and not for a newer agent with an unknown field set", async () => {
   const spec = {
     action: "DENY",
     rules: [{ from: [{ source: { namespaces: ["shop"], requestPrincipals: ["*"] } }] }],
@@ -145,8 +144,11 @@ test("an agent that lists no fields enforces those of 0.1.0; a newer field fails
     ...{ who: "a newer server", what: ["apply"], atMs: 0 },
   });
   await mesh.open();
-  await connect("first", SUPPORTED_KINDS);
-  await connect("newer", [...ANNOUNCED, field]);
+  await connect(
+    "first",
+    ENFORCED.filter((word) => word !== field),
+  );
+  await connect("newer", [...SUPPORTED_KINDS, "fields@0"]);
   expect(sentTo("newer")).toEqual([policy(spec)]);
   const [closed] = sentTo("first");
   expect([closed?.spec, closed?.metadata.annotations]).toEqual([
@@ -156,7 +158,7 @@ test("an agent that lists no fields enforces those of 0.1.0; a newer field fails
 });
 
 test("a host that changes its capabilities in each session causes a bounded number of recomputations", async () => {
-  const capabilitiesOf = (i: number): string[] => [...NOW, `Kind.field${i}`];
+  const capabilitiesOf = (i: number): string[] => [...ENFORCED, `Kind.field${i}`];
   const distinct = new Set<unknown>();
   for (let i = 0; i < 30; i++) {
     await connect("flappingAddress", capabilitiesOf(i));

@@ -5,9 +5,13 @@ import { canonicalJson, titleOf } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import type { ConfigUnit, FailClosedResource, UnitBody } from "../../agent/api/session/session.ts";
 import { sha256Hex } from "../../agent/pki/sha256.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
 import { failClosedForm } from "../../agent/policy/fail-closed/closed-form.ts";
-import { Capabilities } from "../../agent/policy/fail-closed/document-reader.ts";
+import { Capabilities, OWN_CAPABILITIES } from "../../agent/policy/fail-closed/document-reader.ts";
+import {
+  FIELD_SETS,
+  FIELDS,
+  OWN_FIELD_SET,
+} from "../../agent/policy/fail-closed/enforced-fields.ts";
 
 /** The replacement for a document that a host supports only in part. */
 export interface FailClosedUnit {
@@ -27,8 +31,6 @@ interface CapabilityGroup {
 export class HostCapabilities {
   readonly #byHost = new Map<string, CapabilityGroup>();
   readonly #byKey = new Map<string, CapabilityGroup>();
-  /** The baseline that every agent enforces, assumed for hosts that have not reported yet. */
-  readonly #baseline = new Capabilities(ENFORCED_BY_ALL);
   /** Keyed by config unit, which is stable from one version to the next. */
   readonly #forms = new WeakMap<Capabilities, WeakMap<ConfigUnit, FailClosedUnit | "whole">>();
 
@@ -41,7 +43,7 @@ export class HostCapabilities {
     if (!this.#byKey.has(key) && !mayBeNew()) return;
     const known = this.#byKey.get(key) ?? {
       key,
-      capabilities: new Capabilities(withBaseline(announced)),
+      capabilities: new Capabilities(withKnownFields(announced)),
       kinds: new Set(announced),
       hosts: new Set<string>(),
     };
@@ -66,8 +68,9 @@ export class HostCapabilities {
     );
   }
 
+  /** A host that has not reported yet counts as running this build. */
   capabilitiesOf(host: string): Capabilities {
-    return this.#byHost.get(host)?.capabilities ?? this.#baseline;
+    return this.#byHost.get(host)?.capabilities ?? OWN_CAPABILITIES;
   }
 
   /**
@@ -102,20 +105,13 @@ export class HostCapabilities {
   }
 }
 
-const isKind = (entry: string): boolean => entry.includes("/");
-
 /**
- * Adds the baseline for kinds of which the agent lists no field. Such an agent is 0.1.0, or
- * under-reports. Its claim affects only what it receives and what the operator sees; it cannot
- * withhold a policy from other hosts.
+ * Adds this build's fields if the announcement has none that the server knows, as from a newer
+ * agent. That agent receives whole documents, and computes any fail-closed form itself.
  */
-function withBaseline(announced: readonly string[]): string[] {
-  const kindOf = (field: string): string => field.split(".", 1)[0] ?? "";
-  const kindsWithFields = new Set(announced.filter((entry) => !isKind(entry)).map(kindOf));
-  return [
-    ...announced,
-    ...ENFORCED_BY_ALL.filter((entry) => isKind(entry) || !kindsWithFields.has(kindOf(entry))),
-  ];
+function withKnownFields(announced: readonly string[]): readonly string[] {
+  const isKnown = (entry: string): boolean => FIELD_SETS.has(entry) || FIELDS.has(entry);
+  return announced.some(isKnown) ? announced : [...announced, OWN_FIELD_SET];
 }
 
 function makeForm(

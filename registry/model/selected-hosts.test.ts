@@ -3,9 +3,7 @@ import { expect, test } from "bun:test";
 import { checkResource } from "../../agent/api/parse-resource.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
 import { failClosedForm } from "../../agent/policy/fail-closed/closed-form.ts";
-import { Capabilities } from "../../agent/policy/fail-closed/document-reader.ts";
 import { clashesIn, selectionProblems, withSelectedHosts } from "./selected-hosts.ts";
 
 const WEB = { hostSelector: { matchLabels: { role: "web" } } };
@@ -25,7 +23,7 @@ const stateOf = (...documents: readonly ResourceDocument[]) => ({
     db: { role: "db", zone: "a" },
   }).map(([name, labels]) => ({
     ...{ name, labels, serviceAccounts: [], addresses: [] },
-    ...{ areAddressesPinned: false, joinedAtMs: 0 },
+    ...{ areAddressesPinned: false, joinedAtMs: 0, memberSinceMs: 0 },
   })),
 });
 
@@ -39,12 +37,11 @@ test("a selector adds the hosts that have all of its labels to those that are na
   expect(hostsOf(workload("a", both))).toEqual([["w1"]]);
 });
 
-test("an agent of 0.1.0 supports every field of a resolved Workload", () => {
+test("an agent supports every field of a resolved Workload", () => {
   const written = workload("a", WEB);
-  const first = new Capabilities(ENFORCED_BY_ALL);
   const [{ document } = { document: written }] = withSelectedHosts(stateOf(written)).resources;
-  expect(failClosedForm(document, first).unknown).toEqual([]);
-  expect(failClosedForm(written, first).unknown).toEqual(["spec.hostSelector"]);
+  expect(failClosedForm(document).unknown).toEqual([]);
+  expect(failClosedForm(written).unknown).toEqual(["spec.hostSelector"]);
 });
 
 test("of Workloads with the same processes a host runs the one that names it, else the older one", () => {

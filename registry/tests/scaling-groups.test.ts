@@ -39,7 +39,7 @@ const warnings = async () =>
   (await server.operate<MeshStatus>("GET", "/v1/status")).body.groupWarnings;
 const ONE_HOST = { group: undefined, labels: undefined };
 
-test("an agent of 0.1.0 gets the Workload that selects its host, and labels that the host claims are ignored", async () => {
+test("an agent gets the Workload that selects its host, and labels that the host claims are ignored", async () => {
   const { own } = await server.join(await server.token(), "web-1", { labels: { role: "db" } });
   const { agent } = await server.connect("web-1", own);
   const applied = await apply("web", withRole("web")); // The old agent does not cause a rejection.

@@ -4,12 +4,7 @@ import { expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import type { ResourceDocument } from "../../agent/api/schema/document.ts";
 import { conditionCapability, DRY_RUN } from "../../agent/api/schema/policy-values.ts";
-import { ENFORCED_BY_ALL } from "../../agent/policy/fail-closed/baseline.ts";
-import {
-  DRY_RUN_CAPABILITY,
-  ENFORCED_SINCE,
-  TEMPLATE_CAPABILITY,
-} from "../../agent/policy/fail-closed/enforced-fields.ts";
+import { ENFORCED } from "../../agent/policy/fail-closed/enforced-fields.ts";
 import { DecisionHost, resourcesOf } from "../support/policy/decision-host.ts";
 import { type DecisionCase, DecisionTables } from "../support/policy/decision-table.ts";
 
@@ -23,7 +18,15 @@ const AT_GATEWAYS = ["Gateway", "GatewayClass"].map(
 );
 /** Implied by `kind`. */
 const REDUNDANT = ["AuthorizationPolicy.targetRefs.group"];
-const FIELDS = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE].filter(
+const DRY_RUN_WORD = "dry-run";
+const TEMPLATE = "{*}";
+/** An annotation and a value form, which are not fields of a schema. */
+const FEATURES = [
+  `AuthorizationPolicy.${DRY_RUN_WORD}`,
+  `AuthorizationPolicy.rules.to.operation.paths.${TEMPLATE}`,
+  `AuthorizationPolicy.rules.to.operation.notPaths.${TEMPLATE}`,
+];
+const FIELDS = [...ENFORCED, ...FEATURES].filter(
   (word) => COVERED.test(word) && ![...EXT_AUTHZ, ...AT_GATEWAYS, ...REDUNDANT].includes(word),
 );
 
@@ -79,9 +82,9 @@ const othersThan = (word: string): string[] => {
 function changesOf(word: string): { readonly path: readonly string[]; readonly ways: Change[] } {
   const [field = "", value] = word.split("=");
   const path = field.split(".").slice(1);
-  if (path.at(-1) === TEMPLATE_CAPABILITY) {
+  if (path.at(-1) === TEMPLATE) {
     const literal: Change = (patterns) =>
-      (patterns as string[]).filter((one) => !one.includes(TEMPLATE_CAPABILITY));
+      (patterns as string[]).filter((one) => !one.includes(TEMPLATE));
     return { path: path.slice(0, -1), ways: [literal] };
   }
   if (value === undefined) return { path, ways: [() => undefined] };
@@ -96,7 +99,7 @@ function changesOf(word: string): { readonly path: readonly string[]; readonly w
 function without(word: string, resources: readonly ResourceDocument[]): ResourceDocument[][] {
   const kind = word.split(".")[0];
   const { path, ways } = changesOf(word);
-  const isDryRun = path[0] === DRY_RUN_CAPABILITY;
+  const isDryRun = path[0] === DRY_RUN_WORD;
   return ways.map((way) =>
     resources.map((one) => {
       if (one.kind !== kind) return one;

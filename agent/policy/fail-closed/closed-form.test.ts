@@ -3,10 +3,9 @@ import { describe, expect, test } from "bun:test";
 import { parseResource } from "../../api/parse-resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
-import { ENFORCED_BY_ALL } from "./baseline.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { Capabilities } from "./document-reader.ts";
-import { ENFORCED_SINCE } from "./enforced-fields.ts";
+import { ENFORCED } from "./enforced-fields.ts";
 
 const at = (
   kind: string,
@@ -23,6 +22,9 @@ const specOf = (closed: ReturnType<typeof failClosedForm>): Mapping => {
   const spec = closed.document?.spec;
   return isMapping(spec) ? spec : {};
 };
+/** The capabilities of an agent that lacks the matching kinds and fields. */
+const lacking = (pattern: RegExp) =>
+  new Capabilities(ENFORCED.filter((word) => !pattern.test(word)));
 const EVERYBODY = [{}];
 const A = { principals: ["lab/ns/default/sa/a"] };
 
@@ -136,32 +138,23 @@ test("an unknown action becomes DENY with the same rules and selector", () => {
   expect(specOf(policy(custom))).toEqual({ action: "DENY", rules });
 });
 
-test("a path template fails closed for an agent that would read it literally", () => {
-  const old = new Capabilities(ENFORCED_BY_ALL);
-  const spec = { action: "DENY", rules: [{ to: [{ operation: { paths: ["/a", "/b/{*}"] } }] }] };
-  expect(policy(spec).unknown).toEqual([]);
-  expect(specOf(failClosedForm(at("AuthorizationPolicy", spec), old))).toEqual({
-    action: "DENY",
-    rules: EVERYBODY,
-  });
+test("a path template is enforced, and other braces fail closed", () => {
+  const deny = (path: string) =>
+    policy({ action: "DENY", rules: [{ to: [{ operation: { paths: ["/a", path] } }] }] });
+  expect(deny("/b/{*}").unknown).toEqual([]);
+  expect(specOf(deny("/b/{id}"))).toEqual({ action: "DENY", rules: EVERYBODY });
 });
 
-test("AUDIT and dry-run policies are not sent to an agent that would enforce them", () => {
-  const old = new Capabilities(ENFORCED_BY_ALL);
-  const spec = { rules: [{ from: [{ source: A }] }] };
-  const audit = at("AuthorizationPolicy", { ...spec, action: "AUDIT" });
-  const dryRun = at("AuthorizationPolicy", spec);
-  const annotated = {
-    ...dryRun,
-    metadata: { ...dryRun.metadata, annotations: { "istio.io/dry-run": "true" } },
-  };
-  for (const document of [audit, annotated]) {
-    expect(failClosedForm(document)).toEqual({ document, unknown: [] });
-    expect(failClosedForm(document, old)).toEqual({
-      document: undefined,
-      unknown: ["spec.action"],
-    });
-  }
+test("an AUDIT policy is not sent to an agent that would enforce it", () => {
+  const document = at("AuthorizationPolicy", {
+    action: "AUDIT",
+    rules: [{ from: [{ source: A }] }],
+  });
+  expect(failClosedForm(document)).toEqual({ document, unknown: [] });
+  expect(failClosedForm(document, lacking(/action=AUDIT/))).toEqual({
+    document: undefined,
+    unknown: ["spec.action"],
+  });
   const unsure = { action: "AUDIT", rules: [{ from: [{ source: { ...A, mood: ["good"] } }] }] };
   expect(specOf(policy(unsure))).toEqual({ action: "AUDIT", rules: [{ from: [{ source: A }] }] });
 });
@@ -204,7 +197,7 @@ test("a fail-closed policy keeps its Gateway target, regardless of the target's 
   expect(closed([gateway, { kind: "ListenerSet", name: "a" }])).toEqual([gateway, {}]);
   for (const nothing of [[], "edge", [7], [{ name: "edge" }], [{ kind: "Gateway" }]])
     expect(closed(nothing)).toEqual([{}]);
-  const old = new Capabilities(ENFORCED_BY_ALL);
+  const old = lacking(/\.targetRef/);
   const spec = { targetRefs: [gateway], rules: [] };
   expect(specOf(failClosedForm(at("AuthorizationPolicy", spec), old))).toEqual({ rules: [] });
 });
@@ -319,7 +312,7 @@ test("a MeshConfig with an unknown outbound mode blocks egress, and with an unkn
 });
 
 test("an agent without MeshConfig support drops one that protects no workload", () => {
-  const first = new Capabilities(ENFORCED_BY_ALL);
+  const first = lacking(/MeshConfig/);
   const way = { outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } };
   const closed = (spec: unknown) =>
     failClosedForm(at("MeshConfig", spec, "ironmesh.dev/v1"), first);
@@ -347,23 +340,6 @@ test("a Workload with an unknown process selector gives no process an identity",
   expect([specOf(more), more.unknown]).toEqual([spec, ["spec.color"]]);
 });
 
-test("a ServiceEntry that an older agent cannot match by name or block is not sent to it", () => {
-  const first = new Capabilities(ENFORCED_BY_ALL);
-  const entry = (spec: Mapping) => {
-    const ports = [{ number: 80, name: "http" }];
-    const document = { hosts: ["a.example"], ports, ...spec };
-    return failClosedForm(at("ServiceEntry", document, "networking.istio.io/v1"), first);
-  };
-  const tls = [{ number: 443, name: "tls" }];
-  expect(entry({})).toEqual({ document: undefined, unknown: ["spec.ports"] });
-  expect(entry({ addresses: ["10.0.0.0/8"], resolution: "STATIC" })).toEqual({
-    document: undefined,
-    unknown: ["spec.addresses"],
-  });
-  for (const known of [{ ports: tls }, { resolution: "DNS" }, { hosts: ["*.example"], ports: tls }])
-    expect(entry(known).unknown).toEqual([]);
-});
-
 test("a partly known DestinationRule never causes plaintext connections", () => {
   const close = (spec: Mapping) =>
     specOf(failClosedForm(at("DestinationRule", { host: "a", ...spec }, "networking.istio.io/v1")));
@@ -376,7 +352,7 @@ test("a partly known DestinationRule never causes plaintext connections", () => 
     { trafficPolicy: { ...plain, portLevelSettings: [{ port: { name: "web" }, ...mutual }] } },
   ])
     expect(close(spec)["trafficPolicy"]).toEqual(mutual);
-  const first = new Capabilities(ENFORCED_BY_ALL);
+  const first = lacking(/mode=SIMPLE/);
   const simple = { host: "a", trafficPolicy: { tls: { mode: "SIMPLE", sni: "a.example" } } };
   const sent = failClosedForm(at("DestinationRule", simple, "networking.istio.io/v1"), first);
   expect(specOf(sent)["trafficPolicy"]).toEqual(mutual);
@@ -418,81 +394,26 @@ test("fail-closed forms pass schema validation", () => {
     expect(parseResource(failClosedForm(document).document)).toMatchObject({ ok: true });
 });
 
-test("a route by claims matches no request on an agent without claim support", () => {
-  const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
-  const claims = { "@request.auth.claims.group": { exact: "beta" } };
-  const document = {
-    apiVersion: "networking.istio.io/v1",
-    kind: "VirtualService",
-    metadata: { name: "a", namespace: "default" },
-    spec: { hosts: ["a"], http: [{ match: [{ headers: claims }], route: [] }] },
-  };
-  expect(failClosedForm(document, new Capabilities(all)).unknown).toEqual([]);
-  const older = new Capabilities(all.filter((word) => !word.endsWith(".@claims")));
-  const closed = failClosedForm(document, older);
-  expect(closed.unknown).toEqual(["spec.http[0].match[0].headers"]);
-  expect(closed.document?.spec).toMatchObject({
-    http: [{ match: [{ method: { exact: "" } }] }],
-  });
-});
-
-test("a route field is dropped if an agent would ignore part of it", () => {
-  const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
-  const older = new Capabilities(
-    all.filter((word) => !/(@(parts|presence|claims)|statPrefix)$/.test(word)),
-  );
+test("a match still applies on an agent that lacks statPrefix", () => {
   const route = [{ destination: { host: "a" } }];
-  const closed = (...http: object[]) => {
-    const document = at("VirtualService", { hosts: ["a"], http }, "networking.istio.io/v1");
-    expect(failClosedForm(document, new Capabilities(all)).unknown).toEqual([]);
-    const { unknown } = failClosedForm(document, older);
-    return [unknown, specOf(failClosedForm(document, older))["http"]];
-  };
-  const retries = { attempts: 1, retryIgnorePreviousHosts: false };
-  const fault = { delay: { fixedDelay: "1s", percent: 1 } };
-  expect(closed({ route, retries, fault, timeout: "1s" })).toEqual([
-    ["spec.http[0].retries", "spec.http[0].fault"],
-    [{ route, timeout: "1s" }],
-  ]);
-  const headers = { response: { set: { a: "%RESPONSE_CODE%" } } };
-  expect(closed({ route, headers })).toEqual([["spec.http[0].headers"], [{ route }]]);
-  const redirect = { prefixRewrite: "/b" };
-  const directResponse = { status: 200, body: { bytes: "AA==" } };
-  const grpc = { abort: { grpcStatus: "OK" } };
-  expect(closed({ redirect }, { directResponse }, { route, fault: grpc })[1]).toEqual([
-    {},
-    {},
-    { route },
-  ]);
-  const isThere = { a: { regex: "*" } };
-  const [unknown, [first, second] = []] = closed(
-    { match: [{ queryParams: isThere }], route },
-    { match: [{ withoutHeaders: isThere }], route },
-  ) as [string[], Mapping[]];
-  expect(unknown).toEqual([
-    "spec.http[0].match[0].queryParams",
-    "spec.http[1].match[0].withoutHeaders",
-  ]);
-  const counted = { match: [{ statPrefix: "a" }], route };
-  expect(closed(counted)).toEqual([["spec.http[0].match[0].statPrefix"], [{ match: [{}], route }]]);
-  for (const one of [first, second])
-    expect(one).toMatchObject({ match: [{ method: { exact: "" } }] });
+  const spec = { hosts: ["a"], http: [{ match: [{ statPrefix: "a" }], route }] };
+  const document = at("VirtualService", spec, "networking.istio.io/v1");
+  expect(failClosedForm(document).unknown).toEqual([]);
+  const closed = failClosedForm(document, lacking(/statPrefix$/));
+  expect(closed.unknown).toEqual(["spec.http[0].match[0].statPrefix"]);
+  expect(specOf(closed)["http"]).toEqual([{ match: [{}], route }]);
 });
 
 test("a VirtualService is dropped if an agent would apply it to all clients", () => {
-  const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
-  const closed = (spec: object, lacking: string) => {
+  const closed = (spec: object, field: RegExp) => {
     const http = [{ route: [{ destination: { host: "a" } }] }];
     const document = at("VirtualService", { ...spec, http }, "networking.istio.io/v1");
-    expect(failClosedForm(document, new Capabilities(all)).unknown).toEqual([]);
-    return failClosedForm(
-      document,
-      new Capabilities(all.filter((word) => !word.endsWith(lacking))),
-    );
+    expect(failClosedForm(document).unknown).toEqual([]);
+    return failClosedForm(document, lacking(field));
   };
-  const own = closed({ hosts: ["a"], exportTo: ["."] }, "VirtualService.exportTo.@namespaces");
+  const own = closed({ hosts: ["a"], exportTo: ["."] }, /\.exportTo$/);
   expect(own).toEqual({ document: undefined, unknown: ["spec.exportTo"] });
-  const part = closed({}, "VirtualService.http.delegate");
+  const part = closed({}, /\.delegate$/);
   expect(part).toEqual({ document: undefined, unknown: ["spec.hosts"] });
 });
 

@@ -7,7 +7,6 @@ import { groupOf, isKind, isKindWith, KINDS, type KindWith, kindOf } from "../..
 import { titleOf } from "../../api/resource.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
 import { isMapping } from "../../api/schema/document.ts";
-import { isDryRun } from "../../api/schema/policy-values.ts";
 import { closedAuthorization, denyAll } from "./closed-authorization.ts";
 import {
   closedConcurrencyLimit,
@@ -17,11 +16,7 @@ import {
   closedWorkload,
   restrictsNoAccess,
 } from "./closed-policies.ts";
-import {
-  closedDestinationRule,
-  closedServiceEntry,
-  closedVirtualService,
-} from "./closed-routing.ts";
+import { closedDestinationRule, closedVirtualService } from "./closed-routing.ts";
 import { closedTokens } from "./closed-tokens.ts";
 import {
   type Capabilities,
@@ -29,7 +24,6 @@ import {
   FieldPath,
   OWN_CAPABILITIES,
 } from "./document-reader.ts";
-import { DRY_RUN_CAPABILITY } from "./enforced-fields.ts";
 
 export interface FailClosedForm {
   /**
@@ -171,9 +165,6 @@ const CLOSERS: Readonly<Record<KindWith<"ifFieldUnsupported", "custom">, Closer>
   DestinationRule: withObjectSpec((document, reader, path) =>
     withSpec(document, closedDestinationRule(document.spec, reader, path)),
   ),
-  ServiceEntry: withObjectSpec((document, reader, path) =>
-    closedServiceEntry(document.spec, reader, path) ? undefined : document,
-  ),
   BackendTLSPolicy: withObjectSpec((document, reader, path) => {
     reader.read(document.spec, path);
     return reader.count === 0 ? document : { ...document, spec: closedBackendTls(document.spec) };
@@ -189,19 +180,10 @@ const closedBackendTls = (spec: object) => ({
   validation: {},
 });
 
-/**
- * True for an AUDIT or dry-run policy that the agent would wrongly enforce, because it does not
- * support that action or annotation.
- */
-function wouldBeWronglyEnforced(
-  { metadata, spec }: ResourceDocument,
-  { field }: FieldPath,
-): boolean {
+/** True for an AUDIT policy that the agent would enforce, because it lacks that action. */
+function wouldBeWronglyEnforced({ spec }: ResourceDocument, { field }: FieldPath): boolean {
   const isAudit = isMapping(spec) && spec["action"] === "AUDIT";
-  return (
-    (isAudit && field?.fields.get("action")?.values.has("AUDIT") === false) ||
-    (isDryRun(metadata.annotations) && field?.fields.has(DRY_RUN_CAPABILITY) === false)
-  );
+  return isAudit && field?.fields.get("action")?.values.has("AUDIT") === false;
 }
 
 const withSpec = (document: ResourceDocument, spec: unknown): ResourceDocument | undefined =>

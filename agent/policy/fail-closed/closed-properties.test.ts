@@ -12,12 +12,10 @@ import {
   routed,
 } from "../../../test/support/policy/guarded-host.ts";
 import type { ResourceDocument } from "../../api/schema/document.ts";
-import { ENFORCED_BY_ALL } from "./baseline.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { Capabilities } from "./document-reader.ts";
-import { ENFORCED_SINCE } from "./enforced-fields.ts";
+import { ENFORCED } from "./enforced-fields.ts";
 
-const all = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE];
 /**
  * Capabilities that no agent lacks. An unknown action denies only its matches, unlike ALLOW, and a
  * rule without a host is meaningless.
@@ -26,13 +24,13 @@ const ALWAYS_KNOWN = ["AuthorizationPolicy.action=ALLOW", "DestinationRule.host"
 const anAgentWithoutOneOf = (...kinds: string[]) =>
   fc
     .constantFrom(
-      ...all
-        .filter((word) => kinds.some((kind) => word.startsWith(`${kind}.`)))
-        .filter((word) => !ALWAYS_KNOWN.includes(word)),
+      ...ENFORCED.filter((word) => kinds.some((kind) => word.startsWith(`${kind}.`))).filter(
+        (word) => !ALWAYS_KNOWN.includes(word),
+      ),
     )
     .map((lacking) => ({
       lacking,
-      vocabulary: new Capabilities(all.filter((word) => word !== lacking)),
+      vocabulary: new Capabilities(ENFORCED.filter((word) => word !== lacking)),
     }));
 
 /** Capabilities that the fail-closed forms themselves use. Every agent has them. */
@@ -65,7 +63,7 @@ const beyond = (found: readonly string[], truth: readonly string[]): string[] =>
   found.filter((one) => !truth.includes(one));
 
 test("fail-closed forms use only capabilities that every agent has", () => {
-  expect(ENFORCED_BY_ALL).toEqual(expect.arrayContaining(OF_CLOSED_FORMS));
+  expect(ENFORCED).toEqual(expect.arrayContaining(OF_CLOSED_FORMS));
 });
 
 test("an agent that lacks a field allows no call that the policies deny", () => {

@@ -2,16 +2,8 @@
 // policies provide. Still, an unknown part must not send a request to a new destination, or in
 // plaintext.
 
-import type { ServiceEntrySpec } from "../../api/networking/service-entry.ts";
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
-import { isHostHeader, isOneAddress } from "../../api/schema/policy-values.ts";
-import { isTlsPort } from "../../api/schema/port-protocol.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
-import {
-  GATEWAYS_CAPABILITY,
-  ORIGINAL_DST_CAPABILITY,
-  ROUTE_PARTS_CAPABILITY,
-} from "./enforced-fields.ts";
 
 /**
  * Conditions that never match: an empty method, an invalid namespace, and an empty list of server
@@ -25,18 +17,6 @@ const NEVER_MATCH = {
   tls: { sniHosts: [] },
 };
 type Protocol = keyof typeof NEVER_MATCH;
-
-/**
- * True for a gateway-only rule on an agent without gateway support, which would apply it to the
- * mesh.
- */
-function isGatewayOnly({ gateways }: Mapping, reader: DocumentReader, path: FieldPath): boolean {
-  const at = path.in("gateways");
-  if (!Array.isArray(gateways) || at.field?.fields.has(GATEWAYS_CAPABILITY) === true) return false;
-  const isForMesh = gateways.length === 0 || gateways.includes("mesh");
-  if (!isForMesh) reader.note(at);
-  return !isForMesh;
-}
 
 /**
  * True if the agent would misapply the rule: it has an unsupported `exportTo`, or it is a delegate.
@@ -63,8 +43,7 @@ export function closedVirtualService(
   path: FieldPath,
 ): unknown {
   const known = reader.read(spec, path);
-  if (isGatewayOnly(known, reader, path) || isForOthers(spec, known, reader, path))
-    return undefined;
+  if (isForOthers(spec, known, reader, path)) return undefined;
   const lists = (["http", "tcp", "tls"] as const).flatMap((protocol) => {
     if (known[protocol] === undefined) return [];
     const at = path.in(protocol);
@@ -81,8 +60,7 @@ function readRoute(
   path: FieldPath,
 ): Mapping {
   const read = reader.read(route, path);
-  const known: Mapping =
-    protocol === "http" ? withoutNewParts(read, reader, path) : { route: [], ...read };
+  const known: Mapping = protocol === "http" ? read : { route: [], ...read };
   const { match } = known;
   const isForAll = match === undefined || (Array.isArray(match) && match.length === 0);
   if (isForAll && protocol !== "tls" && isMapping(route)) return known;
@@ -119,60 +97,8 @@ const withoutSource = (match: unknown, known: Mapping): Mapping =>
     ? { ...known, sourceLabels: undefined, sourceNamespace: undefined }
     : known;
 
-/**
- * Returns true if the entry must be dropped, so that its hosts count as unknown. 0.1.0 would reject
- * the whole version for an address block, and respond 503 for an original-destination service.
- */
-export function closedServiceEntry(spec: object, reader: DocumentReader, path: FieldPath): boolean {
-  if (path.field?.fields.has(ORIGINAL_DST_CAPABILITY) === true) return false;
-  const { hosts, addresses = [], ports, resolution = "NONE" } = spec as Partial<ServiceEntrySpec>;
-  const isFree = resolution === "NONE" || hosts?.some((host) => host.startsWith("*")) === true;
-  if (!addresses.every(isOneAddress)) reader.note(path.in("addresses"));
-  else if (isFree && !ports?.every(isTlsPort)) reader.note(path.in("ports"));
-  else return false;
-  return true;
-}
-
-const has = (value: unknown, ...names: string[]): boolean =>
-  isMapping(value) && names.some((name) => value[name] !== undefined);
-
-/** True for edits of the host header, and for values with operators. */
-const hasNewEdits = (headers: unknown): boolean =>
-  ["request", "response"].some((side) => {
-    const edits = isMapping(headers) && isMapping(headers[side]) ? headers[side] : {};
-    return [edits["set"], edits["add"]].some(
-      (edit) =>
-        isMapping(edit) &&
-        Object.entries(edit).some(
-          ([name, value]) => isHostHeader(name) || `${value}`.includes("%"),
-        ),
-    );
-  });
-
-/**
- * For each route field of 0.1.0, a test for parts added later, which 0.1.0 would silently ignore.
- */
-const NEW_PARTS: Readonly<Record<string, (value: unknown) => boolean>> = {
-  redirect: (value) => has(value, "prefixRewrite"),
-  directResponse: (value) => isMapping(value) && has(value["body"], "bytes"),
-  retries: (value) =>
-    has(value, "retryIgnorePreviousHosts", "retryRemoteLocalities") ||
-    (isMapping(value) && /ratelimited|before-request/.test(String(value["retryOn"]))),
-  headers: hasNewEdits,
-  route: (value) =>
-    Array.isArray(value) && value.some((to) => isMapping(to) && hasNewEdits(to["headers"])),
-  fault: (value) =>
-    isMapping(value) && (has(value["delay"], "percent") || has(value["abort"], "grpcStatus")),
-};
-
-/** Drops fields with such parts. A route that would respond locally then has no destination. */
-function withoutNewParts(route: Mapping, reader: DocumentReader, path: FieldPath): Mapping {
-  if (path.field?.fields.has(ROUTE_PARTS_CAPABILITY) === true) return route;
-  const names = Object.keys(route).filter((name) => NEW_PARTS[name]?.(route[name]) === true);
-  if (names.length === 0) return route;
-  for (const name of names) reader.note(path.in(name));
-  return Object.fromEntries(Object.entries(route).filter(([name]) => !names.includes(name)));
-}
+const has = (value: unknown, name: string): boolean =>
+  isMapping(value) && value[name] !== undefined;
 
 const SECTIONS = ["loadBalancer", "connectionPool", "outlierDetection", "retryBudget"];
 

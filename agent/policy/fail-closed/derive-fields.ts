@@ -52,12 +52,11 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
   [/^AuthorizationPolicy\.rules\.when\.key$/, CONDITION_KEYS],
   [/\.operation\.(paths|notPaths)$/, "paths"],
   [/\.source\.(serviceAccounts|notServiceAccounts)$/, "accounts"],
-  [/\.exportTo$/, "everybody"],
+  [/\.exportTo$/, "list"],
   [/Policy\.(portLevelSettings\.)?(loadBalancer|connectionPool|outlierDetection)$/, "mapping"],
   [/\.trafficPolicy\.(retryBudget|tunnel|proxyProtocol)$/, "mapping"],
   [/^VirtualService\.http\.match\.(uri|scheme|method|authority)$/, "match"],
-  [/^VirtualService\.http\.match\.(headers|withoutHeaders)$/, "headers"],
-  [/^VirtualService\.http\.match\.queryParams$/, "oldMatches"],
+  [/^VirtualService\.http\.match\.(headers|withoutHeaders|queryParams)$/, "matches"],
   [/^VirtualService\.\w+\.route$/, "destinations"],
   [/^VirtualService\.http\.(redirect|directResponse|rewrite|retries|fault|headers)$/, "mapping"],
   [/^VirtualService\.http\.(delegate|corsPolicy|mirror|mirrorPercentage)$/, "mapping"],
@@ -87,10 +86,7 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
 
 /** Returns the forms by parent path and field name. Throws if a form cannot be derived. */
 export function deriveFields(): Record<string, Record<string, FieldForm>> {
-  // The fail-closed form of a ServiceEntry depends on one capability, and not on its fields.
-  const kinds = kindsWith("ifFieldUnsupported", "drop", "custom").filter(
-    (kind) => kind !== "ServiceEntry",
-  );
+  const kinds = kindsWith("ifFieldUnsupported", "drop", "custom");
   const byParent: Record<string, Record<string, FieldForm>> = {};
   for (const [path, form] of kinds.flatMap((kind) => fieldsOf(kind, KIND_SCHEMAS[kind].spec))) {
     const dot = path.lastIndexOf(".");

@@ -3,16 +3,7 @@
 // built.
 import { isMapping, type Mapping } from "../../api/schema/document.ts";
 import { conditionCapability } from "../../api/schema/policy-values.ts";
-import { ENFORCED_BY_ALL } from "./baseline.ts";
-import {
-  ENFORCED_SINCE,
-  FIELD_SETS,
-  FIELDS,
-  NAMESPACES_CAPABILITY,
-  PRESENCE_CAPABILITY,
-  ROUTE_CLAIMS_CAPABILITY,
-  TEMPLATE_CAPABILITY,
-} from "./enforced-fields.ts";
+import { ENFORCED, FIELD_SETS, FIELDS } from "./enforced-fields.ts";
 import { FORMS, type Form } from "./value-forms.ts";
 
 interface KnownField {
@@ -72,7 +63,7 @@ function fieldOf(path: string): KnownField {
 }
 
 /** The capabilities of this build. */
-export const OWN_CAPABILITIES = new Capabilities([...ENFORCED_BY_ALL, ...ENFORCED_SINCE]);
+export const OWN_CAPABILITIES = new Capabilities(ENFORCED);
 
 /** A path in the document, with its known field. The text is built only when it is reported. */
 export class FieldPath {
@@ -167,9 +158,5 @@ function isKnown(value: unknown, name: string, path: FieldPath): boolean {
   if (field === undefined) return false;
   if (field.values.size > 0)
     return typeof value === "string" && field.values.has(conditionCapability(value));
-  if (field.form === undefined || field.form(value)) return true;
-  if (field.fields.has(ROUTE_CLAIMS_CAPABILITY) || field.fields.has(PRESENCE_CAPABILITY))
-    return FORMS.matches(value);
-  if (field.fields.has(NAMESPACES_CAPABILITY)) return FORMS.list(value);
-  return field.fields.has(TEMPLATE_CAPABILITY) && FORMS.templates(value);
+  return field.form === undefined || field.form(value);
 }

@@ -3,12 +3,10 @@ import { expect, test } from "bun:test";
 import * as z from "zod";
 import { KIND_SCHEMAS } from "../../api/kind-schemas.ts";
 import { isKind, SUPPORTED_KINDS, typeOf } from "../../api/kinds.ts";
-import { sha256Hex } from "../../pki/sha256.ts";
-import { ENFORCED_BY_ALL } from "./baseline.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { deriveFields } from "./derive-fields.ts";
 import { Capabilities } from "./document-reader.ts";
-import { ANNOUNCED, ENFORCED_SINCE, FIELD_SETS } from "./enforced-fields.ts";
+import { ANNOUNCED, ENFORCED, FIELD_SETS } from "./enforced-fields.ts";
 import { SCHEMA_FIELDS } from "./schema-fields.ts";
 
 interface Shape {
@@ -19,10 +17,7 @@ interface Shape {
   readonly additionalProperties?: Shape;
 }
 
-const fields = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE].filter(
-  // Excludes an annotation and value forms, which appear in no schema.
-  (word) => !/\/|\.dry-run$|\.\{\*\}$|\.@\w+$/.test(word),
-);
+const fields = ENFORCED.filter((word) => !word.includes("/"));
 const paths = new Set(fields.map((word) => word.split("=")[0] ?? ""));
 const isInside = (path: string): boolean =>
   [...paths].some((known) => known.startsWith(`${path}.`));
@@ -42,7 +37,7 @@ test("schema-fields.ts is up to date: run `npm run generate`", () => {
   expect(SCHEMA_FIELDS).toEqual(deriveFields());
 });
 
-test("an unknown field set grants no fields beyond the baseline", () => {
+test("an unknown field set grants no fields", () => {
   const words = ANNOUNCED.map((word) => (FIELD_SETS.has(word) ? "fields@0" : word));
   expect(new Capabilities(ANNOUNCED).fieldsOf("Rollout")).toBeDefined();
   expect(new Capabilities(words).fieldsOf("Rollout")).toBeUndefined();
@@ -90,23 +85,12 @@ test("the schema accepts each listed condition key", () => {
   }
 });
 
-test("every supported kind is in the list", () => {
-  const kinds = [...ENFORCED_BY_ALL, ...ENFORCED_SINCE].filter((word) => word.includes("/"));
-  expect(kinds.sort()).toEqual([...SUPPORTED_KINDS].sort());
-});
-
-test("the baseline never changes", () => {
-  expect(sha256Hex([...ENFORCED_BY_ALL].sort().join("\n"))).toBe(
-    "e7707af0876968cb631090a4089e6671a23a5df09b273a45c373e5fcda8c6258",
-  );
-});
-
 test("the announced capabilities cover all that this version enforces", () => {
   const announced = ANNOUNCED.flatMap((word) => FIELD_SETS.get(word) ?? word);
-  expect(announced.sort()).toEqual([...ENFORCED_BY_ALL, ...ENFORCED_SINCE].sort());
+  expect(announced.sort()).toEqual(ENFORCED.toSorted());
 });
 
-test("the announcement fits a 0.1.0 server's limit of 256 entries of 128 characters", () => {
+test("the announcement has at most 256 entries of 128 characters", () => {
   expect(ANNOUNCED.length).toBeLessThanOrEqual(256);
   expect(Math.max(...ANNOUNCED.map(({ length }) => length))).toBeLessThanOrEqual(128);
 });

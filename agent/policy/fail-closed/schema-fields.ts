@@ -6,7 +6,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   "VirtualService": {
     hosts: "list",
     gateways: "list",
-    exportTo: "everybody",
+    exportTo: "list",
   },
   "VirtualService.http": {
     name: "string",
@@ -33,9 +33,9 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     scheme: "match",
     method: "match",
     authority: "match",
-    headers: "headers",
-    withoutHeaders: "headers",
-    queryParams: "oldMatches",
+    headers: "matches",
+    withoutHeaders: "matches",
+    queryParams: "matches",
     port: "port",
     sourceLabels: "labels",
     sourceNamespace: "string",
@@ -66,7 +66,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   },
   "DestinationRule": {
     host: "text",
-    exportTo: "everybody",
+    exportTo: "list",
   },
   "DestinationRule.trafficPolicy": {
     loadBalancer: "mapping",

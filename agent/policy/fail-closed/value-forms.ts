@@ -45,11 +45,6 @@ const isPresenceOrMatch = stringMatch(0);
 const areMatches = (value: unknown): value is Mapping =>
   isMapping(value) && Object.values(value).every(isPresenceOrMatch);
 
-/** `*` is not a valid regex, and 0.1.0 rejected it. */
-const areOldMatches = (value: unknown): value is Mapping =>
-  areMatches(value) &&
-  !Object.values(value).some((match) => isMapping(match) && match["regex"] === "*");
-
 const isDestination = (value: unknown): boolean =>
   isMapping(value) &&
   isMapping(value["destination"]) &&
@@ -193,14 +188,11 @@ export const FORMS = {
   blocks: listOf(isBlock),
   accounts: listOf(isAccountText),
   ports: listOf(isPortText),
-  paths: listOf((text) => !hasBraces(text)),
-  /** For agents that support path templates (enforced-fields.ts). */
-  templates: listOf((text) => !hasBraces(text) || isPathTemplate(text)),
+  paths: listOf((text) => !hasBraces(text) || isPathTemplate(text)),
   /** Exact values only. A pattern would be a different form. */
   labels: (value: unknown) =>
     isMapping(value) &&
     Object.values(value).every((text) => typeof text === "string" && /^[-\w.]*$/.test(text)),
-  everybody: (value: unknown) => Array.isArray(value) && value.every((name) => name === "*"),
   match: stringMatch(1),
   authority: onlyWith(EXT_AUTHZ_FIELDS),
   httpAuthority: onlyWith(HTTP_EXT_AUTHZ_FIELDS),
@@ -230,11 +222,6 @@ export const FORMS = {
     isRouteRule,
   ),
   matches: areMatches,
-  /** The matches that 0.1.0 supports. */
-  oldMatches: areOldMatches,
-  /** Header matches. Claims need a separate capability (enforced-fields.ts). */
-  headers: (value: unknown) =>
-    areOldMatches(value) && !Object.keys(value).some((name) => name.startsWith("@")),
   destinations: (value: unknown) => Array.isArray(value) && value.every(isDestination),
 } as const satisfies Readonly<Record<string, Form>>;
 
