@@ -32,7 +32,13 @@ const message: fc.Arbitrary<Message> = fc.oneof(
     to: name,
   }),
   fc.record({ is: fc.constant("no_response" as const), nonce, from: name, to: name }),
-  fc.record({ is: fc.constant("ack" as const), nonce, from: name, isLeaving: fc.boolean() }),
+  fc.record({
+    is: fc.constant("ack" as const),
+    nonce,
+    from: name,
+    isLeaving: fc.boolean(),
+    wallSeconds: fc.integer({ min: 0, max: 2 ** 32 - 1 }),
+  }),
   fc.record({ is: fc.constantFrom("gossip" as const, "exchange" as const), from: name }),
 );
 const packet: fc.Arbitrary<GossipPacket> = fc.record({

@@ -26,6 +26,8 @@ export type Message =
       readonly nonce: number;
       readonly from: string;
       readonly isLeaving: boolean;
+      /** The sender's wall clock, in whole seconds since the Unix epoch. 32 bits. */
+      readonly wallSeconds: number;
     }
   /** An indirect probe request: ping `to` for us. The reply is `relayed` or `no_answer`. */
   | {
@@ -61,6 +63,10 @@ export interface GossipPacket {
 /** 48 random bits, so that a valid reply proves that its sender saw the request. */
 export const NONCE_BYTES = 6;
 
+/** Converts a wall time to the range of an ack's `wallSeconds`. */
+export const wallSecondsOf = (wallMs: number): number =>
+  Math.min(2 ** 32 - 1, Math.max(0, Math.floor(wallMs / 1_000)));
+
 const KINDS = [
   ...(["ping", "ack", "ping_for_me", "relayed", "no_response", "gossip", "exchange"] as const),
   "heartbeats_wanted",
@@ -79,9 +85,9 @@ export const claimBytes = ({ name, by }: Claim): number => 1 + 4 + 1 + name.leng
 export function packetBytes(message: Message): number {
   const nonce = "nonce" in message ? NONCE_BYTES : 0;
   const to = "to" in message ? 1 + message.to.length : 0;
-  const leaving = message.is === "ack" ? 1 : 0;
+  const ack = message.is === "ack" ? 1 + 4 : 0;
   const heartbeats = message.is === "heartbeats_wanted" ? 2 + TOKEN_BYTES : 0;
-  return 1 + nonce + 1 + message.from.length + to + leaving + heartbeats + 2;
+  return 1 + nonce + 1 + message.from.length + to + ack + heartbeats + 2;
 }
 
 export function encodePacket({ message, claims }: GossipPacket): Uint8Array {
@@ -91,7 +97,10 @@ export function encodePacket({ message, claims }: GossipPacket): Uint8Array {
   if ("nonce" in message) writer.nonce(message.nonce);
   writer.name(message.from);
   if ("to" in message) writer.name(message.to);
-  if (message.is === "ack") writer.u8(message.isLeaving ? 1 : 0);
+  if (message.is === "ack") {
+    writer.u8(message.isLeaving ? 1 : 0);
+    writer.u32(message.wallSeconds);
+  }
   if (message.is === "heartbeats_wanted") {
     writer.u16(message.port);
     for (const byte of message.token) writer.u8(byte);
@@ -134,7 +143,8 @@ function readMessage(reader: Reader): Message | undefined {
       return { is, nonce: reader.nonce(), from: reader.name(), to: reader.name() };
     case "ack": {
       const [nonce, from, leaving] = [reader.nonce(), reader.name(), reader.u8()];
-      return leaving > 1 ? undefined : { is, nonce, from, isLeaving: leaving === 1 };
+      const wallSeconds = reader.u32();
+      return leaving > 1 ? undefined : { is, nonce, from, isLeaving: leaving === 1, wallSeconds };
     }
     case "gossip":
     case "exchange":

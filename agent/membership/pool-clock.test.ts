@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../test/support/base/virtual-clock.ts";
 import { CLOCK_OFF_MS } from "../base/clock.ts";
-import { clockClaim, PoolClock, wallMsIn } from "./pool-clock.ts";
+import { PoolClock } from "./pool-clock.ts";
 
 const MINUTE = 60_000;
 
@@ -60,12 +60,4 @@ test("clock samples of departed members expire", () => {
   clock.pass(6 * MINUTE);
   pool.record("vm-9", { wallMs: clock.wallMs(), atMs: clock.nowMs() });
   expect([pool.isOff, Math.abs(pool.aheadMs) < 1_000]).toEqual([false, true]);
-});
-
-test("only the responder's own clock claim is read, and it may be absent", () => {
-  const clock = new VirtualClock();
-  const claim = clockClaim("vm-1", clock.wallMs());
-  expect(Math.abs((wallMsIn([claim], "vm-1") ?? 0) - clock.wallMs())).toBeLessThan(1_000);
-  expect(wallMsIn([claim], "vm-2")).toBeUndefined();
-  expect(wallMsIn([], "vm-1")).toBeUndefined();
 });

@@ -4,28 +4,10 @@
 // with it. So neither one wrong clock, even a server's, nor a lying minority takes a host out of
 // service.
 import { CLOCK_OFF_MS, CLOCK_RIGHT_MS, type Clock } from "../base/clock.ts";
-import { type Claim, INCARNATION_MAX } from "./claim.ts";
 
 const READINGS_MAX = 32;
 /** Lifetime of a reading. In a calm pool, a member probes one other member every ten seconds. */
 const READING_TTL_MS = 300_000;
-/**
- * The clock travels as a claim about this name, which no host can have.
- */
-const CLOCK_NAME = "_clock";
-
-export const clockClaim = (self: string, wallMs: number): Claim => ({
-  name: CLOCK_NAME,
-  status: "alive",
-  incarnation: Math.min(INCARNATION_MAX, Math.max(0, Math.floor(wallMs / 1_000))),
-  by: self,
-});
-
-/** The sender's wall clock, or undefined if the packet has none. */
-export const wallMsIn = (claims: readonly Claim[], from: string): number | undefined => {
-  const claim = claims.find(({ name, by }) => name === CLOCK_NAME && by === from);
-  return claim === undefined ? undefined : claim.incarnation * 1_000;
-};
 
 /**
  * A member's wall clock, with our monotonic time at that moment. It stays valid if our wall clock

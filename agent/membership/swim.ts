@@ -25,13 +25,14 @@ import {
   type GossipPacket,
   type Message,
   packetBytes,
+  wallSecondsOf,
 } from "./codec.ts";
 import type { GossipNet } from "./gossip-net.ts";
 import { type Keyring, SEAL_BYTES } from "./keyring.ts";
 import type { Member, MemberView } from "./member.ts";
 import { DENSE_POOL_MAX, MemberTable, type TableConfig } from "./member-table.ts";
 import { type HeartbeatEndpoint, Neighbours } from "./neighbours.ts";
-import { clockClaim, PoolClock, wallMsIn } from "./pool-clock.ts";
+import { PoolClock } from "./pool-clock.ts";
 import { PROBE_EVERY_MS, Prober, VERIFY_MS } from "./prober.ts";
 import type { Roster } from "./roster.ts";
 import { CONFIRMATIONS_WANTED, Suspicion } from "./suspicion.ts";
@@ -235,7 +236,7 @@ export class Swim {
     this.#onClaims(packet);
     if (message.is === "exchange") return this.#seal(this.#fullState(packet.claims));
     if (message.is !== "ping" || message.to !== this.#table.self) return undefined;
-    return this.#seal({ message: this.#ack(message.nonce), claims: [this.#clockClaim] });
+    return this.#seal({ message: this.#ack(message.nonce), claims: [] });
   }
 
   #open(sealed: Uint8Array): GossipPacket | undefined {
@@ -262,7 +263,11 @@ export class Swim {
         if (message.to === this.#table.self) this.#send(from, this.#ack(message.nonce));
         return;
       case "ack":
-        this.#readClock(from, claims, this.#prober.onAck(message.nonce, from, message.isLeaving));
+        this.#readClock(
+          from,
+          message.wallSeconds,
+          this.#prober.onAck(message.nonce, from, message.isLeaving),
+        );
         return;
       case "ping_for_me": {
         const to = this.#table.get(message.to);
@@ -287,17 +292,13 @@ export class Swim {
   }
 
   #ack(nonce: number): Extract<Message, { is: "ack" }> {
-    return { is: "ack", nonce, from: this.#table.self, isLeaving: this.#isLeaving };
+    const wallSeconds = wallSecondsOf(this.#deps.clock.wallMs());
+    return { is: "ack", nonce, from: this.#table.self, isLeaving: this.#isLeaving, wallSeconds };
   }
 
-  #readClock(
-    from: Member,
-    claims: readonly Claim[],
-    pingKind: "scheduled" | "extra" | undefined,
-  ): void {
-    const wallMs = wallMsIn(claims, from.name);
-    if (wallMs === undefined || pingKind === undefined) return;
-    from.wall = { wallMs, atMs: this.#deps.clock.nowMs() };
+  #readClock(from: Member, wallSeconds: number, pingKind: "scheduled" | "extra" | undefined): void {
+    if (pingKind === undefined) return;
+    from.wall = { wallMs: wallSeconds * 1_000, atMs: this.#deps.clock.nowMs() };
     // An attacker can get members verified more often by accusing them. They must not outvote the
     // others that way.
     if (pingKind === "extra") return;
@@ -500,10 +501,6 @@ export class Swim {
     return { name: self, status, incarnation: this.#incarnation, by: self };
   }
 
-  get #clockClaim(): Claim {
-    return clockClaim(this.#table.self, this.#deps.clock.wallMs());
-  }
-
   #broadcast(claim: Claim): void {
     if (!this.#table.isLarge) this.#prober.hurry();
     this.#queue.add(claim);
@@ -572,7 +569,6 @@ export class Swim {
   #send(to: Member, message: Message): void {
     const { isLarge, size } = this.#table;
     const claims = this.#accusationOf(to);
-    if (message.is === "ack") claims.push(this.#clockClaim);
     // In a large pool, news travels only in gossip messages, which go to the contacts round-robin.
     // An ack therefore carries the refutation itself.
     if (isLarge && message.is === "ack" && this.#incarnation > 0) claims.push(this.#own);

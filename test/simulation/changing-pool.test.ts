@@ -91,7 +91,13 @@ class LoneMember {
     const encode = (reply: GossipPacket["message"]) => encodePacket({ message: reply, claims: [] });
     if (message.is === "exchange") return encode({ is: "exchange", from });
     if (message.is === "ping")
-      return encode({ is: "ack", nonce: message.nonce, from, isLeaving: false });
+      return encode({
+        is: "ack",
+        nonce: message.nonce,
+        from,
+        isLeaving: false,
+        wallSeconds: Math.floor(this.clock.wallMs() / 1_000),
+      });
     if (message.is !== "ping_for_me") return undefined;
     const isMissed = this.dead.has(message.to) || this.liars.has(from);
     return encode({ ...message, is: isMissed ? "no_response" : "relayed", from });

@@ -189,6 +189,7 @@ test("forged acks without the probe's nonce do not keep a dead member up", () =>
       nonce: pool.random.int32() >>> 0,
       from: victim?.name ?? "",
       isLeaving: false,
+      wallSeconds: Math.floor(pool.clock.wallMs() / 1_000),
     } as const;
     const claims = [
       { name: message.from, status: "alive", incarnation: round, by: message.from } as const,

@@ -25,7 +25,9 @@ test("a helper of an indirect probe cannot forge the target's ack", () => {
     if (packet?.message.is !== "ping_for_me") return receive(datagram);
     const { nonce, from, to } = packet.message;
     const node = pool.nodes.find(({ name }) => name === from);
-    if (node !== undefined) forge(pool, node, { is: "ack", nonce, from: to, isLeaving: true });
+    const wallSeconds = Math.floor(pool.clock.wallMs() / 1_000);
+    if (node !== undefined)
+      forge(pool, node, { is: "ack", nonce, from: to, isLeaving: true, wallSeconds });
     forged++;
   };
   for (let round = 0; round < 20; round++) {
