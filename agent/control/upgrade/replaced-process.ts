@@ -41,10 +41,7 @@ export interface ReplacedProcessDeps {
   readonly log: Log;
 }
 
-/**
- * For a successor that predates ADR 80 and sends no configuration. Such builds use the same limit
- * themselves.
- */
+/** How long connections may continue on old keys and policies while no agent sends new ones. */
 export const UNATTENDED_MS = 900_000;
 /** Minimum delay between two compiles, so that a burst of versions causes few. */
 const REST_MS = 250;

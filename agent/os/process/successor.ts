@@ -49,7 +49,7 @@ export interface SuccessorTarget {
 interface SuccessorOptions {
   readonly withinMs: number;
   readonly env: Readonly<Record<string, string>>;
-  readonly seed?: readonly [number, number];
+  readonly seed: readonly [number, number];
   /** The new process reads the mailbox among its sockets (agent/control/upgrade/relay-moves.ts). */
   onTakesRelays?(): void;
 }
@@ -79,7 +79,7 @@ export function startSuccessor(
         ...process.env,
         ...env,
         ...canaryEnv,
-        [SEED]: seed?.join() ?? "",
+        [SEED]: seed.join(),
         [NAMES]: JSON.stringify(sockets.map(({ name }) => name)),
       },
     });
@@ -121,8 +121,8 @@ export interface Predecessor {
   readonly sockets: readonly NamedDescriptor[];
   /** Undefined unless this process is a canary. */
   readonly canaryMs: number | undefined;
-  /** Undefined if the predecessor is too old to pass a seed. */
-  readonly seed: readonly [number, number] | undefined;
+  /** The predecessor's secret seed for hashing clients. */
+  readonly seed: readonly [number, number];
   /** Notifies the predecessor that this process alone accepts connections from now on. */
   notifyServing(takesRelays: boolean): void;
 }
@@ -148,13 +148,15 @@ export function findPredecessor(): Predecessor | undefined {
   const [, low, high] = /^(-?\d+),(-?\d+)$/.exec(process.env[SEED] ?? "") ?? [];
   delete process.env[SEED];
   if (!isSuccessor) return undefined;
+  if (low === undefined)
+    throw new Error(`${SEED} is missing or malformed: start meshctl agent without ${NAMES}`);
   // A child that outlived us would keep the accept queues open, with no process accepting.
   const { fcntl } = openLibrary("libc.so.6", { fcntl: "i32 i32 i32 i32" });
   for (const { fd } of sockets) fcntl(fd, F_SETFD, FD_CLOEXEC);
   return {
     sockets,
     canaryMs,
-    seed: low === undefined ? undefined : [Number(low), Number(high)],
+    seed: [Number(low), Number(high)],
     notifyServing: (takesRelays) => {
       if (takesRelays) process.send?.(TAKES_RELAYS);
       process.send?.(SERVING); // the parent closes the channel
