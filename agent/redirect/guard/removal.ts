@@ -20,7 +20,7 @@ export function clearRemovedMark(guardOwner: GuardOwnerConfig): void {
   try {
     rmSync(markerPathOf(guardOwner), { force: true });
   } catch {
-    // At boot, the unit of version 0.1.0 can only read the state directory. The rules matter more,
-    // and the agent deletes the marker when it starts.
+    // The state directory may be read-only at boot. The rules must still be applied, and the agent
+    // deletes the marker when it starts.
   }
 }

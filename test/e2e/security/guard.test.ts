@@ -77,7 +77,7 @@ describe.skipIf(!can)("a host that boots", () => {
     await mesh.untilServing("b");
   });
 
-  test("rejects plaintext also with the 0.1.0 unit, whose state directory is read-only", async () => {
+  test("rejects plaintext also if the state directory is read-only at boot", async () => {
     await mesh.kill("b");
     expect((await mesh.redirect("b", "remove")).stderr).toBe("");
     const state = mesh.stateOf("agent-b");
