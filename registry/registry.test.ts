@@ -78,6 +78,7 @@ async function joined(host: string, serviceAccounts: readonly string[]): Promise
     secret,
     host,
     csr: csrPem,
+    wallMs: Date.now(),
   });
   expect(response.status).toBe(200);
   return { cert: response.body.certificates.join(""), key: keyPem };
@@ -201,25 +202,39 @@ test("a reused token, another host's token and a wrong identity are rejected", a
     secret,
     host: "vm-2",
     csr: other.csrPem,
+    wallMs: Date.now(),
   });
   expect([wrong.status, wrong.body.error.code]).toEqual([403, "identity_not_granted"]);
   const wrongHost = await apiRequest(registry, "POST", "/v1/join", {
     secret,
     host: "vm-1",
     csr: other.csrPem,
+    wallMs: Date.now(),
   });
   expect(wrongHost.body.error.code).toBe("token_wrong_host");
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-2"));
   expect(
-    (await apiRequest(registry, "POST", "/v1/join", { secret, host: "vm-2", csr: csrPem })).status,
+    (
+      await apiRequest(registry, "POST", "/v1/join", {
+        secret,
+        host: "vm-2",
+        csr: csrPem,
+        wallMs: Date.now(),
+      })
+    ).status,
   ).toBe(200);
   // The token is checked before anything is signed, so a bad token is reported even if the CSR is
   // also invalid.
-  const unsigned = { secret: "x".repeat(43), host: "vm-2", csr: "no request" };
+  const unsigned = { secret: "x".repeat(43), host: "vm-2", csr: "no request", wallMs: Date.now() };
   const unknown = await apiRequest(registry, "POST", "/v1/join", unsigned);
   expect([unknown.status, unknown.body.error.code]).toEqual([403, "token_unknown"]);
   const { csrPem: csr } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-2"));
-  const twice = await apiRequest(registry, "POST", "/v1/join", { secret, host: "vm-2", csr });
+  const twice = await apiRequest(registry, "POST", "/v1/join", {
+    secret,
+    host: "vm-2",
+    csr,
+    wallMs: Date.now(),
+  });
   expect([twice.status, twice.body.error.code]).toEqual([403, "token_used"]);
   expect(twice.body.error.next).toContain("meshctl token create");
 });
@@ -448,6 +463,7 @@ test("certificates of a removed host are not valid for a new host with the same 
       secret,
       host: "vm-1",
       csr,
+      wallMs: Date.now() + shiftMs,
     });
     return { cert: response.body.certificates.join(""), key };
   };

@@ -140,6 +140,6 @@ export const setServiceAccounts = (
  */
 export const recordHostReturn = (name: string, issuedAtMs: number, from: string): ComputeHosts =>
   changing(name, (host) => ({
-    putHosts: [{ ...host, memberSinceMs: Math.max(host.memberSinceMs ?? 0, issuedAtMs) }],
+    putHosts: [{ ...host, memberSinceMs: Math.max(host.memberSinceMs, issuedAtMs) }],
     what: [`host ${name} came back from ${from} with an expired certificate`],
   }));

@@ -82,4 +82,4 @@ export class Observations {
   }
 }
 
-const membershipOf = ({ memberSinceMs = 0 }: HostRecord): string => `${memberSinceMs}`;
+const membershipOf = ({ memberSinceMs }: HostRecord): string => `${memberSinceMs}`;

@@ -37,6 +37,7 @@ const host = (name: string, account: string, ready: readonly string[] = []): Hos
   addresses: [`10.0.0.${name.charCodeAt(0) - 96}`],
   areAddressesPinned: false,
   joinedAtMs: 0,
+  memberSinceMs: 0,
   ready,
 });
 

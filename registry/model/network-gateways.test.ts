@@ -18,7 +18,7 @@ const HOSTS = (
   ] as const
 ).map(
   ([name, address]): HostRecord => ({
-    ...{ name, addresses: [address], areAddressesPinned: true, joinedAtMs: 0 },
+    ...{ name, addresses: [address], areAddressesPinned: true, joinedAtMs: 0, memberSinceMs: 0 },
     serviceAccounts: ["default/web"],
   }),
 );

@@ -35,7 +35,14 @@ const task = (n: number, more: Partial<DiscoveredTask> = {}): DiscoveredTask => 
   ...more,
 });
 const host = (name: string, address: string, ...serviceAccounts: string[]) => ({
-  ...{ name, serviceAccounts, addresses: [address], areAddressesPinned: false, joinedAtMs: 0 },
+  ...{
+    name,
+    serviceAccounts,
+    addresses: [address],
+    areAddressesPinned: false,
+    joinedAtMs: 0,
+    memberSinceMs: 0,
+  },
 });
 const HOSTS = [host("vm1", "10.0.0.1", "default/api"), host("vm2", "10.0.0.2")];
 

@@ -12,6 +12,7 @@ import { COALESCE_MS, Hub } from "./hub.ts";
 const host = (name: string, address?: string) => ({
   name,
   addresses: address === undefined ? [] : [address],
+  memberSinceMs: 0,
 });
 
 let clock: VirtualClock;
@@ -57,7 +58,7 @@ test("an agent's member list has the hosts with an address, and the server at th
   expect(session("a")).toMatchObject([
     {
       type: "members",
-      put: ["a 10.0.0.1", "b 10.0.0.2"],
+      put: ["a 10.0.0.1 0", "b 10.0.0.2 0"],
       access: { keys: ["k1"], server: "10.0.0.9" },
     },
   ]);
@@ -76,7 +77,7 @@ test("changes of keys and hosts are sent promptly and coalesced, and unchanged s
   clock.pass(COALESCE_MS * 2);
   hub.gossip.setHosts([host("a", "10.0.0.1"), host("b", "10.0.0.3")]);
   clock.pass(COALESCE_MS * 2);
-  expect(sent.at(-1)).toMatchObject({ put: ["b 10.0.0.3"], remove: [] });
+  expect(sent.at(-1)).toMatchObject({ put: ["b 10.0.0.3 0"], remove: [] });
   const before = sent.length;
   hub.gossip.setKeys(["k1", "k2"]);
   hub.gossip.setKeys(["k2", "k1"]);
@@ -109,7 +110,7 @@ test("a host's member list has only directly reachable members, and is resent wh
     return sent.at(-1);
   };
   expect(membersNow(new HostNetworks({ resources }))).toMatchObject({
-    put: ["c 10.0.0.3"],
+    put: ["c 10.0.0.3 0"],
     remove: [],
   });
   expect(membersNow(new HostNetworks({ resources }, [gateway]))).toMatchObject({

@@ -78,9 +78,9 @@ function difference(base: MemberList, next: MemberList): MemberChange {
 }
 
 function entryOf({ name, addresses, memberSinceMs }: ListedHost): string {
-  const generation = memberSinceMs === undefined ? "" : ` ${memberSinceMs.toString(36).slice(-4)}`;
-  return `${name} ${addresses[0]}${generation}`;
+  const generation = memberSinceMs.toString(36).slice(-4);
+  return `${name} ${addresses[0]} ${generation}`;
 }
 
 const byAge = (a: ListedHost, b: ListedHost): number =>
-  (a.memberSinceMs ?? 0) - (b.memberSinceMs ?? 0) || (a.name < b.name ? -1 : 1);
+  a.memberSinceMs - b.memberSinceMs || (a.name < b.name ? -1 : 1);

@@ -83,7 +83,7 @@ export interface HostRecord extends HostSettings {
    * Its certificates are issued at or after this time: see memberSince(). Rejoining does not change
    * it.
    */
-  readonly memberSinceMs?: number;
+  readonly memberSinceMs: number;
   /** Absent: it joined with a single-host token. */
   readonly group?: HostGroup;
   /** Its latest step of `meshctl adopt --apply`. */
@@ -462,11 +462,7 @@ function hostOfSingleUse(
     areAddressesPinned: addresses.length > 0,
     joinedAtMs: use.atMs,
     ...settingsOf(token, before),
-    ...(before === undefined
-      ? { memberSinceMs: memberSince(use.atMs) }
-      : before.memberSinceMs === undefined
-        ? {}
-        : { memberSinceMs: before.memberSinceMs }),
+    memberSinceMs: before?.memberSinceMs ?? memberSince(use.atMs),
   });
 }
 

@@ -62,7 +62,7 @@ async function connectedAgent(): Promise<TestAgent> {
   const token = parseJoinToken(made.body.token);
   if (!token.ok) throw new Error(token.error);
   const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-1"));
-  const request = { secret: token.value.secret, host: "vm-1", csr: csrPem };
+  const request = { secret: token.value.secret, host: "vm-1", csr: csrPem, wallMs: Date.now() };
   const joined = await apiRequest<JoinResponse>(registry, "POST", "/v1/join", request);
   const one = new TestAgent(registry, { cert: joined.body.certificates.join(""), key: keyPem });
   await one.opened();

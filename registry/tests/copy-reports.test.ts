@@ -53,6 +53,7 @@ beforeEach(async () => {
     secret,
     host: "vm1",
     csr,
+    wallMs: Date.now(),
   });
   host = { cert: joined.body.certificates.join(""), key };
 });

@@ -61,6 +61,7 @@ async function joined(name: string): Promise<Credentials> {
     secret,
     host: name,
     csr,
+    wallMs: Date.now(),
   });
   return { cert: response.body.certificates.join(""), key };
 }

@@ -33,7 +33,7 @@ const facts = new MeshIndex(
     resources: [workload("web", ["vm1", "vm2"]), workload("shop", ["vm3"])],
     hosts: ["vm1", "vm2", "vm3"].map((name) => ({
       ...{ name, serviceAccounts: ["default/web", "default/shop"], addresses: [] },
-      ...{ areAddressesPinned: false, joinedAtMs: 0 },
+      ...{ areAddressesPinned: false, joinedAtMs: 0, memberSinceMs: 0 },
     })),
   },
   {

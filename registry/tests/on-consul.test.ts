@@ -88,7 +88,7 @@ async function joined(madeBy: Registry, joins: Registry, host: string): Promise<
   if (!token.ok) throw new Error(token.error);
   const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, host));
   const { secret } = token.value;
-  const request = { secret, host, csr: csrPem };
+  const request = { secret, host, csr: csrPem, wallMs: Date.now() };
   const response = await apiRequest<JoinResponse>(joins, "POST", "/v1/join", request);
   expect(response.status).toBe(200);
   return { cert: response.body.certificates.join(""), key: keyPem };

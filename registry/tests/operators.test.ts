@@ -93,7 +93,12 @@ test("revoking an operator takes effect at once, revokes its unused join tokens,
   const token = parseJoinToken(invited.body.token);
   if (!token.ok) throw new Error(token.error);
   const { host, secret } = token.value;
-  const joining = await apiRequest(server, "POST", "/v1/join", { host, secret, csr: "" });
+  const joining = await apiRequest(server, "POST", "/v1/join", {
+    host,
+    secret,
+    csr: "",
+    wallMs: Date.now(),
+  });
   expect(joining).toMatchObject({ status: 403, body: { error: { code: "token_unknown" } } });
   const { body } = await as<AuditResponse>(admin, "GET", "/v1/audit");
   expect(body.records.map(({ who, what }) => `${who}: ${what}`)).toEqual([

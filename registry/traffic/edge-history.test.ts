@@ -56,6 +56,7 @@ const facts = new MeshIndex(
       addresses: [],
       areAddressesPinned: false,
       joinedAtMs: 0,
+      memberSinceMs: 0,
     })),
   },
   {

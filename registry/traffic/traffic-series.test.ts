@@ -30,7 +30,7 @@ function factsOf(names: readonly string[]): MeshIndex {
   const document = { apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata, spec };
   const hosts = HOSTS.map((name) => ({
     ...{ name, serviceAccounts: ["default/shop"], addresses: [] },
-    ...{ areAddressesPinned: false, joinedAtMs: 0 },
+    ...{ areAddressesPinned: false, joinedAtMs: 0, memberSinceMs: 0 },
   }));
   const services = names.map((name) => ({
     ...{ host: hostOf(name), name, namespace: "default", vip4: "", vip6: "", ports: [] },

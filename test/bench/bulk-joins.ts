@@ -97,8 +97,14 @@ async function joinOne(
   const peek = connect({ host, port: Number(port), ca: [...server.trustBundle], ...from });
   await once(peek, "secureConnect").finally(() => peek.destroy());
   const agent = new Agent(from);
-  const { status, body } = await apiRequest<JoinResponse>(server, "POST", "/v1/join", request, {
-    agent,
-  });
+  const { status, body } = await apiRequest<JoinResponse>(
+    server,
+    "POST",
+    "/v1/join",
+    { ...request, wallMs: Date.now() },
+    {
+      agent,
+    },
+  );
   return status === 200 ? { cert: body.certificates.join(""), key: keyPem } : body.error.code;
 }

@@ -149,7 +149,7 @@ function commitContract(): void {
   test("removing a host frees its name for another token and keeps the other hosts", async () => {
     const host = (name: string) => ({
       ...{ name, serviceAccounts: [], addresses: ["10.0.0.7"] },
-      ...{ areAddressesPinned: false, joinedAtMs: 1 },
+      ...{ areAddressesPinned: false, joinedAtMs: 1, memberSinceMs: 1 },
     });
     await store.commit(change(0, { putHosts: [host("vm-1"), host("vm-2")] }));
     await store.commit(change(1, { removeHosts: ["vm-1", "vm-3"] }));

@@ -287,9 +287,9 @@ export interface JoinRequest {
   readonly csr: string;
   /**
    * The host's wall clock. The server responds 403 `wrong_clock` if certificates would be invalid
-   * at that time. Absent: the server skips this check.
+   * at that time.
    */
-  readonly wallMs?: number | undefined;
+  readonly wallMs: number;
 }
 export interface JoinResponse {
   readonly host: string;

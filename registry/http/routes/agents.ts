@@ -67,7 +67,7 @@ const joinBody: z.ZodType<JoinRequest> = z.object({
   secret: z.string().max(256),
   host: z.string().max(256),
   csr: z.string().max(16_384),
-  wallMs: z.number().optional(),
+  wallMs: z.number(),
 });
 const certificateBody: z.ZodType<CertificateRequest> = z.object({
   csrs: z.array(z.string().max(16_384)).min(1).max(CSRS_PER_REQUEST_MAX),
@@ -208,7 +208,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   if (!good.ok) return refuseJoin(c, good.error, host);
   const { token } = good.value;
   const { group } = good.value.host;
-  const aheadMs = (body.value.wallMs ?? use.atMs) - use.atMs;
+  const aheadMs = body.value.wallMs - use.atMs;
   if (Math.abs(aheadMs) >= BACKDATE_MS)
     return refuse(c, 403, "wrong_clock", clockText(aheadMs), SET_CLOCK);
   const otherAddress = await addressOfOtherMachine(deps, { host, remoteAddress });

@@ -15,7 +15,7 @@ import { SESSION_UNLISTED_MS } from "./leave.ts";
 type Server = "a" | "b";
 const [PINNED, SECOND, TRANSLATED, COPY] = ["10.0.0.1", "fd00::1", "203.0.113.7", "10.0.0.2"];
 const HOST: HostRecord = {
-  ...{ name: "vm1", serviceAccounts: [], joinedAtMs: 0 },
+  ...{ name: "vm1", serviceAccounts: [], joinedAtMs: 0, memberSinceMs: 0 },
   ...{ addresses: [PINNED, SECOND], areAddressesPinned: true },
 };
 let record: HostRecord | undefined;

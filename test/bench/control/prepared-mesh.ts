@@ -89,7 +89,12 @@ export async function join(
 ): Promise<Credentials> {
   const host = hostName(index);
   const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN_DEFAULT, host));
-  const request = { secret: secrets[host] ?? secrets[teamOf(index)], host, csr: csrPem };
+  const request = {
+    secret: secrets[host] ?? secrets[teamOf(index)],
+    host,
+    csr: csrPem,
+    wallMs: Date.now(),
+  };
   const { certificates } = await askAsHost<JoinResponse>(server, index, undefined, {
     ...{ method: "POST", path: "/v1/join", body: request },
   });

@@ -104,7 +104,7 @@ export async function addAbsentHosts(mesh: ReportingMesh, count: number): Promis
   const store = new SqliteStore({ path, epoch: 0 });
   const putHosts = Array.from({ length: count }, (_, i) => ({
     ...{ name: `web-${i}`, addresses: [`10.1.${i >> 8}.${i & 255}`], areAddressesPinned: true },
-    ...{ serviceAccounts: ["default/web"], joinedAtMs: Date.now() },
+    ...{ serviceAccounts: ["default/web"], joinedAtMs: Date.now(), memberSinceMs: 0 },
   }));
   await store.commit({
     ...{ put: [], remove: [], putHosts, removeHosts: [], putAllocations: [], putDiscovered: [] },

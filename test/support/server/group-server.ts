@@ -91,7 +91,7 @@ export class GroupServer {
     const token = parseJoinToken(tokenText);
     if (!token.ok) throw new Error(token.error);
     const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, host));
-    const request = { secret: token.value.secret, host, csr: csrPem, ...extra };
+    const request = { secret: token.value.secret, host, csr: csrPem, wallMs: Date.now(), ...extra };
     const { status, body } = await apiRequest<JoinResponse>(
       this.registry,
       "POST",
@@ -102,7 +102,7 @@ export class GroupServer {
     return { outcome: status === 200 ? "ok" : body.error.code, own };
   }
 
-  /** Opens a session as an agent of 0.1.0, and acknowledges the first version. Returns that version's units too. */
+  /** Opens a session as an agent, and acknowledges the first version. Returns that version's units too. */
   async connect(host: string, own: Credentials) {
     const agent = new TestAgent(this.registry, own);
     this.#agents.push(agent);

@@ -142,7 +142,7 @@ export class ReportingMesh {
     const token = parseJoinToken(made.body.token);
     if (!token.ok) throw new Error(token.error);
     const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN, host));
-    const body = { secret: token.value.secret, host, csr: csrPem };
+    const body = { secret: token.value.secret, host, csr: csrPem, wallMs: Date.now() };
     const joined = await apiRequest<JoinResponse>(this.registry, "POST", "/v1/join", body);
     if (joined.status !== 200) throw new Error(JSON.stringify(joined.body));
     const credentials = { cert: joined.body.certificates.join(""), key: keyPem };
