@@ -6,7 +6,7 @@ import { isKind, SUPPORTED_KINDS, typeOf } from "../../api/kinds.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { deriveFields } from "./derive-fields.ts";
 import { Capabilities } from "./document-reader.ts";
-import { ANNOUNCED, ENFORCED, FIELD_SETS } from "./enforced-fields.ts";
+import { ANNOUNCED, ENFORCED, FIELD_SETS, OWN_FIELD_SET } from "./enforced-fields.ts";
 import { SCHEMA_FIELDS } from "./schema-fields.ts";
 
 interface Shape {
@@ -37,13 +37,20 @@ test("schema-fields.ts is up to date: run `npm run generate`", () => {
   expect(SCHEMA_FIELDS).toEqual(deriveFields());
 });
 
+// Agents announce every field of a schema as enforced, so a new field needs a deliberate step. Before
+// you update this name: test that the field changes traffic. If the old set was released, add it to
+// FIELD_SETS. See docs/development/adding-a-field.md.
+test("the announced fields change only on purpose", () => {
+  expect(OWN_FIELD_SET).toBe("fields@36123aa6");
+});
+
 test("an unknown field set grants no fields", () => {
   const words = ANNOUNCED.map((word) => (FIELD_SETS.has(word) ? "fields@0" : word));
   expect(new Capabilities(ANNOUNCED).fieldsOf("Rollout")).toBeDefined();
   expect(new Capabilities(words).fieldsOf("Rollout")).toBeUndefined();
 });
 
-test("a kind marked `drop` is dropped for an unsupported field at any depth", () => {
+test("a kind marked `drop` is dropped for an unsupported field, as deep as its fields are announced", () => {
   const words = ["ironmesh.dev/v1/Rollout", "Rollout.from.host", "Rollout.steps.weight"];
   const close = (spec: object) =>
     failClosedForm(
