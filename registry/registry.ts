@@ -231,7 +231,7 @@ export async function startRegistry(config: RegistryConfig, deps: RegistryDeps):
         connected: () => hub.connectedHosts,
         seenByOthers: async () => (await catalogLink?.seenByOthers()) ?? [],
         members: () => gossip?.members ?? [],
-        changeHosts: (who, compute) => mesh.changeHosts(who, compute),
+        changeHosts: (user, compute) => mesh.changeHosts(user, compute),
       },
     );
     const userSessions = new SessionStore({

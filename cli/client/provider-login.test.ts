@@ -113,7 +113,7 @@ test("the device flow logs in without a local browser, the group gives the role,
     });
   expect((await apply("shop")).exitCode).toBe(0);
   expect((await apply("bank")).err).toContain("needs the role write:bank or admin");
-  const audit = (await as("ann", "audit", "--who", "oidc:ann@example.com")).out;
+  const audit = (await as("ann", "audit", "--user", "oidc:ann@example.com")).out;
   expect(audit).toContain("apply AuthorizationPolicy shop/a");
   expect(audit).toContain(
     `log in to the CLI from loopback as sub:ann of ${issuer.settings.issuer}`,

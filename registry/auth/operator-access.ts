@@ -20,7 +20,7 @@ export const OPERATOR_TTL_MAX_MS = 366 * 86_400_000;
 
 /** The operator making the change, and the time. */
 export interface Actor {
-  readonly who: string;
+  readonly user: string;
   readonly atMs: number;
 }
 
@@ -40,7 +40,7 @@ export const isUsable = ({ usedAtMs, expiresAtMs }: TokenRecord, nowMs: number):
   usedAtMs === undefined && nowMs < expiresAtMs;
 
 export const createOperator =
-  (wanted: NewOperator, { who, atMs }: Actor) =>
+  (wanted: NewOperator, { user, atMs }: Actor) =>
   ({
     operators,
     tokens,
@@ -59,7 +59,7 @@ export const createOperator =
       roles: normalizeRoles(roles),
       createdAtMs: atMs,
       expiresAtMs: atMs + wanted.ttlMs,
-      createdBy: who,
+      createdBy: user,
     };
     const verb = before === undefined ? "create operator" : "replace the token of operator";
     const limits = isAdmin(roles) ? "" : ` (${operator.roles.join(", ")})`;
@@ -72,8 +72,8 @@ export const createOperator =
       putOperators: [operator],
       removeOperators: dead.map((one) => one.name),
       removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
-      who,
-      what: [`${verb} ${name}${limits}`, ...joinTokens.map(revokedLine)],
+      user,
+      actions: [`${verb} ${name}${limits}`, ...joinTokens.map(revokedLine)],
       atMs,
     });
   };
@@ -83,7 +83,7 @@ export const createOperator =
  * tokens are revoked.
  */
 export const setRoles =
-  (name: string, roles: readonly Role[], { who, atMs }: Actor) =>
+  (name: string, roles: readonly Role[], { user, atMs }: Actor) =>
   ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
     const before = operators.find((one) => one.name === name);
     if (before === undefined) return err("not_found");
@@ -94,8 +94,8 @@ export const setRoles =
       ...NOTHING,
       putOperators: [operator],
       removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
-      who,
-      what: [
+      user,
+      actions: [
         `change the roles of operator ${name} from ${old} to ${now}`,
         ...joinTokens.map(revokedLine),
       ],
@@ -105,18 +105,18 @@ export const setRoles =
 
 /** Extends the token's expiry. Never shortens it. */
 export const extendOperator =
-  (name: string, ttlMs: number, { who, atMs }: Actor) =>
+  (name: string, ttlMs: number, { user, atMs }: Actor) =>
   ({ operators }: Access): Result<AccessChange, "not_found"> => {
     const before = operators.find((one) => one.name === name);
     if (before === undefined) return err("not_found");
     const expiresAtMs = Math.max(before.expiresAtMs ?? 0, atMs + ttlMs);
-    const what = [`extend operator ${name} until ${new Date(expiresAtMs).toISOString()}`];
-    return ok({ ...NOTHING, putOperators: [{ ...before, expiresAtMs }], who, what, atMs });
+    const actions = [`extend operator ${name} until ${new Date(expiresAtMs).toISOString()}`];
+    return ok({ ...NOTHING, putOperators: [{ ...before, expiresAtMs }], user, actions, atMs });
   };
 
 /** Revokes the operator and the unused join tokens that they created. */
 export const revokeOperator =
-  (name: string, { who, atMs }: Actor) =>
+  (name: string, { user, atMs }: Actor) =>
   ({ operators, tokens }: Access): Result<AccessChange, "not_found"> => {
     if (!operators.some((one) => one.name === name)) return err("not_found");
     const joinTokens = joinTokensCreatedBy(name, tokens, atMs);
@@ -124,21 +124,21 @@ export const revokeOperator =
       ...NOTHING,
       removeOperators: [name],
       removeTokens: joinTokens.map(({ secretSha256 }) => secretSha256),
-      who,
-      what: [`revoke operator ${name}`, ...joinTokens.map(revokedLine)],
+      user,
+      actions: [`revoke operator ${name}`, ...joinTokens.map(revokedLine)],
       atMs,
     });
   };
 
 export const revokeToken =
-  (id: string, { who, atMs }: Actor) =>
+  (id: string, { user, atMs }: Actor) =>
   ({ tokens }: Access): Result<AccessChange, "not_found"> => {
     const found = tokens.find(
       (one) => one.secretSha256.slice(0, TOKEN_ID_CHARS) === id && isUsable(one, atMs),
     );
     if (found === undefined) return err("not_found");
-    const what = [revokedLine(found)];
-    return ok({ ...NOTHING, removeTokens: [found.secretSha256], who, what, atMs });
+    const actions = [revokedLine(found)];
+    return ok({ ...NOTHING, removeTokens: [found.secretSha256], user, actions, atMs });
   };
 
 /** Revokes the unused join tokens that the operator created. */
@@ -146,11 +146,11 @@ export function revokeJoinTokensOf(
   name: string,
   tokens: readonly TokenRecord[],
   nowMs: number,
-): Pick<AccessChange, "removeTokens" | "what"> {
+): Pick<AccessChange, "removeTokens" | "actions"> {
   const joinTokens = joinTokensCreatedBy(name, tokens, nowMs);
   return {
     removeTokens: joinTokens.map((one) => one.secretSha256),
-    what: joinTokens.map(revokedLine),
+    actions: joinTokens.map(revokedLine),
   };
 }
 

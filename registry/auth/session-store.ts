@@ -109,13 +109,13 @@ export class SessionStore {
       const surplus = own.slice(0, 1 - SESSIONS_PER_USER_MAX);
       const ended = all.filter((one) => one.expiresAtMs <= atMs || surplus.includes(one));
       if (all.length - ended.length >= USER_SESSIONS_MAX) return err("too_many");
-      const what = `log in to the ${isPage ? "page" : "CLI"} from ${from} as ${user.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
+      const action = `log in to the ${isPage ? "page" : "CLI"} from ${from} as ${user.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
       return ok<AccessChange>({
         ...NO_CHANGE,
         putSecrets: [this.#seal(keyOf(token), session)],
         removeSecrets: ended.map(({ key }) => key),
-        who: user.name,
-        what: [what],
+        user: user.name,
+        actions: [action],
         atMs,
       });
     });
@@ -126,7 +126,7 @@ export class SessionStore {
   async end(token: string): Promise<boolean> {
     const session = this.#open<Session>(await this.#deps.store.secret(keyOf(token)));
     if (session === undefined) return false;
-    const change = { removeSecrets: [keyOf(token)], who: session.name, what: ["log out"] };
+    const change = { removeSecrets: [keyOf(token)], user: session.name, actions: ["log out"] };
     await this.#deps.changeAccess(() =>
       ok({ ...NO_CHANGE, ...change, atMs: this.#deps.clock.wallMs() }),
     );

@@ -10,7 +10,12 @@ const GRANT = {
   addresses: ["10.0.0.1", "fd00::1"],
   ttlMs: TOKEN_TTL_DEFAULT_MS,
 };
-const FROM = { servers: ["https://mesh-1:15010"], caSha256: "ab".repeat(32), who: "ann", nowMs: 0 };
+const FROM = {
+  servers: ["https://mesh-1:15010"],
+  caSha256: "ab".repeat(32),
+  user: "ann",
+  nowMs: 0,
+};
 
 test("a token's record stores the hash of its secret, not the secret", () => {
   const made = makeJoinToken(GRANT, FROM);

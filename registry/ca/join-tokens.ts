@@ -63,7 +63,7 @@ export function makeJoinToken(
   from: {
     readonly servers: readonly string[];
     readonly caSha256: string;
-    readonly who: string;
+    readonly user: string;
     readonly nowMs: number;
     /** Service accounts that the host already has. */
     readonly existingAccounts?: readonly string[];
@@ -82,7 +82,7 @@ export function makeJoinToken(
       host,
       serviceAccounts,
       addresses,
-      createdBy: from.who,
+      createdBy: from.user,
       createdAtMs: from.nowMs,
       expiresAtMs,
       ...extras,

@@ -33,8 +33,8 @@ export async function removedForAbsence(
   if (open.size === 0) return absent;
   try {
     const { records } = await store.auditAfter(hub.latest?.position.version ?? 0, VERSIONS_MAX);
-    for (const { what } of records) {
-      const [, name = "", absence] = REMOVAL.exec(what) ?? [];
+    for (const { action } of records) {
+      const [, name = "", absence] = REMOVAL.exec(action) ?? [];
       // Only the first removal of a name counts. A later one concerns a successor with the same
       // name.
       if (open.delete(name) && absence !== undefined) absent.add(name);

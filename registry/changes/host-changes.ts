@@ -8,11 +8,11 @@ import type { HostRecord, HostSettings } from "../store/store.ts";
 export interface HostChange {
   readonly putHosts: readonly HostRecord[];
   readonly removeHosts?: readonly string[];
-  readonly what: readonly string[];
+  readonly actions: readonly string[];
 }
 export type ComputeHosts = (hosts: readonly HostRecord[]) => HostChange | undefined;
 
-const NOTHING: HostChange = { putHosts: [], what: [] };
+const NOTHING: HostChange = { putHosts: [], actions: [] };
 
 const changing =
   (name: string, change: (host: HostRecord) => HostChange): ComputeHosts =>
@@ -25,7 +25,7 @@ export const removeHost = (name: string): ComputeHosts =>
   changing(name, () => ({
     putHosts: [],
     removeHosts: [name],
-    what: [`${AUDIT_PREFIX.removeHost}${name}`],
+    actions: [`${AUDIT_PREFIX.removeHost}${name}`],
   }));
 
 /** Removes every host for which `reasonOf` returns a reason, and writes that reason into the audit. */
@@ -36,8 +36,8 @@ export const removeHostsWhere =
       const reason = reasonOf(host);
       return reason === undefined ? [] : { name: host.name, reason };
     });
-    const what = gone.map(({ name, reason }) => `${AUDIT_PREFIX.removeHost}${name}: ${reason}`);
-    return { putHosts: [], removeHosts: gone.map(({ name }) => name), what };
+    const actions = gone.map(({ name, reason }) => `${AUDIT_PREFIX.removeHost}${name}: ${reason}`);
+    return { putHosts: [], removeHosts: gone.map(({ name }) => name), actions };
   };
 
 /** Replaces the host's labels and removal time with the result of `compute`. */
@@ -49,11 +49,11 @@ export const configureHost = (
     const { labels: _labels, removeAfterMs: _after, ...rest } = host;
     const settings = compute(host);
     const [labels, after] = [labelsText(settings), afterText(settings)];
-    const what = [
+    const actions = [
       ...(labels === labelsText(host) ? [] : [`set labels of host ${name} to ${labels}`]),
       ...(after === afterText(host) ? [] : [`set removal time of host ${name} to ${after}`]),
     ];
-    return what.length === 0 ? NOTHING : { putHosts: [{ ...rest, ...settings }], what };
+    return actions.length === 0 ? NOTHING : { putHosts: [{ ...rest, ...settings }], actions };
   });
 
 const labelsText = ({ labels = {} }: HostSettings): string =>
@@ -71,7 +71,7 @@ export const setHostAddress = (name: string, address: string): ComputeHosts =>
     if (host.areAddressesPinned) return NOTHING;
     const others = host.addresses.slice(1).filter((one) => one !== address);
     const addresses = [address, ...others];
-    return { putHosts: [{ ...host, addresses }], what: [`host ${name} is at ${address}`] };
+    return { putHosts: [{ ...host, addresses }], actions: [`host ${name} is at ${address}`] };
   });
 
 /** Sets the host's additional addresses, and the declared ports that other programs have bound. */
@@ -84,7 +84,7 @@ export const setOtherAddresses = (
     const [first] = host.addresses;
     if (first === undefined) return NOTHING;
     const addresses = [...new Set([first, ...others])];
-    const what = [
+    const actions = [
       ...(addresses.join() === host.addresses.join()
         ? []
         : [`host ${name} is also at ${others.join(", ") || "no other"}`]),
@@ -92,16 +92,16 @@ export const setOtherAddresses = (
         ? []
         : [`host ${name} has other programs at ${portConflicts.join(", ") || "no declared port"}`]),
     ];
-    return what.length === 0
+    return actions.length === 0
       ? NOTHING
-      : { putHosts: [{ ...host, addresses, portConflicts }], what };
+      : { putHosts: [{ ...host, addresses, portConflicts }], actions };
   });
 
 /** Sets which of the host's workloads with a probe are ready. */
 export const setReadyWorkloads = (name: string, ready: readonly string[]): ComputeHosts =>
   changing(name, (host) => {
     const before = host.ready ?? [];
-    const what = [
+    const actions = [
       ...ready
         .filter((one) => !before.includes(one))
         .map((one) => `${one} is ready on host ${name}`),
@@ -109,7 +109,7 @@ export const setReadyWorkloads = (name: string, ready: readonly string[]): Compu
         .filter((one) => !ready.includes(one))
         .map((one) => `${one} is not ready on host ${name}`),
     ];
-    return what.length === 0 ? NOTHING : { putHosts: [{ ...host, ready }], what };
+    return actions.length === 0 ? NOTHING : { putHosts: [{ ...host, ready }], actions };
   });
 
 /**
@@ -123,7 +123,7 @@ export const setServiceAccounts = (
   changing(name, (host) => {
     const current = host.serviceAccounts;
     const serviceAccounts = compute(current);
-    const what = [
+    const actions = [
       ...serviceAccounts
         .filter((one) => !current.includes(one))
         .map((one) => `grant ${one} to host ${name}`),
@@ -131,7 +131,7 @@ export const setServiceAccounts = (
         .filter((one) => !serviceAccounts.includes(one))
         .map((one) => `take ${one} from host ${name}`),
     ];
-    return what.length === 0 ? NOTHING : { putHosts: [{ ...host, serviceAccounts }], what };
+    return actions.length === 0 ? NOTHING : { putHosts: [{ ...host, serviceAccounts }], actions };
   });
 
 /**
@@ -141,5 +141,5 @@ export const setServiceAccounts = (
 export const recordHostReturn = (name: string, issuedAtMs: number, from: string): ComputeHosts =>
   changing(name, (host) => ({
     putHosts: [{ ...host, memberSinceMs: Math.max(host.memberSinceMs ?? 0, issuedAtMs) }],
-    what: [`host ${name} came back from ${from} with an expired certificate`],
+    actions: [`host ${name} came back from ${from} with an expired certificate`],
   }));

@@ -17,14 +17,14 @@ const SEVERAL_HOSTS = "host/*";
 export interface HostReportsDeps<Outcome> {
   /** Runs the task when no other change is in progress. */
   serialize(task: () => Promise<void>): Promise<void>;
-  commit(who: string, compute: ComputeHosts): Promise<Outcome>;
+  commit(user: string, compute: ComputeHosts): Promise<Outcome>;
   readonly clock: Clock;
   /** Absent: no pauses. Only reports that queue behind the same change are batched. */
   readonly timers?: Timers | undefined;
 }
 
 interface Report<Outcome> {
-  readonly who: string;
+  readonly user: string;
   readonly compute: ComputeHosts;
   readonly outcome: PromiseWithResolvers<Outcome>;
 }
@@ -42,10 +42,10 @@ export class HostReports<Outcome extends { readonly ok: boolean }> {
    * Resolves with the outcome of the commit that contains the report. `compute` must not remove
    * hosts. Rejects if the store is unavailable.
    */
-  add(who: string, compute: ComputeHosts): Promise<Outcome> {
+  add(user: string, compute: ComputeHosts): Promise<Outcome> {
     const { serialize, clock, timers } = this.#deps;
     const outcome = Promise.withResolvers<Outcome>();
-    if (this.#waiting.push({ who, compute, outcome }) > 1) return outcome.promise;
+    if (this.#waiting.push({ user, compute, outcome }) > 1) return outcome.promise;
     const enqueue = (): void => void serialize(() => this.#commitWaiting());
     const waitMs = this.#freeAtMs - clock.nowMs();
     if (waitMs > 0 && timers !== undefined) timers.after(waitMs, enqueue);
@@ -60,7 +60,7 @@ export class HostReports<Outcome extends { readonly ok: boolean }> {
     const startMs = clock.nowMs();
     try {
       const alone = reports.length === 1 ? reports : await this.#commitTogether(reports);
-      for (const { who, compute, outcome } of alone) outcome.resolve(await commit(who, compute));
+      for (const { user, compute, outcome } of alone) outcome.resolve(await commit(user, compute));
     } catch (cause) {
       for (const { outcome } of reports) outcome.reject(cause);
     }
@@ -77,18 +77,18 @@ export class HostReports<Outcome extends { readonly ok: boolean }> {
     const together = await this.#deps.commit(SEVERAL_HOSTS, (stored): HostChange => {
       unknown = new Set();
       const put = new Map<string, HostRecord>();
-      const what: string[] = [];
+      const actions: string[] = [];
       const hosts = [...stored];
       for (const report of reports) {
         const change = report.compute(hosts);
         if (change === undefined) unknown.add(report);
-        what.push(...(change?.what ?? []));
+        actions.push(...(change?.actions ?? []));
         for (const host of change?.putHosts ?? []) {
           put.set(host.name, host);
           hosts[hosts.findIndex(({ name }) => name === host.name)] = host;
         }
       }
-      return { putHosts: [...put.values()], what };
+      return { putHosts: [...put.values()], actions };
     });
     if (!together.ok) return reports;
     for (const report of reports) if (!unknown.has(report)) report.outcome.resolve(together);

@@ -34,7 +34,7 @@ beforeEach(async () => {
 const example = (name: string): unknown[] =>
   parseAllDocuments(readFileSync(`docs/examples/${name}.yaml`, "utf8")).map((d) => d.toJS());
 const apply = (documents: readonly unknown[], isDryRun = false) =>
-  mesh.apply({ documents, who: "ann", isDryRun });
+  mesh.apply({ documents, user: "ann", isDryRun });
 
 /**
  * Joins a host. With an empty `address`, the server learns the address from the host's sessions.
@@ -401,7 +401,7 @@ test("a change is recomputed when another server commits between its read and it
   store.commit = async (change) => {
     if (isFirst) {
       isFirst = false;
-      const other = { ...change, put: [], what: ["other"], putAllocations: [] };
+      const other = { ...change, put: [], actions: ["other"], putAllocations: [] };
       await commit(other);
     }
     return commit(change);
@@ -440,7 +440,7 @@ test("the audit records the operator and the change", async () => {
   await apply([workload("web", ["a"])]);
   const key = { apiVersion: "ironmesh.dev/v1", kind: "Workload", namespace: "default" };
   await mesh.remove({ ...key, name: "web" }, "bob");
-  expect((await store.audit(2)).map(({ who, what }) => `${who}: ${what}`)).toEqual([
+  expect((await store.audit(2)).map(({ user, action }) => `${user}: ${action}`)).toEqual([
     "bob: delete Workload default/web",
     "ann: apply Workload default/web",
   ]);
@@ -459,7 +459,7 @@ test("removing a host removes its endpoints and its grant, and frees its name", 
   expect((await mesh.removeHost("vm-1", "ann")).ok).toBe(true);
   expect(endpoints()).toEqual(["vm-2"]);
   expect(hub.certificateExpiryOf("vm-1")).toBeUndefined();
-  expect(await store.audit(1)).toMatchObject([{ who: "ann", what: "remove host vm-1" }]);
+  expect(await store.audit(1)).toMatchObject([{ user: "ann", action: "remove host vm-1" }]);
   expect(await mesh.removeHost("vm-1", "ann")).toMatchObject({
     ok: false,
     error: { code: "not_found" },

@@ -71,7 +71,7 @@ export interface Refusal {
 
 export interface ApplyRequest {
   readonly documents: readonly unknown[];
-  readonly who: string;
+  readonly user: string;
   readonly isDryRun: boolean;
   /**
    * Store the change even if connected agents cannot enforce all of it. Those agents fail closed.
@@ -97,7 +97,7 @@ interface Change extends Partial<DiscoveredChange> {
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];
   readonly removeHosts?: readonly string[];
-  readonly what: readonly string[];
+  readonly actions: readonly string[];
   /** Creates a version, but no audit line. */
   readonly isUnaudited?: boolean;
 }
@@ -130,7 +130,7 @@ export class Mesh {
     this.#reports = new HostReports({
       ...deps,
       serialize: (task) => this.#serial.run(task),
-      commit: (who, compute) => this.#changeHosts(who, compute),
+      commit: (user, compute) => this.#changeHosts(user, compute),
     });
   }
 
@@ -191,9 +191,9 @@ export class Mesh {
         );
         if (skewProblems.some(({ severity }) => severity === "error"))
           return err({ code: "agents_cannot_run", problems: skewProblems });
-        const what = [...lines, ...editLines(edits)];
+        const actions = [...lines, ...editLines(edits)];
         const titles = documents.map(titleOf);
-        const change = { put, remove, putHosts: [], what };
+        const change = { put, remove, putHosts: [], actions };
         const warned = refused.map((one): Problem => ({ ...one, severity: "warning" }));
         const all = [...problems, ...warned, ...skewProblems];
         return ok({
@@ -214,23 +214,23 @@ export class Mesh {
     documents: readonly unknown[],
     options: Pick<ApplyRequest, "ignoresProviderHeaders"> = {},
   ): Promise<readonly Problem[]> {
-    const checked = await this.apply({ ...options, documents, who: "", isDryRun: true });
+    const checked = await this.apply({ ...options, documents, user: "", isDryRun: true });
     return checked.ok ? checked.value.warnings : checked.error.problems;
   }
 
   remove(
     key: ResourceKey,
-    who: string,
+    user: string,
     check?: EditCheck,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
-      this.#change({ who, isDryRun: false }, (state) => {
+      this.#change({ user, isDryRun: false }, (state) => {
         const stored = state.resources.find((r) => keyText(keyOf(r.document)) === keyText(key));
         if (stored === undefined) return err({ code: "not_found", problems: [] });
         const edits = editsOf(state, [], [key]);
         const refused = refusedEdits(check, edits, state);
         if (refused.length > 0) return err({ code: "forbidden", problems: refused });
-        const change = { put: [], remove: [key], putHosts: [], what: editLines(edits) };
+        const change = { put: [], remove: [key], putHosts: [], actions: editLines(edits) };
         return ok({ change, results: [], titles: [], problems: [] });
       }),
     );
@@ -242,12 +242,12 @@ export class Mesh {
    */
   updateRollout(
     name: string,
-    who: string,
+    user: string,
     compute: RolloutUpdate,
     check?: EditCheck,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
-      this.#change({ who, isDryRun: false }, (state) => {
+      this.#change({ user, isDryRun: false }, (state) => {
         const found = state.resources.find(({ document }) => isRollout(document, name))?.document;
         if (found?.status === undefined) return err({ code: "not_found", problems: [] });
         const refused = refusedEdits(
@@ -258,8 +258,8 @@ export class Mesh {
         if (refused.length > 0) return err({ code: "forbidden", problems: refused });
         const status = compute(readRollout(found), found.status);
         const put = status === undefined ? [] : [{ ...found, status }];
-        const what = status === undefined ? [] : [`${titleOf(found)}: ${status.reason}`];
-        const change = { put, remove: [], putHosts: [], what };
+        const actions = status === undefined ? [] : [`${titleOf(found)}: ${status.reason}`];
+        const change = { put, remove: [], putHosts: [], actions };
         return ok({ change, results: [], titles: [], problems: [] });
       }),
     );
@@ -270,7 +270,7 @@ export class Mesh {
    * commits first.
    */
   change(
-    by: { readonly who: string; readonly isDryRun: boolean },
+    by: { readonly user: string; readonly isDryRun: boolean },
     compute: (state: MeshState) => Change,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
@@ -280,10 +280,10 @@ export class Mesh {
     );
   }
 
-  /** Stores a join token. `what` is the audit line. */
-  addToken(token: TokenRecord, what: string): Promise<void> {
+  /** Stores a join token. `action` is the audit line. */
+  addToken(token: TokenRecord, action: string): Promise<void> {
     return this.#serial.run(async () => {
-      await this.#deps.store.addToken(token, what);
+      await this.#deps.store.addToken(token, action);
       await this.#publishStored();
     });
   }
@@ -309,8 +309,8 @@ export class Mesh {
   }
 
   /** Resolves once the change is published to agents. Rejects if the store is unavailable. */
-  changeHosts(who: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
-    return this.#serial.run(() => this.#changeHosts(who, compute));
+  changeHosts(user: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#serial.run(() => this.#changeHosts(user, compute));
   }
 
   /**
@@ -321,8 +321,8 @@ export class Mesh {
     return this.#reports.add(`host/${host}`, compute);
   }
 
-  #changeHosts(who: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
-    return this.#change({ who, isDryRun: false }, ({ hosts }) => {
+  #changeHosts(user: string, compute: ComputeHosts): Promise<Result<ApplyResponse, Refusal>> {
+    return this.#change({ user, isDryRun: false }, ({ hosts }) => {
       const changed = compute(hosts);
       if (changed === undefined) return err({ code: "not_found", problems: [] });
       const change = { put: [], remove: [], ...changed };
@@ -334,8 +334,8 @@ export class Mesh {
    * Removes a host: its grant, endpoints and session end, and its name becomes free. Other hosts
    * accept its certificates until they expire.
    */
-  removeHost(name: string, who: string): Promise<Result<ApplyResponse, Refusal>> {
-    return this.changeHosts(who, removeHost(name));
+  removeHost(name: string, user: string): Promise<Result<ApplyResponse, Refusal>> {
+    return this.changeHosts(user, removeHost(name));
   }
 
   /** Sets a host's primary address. Rejects if the store is unavailable. */
@@ -357,19 +357,19 @@ export class Mesh {
     compute: (state: MeshState) => DiscoveredChange | undefined,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
-      this.#change({ who: source, isDryRun: false }, (state) => {
+      this.#change({ user: source, isDryRun: false }, (state) => {
         const found = compute(state) ?? { putDiscovered: [], removeDiscovered: [] };
-        const what = linesOfDiscovered(found);
+        const actions = linesOfDiscovered(found);
         // Tasks change constantly, and would push operators' changes out of the audit log.
         const isUnaudited = source !== REGISTRY_SOURCE;
-        const change = { put: [], remove: [], putHosts: [], ...found, what, isUnaudited };
+        const change = { put: [], remove: [], putHosts: [], ...found, actions, isUnaudited };
         return ok({ change, results: [], titles: [], problems: [] });
       }),
     );
   }
 
   async #change(
-    by: { readonly who: string; readonly isDryRun: boolean },
+    by: { readonly user: string; readonly isDryRun: boolean },
     compute: (state: MeshState) => Result<Computed, Refusal>,
   ): Promise<Result<ApplyResponse, Refusal>> {
     const { clock, timers, hub } = this.#deps;
@@ -380,7 +380,7 @@ export class Mesh {
   }
 
   async #commitChange(
-    by: { readonly who: string; readonly isDryRun: boolean },
+    by: { readonly user: string; readonly isDryRun: boolean },
     compute: (state: MeshState) => Result<Computed, Refusal>,
   ): Promise<Result<ApplyResponse, Refusal>> {
     const { clock } = this.#deps;
@@ -389,14 +389,14 @@ export class Mesh {
       const state = await this.#deps.store.state();
       const computed = compute(state);
       if (!computed.ok) return computed;
-      const whole = withStepUndone(state, computed.value, by.who);
+      const whole = withStepUndone(state, computed.value, by.user);
       const planned = await this.#plan(state, whole);
       if (!planned.ok) return planned;
       const blocked = await this.#blocksUndo(state, whole);
       if (blocked !== undefined) return err(blocked);
       const { candidate, warnings, adopt } = planned.value;
       const { change, results } = whole;
-      const isEmpty = change.what.length === 0;
+      const isEmpty = change.actions.length === 0;
       const { epoch, version } = by.isDryRun ? state : candidate.state;
       const done = ok({ epoch, version, results, warnings });
       if (isEmpty || by.isDryRun) return done;
@@ -406,7 +406,7 @@ export class Mesh {
         sealedEdits: this.#sealedEdits(state, change, atMs),
         expectVersion: state.version,
         putAllocations: candidate.catalog.reservationsChanged,
-        who: by.who,
+        user: by.user,
         atMs,
       });
       if (!committed.ok) {
@@ -451,7 +451,7 @@ export class Mesh {
     state: MeshState,
     { change, titles, problems, isByWriter = false }: Computed,
   ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
-    const isEmpty = change.what.length === 0;
+    const isEmpty = change.actions.length === 0;
     const current = this.#candidates.ofStored(state);
     const stored = isEmpty ? state : stateAfter(state, change);
     const made = isEmpty ? current : this.#candidates.make(stored);
@@ -511,7 +511,7 @@ interface Computed {
 
 const storable = ({ isUnaudited, ...change }: Change) => ({
   ...change,
-  what: isUnaudited === true ? [] : change.what,
+  actions: isUnaudited === true ? [] : change.actions,
   removeHosts: change.removeHosts ?? [],
   putDiscovered: change.putDiscovered ?? [],
   removeDiscovered: change.removeDiscovered ?? [],
@@ -570,15 +570,15 @@ export function checkDocuments(values: readonly unknown[]): {
 }
 
 /** A change that concerns the pending step of `meshctl adopt` also undoes that step. */
-function withStepUndone(state: MeshState, computed: Computed, who: string): Computed {
+function withStepUndone(state: MeshState, computed: Computed, user: string): Computed {
   const { change, problems } = computed;
-  const undo = undoForEdit(state, change, who);
+  const undo = undoForEdit(state, change, user);
   if (undo === undefined) return computed;
   const putHosts = [...change.putHosts, ...undo.putHosts];
   const reason = "this change undoes the pending step of `meshctl adopt --apply`";
   return {
     ...computed,
-    change: { ...change, putHosts, what: [...change.what, ...undo.what] },
+    change: { ...change, putHosts, actions: [...change.actions, ...undo.actions] },
     problems: [...problems, { path: "", reason, severity: "warning" }],
   };
 }

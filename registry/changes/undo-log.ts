@@ -130,10 +130,10 @@ export function undoStatus(
  */
 export function revealsSecrets(
   { edits, records }: RecordedChange,
-  who: string,
+  user: string,
   nowMs: number,
 ): boolean {
-  if (records.every((one) => one.who === who && nowMs - one.atMs < OWN_SECRETS_MS)) return false;
+  if (records.every((one) => one.user === user && nowMs - one.atMs < OWN_SECRETS_MS)) return false;
   return edits.some(({ before, after }) => {
     const remaining = new Set(secretsOf([after?.metadata, after?.spec]));
     return secretsOf([before?.metadata, before?.spec]).some((secret) => !remaining.has(secret));

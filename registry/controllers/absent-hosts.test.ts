@@ -49,9 +49,9 @@ class World {
         members: () =>
           Object.entries(this.pool).map(([name, status]) => ({ name, status, isDown: false })),
         changeHosts: (_who, compute) => {
-          const { removeHosts = [], what = [] } = compute(this.hosts) ?? {};
+          const { removeHosts = [], actions = [] } = compute(this.hosts) ?? {};
           this.hosts = this.hosts.filter(({ name }) => !removeHosts.includes(name));
-          this.audit.push(...what);
+          this.audit.push(...actions);
           return Promise.resolve({ ok: true });
         },
       },

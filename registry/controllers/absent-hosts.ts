@@ -38,7 +38,7 @@ export interface AbsentHostsDeps {
   /** The gossip pool as this server sees it. */
   members(): readonly Pick<MemberReport, "name" | "status" | "isDown">[];
   /** Rejects while the store is unreachable. */
-  changeHosts(who: string, compute: ComputeHosts): Promise<{ readonly ok: boolean }>;
+  changeHosts(user: string, compute: ComputeHosts): Promise<{ readonly ok: boolean }>;
 }
 
 /** A later host of the same name has another key, so it never inherits an absence. */
@@ -106,8 +106,8 @@ export class AbsentHosts {
    * Removes all overdue hosts, including deferred ones, and returns their names. Rejects while the
    * store is unreachable.
    */
-  prune(who: string): Promise<readonly string[]> {
-    return this.#remove(who, (host) => this.#isOverdue(host));
+  prune(user: string): Promise<readonly string[]> {
+    return this.#remove(user, (host) => this.#isOverdue(host));
   }
 
   /**
@@ -216,9 +216,9 @@ export class AbsentHosts {
     return this.#checkedAtMs - this.#massAbsenceAtMs < waitMs;
   }
 
-  async #remove(who: string, isDue: (host: HostRecord) => boolean): Promise<readonly string[]> {
+  async #remove(user: string, isDue: (host: HostRecord) => boolean): Promise<readonly string[]> {
     let names: readonly string[] = [];
-    const changed = await this.#deps.changeHosts(who, (hosts) => {
+    const changed = await this.#deps.changeHosts(user, (hosts) => {
       const connected = new Set(this.#deps.connected()); // A host may have returned since the last check.
       const change = removeHostsWhere((host) =>
         isDue(host) && !connected.has(host.name) ? this.#reason(host) : undefined,

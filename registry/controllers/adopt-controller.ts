@@ -139,10 +139,10 @@ export class AdoptController {
       passed: [],
       notes: [],
     };
-    const whole = { put: step.put, remove: step.remove, putHosts: [], what: ["adopt"] };
+    const whole = { put: step.put, remove: step.remove, putHosts: [], actions: ["adopt"] };
     const busy = this.#refuseStart(state, checks.host);
     if (busy !== undefined) return err({ message: busy });
-    const dryRun = await mesh.change({ who: by, isDryRun: true }, () => whole);
+    const dryRun = await mesh.change({ user: by, isDryRun: true }, () => whole);
     if (!dryRun.ok)
       return err({ message: "the step conflicts with the mesh's configuration", ...dryRun.error });
     return await this.#commit(by, step.id, (now) => {
@@ -185,9 +185,9 @@ export class AdoptController {
       step?.id === report.id && isParty(step, from);
     const before = pendingIn((await store.state()).hosts)?.step;
     // The operator who started the step is the author of its resources.
-    const who = report.event === "kept" && before !== undefined ? before.by : `host/${from}`;
+    const user = report.event === "kept" && before !== undefined ? before.by : `host/${from}`;
     if (ofReport(before))
-      await this.#commit(who, report.id, (state) => {
+      await this.#commit(user, report.id, (state) => {
         const host = pendingIn(state.hosts);
         if (host === undefined || !ofReport(host.step)) return NO_CHANGE;
         if (this.#isOverdue(host.step)) return undoStep(host, overdueNotes(host));
@@ -211,12 +211,12 @@ export class AdoptController {
 
   /** `compute` returns the change, or the reason to reject it. */
   async #commit(
-    who: string,
+    user: string,
     id: string,
     compute: (state: MeshState) => StepChange | string,
   ): Promise<Result<StepView, StepRefusal>> {
     let refusal: string | undefined;
-    const done = await this.#deps.mesh.change({ who, isDryRun: false }, (state) => {
+    const done = await this.#deps.mesh.change({ user, isDryRun: false }, (state) => {
       const change = compute(state);
       refusal = typeof change === "string" ? change : undefined;
       return typeof change === "string" ? NO_CHANGE : change;

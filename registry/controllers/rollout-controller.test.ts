@@ -87,7 +87,7 @@ class Server {
   }
 
   apply(more?: string) {
-    return this.mesh.apply({ documents: documents(more), who: "ann", isDryRun: false });
+    return this.mesh.apply({ documents: documents(more), user: "ann", isDryRun: false });
   }
 
   get status(): RolloutStatus {
@@ -255,7 +255,7 @@ describe("a rollout", () => {
     server.connectedHosts = [];
     other.report("vm2", { before: group(600), now: group(80) });
     await pass(2_000);
-    expect((await store.audit(9)).filter(({ who }) => who === "rollout")).toHaveLength(1);
+    expect((await store.audit(9)).filter(({ user }) => user === "rollout")).toHaveLength(1);
   });
 
   test("takes no step after a server restart until agents have had time to report", async () => {
@@ -282,7 +282,7 @@ describe("a rollout", () => {
     const { resources } = await store.state();
     const [stored] = resources.filter(({ document }) => document.kind === "Rollout");
     expect(stored?.document.status).toMatchObject({ weight: 50 });
-    expect((await store.audit(9)).filter(({ who }) => who === "rollout")).toHaveLength(1);
+    expect((await store.audit(9)).filter(({ user }) => user === "rollout")).toHaveLength(1);
     const restarted = new Server();
     await restarted.mesh.open();
     expect(restarted.status).toMatchObject({ phase: "running", weight: 50 });
@@ -292,7 +292,7 @@ describe("a rollout", () => {
 describe("an operator", () => {
   const act = (action: "pause" | "promote" | "abort") =>
     server.mesh.updateRollout(NAME, "ann", (spec, status) => {
-      const next = applyRolloutAction(action, { spec, status, who: "ann", nowMs: clock.wallMs() });
+      const next = applyRolloutAction(action, { spec, status, user: "ann", nowMs: clock.wallMs() });
       return next.ok ? next.value : undefined;
     });
 

@@ -46,7 +46,14 @@ let duringValidation: () => Promise<unknown>;
 const change = (parts: Partial<AccessChange>) =>
   store.changeAccess(() =>
     ok({
-      ...{ putOperators: [], removeOperators: [], removeTokens: [], what: [], who: "ann", atMs: 0 },
+      ...{
+        putOperators: [],
+        removeOperators: [],
+        removeTokens: [],
+        actions: [],
+        user: "ann",
+        atMs: 0,
+      },
       ...parts,
     }),
   );
@@ -54,7 +61,7 @@ const putOrder = (parts: Partial<Order> = {}) =>
   change({
     putSecrets: [
       secretCodec.seal(orderOf("shop"), {
-        ...{ hosts: ["shop.example.com"], server: SERVER, atMs: 0, who: "ann" },
+        ...{ hosts: ["shop.example.com"], server: SERVER, atMs: 0, user: "ann" },
         ...parts,
       }),
     ],
@@ -114,7 +121,7 @@ test("a certificate is ordered once, and again only in the last third of its lif
   clock.pass(6 * DAY);
   await poll();
   expect(ordered).toHaveLength(2);
-  const audit = (await store.audit(9)).map(({ what }) => what);
+  const audit = (await store.audit(9)).map(({ action }) => action);
   expect(audit[0]).toBe("get certificate for secret shop by ACME");
 });
 

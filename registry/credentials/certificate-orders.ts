@@ -136,7 +136,7 @@ export class CertificateOrders {
         certificate,
         ...authorities,
         atMs: clock.wallMs(),
-        who: AUTHOR,
+        user: AUTHOR,
       };
       const { claimedUntilMs: _, failed: __, isFirst: ___, ...rest } = order;
       await this.#end(name, this.#deps.changeAccess, {
@@ -148,7 +148,7 @@ export class CertificateOrders {
             url: got.accountUrl,
           }),
         ],
-        what: [`get certificate for secret ${name} by ACME`],
+        actions: [`get certificate for secret ${name} by ACME`],
       });
       log.info("obtained a certificate by ACME", { name, hosts });
     } catch (cause) {
@@ -197,8 +197,8 @@ export class CertificateOrders {
     const putSecrets = challenges.map(({ token, keyAuthorization }) =>
       secretCodec.seal(challengeOf(name, token), keyAuthorization),
     );
-    const what = [`order certificate for secret ${name}: ${hosts.join(", ")}`];
-    await changeAccess(() => ok(changeOf({ putSecrets, what }, clock.wallMs())));
+    const actions = [`order certificate for secret ${name}: ${hosts.join(", ")}`];
+    await changeAccess(() => ok(changeOf({ putSecrets, actions }, clock.wallMs())));
     const { version } = await store.position();
     const needed = [...credentialsByHost(await store.state())].filter(([, names]) =>
       names.has(name),
@@ -266,8 +266,8 @@ const changeOf = (parts: Partial<AccessChange>, atMs: number): AccessChange => (
   putOperators: [],
   removeOperators: [],
   removeTokens: [],
-  what: [],
-  who: AUTHOR,
+  actions: [],
+  user: AUTHOR,
   atMs,
   ...parts,
 });

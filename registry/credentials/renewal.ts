@@ -41,7 +41,7 @@ export interface Order {
   /** Client CAs for MUTUAL mode. They are retained when the certificate is renewed. */
   readonly authorities?: string | undefined;
   readonly atMs: number;
-  readonly who: string;
+  readonly user: string;
   /** The order has not produced a certificate yet. Any stored certificate came from elsewhere. */
   readonly isFirst?: true;
   /** A server has claimed the order until this time. */

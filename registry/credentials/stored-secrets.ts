@@ -14,7 +14,7 @@ export interface StoredCredential extends Pick<CredentialView, "certificate"> {
   readonly pair?: string;
   readonly authorities?: string;
   readonly atMs: number;
-  readonly who: string;
+  readonly user: string;
 }
 
 export interface Account {
@@ -76,7 +76,7 @@ export class SecretCodec {
         certificate: stored?.certificate,
         hasAuthorities: stored?.authorities !== undefined,
         changedAtMs: last.atMs,
-        changedBy: last.who,
+        changedBy: last.user,
         ...(order === undefined
           ? {}
           : {

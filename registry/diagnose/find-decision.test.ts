@@ -196,8 +196,8 @@ test("a decision needs the tap role of the destination's namespace, and the audi
   expect(await tara(ofNoWorkload)).toEqual([403, false]);
   for (let i = 0; i < 2; i++) expect(await tara()).toEqual([200, true]);
   const { records } = (await mesh.request<AuditResponse>("GET", "/v1/audit")).body;
-  expect(records.filter(({ who }) => who !== "admin")).toMatchObject([
-    { who: "tara", what: expect.stringContaining("refused calls") },
+  expect(records.filter(({ user }) => user !== "admin")).toMatchObject([
+    { user: "tara", action: expect.stringContaining("refused calls") },
   ]);
 });
 

@@ -21,14 +21,16 @@ export interface CallAuditDeps {
  */
 export async function auditReading(
   c: Context,
-  who: string,
+  user: string,
   { mesh, limits, clock }: CallAuditDeps,
 ): Promise<Response | undefined> {
-  if (!limits.readings.isFull(who)) return undefined;
-  const waitMs = limits.write(who);
+  if (!limits.readings.isFull(user)) return undefined;
+  const waitMs = limits.write(user);
   if (waitMs > 0) return tooSoon(c, waitMs, "too many requests by this operator");
   const change = { putOperators: [], removeOperators: [], removeTokens: [] };
-  await mesh.changeAccess(() => ok({ ...change, who, atMs: clock.wallMs(), what: [AUDIT_LINE] }));
-  limits.readings.take(who);
+  await mesh.changeAccess(() =>
+    ok({ ...change, user, atMs: clock.wallMs(), actions: [AUDIT_LINE] }),
+  );
+  limits.readings.take(user);
   return undefined;
 }

@@ -37,7 +37,7 @@ const put = (operator: OperatorRecord, ...removeOperators: string[]) =>
   store.changeAccess(() =>
     ok({
       ...{ putOperators: [operator], removeOperators, removeTokens: [] },
-      ...{ who: "", what: [], atMs: nowMs },
+      ...{ user: "", actions: [], atMs: nowMs },
     }),
   );
 const ADMIN = { roles: ["admin"], createdAtMs: 0, expiresAtMs: Number.MAX_SAFE_INTEGER } as const;

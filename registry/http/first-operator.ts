@@ -74,9 +74,9 @@ export async function ensureTokenFile(
       ],
       removeOperators: [],
       removeTokens: [],
-      who: LOCAL_OPERATOR,
+      user: LOCAL_OPERATOR,
       // A new mesh begins at version 0.
-      what: operators.length === 0 ? [] : [`replace the token of operator ${name}`],
+      actions: operators.length === 0 ? [] : [`replace the token of operator ${name}`],
       atMs: nowMs,
     });
   });

@@ -40,10 +40,10 @@ export interface StepChange {
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];
   /** Audit lines. Empty: nothing changes. */
-  readonly what: readonly string[];
+  readonly actions: readonly string[];
 }
 
-export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], what: [] };
+export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], actions: [] };
 
 /** The host with the pending step. The mesh has at most one. */
 export const pendingIn = (hosts: readonly HostRecord[]): StepHost | undefined =>
@@ -97,7 +97,7 @@ export const viewOf = ({ name, step }: StepHost, leftMs: number): StepView => ({
 export function updateStep(host: StepHost, change: Partial<StepRecord>, what: string): StepChange {
   const step = { ...host.step, ...change };
   const line = `adopt ${stepTitle(step.checks)}: ${what}`;
-  return { put: [], remove: [], putHosts: [{ ...host, step }], what: [line] };
+  return { put: [], remove: [], putHosts: [{ ...host, step }], actions: [line] };
 }
 
 /** Undoes a step, and revokes the grant that it made. */
@@ -114,8 +114,8 @@ export function undoStep(host: StepHost, notes: readonly string[]): StepChange {
  */
 export function undoForEdit(
   { hosts, resources }: MeshState,
-  { put, remove, putHosts }: Omit<StepChange, "what">,
-  who: string,
+  { put, remove, putHosts }: Omit<StepChange, "actions">,
+  user: string,
 ): StepChange | undefined {
   const host = pendingIn(hosts);
   if (host === undefined || putHosts.some(({ name }) => name === host.name)) return undefined;
@@ -125,13 +125,13 @@ export function undoForEdit(
     keys.has(keyText(keyOf(document))) ? document : [],
   );
   const edited = [...put, ...replaced].find((document) => concerns(document, host.step));
-  return edited && undoStep(host, [`${who} changed ${titleOf(edited)} during the step`]);
+  return edited && undoStep(host, [`${user} changed ${titleOf(edited)} during the step`]);
 }
 
 /** The undo that must remain possible after this change. Undefined: no step is applied, or the change edits no resource, or it ends the step. */
 export function laterUndo(
   { hosts }: MeshState,
-  { put, remove, putHosts }: Omit<StepChange, "what">,
+  { put, remove, putHosts }: Omit<StepChange, "actions">,
 ): StepChange | undefined {
   const host = pendingIn(hosts);
   if (host === undefined || host.step.phase === "preparing") return undefined;
@@ -278,6 +278,6 @@ function kept(state: MeshState, host: StepHost, notes: readonly string[]): StepC
   if (changed !== undefined)
     return undoStep(host, [`an operator changed ${titleOf(changed)} during the step`]);
   const change = updateStep(host, { phase: "kept", put: [], remove: [], notes }, "kept");
-  const what = editLines(editsOf(state, put, remove));
-  return { ...change, put, remove, what: [...change.what, ...what] };
+  const edits = editLines(editsOf(state, put, remove));
+  return { ...change, put, remove, actions: [...change.actions, ...edits] };
 }

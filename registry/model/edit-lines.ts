@@ -19,13 +19,13 @@ const CHANGE_CHARS_MAX = 32_000;
 export function editLines(edits: readonly Edit[]): string[] {
   let leftChars = CHANGE_CHARS_MAX;
   return edits.map(({ before, after, subject }) => {
-    const what = `${after === undefined ? "delete" : "apply"} ${titleOf(subject)}`;
-    if (leftChars <= 0) return auditLine(what);
+    const action = `${after === undefined ? "delete" : "apply"} ${titleOf(subject)}`;
+    if (leftChars <= 0) return auditLine(action);
     const all = [...differences(partsOf(before), partsOf(after), "")];
     const more = all.length - CHANGES_PER_RESOURCE_MAX;
     const listed = all.slice(0, CHANGES_PER_RESOURCE_MAX);
-    const line = auditLine(what, more > 0 ? [...listed, { path: `(${more} more)` }] : listed);
-    leftChars -= line.length - what.length;
+    const line = auditLine(action, more > 0 ? [...listed, { path: `(${more} more)` }] : listed);
+    leftChars -= line.length - action.length;
     return line;
   });
 }

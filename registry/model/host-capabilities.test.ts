@@ -61,7 +61,7 @@ const policy = (spec: unknown): ResourceDocument => ({
 });
 const GET = { rules: [{ to: [{ operation: { methods: ["GET"] } }] }] };
 const apply = (document: ResourceDocument, isForced = false) =>
-  mesh.apply({ documents: [document], who: "ann", isDryRun: false, isForced });
+  mesh.apply({ documents: [document], user: "ann", isDryRun: false, isForced });
 const sentTo = (host: string) =>
   (hub.latest?.unitsFor(host) ?? []).flatMap(({ body }) => {
     const unit = JSON.parse(body) as UnitBody;
@@ -142,7 +142,7 @@ test("an agent that lists no fields enforces those of 0.1.0; a newer field fails
   await store.commit({
     ...{ expectVersion: 0, put: [policy(spec)], remove: [], putHosts: [], removeHosts: [] },
     ...{ putDiscovered: [], removeDiscovered: [], putAllocations: [] },
-    ...{ who: "a newer server", what: ["apply"], atMs: 0 },
+    ...{ user: "a newer server", actions: ["apply"], atMs: 0 },
   });
   await mesh.open();
   await connect("first", SUPPORTED_KINDS);

@@ -155,9 +155,9 @@ export function applyRolloutAction(
   {
     spec,
     status,
-    who,
+    user,
     nowMs,
-  }: { spec: RolloutSpec; status: RolloutStatus; who: string; nowMs: number },
+  }: { spec: RolloutSpec; status: RolloutStatus; user: string; nowMs: number },
 ): Result<RolloutStatus, string> {
   const { phase } = status;
   if (phase === "done" && action !== "abort")
@@ -170,11 +170,11 @@ export function applyRolloutAction(
       if (phase === "returned")
         return err("the old version has all requests: `promote` restarts the Rollout");
       // `sinceMs` is unchanged, so the counters continue.
-      return ok({ ...status, phase: "paused", reason: `paused by ${who} at ${status.weight} %` });
+      return ok({ ...status, phase: "paused", reason: `paused by ${user} at ${status.weight} %` });
     case "promote":
       return ok(atStep(spec, phase === "returned" ? 0 : status.step + 1, nowMs, status));
     case "abort":
       if (phase === "returned") return err("the old version has all requests already");
-      return ok(rolledBack(status, nowMs, `aborted by ${who} at ${status.weight} %`));
+      return ok(rolledBack(status, nowMs, `aborted by ${user} at ${status.weight} %`));
   }
 }

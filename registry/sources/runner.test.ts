@@ -31,7 +31,7 @@ function world() {
       {
         ...{ clock, timers: clock, random: new SeededRandom(1), log: SILENT_LOG },
         state: () => store.state(),
-        async discover(who, compute) {
+        async discover(user, compute) {
           if (outage.isOn) throw new Error("the store is away");
           const state = await store.state();
           const change = compute(state);
@@ -42,8 +42,8 @@ function world() {
             await store.commit({
               ...rest,
               ...change,
-              who,
-              what: [],
+              user,
+              actions: [],
               atMs: 0,
               expectVersion: state.version,
             }),

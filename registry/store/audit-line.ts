@@ -14,21 +14,21 @@ const changesShape = z.array(
   }),
 );
 
-export const auditLine = (what: string, changes: readonly FieldChange[] = []): string =>
-  changes.length === 0 ? what : `${what}\n${JSON.stringify(changes)}`;
+export const auditLine = (action: string, changes: readonly FieldChange[] = []): string =>
+  changes.length === 0 ? action : `${action}\n${JSON.stringify(changes)}`;
 
 export function readAuditLine(
   line: string,
   hasChanges: boolean,
-): Pick<AuditRecord, "what" | "changes"> {
+): Pick<AuditRecord, "action" | "changes"> {
   const end = line.indexOf(CHANGES_START);
-  if (end < 0) return { what: line };
+  if (end < 0) return { action: line };
   // A copy, because a substring would keep the whole line in memory.
-  const what = Buffer.from(line.slice(0, end)).toString();
-  if (!hasChanges) return { what };
+  const action = Buffer.from(line.slice(0, end)).toString();
+  if (!hasChanges) return { action };
   try {
-    return { what, changes: changesShape.parse(JSON.parse(line.slice(end))) };
+    return { action, changes: changesShape.parse(JSON.parse(line.slice(end))) };
   } catch {
-    return { what: line }; // a summary of several lines
+    return { action: line }; // a summary of several lines
   }
 }

@@ -45,13 +45,13 @@ const READ_MAX = TRANSACTION_OPERATIONS_MAX;
 
 export interface AuditEntry {
   readonly version: number;
-  readonly who: string;
-  readonly what: readonly string[];
+  readonly user: string;
+  readonly actions: readonly string[];
   readonly atMs: number;
   readonly sealedEdits?: string | undefined;
 }
 
-/** A version imported from another store. If `whole` is given, `what` needs only the summaries. */
+/** A version imported from another store. If `whole` is given, `actions` needs only the summaries. */
 export interface AdoptedEntry extends AuditEntry {
   /** Loads the entry with its changed fields and undo data, just before it is written. */
   readonly whole?: () => Promise<AuditEntry>;
@@ -59,9 +59,9 @@ export interface AdoptedEntry extends AuditEntry {
 
 const entryShape = z.strictObject({
   version: z.int(),
-  who: z.string(),
+  user: z.string(),
   atMs: z.number(),
-  what: z.array(z.string()),
+  actions: z.array(z.string()),
 });
 const storedShape = z.union([
   entryShape,
@@ -243,6 +243,6 @@ export class ConsulAudit {
 const versionOf = (key: string): number => Number(key.slice(key.lastIndexOf("/") + 1));
 
 function recordsOf(entry: AuditEntry, { hasChanges = false }: AuditDetail): AuditRecord[] {
-  const { version, atMs, who, what } = entry;
-  return what.map((line) => ({ version, atMs, who, ...readAuditLine(line, hasChanges) }));
+  const { version, atMs, user, actions } = entry;
+  return actions.map((line) => ({ version, atMs, user, ...readAuditLine(line, hasChanges) }));
 }

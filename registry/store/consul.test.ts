@@ -49,8 +49,8 @@ const put = (expectVersion: number, ...names: string[]): Commit => ({
   putAllocations: [],
   putDiscovered: [],
   removeDiscovered: [],
-  who: "admin",
-  what: names.map((name) => `apply ${name}`),
+  user: "admin",
+  actions: names.map((name) => `apply ${name}`),
   atMs: 1,
 });
 const namesIn = async (store: ConsulStore) =>
@@ -253,33 +253,33 @@ test("churn of hosts and tasks evicts no operator's record, also a long one afte
   const prefix = newPrefix();
   const long = `apply ${"x".repeat(40_000)}`;
   const audit = [
-    { version: 1, who: "ann", what: [long], atMs: 1 },
-    { version: 2, who: "host/vm", what: ["host vm is at 10.0.0.1"], atMs: 1 },
+    { version: 1, user: "ann", actions: [long], atMs: 1 },
+    { version: 2, user: "host/vm", actions: ["host vm is at 10.0.0.1"], atMs: 1 },
   ];
   const position = { epoch: 7, version: AUDIT_VERSIONS_MAX };
   const store = await open(prefix, { first: () => ({ position, rows: [], audit }) });
   for (const i of [0, 1]) await store.commit(put(AUDIT_VERSIONS_MAX + i));
   await store.close();
   const again = await open(prefix);
-  expect(await again.auditAfter(0, 9)).toMatchObject({ records: [{ what: long }], wholeFrom: 3 });
-  expect(await again.audit(9)).toMatchObject([{ who: "ann" }]);
+  expect(await again.auditAfter(0, 9)).toMatchObject({ records: [{ action: long }], wholeFrom: 3 });
+  expect(await again.audit(9)).toMatchObject([{ user: "ann" }]);
   await again.close();
 });
 
 test("a read of the audit fetches many versions per Consul request, and omits forged ones", async () => {
   const [prefix, own] = [newPrefix(), deps()];
   const audit = Array.from({ length: 200 }, (_, i) => ({
-    ...{ version: i + 1, who: "host/vm", atMs: 1 },
-    what: [`${i} ä${"x".repeat(i % 10 === 0 ? 40_000 : 0)}`],
+    ...{ version: i + 1, user: "host/vm", atMs: 1 },
+    actions: [`${i} ä${"x".repeat(i % 10 === 0 ? 40_000 : 0)}`],
   }));
   const first = () => ({ position: { epoch: 7, version: 200 }, rows: [], audit });
   const store = await ConsulStore.open({ prefix, epoch: 7, sealKey: SEAL_KEY, first }, own);
   const [part = ""] = await own.consul.keysBelow(`${prefix}/audit-part/`);
   for (const key of [part, `${prefix}/audit/${padded(2)}`]) await own.consul.putKey(key, "forged");
   const reads = [spyOn(own.consul, "getKey"), spyOn(own.consul, "getKeys")];
-  const lines = audit.slice(2).flatMap(({ what }) => what);
-  expect((await store.audit(1_000)).map(({ what }) => what)).toEqual(lines.toReversed());
-  expect((await store.auditAfter(0, 1_000)).records.map(({ what }) => what)).toEqual(lines);
+  const lines = audit.slice(2).flatMap(({ actions }) => actions);
+  expect((await store.audit(1_000)).map(({ action }) => action)).toEqual(lines.toReversed());
+  expect((await store.auditAfter(0, 1_000)).records.map(({ action }) => action)).toEqual(lines);
   expect(reads.flatMap(({ mock }): unknown[] => mock.calls).length).toBeLessThan(20);
   await store.close();
 });

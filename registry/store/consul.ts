@@ -76,23 +76,23 @@ export class ConsulStore implements Store {
   async commit(change: Commit): Promise<Result<Position, "conflict">> {
     return this.#state.write<Position, "conflict">(({ head, tables }) => {
       if (head.version !== change.expectVersion) return err("conflict");
-      const { who, what, atMs, sealedEdits } = change;
+      const { user, actions, atMs, sealedEdits } = change;
       return ok({
         rows: rowsOfCommit(change, tables, head.version + 1),
-        audit: { who, what, atMs, sealedEdits },
+        audit: { user, actions, atMs, sealedEdits },
         value: (position) => position,
       });
     });
   }
 
-  async addToken(token: TokenRecord, what?: string): Promise<void> {
+  async addToken(token: TokenRecord, action?: string): Promise<void> {
     await this.#state.write<undefined, never>(({ tables }) => {
       const rows: RowChange[] = [
         ...forgetDeadTokens(tables.tokens, token.createdAtMs),
         ["token", token.secretSha256, token],
       ];
-      const { createdBy: who, createdAtMs: atMs } = token;
-      const audit = what === undefined ? {} : { audit: { who, what: [what], atMs } };
+      const { createdBy: user, createdAtMs: atMs } = token;
+      const audit = action === undefined ? {} : { audit: { user, actions: [action], atMs } };
       return ok({ rows, ...audit, value: () => undefined });
     });
   }
@@ -146,10 +146,10 @@ export class ConsulStore implements Store {
     return this.#state.write<AccessChange, E>(({ tables }) => {
       const computed = compute(accessOf(tables));
       if (!computed.ok) return computed;
-      const { who, what, atMs } = computed.value;
+      const { user, actions, atMs } = computed.value;
       return ok({
         rows: rowsOfAccess(computed.value),
-        ...(what.length === 0 ? {} : { audit: { who, what, atMs } }),
+        ...(actions.length === 0 ? {} : { audit: { user, actions, atMs } }),
         value: () => computed.value,
       });
     });

@@ -23,7 +23,7 @@ export interface JoinPlan {
   /** Single-host tokens, marked as used. */
   readonly putTokens: readonly TokenRecord[];
   /** Undefined: nothing changes. */
-  readonly audit: { who: string; what: string[]; atMs: number } | undefined;
+  readonly audit: { user: string; actions: string[]; atMs: number } | undefined;
 }
 
 export function planJoins(uses: readonly TokenUse[], stored: JoinLookups): JoinPlan {
@@ -46,8 +46,8 @@ export function planJoins(uses: readonly TokenUse[], stored: JoinLookups): JoinP
     hosts.set(verdict.value.name, verdict.value);
     grow(holder, -1);
     grow(verdict.value, 1);
-    audit ??= { who: token.createdBy, what: [], atMs };
-    audit.what.push(joinLine(verdict.value));
+    audit ??= { user: token.createdBy, actions: [], atMs };
+    audit.actions.push(joinLine(verdict.value));
     return verdict;
   });
   return { verdicts, putHosts: [...hosts.values()], putTokens: [...tokens.values()], audit };

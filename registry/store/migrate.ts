@@ -80,8 +80,13 @@ async function auditOf(store: Store): Promise<AdoptedEntry[]> {
 
 /** `records` must be non-empty and belong to one version. */
 function entryOf(records: readonly AuditRecord[]): AuditEntry {
-  const { version, who, atMs } = records[0] as AuditRecord;
-  return { version, who, atMs, what: records.map(({ what, changes }) => auditLine(what, changes)) };
+  const { version, user, atMs } = records[0] as AuditRecord;
+  return {
+    version,
+    user,
+    atMs,
+    actions: records.map(({ action, changes }) => auditLine(action, changes)),
+  };
 }
 
 const errorWithHint = (message: string, next: string): Error =>

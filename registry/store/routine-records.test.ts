@@ -10,6 +10,6 @@ test.each([
   ["rollout", "Rollout shop/next: step 2", true],
   ["rollout", "delete Rollout shop/next", false],
   ["ann", "Rollout shop/next: aborted", false],
-])("%s: `%s` is routine: %p", (who, line, expected) => {
-  expect(isRoutine({ who, what: [line] })).toBe(expected);
+])("%s: `%s` is routine: %p", (user, line, expected) => {
+  expect(isRoutine({ user, actions: [line] })).toBe(expected);
 });

@@ -26,15 +26,15 @@ const ROUTINE_PREFIXES = [AUDIT_PREFIX.joinHost, AUDIT_PREFIX.discover, AUDIT_PR
 
 /** True if the change was not made by an operator. */
 export const isRoutine = ({
-  who,
-  what,
+  user,
+  actions,
 }: {
-  readonly who: string;
-  readonly what: readonly string[];
+  readonly user: string;
+  readonly actions: readonly string[];
 }): boolean =>
-  MACHINE.test(who) ||
-  what.every(
+  MACHINE.test(user) ||
+  actions.every(
     (line) =>
       ROUTINE_PREFIXES.some((prefix) => line.startsWith(prefix)) ||
-      (who === ROLLOUT_AUTHOR && line.startsWith("Rollout ")),
+      (user === ROLLOUT_AUTHOR && line.startsWith("Rollout ")),
   );

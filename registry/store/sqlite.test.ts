@@ -24,7 +24,7 @@ test("the resources stored for undo are bounded", async () => {
     await store.commit({
       ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
       ...{ putDiscovered: [], removeDiscovered: [], expectVersion },
-      ...{ who: "ann", what: ["apply a"], atMs: 1, sealedEdits: "old" },
+      ...{ user: "ann", actions: ["apply a"], atMs: 1, sealedEdits: "old" },
     });
   await expectBoundOfKeptEdits(store);
 });

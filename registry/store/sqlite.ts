@@ -48,11 +48,11 @@ create table operator (name text primary key, record text not null) strict, with
 create table allocation (service text primary key, idx integer not null unique, freed_at_ms integer,
   source text) strict, without rowid;
 create table audit (id integer primary key autoincrement, version integer not null, at_ms integer not null,
-  who text not null, what text not null) strict;
+  user text not null, action text not null) strict;
 create index audit_version on audit (version);
 -- A copy of the operators' lines, which churn of hosts cannot evict.
 create table operators_audit (id integer primary key autoincrement, version integer not null,
-  at_ms integer not null, who text not null, what text not null) strict;
+  at_ms integer not null, user text not null, action text not null) strict;
 create index operators_audit_version on operators_audit (version);
 create table kept_edits (version integer primary key, sealed text not null) strict;
 create table discovered (name text primary key, record text not null) strict, without rowid;
@@ -62,8 +62,8 @@ create table secret (name text primary key, sealed text not null) strict, withou
 create index host_group on host (json_extract(record, '$.group.name'));
 `;
 /** In the statements below, ?1 is CHANGES_START, and ?2 is 1 if the changed fields are wanted. */
-const SUMMARY = "substr(what, 1, instr(what || ?1, ?1) - 1)";
-const AUDIT_COLUMNS = `id, version, at_ms, who, iif(?2, what, ${SUMMARY}) as line`;
+const SUMMARY = "substr(action, 1, instr(action || ?1, ?1) - 1)";
+const AUDIT_COLUMNS = `id, version, at_ms, user, iif(?2, action, ${SUMMARY}) as line`;
 const WHOLE_AUDIT = `(select * from operators_audit where version < (select version from audit order by id limit 1)
   union all select * from audit)`;
 
@@ -76,7 +76,7 @@ interface TokenRow extends RecordRow {
 interface AuditRow {
   readonly version: number;
   readonly at_ms: number;
-  readonly who: string;
+  readonly user: string;
   readonly line: string;
 }
 
@@ -186,11 +186,11 @@ export class SqliteStore implements Store {
     for (const task of putTasks) put("task", taskKey(task), task);
   }
 
-  #record(change: Pick<Commit, "who" | "what" | "atMs">, version: number): void {
-    const { who, atMs } = change;
+  #record(change: Pick<Commit, "user" | "actions" | "atMs">, version: number): void {
+    const { user, atMs } = change;
     for (const table of isRoutine(change) ? ["audit"] : ["audit", "operators_audit"]) {
-      const insert = `insert into ${table} (version, at_ms, who, what) values (?, ?, ?, ?)`;
-      for (const what of change.what) this.#run(insert, [version, atMs, who, what]);
+      const insert = `insert into ${table} (version, at_ms, user, action) values (?, ?, ?, ?)`;
+      for (const action of change.actions) this.#run(insert, [version, atMs, user, action]);
       // Whole versions only: an export numbers the records within each version.
       const lastDropped = `(select max(id) from ${table}) - ?1`;
       const oldest = `select version from ${table} where id = ${lastDropped} + 1`;
@@ -206,7 +206,7 @@ export class SqliteStore implements Store {
     this.#run(`delete from kept_edits where version <= (${newestDropped})`, [UNDO_CHANGES_MAX]);
   }
 
-  addToken(token: TokenRecord, what?: string): Promise<void> {
+  addToken(token: TokenRecord, action?: string): Promise<void> {
     this.#transaction(() => {
       this.#run("delete from token where expires_at_ms < ?", [
         token.createdAtMs - DEAD_TOKEN_RETENTION_MS,
@@ -216,9 +216,9 @@ export class SqliteStore implements Store {
         JSON.stringify(token),
         token.expiresAtMs,
       ]);
-      if (what === undefined) return;
+      if (action === undefined) return;
       const version = this.#position().version + 1;
-      this.#record({ who: token.createdBy, what: [what], atMs: token.createdAtMs }, version);
+      this.#record({ user: token.createdBy, actions: [action], atMs: token.createdAtMs }, version);
       this.#run("update position set version = ?", [version]);
     });
     return Promise.resolve();
@@ -283,7 +283,7 @@ export class SqliteStore implements Store {
     const result = this.#transaction((): Result<AccessChange, E> => {
       const computed = compute(this.#access());
       if (!computed.ok) return computed;
-      const { removeOperators, putOperators, removeTokens, what } = computed.value;
+      const { removeOperators, putOperators, removeTokens, actions } = computed.value;
       for (const name of removeOperators) this.#run("delete from operator where name = ?", [name]);
       for (const operator of putOperators) {
         const row = [operator.name, JSON.stringify(operator)];
@@ -295,7 +295,7 @@ export class SqliteStore implements Store {
       for (const name of removeSecrets) this.#run("delete from secret where name = ?", [name]);
       for (const { name, sealed } of putSecrets)
         this.#run("insert or replace into secret values (?, ?)", [name, sealed]);
-      if (what.length === 0) return computed;
+      if (actions.length === 0) return computed;
       const version = this.#position().version + 1;
       this.#record(computed.value, version);
       this.#run("update position set version = ?", [version]);
@@ -305,10 +305,10 @@ export class SqliteStore implements Store {
   }
 
   audit(countMax: number, search: AuditSearch = {}): Promise<readonly AuditRecord[]> {
-    const { who = null, text = null } = search;
+    const { user = null, text = null } = search;
     const sql = `select ${AUDIT_COLUMNS} from ${WHOLE_AUDIT}
-      where (?3 is null or who = ?3) and (?4 is null or instr(${SUMMARY}, ?4) > 0) order by version desc, id desc limit ?5`;
-    return Promise.resolve(this.#auditRecords(sql, search, who, text, countMax));
+      where (?3 is null or user = ?3) and (?4 is null or instr(${SUMMARY}, ?4) > 0) order by version desc, id desc limit ?5`;
+    return Promise.resolve(this.#auditRecords(sql, search, user, text, countMax));
   }
 
   auditAfter(version: number, versionsMax: number, detail: AuditDetail = {}): Promise<AuditSpan> {
@@ -335,10 +335,10 @@ export class SqliteStore implements Store {
     ...values: SQLInputValue[]
   ): AuditRecord[] {
     return this.#all<AuditRow>(sql, CHANGES_START, Number(hasChanges), ...values).map(
-      ({ version, at_ms: atMs, who, line }) => ({
+      ({ version, at_ms: atMs, user, line }) => ({
         version,
         atMs,
-        who,
+        user,
         ...readAuditLine(line, hasChanges),
       }),
     );

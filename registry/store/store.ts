@@ -175,9 +175,9 @@ export interface AccessChange {
   readonly putSecrets?: readonly SealedSecret[];
   /** By name. */
   readonly removeSecrets?: readonly string[];
-  readonly who: string;
+  readonly user: string;
   /** Audit lines. If there are any, the change creates a version. */
-  readonly what: readonly string[];
+  readonly actions: readonly string[];
   readonly atMs: number;
 }
 
@@ -206,7 +206,7 @@ export interface AuditDetail {
   readonly hasChanges?: boolean;
 }
 
-export type AuditSearch = AuditDetail & Pick<AuditFilter, "who" | "text">;
+export type AuditSearch = AuditDetail & Pick<AuditFilter, "user" | "text">;
 
 /** A range of the audit log. A version may have no records, as when a source reports a task. */
 export interface AuditSpan {
@@ -259,8 +259,8 @@ export interface Commit extends DiscoveredChange {
   /** By name. */
   readonly removeHosts: readonly string[];
   readonly putAllocations: readonly Allocation[];
-  readonly who: string;
-  readonly what: readonly string[];
+  readonly user: string;
+  readonly actions: readonly string[];
   readonly atMs: number;
   /**
    * Undo data; see registry/changes/undo-log.ts. It is stored separately, so that reading the audit
@@ -314,8 +314,8 @@ export interface Store {
   /** Durable once it resolves: the change survives kill -9 and power loss. */
   commit(change: Commit): Promise<Result<Position, "conflict">>;
 
-  /** If the audit line `what` is given, the write creates a version. */
-  addToken(token: TokenRecord, what?: string): Promise<void>;
+  /** If the audit line `action` is given, the write creates a version. */
+  addToken(token: TokenRecord, action?: string): Promise<void>;
   /** The token in any state, from this server's own data. It makes no request to Consul. */
   token(secretSha256: string): Promise<TokenRecord | undefined>;
   /**

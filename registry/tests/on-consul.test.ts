@@ -207,7 +207,7 @@ test("an OIDC login begins at one server and ends at another, and both see the s
     const exported = (await operate<AuditPage>(first, "GET", "/v1/audit/export")).body;
     expect(exported).toEqual((await operate<AuditPage>(second, "GET", "/v1/audit/export")).body);
     expect(exported.missing).toEqual([]);
-    expect(exported.records.at(-2)).toMatchObject({ who: body.operator });
+    expect(exported.records.at(-2)).toMatchObject({ user: body.operator });
   } finally {
     await issuer.stop();
   }
@@ -252,7 +252,7 @@ test("both servers see a rollout's requests of all agents, and one of them takes
   for (const server of [first, second])
     await eventually("the step", async () => (await seenAt(server))?.weight === 50, 25_000);
   const { body } = await operate<AuditResponse>(second, "GET", "/v1/audit");
-  expect(body.records.filter(({ who }) => who === "rollout")).toHaveLength(1);
+  expect(body.records.filter(({ user }) => user === "rollout")).toHaveLength(1);
   for (const agent of agents) agent.socket.close();
 }, 60_000);
 

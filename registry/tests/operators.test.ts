@@ -96,7 +96,7 @@ test("revoking an operator takes effect at once, revokes its unused join tokens,
   const joining = await apiRequest(server, "POST", "/v1/join", { host, secret, csr: "" });
   expect(joining).toMatchObject({ status: 403, body: { error: { code: "token_unknown" } } });
   const { body } = await as<AuditResponse>(admin, "GET", "/v1/audit");
-  expect(body.records.map(({ who, what }) => `${who}: ${what}`)).toEqual([
+  expect(body.records.map(({ user, action }) => `${user}: ${action}`)).toEqual([
     "admin: revoke join token for host vm-1",
     "admin: revoke operator ann",
     "ann: create join token for host vm-1",

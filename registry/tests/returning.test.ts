@@ -65,7 +65,13 @@ async function withMembers(...names: readonly string[]): Promise<void> {
   const { version } = await store.position();
   await store.commit({
     ...{ expectVersion: version, put: [], remove: [], removeHosts: [], putAllocations: [] },
-    ...{ putDiscovered: [], removeDiscovered: [], who: "test", what: ["join"], atMs: joinedAtMs },
+    ...{
+      putDiscovered: [],
+      removeDiscovered: [],
+      user: "test",
+      actions: ["join"],
+      atMs: joinedAtMs,
+    },
     putHosts: names.map((name) => ({
       ...{ name, serviceAccounts: ["default/web"], addresses: [], areAddressesPinned: false },
       ...{ joinedAtMs, memberSinceMs: joinedAtMs },

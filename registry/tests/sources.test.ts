@@ -87,7 +87,7 @@ test("two sources each own their services; Mesos is watched at its leader, and h
   await until("mesos", ({ endpoints }) => endpoints === 1);
   await until("legacy", ({ endpoints }) => endpoints === 1);
   const { records } = await get<AuditResponse>("/v1/audit");
-  expect(records.filter(({ who }) => who === "mesos")).toEqual([]);
+  expect(records.filter(({ user }) => user === "mesos")).toEqual([]);
 });
 
 test("unavailable sources change nothing, also across a restart, and `meshctl status` shows why", async () => {

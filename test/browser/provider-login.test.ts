@@ -87,7 +87,7 @@ test(
   async () => {
     await logIn("ann");
     await page.waitForSelector(".sentence:not(:empty)");
-    expect(await page.innerText(".who")).toBe("oidc:ann@example.com");
+    expect(await page.innerText(".operator-name")).toBe("oidc:ann@example.com");
     expect(page.url()).toBe(`${mesh.registry.url}/dashboard/`);
     await picture("logged-in");
     const cookie = (await page.context().cookies()).find(({ name }) => name.startsWith("__Host-"));

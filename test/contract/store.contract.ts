@@ -34,8 +34,8 @@ const change = (expectVersion: number, parts: Partial<Commit> = {}): Commit => (
   putAllocations: [],
   putDiscovered: [],
   removeDiscovered: [],
-  who: "admin",
-  what: ["test"],
+  user: "admin",
+  actions: ["test"],
   atMs: 1000,
   ...parts,
 });
@@ -178,7 +178,7 @@ function commitContract(): void {
       ...{ source: "mesos", id: "f/1", node: "a", address: "10.0.0.1", isReady: true },
       ...{ facts: {}, labels: {}, ports: [], cgroups: [] },
     };
-    await store.commit(change(3, { putDiscovered: [ofMesos], putTasks: [task], what: [] }));
+    await store.commit(change(3, { putDiscovered: [ofMesos], putTasks: [task], actions: [] }));
     expect(await store.state()).toMatchObject({ discovered: [ofMesos, web(81)], tasks: [task] });
     await store.commit(
       change(4, { removeDiscovered: ["mesos/shop/web"], removeTasks: ["mesos/f/1"] }),
@@ -189,25 +189,25 @@ function commitContract(): void {
   test("a commit larger than the value size limit is still one version", async () => {
     const names = Array.from({ length: 300 }, (_, i) => `big-${String(i).padStart(4, "0")}`);
     const hosts = "x".repeat(10_000);
-    const what = names.map((name) => `apply ${name} ${"y".repeat(300)}`);
+    const actions = names.map((name) => `apply ${name} ${"y".repeat(300)}`);
     const put = names.map((name) => document(name, { hosts }));
-    const done = await store.commit(change(0, { put, what }));
+    const done = await store.commit(change(0, { put, actions }));
     expect(done).toMatchObject({ ok: true, value: { version: 1 } });
     const state = await store.state();
     expect(state.resources.map((r) => r.document.metadata.name)).toEqual(names);
     const first = await store.audit(1);
-    expect(first[0]?.what).toBe(what.at(-1) ?? "");
+    expect(first[0]?.action).toBe(actions.at(-1) ?? "");
     expect(await store.audit(1_000)).toHaveLength(300);
   });
 
   test("the audit is read forward by whole versions, with the changed fields", async () => {
     const changes = [{ path: "spec.host", after: '"a"' }];
-    await store.commit(change(0, { what: ["apply a"] }));
-    await store.commit(change(1, { what: [auditLine("apply b", changes), "two\nlines"] }));
-    await store.commit(change(2, { what: ["apply d"] }));
+    await store.commit(change(0, { actions: ["apply a"] }));
+    await store.commit(change(1, { actions: [auditLine("apply b", changes), "two\nlines"] }));
+    await store.commit(change(2, { actions: ["apply d"] }));
     expect((await store.auditAfter(1, 1, { hasChanges: true })).records).toMatchObject([
-      { version: 2, what: "apply b", changes },
-      { version: 2, what: "two\nlines" },
+      { version: 2, action: "apply b", changes },
+      { version: 2, action: "two\nlines" },
     ]);
     const { records } = await store.auditAfter(0, 9);
     expect(records.map(({ version }) => version)).toEqual([1, 2, 2, 3]);
@@ -217,10 +217,10 @@ function commitContract(): void {
   test("audit reads omit the stored edits, and include changed fields only on request", async () => {
     const changes = [{ path: "spec.host", after: `"${"ä".repeat(30_000)}"` }];
     const sealedEdits = "k".repeat(64_000);
-    await store.commit(change(0, { what: [auditLine("apply ä", changes)], sealedEdits }));
-    await store.commit(change(1, { what: ["two\nlines"] }));
-    const first = { version: 1, atMs: 1000, who: "admin", what: "apply ä" };
-    const second = { ...first, version: 2, what: "two\nlines" };
+    await store.commit(change(0, { actions: [auditLine("apply ä", changes)], sealedEdits }));
+    await store.commit(change(1, { actions: ["two\nlines"] }));
+    const first = { version: 1, atMs: 1000, user: "admin", action: "apply ä" };
+    const second = { ...first, version: 2, action: "two\nlines" };
     expect(await store.audit(9)).toEqual([second, first]);
     expect((await store.auditAfter(0, 9)).records).toEqual([first, second]);
     const [whole, detail] = [{ ...first, changes }, { hasChanges: true }];
@@ -233,24 +233,24 @@ function commitContract(): void {
   });
 
   test("an audit search returns the newest matches and does not match changed fields", async () => {
-    const what = [auditLine("apply shop/a", [{ path: "spec.host" }])];
-    for (const [i, who] of ["ann", "ann", "bob"].entries())
-      await store.commit(change(i, { who, what }));
-    await store.commit(change(3, { who: "ann" }));
+    const actions = [auditLine("apply shop/a", [{ path: "spec.host" }])];
+    for (const [i, user] of ["ann", "ann", "bob"].entries())
+      await store.commit(change(i, { user, actions }));
+    await store.commit(change(3, { user: "ann" }));
     const versions = async (countMax: number, search: AuditSearch) =>
       (await store.audit(countMax, { ...search, hasChanges: true })).map(({ version }) => version);
-    expect(await versions(1, { who: "ann", text: "shop/" })).toEqual([2]);
-    expect(await versions(9, { who: "bob", text: "" })).toEqual([3]);
+    expect(await versions(1, { user: "ann", text: "shop/" })).toEqual([2]);
+    expect(await versions(9, { user: "bob", text: "" })).toEqual([3]);
     for (const text of ["spec.host", "SHOP", "%"]) expect(await versions(9, { text })).toEqual([]);
   });
 
   test("versions without audit lines are reported as retained and hide no later record", async () => {
-    for (const [i, what] of [[], [], ["apply c"], []].entries())
-      await store.commit(change(i, { what }));
+    for (const [i, actions] of [[], [], ["apply c"], []].entries())
+      await store.commit(change(i, { actions }));
     const [lines, versions]: [string[], number[]] = [[], []];
     for (let isLast = false; !isLast; ) {
       const span = await store.auditAfter(versions.at(-1) ?? 0, 1);
-      lines.push(...span.records.map(({ what }) => what));
+      lines.push(...span.records.map(({ action }) => action));
       for (const [from, to] of span.ranges) for (let at = from; at <= to; at++) versions.push(at);
       isLast = span.isLast;
     }
@@ -258,8 +258,10 @@ function commitContract(): void {
   });
 
   test("the audit log returns the actor and action, newest first", async () => {
-    await store.commit(change(0, { what: ["apply a", "apply b"], who: "ann" }));
-    expect(await store.audit(1)).toEqual([{ version: 1, atMs: 1000, who: "ann", what: "apply b" }]);
+    await store.commit(change(0, { actions: ["apply a", "apply b"], user: "ann" }));
+    expect(await store.audit(1)).toEqual([
+      { version: 1, atMs: 1000, user: "ann", action: "apply b" },
+    ]);
   });
 }
 
@@ -273,7 +275,7 @@ function accessContract(): void {
   });
   const changed = (parts: Partial<AccessChange> = {}): AccessChange => ({
     ...{ putOperators: [], removeOperators: [], removeTokens: [] },
-    ...{ who: "ann", what: [], atMs: 1000, ...parts },
+    ...{ user: "ann", actions: [], atMs: 1000, ...parts },
   });
 
   test("operators are stored, replaced and removed, and only an audited change raises the version", async () => {
@@ -285,12 +287,12 @@ function accessContract(): void {
     expect(await store.operators()).toEqual([operator("ann", "aa"), bob]);
     expect((await store.position()).version).toBe(0);
     await store.changeAccess(() =>
-      ok(changed({ removeOperators: ["ann"], what: ["revoke operator ann"], who: "bob" })),
+      ok(changed({ removeOperators: ["ann"], actions: ["revoke operator ann"], user: "bob" })),
     );
     expect(await store.operators()).toEqual([bob]);
     expect((await store.position()).version).toBe(1);
     expect(await store.audit(9)).toEqual([
-      { version: 1, atMs: 1000, who: "bob", what: "revoke operator ann" },
+      { version: 1, atMs: 1000, user: "bob", action: "revoke operator ann" },
     ]);
   });
 
@@ -319,7 +321,7 @@ function accessContract(): void {
 
   test("secrets are stored by name, replaced and removed, and appear in the state", async () => {
     const put = (name: string, sealed: string) =>
-      store.changeAccess(() => ok(changed({ putSecrets: [{ name, sealed }], what: [name] })));
+      store.changeAccess(() => ok(changed({ putSecrets: [{ name, sealed }], actions: [name] })));
     await put("b", "1");
     await put("a", "2");
     await put("b", "3");

@@ -102,7 +102,7 @@ export class SimulatedMesh {
 
   /** Returns false if the server is down. Throws if it rejects the documents. */
   async apply(documents: readonly unknown[]): Promise<boolean> {
-    const applied = await this.#server?.mesh.apply({ documents, who: "test", isDryRun: false });
+    const applied = await this.#server?.mesh.apply({ documents, user: "test", isDryRun: false });
     if (applied === undefined) return false;
     if (!applied.ok) throw new Error(JSON.stringify(applied.error));
     return true;

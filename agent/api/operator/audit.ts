@@ -12,29 +12,29 @@ export interface FieldChange {
 export interface AuditRecord {
   readonly version: number;
   readonly atMs: number;
-  readonly who: string;
+  readonly user: string;
   /** E.g. `apply VirtualService default/reviews`. */
-  readonly what: string;
+  readonly action: string;
   /**
    * The changed fields of a resource. Absent: the record is not about a resource.
    */
   readonly changes?: readonly FieldChange[];
 }
 
-/** GET /v1/audit?limit=&who=&text=&sinceMs= */
+/** GET /v1/audit?limit=&user=&text=&sinceMs= */
 export interface AuditFilter {
-  readonly who?: string | undefined;
-  /** A substring of `what`. */
+  readonly user?: string | undefined;
+  /** A substring of `action`. */
   readonly text?: string | undefined;
   readonly sinceMs?: number | undefined;
 }
 
 export const matchesAuditFilter = (
   record: AuditRecord,
-  { who, text, sinceMs }: AuditFilter,
+  { user, text, sinceMs }: AuditFilter,
 ): boolean =>
-  record.who === (who ?? record.who) &&
-  record.what.includes(text ?? "") &&
+  record.user === (user ?? record.user) &&
+  record.action.includes(text ?? "") &&
   record.atMs >= (sinceMs ?? 0);
 
 /**

@@ -88,7 +88,7 @@ export interface CertificatesPage {
 }
 
 export interface Author {
-  readonly who: string;
+  readonly user: string;
   readonly atMs: number;
   readonly version: number;
 }
@@ -171,7 +171,10 @@ export interface ChangePage extends Author {
   readonly nowMs: number;
   readonly diffs: readonly ResourceDiff[];
   /** Audit records that no diff covers. */
-  readonly records: readonly { readonly what: string; readonly changes: readonly FieldChange[] }[];
+  readonly records: readonly {
+    readonly action: string;
+    readonly changes: readonly FieldChange[];
+  }[];
   /** Number of audit lines omitted. */
   readonly omitted: number;
   /** Absent: `notes` gives the reason. */

@@ -206,8 +206,8 @@ export interface ServiceView {
   readonly changes: readonly {
     readonly version: number;
     readonly atMs: number;
-    readonly who: string;
-    readonly what: string;
+    readonly user: string;
+    readonly action: string;
   }[];
 }
 

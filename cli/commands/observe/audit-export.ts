@@ -32,7 +32,7 @@ interface ExportOptions extends ServerOptions {
 type Exported = AuditPage["records"][number];
 type Gap = AuditPage["missing"][number];
 
-const CSV_HEAD = "id,time,version,who,what,changes";
+const CSV_HEAD = "id,time,version,user,action,changes";
 
 export const addAuditExport: AddCommand = (audit, cli) => {
   const command = audit
@@ -150,8 +150,8 @@ function endsWithinLine(fd: number): boolean {
 const jsonLine = ({ id, atMs, ...rest }: Exported): string =>
   jsonText({ id, time: new Date(atMs).toISOString(), ...rest });
 
-const csvLine = ({ id, atMs, version, who, what, changes }: Exported): string =>
-  [id, new Date(atMs).toISOString(), `${version}`, who, what, changes ? jsonText(changes) : ""]
+const csvLine = ({ id, atMs, version, user, action, changes }: Exported): string =>
+  [id, new Date(atMs).toISOString(), `${version}`, user, action, changes ? jsonText(changes) : ""]
     .map(csvCell)
     .join(",");
 

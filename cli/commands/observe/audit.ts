@@ -20,7 +20,7 @@ const LIMIT_MAX = 1_000;
 
 interface AuditOptions extends OutputOptions, ServerOptions {
   readonly limit: number;
-  readonly who?: string;
+  readonly user?: string;
   readonly match?: string;
   readonly since?: string;
   readonly changes?: true;
@@ -32,7 +32,7 @@ export const addAudit: AddCommand = (program, cli) => {
     .summary("show the audit log, newest entry first")
     .enablePositionalOptions()
     .option("--limit <count>", "maximum number of entries, up to 1000", parseLimit, 50)
-    .option("--who <operator>", "show only this operator's entries")
+    .option("--user <operator>", "show only this operator's entries")
     .option("--match <text>", "show only entries that contain this text, such as `shop/`")
     .option(
       "--since <time>",
@@ -65,18 +65,18 @@ function parseLimit(text: string): number {
 }
 
 async function audit(cli: CommandContext, options: AuditOptions): Promise<void> {
-  const { who, match: text, since } = options;
+  const { user, match: text, since } = options;
   const sinceMs = since === undefined ? undefined : parseSince(since, cli.terminal.nowMs());
-  const filter = { who, text, sinceMs };
+  const filter = { user, text, sinceMs };
   const response = await clientOf(cli, options).audit(options.limit, filter);
   const { records } = response;
   await print(cli.terminal, options.output, records, () => ({
-    columns: ["time", "version", "who", "what"],
-    rows: records.flatMap(({ atMs, version, who, what, changes = [] }) => [
-      [new Date(atMs).toISOString().slice(0, 19), String(version), who, what],
+    columns: ["time", "version", "user", "action"],
+    rows: records.flatMap(({ atMs, version, user, action, changes = [] }) => [
+      [new Date(atMs).toISOString().slice(0, 19), String(version), user, action],
       ...(options.changes === true ? changes.map((one) => ["", "", "", changeText(one)]) : []),
     ]),
-    empty: (who ?? text ?? since) === undefined ? "nothing was changed yet" : "no record matches",
+    empty: (user ?? text ?? since) === undefined ? "nothing was changed yet" : "no record matches",
   }));
 }
 

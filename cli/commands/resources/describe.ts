@@ -78,7 +78,7 @@ async function describeResource(
     client.validate([resource]),
     client.audit(AUDIT_READ_MAX, { text: title }),
   ]);
-  const changes = records.filter(({ what }) => `${what} `.includes(` ${title} `));
+  const changes = records.filter(({ action }) => `${action} `.includes(` ${title} `));
   const description = { resource, problems, changes: changes.slice(0, CHANGES_MAX) };
   const { terminal } = cli;
   if (options.output === "table") terminal.out(await descriptionText(description));
@@ -106,11 +106,11 @@ async function descriptionText(description: {
 }): Promise<string> {
   const { resource, problems, changes } = description;
   const { problemText } = await import("../../../agent/api/problem-text.ts");
-  const rows = changes.map(({ atMs, version, who, what, changes: fields = [] }) => [
+  const rows = changes.map(({ atMs, version, user, action, changes: fields = [] }) => [
     new Date(atMs).toISOString().slice(0, 19),
     String(version),
-    who,
-    [what.split(" ")[0], ...fields.map(({ path }) => path)].join(" "),
+    user,
+    [action.split(" ")[0], ...fields.map(({ path }) => path)].join(" "),
   ]);
   const columns = ["time", "version", "operator", "change"];
   const sections = Object.entries({

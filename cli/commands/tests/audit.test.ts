@@ -30,7 +30,7 @@ const routes = (timeout: string, key: string) => ({
     ],
   },
 });
-const exported = (): { id: string; version: number; what: string }[] =>
+const exported = (): { id: string; version: number; action: string }[] =>
   readFileSync(file, "utf8")
     .trimEnd()
     .split("\n")
@@ -65,8 +65,8 @@ test("audit filters select by operator, text and time before the limit applies",
       (one: { version: number }) => one.version,
     );
   expect(await found("--match", "apply Virtual", "--limit", "1")).toEqual([2]);
-  expect(await found("--who", "admin", "--since", "1h")).toEqual([4, 3, 2, 1]);
-  expect(await found("--who", "adm")).toEqual([]);
+  expect(await found("--user", "admin", "--since", "1h")).toEqual([4, 3, 2, 1]);
+  expect(await found("--user", "adm")).toEqual([]);
   expect(await found("--since", "2999-01-01")).toEqual([]);
   expect((await meshctl("audit", "--since", "yesterday")).exitCode).toBe(2);
 });
@@ -98,7 +98,7 @@ test("an export reports dropped versions and fails, and rejects a cursor from an
   });
   expect(exported()).toHaveLength(304 + 10_001);
   const csv = (await meshctl("audit", "export", "--format", "csv")).out.split("\n");
-  expect([csv.length, csv[0]]).toEqual([10_002, "id,time,version,who,what,changes"]);
+  expect([csv.length, csv[0]]).toEqual([10_002, "id,time,version,user,action,changes"]);
   expect(csv[1]).toEndWith(`"157","test","'=1+1,""  ",""`);
   expect((await meshctl("audit", "export", "--after", "1.1")).err).toContain(
     "was its store restored?",
@@ -116,7 +116,7 @@ test("versions without records are not a gap, and a line truncated by a crash lo
     err: expect.stringMatching(/^exported 1 .*\.162$/),
   });
   const last = readFileSync(file, "utf8").trimEnd().split("\n").at(-1) ?? "";
-  expect(JSON.parse(last)).toMatchObject({ what: "between" });
+  expect(JSON.parse(last)).toMatchObject({ action: "between" });
 });
 
 test("churn of hosts evicts no operator's record, and the export reports the lost ones once", async () => {
@@ -132,7 +132,7 @@ test("churn of hosts evicts no operator's record, and the export reports the los
     readFileSync(`${file}.cursor`, "utf8").trim(),
   );
   const lines = resumed.out.split("\n");
-  expect(lines.slice(0, 3).map((line) => JSON.parse(line).what)).toEqual([
+  expect(lines.slice(0, 3).map((line) => JSON.parse(line).action)).toEqual([
     applied,
     applied,
     "ready",

@@ -34,7 +34,7 @@ test("describe shows a resource's spec, and only its own changes", async () => {
   expect(out).toContain("\n  serviceAccount: web\n");
   expect(out).toContain("Warnings:\n  none");
   const { changes } = JSON.parse((await run("describe workload web -o json")).out);
-  expect(changes).toMatchObject([{ what: "apply Workload default/web" }]);
+  expect(changes).toMatchObject([{ action: "apply Workload default/web" }]);
 });
 
 test("describe shows the server's current warnings", async () => {

@@ -146,8 +146,8 @@ test("a tap needs the namespace's tap role, is audited, and ends when the role i
   const { ticket } = (await post(ann, "", { ...START, method: "PUT" })).body;
   const [record] = (await mesh.request<AuditResponse>("GET", "/v1/audit")).body.records;
   expect(record).toMatchObject({
-    who: "ann",
-    what: expect.stringMatching(/^tap web.default.mesh .*PUT/),
+    user: "ann",
+    action: expect.stringMatching(/^tap web.default.mesh .*PUT/),
   });
   expect((await post(ann, "/calls", { ticket })).status).toBe(200);
   expect(taps.at(-1)?.holder).not.toBe(taps[0]?.holder);

@@ -114,7 +114,7 @@ test("a writer undoes changes only in its namespace, and the audit never shows t
   await mesh.apply([policy("c", {}, "shop")]);
   expect(await undo()).toBe(200);
   const gone = await view<ResourcePage>("resource?kind=AuthorizationPolicy&namespace=shop&name=c");
-  expect([gone.body.stored, gone.body.changes.map(({ who }) => who)]).toEqual([
+  expect([gone.body.stored, gone.body.changes.map(({ user }) => user)]).toEqual([
     undefined,
     ["ci", "admin"],
   ]);

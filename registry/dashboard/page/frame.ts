@@ -155,7 +155,7 @@ export class Frame {
         h("span", {}, this.#hosts, this.#version),
         this.#pause(),
       ),
-      h("span", { class: "who" }, session.operator),
+      h("span", { class: "operator-name" }, session.operator),
       out,
     );
   }

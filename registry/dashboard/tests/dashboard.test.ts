@@ -400,10 +400,10 @@ describe("a service", () => {
       "VirtualService default/shop",
       "Workload default/shop",
     ]);
-    expect(view.changes.map(({ what, who }) => `${who}: ${what}`)).toContain(
+    expect(view.changes.map(({ action, user }) => `${user}: ${action}`)).toContain(
       "admin: apply VirtualService default/shop",
     );
-    expect(view.changes.map(({ what }) => what)).not.toContain(
+    expect(view.changes.map(({ action }) => action)).not.toContain(
       "apply AuthorizationPolicy default/others",
     );
   });

@@ -152,7 +152,7 @@ test("policies and routes show their effect, their author and their matches", as
   for (const name of ["cart", "orders"])
     expect(await titles(name)).not.toContain("istio-system/rooted");
   expect(await titles("orders")).not.toContain("default/target");
-  expect(new Set(policies.map(({ author }) => author?.who))).toEqual(new Set(["admin"]));
+  expect(new Set(policies.map(({ author }) => author?.user))).toEqual(new Set(["admin"]));
   expect((await resource("AuthorizationPolicy", "typo")).stored?.warnings.join()).toContain(
     "did you mean `app: orders`",
   );

@@ -74,10 +74,10 @@ export class ChangeIndex {
 /** `records`: oldest first. */
 function changesOf(records: readonly AuditRecord[]): IndexedChange[] {
   return [...Map.groupBy(records, ({ version }) => version)].map(([version, all]) => {
-    const { who, atMs } = all[0] as AuditRecord;
+    const { user, atMs } = all[0] as AuditRecord;
     // A copy, because a substring would keep the whole stored record in memory.
-    const lines = all.map(({ what }) => Buffer.from(what.slice(0, LINE_CHARS_MAX)).toString());
-    return { version, who, atMs, lines, isRoutine: isRoutine({ who, what: lines }) };
+    const lines = all.map(({ action }) => Buffer.from(action.slice(0, LINE_CHARS_MAX)).toString());
+    return { version, user, atMs, lines, isRoutine: isRoutine({ user, actions: lines }) };
   });
 }
 
@@ -86,7 +86,7 @@ const ROW_LINES_MAX = 3;
 /** The table row for a change. It has the first few of the lines in `first`. */
 export const changeRow = (change: IndexedChange, first = change.lines): ChangeRow => ({
   version: change.version,
-  who: change.who,
+  user: change.user,
   atMs: change.atMs,
   lines: first.slice(0, ROW_LINES_MAX),
   lineCount: change.lines.length,

@@ -58,7 +58,7 @@ export async function changesPage(
   const found = all
     .values()
     .filter((one) => one.version < before && (isAll || !one.isRoutine))
-    .filter(({ who, lines }) => has(who) || lines.some(has))
+    .filter(({ user, lines }) => has(user) || lines.some(has))
     .take(PAGE_CHANGES + 1)
     .toArray();
   return {
@@ -67,7 +67,7 @@ export async function changesPage(
     oldestVersion: all.at(-1)?.version,
     changes: found
       .slice(0, PAGE_CHANGES)
-      .map((one) => changeRow(one, has(one.who) ? one.lines : one.lines.filter(has))),
+      .map((one) => changeRow(one, has(one.user) ? one.lines : one.lines.filter(has))),
     hasOlder: found.length > PAGE_CHANGES,
   };
 }
@@ -79,21 +79,23 @@ export async function changePage(
 ): Promise<ChangePage | undefined> {
   const change = await readChange(version, deps);
   if (change === undefined) return undefined;
-  const { who, atMs } = change.records[0] as AuditRecord;
+  const { user, atMs } = change.records[0] as AuditRecord;
   let chars = 0;
   const edits = change.edits.slice(0, LISTED_MAX).filter(({ before, after }, i) => {
     chars += JSON.stringify([before, after]).length;
     return i === 0 || chars <= DIFFED_CHARS_MAX;
   });
   const diffed = new Set(edits.map(({ subject }) => titleOf(subject)));
-  const others = change.records.filter(({ what }) => !diffed.has(what.replace(RESOURCE_LINE, "")));
+  const others = change.records.filter(
+    ({ action }) => !diffed.has(action.replace(RESOURCE_LINE, "")),
+  );
   return {
     nowMs: deps.clock.wallMs(),
     version,
-    who,
+    user,
     atMs,
     diffs: edits.map(diffOf),
-    records: others.slice(0, LISTED_MAX).map(({ what, changes = [] }) => ({ what, changes })),
+    records: others.slice(0, LISTED_MAX).map(({ action, changes = [] }) => ({ action, changes })),
     omitted: Math.max(0, others.length - LISTED_MAX),
     ...undoOf(change, await deps.store.state()),
   };
@@ -122,7 +124,7 @@ const NEEDS_ADMIN =
 function undoOf(change: RecordedChange, state: MeshState): Pick<ChangePage, "undo" | "notes"> {
   const { id, edits, records } = change;
   if (edits.length === 0) {
-    const reason = records.some(({ what }) => RESOURCE_LINE.test(what))
+    const reason = records.some(({ action }) => RESOURCE_LINE.test(action))
       ? "The server has not kept the resources of this change: it is too large or too old. Apply your earlier files."
       : "`meshctl undo` restores resources, and this change wrote none.";
     return { notes: [reason] };

@@ -136,6 +136,6 @@ function authors(
       document.kind === "Rollout"
         ? changes.find((one) => one.version <= revision && one.lines.includes(line))
         : byVersion.get(revision);
-    return change && { who: change.who, atMs: change.atMs, version: change.version };
+    return change && { user: change.user, atMs: change.atMs, version: change.version };
   };
 }

@@ -139,10 +139,10 @@ function changesOf(
     titles.add(`${kind} ${namespace}/${name}`);
   return changes
     .values()
-    .flatMap(({ version, atMs, who, lines }) =>
+    .flatMap(({ version, atMs, user, lines }) =>
       lines
         .filter((what) => titles.has(what.slice(what.indexOf(" ") + 1)))
-        .map((what) => ({ version, atMs, who, what }))
+        .map((action) => ({ version, atMs, user, action }))
         .reverse(),
     )
     .take(CHANGES_MAX)

@@ -79,7 +79,7 @@ const operatorBody = z
 const extendBody = z.strictObject({ ttlSeconds });
 
 export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDeps) {
-  const byOf = (who: string) => ({ who, atMs: clock.wallMs() });
+  const byOf = (user: string) => ({ user, atMs: clock.wallMs() });
   return new Hono<OperatorEnv>()
     .get("/v1/operators", async (c) => {
       const operators = (await store.operators()).map(viewOf);

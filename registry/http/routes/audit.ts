@@ -17,13 +17,13 @@ export const PAGE_VERSIONS_MAX = 100;
 export function auditRoutes({ store }: { readonly store: Store }) {
   return new Hono<OperatorEnv>()
     .get("/v1/audit", async (c) => {
-      const { limit: limitText = "100", who, text, sinceMs = "0" } = c.req.query();
+      const { limit: limitText = "100", user, text, sinceMs = "0" } = c.req.query();
       const limit = Number(limitText);
       if (!Number.isInteger(limit) || limit < 1 || limit > AUDIT_LIMIT_MAX)
         return refuse(c, 400, "invalid_limit", `limit must be from 1 to ${AUDIT_LIMIT_MAX}`);
       if (!/^\d{1,15}$/.test(sinceMs))
         return refuse(c, 400, "invalid_since", "sinceMs must be milliseconds since 1970");
-      const newest = await store.audit(limit, { who, text, hasChanges: true });
+      const newest = await store.audit(limit, { user, text, hasChanges: true });
       const records = newest.filter((one) => matchesAuditFilter(one, { sinceMs: Number(sinceMs) }));
       return c.json({ records } satisfies AuditResponse);
     })

@@ -69,7 +69,7 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
       if (!body.ok) return body.error;
       const name = c.req.param("name");
       if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
-      const by = { who: c.get("operator"), atMs: clock.wallMs() };
+      const by = { user: c.get("operator"), atMs: clock.wallMs() };
       const checked = checkCredential(body.value, by.atMs);
       if (!checked.ok) return refuse(c, 400, "invalid_credential", checked.error);
       const { warnings, ...checkedParts } = checked.value;
@@ -89,11 +89,11 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
     .post("/v1/secrets/:name/order", bounded(BODY_BYTES_MAX), (c) => order(c, deps))
     .delete("/v1/secrets/:name", async (c) => {
       const name = c.req.param("name");
-      const by = { who: c.get("operator"), atMs: clock.wallMs() };
+      const by = { user: c.get("operator"), atMs: clock.wallMs() };
       const deleted = await mesh.changeAccess<"not_found">(({ secrets }) => {
         const removeSecrets = allOf(name, secrets);
         if (removeSecrets.length === 0) return err("not_found");
-        return ok({ ...NOTHING, removeSecrets, what: [`delete secret ${name}`], ...by });
+        return ok({ ...NOTHING, removeSecrets, actions: [`delete secret ${name}`], ...by });
       });
       if (deleted.ok) return c.json({});
       return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
@@ -110,7 +110,7 @@ const TOO_MANY = [
 const DELETED = ["conflict", "another operator deleted it meanwhile"] as const;
 
 interface By {
-  readonly who: string;
+  readonly user: string;
   readonly atMs: number;
 }
 
@@ -140,8 +140,8 @@ async function replace(
       return err("too_many");
     // An existing certificate stays in use until the ordered one arrives.
     const removeSecrets = before.filter((one) => one !== secretOf(name));
-    const what = [`${isNew ? "create" : "replace"} secret ${name}`];
-    return ok({ ...NOTHING, removeSecrets, putSecrets: [secret], what, ...by });
+    const actions = [`${isNew ? "create" : "replace"} secret ${name}`];
+    return ok({ ...NOTHING, removeSecrets, putSecrets: [secret], actions, ...by });
   });
   return put.ok ? ok(isNew) : put;
 }
@@ -166,7 +166,7 @@ async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promi
     });
   }
   const { authorities } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
-  const by = { who: c.get("operator"), atMs: clock.wallMs() };
+  const by = { user: c.get("operator"), atMs: clock.wallMs() };
   const sealed = secretCodec.seal(orderOf(name), {
     ...wanted,
     server,

@@ -87,12 +87,12 @@ export function oidcRoutes(deps: OidcRoutesDeps) {
       const removed = await mesh.changeAccess<"none">(({ secrets }) => {
         const removeSecrets = secrets.filter(isLoginSecret).map(({ name }) => name);
         if (removeSecrets.length === 0) return err("none");
-        const what = ["remove the OpenID provider with its bindings and sessions"];
+        const actions = ["remove the OpenID provider with its bindings and sessions"];
         return ok({
           ...NO_CHANGE,
           removeSecrets,
-          who: c.get("operator"),
-          what,
+          user: c.get("operator"),
+          actions,
           atMs: clock.wallMs(),
         });
       });
@@ -137,8 +137,8 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
       ...NO_CHANGE,
       putSecrets: [userSessions.sealProvider(provider)],
       removeSecrets: ended.map(({ key }) => key),
-      who: c.get("operator"),
-      what: [
+      user: c.get("operator"),
+      actions: [
         `set the OpenID provider ${wanted.issuer}, client ${wanted.clientId}, groups claim ${wanted.groupsClaim}`,
       ],
       atMs: clock.wallMs(),
@@ -169,8 +169,8 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
     return ok({
       ...NO_CHANGE,
       putSecrets: [userSessions.sealProvider({ ...before, bindings })],
-      who: c.get("operator"),
-      what: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
+      user: c.get("operator"),
+      actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
       atMs: clock.wallMs(),
     });
   });
@@ -208,15 +208,15 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   const done = await mesh.changeAccess<"not_found">(({ secrets, tokens }) => {
     const atMs = clock.wallMs();
     const ended = userSessions.sessionsIn(secrets).filter((one) => one.name === name);
-    const { removeTokens, what } = revokeJoinTokensOf(name, tokens, atMs);
+    const { removeTokens, actions } = revokeJoinTokensOf(name, tokens, atMs);
     if (!name.startsWith("oidc:") || ended.length + removeTokens.length + made.length === 0)
       return err("not_found");
     return ok({
       ...NO_CHANGE,
       removeTokens,
       removeSecrets: ended.map(({ key }) => key),
-      who: c.get("operator"),
-      what: [`end the sessions of ${name}`, ...what],
+      user: c.get("operator"),
+      actions: [`end the sessions of ${name}`, ...actions],
       atMs,
     });
   });

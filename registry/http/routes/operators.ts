@@ -128,7 +128,7 @@ async function applyAs(
 ): Promise<Response> {
   const isDryRun = c.req.query("dryRun") === "1";
   const isForced = c.req.query("force") === "1";
-  const [who, roles] = [c.get("operator"), c.get("roles")];
+  const [user, roles] = [c.get("operator"), c.get("roles")];
   // A reader's dry run is only a diff, so a role warning for each resource would be noise.
   const isUnchecked = isAdmin(roles)
     ? isForced
@@ -137,7 +137,7 @@ async function applyAs(
   const isByWriter = check !== undefined && !isAdmin(roles);
   const applied = await deps.mesh.apply({
     ...change,
-    who,
+    user,
     isDryRun,
     isForced,
     check,
@@ -147,7 +147,7 @@ async function applyAs(
   if (!applied.ok) return refuseChange(c, applied.error);
   if (isByWriter && !isDryRun)
     deps.limits.wrote(
-      who,
+      user,
       applied.value.results.filter((one) => one.change !== "unchanged").length,
     );
   return c.json(applied.value satisfies ApplyResponse);

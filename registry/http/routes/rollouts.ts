@@ -30,11 +30,11 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
       const request = await readOperatorsBody(c, body);
       if (!request.ok) return request.error;
       const { namespace, name } = c.req.param();
-      const who = c.get("operator");
+      const user = c.get("operator");
       let status: RolloutStatus | undefined;
       let problem = "conflict with a concurrent change: try again";
       const steer: RolloutUpdate = (spec, before) => {
-        const wanted = { spec, status: before, who, nowMs: clock.wallMs() };
+        const wanted = { spec, status: before, user, nowMs: clock.wallMs() };
         const next = applyRolloutAction(request.value.action, wanted);
         if (!next.ok) problem = next.error;
         status = next.ok ? next.value : undefined;
@@ -42,7 +42,7 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
       };
       const done = await mesh.updateRollout(
         `${namespace}/${name}`,
-        who,
+        user,
         steer,
         writerCheck(c.get("roles")),
       );

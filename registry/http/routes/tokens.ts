@@ -68,7 +68,7 @@ async function create(c: Context<OperatorEnv>, deps: AccessRoutesDeps): Promise<
     {
       servers: servers(),
       caSha256: issuer.caSha256,
-      who: c.get("operator"),
+      user: c.get("operator"),
       nowMs: clock.wallMs(),
       existingAccounts: (await store.host(host))?.serviceAccounts ?? [],
     },
@@ -94,9 +94,9 @@ async function revoke(
   id: string,
   { store, mesh, clock }: AccessRoutesDeps,
 ): Promise<Response> {
-  const who = c.get("operator");
+  const user = c.get("operator");
   const expels = c.req.query("expel") === "1";
-  const revoked = await mesh.changeAccess(revokeToken(id, { who, atMs: clock.wallMs() }));
+  const revoked = await mesh.changeAccess(revokeToken(id, { user, atMs: clock.wallMs() }));
   const isMember = ({ group }: HostRecord): boolean => group?.tokenId === id;
   const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
   if (!revoked.ok && !(expels && names.length > 0))
@@ -105,7 +105,7 @@ async function revoke(
     });
   if (!expels) return c.json({ remaining: names } satisfies RevokeTokenResponse);
   const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);
-  const expelled = await mesh.changeHosts(who, removeHostsWhere(reasonOf));
+  const expelled = await mesh.changeHosts(user, removeHostsWhere(reasonOf));
   if (expelled.ok) return c.json({ remaining: [], expelled: names } satisfies RevokeTokenResponse);
   return refuse(c, 409, expelled.error.code, "the token is revoked, but its hosts still remain", {
     next: "run the same command again",

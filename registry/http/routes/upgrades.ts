@@ -60,11 +60,11 @@ export function upgradeRoutes({ hub, mesh, edges, clock }: UpgradeRoutesDeps) {
     .post("/v1/upgrades", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, ordersBody);
       if (!body.ok) return body.error;
-      const what = auditLines(body.value.orders);
-      const change = { putOperators: [], removeOperators: [], removeTokens: [], what };
-      if (what.length > 0)
+      const actions = auditLines(body.value.orders);
+      const change = { putOperators: [], removeOperators: [], removeTokens: [], actions };
+      if (actions.length > 0)
         await mesh.changeAccess(() =>
-          ok({ ...change, who: c.get("operator"), atMs: clock.wallMs() }),
+          ok({ ...change, user: c.get("operator"), atMs: clock.wallMs() }),
         );
       return c.json(await relay(hub, body.value.orders));
     })

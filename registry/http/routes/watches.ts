@@ -85,13 +85,13 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       if (!body.ok) return body.error;
       const plan = permittedPlan(c, deps, body.value);
       if (!plan.ok) return plan.error;
-      const [who, atMs] = [c.get("operator"), clock.wallMs()];
-      const waitMs = limits.write(who);
+      const [user, atMs] = [c.get("operator"), clock.wallMs()];
+      const waitMs = limits.write(user);
       if (waitMs > 0) return tooSoon(c, waitMs, "too many tap or log requests by this operator");
       const { target, side } = plan.value;
       const request = { ...body.value, side };
-      const change = { putOperators: [], removeOperators: [], removeTokens: [], who, atMs };
-      await mesh.changeAccess(() => ok({ ...change, what: [auditLine(target, request)] }));
+      const change = { putOperators: [], removeOperators: [], removeTokens: [], user, atMs };
+      await mesh.changeAccess(() => ok({ ...change, actions: [auditLine(target, request)] }));
       const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
       const response = { ticket: vault.seal(sealOf(c), ticket), target, side };
       const warnings = plan.value.warnings();

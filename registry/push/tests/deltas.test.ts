@@ -133,8 +133,8 @@ test("reports of several hosts share one version, and an unknown host fails alon
   expect(world.hub.latest?.position.version).toBe(before + 1);
   expect(world.hub.latest?.facts.endpointsOf("web.shop.mesh")).toHaveLength(HOSTS.length);
   expect((await world.store.audit(1))[0]).toMatchObject({
-    who: "host/*",
-    what: "shop/web is ready on host d",
+    user: "host/*",
+    action: "shop/web is ready on host d",
   });
 });
 
@@ -251,7 +251,7 @@ fullTierTest()(
       ];
       const applied = await world.mesh.apply({
         documents,
-        who: "bob",
+        user: "bob",
         isDryRun: false,
         isByWriter: true,
       });

@@ -215,8 +215,8 @@ async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promis
   if (kind === "remove") {
     const { document } = pick(...(await world.store.state()).resources);
     if (document.metadata.name === "filler") return false;
-    const removal = { put: [], remove: [keyOf(document)], putHosts: [], what: ["remove"] };
-    const expected = await oracle.mesh.change({ who: "ann", isDryRun: true }, () => removal);
+    const removal = { put: [], remove: [keyOf(document)], putHosts: [], actions: ["remove"] };
+    const expected = await oracle.mesh.change({ user: "ann", isDryRun: true }, () => removal);
     expect(verdictOf(await mesh.remove(keyOf(document), "ann"))).toEqual(verdictOf(expected));
   } else if (kind === "host") {
     const labels = configureHost(host, () => ({ labels: { zone: pick("a", "b") } }));

@@ -29,7 +29,7 @@ async function store(documents: readonly ResourceDocument[]): Promise<void> {
   const committed = await opened.commit({
     ...{ expectVersion: version, put: documents, remove: [], putHosts: [], removeHosts: [] },
     ...{ putDiscovered: [], removeDiscovered: [], putAllocations: [] },
-    ...{ who: "a newer server", what: ["apply"], atMs: 0 },
+    ...{ user: "a newer server", actions: ["apply"], atMs: 0 },
   });
   expect(committed.ok).toBe(true);
   await opened.close();

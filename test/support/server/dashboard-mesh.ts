@@ -108,7 +108,7 @@ export async function addAbsentHosts(mesh: ReportingMesh, count: number): Promis
   }));
   await store.commit({
     ...{ put: [], remove: [], putHosts, removeHosts: [], putAllocations: [], putDiscovered: [] },
-    ...{ removeDiscovered: [], who: "test", what: ["add hosts"], atMs: Date.now() },
+    ...{ removeDiscovered: [], user: "test", actions: ["add hosts"], atMs: Date.now() },
     expectVersion: (await store.position()).version,
   });
   await store.close();

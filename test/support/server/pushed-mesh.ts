@@ -57,7 +57,7 @@ export class PushedMesh {
   }
 
   apply(documents: readonly unknown[], isDryRun = false) {
-    return this.mesh.apply({ documents, who: "ann", isDryRun });
+    return this.mesh.apply({ documents, user: "ann", isDryRun });
   }
 
   /** Advances time until all debounce delays have ended and all agents have replied. */

@@ -70,7 +70,7 @@ export class ReportingMesh {
   async changeStore(
     versions: number,
     linesOf: (i: number) => readonly string[],
-    who = "test",
+    user = "test",
     putDiscovered: readonly DiscoveredService[] = [],
   ): Promise<void> {
     const store = new SqliteStore({
@@ -81,7 +81,7 @@ export class ReportingMesh {
     for (let i = 0; i < versions; i++)
       await store.commit({
         ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
-        ...{ who, what: linesOf(i), atMs: Date.now() },
+        ...{ user, actions: linesOf(i), atMs: Date.now() },
         ...{ putDiscovered, removeDiscovered: [], expectVersion: version + i },
       });
     await store.close();

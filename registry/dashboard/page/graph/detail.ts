@@ -154,15 +154,15 @@ export class Detail {
         : h(
             "ol",
             { class: "plain changes" },
-            ...view.changes.map(({ version, atMs, who, what }) =>
+            ...view.changes.map(({ version, atMs, user, action }) =>
               h(
                 "li",
                 {},
-                h("span", { class: "mono" }, changeLink({ version }, what)),
+                h("span", { class: "mono" }, changeLink({ version }, action)),
                 h(
                   "span",
                   { class: "notes" },
-                  `version ${version}, by ${who}, ${agoText(atMs, nowMs)}`,
+                  `version ${version}, by ${user}, ${agoText(atMs, nowMs)}`,
                 ),
               ),
             ),

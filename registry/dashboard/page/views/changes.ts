@@ -45,7 +45,7 @@ export const changeTable = (nowMs: () => number, empty: string): Table<ChangeRow
     columns: [
       { title: "Version", cell: (one) => h("span", { class: "word" }, changeLink(one)) },
       { title: "Change", cell: linesCell },
-      { title: "Author", cell: (one) => one.who },
+      { title: "Author", cell: (one) => one.user },
       { title: "Time", cell: (one) => when(one.atMs, nowMs()) },
     ],
     keyOf: ({ version }) => String(version),
@@ -112,16 +112,16 @@ const changeDetail = (): Source<ChangePage> => ({
   url: (params) => dataUrl("change", { version: params.get("version") }),
   everyMs: 60_000,
   controls: backLink("changes", "All changes"),
-  show: ({ version, who, atMs, nowMs, diffs, records, omitted, undo, notes }) => [
+  show: ({ version, user, atMs, nowMs, diffs, records, omitted, undo, notes }) => [
     h("h2", { class: "titled" }, `Version ${version}`),
-    facts({ Author: who, Time: twoLines(when(atMs, nowMs), utcText(atMs)) }),
+    facts({ Author: user, Time: twoLines(when(atMs, nowMs), utcText(atMs)) }),
     h("h2", {}, undo === undefined ? "No command undoes this" : "Undo"),
     undo === undefined ? undefined : copyable(undo, "The command that undoes this change"),
     remarks(notes),
     ...diffs.map(diffSection),
     records.length === 0 ? undefined : h("h2", {}, "Audit"),
     remarks([
-      ...records.map(({ what, changes }) => [what, ...changes.map(fieldText)].join("\n")),
+      ...records.map(({ action, changes }) => [action, ...changes.map(fieldText)].join("\n")),
       omitted > 0 ? `${omitted} more lines: see \`meshctl audit\`.` : undefined,
     ]),
   ],

@@ -48,7 +48,7 @@ export const POLICIES: ViewKind = {
 };
 
 const authorCell = (author: Author | undefined, nowMs: number): Child =>
-  author ? twoLines(author.who, changeLink(author, when(author.atMs, nowMs))) : "not recorded";
+  author ? twoLines(author.user, changeLink(author, when(author.atMs, nowMs))) : "not recorded";
 
 function policyList(): Source<PoliciesPage> {
   let nowMs = 0;
@@ -86,7 +86,7 @@ function policyList(): Source<PoliciesPage> {
         one.kind,
         one.effect,
         one.matches,
-        one.author?.who,
+        one.author?.user,
         one.isEmpty ? NO_MATCH : "",
       ].join(" "),
     healthOf: ({ isEmpty }) => (isEmpty ? "degraded" : "ok"),
