@@ -36,7 +36,7 @@ import { DEAD_TOKEN_RETENTION_MS, hostOfUse, keyOf, keyText, UNDO_CHANGES_MAX } 
  * lines.
  */
 export const AUDIT_RECORDS_MAX = 10_000;
-const SCHEMA_VERSION = 3;
+const SCHEMA_VERSION = 4;
 
 const SCHEMA = `
 create table position (id integer primary key check (id = 0), epoch integer not null, version integer not null) strict;
