@@ -22,6 +22,6 @@ function refuseRoot({ stateDir }: AgentOptions): void {
   if (process.getuid?.() !== 0 || owner === 0) return;
   throw Object.assign(
     new Error(`the agent must not run as root: ${stateDir} belongs to the user with uid ${owner}`),
-    { next: "start the service: systemctl start ironmesh-agent" },
+    { hint: "start the service: systemctl start ironmesh-agent" },
   );
 }

@@ -177,7 +177,7 @@ test("join prints the joined host, or the error and the next step", async () => 
     Promise.resolve(
       token === "im1.good"
         ? { ok: true as const, value: { host: "db-1", trustDomain: "mesh.local" } }
-        : { ok: false as const, error: { message: "the token was used", next: "ask for another" } },
+        : { ok: false as const, error: { message: "the token was used", hint: "ask for another" } },
     );
   const good = await meshctl(["join", "-", "--no-check"], {
     stdin: "im1.good\n",
@@ -231,7 +231,7 @@ test("join --run starts the agent with the same state directory, only after a su
     ran.push("join");
     return isWelcome
       ? ({ ok: true, value: { host: "vm1", trustDomain: "mesh.local" } } as const)
-      : ({ ok: false, error: { message: "the token was used", next: "" } } as const);
+      : ({ ok: false, error: { message: "the token was used", hint: "" } } as const);
   };
   const agent = async ({ stateDir }: { stateDir: string }) => void ran.push(`agent ${stateDir}`);
   const words = ["join", "im1.x", "--run", "--no-check", "--state-dir", "/srv/mesh"];
@@ -243,7 +243,7 @@ test("join --run starts the agent with the same state directory, only after a su
 
 test("an unavailable store is reported with a next step, not as an internal error", async () => {
   class StoreUnavailable extends Error {
-    readonly next = "start Consul";
+    readonly hint = "start Consul";
   }
   const server = () => Promise.reject(new StoreUnavailable("Consul cannot be reached"));
   expect(await meshctl(["server", "--registry", "consul"], { programs: { server } })).toMatchObject(

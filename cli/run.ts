@@ -143,19 +143,19 @@ export async function reportFailure(error: unknown, terminal: Terminal): Promise
   const { red } = await colours(terminal.isColour);
   if (error instanceof CommandFailure) {
     terminal.err(`${red("error:")} ${cleanLines(error.message)}`);
-    if (error.next !== undefined) terminal.err(cleanLines(error.next));
+    if (error.hint !== undefined) terminal.err(cleanLines(error.hint));
     return error.exitCode;
   }
   if (error instanceof Error && !isBug(error)) {
     terminal.err(`${red("error:")} ${cleanLines(error.message)}`);
-    if ("next" in error) terminal.err(cleanLines(String(error.next)));
+    if ("hint" in error) terminal.err(cleanLines(String(error.hint)));
   } else terminal.err(`${red("bug:")} ${stackOf(error)}`);
   return EXIT_FAILED;
 }
 
 /**
- * A plain Error, or one with `code` or `next`, describes a problem of this host. TypeErrors and the
+ * A plain Error, or one with `code` or `hint`, describes a problem of this host. TypeErrors and the
  * like are our bugs.
  */
 const isBug = (error: Error): boolean =>
-  error.constructor !== Error && !("code" in error) && !("next" in error);
+  error.constructor !== Error && !("code" in error) && !("hint" in error);

@@ -221,7 +221,7 @@ test("a reused token, another host's token and a wrong identity are rejected", a
   const { csrPem: csr } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-2"));
   const twice = await apiRequest(registry, "POST", "/v1/join", { secret, host: "vm-2", csr });
   expect([twice.status, twice.body.error.code]).toEqual([403, "token_used"]);
-  expect(twice.body.error.next).toContain("meshctl token create");
+  expect(twice.body.error.hint).toContain("meshctl token create");
 });
 
 test("a CSR is denied outside the host's grant, or without the host's own certificate", async () => {

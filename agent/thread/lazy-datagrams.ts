@@ -67,7 +67,7 @@ export class LazyDatagrams {
     if (!this.#hasWarned && this.#config.index === 0)
       this.#log.warn(
         "mesh UDP encryption is unsupported under Deno: only datagrams to services outside the mesh are sent, others are dropped (cannot_seal)",
-        { next: "run the Bun build on hosts that serve a UDP port or call one of the mesh" },
+        { hint: "run the Bun build on hosts that serve a UDP port or call one of the mesh" },
       );
     this.#hasWarned = true;
   }

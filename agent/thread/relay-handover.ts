@@ -116,9 +116,9 @@ export class RelayHandover {
     metrics.counter("ironmesh_connections_lost_total", { reason }).add(count);
     if (loop.nowMs() - this.#warnedMs < WARN_EVERY_MS) return;
     this.#warnedMs = loop.nowMs();
-    const next =
+    const hint =
       "see ironmesh_connections_lost_total and /usr/share/doc/ironmesh/docs/operations/upgrading.md";
-    log.warn("failed to resume a TCP connection: it was reset", { reason, next });
+    log.warn("failed to resume a TCP connection: it was reset", { reason, hint });
   }
 
   #storeFor(plane: DataPlane, notifySocket: string): StoreRelays {

@@ -6,14 +6,14 @@ export const EXIT_USAGE = 2;
 export class CommandFailure extends Error {
   readonly exitCode: number;
   /** The remedy, printed on its own line. */
-  readonly next: string | undefined;
+  readonly hint: string | undefined;
 
-  constructor(message: string, next?: string, exitCode = EXIT_FAILED) {
+  constructor(message: string, hint?: string, exitCode = EXIT_FAILED) {
     super(message);
     this.exitCode = exitCode;
-    this.next = next;
+    this.hint = hint;
   }
 }
 
-export const usage = (message: string, next?: string): CommandFailure =>
-  new CommandFailure(message, next, EXIT_USAGE);
+export const usage = (message: string, hint?: string): CommandFailure =>
+  new CommandFailure(message, hint, EXIT_USAGE);

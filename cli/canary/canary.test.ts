@@ -148,7 +148,7 @@ async function upgrade(
       },
     },
     client: servers === undefined ? clientOf() : severalServers(servers.map(clientOf)),
-  }).catch((cause: Error & { next: string }) => `${cause.message}\n${cause.next}`);
+  }).catch((cause: Error & { hint: string }) => `${cause.message}\n${cause.hint}`);
   return [failure, Object.values(states).join()];
 }
 

@@ -113,7 +113,7 @@ export async function readFacts(
 const late = (): Result<never, NotChecked> =>
   err({
     why: `no answer within ${PROBE_TIMEOUT_MS} ms`,
-    next: "run `meshctl check` again; if this persists, check this host's load",
+    hint: "run `meshctl check` again; if this persists, check this host's load",
   });
 
 /**
@@ -139,7 +139,7 @@ const probed = <T>(ms: number, probe: () => Promise<Probed<T>>): Promise<Probed<
 const failed = (error: unknown): Result<never, NotChecked> =>
   err({
     why: messageOf(error),
-    next: "run `meshctl check` again: a process may have exited during the check",
+    hint: "run `meshctl check` again: a process may have exited during the check",
   });
 
 function within<T>(ms: number, wanted: Promise<T>, instead: () => T): Promise<T> {
@@ -168,7 +168,7 @@ async function readAgent(
   const silent = (): Probed<AgentFacts> =>
     err({
       why: `${path} did not respond within ${AGENT_MS} ms`,
-      next: "is the agent stuck? `systemctl restart ironmesh-agent`, and report its log",
+      hint: "is the agent stuck? `systemctl restart ironmesh-agent`, and report its log",
     });
   const queried = queryAgent(admin, processes).catch(failed);
   return within<Probed<AgentFacts> | undefined>(AGENT_MS, queried, silent);
@@ -198,7 +198,7 @@ async function queryAgent(
     if (error instanceof StaleAdminSocket) return undefined;
     if (!(error instanceof CommandFailure)) throw error;
     // The client's own hint names --admin, which this command does not have.
-    return err({ why: error.message, next: isRoot() ? AGENT_LOG : AS_ROOT.next });
+    return err({ why: error.message, hint: isRoot() ? AGENT_LOG : AS_ROOT.hint });
   }
 }
 

@@ -86,9 +86,9 @@ export class Refusal extends CommandFailure {
   readonly #error: ApiError["error"];
 
   constructor(error: ApiError["error"]) {
-    const { code, message, next, problems = [] } = error;
+    const { code, message, hint, problems = [] } = error;
     const lines = [message, ...problems.map((p) => `  ${problemText(p)}`)];
-    super(lines.join("\n"), next ?? nextFor(code));
+    super(lines.join("\n"), hint ?? nextFor(code));
     this.code = code;
     this.#error = error;
   }

@@ -17,7 +17,7 @@ const SERVICE_WORDS = ["services", "service", "svc"];
 export const isServiceWord = (word: string): boolean => SERVICE_WORDS.includes(word.toLowerCase());
 
 /** kubectl's names for objects that are not resources here, with the command to use instead. */
-const ELSEWHERE: readonly (readonly [words: readonly string[], next: string])[] = [
+const ELSEWHERE: readonly (readonly [words: readonly string[], hint: string])[] = [
   [SERVICE_WORDS, "change the Workload or ServiceEntry that declares the service"],
   [["nodes", "node", "no", "hosts", "host"], "`meshctl host list` lists the hosts"],
   [

@@ -34,7 +34,7 @@ export interface Finding {
 /** Why something could not be checked. */
 export interface NotChecked {
   readonly why: string;
-  readonly next: string;
+  readonly hint: string;
 }
 
 export interface FindingFactory {
@@ -48,16 +48,16 @@ export const findingsFor = (group: Group): FindingFactory => ({
   ok: (check, message) => ({ group, check, level: "ok", message }),
   warning: (check, message, hint) => ({ group, check, level: "warning", message, hint }),
   error: (check, message, hint) => ({ group, check, level: "error", message, hint }),
-  unseen: (check, subject, { why, next }) => ({
+  unseen: (check, subject, { why, hint }) => ({
     group,
     check,
     level: "warning",
     message: `${subject} could not be checked: ${why}`,
-    hint: next,
+    hint,
   }),
 });
 
-export const AS_ROOT: NotChecked = { why: "it needs root", next: "sudo meshctl check" };
+export const AS_ROOT: NotChecked = { why: "it needs root", hint: "sudo meshctl check" };
 
 export interface Counts {
   readonly ok: number;

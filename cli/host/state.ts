@@ -64,7 +64,7 @@ export function readHostFiles(stateDir: string): Result<HostFiles, NotChecked> |
     if (codeOf(error) === "EACCES") return err(AS_ROOT);
     if (codeOf(error) === "ENOENT") return undefined;
     const why = messageOf(error);
-    return err({ why, next: "meshctl join - # with a new token; it rewrites the host's files" });
+    return err({ why, hint: "meshctl join - # with a new token; it rewrites the host's files" });
   }
 }
 

@@ -11,12 +11,12 @@ import { ORIGIN_LABEL } from "./draft.ts";
 import { NAMESPACE_POLICY } from "./policies.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 
-const lossOf = (entry: string, [effect, reason, next]: Advice, path = ""): Loss => ({
+const lossOf = (entry: string, [effect, reason, hint]: Advice, path = ""): Loss => ({
   effect,
   entry,
   path,
   reason,
-  next,
+  hint,
 });
 
 /** `stored` holds all resources of the mesh. `namespace` is the import's namespace. */

@@ -80,8 +80,8 @@ export class Draft {
     return [`consul-${this.nameOf(service)}`, ...parts].join(".");
   }
 
-  report(entry: string, [effect, reason, next]: Advice): void {
-    this.losses.push({ effect, entry, path: "", reason, next });
+  report(entry: string, [effect, reason, hint]: Advice): void {
+    this.losses.push({ effect, entry, path: "", reason, hint });
   }
 
   /**

@@ -135,8 +135,8 @@ async function checkToken(api: Api, version: string): Promise<Loss[]> {
   if (signalsFiltering || policies.some((one) => SEES_ALL.test(one.text("ID")))) return [];
   const reason =
     "this Consul may hide intentions from the token without notice, so a deny could be missing";
-  const next = "import with a token of the policy global-management";
-  return [{ effect: "opens", entry: "ACL token", path: "", reason, next }];
+  const hint = "import with a token of the policy global-management";
+  return [{ effect: "opens", entry: "ACL token", path: "", reason, hint }];
 }
 
 function configuredVerdict(config: Fields): Verdict | undefined {

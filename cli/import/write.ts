@@ -6,9 +6,9 @@ import type { Loss } from "./consul/losses.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 
 /** Two lines: the loss, and the remedy. */
-export function lossLines({ effect, location, entry, path, reason, next }: Loss): string[] {
+export function lossLines({ effect, location, entry, path, reason, hint }: Loss): string[] {
   const where = [location, entry, path].filter(Boolean).join(": ");
-  return [`${effect.padEnd(8)} ${where}: ${reason}`, `${" ".repeat(8)} next: ${next}`].map(clean);
+  return [`${effect.padEnd(8)} ${where}: ${reason}`, `${" ".repeat(8)} next: ${hint}`].map(clean);
 }
 
 /** Comments at the top list the expected Workloads and the losses, so that a review of the file shows them. */

@@ -30,7 +30,7 @@ export type JoinOutcome =
   | { readonly ok: true; readonly value: { readonly host: string; readonly trustDomain: string } }
   | {
       readonly ok: false;
-      readonly error: { readonly code?: string; readonly message: string; readonly next: string };
+      readonly error: { readonly code?: string; readonly message: string; readonly hint: string };
     };
 
 /**
@@ -63,7 +63,7 @@ export type RedirectDryRun =
 export interface KernelGap {
   readonly name: string;
   readonly found: string;
-  readonly next: string;
+  readonly hint: string;
 }
 
 export interface Programs {

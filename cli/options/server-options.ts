@@ -33,8 +33,8 @@ export async function serverOptionsOf(
   programs: Programs,
 ): Promise<ServerOptions> {
   const options = mergeOptions(command);
-  await programs.checkServer(options).catch((cause: Error & { readonly next?: string }) => {
-    if (!("syscall" in cause)) throw usage(cause.message, cause.next);
+  await programs.checkServer(options).catch((cause: Error & { readonly hint?: string }) => {
+    if (!("syscall" in cause)) throw usage(cause.message, cause.hint);
     throw new CommandFailure(
       `cannot read a file for Consul: ${cause.message}`,
       "check --consul-token-file and --consul-ca-file",

@@ -42,7 +42,7 @@ export async function explainResponseText(
  * current policies.
  */
 export async function decisionText(
-  { host, record, reason, next, explanation, now }: DecisionResponse,
+  { host, record, reason, hint, explanation, now }: DecisionResponse,
   nowMs: number,
   colours: ExplainColours,
 ): Promise<string> {
@@ -61,7 +61,7 @@ export async function decisionText(
           [],
           colours,
         ),
-    ...(next === undefined ? [] : [clean(next)]),
+    ...(hint === undefined ? [] : [clean(hint)]),
   ];
   if (now?.verdict === "allowed")
     parts.push(`${bold(green("ALLOWED"))} by the policies that hold now: ${clean(now.reason)}`);

@@ -90,8 +90,8 @@ async function joinIfNeeded(cli: CommandContext, boot: FirstBoot): Promise<boole
       );
       return true;
     }
-    const { code = "", message, next } = done.error;
-    if (!TEMPORARY.includes(code)) throw new CommandFailure(message, next || undefined);
+    const { code = "", message, hint } = done.error;
+    if (!TEMPORARY.includes(code)) throw new CommandFailure(message, hint || undefined);
     await pause(`cannot join yet, retrying: ${message}`, backoff.nextMs());
   }
 }

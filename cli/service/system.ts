@@ -31,10 +31,10 @@ export function run(...command: readonly string[]): RunResult {
   };
 }
 
-export function runOrFail(next: string, ...command: readonly string[]): void {
+export function runOrFail(hint: string, ...command: readonly string[]): void {
   const { code, stderr } = run(...command);
   if (code !== 0)
-    throw new CommandFailure(`${command.join(" ")} ended with ${code}: ${stderr}`, next);
+    throw new CommandFailure(`${command.join(" ")} ended with ${code}: ${stderr}`, hint);
 }
 
 /**

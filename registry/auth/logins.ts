@@ -28,7 +28,7 @@ export interface LoginFailure {
   readonly status: 400 | 403 | 404 | 409 | 429 | 502;
   readonly code: string;
   readonly message: string;
-  readonly next: string;
+  readonly hint: string;
 }
 
 /** The client that logs in: the dashboard at an origin, or the CLI. */
@@ -53,12 +53,12 @@ export const NO_PROVIDER: LoginFailure = {
   status: 404,
   code: "no_provider",
   message: "login by OpenID Connect is not set up",
-  next: "an admin sets it up with `meshctl oidc set`; operator tokens work without it",
+  hint: "an admin sets it up with `meshctl oidc set`; operator tokens work without it",
 };
 const STALE: LoginFailure = {
   status: 400,
   code: "login_over",
-  next: AGAIN,
+  hint: AGAIN,
   message: "this login timed out, or the provider's settings changed meanwhile",
 };
 
@@ -85,7 +85,7 @@ export class Logins {
       return err({
         status: 400,
         code: "other_origin",
-        next: "or add this address with `meshctl oidc set --url`",
+        hint: "or add this address with `meshctl oidc set --url`",
         message: `the provider redirects to ${first}: open the dashboard there`,
       });
     const untilMs = this.#deps.clock.wallMs() + LOGIN_LIFETIME_MS;
@@ -134,7 +134,7 @@ export class Logins {
       return err({
         status: 400,
         code: "other_login",
-        next: AGAIN,
+        hint: AGAIN,
         message: "this is not the complete URL that the browser was redirected to for this login",
       });
     const verified = await this.#callProvider<VerifiedLogin | "pending" | "slow_down">(
@@ -159,7 +159,7 @@ export class Logins {
         status: 429,
         code: "too_many_logins",
         message: `too many logins by ${user.name}`,
-        next: "wait a minute; scripts log in with an operator token",
+        hint: "wait a minute; scripts log in with an operator token",
       });
     const created = await sessions.create(user, provider, client);
     if (created.ok) {
@@ -173,7 +173,7 @@ export class Logins {
       status: 409,
       code: "too_many_sessions",
       message: "too many users are logged in",
-      next: "an admin ends sessions with `meshctl oidc revoke`",
+      hint: "an admin ends sessions with `meshctl oidc revoke`",
     });
   }
 
@@ -194,7 +194,7 @@ export class Logins {
         status: 502,
         code: "provider_failed",
         message: `${settings.issuer}: ${reason}`,
-        next: "try again, or compare `meshctl oidc show` with the provider's settings; operator tokens work without the provider",
+        hint: "try again, or compare `meshctl oidc show` with the provider's settings; operator tokens work without the provider",
       });
     }
   }
@@ -218,6 +218,6 @@ function noRoleFailure(
     status: 403,
     code: "no_role",
     message: `${name} has no role in this mesh. The provider sent ${listed}${hasGroups ? "" : why}`,
-    next: "an admin gives one with `meshctl oidc bind SUBJECT ROLE`",
+    hint: "an admin gives one with `meshctl oidc bind SUBJECT ROLE`",
   };
 }

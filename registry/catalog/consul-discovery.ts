@@ -85,7 +85,7 @@ class Discovery {
     this.#lastError = cause.message;
     this.#deps.log.warn("cannot read services from Consul; keeping the last known ones", {
       cause: cause.message,
-      next: "next" in cause ? cause.next : undefined,
+      hint: "hint" in cause ? cause.hint : undefined,
     });
   }
 
@@ -162,7 +162,7 @@ export function mergeDiscovered(
 
 /** Consul's response omits its own service, so the token lacks read access. */
 class FilteredResponseError extends Error {
-  readonly next =
+  readonly hint =
     'give the server\'s Consul token `service_prefix "" { policy = "read" }` and `node_prefix "" { policy = "read" }`';
 
   constructor() {

@@ -102,10 +102,10 @@ export class ConsulPublisher {
     const message = messageOf(cause);
     if (this.#lastError === message) return;
     this.#lastError = message;
-    const next = cause instanceof Error && "next" in cause ? String(cause.next) : undefined;
+    const hint = cause instanceof Error && "hint" in cause ? String(cause.hint) : undefined;
     this.#deps.log.warn("failed to publish services to Consul's catalog", {
       cause: message,
-      next,
+      hint,
     });
   }
 

@@ -71,9 +71,9 @@ test("a token without permission fails as denied, and appears in no message", as
     await failureOf(as().getKey("a")),
   ];
   expect(failures.map(({ is }) => is)).toEqual(["refused", "refused", "refused", "refused"]);
-  for (const { message, next } of failures) {
-    expect(message + next).not.toContain(token);
-    expect(next).toContain("--consul-token-file");
+  for (const { message, hint } of failures) {
+    expect(message + hint).not.toContain(token);
+    expect(hint).toContain("--consul-token-file");
   }
 });
 

@@ -37,12 +37,12 @@ export interface ConsulConfig {
 export class ConsulFailure extends Error {
   readonly is: "unreachable" | "refused" | "unexpected";
   /** A hint for the operator. */
-  readonly next: string;
+  readonly hint: string;
 
-  constructor(is: ConsulFailure["is"], message: string, next: string) {
+  constructor(is: ConsulFailure["is"], message: string, hint: string) {
     super(message);
     this.is = is;
-    this.next = next;
+    this.hint = hint;
   }
 }
 

@@ -178,7 +178,7 @@ export class AbsentHosts {
     if (hosts > 0 && !this.#isDeferralLogged)
       this.#deps.log.warn("most hosts are absent; deferring their removal", {
         hosts,
-        next: "check this server's network; if the hosts are gone, run `meshctl host prune`",
+        hint: "check this server's network; if the hosts are gone, run `meshctl host prune`",
       });
     this.#isDeferralLogged = hosts > 0;
   }

@@ -188,7 +188,7 @@ export class HostAddresses {
         host: session.host,
         kept: stored,
         seen: to,
-        next: "check its network, or pin its address: `meshctl token create --address`",
+        hint: "check its network, or pin its address: `meshctl token create --address`",
       });
     }
     const sinceMs = before?.sinceMs ?? this.#deps.clock.wallMs();

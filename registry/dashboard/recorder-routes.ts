@@ -150,7 +150,7 @@ async function findRefusal(
   const cached = [...refusals.last, ...recorded.reverse()].find(({ record }) => record.id === id);
   if (cached !== undefined) return ok(cached);
   const found = await findDecision({ hub, mesh: mesh.settings }, id);
-  if (!found.ok) return err(`${found.error.message}: ${found.error.next}`);
+  if (!found.ok) return err(`${found.error.message}: ${found.error.hint}`);
   const { host, record } = found.value;
   return isOwnDecision(hub, host, record)
     ? ok({ host, record: withoutParameters(record) })

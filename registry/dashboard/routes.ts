@@ -89,7 +89,7 @@ function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
       const operator = await operatorOf(store, body.value.token.trim(), clock.wallMs());
       if (!operator.ok)
         return refuse(c, 401, "unauthorized", OPERATOR_REFUSALS[operator.error], {
-          next: NEW_OPERATOR_TOKEN,
+          hint: NEW_OPERATOR_TOKEN,
         });
       // Token login must work while Consul is unavailable. The old session then simply expires.
       await sessions.close(getCookie(c, COOKIE, "host")).catch(() => undefined);

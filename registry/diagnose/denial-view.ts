@@ -34,7 +34,7 @@ export function refusalPage(
   const { role: _, ...row } = rowOf(refusal);
   const known = { ...row, atMs, call: callOf(refusal), edits: [] };
   if (record.cause === "connection" || record.cause === "authentication")
-    return { ...known, notes: [denialMessage(record.by).next ?? []].flat() };
+    return { ...known, notes: [denialMessage(record.by).hint ?? []].flat() };
   const now = workload && explainRecord(record, workload, true);
   if (now === undefined) return { ...known, notes: ["the workload or its port is gone"] };
   if (now.verdict === "allowed" && now.steps.some(({ outcome }) => outcome === "unknown"))

@@ -134,11 +134,11 @@ test("no edit is suggested for a workload that the host does not run", async () 
   const reply = replyOf("vm1", await position());
   const { to } = reply.record;
   const record = { ...reply.record, to: { ...to, workload: "default/shop" } };
-  const advice = { reason: "run `x`", next: "run `y`" };
+  const advice = { reason: "run `x`", hint: "run `y`" };
   const body = await lookUpWith({ ...reply, ...advice, record });
   expect(body.explanation?.admit).toEqual([]);
   expect(body.now).toBeUndefined();
-  expect([body.reason, body.next]).toEqual(["its agent says: run `x`", undefined]);
+  expect([body.reason, body.hint]).toEqual(["its agent says: run `x`", undefined]);
 });
 
 test("a reply for another decision is rejected", async () => {
@@ -147,7 +147,7 @@ test("a reply for another decision is rejected", async () => {
   const { requestId } = await mesh.nextDecisionQuery("vm1");
   const record = { ...reply.record, id: `${reply.record.id}d` };
   mesh.agent("vm1").send({ type: "decision", requestId, result: { ...reply, record } });
-  expect((await pending).body.error.next).toContain("a different decision");
+  expect((await pending).body.error.hint).toContain("a different decision");
 });
 
 test("the host's error for an expired decision is passed on, attributed to its agent", async () => {
@@ -156,7 +156,7 @@ test("the host's error for an expired decision is passed on, attributed to its a
   mesh.agent("vm1").send({ type: "decision", requestId, error: "gone: ask anew" });
   expect(await pending).toMatchObject({
     status: 404,
-    body: { error: { code: "unknown_decision", next: "its agent says: gone: ask anew" } },
+    body: { error: { code: "unknown_decision", hint: "its agent says: gone: ask anew" } },
   });
 });
 
@@ -209,9 +209,9 @@ test("a malformed reply ends the session and the pending query, and the host is 
     requestId,
     result: { ...replyOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
   });
-  expect((await pending).body.error.next).toContain("disconnected meanwhile");
+  expect((await pending).body.error.hint).toContain("disconnected meanwhile");
   expect((await decision(idOf("vm1"))).body.error).toMatchObject({
     code: "host_disconnected",
-    next: expect.stringContaining("on the host itself: `meshctl explain ID --agent`"),
+    hint: expect.stringContaining("on the host itself: `meshctl explain ID --agent`"),
   });
 });

@@ -15,7 +15,7 @@ import { meshDirectory } from "./explain-mesh.ts";
 export interface NotFound {
   readonly code: "invalid_id" | "unknown_decision" | "host_disconnected";
   readonly message: string;
-  readonly next: string;
+  readonly hint: string;
 }
 
 export interface FindDeps {
@@ -39,7 +39,7 @@ const decisionShare = z
       z.strictObject({
         code: z.enum(["unknown_decision", "host_disconnected"]),
         message: advice,
-        next: advice,
+        hint: advice,
       }),
     ]),
   )
@@ -108,7 +108,7 @@ function byOwnPolicies(
   const unverified = {
     ...reply,
     reason: attributed(reply.reason),
-    next: undefined,
+    hint: undefined,
     now: undefined,
   };
   const bare = then === undefined ? unverified : { ...unverified, explanation: then };
@@ -125,7 +125,7 @@ function byOwnPolicies(
     { epoch, version, host: { name: host }, workloads: found === undefined ? [] : [found] },
   );
   if (own.explanation !== undefined || then === undefined) return own;
-  return { ...own, explanation: then, reason: then.reason, next: undefined };
+  return { ...own, explanation: then, reason: then.reason, hint: undefined };
 }
 
 /** `title`: `NAMESPACE/NAME`. Undefined: the host does not run that workload. */
@@ -155,24 +155,24 @@ async function queryHost(
   return err({
     code: "unknown_decision",
     message: `host ${host} made that decision and cannot explain it`,
-    next: found.ok ? "its agent returned a different decision: report this as a bug" : found.error,
+    hint: found.ok ? "its agent returned a different decision: report this as a bug" : found.error,
   });
 }
 
 const NO_ID: NotFound = {
   code: "invalid_id",
   message: "that is not a valid decision id",
-  next: "copy it from the response header x-ironmesh-decision or the agent's log; it looks like 3h7k2q-0a1b2-c",
+  hint: "copy it from the response header x-ironmesh-decision or the agent's log; it looks like 3h7k2q-0a1b2-c",
 };
 
 const NO_SUCH_HOST: NotFound = {
   code: "unknown_decision",
   message: "no host of this mesh has made that decision",
-  next: "if the id is from another mesh, select that with `meshctl context use NAME`",
+  hint: "if the id is from another mesh, select that with `meshctl context use NAME`",
 };
 
 const hostDisconnected = (host: string): NotFound => ({
   code: "host_disconnected",
   message: `host ${host} made that decision, and its agent is not connected`,
-  next: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl host describe ${host}\` shows its state`,
+  hint: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl host describe ${host}\` shows its state`,
 });

@@ -147,16 +147,16 @@ const statusCondition = (status: string): string =>
 
 const withAdvice = (refusal: ExplainError, advice: string): ExplainError =>
   refusal.code === "unknown_name"
-    ? { ...refusal, next: `${advice}; \`meshctl get workloads\` shows them` }
+    ? { ...refusal, hint: `${advice}; \`meshctl get workloads\` shows them` }
     : refusal;
 
 const NEEDS_SERVICE: ExplainError = {
   code: "invalid_question",
   message: "--callers needs a service, but this name is a workload",
-  next: "name one of its services",
+  hint: "name one of its services",
 };
 const NO_AGENT: ExplainError = {
   code: "invalid_question",
   message: "no workload with an agent runs this service",
-  next: "use --callers, which asks the agents of its callers",
+  hint: "use --callers, which asks the agents of its callers",
 };

@@ -98,12 +98,12 @@ async function isReserved({ use }: GroupJoin, store: Store): Promise<boolean> {
 }
 
 export const NEW_TOKEN = {
-  next: "ask an operator for a new token: meshctl token create --host HOST",
+  hint: "ask an operator for a new token: meshctl token create --host HOST",
 };
 
 export function refuseJoin(c: Context, refusal: JoinRefusal, host: string): Response {
-  const next = nextAfter(refusal, host);
-  return refuse(c, isTemporary(refusal) ? 409 : 403, refusal, REFUSALS[refusal], { next });
+  const hint = nextAfter(refusal, host);
+  return refuse(c, isTemporary(refusal) ? 409 : 403, refusal, REFUSALS[refusal], { hint });
 }
 
 const REFUSALS: Readonly<Record<JoinRefusal, string>> = {
@@ -120,7 +120,7 @@ const REFUSALS: Readonly<Record<JoinRefusal, string>> = {
 function nextAfter(refusal: JoinRefusal, host: string): string {
   switch (refusal) {
     case "token_used": // The party that used the token now holds the host's certificate.
-      return `${NEW_TOKEN.next}. If ${host} did not use this one, another machine did: first run \`meshctl host remove ${host}\``;
+      return `${NEW_TOKEN.hint}. If ${host} did not use this one, another machine did: first run \`meshctl host remove ${host}\``;
     case "token_wrong_address":
       return "`meshctl token list` shows the address blocks that the token admits";
     case "name_taken":
@@ -128,6 +128,6 @@ function nextAfter(refusal: JoinRefusal, host: string): string {
     case "group_full":
       return "try again when a host has left, or ask an operator for a token with a higher --max-hosts";
     default:
-      return NEW_TOKEN.next;
+      return NEW_TOKEN.hint;
   }
 }

@@ -16,7 +16,7 @@ export function refuse(
   status: ContentfulStatusCode,
   code: string,
   message: string,
-  more: { readonly next?: string; readonly problems?: readonly Problem[] } = {},
+  more: { readonly hint?: string; readonly problems?: readonly Problem[] } = {},
 ): Response {
   return c.json({ error: { code, message, ...more } } satisfies ApiError, status);
 }
@@ -37,7 +37,7 @@ export const bounded = (bytesMax: number) =>
     maxSize: bytesMax,
     onError: (c) =>
       refuse(c, 413, "body_too_large", `the body is larger than ${bytesMax} bytes`, {
-        next: "split it into several requests",
+        hint: "split it into several requests",
       }),
   });
 

@@ -82,7 +82,7 @@ async function admit(
   deps: OperatorAuthDeps,
 ): Promise<Response | undefined> {
   const found = await identify(c, deps);
-  if (!found.ok) return refuse(c, 401, "unauthorized", found.error, { next: LOG_IN_AGAIN });
+  if (!found.ok) return refuse(c, 401, "unauthorized", found.error, { hint: LOG_IN_AGAIN });
   const { operator, roles } = found.value;
   const need = needOf(c);
   if (need === undefined && !meets(roles, "admin")) return c.notFound();
@@ -125,10 +125,10 @@ async function identify(
 
 function refuseRoles(c: Context, name: string, roles: readonly Role[], need: Need): Response {
   const needed = `this needs the role ${need === "write" || need === "tap" ? `${need}:NAMESPACE or admin` : need}`;
-  const next = "use another context (`--context`), or ask an admin for the role";
+  const hint = "use another context (`--context`), or ask an admin for the role";
   return meets(roles, "write")
-    ? refuse(c, 403, "forbidden", `${needed}, and ${name} has ${roles.join(", ")}`, { next })
+    ? refuse(c, 403, "forbidden", `${needed}, and ${name} has ${roles.join(", ")}`, { hint })
     : refuse(c, 403, "read_only", `the token of operator ${name} is read-only: ${needed}`, {
-        next,
+        hint,
       });
 }

@@ -187,7 +187,7 @@ export class CloneDetector {
         host,
         servingAt: first?.remoteAddress,
         refusedAt: remoteAddress,
-        next: "give it an identity of its own: `meshctl join` there, with a new token",
+        hint: "give it an identity of its own: `meshctl join` there, with a new token",
       });
     }
     record.copies.delete(remoteAddress);

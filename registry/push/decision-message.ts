@@ -112,7 +112,7 @@ export const decisionResult = z.strictObject({
   host: name,
   record: decisionRecord,
   reason: text,
-  next: text.optional(),
+  hint: text.optional(),
   explanation: explanation.optional(),
   now: explanation.optional(),
 });

@@ -111,7 +111,7 @@ export class GossipPool {
     if (hosts.length > POOLED_HOSTS_MAX && !this.#isFull)
       this.#deps.log.warn("gossip pool is full; the newest hosts are not monitored", {
         hostsMax: POOLED_HOSTS_MAX,
-        next: "remove hosts that are gone: `meshctl host prune`, `meshctl host remove HOST`",
+        hint: "remove hosts that are gone: `meshctl host prune`, `meshctl host remove HOST`",
       });
     this.#isFull = hosts.length > POOLED_HOSTS_MAX;
     const all = this.#lists.ofHosts(hosts);

@@ -46,7 +46,7 @@ export interface SourceRunnerDeps extends SourceDeps {
   ): Promise<Result<unknown, { readonly code: string; readonly problems: readonly Problem[] }>>;
 }
 
-type Health = Pick<SourceStatus, "state" | "problem" | "next"> & { readonly sinceMs: number };
+type Health = Pick<SourceStatus, "state" | "problem" | "hint"> & { readonly sinceMs: number };
 
 export class SourceRunner {
   readonly source: Source;
@@ -212,20 +212,20 @@ export class SourceRunner {
   #fail(cause: unknown): void {
     const { clock, log } = this.#deps;
     const problem = messageOf(cause).slice(0, TEXT_MAX);
-    const next = cause instanceof Error && "next" in cause ? { next: String(cause.next) } : {};
+    const hint = cause instanceof Error && "hint" in cause ? { hint: String(cause.hint) } : {};
     const { state, sinceMs, problem: before } = this.#health;
     // Consul's discovery logs its own failures.
     if (problem !== before && this.source.name !== REGISTRY_SOURCE)
       log.warn("cannot read a source; keeping its last known services and tasks", {
         source: this.source.name,
         cause: problem,
-        ...next,
+        ...hint,
       });
     this.#health = {
       state: "unreachable",
       sinceMs: state === "unreachable" ? sinceMs : clock.wallMs(),
       problem,
-      ...next,
+      ...hint,
     };
   }
 }

@@ -51,13 +51,13 @@ export interface SourceDeps {
 /** A platform is unavailable or denies access. The message contains no secret. */
 export class SourceFailure extends Error {
   /** A hint for the operator. */
-  readonly next: string;
+  readonly hint: string;
   /** The HTTP status, or 0 if there was no response. */
   readonly status: number;
 
-  constructor(message: string, next: string, status = 0) {
+  constructor(message: string, hint: string, status = 0) {
     super(message);
-    this.next = next;
+    this.hint = hint;
     this.status = status;
   }
 }

@@ -76,6 +76,6 @@ const unfollowed = (name: string) =>
   ({
     state: "unfollowed",
     problem: "this server is not configured to follow it",
-    next: `add it to the --sources file, or delete its services with \`forget: [${name}]\` there`,
+    hint: `add it to the --sources file, or delete its services with \`forget: [${name}]\` there`,
     notes: [],
   }) as const;

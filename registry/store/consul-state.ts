@@ -351,7 +351,7 @@ export class ConsulState {
     this.#lastError = cause;
     this.#deps.log.error(
       "Consul is unavailable; rejecting changes until it returns, agents keep their configuration",
-      { cause: cause.message, next: "next" in cause ? String(cause.next) : undefined },
+      { cause: cause.message, hint: "hint" in cause ? String(cause.hint) : undefined },
     );
   }
 
@@ -416,6 +416,6 @@ async function withStoreErrors<T>(work: Promise<T>, meaning: string): Promise<T>
     return await work;
   } catch (cause) {
     if (!(cause instanceof ConsulFailure)) throw cause;
-    throw new StoreUnavailable(`${cause.message}: ${meaning}`, cause.next, cause);
+    throw new StoreUnavailable(`${cause.message}: ${meaning}`, cause.hint, cause);
   }
 }

@@ -198,7 +198,7 @@ test("a server with another mesh's key fails to open the store, and the error na
   const prefix = newPrefix();
   await (await open(prefix)).close();
   const foreign = open(prefix, { sealKey: new Uint8Array(32).fill(8) });
-  await expect(foreign).rejects.toMatchObject({ next: expect.stringContaining("STATE_DIR/ca") });
+  await expect(foreign).rejects.toMatchObject({ hint: expect.stringContaining("STATE_DIR/ca") });
 });
 
 test("a Consul that lost the mesh's state is not mistaken for a new mesh", async () => {

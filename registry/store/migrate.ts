@@ -89,5 +89,5 @@ function entryOf(records: readonly AuditRecord[]): AuditEntry {
   };
 }
 
-const errorWithHint = (message: string, next: string): Error =>
-  Object.assign(new Error(message), { next });
+const errorWithHint = (message: string, hint: string): Error =>
+  Object.assign(new Error(message), { hint });

@@ -22,7 +22,7 @@ export function openEmbeddedStore({ stateDir, epoch, replaceEpoch }: EmbeddedOpt
   const note = consulNote(stateDir);
   if (existsSync(note) && !replaceEpoch)
     throw Object.assign(new Error(`this server's mesh is in Consul, as ${note} says`), {
-      next: "start it with `--registry consul` and its --consul-* options; to continue with the embedded store's old data, start once with --new-epoch",
+      hint: "start it with `--registry consul` and its --consul-* options; to continue with the embedded store's old data, start once with --new-epoch",
     });
   const store = openSqlite(embeddedFile(stateDir), epoch, replaceEpoch);
   rmSync(note, { force: true });

@@ -296,11 +296,11 @@ export type JoinVerdict = Result<HostRecord, TokenRefusal>;
  */
 export class StoreUnavailable extends Error {
   /** A hint for the operator. */
-  readonly next: string;
+  readonly hint: string;
 
-  constructor(message: string, next: string, cause?: unknown) {
+  constructor(message: string, hint: string, cause?: unknown) {
     super(message, { cause });
-    this.next = next;
+    this.hint = hint;
   }
 }
 

@@ -53,7 +53,7 @@ test.each([
     if (refused.ok) throw new Error("it joined");
     expect(refused.error.message).toContain(message);
     expect(refused.error.message).toContain("clock");
-    expect(refused.error.next).toContain("timedatectl");
+    expect(refused.error.hint).toContain("timedatectl");
     expect((await joinWith(token, `${directory}/${what}`)).ok).toBe(true);
   },
 );
@@ -96,7 +96,7 @@ test("a join whose connection is cut can be repeated with the same token, by tha
     const stateDir = `${directory}/${host}`;
     const cut = await joinCut(token, stateDir, cutAt);
     if (cut.ok) break; // The server sends fewer chunks than that.
-    expect(cut.error).toMatchObject({ code: "unreachable", next: expect.stringContaining("same") });
+    expect(cut.error).toMatchObject({ code: "unreachable", hint: expect.stringContaining("same") });
     expect(existsSync(`${stateDir}/host.json`)).toBe(false);
     if (!(await unused()).includes(host)) {
       lostResponses++;

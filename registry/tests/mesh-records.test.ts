@@ -197,7 +197,7 @@ test("a decision is found at the server that has its host's session", async () =
   const deps = { hub: mesh.hub, mesh: mesh.mesh.settings, others: link.othersOf("a") };
   expect(await findDecision(deps, record.id)).toMatchObject({ value: { host: "vm2", record } });
   const older = await findDecision(deps, `${record.id}0`);
-  expect(older).toMatchObject({ error: { code: "unknown_decision", next: "it is gone" } });
+  expect(older).toMatchObject({ error: { code: "unknown_decision", hint: "it is gone" } });
   link.handlers.delete("b");
   expect(await findDecision(deps, `${record.id}1`)).toMatchObject({
     error: { code: "host_disconnected", message: expect.stringContaining("b:15010") },

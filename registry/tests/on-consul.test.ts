@@ -267,7 +267,7 @@ test("with Consul stopped, changes fail and name it, certificates renew, and cha
   expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
   expect(refused.body.error.message).toContain(`Consul at ${consul.url}`);
   expect(refused.body.error.message).toContain("nothing was stored");
-  expect(refused.body.error.next).toContain("traffic is unaffected");
+  expect(refused.body.error.hint).toContain("traffic is unaffected");
   const { csrPem } = await createCsr(hostIdentity(TRUST_DOMAIN, "vm-3"));
   const renewed = await apiRequest<CertificateResponse>(
     first,

@@ -72,8 +72,8 @@ test("the credential goes to no master that is not listed, and the error names t
   follower.leader = masters[1];
   leader.put(API);
   await restart({ sources: [mesos(masters.slice(0, 1))] });
-  const { next } = await until("mesos", ({ state }) => state === "unreachable");
-  expect(next).toBe(`add http://${masters[1]} to the source's addresses`);
+  const { hint } = await until("mesos", ({ state }) => state === "unreachable");
+  expect(hint).toBe(`add http://${masters[1]} to the source's addresses`);
   expect(leader.seen.calls).toBe(0);
 });
 

@@ -297,7 +297,7 @@ export interface SourceStatus {
   /** Wall time at which the state began. */
   readonly sinceMs?: number;
   readonly problem?: string;
-  readonly next?: string;
+  readonly hint?: string;
   /** Counts of the source's stored data. */
   readonly services: number;
   readonly endpoints: number;

@@ -78,7 +78,7 @@ export interface DecisionResponse {
   /** One sentence. */
   readonly reason: string;
   /** The suggested action. Absent if the explanation includes it. */
-  readonly next?: string | undefined;
+  readonly hint?: string | undefined;
   /**
    * Clause-by-clause explanation under the policies of that time. Absent: they are no longer
    * stored, or no policy decided.

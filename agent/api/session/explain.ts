@@ -68,7 +68,7 @@ export interface ExplainError {
     | "not_here"
     | "invalid_question";
   readonly message: string;
-  readonly next: string;
+  readonly hint: string;
 }
 
 export interface Explanation {

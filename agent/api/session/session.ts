@@ -349,7 +349,7 @@ export interface ApiError {
     readonly code: string;
     readonly message: string;
     /** The suggested next action. */
-    readonly next?: string;
+    readonly hint?: string;
     readonly problems?: readonly import("../../base/result.ts").Problem[];
   };
 }

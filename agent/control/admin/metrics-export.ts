@@ -200,7 +200,7 @@ export class MetricsExport {
     if (this.#hasOverflowed || !isOverflow(labels)) return;
     this.#hasOverflowed = true;
     const service = labels["destination_service"];
-    this.#deps.log.warn(OVERFLOW.message, { metric: name, service, next: OVERFLOW.hint });
+    this.#deps.log.warn(OVERFLOW.message, { metric: name, service, hint: OVERFLOW.hint });
   }
 
   get warnings(): readonly (AgentWarning | undefined)[] {

@@ -16,7 +16,7 @@ export type RequestFailure =
       readonly status: number;
       readonly code: string;
       readonly message: string;
-      readonly next?: string;
+      readonly hint?: string;
     }
   /** The server responded with 429. Retry after `retryAfterMs`. */
   | { readonly is: "too_soon"; readonly reason: string; readonly retryAfterMs: number }
@@ -120,12 +120,12 @@ function parseResponse(status: number, bytes: Buffer): Result<unknown, RequestFa
   const error = (value as Partial<ApiError> | null)?.error;
   if (status >= 500 || error === undefined)
     return err({ is: "unreachable", reason: `status ${status}` });
-  const { code, message, next } = error;
+  const { code, message, hint } = error;
   return err({
     is: "refused",
     status,
     code: String(code),
     message: String(message),
-    ...(next === undefined ? {} : { next }),
+    ...(hint === undefined ? {} : { hint }),
   });
 }

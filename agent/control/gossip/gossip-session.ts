@@ -226,7 +226,7 @@ export class GossipSession {
       message: found,
       hint: "set it: timedatectl set-ntp true; chronyc makestep",
     };
-    log.error(found, { next: this.#warning.hint });
+    log.error(found, { hint: this.#warning.hint });
   }
 }
 

@@ -262,7 +262,7 @@ export class CertificateRenewer {
       error.is === "refused"
         ? [
             `${error.code}: ${error.message}`,
-            ...(error.next === undefined ? [] : [error.next]),
+            ...(error.hint === undefined ? [] : [error.hint]),
           ].join("; ")
         : error.reason,
       error.is === "too_soon" ? error.retryAfterMs : 0,

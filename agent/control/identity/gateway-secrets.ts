@@ -71,7 +71,7 @@ export class GatewaySecrets {
           {
             name: one.name,
             cause: String(cause),
-            next: "check that the state directory has free space and belongs to the agent's user",
+            hint: "check that the state directory has free space and belongs to the agent's user",
           },
         ),
       );

@@ -42,7 +42,7 @@ export interface JoinRefusal {
     | "joined_under_other_name";
   readonly message: string;
   /** The remedy for the user. */
-  readonly next: string;
+  readonly hint: string;
   /** Minimum delay before a retry. Present if the server is reachable but busy. */
   readonly retryAfterMs?: number;
 }
@@ -81,13 +81,13 @@ export async function joinHost(
   choice: NameChoice = {},
 ): Promise<Result<HostState, JoinRefusal>> {
   const token = parseJoinToken(tokenText);
-  if (!token.ok) return err({ code: "bad_token", message: token.error, next: NEW_TOKEN });
+  if (!token.ok) return err({ code: "bad_token", message: token.error, hint: NEW_TOKEN });
   const { host: allowed } = token.value;
   const isGroup = isNamePattern(allowed);
   const { name } = choice;
   if (name !== undefined && !(isGroup ? matchesPattern(allowed, name) : name === allowed)) {
     const message = `the token is for ${allowed}, and ${JSON.stringify(name)} does not match that`;
-    return err({ code: "bad_name", message, next: "choose another --name, or leave it out" });
+    return err({ code: "bad_name", message, hint: "choose another --name, or leave it out" });
   }
   const nowMs = deps.wallMs();
   if (nowMs > token.value.expiresAtMs) {
@@ -95,7 +95,7 @@ export async function joinHost(
     return err({
       code: "token_expired",
       message: `the token expired at ${expired}, and it is ${new Date(nowMs).toISOString()} by this host's clock`,
-      next: `if this host's clock is wrong, set it; otherwise ${NEW_TOKEN}`,
+      hint: `if this host's clock is wrong, set it; otherwise ${NEW_TOKEN}`,
     });
   }
   // The token is single-use, so check first that the disk can store the host's keys.
@@ -105,8 +105,8 @@ export async function joinHost(
   if (isGroup) return joinGroup(token.value, stateDir, deps, { previous: before?.host, ...choice });
   if (before !== undefined && before.host !== token.value.host) {
     const message = `this host joined as ${before.host}; the token is for ${token.value.host}`;
-    const next = `use a token for ${before.host}, or remove ${stateDir} first`;
-    return err({ code: "joined_under_other_name", message, next });
+    const hint = `use a token for ${before.host}, or remove ${stateDir} first`;
+    return err({ code: "joined_under_other_name", message, hint });
   }
   return joinByAny(token.value, stateDir, deps);
 }
@@ -145,7 +145,7 @@ async function tryWriting(stateDir: string): Promise<Result<void, JoinRefusal>> 
     return err({
       code: "cannot_write",
       message: `cannot store this host's keys in ${stateDir}: ${message}. The token was not used`,
-      next: isForRoot
+      hint: isForRoot
         ? "join as root: sudo meshctl join -; or choose another --state-dir"
         : "free some space, or choose another --state-dir; then join with the same token",
     });
@@ -186,7 +186,7 @@ async function joinByEach(
   return err({
     code: "unreachable",
     message: `cannot reach any config server in the token (${reasons.join("; ")})`,
-    next: "check that the server runs and that this host may reach it; then join again with the same token",
+    hint: "check that the server runs and that this host may reach it; then join again with the same token",
     ...(waits.length === 0 ? {} : { retryAfterMs: Math.min(...waits) }),
   });
 }
@@ -222,7 +222,7 @@ async function joinBy(
   if (response === undefined || !checked.ok || response.host !== token.host || !hasPinned) {
     const why = checked.ok ? "unknown format" : checked.error;
     const message = `invalid response from the config server: ${why}`;
-    return err({ code: "bad_response", message, next: NEW_TOKEN });
+    return err({ code: "bad_response", message, hint: NEW_TOKEN });
   }
   const { certificates } = response;
   const issuedAtMs = deps.wallMs();
@@ -289,7 +289,7 @@ async function peek(url: URL): Promise<Result<PeerChain, JoinRefusal>> {
 }
 
 function unreachable(message: string, isBusy: boolean, retryAfterMs = 0): JoinRefusal {
-  return { code: "unreachable", message, next: "", ...(isBusy ? { retryAfterMs } : {}) };
+  return { code: "unreachable", message, hint: "", ...(isBusy ? { retryAfterMs } : {}) };
 }
 
 function chainOf(leaf: DetailedPeerCertificate): string[] {
@@ -319,7 +319,7 @@ function findAnchor(
     return err({
       code: "wrong_ca",
       message: `${server} does not present the CA that the token pins: the token has ${token.caSha256}, the server ${presented}. Nothing was sent to it`,
-      next: "if the server was reinstalled, ask for a new token; if not, another machine is answering at its address",
+      hint: "if the server was reinstalled, ask for a new token; if not, another machine is answering at its address",
     });
   }
   const identity = parseSpiffeId(peer.identity ?? "");
@@ -328,7 +328,7 @@ function findAnchor(
     return err({
       code: "not_a_config_server",
       message,
-      next: "check the server's address in the token",
+      hint: "check the server's address in the token",
     });
   }
   return ok({ trustDomain: identity.value.trustDomain, root });
@@ -348,7 +348,7 @@ function checkClock(
   return {
     code: "wrong_clock",
     message: `it is ${now} by this host's clock, and the certificate of ${server} is valid from ${begin} to ${end}. The token was not used`,
-    next: "set this host's clock (timedatectl set-ntp true), then join with the same token; if the clock is right, check the server's",
+    hint: "set this host's clock (timedatectl set-ntp true), then join with the same token; if the clock is right, check the server's",
   };
 }
 
@@ -358,7 +358,7 @@ function refusalOf(failure: RequestFailure): JoinRefusal {
   const message = `the config server refuses (${failure.code}): ${failure.message}`;
   const code =
     failure.code === "name_taken" || failure.code === "group_full" ? failure.code : "refused";
-  return { code, message, next: failure.next ?? NEW_TOKEN };
+  return { code, message, hint: failure.hint ?? NEW_TOKEN };
 }
 
 function readResponse(value: unknown): JoinResponse | undefined {

@@ -42,7 +42,7 @@ export class RetriedTask {
     } catch (cause) {
       const { message, hint } = this.#template;
       const reason = messageOf(cause);
-      if (this.warning === undefined) this.#deps.log.warn(message, { reason, next: hint });
+      if (this.warning === undefined) this.#deps.log.warn(message, { reason, hint: hint });
       this.warning = { ...this.#template, message: `${message}: ${reason}` };
       if (!this.#isStopped) this.#retry = this.#deps.timers.after(RETRY_MS, () => this.request());
     }

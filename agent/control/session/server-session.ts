@@ -423,7 +423,7 @@ export class ServerSession {
     const copyOf = originalInCloneReason(reason) ?? "another address";
     this.#status = { ...this.#status, copyOf };
     const { message, hint } = cloneWarning(this.#config.host, copyOf);
-    if (isFirst) this.#deps.log.error(message, { next: hint });
+    if (isFirst) this.#deps.log.error(message, { hint: hint });
   }
 
   #fail(attempt: Attempt, reason: string): void {

@@ -176,7 +176,7 @@ export class TlsFiles {
       this.#log.warn(`cannot use certificate files: ${effect}`, {
         files,
         reason: messageOf(error),
-        next: "make them PEM files that the agent's user can read, and check that the key matches the certificate",
+        hint: "make them PEM files that the agent's user can read, and check that the key matches the certificate",
       });
       return previous;
     }

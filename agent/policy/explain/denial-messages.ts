@@ -1,7 +1,7 @@
 // Explanations and suggested actions for denials that no policy made, keyed by reason code.
 import type { DecisionResponse } from "../../api/session/decisions.ts";
 
-type DenialMessage = Pick<DecisionResponse, "reason" | "next">;
+type DenialMessage = Pick<DecisionResponse, "reason" | "hint">;
 
 /** Returns the explanation and next step for a reason code. */
 export function denialMessage(code: string): DenialMessage {
@@ -9,12 +9,12 @@ export function denialMessage(code: string): DenialMessage {
   if (name !== undefined && kind === "ext_authz_too_long")
     return {
       reason: `the body is too large for the ext_authz provider ${name}, which requires the whole body`,
-      next: "raise `maxRequestBytes` of the provider in the MeshConfig, or set `allowPartialMessage`",
+      hint: "raise `maxRequestBytes` of the provider in the MeshConfig, or set `allowPartialMessage`",
     };
   if (name !== undefined && kind.startsWith("ext_authz_"))
     return {
       reason: `the ext_authz provider ${name} ${kind === "ext_authz_denied" ? "denied it" : "gave no decision, and it does not fail open"}`,
-      next:
+      hint:
         kind === "ext_authz_denied"
           ? "ask the provider's operator: it received the client, the method, the path and the headers"
           : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig",
@@ -24,11 +24,11 @@ export function denialMessage(code: string): DenialMessage {
   return code.startsWith("Jwt")
     ? {
         reason: `the end user's token is not a valid JWT: ${code}`,
-        next: "check whether the client sends an opaque token or another format: it must be a signed JWT (RFC 7519)",
+        hint: "check whether the client sends an opaque token or another format: it must be a signed JWT (RFC 7519)",
       }
     : {
         reason: `it was refused: ${code}`,
-        next: "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md",
+        hint: "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md",
       };
 }
 
@@ -41,14 +41,14 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "Jwt is expired",
     {
       reason: "the end user's token has expired",
-      next: "the client must get a new token; also check this host's clock (`meshctl check`)",
+      hint: "the client must get a new token; also check this host's clock (`meshctl check`)",
     },
   ],
   [
     "Jwt not yet valid",
     {
       reason: "the end user's token is not valid yet (`nbf`)",
-      next: "compare the clocks of the issuer and of this host (`meshctl check`)",
+      hint: "compare the clocks of the issuer and of this host (`meshctl check`)",
     },
   ],
   [
@@ -56,77 +56,77 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "the issuer of the end user's token is not in any RequestAuthentication for this workload",
-      next: "compare the token's `iss` with `spec.jwtRules[].issuer` of the workload's RequestAuthentications, byte for byte",
+      hint: "compare the token's `iss` with `spec.jwtRules[].issuer` of the workload's RequestAuthentications, byte for byte",
     },
   ],
   [
     "Audiences in Jwt are not allowed",
     {
       reason: "the end user's token is for another audience",
-      next: "compare the token's `aud` with `spec.jwtRules[].audiences`, or let the client ask for the right audience",
+      hint: "compare the token's `aud` with `spec.jwtRules[].audiences`, or let the client ask for the right audience",
     },
   ],
   [
     "Jwt verification fails",
     {
       reason: "the end user's token has an invalid signature",
-      next: "the token was changed or forged, or the issuer's keys in the RequestAuthentication belong to another issuer",
+      hint: "the token was changed or forged, or the issuer's keys in the RequestAuthentication belong to another issuer",
     },
   ],
   [
     "Jwks doesn't have key to match kid or alg from Jwt",
     {
       reason: "the issuer publishes no key that matches the end user's token",
-      next: "compare the `kid` and `alg` of the token's header with the issuer's key set; algorithms with a shared secret (HS256) are not accepted",
+      hint: "compare the `kid` and `alg` of the token's header with the issuer's key set; algorithms with a shared secret (HS256) are not accepted",
     },
   ],
   [
     "Jwt header [alg] is not supported",
     {
       reason: "the end user's token uses an unsupported signature algorithm",
-      next: "have the issuer sign with RS, PS, ES or EdDSA; `none`, shared secrets (HS256) and `crit` are not accepted",
+      hint: "have the issuer sign with RS, PS, ES or EdDSA; `none`, shared secrets (HS256) and `crit` are not accepted",
     },
   ],
   [
     "Jwt has more claims than fit into the headers that are asked for",
     {
       reason: "the claims of the end user's token are too large for the configured output headers",
-      next: "name fewer claims in `outputClaimToHeaders`, or leave out `outputPayloadToHeader`",
+      hint: "name fewer claims in `outputClaimToHeaders`, or leave out `outputPayloadToHeader`",
     },
   ],
   [
     "more than 8 tokens in one request",
     {
       reason: "the request has more than 8 tokens, and each would have to be valid",
-      next: "check whether the client repeats a header, cookie or parameter that `spec.jwtRules[]` reads",
+      hint: "check whether the client repeats a header, cookie or parameter that `spec.jwtRules[]` reads",
     },
   ],
   [
     "Jwks remote fetch is failed",
     {
       reason: "the issuer's keys could not be fetched, so its tokens cannot be verified",
-      next: "`meshctl status --agent` on the destination host shows why; or write the keys into the RequestAuthentication (`jwks`)",
+      hint: "`meshctl status --agent` on the destination host shows why; or write the keys into the RequestAuthentication (`jwks`)",
     },
   ],
   [
     "no_snapshot",
     {
       reason: "the agent had no configuration yet",
-      next: "`meshctl status --agent` on that host shows whether it reaches its server",
+      hint: "`meshctl status --agent` on that host shows whether it reaches its server",
     },
   ],
   [
     "connection_limit",
     {
       reason: "the agent reached its connection limit, and this client had the most connections",
-      next: "the agent logs the client once a minute; check it for a connection leak, or raise `--connections-max`",
+      hint: "the agent logs the client once a minute; check it for a connection leak, or raise `--connections-max`",
     },
   ],
   [
     "not_declared",
     {
       reason: "no Workload of the host declares that port",
-      next: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads",
+      hint: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads",
     },
   ],
   [
@@ -134,7 +134,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "HBONE is not accepted through a cross-network gateway, because its tunnels could reach ports that the gateway does not expose",
-      next: "connect from that network through an agent, which names the destination port",
+      hint: "connect from that network through an agent, which names the destination port",
     },
   ],
   [
@@ -142,7 +142,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "the port's TLS settings or client certificate requirements changed while the connection was open",
-      next: "connect again",
+      hint: "connect again",
     },
   ],
   [
@@ -150,28 +150,28 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "the agent terminates TLS on that port, and this client connected by service name from the same host",
-      next: "have programs on the same host connect to the host's own address, or terminate TLS in the app: see `ingress[].tls` of the Sidecar",
+      hint: "have programs on the same host connect to the host's own address, or terminate TLS in the app: see `ingress[].tls` of the Sidecar",
     },
   ],
   [
     "declared_http",
     {
       reason: "the port was declared HTTP while the connection was open as opaque TCP",
-      next: "connect again; if the app does not speak HTTP, declare its port TCP",
+      hint: "connect again; if the app does not speak HTTP, declare its port TCP",
     },
   ],
   [
     "no_service",
     {
       reason: "no service has that virtual address",
-      next: "if the service was deleted, clients must resolve its name again; or a Sidecar with REGISTRY_ONLY hides it from this client",
+      hint: "if the service was deleted, clients must resolve its name again; or a Sidecar with REGISTRY_ONLY hides it from this client",
     },
   ],
   [
     "no_route",
     {
       reason: "no route matches the connection's destination",
-      next: "`meshctl config routes` on the client's host lists the routes, for TLS by server name; with outboundPolicy registry_only, external hosts need a ServiceEntry",
+      hint: "`meshctl config routes` on the client's host lists the routes, for TLS by server name; with outboundPolicy registry_only, external hosts need a ServiceEntry",
     },
   ],
   [
@@ -179,7 +179,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "the port routes or authorizes by TLS server name (SNI), and the client did not send a valid ClientHello",
-      next: "check that the client uses TLS on this port; for any other protocol, declare the port TCP",
+      hint: "check that the client uses TLS on this port; for any other protocol, declare the port TCP",
     },
   ],
   [
@@ -187,63 +187,63 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "the port routes or authorizes by TLS server name (SNI), and the client's ClientHello timed out",
-      next: "such a port cannot carry a server-first protocol: declare it TCP",
+      hint: "such a port cannot carry a server-first protocol: declare it TCP",
     },
   ],
   [
     "no_healthy_upstream",
     {
       reason: "no healthy endpoint was available",
-      next: "`meshctl config endpoints` on the client's host, and `meshctl members`",
+      hint: "`meshctl config endpoints` on the client's host, and `meshctl members`",
     },
   ],
   [
     "overflow",
     {
       reason: "the DestinationRule's connection limit was reached",
-      next: "raise connectionPool.tcp.maxConnections, or find the clients that hold the connections",
+      hint: "raise connectionPool.tcp.maxConnections, or find the clients that hold the connections",
     },
   ],
   [
     "registry_only",
     {
       reason: "outboundPolicy is registry_only, and the requested host is not in the mesh",
-      next: "apply a ServiceEntry for it",
+      hint: "apply a ServiceEntry for it",
     },
   ],
   [
     "untrusted_issuer",
     {
       reason: "the client's certificate was issued by another CA",
-      next: "if its host has not joined this mesh, run `meshctl join` there with a token from this server",
+      hint: "if its host has not joined this mesh, run `meshctl join` there with a token from this server",
     },
   ],
   [
     "expired",
     {
       reason: "the client's certificate has expired, or is not valid yet",
-      next: "`meshctl check` on the client's host tests its clock and its connection to the config server; then run `meshctl renew` there",
+      hint: "`meshctl check` on the client's host tests its clock and its connection to the config server; then run `meshctl renew` there",
     },
   ],
   [
     "no_certificate",
     {
       reason: "the client presented no certificate at the mesh port",
-      next: "the client is not a mesh agent: other hosts must connect to the app's own port, where PeerAuthentication applies",
+      hint: "the client is not a mesh agent: other hosts must connect to the app's own port, where PeerAuthentication applies",
     },
   ],
   [
     "not_spiffe",
     {
       reason: "the client's certificate has no SPIFFE ID, or several",
-      next: "the mesh's CA did not issue this certificate: check its issuer",
+      hint: "the mesh's CA did not issue this certificate: check its issuer",
     },
   ],
   [
     "no_server_name",
     {
       reason: "the client sent no server name (SNI)",
-      next: "the client is not a mesh agent, or it is a port scan",
+      hint: "the client is not a mesh agent, or it is a port scan",
     },
   ],
   [
@@ -251,7 +251,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "too many TLS handshakes on this host: the connection waited 2 s in the queue, or its address had the most handshakes in progress",
-      next: "check whether that address leaves handshakes unfinished; otherwise give the agent more threads (`meshctl agent --workers`), or have clients reuse connections",
+      hint: "check whether that address leaves handshakes unfinished; otherwise give the agent more threads (`meshctl agent --workers`), or have clients reuse connections",
     },
   ],
   [
@@ -259,42 +259,42 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "an HBONE peer sent no server name, and this host's workloads have several identities, so no certificate could be chosen",
-      next: "have the peer send the server name of the workload's port as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE), or give the workload its own host or account",
+      hint: "have the peer send the server name of the workload's port as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE), or give the workload its own host or account",
     },
   ],
   [
     "authority_invalid",
     {
       reason: "an HBONE peer requested a destination that is not an IP address and port",
-      next: "dial the workload's address and port: the client must resolve names itself",
+      hint: "dial the workload's address and port: the client must resolve names itself",
     },
   ],
   [
     "identity_mismatch",
     {
       reason: "an HBONE peer connected to one workload and requested a port of another",
-      next: "open a separate connection to that workload, with its server name as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE)",
+      hint: "open a separate connection to that workload, with its server name as SNI (/usr/share/doc/ironmesh/docs/tasks/traffic.md, HBONE)",
     },
   ],
   [
     "unknown_server_name",
     {
       reason: "the client requested a workload or port that this host does not serve",
-      next: "if the Workload was moved or changed, check with `meshctl status` that the client's agent has the latest configuration",
+      hint: "if the Workload was moved or changed, check with `meshctl status` that the client's agent has the latest configuration",
     },
   ],
   [
     "no_alpn",
     {
       reason: "the client offered no mesh protocol (ALPN)",
-      next: "the client is not a mesh agent, or its version uses an incompatible protocol",
+      hint: "the client is not a mesh agent, or its version uses an incompatible protocol",
     },
   ],
   [
     "tls_error",
     {
       reason: "the TLS handshake failed",
-      next: "check the log of the client's agent; the mesh supports only TLS 1.3",
+      hint: "check the log of the client's agent; the mesh supports only TLS 1.3",
     },
   ],
   [
@@ -302,7 +302,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     {
       reason:
         "a client connected directly to one of the agent's listeners: a loop, or an attempt to use a workload's identity",
-      next: "dial the service by its name; the agent's own ports (/usr/share/doc/ironmesh/docs/operations/ports.md) serve redirected connections only",
+      hint: "dial the service by its name; the agent's own ports (/usr/share/doc/ironmesh/docs/operations/ports.md) serve redirected connections only",
     },
   ],
 ]);

@@ -184,7 +184,7 @@ const accountOf = (identity: string): string | undefined => {
 const ambiguous = (text: string, names: readonly string[]): ExplainError => ({
   code: "ambiguous_name",
   message: `${JSON.stringify(text)} may mean ${names.slice(0, 8).join(", ")}${names.length > 8 ? ` and ${names.length - 8} more` : ""}`,
-  next: "write one of them in full",
+  hint: "write one of them in full",
 });
 
 function unknown(
@@ -201,6 +201,6 @@ function unknown(
   return {
     code: "unknown_name",
     message: `no workload, service or host named ${JSON.stringify(text.slice(0, 200))}${near === undefined ? "" : `; did you mean ${near}?`}`,
-    next: `${takes}; \`meshctl get workloads\` shows them`,
+    hint: `${takes}; \`meshctl get workloads\` shows them`,
   };
 }

@@ -27,7 +27,7 @@ test("a denial whose policies are no longer stored is explained by the current o
   const now = snapshot("north", { version: 9, workloads: [withRules()] });
   const result = explainDecision({ record: record(), workload: undefined }, now);
   expect(result.reason).toContain("the policies of that time are no longer stored");
-  expect(result.next).toContain("meshctl config policies");
+  expect(result.hint).toContain("meshctl config policies");
   expect(result.now).toMatchObject({ verdict: "denied" });
 });
 
@@ -78,6 +78,6 @@ test("ext_authz and JWT denials come with a hint", () => {
       { record: record({ cause, by }), workload: undefined },
       snapshot("north"),
     );
-    expect([by, result.next]).toEqual([by, expect.stringContaining(next)]);
+    expect([by, result.hint]).toEqual([by, expect.stringContaining(next)]);
   }
 });

@@ -141,9 +141,9 @@ function asConcurrencyLimited(
   };
 }
 
-const forgotten = ({ by, to }: DecisionRecord): Pick<DecisionResponse, "reason" | "next"> => ({
+const forgotten = ({ by, to }: DecisionRecord): Pick<DecisionResponse, "reason" | "hint"> => ({
   reason: `${by} denied it; the policies of that time are no longer stored`,
-  next: `for the current policies of ${to.workload ?? "the host"}, run \`meshctl config policies\` there, or repeat the request and explain the new id`,
+  hint: `for the current policies of ${to.workload ?? "the host"}, run \`meshctl config policies\` there, or repeat the request and explain the new id`,
 });
 
 /** Drops rules until the response fits the size limit, however large the policies are. */
@@ -162,7 +162,7 @@ function bounded(response: DecisionResponse): DecisionResponse {
   const { explanation: _, now: __, ...rest } = response;
   return {
     ...rest,
-    next: "its policies are too large to be shown: `meshctl config policies` there",
+    hint: "its policies are too large to be shown: `meshctl config policies` there",
   };
 }
 

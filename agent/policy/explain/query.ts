@@ -140,19 +140,19 @@ function notHere(to: string, { workloads, service }: KnownTarget): ExplainError 
     return {
       code: "not_here",
       message: `${JSON.stringify(to)} is a ServiceEntry with no mesh workload behind it: it has no agent, so no policy is enforced`,
-      next: "`meshctl config endpoints` on the calling host shows where calls go",
+      hint: "`meshctl config endpoints` on the calling host shows where calls go",
     };
   if (workloads.length === 0)
     return {
       code: "not_here",
       message: `no workload of the mesh is behind ${JSON.stringify(to)}: it has no agent, so no policy is enforced`,
-      next: "declare it in a Workload, on a host that has joined",
+      hint: "declare it in a Workload, on a host that has joined",
     };
   const hosts = [...new Set(workloads.flatMap((one) => one.hosts))];
   return {
     code: "not_here",
     message: `the policies of ${JSON.stringify(to)} are not known here: it runs elsewhere${onHosts(hosts)}`,
-    next: "ask the config server (without --admin), or the agent there",
+    hint: "ask the config server (without --admin), or the agent there",
   };
 }
 
@@ -208,7 +208,7 @@ function calledPort(
   const none = isGateway ? "those of the Gateways that select it" : "none";
   const listed = [...open.keys()].sort((a, b) => a - b).join(", ") || none;
   const refuse = (message: string): Result<number, ExplainError> =>
-    err({ code: "no_such_port", message, next: `its ports: ${listed}; choose one with --port` });
+    err({ code: "no_such_port", message, hint: `its ports: ${listed}; choose one with --port` });
   if (port !== undefined) {
     const isThere = candidates.some(
       (candidate) => inboundPort(candidate, service, port) !== undefined,
@@ -312,7 +312,7 @@ const NOT_NORMAL = /\/\.{1,2}(?:\/|$|\?)|\/\/|%(?:2[ef]|5c)|\\|[^\x21-\x7e]/i;
 const invalid = (message: string): ExplainError => ({
   code: "invalid_question",
   message,
-  next: "`meshctl explain --help` has examples",
+  hint: "`meshctl explain --help` has examples",
 });
 
 function queryProblem(query: ExplainQuery): ExplainError | undefined {

@@ -134,7 +134,7 @@ export class ThreadContext {
       caller,
       connections,
       limit: this.config.connectionsMax,
-      next: "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md: connection limit reached",
+      hint: "see /usr/share/doc/ironmesh/docs/operations/troubleshooting.md: connection limit reached",
     });
   }
 

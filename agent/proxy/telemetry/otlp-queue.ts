@@ -189,7 +189,7 @@ export class OtlpQueue {
     this.#warnedMs = nowMs;
     this.#deps.log.warn(message, {
       ...this.#labels,
-      next: "see /usr/share/doc/ironmesh/docs/tasks/tracing.md: No traces arrive",
+      hint: "see /usr/share/doc/ironmesh/docs/tasks/tracing.md: No traces arrive",
     });
   }
 }

@@ -12,7 +12,7 @@ export interface Gap {
   readonly name: string;
   /** The missing feature and the consequence, in one or two sentences. */
   readonly found: string;
-  readonly next: string;
+  readonly hint: string;
 }
 
 export const OWNERS_NEED = "tables with an owner need Linux 5.12 and nft 1.0";
@@ -110,23 +110,23 @@ export async function findGaps(
 const NO_OWNERS: Gap = {
   name: "table-owner",
   found: `${OWNERS_NEED}. Here a flush of the firewall opens declared ports until the agent restores its rules, and whileAgentIsDown: OPEN has no effect`,
-  next: "avoid `nft flush ruleset` while the agent is stopped, or upgrade the kernel and nft",
+  hint: "avoid `nft flush ruleset` while the agent is stopped, or upgrade the kernel and nft",
 };
 const NO_NFT_GUARD: Gap = {
   name: "nft-guard",
   found:
     "nft cannot load the guard, which needs Linux 5.2 and the modules nft_tproxy and nft_socket. iptables rules replace it. They do not guard containers, and firewalld cannot filter declared ports",
-  next: "keep iptables and ipset installed, and restrict callers by an AuthorizationPolicy",
+  hint: "keep iptables and ipset installed, and restrict callers by an AuthorizationPolicy",
 };
 const NO_BOUND_SOCKETS: Gap = {
   name: "socket-wildcard",
   found:
     "nft cannot match a socket's address (Linux 5.10, nft 0.9.7). A declared port is redirected at every address of this host, also where another program listens on it",
-  next: "give such a program another port",
+  hint: "give such a program another port",
 };
 const NO_CGROUP_V2: Gap = {
   name: "cgroup-v2",
   found:
     "cgroup v2 is not mounted. A Workload that selects a slice gets no identity for its outbound calls here",
-  next: "select processes by user or group, or boot with systemd.unified_cgroup_hierarchy=1",
+  hint: "select processes by user or group, or boot with systemd.unified_cgroup_hierarchy=1",
 };

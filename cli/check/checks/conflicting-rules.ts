@@ -5,7 +5,7 @@ import type { Firewall, NftChain, SavedChain, SavedTable } from "../reading/fire
 export interface ConflictingRule {
   readonly where: string;
   readonly rule: string;
-  readonly next: string;
+  readonly hint: string;
 }
 
 const OURS = "IRONMESH_";
@@ -33,7 +33,7 @@ function inIptables({ program, table, chains }: SavedTable): readonly Conflictin
       .map((rule) => ({
         where: `${program} ${table} ${name}`,
         rule,
-        next: `if nothing needs it: ${program} -t ${table} -D ${name} ${rule}`,
+        hint: `if nothing needs it: ${program} -t ${table} -D ${name} ${rule}`,
       }));
   });
 }
@@ -62,7 +62,7 @@ function inNft(all: readonly NftChain[]): readonly ConflictingRule[] {
     .map(({ table, name, hook, priority }) => ({
       where: `nft ${table} ${name}`,
       rule: `type nat hook ${hook} priority ${priority}`,
-      next: `nft list chain ${table} ${name} # if nothing needs it: nft delete chain ${table} ${name}`,
+      hint: `nft list chain ${table} ${name} # if nothing needs it: nft delete chain ${table} ${name}`,
     }));
 }
 

@@ -25,7 +25,7 @@ export function checkHost(facts: Facts): readonly Finding[] {
       : warning(
           "root",
           "not running as root, so the checks marked below are skipped",
-          AS_ROOT.next,
+          AS_ROOT.hint,
         ),
     ...architecture(facts),
     ...memory(facts),

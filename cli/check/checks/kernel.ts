@@ -54,7 +54,7 @@ function version({ kernel: { release, hasIpv6 } }: Facts): readonly Finding[] {
 function gaps({ gaps: probed }: Facts): readonly Finding[] {
   if (probed === undefined) return [];
   if (!probed.ok) return [unseen("features", "the kernel's features", probed.error)];
-  return probed.value.map(({ name, found, next }) => warning(name, found, next));
+  return probed.value.map(({ name, found, hint }) => warning(name, found, hint));
 }
 
 const selinux = ({ kernel }: Facts): readonly Finding[] =>

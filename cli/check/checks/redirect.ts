@@ -75,7 +75,7 @@ function dryRun({ dryRun: tried }: Facts): readonly Finding[] {
 
 const conflictingRules = ({ firewall }: Facts): readonly Finding[] => {
   if (!firewall.ok) return [unseen("order", "the order of the firewall rules", firewall.error)];
-  return conflictingRulesOf(firewall.value).map(({ where, rule, next }) =>
-    warning("order", `${where}: an earlier rule may intercept mesh traffic: ${rule}`, next),
+  return conflictingRulesOf(firewall.value).map(({ where, rule, hint }) =>
+    warning("order", `${where}: an earlier rule may intercept mesh traffic: ${rule}`, hint),
   );
 };

@@ -53,7 +53,7 @@ export async function readFirewall(timeoutMs: number): Promise<Result<Firewall, 
   if (refused !== undefined) return err(AS_ROOT);
   if (nft.code !== 0 && nft.code !== 127) return err(failed("nft list ruleset", nft));
   const listed = parseListing(nft.stdout);
-  if (!listed.ok) return err({ why: listed.error, next: "run the check again" });
+  if (!listed.ok) return err({ why: listed.error, hint: "run the check again" });
   return ok({
     nft: listed.value.flatMap(nftChainsOf),
     // A host without IPv6 may have no working ip6tables, so a failure counts as no rules.
@@ -74,7 +74,7 @@ const hasLegacyTables = (): boolean =>
 
 const failed = (command: string, { code, stderr }: Finished): NotChecked => ({
   why: `${command} ${code === 124 ? "did not answer in time" : `ended with ${code}: ${stderr.trim().slice(0, 200)}`}`,
-  next: `run \`${command}\` yourself, and fix the error that it reports`,
+  hint: `run \`${command}\` yourself, and fix the error that it reports`,
 });
 
 export function parseSaved(program: string, text: string): readonly SavedTable[] {

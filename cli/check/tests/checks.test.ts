@@ -49,7 +49,7 @@ test("a healthy member, and a host ready to join, have only ok findings", () => 
 });
 
 test("an unresponsive agent is not reported as a port conflict on its own ports", () => {
-  const silent = { why: "no answer", next: "systemctl restart ironmesh-agent" };
+  const silent = { why: "no answer", hint: "systemctl restart ironmesh-agent" };
   const found = only(healthyFacts({ agent: { ok: false, error: silent } }));
   expect(found).toMatchObject({ group: "agent", check: "running", level: "warning" });
   const gone = only(healthyFacts({ agent: undefined })); // The admin socket was removed from the disk.
@@ -87,7 +87,7 @@ test("every warning and error has a next step", () => {
   });
   const found = problems(worst);
   expect(found.length).toBeGreaterThan(6);
-  for (const { hint: next } of found) expect(next).not.toBeEmpty();
+  for (const { hint } of found) expect(hint).not.toBeEmpty();
 });
 
 test("host checks: memory, memory limit, open files, disk, architecture", () => {
@@ -102,7 +102,7 @@ test("host checks: memory, memory limit, open files, disk, architecture", () => 
 test("kernel checks: version, SYN cookies, io_uring, ephemeral ports that overlap the agent's", () => {
   expect(only(withKernel({ release: "3.10.0-1160.el7.x86_64" })).level).toBe("error");
   expect(only(withKernel({ release: "4.18.0-553.el8_10.x86_64" })).level).toBe("warning");
-  const gap = { name: "table-owner", found: "no owners", next: "upgrade" };
+  const gap = { name: "table-owner", found: "no owners", hint: "upgrade" };
   expect(only(healthyFacts({ gaps: { ok: true, value: [gap] } }))).toMatchObject({
     ...{ check: "table-owner", level: "warning", message: "no owners", hint: "upgrade" },
   });

@@ -133,7 +133,7 @@ async function useToken(
   if (membership?.is === "member")
     return `${membership.host} is a member already, so the token was not used; to join anew, run \`meshctl leave\` first`;
   const joined = await programs.join(token, stateDir, { name });
-  if (!joined.ok) throw new CommandFailure(joined.error.message, joined.error.next || undefined);
+  if (!joined.ok) throw new CommandFailure(joined.error.message, joined.error.hint || undefined);
   return `${joined.value.host} has joined ${joined.value.trustDomain}`;
 }
 

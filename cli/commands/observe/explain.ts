@@ -154,7 +154,7 @@ async function runQuery(
   const snapshot = await adminOf(cli, options).snapshot();
   const response = evaluate(snapshotDirectory(snapshot), query);
   if (response.ok) return response.value;
-  throw new CommandFailure(response.error.message, response.error.next);
+  throw new CommandFailure(response.error.message, response.error.hint);
 }
 
 function queryOf(options: ExplainOptions): ExplainQuery {

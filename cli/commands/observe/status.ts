@@ -97,9 +97,9 @@ async function printSources(
   const columns = ["source", "type", "state", "services", "endpoints", "tasks"];
   if (rows.length > 0)
     terminal.out(`\n${await tableText({ columns, rows, empty: "" }, terminal.isColour)}`);
-  for (const { name, problem, next, notes } of sources) {
+  for (const { name, problem, hint, notes } of sources) {
     const problemLines =
-      problem === undefined ? [] : [[problem, next ?? []].flat().join("; next: ")];
+      problem === undefined ? [] : [[problem, hint ?? []].flat().join("; next: ")];
     for (const line of [...problemLines, ...notes]) terminal.out(clean(`source ${name}: ${line}`));
   }
   for (const { document, reason } of taskWarnings) terminal.out(clean(`${document}: ${reason}`));
@@ -162,9 +162,9 @@ function agentTable(status: AgentStatus): Table {
       "FAIL-CLOSED",
       `${document} denies more traffic than it specifies: this agent does not support ${unknown.join(", ")}; upgrade it`,
     ]),
-    ...status.warnings.flatMap(({ message: found, hint: next }): [string, string][] => [
+    ...status.warnings.flatMap(({ message: found, hint }): [string, string][] => [
       ["PROBLEM", found],
-      ["next", next],
+      ["next", hint],
     ]),
   ];
   return { columns: [], rows, empty: "" };

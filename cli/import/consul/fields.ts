@@ -128,10 +128,10 @@ export class Fields {
   }
 
   /** Reports a loss for the field, without marking it as read. */
-  report(name: string, [effect, reason, next]: Advice): void {
+  report(name: string, [effect, reason, hint]: Advice): void {
     const { location, entry, losses } = this.origin;
     const where = location === undefined ? {} : { location };
-    losses.push({ effect, ...where, entry, path: this.#pathOf(name), reason, next });
+    losses.push({ effect, ...where, entry, path: this.#pathOf(name), reason, hint });
   }
 
   /** Whether an unread field of unknown meaning remains in this object, or with `isDeep` below it. */
@@ -146,10 +146,10 @@ export class Fields {
     for (const child of [...this.#children.values()].flat()) child.loseRest();
   }
 
-  fail(name: string, reason: string, next = "correct the entry, and import again"): never {
+  fail(name: string, reason: string, hint = "correct the entry, and import again"): never {
     const { location, entry } = this.origin;
     const where = [location, entry, this.#pathOf(name)].filter(Boolean).join(": ");
-    throw new CommandFailure(`${where} ${reason}`, next);
+    throw new CommandFailure(`${where} ${reason}`, hint);
   }
 
   #unread(): string[] {

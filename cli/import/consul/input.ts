@@ -88,9 +88,9 @@ function filesOf(path: string, losses: Loss[]): string[] {
   // losses.
   const isRead = (name: string): boolean => /\.(?:hcl|json|ya?ml)$/i.test(name);
   const names = all.filter(isRead);
-  const [effect, reason, next] = SKIPPED;
+  const [effect, reason, hint] = SKIPPED;
   for (const name of all.filter((one) => !isRead(one) && !PROSE.test(one)))
-    losses.push({ effect, entry: join(path, name), path: "", reason, next });
+    losses.push({ effect, entry: join(path, name), path: "", reason, hint });
   if (names.length === 0)
     throw new CommandFailure(`${path} holds no .hcl or .json file`, "name Consul's config entries");
   return names.map((name) => join(path, name));

@@ -17,10 +17,10 @@ export interface Loss {
   readonly path: string;
   readonly reason: string;
   /** The remedy for the operator. */
-  readonly next: string;
+  readonly hint: string;
 }
 
-export type Advice = readonly [effect: Effect, reason: string, next: string];
+export type Advice = readonly [effect: Effect, reason: string, hint: string];
 
 /** Whether the loss changes which calls pass, or how. */
 export const changesTraffic = ({ effect }: Loss): boolean =>

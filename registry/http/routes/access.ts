@@ -114,10 +114,10 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
       }
       if (created.error === "too_many_operators")
         return refuse(c, 409, created.error, `there are ${OPERATORS_MAX} operators already`, {
-          next: "revoke some: `meshctl operator list`",
+          hint: "revoke some: `meshctl operator list`",
         });
       return refuse(c, 409, created.error, `operator ${wanted.name} already exists`, {
-        next: "choose another name, or give this one a new token with --replace",
+        hint: "choose another name, or give this one a new token with --replace",
       });
     })
     .post("/v1/operators/:name/extend", bounded(BODY_BYTES_MAX), async (c) => {
@@ -163,9 +163,9 @@ export function accessRoutes({ store, mesh, clock, accessEnded }: AccessRoutesDe
     });
 }
 
-const noOperator = (name: string): [message: string, more: { readonly next: string }] => [
+const noOperator = (name: string): [message: string, more: { readonly hint: string }] => [
   `there is no operator ${JSON.stringify(name)}`,
-  { next: "`meshctl operator list` shows them" },
+  { hint: "`meshctl operator list` shows them" },
 ];
 
 const viewOf = ({

@@ -219,7 +219,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
       "host_is_connected",
       `${host} is already a member, connected from ${otherAddress}`,
       {
-        next: `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl host remove ${host}\``,
+        hint: `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl host remove ${host}\``,
       },
     );
   const groupWaitMs =
@@ -316,7 +316,7 @@ async function issueToReturning(
   const issued = await deps.issuer.issue(csr, { ...host, serviceAccounts: [] });
   if (!issued.ok || others.length > 0)
     return refuse(c, 403, "own_certificate_first", "this host's own certificate has expired", {
-      next: "renew only that certificate first, then the others",
+      hint: "renew only that certificate first, then the others",
     });
   // Audited, because a clone of this host's disk would return the same way.
   const back = recordHostReturn(host.name, issuedAtMs, whereText(remoteAddress));
@@ -369,8 +369,8 @@ async function issueAll(
     if (!one.ok) {
       const reason = CSR_REFUSALS[one.error];
       const problems = [{ path: `csrs[${i}]`, reason, severity: "error" as const }];
-      const next = `an operator grants it: meshctl grant add ${host.name} NAMESPACE/ACCOUNT`;
-      return refuse(c, 403, one.error, `csrs[${i}]: ${reason}`, { next, problems });
+      const hint = `an operator grants it: meshctl grant add ${host.name} NAMESPACE/ACCOUNT`;
+      return refuse(c, 403, one.error, `csrs[${i}]: ${reason}`, { hint, problems });
     }
     const { identity, certificates, notAfterMs } = one.value;
     if (identity === own && !isForMetrics) hub.noteCertificate(host.name, notAfterMs);
@@ -382,11 +382,11 @@ async function issueAll(
 const A_COPY = "another machine is connected as this host: this one is a clone of it";
 const UNPROVEN =
   "this host is known at other addresses: try again when the server has stored this address";
-const JOIN_ANEW = { next: "join this machine with its own token: meshctl join" };
+const JOIN_ANEW = { hint: "join this machine with its own token: meshctl join" };
 const SET_CLOCK = {
-  next: "set the clock (timedatectl set-ntp true), then join with the same token: it was not used",
+  hint: "set the clock (timedatectl set-ntp true), then join with the same token: it was not used",
 };
-const RETRY_JOIN = { next: "run `meshctl join -` again: the token was not used" };
+const RETRY_JOIN = { hint: "run `meshctl join -` again: the token was not used" };
 
 const CSR_REFUSALS: Readonly<Record<IssueRefusal, string>> = {
   csr_too_large: "the certificate request is too large",

@@ -34,14 +34,14 @@ export function createApp(deps: AppDeps) {
   app.onError((cause, c) => {
     if (cause instanceof StoreUnavailable) {
       deps.log.warn("request failed: the store is unavailable", { path: c.req.path });
-      return refuse(c, 503, "store_unavailable", cause.message, { next: cause.next });
+      return refuse(c, 503, "store_unavailable", cause.message, { hint: cause.hint });
     }
     deps.log.error("internal error while handling a request", {
       path: c.req.path,
       cause: stackOf(cause),
     });
     return refuse(c, 500, "bug", "internal server error", {
-      next: "see the server's log",
+      hint: "see the server's log",
     });
   });
   app.use(async (c, next) => {

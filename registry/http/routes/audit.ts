@@ -39,7 +39,7 @@ export function auditRoutes({ store }: { readonly store: Store }) {
           409,
           "cursor_of_other_state",
           `the cursor ${epoch}.${after} does not fit this mesh, which is at ${now.epoch}.${now.version}: was its store restored?`,
-          { next: "export without the cursor, and drop the records whose id you already have" },
+          { hint: "export without the cursor, and drop the records whose id you already have" },
         );
       const span = await store.auditAfter(after, PAGE_VERSIONS_MAX, { hasChanges: true });
       return c.json(pageOf(span, after, now));

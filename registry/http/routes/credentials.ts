@@ -97,7 +97,7 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
       });
       if (deleted.ok) return c.json({});
       return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
-        next: "`meshctl secret list` shows them",
+        hint: "`meshctl secret list` shows them",
       });
     });
 }
@@ -158,11 +158,11 @@ async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promi
   const named = wanted.hosts ?? gatewayHostsOf(name, state.resources);
   const flaw = named.length === 0 ? NO_HOSTS : flawOf(named);
   if (flaw !== undefined)
-    return refuse(c, 400, "invalid_hosts", flaw, { next: "list them with --host" });
+    return refuse(c, 400, "invalid_hosts", flaw, { hint: "list them with --host" });
   if (!agreesToTerms) {
     const terms = await termsOf(server).catch((cause: unknown) => `${directory}: ${String(cause)}`);
     return refuse(c, 409, "terms_not_agreed", `the ACME server has terms of service: ${terms}`, {
-      next: "read them, then accept them with --agree-to-terms",
+      hint: "read them, then accept them with --agree-to-terms",
     });
   }
   const { authorities } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};

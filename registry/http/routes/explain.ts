@@ -82,13 +82,13 @@ async function showDecision(
 ): Promise<Response> {
   const found = await findDecision({ ...deps, mesh: deps.mesh.settings }, id);
   if (!found.ok) {
-    const { code, message, next } = found.error;
-    return refuse(c, code === "invalid_id" ? 400 : 404, code, message, { next });
+    const { code, message, hint } = found.error;
+    return refuse(c, code === "invalid_id" ? 400 : 404, code, message, { hint });
   }
   const namespace = namespaceOf(found.value.record);
   if (!mayTap(c.get("roles"), namespace)) {
     const message = `this call needs the role ${sanitized(tapperOf(namespace))} or admin`;
-    return refuse(c, 403, "forbidden", message, { next: WITHOUT_ROLE });
+    return refuse(c, 403, "forbidden", message, { hint: WITHOUT_ROLE });
   }
   const refusal = await auditReading(c, c.get("operator"), deps);
   return refusal ?? c.json(found.value satisfies DecisionResponse);
@@ -126,11 +126,11 @@ function evaluate(c: Context, { hub, mesh }: ExplainDeps, query: ExplainQuery): 
   if (latest === undefined)
     return err(
       refuse(c, 503, "no_version", "the server has not published a configuration yet", {
-        next: "ask again",
+        hint: "ask again",
       }),
     );
   const result = explainQuery(meshDirectory(latest, mesh.settings), query);
   if (result.ok) return result;
-  const { code, message, next } = result.error;
-  return err(refuse(c, STATUS[code], code, message, { next }));
+  const { code, message, hint } = result.error;
+  return err(refuse(c, STATUS[code], code, message, { hint }));
 }

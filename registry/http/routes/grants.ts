@@ -57,10 +57,10 @@ export function grantRoutes({ store, mesh }: GrantRoutesDeps) {
       }
       if (changed.error.code === "not_found")
         return refuse(c, 404, "not_found", `no host ${JSON.stringify(host)} has joined`, {
-          next: "`meshctl grant list` shows those that have; `meshctl token create --host NAME` invites one",
+          hint: "`meshctl grant list` shows those that have; `meshctl token create --host NAME` invites one",
         });
       return refuse(c, 409, changed.error.code, "the mesh rejected this change", {
-        next: "try again",
+        hint: "try again",
         problems: changed.error.problems,
       });
     });

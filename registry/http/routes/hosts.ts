@@ -72,7 +72,7 @@ async function configure(
   const before = state.hosts.find((host) => host.name === name);
   if (before === undefined)
     return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
-      next: "`meshctl host list` shows all hosts",
+      hint: "`meshctl host list` shows all hosts",
     });
   const [after = before] = compute(state.hosts)?.putHosts ?? [];
   const [issue] = hostLabels.safeParse(after.labels ?? {}).error?.issues ?? [];
@@ -81,7 +81,7 @@ async function configure(
   const stored = body.value.isDryRun || (await deps.mesh.changeHosts(c.get("operator"), compute));
   if (stored !== true && !stored.ok)
     return refuse(c, 409, stored.error.code, "the host was not changed", {
-      next: "correct the problems, if any, and try again",
+      hint: "correct the problems, if any, and try again",
       problems: stored.error.problems,
     });
   const hosts = state.hosts.map((host) => (host === before ? after : host));

@@ -46,7 +46,7 @@ export async function leave(
       "serves_elsewhere",
       `${name} is connected from ${servesAt}, not from this machine`,
       {
-        next: `run \`meshctl leave\` there, or let an operator run \`meshctl host remove ${name}\``,
+        hint: `run \`meshctl leave\` there, or let an operator run \`meshctl host remove ${name}\``,
       },
     );
   // A host need not connect from its pinned address. But it stops its agent before leaving, so a

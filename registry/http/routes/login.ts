@@ -28,8 +28,8 @@ export const withinLoginBudget = (limits: Limits) =>
     return waitMs > 0 ? tooSoon(c, waitMs, "too many logins") : next();
   });
 
-export const refuseLogin = (c: Context, { status, code, message, next }: LoginFailure): Response =>
-  refuse(c, status, code, message, { next });
+export const refuseLogin = (c: Context, { status, code, message, hint }: LoginFailure): Response =>
+  refuse(c, status, code, message, { hint });
 
 export function loginRoutes({ logins, limits }: LoginRoutesDeps) {
   const budget = withinLoginBudget(limits);

@@ -121,7 +121,7 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   if (!checked.ok)
     return refuseLogin(c, {
       ...checked.error,
-      next: "nothing was stored: check --issuer and --ca-file",
+      hint: "nothing was stored: check --issuer and --ca-file",
     });
   const refusal = await c.get("admitAgain")();
   if (refusal !== undefined) return refusal;
@@ -147,7 +147,7 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   deps.accessEnded();
   if (stored.ok) return c.json(viewOf(provider));
   return refuse(c, 409, stored.error, "the bindings name groups and users of another issuer", {
-    next: "note them (`meshctl oidc show`), run `meshctl oidc remove`, then set the new provider and bind again",
+    hint: "note them (`meshctl oidc show`), run `meshctl oidc remove`, then set the new provider and bind again",
   });
 }
 
@@ -177,10 +177,10 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
   deps.accessEnded();
   if (stored.ok) return c.json({ subject, roles });
   if (stored.error === "none") return refuseLogin(c, NO_PROVIDER);
-  const next = "`meshctl oidc show` lists the bindings";
+  const hint = "`meshctl oidc show` lists the bindings";
   return stored.error === "not_found"
-    ? refuse(c, 404, stored.error, `${subject} has no binding`, { next })
-    : refuse(c, 409, stored.error, `there are ${BINDINGS_MAX} bindings already`, { next });
+    ? refuse(c, 404, stored.error, `${subject} has no binding`, { hint })
+    : refuse(c, 409, stored.error, `there are ${BINDINGS_MAX} bindings already`, { hint });
 }
 
 async function sessionsOf({
@@ -228,6 +228,6 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
       made,
     } satisfies EndSessionsResponse);
   return refuse(c, 404, "not_found", `${JSON.stringify(name)} has no session`, {
-    next: "`meshctl oidc sessions` lists them",
+    hint: "`meshctl oidc sessions` lists them",
   });
 }

@@ -116,9 +116,9 @@ async function checkFor(
 function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
   const { code, problems } = refusal;
   if (code === "forbidden" && isAdmin(c.get("roles")))
-    return refuse(c, 409, "exceeds_writers_role", EXCEEDS, { problems, next: EDIT_OR_FORCE });
-  const next = code === "agents_cannot_run" ? { next: UPGRADE_OR_FORCE } : {};
-  return refuse(c, ...errorResponseOf(refusal), { problems, ...next });
+    return refuse(c, 409, "exceeds_writers_role", EXCEEDS, { problems, hint: EDIT_OR_FORCE });
+  const hint = code === "agents_cannot_run" ? { hint: UPGRADE_OR_FORCE } : {};
+  return refuse(c, ...errorResponseOf(refusal), { problems, ...hint });
 }
 
 async function applyAs(
@@ -158,14 +158,14 @@ async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<
   const undoes = version === undefined ? undefined : await readChange(Number(version), deps);
   if (undoes === undefined || (check !== undefined && undoes.id !== id))
     return refuse(c, 404, "not_found", "the audit of this mesh has no such change", {
-      next: "check the mesh with `meshctl whoami`, and the version with `meshctl audit`",
+      hint: "check the mesh with `meshctl whoami`, and the version with `meshctl audit`",
     });
   if (undoes.edits.length === 0)
     return refuse(c, 409, "not_undoable", `version ${version} cannot be undone`, {
-      next: NOT_KEPT,
+      hint: NOT_KEPT,
     });
   if (!isAdmin(c.get("roles")) && revealsSecrets(undoes, c.get("operator"), deps.clock.wallMs()))
-    return refuse(c, 403, "forbidden", REVEALS, { next: "apply your own files, or ask an admin" });
+    return refuse(c, 403, "forbidden", REVEALS, { hint: "apply your own files, or ask an admin" });
   const documents = undoes.edits.flatMap(({ before }) => before ?? []);
   return applyAs(c, deps, { documents, undoes });
 }
@@ -223,7 +223,7 @@ function meshRoutes(deps: OperatorRoutesDeps) {
       }
       if (removed.error.code !== "not_found") return refuse(c, ...errorResponseOf(removed.error));
       return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
-        next: "`meshctl host list` lists them",
+        hint: "`meshctl host list` lists them",
       });
     })
     .post("/v1/login", (c) => c.json(c.get("self") satisfies LoginResponse))

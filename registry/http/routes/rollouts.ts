@@ -52,7 +52,7 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
         });
       if (!done.ok && done.error.code === "not_found")
         return refuse(c, 404, "not_found", `there is no Rollout ${namespace}/${name}`, {
-          next: "`meshctl rollout status` lists them",
+          hint: "`meshctl rollout status` lists them",
         });
       if (!done.ok || status === undefined)
         return refuse(c, 409, "not_possible", `Rollout ${namespace}/${name}: ${problem}`);

@@ -101,14 +101,14 @@ async function revoke(
   const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
   if (!revoked.ok && !(expels && names.length > 0))
     return refuse(c, 404, "not_found", "no unused join token has this id", {
-      next: "`meshctl token list` shows them; remove a host that already joined with `meshctl host remove`",
+      hint: "`meshctl token list` shows them; remove a host that already joined with `meshctl host remove`",
     });
   if (!expels) return c.json({ remaining: names } satisfies RevokeTokenResponse);
   const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);
   const expelled = await mesh.changeHosts(user, removeHostsWhere(reasonOf));
   if (expelled.ok) return c.json({ remaining: [], expelled: names } satisfies RevokeTokenResponse);
   return refuse(c, 409, expelled.error.code, "the token is revoked, but its hosts still remain", {
-    next: "run the same command again",
+    hint: "run the same command again",
     problems: expelled.error.problems,
   });
 }

@@ -104,7 +104,7 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       const ticket = opened === undefined ? undefined : (JSON.parse(opened) as Ticket);
       if (ticket === undefined || ticket.untilMs <= clock.wallMs())
         return refuse(c, 409, "tap_expired", "this ticket has expired, or is another operator's", {
-          next: "run the command again",
+          hint: "run the command again",
         });
       const { request } = ticket;
       const waitMs = limits.poll(c.get("operator"));
@@ -135,18 +135,18 @@ function permittedPlan(
   if (latest === undefined)
     return err(
       refuse(c, 503, "no_version", "the server has not published a configuration yet", {
-        next: "ask again",
+        hint: "ask again",
       }),
     );
   const plan = planWatch(request, meshDirectory(latest, mesh.settings), latest.facts);
   if (!plan.ok) {
-    const { code, message, next } = plan.error;
-    return err(refuse(c, code === "unknown_name" ? 404 : 400, code, message, { next }));
+    const { code, message, hint } = plan.error;
+    return err(refuse(c, code === "unknown_name" ? 404 : 400, code, message, { hint }));
   }
   const closed = plan.value.namespaces.find((one) => !mayTap(c.get("roles"), one));
   if (closed === undefined) return plan;
   const message = `the calls of ${plan.value.target} need the role ${tapperOf(closed)} or admin`;
-  return err(refuse(c, 403, "forbidden", message, { next: "ask an admin for the role" }));
+  return err(refuse(c, 403, "forbidden", message, { hint: "ask an admin for the role" }));
 }
 
 function auditLine(target: string, request: WatchRequest): string {

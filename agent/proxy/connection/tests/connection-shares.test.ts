@@ -166,7 +166,7 @@ describe("silent connections beyond the limit", () => {
         caller: `host 10.0.0.7 (${CLIENT_ID})`,
         connections: LIMIT + 1,
         limit: LIMIT,
-        next: expect.any(String),
+        hint: expect.any(String),
       },
     ]);
   });

@@ -186,7 +186,7 @@ export class ExtAuthzClient {
     this.#warnedMs.set(name, nowMs);
     log.warn(`ext_authz check failed: the provider ${result.error}`, {
       provider: name,
-      next: "see /usr/share/doc/ironmesh/docs/tasks/policies.md: External authorization",
+      hint: "see /usr/share/doc/ironmesh/docs/tasks/policies.md: External authorization",
     });
   }
 }

@@ -189,7 +189,7 @@ describe("a refused connection", () => {
       "direct_to_listener",
     ]);
     expect(explanations.map(({ explanation }) => explanation)).toEqual([undefined, undefined]);
-    expect(explanations[0]?.next).toContain("declare it");
+    expect(explanations[0]?.hint).toContain("declare it");
   });
 
   test("at the handshake records the target workload, and omits an invalid server name", () => {
@@ -203,9 +203,9 @@ describe("a refused connection", () => {
       [undefined, "1.a.b.c.ironmesh", "unknown_server_name"],
       [undefined, "", "unknown_server_name"],
     ]);
-    const { reason, next } = explained(mesh.server, String(refusals[0]?.["decision"]), {});
+    const { reason, hint } = explained(mesh.server, String(refusals[0]?.["decision"]), {});
     expect(reason).toContain("has expired");
-    expect(next).toContain("meshctl renew");
+    expect(hint).toContain("meshctl renew");
   });
 
   test("from a local process to an external address under registry_only has a decision id too", () => {

@@ -32,10 +32,10 @@ async function bodyOf<T extends object>(response: Response, withNext = false): P
   if (response.ok) return (await response.json()) as T;
   // A reverse proxy sends its own errors as HTML.
   const body = (await response.json().catch(() => ({}))) as {
-    error?: { message: string; next?: string };
+    error?: { message: string; hint?: string };
   };
-  const { message = `the server answered ${response.status}`, next } = body.error ?? {};
-  return withNext && next !== undefined ? `${message}; ${next}` : message;
+  const { message = `the server answered ${response.status}`, hint } = body.error ?? {};
+  return withNext && hint !== undefined ? `${message}; ${hint}` : message;
 }
 
 /** Resolves with the JSON body, or with the server's error message. */
