@@ -166,7 +166,7 @@ export class RedirectCommand {
     if (
       pending?.state === "armed" &&
       leftMs(pending) > 0 &&
-      transition(pending, "kept") !== undefined
+      transition(pending, "confirmed") !== undefined
     )
       return done(
         pending.kind === "step"
@@ -175,7 +175,7 @@ export class RedirectCommand {
       );
     const last = readRecords(this.#stateDir).toSorted((a, b) => a.dueMs - b.dueMs);
     const state = (pending ?? last.at(-1))?.state;
-    if (state === "kept") return done("the change was confirmed already");
+    if (state === "confirmed") return done("the change was confirmed already");
     return failed(
       state === undefined
         ? "no change is waiting for confirmation"

@@ -1,7 +1,7 @@
 // Persists the automatic revert (dead-man's switch): one file in the agent's state directory for
 // each change that must be confirmed (ADR 72).
 //
-//   asked --watchdog runs--> armed --confirm--> kept
+//   asked --watchdog runs--> armed --confirm--> confirmed
 //                              +----deadline, undo, reboot--> undoing --rules restored--> undone
 //
 // The state is the file name's suffix. rename(2) is atomic, so exactly one of a confirmation and an
@@ -31,7 +31,7 @@ export interface RuleOptions {
 
 /** `redirect`: by `meshctl redirect apply --confirm-within`. `step`: by `meshctl adopt --apply`. */
 export type UndoKind = "redirect" | "step";
-export type UndoState = "requested" | "armed" | "kept" | "undoing" | "undone";
+export type UndoState = "requested" | "armed" | "confirmed" | "undoing" | "undone";
 
 export interface UndoOrder {
   /** The undo applies the stored snapshot with these options. Absent: it removes all rules. */
@@ -68,7 +68,7 @@ export interface StateDirOwner {
   readonly uid: number;
 }
 
-const NAME = /^(undo-(redirect|step)-[0-9a-f]{8})\.(requested|armed|kept|undoing|undone)$/;
+const NAME = /^(undo-(redirect|step)-[0-9a-f]{8})\.(requested|armed|confirmed|undoing|undone)$/;
 const FILE_BYTES_MAX = 65_536;
 const ATTEMPTS_MAX = 16;
 const OPTIONS_FILE = "redirect-options";
@@ -84,7 +84,8 @@ function uptimeMs(): number {
   return Number(seconds) * 1_000 + Number(nanoseconds) / 1e6;
 }
 
-export const isPending = ({ state }: UndoRecord): boolean => state !== "kept" && state !== "undone";
+export const isPending = ({ state }: UndoRecord): boolean =>
+  state !== "confirmed" && state !== "undone";
 
 /** Milliseconds until the deadline. Zero if it has passed, or the host has rebooted. */
 export function leftMs({ bootId: then = bootId(), sinceMs, dueMs }: UndoRecord): number {
@@ -165,7 +166,7 @@ export const deleteRecord = ({ path, state }: UndoRecord): void =>
 export function undoneApply(stateDir: string): UndoRecord | undefined {
   const records = readRecords(stateDir).filter(({ kind }) => kind === "redirect");
   if (records.some((one) => one.state === "armed" && leftMs(one) > 0)) return undefined;
-  return records.find((one) => one.state !== "kept" && (!isPending(one) || isOver(one)));
+  return records.find((one) => one.state !== "confirmed" && (!isPending(one) || isOver(one)));
 }
 
 const isOver = (record: UndoRecord): boolean => record.state === "undoing" || leftMs(record) === 0;

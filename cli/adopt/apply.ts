@@ -73,9 +73,9 @@ export async function applySteps(
         `${ended.title} was undone: ${ended.notes.join("; ")}`,
         `${i} earlier ${i === 1 ? "step stays" : "steps stay"}. Fix the cause and run this command again: it resumes here`,
       );
-    terminal.out("  kept");
+    terminal.out("  confirmed");
   }
-  terminal.out(`all ${steps.length} steps are kept. \`meshctl dashboard\` shows the traffic.`);
+  terminal.out(`all ${steps.length} steps are confirmed. \`meshctl dashboard\` shows the traffic.`);
 }
 
 async function proposed(
@@ -173,7 +173,7 @@ async function awaitStep(
     if (step.phase === "undone") return step;
     for (const note of step.notes.slice(printed)) terminal.out(`  ${note}`);
     printed = step.notes.length;
-    if (step.phase === "kept") return step;
+    if (step.phase === "confirmed") return step;
   }
 }
 

@@ -86,9 +86,7 @@ test("leave succeeds with an unreachable server, and prints the command that an 
   );
   const left = await leave(stateDir, "--purge");
   expect(left.exitCode).toBe(0);
-  expect(left.err).toContain(
-    "could not be told that this host leaves: https://127.0.0.1:1: cannot reach",
-  );
+  expect(left.err).toContain("did not deregister this host: https://127.0.0.1:1: cannot reach");
   expect(left.err).toEndWith("an operator runs: meshctl host remove vm-3");
   expect(left.out).toContain(`removed ${stateDir}`);
   expect(await members()).toEqual(["vm-3"]);

@@ -8,37 +8,37 @@ import { readHostFiles } from "../host/state.ts";
 
 export type DeregisterResult =
   /** This host never joined. */
-  | { readonly is: "nobody" }
-  | { readonly is: "told"; readonly host: string }
+  | { readonly is: "never_joined" }
+  | { readonly is: "deregistered"; readonly host: string }
   /** This machine is a clone. The original host serves elsewhere and stays a member. */
   | { readonly is: "copy"; readonly host: string; readonly why: string }
   /**
    * The host stays a member, because a server lists a session for it. That session is the
    * original's, or a stale one of this machine.
    */
-  | { readonly is: "kept"; readonly host: string; readonly why: string }
-  | { readonly is: "untold"; readonly host: string; readonly why: string };
+  | { readonly is: "session_elsewhere"; readonly host: string; readonly why: string }
+  | { readonly is: "failed"; readonly host: string; readonly why: string };
 
 /** Timeout per server, from connect to response. */
 const RESPONSE_TIMEOUT_MS = 5_000;
 
 export async function deregisterHost(stateDir: string): Promise<DeregisterResult> {
   const files = readHostFiles(stateDir);
-  if (files === undefined) return { is: "nobody" };
-  if (!files.ok) return { is: "untold", host: "HOST", why: files.error.why };
+  if (files === undefined) return { is: "never_joined" };
+  if (!files.ok) return { is: "failed", host: "HOST", why: files.error.why };
   const { host, servers, rootsPem, own } = files.value;
-  if (own === undefined) return { is: "untold", host, why: "its certificate cannot be read" };
+  if (own === undefined) return { is: "failed", host, why: "its certificate cannot be read" };
   const reasons: string[] = [];
   let hasOtherSession = false;
   for (const server of servers) {
     const refusal = await sendDelete(server, rootsPem, own);
-    if (refusal === undefined) return { is: "told", host };
+    if (refusal === undefined) return { is: "deregistered", host };
     if (refusal.code === "serves_elsewhere") return { is: "copy", host, why: refusal.why };
     hasOtherSession ||= refusal.code === "session_elsewhere"; // the server with that session may be next, and can decide
     reasons.push(`${server}: ${refusal.why}`);
   }
-  if (hasOtherSession) return { is: "kept", host, why: reasons.join("; ") };
-  return { is: "untold", host, why: reasons.join("; ") || "its files name no server" };
+  if (hasOtherSession) return { is: "session_elsewhere", host, why: reasons.join("; ") };
+  return { is: "failed", host, why: reasons.join("; ") || "its files name no server" };
 }
 
 /** Resolves to undefined on success, otherwise to the reason. */

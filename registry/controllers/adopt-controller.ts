@@ -185,7 +185,7 @@ export class AdoptController {
       step?.id === report.id && isParty(step, from);
     const before = pendingIn((await store.state()).hosts)?.step;
     // The operator who started the step is the author of its resources.
-    const user = report.event === "kept" && before !== undefined ? before.by : `host/${from}`;
+    const user = report.event === "confirmed" && before !== undefined ? before.by : `host/${from}`;
     if (ofReport(before))
       await this.#commit(user, report.id, (state) => {
         const host = pendingIn(state.hosts);

@@ -33,7 +33,7 @@ const decisionShare = z
   .array(
     z.union([
       z.strictObject({
-        told: decisionResult,
+        decision: decisionResult,
         current: z.strictObject({ epoch: count, version: count }).optional(),
       }),
       z.strictObject({
@@ -54,13 +54,13 @@ export async function findDecision(
   const [first] = hosts;
   if (first === undefined) return err(NO_SUCH_HOST);
   const own = await decisionShareOf(hub, id);
-  const isSettled = own.length === hosts.length || own.some((one) => "told" in one);
+  const isSettled = own.length === hosts.length || own.some((one) => "decision" in one);
   const query = { topic: "decision", body: { id }, schema: decisionShare };
   const { shares = [], missing = [] } = (isSettled ? undefined : await others?.query(query)) ?? {};
   const all = [...own, ...shares.flatMap(({ share }) => share)];
   for (const one of all)
-    if ("told" in one && one.told.record.id === id && hosts.includes(one.told.host))
-      return ok(byOwnPolicies(one.told, one.current, { hub, mesh }));
+    if ("decision" in one && one.decision.record.id === id && hosts.includes(one.decision.host))
+      return ok(byOwnPolicies(one.decision, one.current, { hub, mesh }));
   const absent = hostDisconnected(first);
   const message = [absent.message, ...missing].join(". ");
   return err(all.find((one) => "code" in one) ?? { ...absent, message });
@@ -77,7 +77,10 @@ export async function decisionShareOf(hub: Hub, id: string) {
     if (!reply.ok) return [reply.error];
     const number = hub.currentNumberOf(host);
     return [
-      { told: reply.value, current: number && { epoch: number.epoch, version: number.version } },
+      {
+        decision: reply.value,
+        current: number && { epoch: number.epoch, version: number.version },
+      },
     ];
   });
   return (await Promise.all(queries)).flat().slice(0, NAMESAKES_MAX);

@@ -1,6 +1,6 @@
 // The server's state machine for a step of `meshctl adopt --apply`. Pure: Mesh computes each change
 // inside its transaction. A pending step is stored in its host's record, and its resources overlay
-// the stored ones. They are stored only once the step is kept, so an undo deletes no resource and
+// the stored ones. They are stored only once the step is confirmed, so an undo deletes no resource and
 // overwrites no operator's edit.
 
 import { readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
@@ -205,7 +205,8 @@ export function applyStepReport(
   if (isOwn && event === "armed" && step.phase === "preparing") return armed(host, nowMs);
   if (isOwn && event === "applied" && step.phase === "applying")
     return updateStep(host, { phase: "watching", notes: allNotes }, "applied");
-  if (isOwn && event === "kept" && step.phase !== "preparing") return kept(state, host, allNotes);
+  if (isOwn && event === "confirmed" && step.phase !== "preparing")
+    return confirmed(state, host, allNotes);
   return NO_CHANGE;
 }
 
@@ -264,7 +265,7 @@ function armed(host: StepHost, nowMs: number): StepChange {
   );
 }
 
-function kept(state: MeshState, host: StepHost, notes: readonly string[]): StepChange {
+function confirmed(state: MeshState, host: StepHost, notes: readonly string[]): StepChange {
   const { put, remove, version } = host.step;
   const touched = new Set([...put.map(keyOf), ...remove].map(keyText));
   const edited = state.resources.find(
@@ -277,7 +278,7 @@ function kept(state: MeshState, host: StepHost, notes: readonly string[]): StepC
   const changed = edited?.document ?? deleted;
   if (changed !== undefined)
     return undoStep(host, [`an operator changed ${titleOf(changed)} during the step`]);
-  const change = updateStep(host, { phase: "kept", put: [], remove: [], notes }, "kept");
+  const change = updateStep(host, { phase: "confirmed", put: [], remove: [], notes }, "confirmed");
   const edits = editLines(editsOf(state, put, remove));
   return { ...change, put, remove, actions: [...change.actions, ...edits] };
 }

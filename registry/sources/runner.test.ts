@@ -126,7 +126,7 @@ test("a burst of changes makes one version, and a failed write is retried", asyn
   outage.isOn = false;
   await pass(1_000);
   expect([await stored(), (await store.position()).version]).toEqual([["a web 10.0.0.100"], 1]);
-  expect(runner.status.state).toBe("following");
+  expect(runner.status.state).toBe("synced");
 });
 
 test("tasks that no TaskWorkload selects make a version every ten seconds at most", async () => {

@@ -2,7 +2,7 @@
 // changes. The stored part changes only while the source has a complete view, so an outage does not
 // affect traffic.
 //
-//   starting -> following <-> away
+//   starting -> synced <-> unreachable
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
 import { readTaskWorkload } from "../../agent/api/resource.ts";
@@ -204,8 +204,8 @@ export class SourceRunner {
   }
 
   #markHealthy(): void {
-    if (this.#health.state === "following") return;
-    this.#health = { state: "following", sinceMs: this.#deps.clock.wallMs() };
+    if (this.#health.state === "synced") return;
+    this.#health = { state: "synced", sinceMs: this.#deps.clock.wallMs() };
     this.#deps.log.info("source is in sync", { source: this.source.name });
   }
 

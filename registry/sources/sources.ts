@@ -62,7 +62,7 @@ export class Sources {
       return {
         name,
         ...(runner === undefined
-          ? unfollowed(name)
+          ? unconfigured(name)
           : { type: runner.source.type, ...runner.status }),
         services: services.length,
         endpoints: services.reduce((sum, { endpoints }) => sum + endpoints.length, 0),
@@ -72,9 +72,9 @@ export class Sources {
   }
 }
 
-const unfollowed = (name: string) =>
+const unconfigured = (name: string) =>
   ({
-    state: "unfollowed",
+    state: "unconfigured",
     problem: "this server is not configured to follow it",
     hint: `add it to the --sources file, or delete its services with \`forget: [${name}]\` there`,
     notes: [],

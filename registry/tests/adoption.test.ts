@@ -64,9 +64,9 @@ async function storedAndGranted(name: string): Promise<readonly boolean[]> {
   ];
 }
 
-test("a step is stored only when its own host reports it kept; other hosts cannot keep or veto it", async () => {
+test("a step is stored only when its own host reports it confirmed; other hosts cannot keep or veto it", async () => {
   const id = await watching("first");
-  await report("web", id, "kept");
+  await report("web", id, "confirmed");
   await report("other", id, "failed", ["mine"]);
   expect([(await latest())?.phase, ...(await storedAndGranted("first"))]).toEqual([
     "watching",
@@ -79,15 +79,15 @@ test("a step is stored only when its own host reports it kept; other hosts canno
   expect(await report("db", id, "passed")).toMatchObject({ mayProceed: false });
   await report("web", id, "passed", ["\u001b[2Jfine"]);
   expect(await report("db", id, "passed")).toMatchObject({ mayProceed: true });
-  await report("db", id, "kept");
-  expect(await latest()).toMatchObject({ phase: "kept", notes: ["?[2Jfine"] });
+  await report("db", id, "confirmed");
+  expect(await latest()).toMatchObject({ phase: "confirmed", notes: ["?[2Jfine"] });
   expect(await storedAndGranted("first")).toEqual([true, true]);
 });
 
 test("a step does not overwrite an operator's edit", async () => {
   const id = await watching("edited");
   await mesh.apply([workload("edited", 3_000)]);
-  expect(await report("db", id, "kept")).toMatchObject({ phase: "undone" });
+  expect(await report("db", id, "confirmed")).toMatchObject({ phase: "undone" });
   const { body } = await mesh.request<ListResponse>("GET", "/v1/resources?name=edited");
   expect(body.resources).toMatchObject([{ spec: { process: { uid: 3_000 } } }]);
 });
@@ -124,7 +124,7 @@ test("unrelated changes and a jump of the server's clock leave the step pending"
   const { leftMs = 0 } = await report("other", id, "running");
   mesh.jump(-120_000);
   expect([(await latest())?.phase, leftMs > 0, leftMs < 55_000]).toEqual(["watching", true, true]);
-  await report("db", id, "kept");
+  await report("db", id, "confirmed");
   expect(await storedAndGranted("steady")).toEqual([true, true]);
 });
 
@@ -230,7 +230,7 @@ test("a restarted server undoes an overdue step, and a late report or confirmati
   mesh.pass(60_000);
   await mesh.restart();
   await eventually("the undo", async () => (await latest())?.phase === "undone");
-  expect(await report("db", id, "kept")).toMatchObject({ phase: "undone" });
+  expect(await report("db", id, "confirmed")).toMatchObject({ phase: "undone" });
   const confirmed = await mesh.request("POST", `/v1/adoption/steps/${id}`, { action: "confirm" });
   expect(confirmed.body.error.message).toContain("already undone");
   expect(await storedAndGranted("late")).toEqual([false, false]);

@@ -113,13 +113,13 @@ test("unavailable sources change nothing, also across a restart, and `meshctl st
 test("a master that returns is subscribed to again, and its snapshot covers the missed events", async () => {
   leader.put({ ...API, id: "api.2", ports: [{ number: 31_002 }] });
   leader.isFrozen = false;
-  await until("mesos", ({ state, endpoints }) => state === "following" && endpoints === 2);
+  await until("mesos", ({ state, endpoints }) => state === "synced" && endpoints === 2);
 });
 
 test("a source that is no longer configured stays until the operator forgets it", async () => {
   await restart({ sources: [], forget: ["legacy"] });
   expect((await status()).sources).toMatchObject([
-    { name: "mesos", state: "unfollowed", endpoints: 2 },
+    { name: "mesos", state: "unconfigured", endpoints: 2 },
   ]);
 });
 
@@ -135,8 +135,8 @@ if (process.env["IRONMESH_TIER"] === "full")
       });
       const dc2 = { name: "dc2", namespace: "far", consul: { address: consul.url } };
       await restart({ sources: [mesos(masters), dc2] });
-      await until("dc2", ({ state, endpoints }) => state === "following" && endpoints === 1);
-      await until("mesos", ({ state, endpoints }) => state === "following" && endpoints === 2);
+      await until("dc2", ({ state, endpoints }) => state === "synced" && endpoints === 1);
+      await until("mesos", ({ state, endpoints }) => state === "synced" && endpoints === 2);
     } finally {
       await consul.stop();
     }

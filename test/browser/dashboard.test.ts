@@ -75,8 +75,8 @@ describe("dashboard with six services", () => {
       await page.goto(`${mesh.registry.url}/`);
       await page.fill("#token", "wrong");
       await page.click("button[type=submit]");
-      await page.waitForSelector(".told:not(:empty)");
-      expect(await textOf(page, ".told")).toBe("the operator token is unknown or revoked");
+      await page.waitForSelector(".login-error:not(:empty)");
+      expect(await textOf(page, ".login-error")).toBe("the operator token is unknown or revoked");
       await logIn(browser, mesh);
       expect(await page.locator(".cards g").count()).toBe(5);
       expect(await page.evaluate("document.cookie")).toBe("");
@@ -285,7 +285,7 @@ describe("dashboard with six services", () => {
       await page.click("text=Log out");
       await page.waitForSelector("#token");
       await other.waitForSelector("#token");
-      expect(await other.innerText(".told")).toBe("Your session has ended: log in again.");
+      expect(await other.innerText(".login-error")).toBe("Your session has ended: log in again.");
       await other.close();
     },
     TIMEOUT_MS,

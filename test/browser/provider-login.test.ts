@@ -51,7 +51,7 @@ async function logIn(login: string): Promise<void> {
   await fillForms(login);
 }
 
-const errorText = (): Promise<string> => page.innerText("#told:not(:empty)");
+const errorText = (): Promise<string> => page.innerText("#login-error:not(:empty)");
 
 test(
   "a user without a role sees the provider's claims, HTML-escaped",

@@ -287,13 +287,13 @@ export interface MeshStatus {
 /** The status of a discovery source, as seen by the responding server. */
 export interface SourceStatus {
   readonly name: string;
-  /** Absent in state `unfollowed`. */
+  /** Absent in state `unconfigured`. */
   readonly type?: string;
   /**
-   * In every state but `following`, the mesh uses the last stored data. `unfollowed`: the source
+   * In every state but `synced`, the mesh uses the last stored data. `unconfigured`: the source
    * has stored data but is not configured on this server.
    */
-  readonly state: "starting" | "following" | "unreachable" | "unfollowed";
+  readonly state: "starting" | "synced" | "unreachable" | "unconfigured";
   /** Wall time at which the state began. */
   readonly sinceMs?: number;
   readonly problem?: string;

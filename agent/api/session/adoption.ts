@@ -1,7 +1,7 @@
 // Types and limits for one step of `meshctl adopt --apply`: the operator's request, the unit sent
 // to agents, and their reports (ADR 72).
 //
-//   preparing --host armed auto-revert--> applying --host runs the step--> watching --host disarmed--> kept
+//   preparing --host armed auto-revert--> applying --host runs the step--> watching --host disarmed--> confirmed
 //        +----------------------------------+------------------------------------+--failure, deadline, operator--> undone
 import type { WorkloadSpec } from "../ironmesh/workload.ts";
 
@@ -12,7 +12,7 @@ export const ROUTES_MAX = 8;
 export const NOTES_MAX = 16;
 export const NOTE_CHARS_MAX = 300;
 
-export type StepPhase = "preparing" | "applying" | "watching" | "kept" | "undone";
+export type StepPhase = "preparing" | "applying" | "watching" | "confirmed" | "undone";
 
 /** With `greeting`, the probe sends nothing and reads the server's first bytes. */
 export const PROBE_KINDS = ["http", "tls", "postgres", "redis", "greeting"] as const;
@@ -54,7 +54,7 @@ export interface StepChecks {
   readonly probes: readonly StepProbe[];
   /** Addresses of clients. The host's routes to them must not change. */
   readonly routes: readonly string[];
-  /** The step is undone by this time unless it was kept. */
+  /** The step is undone by this time unless it was confirmed. */
   readonly withinMs: number;
   /** The checks must pass for this long. */
   readonly watchMs: number;
@@ -85,7 +85,7 @@ export interface StepContent {
 /** The config unit that every agent receives while a step is pending. */
 export interface PendingStep extends StepChecks {
   readonly id: string;
-  readonly phase: Exclude<StepPhase, "kept" | "undone">;
+  readonly phase: Exclude<StepPhase, "confirmed" | "undone">;
   /** The address of the host that changes. */
   readonly address: string;
   /** An operator has confirmed the step. The host commits it as soon as it reaches the server. */
@@ -101,7 +101,7 @@ export const STEP_EVENTS = [
   "armed",
   "applied",
   "passed",
-  "kept",
+  "confirmed",
   "failed",
   "running",
 ] as const;
@@ -141,7 +141,7 @@ export interface StepsResponse {
 }
 
 export const isPendingPhase = (phase: StepPhase): phase is PendingStep["phase"] =>
-  phase !== "kept" && phase !== "undone";
+  phase !== "confirmed" && phase !== "undone";
 
 /** The undo begins this long after the step, so that it is complete within `withinMs`. */
 export const undoAfterMs = ({ withinMs }: Pick<StepChecks, "withinMs">): number =>

@@ -1,7 +1,7 @@
 // Verifies a step of `meshctl adopt` on the host that it changes: records a baseline, arms the
 // auto-revert watchdog, applies the step, compares, then commits or undoes it.
 //
-// The host disarms before it reports `kept`, and the server commits a step only on that report. The
+// The host disarms before it reports `confirmed`, and the server commits a step only on that report. The
 // server therefore never commits a step that the host has undone.
 import { undoAfterMs } from "../../api/session/adoption.ts";
 import { uidOf } from "../../os/host/host-facts.ts";
@@ -48,7 +48,7 @@ export class StepVerification {
   #record: UndoRecord | undefined;
   #problemBefore: string | undefined;
   /** While `armed`, versions that contain the step may run but are not persisted. */
-  state: "preparing" | "armed" | "kept" | "undone" = "preparing";
+  state: "preparing" | "armed" | "confirmed" | "undone" = "preparing";
 
   constructor(run: StepRun, deps: StepDeps) {
     this.#run = run;
@@ -62,10 +62,10 @@ export class StepVerification {
     try {
       const notes = await this.#verify();
       await this.#commit();
-      log.info("kept a step of `meshctl adopt`", { id });
-      await this.#run.sendReport("kept", notes);
+      log.info("confirmed a step of `meshctl adopt`", { id });
+      await this.#run.sendReport("confirmed", notes);
     } catch (cause) {
-      if (this.state === "kept") return; // the server's next version decides
+      if (this.state === "confirmed") return; // the server's next version decides
       const notes = cause instanceof StepFailed ? cause.notes : [String(cause)];
       const reasons = cause instanceof StepOver ? ["the server has ended the step"] : notes;
       // Report and undo run concurrently, because the server may be unreachable.
@@ -135,7 +135,7 @@ export class StepVerification {
   async #watchUndoRecord(): Promise<readonly string[]> {
     while (this.state === "armed") {
       const record = this.#record && reread(this.#deps.stateDir, this.#record);
-      if (record?.state === "kept") return ["confirmed by `meshctl redirect confirm`"];
+      if (record?.state === "confirmed") return ["confirmed by `meshctl redirect confirm`"];
       if (record !== undefined && leftMs(record) === 0)
         throw new StepFailed(["the step was not confirmed in time"]);
       if (record?.state !== "armed") throw new StepFailed(["undone by root on the host"]);
@@ -181,9 +181,10 @@ export class StepVerification {
   async #commit(): Promise<void> {
     const record = this.#record && reread(this.#deps.stateDir, this.#record);
     const isInTime = record?.state === "armed" && leftMs(record) > 0;
-    const kept = isInTime ? transition(record, "kept") : record;
-    if (kept?.state !== "kept") throw new StepFailed(["the step was not confirmed in time"]);
-    this.state = "kept";
+    const confirmed = isInTime ? transition(record, "confirmed") : record;
+    if (confirmed?.state !== "confirmed")
+      throw new StepFailed(["the step was not confirmed in time"]);
+    this.state = "confirmed";
     await this.#deps.persist();
   }
 

@@ -37,7 +37,7 @@ export class Steps {
     if (step.host !== this.#deps.host) return "pending";
     const state = this.#run?.step.id === step.id ? this.#verification?.state : undefined;
     if (state === "armed") return "pending";
-    if (state === "kept") return "settled";
+    if (state === "confirmed") return "settled";
     void report(this.#deps.client, { id: step.id, event: "failed", notes: [NOT_ARMED] });
     return { refusal: NOT_ARMED };
   }

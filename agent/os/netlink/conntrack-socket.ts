@@ -98,7 +98,7 @@ export class ConntrackSocket {
     to,
     redirectedTo,
     seenFrom = from,
-  }: TrackedConnection): "told" | "known" | "refused" {
+  }: TrackedConnection): "created" | "known" | "refused" {
     const attributes: Attribute[] = [
       [TUPLE_ORIGINAL, tupleOf(from, to)],
       [TUPLE_REPLY, tupleOf(to, from)],
@@ -114,7 +114,7 @@ export class ConntrackSocket {
     const family = from.address.includes(":") ? AF_INET6 : AF_INET;
     this.#send(NEW_CONNECTION, ACKNOWLEDGED | CREATE, family, attributes.flatMap(encode));
     const code = this.#outcome();
-    return code === 0 ? "told" : code === -EEXIST ? "known" : "refused";
+    return code === 0 ? "created" : code === -EEXIST ? "known" : "refused";
   }
 
   /** Whether conntrack has an entry. `from` and `to` are as the client program sees them. */

@@ -101,7 +101,7 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   /** The kernel has, or may have, unread data. */
   #isReadable = false;
   /** The peer's half-close: first announced by an epoll event, then delivered to the handler. */
-  #peerEnd: "none" | "announced" | "told" = "none";
+  #peerEnd: "none" | "announced" | "delivered" = "none";
   /** EPOLLERR was received. */
   #hasError = false;
   #isQueued = false;
@@ -261,8 +261,8 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   #onEmptyRead(code: number): void {
     this.#isReadable = false;
     if (code === 0 && this.#writing !== "failed") {
-      const wasDelivered = this.#peerEnd === "told";
-      this.#peerEnd = "told";
+      const wasDelivered = this.#peerEnd === "delivered";
+      this.#peerEnd = "delivered";
       if (!wasDelivered) this.handler.onEnd(this);
       if (wasDelivered || this.#hasError) this.#checkForReset();
     } else if (code !== 0 && code !== EAGAIN) this.#end({ is: "failed", code: errnoName(code) });

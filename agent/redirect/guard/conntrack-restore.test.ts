@@ -214,7 +214,7 @@ test("a connection continues in plaintext only if two lists show it without an e
     has: () => false,
     restore(connection: TrackedConnection) {
       reminded.push(connection);
-      return "told" as const;
+      return "created" as const;
     },
   };
   const listCalls = async () => ({ calls: [], isWhole: true });

@@ -169,7 +169,7 @@ export async function restoreConntrackEntries(
   if (!seen.ok) return seen;
   const { found, lost } = seen.value;
   const outcomes = found.filter((one) => !isOlder(one)).map((one) => conntrack.restore(one));
-  const redirected = outcomes.filter((outcome) => outcome === "told").length;
+  const redirected = outcomes.filter((outcome) => outcome === "created").length;
   const older = await stillOlder(
     found.filter((one) => isOlder(one) && !conntrack.has(one)),
     search,

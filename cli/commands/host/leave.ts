@@ -60,17 +60,17 @@ async function leave(
  */
 async function deregister(terminal: Terminal, stateDir: string): Promise<void> {
   const result = await deregisterHost(stateDir);
-  if (result.is === "told") terminal.out(`the config server has forgotten ${result.host}`);
+  if (result.is === "deregistered") terminal.out(`the config server has forgotten ${result.host}`);
   if (result.is === "copy")
     terminal.out(`this machine was a copy, and its original stays in the mesh (${result.why})`);
-  if (result.is === "kept")
+  if (result.is === "session_elsewhere")
     terminal.out(`this machine may be a copy, so ${result.host} stays in the mesh (${result.why})`);
-  if (result.is === "copy" || result.is === "kept")
+  if (result.is === "copy" || result.is === "session_elsewhere")
     terminal.out(
       `only if ${result.host} itself must leave too, an operator runs: meshctl host remove ${result.host}`,
     );
-  if (result.is !== "untold") return;
-  terminal.err(`the config server could not be told that this host leaves: ${result.why}`);
+  if (result.is !== "failed") return;
+  terminal.err(`the config server did not deregister this host: ${result.why}`);
   terminal.err(`next: to free its name, an operator runs: meshctl host remove ${result.host}`);
 }
 

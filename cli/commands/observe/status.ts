@@ -87,7 +87,7 @@ async function printSources(
   nowMs: number,
 ): Promise<void> {
   const stateOf = ({ state, sinceMs }: SourceStatus): string => {
-    const word = state === "following" ? state : state.toUpperCase();
+    const word = state === "synced" ? state : state.toUpperCase();
     return sinceMs === undefined ? word : `${word} for ${shortDuration(nowMs - sinceMs)}`;
   };
   const rows = sources.map((one) => [

@@ -12,9 +12,9 @@ export function loginForm(onSession: (session: Session) => void, reason?: string
     autocomplete: "off",
     spellcheck: "false",
     required: true,
-    "aria-describedby": "told",
+    "aria-describedby": "login-error",
   });
-  const message = h("p", { id: "told", class: "told", role: "alert" }, reason);
+  const message = h("p", { id: "login-error", class: "login-error", role: "alert" }, reason);
   const button = h("button", { type: "submit", class: "primary" }, "Log in");
   const label = h("label", { for: "token" }, "Operator token");
   const form = h(

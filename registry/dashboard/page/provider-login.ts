@@ -78,7 +78,7 @@ export function pasteCard(callbackUrl: URL): HTMLElement {
       copy,
       h(
         "p",
-        { class: "told" },
+        { class: "login-error" },
         "This text logs a terminal in as you. If you did not run meshctl login yourself, close this tab and do not share the text.",
       ),
     ),

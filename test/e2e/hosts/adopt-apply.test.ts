@@ -1,4 +1,4 @@
-// Tests `meshctl adopt --apply` with real agents. Good steps are kept. Sabotaged steps are undone
+// Tests `meshctl adopt --apply` with real agents. Good steps are confirmed. Sabotaged steps are undone
 // on the host, on its clients and in the config server.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { rmSync, writeFileSync } from "node:fs";
@@ -229,7 +229,7 @@ test("an operator can undo or confirm a step early, and a concurrent step is rej
 
   const second = adoptShop(...slowly);
   await untilPending();
-  expect(await mesh.meshctl("adopt", "--confirm")).toContain("shop on b: kept");
+  expect(await mesh.meshctl("adopt", "--confirm")).toContain("shop on b: confirmed");
   expect((await second).code).toBe(0);
   // The confirmed step is persisted on the host.
   await Promise.all([mesh.kill("server"), mesh.kill("b")]);

@@ -147,7 +147,7 @@ suite("Kubernetes services", () => {
     await request("POST", SERVICES, { metadata: { name: "api" }, spec: { ports } });
     await untilText("200 8081", () => asClient(mesh, API));
     expect(await sourceOf(mesh)).toMatchObject({
-      state: "following",
+      state: "synced",
       services: 1,
       endpoints: 1,
       notes: [],

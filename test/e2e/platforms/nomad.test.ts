@@ -135,7 +135,7 @@ suite("Nomad allocations", () => {
       60_000,
     );
     await untilText("200 front called by undefined", () => asClient(mesh, "http://front-found/"));
-    expect(await sourceOf(mesh)).toMatchObject({ type: "nomad", state: "following", tasks: 2 });
+    expect(await sourceOf(mesh)).toMatchObject({ type: "nomad", state: "synced", tasks: 2 });
   });
 
   test("send and receive requests over mTLS, each with the identity of its cgroup", async () => {
@@ -174,7 +174,7 @@ suite("Nomad allocations", () => {
     await mesh.apply(nomadRule("later")); // creates a new config version from the stored state
     expect(await asClient(mesh, "http://front/call/api")).toBe("200 200 api called by front");
     nomad.kill("SIGCONT");
-    await untilText("following", () => mesh.meshctl("status"));
+    await untilText("synced", () => mesh.meshctl("status"));
   });
 
   test("keep their identity when Nomad restarts a task", async () => {

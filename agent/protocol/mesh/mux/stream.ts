@@ -44,7 +44,7 @@ export class MuxStream implements Stream {
   #state: "opening" | "open" | "closed";
   #isPaused = false;
   #hasEnded = false;
-  #peerEnd: "none" | "announced" | "told" = "none";
+  #peerEnd: "none" | "announced" | "delivered" = "none";
   /** Received data not yet delivered, at most WINDOW_BYTES. */
   #buffered: PooledChunk[] | undefined;
   /** Bytes that we may send, and bytes that the peer may send. */
@@ -253,7 +253,7 @@ export class MuxStream implements Stream {
 
   #reportEnd(): void {
     if (this.mustBuffer || this.#state !== "open") return;
-    this.#peerEnd = "told";
+    this.#peerEnd = "delivered";
     this.handler.onEnd(this);
   }
 

@@ -15,7 +15,7 @@ export const CONTROL = {
   /**
    * The sender's socket outlives its process, so wait for a resumption if this connection is reset.
    */
-  kept: 5,
+  resumable: 5,
   /**
    * Nothing follows on this connection, unless the peer replies with `decline`. Once both ends have
    * paused, the dialling end redials.

@@ -36,7 +36,7 @@ export interface ReceiverOwner {
 export class Receiver {
   /** Payload bytes received since the stream started, including the backlog. */
   received = 0;
-  end: "none" | "held" | "told" = "none";
+  end: "none" | "pending" | "delivered" = "none";
   readonly #deps: ReceiverDeps;
   readonly #owner: ReceiverOwner;
   #isPaused = false;

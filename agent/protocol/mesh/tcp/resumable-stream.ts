@@ -2,7 +2,7 @@
 // outlives its TLS connection (ADR 73). No byte is sent twice: both ends pause and read up to the
 // other's pause, and a new connection continues only if all offsets match.
 //
-//   attached --both paused, or the connection of a `kept` peer was reset--> detached --resumed--> attached
+//   attached --both paused, or the connection of a `resumable` peer was reset--> detached --resumed--> attached
 //       |                                                                      \--moveOut()--> a record, restored elsewhere
 //       \--both directions ended--> complete: it needs no connection, and delivers its backlog
 //
@@ -105,7 +105,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     this.#ownEnd = moved.ownEnd;
     this.#isAnnounced = moved.isAnnounced;
     this.#receiver.received = moved.received;
-    this.#receiver.end = moved.hasPeerEnded ? "held" : "none";
+    this.#receiver.end = moved.hasPeerEnded ? "pending" : "none";
     this.#receiver.addToBacklog(unread);
     if (transport !== undefined) this.#attach(transport, false);
   }
@@ -344,7 +344,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     if (transport === undefined || transport.isPausing || !transport.isSettled) return;
     if (this.#isKept && !transport.hasSentKept) {
       transport.hasSentKept = true;
-      transport.send(CONTROL.kept);
+      transport.send(CONTROL.resumable);
     }
     if (transport.hasSentStop && !this.#receiver.isBuffering) {
       transport.hasSentStop = false;
@@ -386,7 +386,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
   }
 
   onEndFrame(): void {
-    if (this.#receiver.end === "none") this.#receiver.end = "held";
+    if (this.#receiver.end === "none") this.#receiver.end = "pending";
     if (this.#isComplete) {
       this.#takeTransport()?.finish();
       this.owner?.thaw();
@@ -402,7 +402,7 @@ export class ResumableStream implements MovableStream, TransportEvents {
     else if (kind === CONTROL.go) {
       transport.isStopped = false;
       this.onRoom();
-    } else if (kind === CONTROL.kept)
+    } else if (kind === CONTROL.resumable)
       transport.isPeerKept = this.#target?.crossNetwork === undefined;
     else if (kind === CONTROL.pause) this.#onPeerPause(transport);
     else if (kind === CONTROL.abort) this.#fail("ECONNRESET");
@@ -460,16 +460,16 @@ export class ResumableStream implements MovableStream, TransportEvents {
     this.#takeTransport()?.reset();
     if (this.#isClosed) return;
     this.#pendingError = code;
-    if (this.#receiver.end !== "held") this.#die(code);
+    if (this.#receiver.end !== "pending") this.#die(code);
     else this.#reportEnd();
   }
 
   #reportEnd(): void {
     const receiver = this.#receiver;
     if (this.#isClosed || receiver.end === "none") return;
-    if (receiver.end === "held") {
+    if (receiver.end === "pending") {
       if (receiver.isBuffering) return;
-      receiver.end = "told";
+      receiver.end = "delivered";
       if (this.#ownEnd !== "sent") this.handler.onEnd(this);
     }
     if (this.#isClosed) return;

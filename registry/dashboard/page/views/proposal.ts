@@ -120,7 +120,7 @@ function portPart(service: string, port: ProposedPort): HTMLElement {
 }
 
 function stepItem({ title, by, phase, leftMs, notes }: StepView): HTMLElement {
-  const health = phase === "kept" ? "ok" : phase === "undone" ? "failing" : "degraded";
+  const health = phase === "confirmed" ? "ok" : phase === "undone" ? "failing" : "degraded";
   const state = leftMs === 0 ? phase : `${phase}, ${Math.ceil(leftMs / 1_000)} s left`;
   return h(
     "li",
