@@ -131,7 +131,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
       closeLeftBehind(left);
     },
     writeAccess: (...batch) => logs.writeAccess(...batch),
-    onWatched: (requestId, calls) => taps.value?.onReply(requestId, calls),
+    onTapReply: (requestId, calls) => taps.value?.onReply(requestId, calls),
     onScaledDown: () => memoryTrimmer.soon(), // frees the thread's leftovers on this heap
     onHostLost: (lost) => pool.markUnreachable(lost),
     onHeartbeatEvent: (event) => pool.onHeartbeatEvent(event),
@@ -265,7 +265,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
         slots,
         pool: pool.list,
         explain: (id) => explainHandler.explain(id),
-        watch: async (watch) => (await taps.load()).read(watch),
+        tap: async (tap) => (await taps.load()).read(tap),
         upgrade: (order) => upgrade.builds.order(order),
         ownReport: async () => {
           const { ownReport } = await import("./control/admin/own-report.ts");

@@ -74,7 +74,7 @@ export interface ControlDeps {
   readonly redirect?: RedirectView | undefined;
   readonly ownReport?: SessionDeps["ownReport"];
   readonly upgrade?: SessionDeps["upgrade"];
-  readonly watch?: SessionDeps["watch"];
+  readonly tap?: SessionDeps["tap"];
   /** Receives the complete new set of keys. The host's own identity is first. */
   onKeys(keys: ThreadKeys): void;
 }

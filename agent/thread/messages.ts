@@ -97,13 +97,13 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       case "debug":
         logs.log.isDebug = message.isOn;
         return;
-      case "watch":
-        logs.read(message.requestId, message.watch);
+      case "tap":
+        logs.read(message.requestId, message.tap);
         return;
       case "recall": {
         const lines = logs.recorder.recall(message.recall, decisions);
         const calls = { earlier: [], lines, skipped: 0, isLogged: false };
-        send({ type: "watch", requestId: message.requestId, calls });
+        send({ type: "tap", requestId: message.requestId, calls });
         return;
       }
       case "name_sockets":

@@ -1,6 +1,6 @@
 // A data thread's logs, which it sends to the main thread for writing. The code for formats,
 // filters and taps is loaded on demand.
-import type { Watch } from "../api/session/watches.ts";
+import type { Tap } from "../api/session/taps.ts";
 import type { Clock } from "../base/clock.ts";
 import { KeyedRateLimiter } from "../base/keyed-rate-limiter.ts";
 import type { Log, LogFields, LogLevel } from "../base/log.ts";
@@ -66,9 +66,9 @@ export class ThreadLogs {
         .catch(this.#deps.fail);
   }
 
-  read(requestId: number, watch: Watch): void {
+  read(requestId: number, tap: Tap): void {
     this.#withOutputs((outputs) =>
-      this.#deps.send({ type: "watch", requestId, calls: outputs.read(watch) }),
+      this.#deps.send({ type: "tap", requestId, calls: outputs.read(tap) }),
     );
   }
 

@@ -64,13 +64,13 @@ import type { GraphView } from "../../agent/api/session/edges.ts";
 import type { ExplainQuery, ExplainResponse } from "../../agent/api/session/explain.ts";
 import type { MembersResponse } from "../../agent/api/session/gossip.ts";
 import type { ApiError } from "../../agent/api/session/session.ts";
+import type { TappedCalls, TapRequest, TapResponse } from "../../agent/api/session/taps.ts";
 import type {
   HostTraffic,
   HostTrafficRequest,
   UpgradesRequest,
   UpgradesResponse,
 } from "../../agent/api/session/upgrades.ts";
-import type { WatchedCalls, WatchRequest, WatchResponse } from "../../agent/api/session/watches.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { CommandFailure } from "../base/failure.ts";
@@ -327,11 +327,11 @@ export class ServerClient {
     return this.#call("POST", "/v1/upgrades/traffic", request);
   }
 
-  startWatch(request: WatchRequest): Promise<WatchResponse> {
+  startTap(request: TapRequest): Promise<TapResponse> {
     return this.#call("POST", "/v1/taps", request);
   }
 
-  watchedCalls(ticket: string): Promise<WatchedCalls> {
+  tappedCalls(ticket: string): Promise<TappedCalls> {
     return this.#call("POST", "/v1/taps/calls", { ticket });
   }
 

@@ -15,7 +15,7 @@ import { EMPTY_MESH_INDEX } from "../model/mesh-index.ts";
 import { decisionRecord } from "../push/decision-message.ts";
 import type { Hub } from "../push/hub.ts";
 
-export type RecallHub = Pick<Hub, "watch" | "latest">;
+export type RecallHub = Pick<Hub, "tap" | "latest">;
 
 /** Replaces control and format characters, such as bidirectional overrides, with U+FFFD. */
 export const sanitized = (text: string): string => text.replace(/[\p{Cc}\p{Cf}]/gu, "\uFFFD");
@@ -77,7 +77,7 @@ async function query<T>(
   recall: RecordingQuery,
   schema: z.ZodType<T>,
 ): Promise<Result<T[], string>> {
-  const reply = await hub.watch(host, recall);
+  const reply = await hub.tap(host, recall);
   if (reply === undefined) return err("its agent has no session with this server");
   if (!reply.ok) return err(sanitized(reply.error));
   const parse = (line: string): T[] => {

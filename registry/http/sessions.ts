@@ -131,9 +131,9 @@ export class Sessions {
   /** Handles a message. An exception ends only this session. */
   #receive(session: AgentSession, data: Buffer): void {
     try {
-      const repliesBefore = session.watchReplyCount;
+      const repliesBefore = session.tapReplyCount;
       session.receive(String(data));
-      if (session.watchReplyCount > repliesBefore)
+      if (session.tapReplyCount > repliesBefore)
         this.#deps.limits.refundTapReply(session.host, session.remoteAddress, data.length);
     } catch (cause) {
       const { host } = session;

@@ -9,8 +9,8 @@ import { decisionReply } from "./decision-message.ts";
 import { edgeReport } from "./edge-message.ts";
 import { reportReply } from "./report-message.ts";
 import { rolloutReport } from "./rollout-message.ts";
+import { tapReply } from "./tap-message.ts";
 import { upgradeReply } from "./upgrade-message.ts";
-import { watchReply } from "./watch-message.ts";
 
 /** Large enough for a hello with UNITS_KNOWN_MAX chunks. */
 export const AGENT_MESSAGE_BYTES_MAX = 2_097_152;
@@ -41,7 +41,7 @@ const message = z.discriminatedUnion("type", [
   rolloutReport,
   decisionReply,
   upgradeReply,
-  watchReply,
+  tapReply,
   z.strictObject({ type: z.literal("nack"), ...position, reasons: z.array(z.string()) }),
 ]);
 

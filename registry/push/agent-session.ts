@@ -22,8 +22,8 @@ import {
   NOT_ENTITLED_CLOSE_CODE,
   SESSION_PROTOCOL,
 } from "../../agent/api/session/session.ts";
+import type { Tap, TapResult } from "../../agent/api/session/taps.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../agent/api/session/upgrades.ts";
-import type { Watch, WatchResult } from "../../agent/api/session/watches.ts";
 import type { Clock, Timer, Timers } from "../../agent/base/clock.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -174,7 +174,7 @@ export class AgentSession {
   readonly #throttle = new PushThrottle();
   #isThrottled = false;
   readonly #upgrades: PendingRequests<UpgradeReport>;
-  readonly #watches: PendingRequests<WatchResult>;
+  readonly #taps: PendingRequests<TapResult>;
 
   constructor(peer: AgentPeer, deps: SessionDeps) {
     this.host = peer.host;
@@ -184,7 +184,7 @@ export class AgentSession {
     this.#deps = deps;
     this.#decisions = new PendingRequests(deps.timers);
     this.#upgrades = new PendingRequests(deps.timers);
-    this.#watches = new PendingRequests(deps.timers);
+    this.#taps = new PendingRequests(deps.timers);
     this.#deadline = deps.timers.after(HELLO_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "no hello in time"),
     );
@@ -220,7 +220,7 @@ export class AgentSession {
     else if (message.value.type === "decision") this.#decisions.onReply(message.value);
     else if (message.value.type === "report") this.#reports?.onReply(message.value);
     else if (message.value.type === "upgrade") this.#upgrades.onReply(message.value);
-    else if (message.value.type === "tap") this.#watches.onReply(message.value);
+    else if (message.value.type === "tap") this.#taps.onReply(message.value);
     else this.#onAckOrNack(message.value);
   }
 
@@ -336,7 +336,7 @@ export class AgentSession {
     this.#decisions.end();
     this.#reports?.end();
     this.#upgrades.end();
-    this.#watches.end();
+    this.#taps.end();
     this.#deps.log.debug("agent session ended", { host: this.host });
     this.#deps.changed(this);
   }
@@ -356,12 +356,12 @@ export class AgentSession {
     return this.#upgrades.request((requestId) => this.#post({ type: "upgrade", requestId, order }));
   }
 
-  async watch(watch: Watch | RecordingQuery): Promise<Result<WatchResult, string>> {
-    return this.#watches.request((requestId) => this.#post({ type: "tap", requestId, tap: watch }));
+  async tap(tap: Tap | RecordingQuery): Promise<Result<TapResult, string>> {
+    return this.#taps.request((requestId) => this.#post({ type: "tap", requestId, tap }));
   }
 
-  get watchReplyCount(): number {
-    return this.#watches.replyCount;
+  get tapReplyCount(): number {
+    return this.#taps.replyCount;
   }
 
   #greet(hello: Extract<AgentMessage, { type: "hello" }>): void {

@@ -8,12 +8,12 @@ import type { EdgeReport } from "../../agent/api/session/edges.ts";
 import type { RecordingQuery } from "../../agent/api/session/recordings.ts";
 import type { ServerList } from "../../agent/api/session/server-list.ts";
 import { cloneReason } from "../../agent/api/session/session.ts";
+import type { Tap, TapResult } from "../../agent/api/session/taps.ts";
 import {
   NOT_CONNECTED,
   type UpgradeOrder,
   type UpgradeReport,
 } from "../../agent/api/session/upgrades.ts";
-import type { Watch, WatchResult } from "../../agent/api/session/watches.ts";
 import type { Clock, Timers } from "../../agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "../../agent/base/keyed-rate-limiter.ts";
 import type { Log } from "../../agent/base/log.ts";
@@ -307,11 +307,8 @@ export class Hub {
   /**
    * Polls a tap or fetches recorded requests. Undefined: the host has no session on this server.
    */
-  watch(
-    host: string,
-    watch: Watch | RecordingQuery,
-  ): Promise<Result<WatchResult, string>> | undefined {
-    return this.#sessions.get(host)?.watch(watch);
+  tap(host: string, tap: Tap | RecordingQuery): Promise<Result<TapResult, string>> | undefined {
+    return this.#sessions.get(host)?.tap(tap);
   }
 
   get sessionCount(): number {

@@ -171,7 +171,7 @@ test("a frozen agent does not block the other denials of its server", async () =
   const lines = [JSON.stringify(refusalOf("GET", "/real"))];
   serveAgents("b", {
     connectedHosts: ["vm1", "vm2"],
-    watch: (host) =>
+    tap: (host) =>
       host === "vm1" ? new Promise(() => undefined) : Promise.resolve(ok({ lines } as never)),
   });
   const none = { refusals: [], isCut: false, hostsResponded: 0, gaps: [] };

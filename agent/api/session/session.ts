@@ -12,8 +12,8 @@ import type { EdgeReport } from "./edges.ts";
 import type { MemberChange, PoolTags } from "./gossip.ts";
 import type { ReportReply } from "./host-report.ts";
 import type { ServerList } from "./server-list.ts";
+import type { TapReply } from "./taps.ts";
 import type { UpgradeOrder, UpgradeReply } from "./upgrades.ts";
-import type { WatchReply } from "./watches.ts";
 
 export const SERVER_PORT = 15010;
 export const UNIT_BYTES_MAX = 1_048_576;
@@ -234,7 +234,7 @@ export type AgentMessage =
   | RolloutReport
   | ReportReply
   | UpgradeReply
-  | WatchReply
+  | TapReply
   | DecisionReply;
 
 /**
@@ -271,7 +271,7 @@ export type ServerMessage =
   /** See upgrades.ts. */
   | { readonly type: "upgrade"; readonly requestId: number; readonly order: UpgradeOrder }
   /**
-   * Carries a Watch (watches.ts) or a RecordingQuery
+   * Carries a Tap (taps.ts) or a RecordingQuery
    * (recordings.ts), which the agent validates when it replies.
    */
   | { readonly type: "tap"; readonly requestId: number; readonly tap: unknown }

@@ -1,7 +1,7 @@
 // Tests that operators share the limited number of taps fairly.
 import { expect, test } from "bun:test";
 import { VirtualClock } from "../../../test/support/base/virtual-clock.ts";
-import { WATCHES_MAX } from "../../api/session/watches.ts";
+import { TAPS_MAX } from "../../api/session/taps.ts";
 import { SILENT_LOG } from "../../base/log.ts";
 import { TapHandler } from "./tap.ts";
 
@@ -11,16 +11,16 @@ test("an operator that holds all taps yields to others, down to an equal share",
   const handler: TapHandler = new TapHandler({
     ...{ clock, timers: clock, log: SILENT_LOG, unseenConnections: () => 0 },
     threads: () => [
-      { send: (one) => void (one.type === "watch" && handler.onReply(one.requestId, calls)) },
+      { send: (one) => void (one.type === "tap" && handler.onReply(one.requestId, calls)) },
     ],
   });
   const fixed = { kind: "tap", direction: "inbound", filter: "true", workloads: [] };
   /** Polls more taps than the limit allows, and returns how many were served. */
   const served = async (holder: string): Promise<number> => {
     let count = 0;
-    for (let i = 0; i <= WATCHES_MAX; i++) {
-      const watch = { ...fixed, id: `${holder}${i}`, holder, rate: 1, tail: 0, charsMax: 1 };
-      if ((await handler.read(watch)).ok) count++;
+    for (let i = 0; i <= TAPS_MAX; i++) {
+      const tap = { ...fixed, id: `${holder}${i}`, holder, rate: 1, tail: 0, charsMax: 1 };
+      if ((await handler.read(tap)).ok) count++;
     }
     return count;
   };

@@ -4,20 +4,20 @@
 import { RECORDING_LINES_MAX, type RecordingQuery } from "../../api/session/recordings.ts";
 import {
   TAIL_MAX,
-  WATCH_CHARS_MAX,
-  WATCH_FILTER_CHARS_MAX,
-  WATCH_LEASE_MS,
-  WATCH_RATE_MAX,
-  WATCHES_MAX,
-  type Watch,
-  type WatchResult,
-} from "../../api/session/watches.ts";
+  TAP_CHARS_MAX,
+  TAP_FILTER_CHARS_MAX,
+  TAP_LEASE_MS,
+  TAP_RATE_MAX,
+  TAPS_MAX,
+  type Tap,
+  type TapResult,
+} from "../../api/session/taps.ts";
 import { compileCallFilter } from "../../api/telemetry/call-filter.ts";
 import type { Clock, Timers } from "../../base/clock.ts";
 import { interleave } from "../../base/interleave.ts";
 import type { Log } from "../../base/log.ts";
 import { err, ok, type Result } from "../../base/result.ts";
-import { type ThreadCalls, watchRateLimiter } from "../../observe/logs/taps.ts";
+import { type ThreadCalls, tapRateLimiter } from "../../observe/logs/taps.ts";
 import type { ThreadHandle } from "../supervisor/thread-messages.ts";
 
 export interface TapHandlerDeps {
@@ -32,51 +32,51 @@ export interface TapHandlerDeps {
 const REPLY_TIMEOUT_MS = 2_000;
 
 type ThreadQuery =
-  | { readonly type: "watch"; readonly watch: Watch }
+  | { readonly type: "tap"; readonly tap: Tap }
   | { readonly type: "recall"; readonly recall: RecordingQuery };
 
 export class TapHandler {
   readonly #deps: TapHandlerDeps;
-  readonly #isWithinRate: (watch: Watch) => boolean;
-  /** Keyed by watch id, oldest first. */
+  readonly #isWithinRate: (tap: Tap) => boolean;
+  /** Keyed by tap id, oldest first. */
   readonly #leases = new Map<string, { readonly holder: string; readonly readMs: number }>();
   readonly #pending = new Map<number, (calls: ThreadCalls) => void>();
   #requestId = 0;
 
   constructor(deps: TapHandlerDeps) {
     this.#deps = deps;
-    this.#isWithinRate = watchRateLimiter(deps.clock);
+    this.#isWithinRate = tapRateLimiter(deps.clock);
   }
 
   /** `request` is unvalidated input from the server. The error is a sentence for the operator. */
-  async read(request: unknown): Promise<Result<WatchResult, string>> {
+  async read(request: unknown): Promise<Result<TapResult, string>> {
     if (isRecall(request)) return this.#recall(request);
-    const watch = parseWatch(request);
-    if (watch === undefined) return err("it does not support this tap request: upgrade it");
+    const tap = parseTap(request);
+    if (tap === undefined) return err("it does not support this tap request: upgrade it");
     const nowMs = this.#deps.clock.nowMs();
     for (const [id, { readMs }] of this.#leases)
-      if (nowMs - readMs >= WATCH_LEASE_MS) this.#leases.delete(id);
-    const { holder = "" } = watch;
-    const isNew = !this.#leases.has(watch.id);
+      if (nowMs - readMs >= TAP_LEASE_MS) this.#leases.delete(id);
+    const { holder = "" } = tap;
+    const isNew = !this.#leases.has(tap.id);
     if (isNew && !this.#admit(holder))
-      return err(`it is at its limit of ${WATCHES_MAX} taps; each ends 15 s after its command`);
-    if (isNew) this.#deps.log.info("operator started a tap or log watch", { kind: watch.kind });
-    this.#leases.set(watch.id, { holder, readMs: nowMs });
+      return err(`it is at its limit of ${TAPS_MAX} taps; each ends 15 s after its command`);
+    if (isNew) this.#deps.log.info("operator started a tap or log stream", { kind: tap.kind });
+    this.#leases.set(tap.id, { holder, readMs: nowMs });
     const replies = await this.#queryThreads({
-      type: "watch",
-      watch: isNew ? watch : { ...watch, tail: 0 },
+      type: "tap",
+      tap: isNew ? tap : { ...tap, tail: 0 },
     });
     if (replies.length === 0) return err("its data threads did not answer");
     // Each line begins with its start time.
     const earlier = replies
       .flatMap((one) => one.earlier)
       .sort()
-      .slice(-watch.tail);
+      .slice(-tap.tail);
     const fresh = replies.flatMap((one) => one.lines).sort();
     let chars = 0;
-    const lines = [...earlier, ...fresh.filter(() => this.#isWithinRate(watch))].filter((line) => {
+    const lines = [...earlier, ...fresh.filter(() => this.#isWithinRate(tap))].filter((line) => {
       chars += line.length;
-      return chars <= watch.charsMax;
+      return chars <= tap.charsMax;
     });
     const left = earlier.length + fresh.length - lines.length;
     return ok({
@@ -89,18 +89,18 @@ export class TapHandler {
   }
 
   /**
-   * At the limit, evicts a watch only from an operator that still has as many as `holder`
+   * At the limit, evicts a tap only from an operator that still has as many as `holder`
    * afterwards. Two operators therefore never evict each other in turn.
    */
   #admit(holder: string): boolean {
-    if (this.#leases.size < WATCHES_MAX) return true;
+    if (this.#leases.size < TAPS_MAX) return true;
     const byHolder = Map.groupBy(this.#leases.keys(), (id) => this.#leases.get(id)?.holder);
     const [most = []] = [...byHolder.values()].sort((a, b) => b.length - a.length);
     const own = byHolder.get(holder)?.length ?? 0;
     return most.length > own + 1 && this.#leases.delete(most[0] ?? "");
   }
 
-  async #recall(recall: RecordingQuery): Promise<Result<WatchResult, string>> {
+  async #recall(recall: RecordingQuery): Promise<Result<TapResult, string>> {
     const replies = await this.#queryThreads({ type: "recall", recall });
     if (replies.length === 0) return err("its data threads did not answer");
     const lines = interleave(replies.map((one) => one.lines)).slice(0, recall.linesMax);
@@ -142,21 +142,21 @@ function isRecall(value: unknown): value is RecordingQuery {
   );
 }
 
-function parseWatch(value: unknown): Watch | undefined {
-  const watch = (value ?? {}) as Watch;
-  const { id, kind, filter, workloads, direction } = watch;
-  const isWatch =
+function parseTap(value: unknown): Tap | undefined {
+  const tap = (value ?? {}) as Tap;
+  const { id, kind, filter, workloads, direction } = tap;
+  const isTap =
     typeof id === "string" &&
     isWithin(id.length, 1, 64) &&
-    (watch.holder === undefined || typeof watch.holder === "string") &&
+    (tap.holder === undefined || typeof tap.holder === "string") &&
     (kind === "tap" || kind === "logs") &&
     (direction === "inbound" || direction === "outbound") &&
-    isWithin(watch.rate, 1, WATCH_RATE_MAX) &&
-    isWithin(watch.tail, 0, TAIL_MAX) &&
-    isWithin(watch.charsMax, 1, WATCH_CHARS_MAX) &&
+    isWithin(tap.rate, 1, TAP_RATE_MAX) &&
+    isWithin(tap.tail, 0, TAIL_MAX) &&
+    isWithin(tap.charsMax, 1, TAP_CHARS_MAX) &&
     Array.isArray(workloads) &&
     typeof filter === "string" &&
-    filter.length <= WATCH_FILTER_CHARS_MAX &&
+    filter.length <= TAP_FILTER_CHARS_MAX &&
     compileCallFilter(filter).ok;
-  return isWatch ? watch : undefined;
+  return isTap ? tap : undefined;
 }

@@ -41,9 +41,9 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
       return ok({ type: "upgrade", requestId, order });
     }
     case "tap": {
-      const { requestId, tap: watch } = message;
+      const { requestId, tap } = message;
       return isRequestId(requestId)
-        ? ok({ type: "tap", requestId, tap: watch })
+        ? ok({ type: "tap", requestId, tap })
         : err("a tap request without a request id");
     }
     case "servers":

@@ -23,8 +23,8 @@ import {
   SESSION_PROTOCOL,
   type ServerMessage,
 } from "../../api/session/session.ts";
+import type { TapResult } from "../../api/session/taps.ts";
 import type { UpgradeOrder, UpgradeReport } from "../../api/session/upgrades.ts";
-import type { WatchResult } from "../../api/session/watches.ts";
 import { type Clock, type Random, SLACK_MS, type Timer, type Timers } from "../../base/clock.ts";
 import { messageOf } from "../../base/errors.ts";
 import type { Log } from "../../base/log.ts";
@@ -77,7 +77,7 @@ export interface SessionDeps {
   /** Explains one of this host's denials. */
   explain?: ((id: string) => Promise<Result<DecisionResponse, string>>) | undefined;
   /** Serves `meshctl tap` and `meshctl logs`. If undefined, they are unsupported. */
-  watch?: ((watch: unknown) => Promise<Result<WatchResult, string>>) | undefined;
+  tap?: ((tap: unknown) => Promise<Result<TapResult, string>>) | undefined;
   /** Builds the host report for the dashboard. If undefined, reports are unsupported. */
   ownReport?: (() => Promise<HostReport>) | undefined;
   /** If undefined, this agent accepts no upgrade orders. */
@@ -274,7 +274,7 @@ export class ServerSession {
       return;
     }
     if (message.value.type === "tap") {
-      void this.#watch(attempt, message.value.requestId, message.value.tap);
+      void this.#tap(attempt, message.value.requestId, message.value.tap);
       return;
     }
     this.#deps.log.debug("message from the config server", {
@@ -332,8 +332,8 @@ export class ServerSession {
   }
 
   /** Runs independently of the queue of versions. */
-  async #watch(attempt: Attempt, requestId: number, watch: unknown): Promise<void> {
-    const read = await this.#deps.watch?.(watch).catch((cause: unknown) => {
+  async #tap(attempt: Attempt, requestId: number, tap: unknown): Promise<void> {
+    const read = await this.#deps.tap?.(tap).catch((cause: unknown) => {
       this.#deps.log.error("internal error while serving a tap", { cause: String(cause) });
       return undefined;
     });

@@ -26,7 +26,7 @@ export interface DataThreadsDeps {
   spawn(events: ThreadEvents): ThreadHandle;
   writeAccess(lines: string, dropped: number, to: LogDestination | undefined): void;
   /** See agent/control/admin/tap.ts. */
-  onWatched?(requestId: number, calls: ThreadCalls): void;
+  onTapReply?(requestId: number, calls: ThreadCalls): void;
   /** See FromThread. */
   onHostLost(host: string): void;
   readonly clock: Pick<Clock, "nowMs">;

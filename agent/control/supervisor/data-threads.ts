@@ -311,8 +311,8 @@ export class DataThreads {
       case "access":
         this.#deps.writeAccess(message.lines, message.dropped, message.to);
         return;
-      case "watch":
-        this.#deps.onWatched?.(message.requestId, message.calls);
+      case "tap":
+        this.#deps.onTapReply?.(message.requestId, message.calls);
         return;
       case "log":
         this.#deps.log[message.level](message.message, {

@@ -2,7 +2,7 @@
 // configuration.
 
 import type { RecordingQuery } from "../../api/session/recordings.ts";
-import type { Watch } from "../../api/session/watches.ts";
+import type { Tap } from "../../api/session/taps.ts";
 import type { LogFields } from "../../base/log.ts";
 import type { DemoHostConfig } from "../../base/net/demo-address.ts";
 import type { OriginalDestination } from "../../base/net/net.ts";
@@ -153,10 +153,10 @@ export type ToThread =
   | { readonly type: "access_log"; readonly mode: AccessLogMode }
   /** Whether the agent logs at level debug. */
   | { readonly type: "debug"; readonly isOn: boolean }
-  /** The reply is `watch`. */
-  | { readonly type: "watch"; readonly requestId: number; readonly watch: Watch }
+  /** The reply is `tap`. */
+  | { readonly type: "tap"; readonly requestId: number; readonly tap: Tap }
   | { readonly type: "free_series"; readonly dropped: DroppedSeries }
-  /** The reply is `watch`. */
+  /** The reply is `tap`. */
   | { readonly type: "recall"; readonly requestId: number; readonly recall: RecordingQuery }
   /** First thread only: an encoded OTLP Metric and its number of data points. */
   | {
@@ -267,7 +267,7 @@ export type FromThread =
       readonly dropped: number;
       readonly to?: LogDestination;
     }
-  | { readonly type: "watch"; readonly requestId: number; readonly calls: ThreadCalls }
+  | { readonly type: "tap"; readonly requestId: number; readonly calls: ThreadCalls }
   | {
       readonly type: "log";
       readonly level: "error" | "warn" | "info" | "debug";

@@ -12,7 +12,7 @@ import {
   telemetryDocument,
 } from "../../../test/support/telemetry/traced-mesh.ts";
 import { readResources } from "../../api/read-yaml.ts";
-import { WATCH_LEASE_MS, type Watch } from "../../api/session/watches.ts";
+import { TAP_LEASE_MS, type Tap } from "../../api/session/taps.ts";
 import { compileCallFilter } from "../../api/telemetry/call-filter.ts";
 import { LINE_BYTES_MAX } from "../../base/format/logged-call.ts";
 import { failClosedForm } from "../../policy/fail-closed/closed-form.ts";
@@ -229,35 +229,35 @@ test("an older agent ignores the access log fields instead of failing closed", (
   });
 });
 
-const WATCH: Watch = {
+const TAP: Tap = {
   ...{ id: "a", kind: "tap", filter: "true", rate: 1, tail: 0, charsMax: 9_999 },
   ...{ workloads: ["default/server"], direction: "inbound" },
 };
 
 test("a tap works without a log, omits the query, is rate limited, and ends with its lease", () => {
   const { mesh, outputs, accessLog, request } = logged("");
-  expect([accessLog.isOn, outputs.read(WATCH).isLogged]).toEqual([false, false]);
+  expect([accessLog.isOn, outputs.read(TAP).isLogged]).toEqual([false, false]);
   for (let i = 0; i < 5; i++) expect(request("/a?secret")).toBe("");
-  const { lines, skipped } = outputs.read(WATCH);
+  const { lines, skipped } = outputs.read(TAP);
   expect([lines.length, skipped]).toEqual([2, 3]);
   expect(JSON.parse(lines[0] ?? "")).toMatchObject({
     ...{ method: "GET", path: "/a", response_code: 200 },
     downstream_peer_identity: "spiffe://mesh/ns/default/sa/client",
     upstream_peer_identity: "spiffe://mesh/ns/default/sa/server",
   });
-  mesh.clock.pass(WATCH_LEASE_MS);
+  mesh.clock.pass(TAP_LEASE_MS);
   expect(accessLog.isOn).toBe(false);
 });
 
 test("tailing the logs returns only logged calls, including earlier ones", () => {
   const filter = { expression: "request.path != '/quiet'" };
   const { outputs, request } = logged(logging("default/a", { ...to("envoy"), filter }));
-  const watch: Watch = { ...WATCH, kind: "logs", tail: 5, filter: "request.path != '/other'" };
+  const tap: Tap = { ...TAP, kind: "logs", tail: 5, filter: "request.path != '/other'" };
   const paths = (lines: readonly string[]) => lines.map((line) => JSON.parse(line).path);
   for (const path of ["/before", "/quiet", "/other"]) request(path);
-  expect(paths(outputs.read(watch).earlier)).toEqual(["/before"]);
+  expect(paths(outputs.read(tap).earlier)).toEqual(["/before"]);
   for (const path of ["/after", "/quiet", "/other"]) request(path);
-  expect(paths(outputs.read(watch).lines)).toEqual(["/after"]);
+  expect(paths(outputs.read(tap).lines)).toEqual(["/after"]);
 });
 
 test("the debug log names the endpoint and the reason of a failed attempt, and no query", () => {

@@ -1,7 +1,7 @@
 // Writes the access logs that resources configure, on a data thread. Filters and formats each call
 // for each output, and feeds the taps.
 
-import type { Watch } from "../../api/session/watches.ts";
+import type { Tap } from "../../api/session/taps.ts";
 import { compileFormat, type RenderLine } from "../../api/telemetry/access-format.ts";
 import { type CallFilter, compileCallFilter } from "../../api/telemetry/call-filter.ts";
 import type { Clock, Timers } from "../../base/clock.ts";
@@ -16,7 +16,7 @@ import { taskWorkloadOf } from "../../base/task-mark.ts";
 import type { Snapshot } from "../../policy/snapshot.ts";
 import type { AccessRule, LogCollector, LogDestination } from "../../policy/telemetry.ts";
 import { ACCESS_LOG_DEFAULTS, type AccessLog, type CallListener, LineBatch } from "./access-log.ts";
-import { CallWatches, type ThreadCalls } from "./taps.ts";
+import { Taps, type ThreadCalls } from "./taps.ts";
 
 export interface AccessOutputsDeps {
   readonly accessLog: AccessLog;
@@ -50,7 +50,7 @@ const NO_RULES: readonly Rule[] = [];
 
 export class AccessOutputs implements CallListener {
   readonly #deps: AccessOutputsDeps;
-  readonly #taps: CallWatches;
+  readonly #taps: Taps;
   /** Keyed by the destination's JSON. */
   #batches = new Map<string, LineBatch>();
   /** Keyed by ownWorkloadOf(). */
@@ -61,7 +61,7 @@ export class AccessOutputs implements CallListener {
 
   constructor(deps: AccessOutputsDeps) {
     this.#deps = deps;
-    this.#taps = new CallWatches(deps);
+    this.#taps = new Taps(deps);
     deps.accessLog.listener = this;
   }
 
@@ -150,12 +150,12 @@ export class AccessOutputs implements CallListener {
     for (const batch of this.#batches.values()) batch.flush();
   }
 
-  read(watch: Watch): ThreadCalls {
-    const names = watch.workloads.length > 0 ? watch.workloads : [...this.#rules.keys()];
+  read(tap: Tap): ThreadCalls {
+    const names = tap.workloads.length > 0 ? tap.workloads : [...this.#rules.keys()];
     const isLogged =
       this.#deps.accessLog.mode !== "off" ||
-      names.some((name) => this.#rules.get(name)?.[watch.direction].length);
-    return { ...this.#taps.read(watch, checked(compileCallFilter(watch.filter))), isLogged };
+      names.some((name) => this.#rules.get(name)?.[tap.direction].length);
+    return { ...this.#taps.read(tap, checked(compileCallFilter(tap.filter))), isLogged };
   }
 }
 

@@ -1,12 +1,7 @@
-// Serves `meshctl tap` and `meshctl logs` on a data thread: buffers the calls that match each watch
+// Serves `meshctl tap` and `meshctl logs` on a data thread: buffers the calls that match each tap
 // until the main thread reads them.
 
-import {
-  TAIL_MAX,
-  WATCH_CHARS_MAX,
-  WATCH_LEASE_MS,
-  type Watch,
-} from "../../api/session/watches.ts";
+import { TAIL_MAX, TAP_CHARS_MAX, TAP_LEASE_MS, type Tap } from "../../api/session/taps.ts";
 import { type CallFilter, withoutQuery } from "../../api/telemetry/call-filter.ts";
 import type { Clock, Timer, Timers } from "../../base/clock.ts";
 import {
@@ -20,24 +15,24 @@ import {
 import { KeyedRateLimiter } from "../../base/keyed-rate-limiter.ts";
 
 export interface ThreadCalls {
-  /** JSON of calls from before the watch began. Only the first read returns them. */
+  /** JSON of calls from before the tap began. Only the first read returns them. */
   readonly earlier: readonly string[];
   readonly lines: readonly string[];
   readonly skipped: number;
   readonly isLogged: boolean;
 }
 
-/** Rate limiter for watches. A call costs 1 s divided by its watch's rate, and the burst is 2 s. */
-export const watchRateLimiter = (clock: Pick<Clock, "nowMs">) => {
+/** Rate limiter for taps. A call costs 1 s divided by its tap's rate, and the burst is 2 s. */
+export const tapRateLimiter = (clock: Pick<Clock, "nowMs">) => {
   const limiter = new KeyedRateLimiter({ burst: 2_000, refillMs: 1 }, clock);
-  return ({ id, rate }: Watch): boolean => limiter.take(id, 1_000 / rate) === 0;
+  return ({ id, rate }: Tap): boolean => limiter.take(id, 1_000 / rate) === 0;
 };
 
 /** Number of (workload, direction) pairs with a history. Beyond it, the oldest is evicted. */
 const HISTORIES_MAX = 256;
 
-interface ActiveWatch {
-  watch: Watch;
+interface ActiveTap {
+  tap: Tap;
   filter: CallFilter;
   lease: Timer | undefined;
   lines: string[];
@@ -51,26 +46,26 @@ interface Logged {
   readonly line: string;
 }
 
-export class CallWatches {
+export class Taps {
   readonly #timers: Timers;
-  readonly #isWithinRate: (watch: Watch) => boolean;
-  #watching: readonly ActiveWatch[] = [];
+  readonly #isWithinRate: (tap: Tap) => boolean;
+  #active: readonly ActiveTap[] = [];
   readonly #histories = new Map<string, Logged[]>();
   /** True if a tap is active. Taps also need the calls that no log writes. */
   hasTaps = false;
 
   constructor({ clock, timers }: { readonly clock: Clock; readonly timers: Timers }) {
     this.#timers = timers;
-    this.#isWithinRate = watchRateLimiter(clock);
+    this.#isWithinRate = tapRateLimiter(clock);
   }
 
   /** `line` is the call in the default JSON format, if any access log wrote it. */
   ended(call: LoggedCall, line: string | undefined): void {
     if (line !== undefined) this.#remember(call, line);
-    for (const one of this.#watching) {
-      const isTap = one.watch.kind === "tap";
+    for (const one of this.#active) {
+      const isTap = one.tap.kind === "tap";
       if ((!isTap && line === undefined) || !one.filter(call)) continue;
-      if (one.chars >= WATCH_CHARS_MAX || !this.#isWithinRate(one.watch)) {
+      if (one.chars >= TAP_CHARS_MAX || !this.#isWithinRate(one.tap)) {
         one.skipped++;
         continue;
       }
@@ -94,22 +89,22 @@ export class CallWatches {
   }
 
   /**
-   * Starts the watch or renews its lease, and returns the buffered calls. The main thread limits
-   * the number of watches.
+   * Starts the tap or renews its lease, and returns the buffered calls. The main thread limits
+   * the number of taps.
    */
-  read(watch: Watch, filter: CallFilter): Omit<ThreadCalls, "isLogged"> {
-    const before = this.#watching.find((one) => one.watch.id === watch.id);
+  read(tap: Tap, filter: CallFilter): Omit<ThreadCalls, "isLogged"> {
+    const before = this.#active.find((one) => one.tap.id === tap.id);
     before?.lease?.cancel();
-    const next: ActiveWatch = { watch, filter, lease: undefined, lines: [], chars: 0, skipped: 0 };
-    next.lease = this.#timers.after(WATCH_LEASE_MS, () => this.#replace(next, []));
+    const next: ActiveTap = { tap, filter, lease: undefined, lines: [], chars: 0, skipped: 0 };
+    next.lease = this.#timers.after(TAP_LEASE_MS, () => this.#replace(next, []));
     this.#replace(before, [next]);
-    const earlier = watch.tail === 0 ? [] : this.#earlier(filter);
+    const earlier = tap.tail === 0 ? [] : this.#earlier(filter);
     return { earlier, lines: before?.lines ?? [], skipped: before?.skipped ?? 0 };
   }
 
-  #replace(gone: ActiveWatch | undefined, added: readonly ActiveWatch[]): void {
-    this.#watching = [...this.#watching.filter((one) => one !== gone), ...added];
-    this.hasTaps = this.#watching.some(({ watch }) => watch.kind === "tap");
+  #replace(gone: ActiveTap | undefined, added: readonly ActiveTap[]): void {
+    this.#active = [...this.#active.filter((one) => one !== gone), ...added];
+    this.hasTaps = this.#active.some(({ tap }) => tap.kind === "tap");
   }
 
   #earlier(filter: CallFilter): string[] {

@@ -2,7 +2,7 @@
 // Calls go to standard output, and notes to standard error.
 import { type Command, Option } from "commander";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
-import { TAIL_MAX, WATCH_RATE_MAX, type WatchKind } from "../../../agent/api/session/watches.ts";
+import { TAIL_MAX, TAP_RATE_MAX, type TapKind } from "../../../agent/api/session/taps.ts";
 import type { AccessRecord } from "../../../agent/base/format/logged-call.ts";
 import { EXIT_FAILED, usage } from "../../base/failure.ts";
 import {
@@ -13,11 +13,11 @@ import {
   type ServerOptions,
   withServer,
 } from "../../client/command-context.ts";
-import { WatchRounds } from "../../client/watch-rounds.ts";
+import { TapRounds } from "../../client/tap-rounds.ts";
 import { examples } from "../../help/help.ts";
 import { clean, jsonText } from "../../output/output.ts";
 
-interface WatchOptions extends ServerOptions {
+interface TapOptions extends ServerOptions {
   readonly output: "text" | "json";
   readonly outbound?: true;
   readonly callers?: true;
@@ -44,8 +44,8 @@ export const addTap: AddCommand = (program, cli) => {
     .description(
       `Prints each request or connection when it ends: time, host, both identities, method, path without query, status and duration. It works without an access log. ${NEEDS}`,
     )
-    .action((target: string, options: WatchOptions) =>
-      watch(cli, "tap", target, { ...options, follow: true }),
+    .action((target: string, options: TapOptions) =>
+      tap(cli, "tap", target, { ...options, follow: true }),
     );
   examples(
     withFilters(command),
@@ -69,7 +69,7 @@ export const addLogs: AddCommand = (program, cli) => {
       whole(0, TAIL_MAX),
       20,
     )
-    .action((target: string, options: WatchOptions) => watch(cli, "logs", target, options));
+    .action((target: string, options: TapOptions) => tap(cli, "logs", target, options));
   examples(
     withFilters(command),
     "meshctl logs reviews",
@@ -110,8 +110,8 @@ const withFilters = (command: Command): Command =>
     .option("--path <prefix>", "show only requests whose path has this prefix")
     .option(
       "--rate <count>",
-      `maximum number of requests per second from each host, up to ${WATCH_RATE_MAX}`,
-      whole(1, WATCH_RATE_MAX),
+      `maximum number of requests per second from each host, up to ${TAP_RATE_MAX}`,
+      whole(1, TAP_RATE_MAX),
       100,
     )
     .option("--count <count>", "exit after this many requests", whole(1, 2 ** 31))
@@ -139,15 +139,15 @@ function statuses(text: string, before: readonly string[] = []): string[] {
   throw usage(`${JSON.stringify(text)} must be statuses such as 503 or 4xx,5xx`);
 }
 
-async function watch(
+async function tap(
   cli: CommandContext,
-  kind: WatchKind,
+  kind: TapKind,
   target: string,
-  options: WatchOptions,
+  options: TapOptions,
 ): Promise<void> {
   const { terminal } = cli;
   const { rate, tail = 0, from, method } = options;
-  const rounds = new WatchRounds(
+  const rounds = new TapRounds(
     contextOf(cli, options),
     {
       kind,
@@ -171,11 +171,7 @@ async function watch(
   await print(cli, rounds, options);
 }
 
-async function print(
-  cli: CommandContext,
-  rounds: WatchRounds,
-  options: WatchOptions,
-): Promise<void> {
+async function print(cli: CommandContext, rounds: TapRounds, options: TapOptions): Promise<void> {
   const { terminal } = cli;
   const lineOf = options.output === "json" ? jsonText : textOf;
   const untilMs = terminal.nowMs() + (options.for ?? Number.POSITIVE_INFINITY);

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import type { Watch } from "../../../agent/api/session/watches.ts";
+import type { Tap } from "../../../agent/api/session/taps.ts";
 import { AccessOutputs } from "../../../agent/observe/logs/access-outputs.ts";
 import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
 import { TextEnd } from "../../../test/support/base/text-stream.ts";
@@ -70,12 +70,12 @@ async function join(name: string, address: string, account: string, host: Host):
     // The data planes' trust domain is `mesh`.
     const message = JSON.parse(String(data).replaceAll(`//${TRUST_DOMAIN}/`, "//mesh/"));
     if (message.type !== "tap") return;
-    const watch: Watch = message.tap;
-    const isNew = !polled.has(watch.id);
-    polled.add(watch.id);
-    outputs.read(watch);
+    const tap: Tap = message.tap;
+    const isNew = !polled.has(tap.id);
+    polled.add(tap.id);
+    outputs.read(tap);
     if (isNew) makeCalls();
-    const { lines, skipped, isLogged } = outputs.read(watch);
+    const { lines, skipped, isLogged } = outputs.read(tap);
     const reply = { lines, skipped, isLogged, isNew, unseenConnections: 0 };
     agent.send({ type: "tap", requestId: message.requestId, result: reply });
   });

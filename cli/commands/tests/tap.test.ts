@@ -8,11 +8,11 @@ import type {
   ListResponse,
   OperatorResponse,
 } from "../../../agent/api/operator/operator-api.ts";
-import type { Watch, WatchResponse } from "../../../agent/api/session/watches.ts";
+import type { Tap, TapResponse } from "../../../agent/api/session/taps.ts";
 import { compileCallFilter } from "../../../agent/api/telemetry/call-filter.ts";
 import { recordedCall } from "../../../agent/base/format/logged-call.ts";
 import { UNKNOWN_PARTY } from "../../../agent/observe/metrics/request-metrics.ts";
-import { TICKET_MS } from "../../../registry/http/routes/watches.ts";
+import { TICKET_MS } from "../../../registry/http/routes/taps.ts";
 import { meshctl as runMeshctl } from "../../../test/support/base/cli-terminal.ts";
 import { eventually } from "../../../test/support/hosts/hosts.ts";
 import { apiRequest } from "../../../test/support/server/config-server-client.ts";
@@ -23,7 +23,7 @@ const directory = mkdtempSync(`${tmpdir()}/ironmesh-tap-`);
 const env = { IRONMESH_CONFIG: `${directory}/contexts.json` };
 const meshctl = (...words: string[]) => runMeshctl(words, { env });
 let mesh: ReportingMesh;
-const taps: Watch[] = [];
+const taps: Tap[] = [];
 let records: object[] = [];
 
 beforeAll(async () => {
@@ -41,9 +41,9 @@ beforeAll(async () => {
   });
   const agent = mesh.agent("vm1");
   agent.socket.on("message", (data) => {
-    const { type, requestId, tap: watch } = JSON.parse(String(data));
+    const { type, requestId, tap } = JSON.parse(String(data));
     if (type !== "tap") return;
-    taps.push(watch);
+    taps.push(tap);
     const lines = records.map((one) => JSON.stringify(one));
     const reply = { lines, skipped: 7, isNew: true, isLogged: true, unseenConnections: 0 };
     agent.send({ type, requestId, result: reply });
@@ -56,7 +56,7 @@ afterAll(async () => {
 
 const START = { kind: "tap", target: "web", nonce: "n", rate: 1, tail: 0 };
 const post = (operator: string, path: string, body: object) =>
-  apiRequest<WatchResponse>(mesh.registry, "POST", `/v1/taps${path}`, body, { operator });
+  apiRequest<TapResponse>(mesh.registry, "POST", `/v1/taps${path}`, body, { operator });
 const operator = async (name: string, ...roles: string[]): Promise<string> =>
   (await mesh.request<OperatorResponse>("POST", "/v1/operators", { name, roles })).body.token;
 

@@ -13,7 +13,7 @@ import type { MeshSettings } from "../../../agent/api/session/session.ts";
 import { reasonOf } from "../../diagnose/denial-view.ts";
 import { meshDirectory } from "../../diagnose/explain-mesh.ts";
 import { isOngoing, type Recording, type Witness } from "../../diagnose/recordings.ts";
-import { planWatch } from "../../diagnose/watch-plan.ts";
+import { planTap } from "../../diagnose/tap-plan.ts";
 import type { Publication } from "../../model/units.ts";
 import { describeFlags } from "../../traffic/edge-figures.ts";
 
@@ -103,7 +103,7 @@ function maySee(witness: Witness, { roles, latest, mesh }: Viewing): boolean {
   if (mayTap(roles, ownNamespaceOf(witness))) return true;
   if (reporter !== "source" || target === UNKNOWN) return false;
   const request = { kind: "tap", target, side: "callers", nonce: "", rate: 1, tail: 0 } as const;
-  const plan = planWatch(request, meshDirectory(latest, mesh), latest.facts);
+  const plan = planTap(request, meshDirectory(latest, mesh), latest.facts);
   return plan.ok && plan.value.namespaces.every((one) => mayTap(roles, one));
 }
 

@@ -52,9 +52,9 @@ import { groupWarnings } from "./group-warnings.ts";
 import { type HostRoutesDeps, hostRoutes } from "./hosts.ts";
 import { type OidcRoutesDeps, oidcRoutes } from "./oidc.ts";
 import { type RolloutRoutesDeps, rolloutRoutes } from "./rollouts.ts";
+import { type TapRoutesDeps, tapRoutes } from "./taps.ts";
 import { tokenRoutes } from "./tokens.ts";
 import { upgradeRoutes } from "./upgrades.ts";
-import { type WatchRoutesDeps, watchRoutes } from "./watches.ts";
 
 export interface OperatorRoutesDeps
   extends GraphDeps,
@@ -64,7 +64,7 @@ export interface OperatorRoutesDeps
     HostRoutesDeps,
     OidcRoutesDeps,
     CredentialRoutesDeps,
-    WatchRoutesDeps,
+    TapRoutesDeps,
     RolloutRoutesDeps {
   /** The gossip pool as this server sees it. */
   members(): readonly MemberReport[];
@@ -91,7 +91,7 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", graphRoutes(deps))
     .route("/", explainRoutes(deps))
     .route("/", upgradeRoutes(deps))
-    .route("/", watchRoutes(deps))
+    .route("/", tapRoutes(deps))
     .route("/", rolloutRoutes(deps));
 }
 

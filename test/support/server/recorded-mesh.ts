@@ -30,7 +30,7 @@ export class RecordedMesh extends PushedMesh {
     await made.join("vm1", ["shop/cart"], "10.0.0.1");
     await made.join("vm2", ["bank/pay"], "10.0.0.2");
     await made.put(workloadOf("shop/cart", "vm1"), workloadOf("bank/pay", "vm2"));
-    made.hub.watch = async (host, recall) => {
+    made.hub.tap = async (host, recall) => {
       made.queried.push(host);
       const lines = made.reply(host, recall as RecordingQuery);
       if (typeof lines === "string") return err(lines);

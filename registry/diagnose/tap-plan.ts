@@ -5,7 +5,7 @@ import { accountOf } from "../../agent/api/schema/spiffe.ts";
 import { suggest } from "../../agent/api/schema/suggest.ts";
 import type { ExplainError } from "../../agent/api/session/explain.ts";
 import type { CatalogEndpoint } from "../../agent/api/session/session.ts";
-import type { Watch, WatchRequest, WatchSide } from "../../agent/api/session/watches.ts";
+import type { Tap, TapRequest, TapSide } from "../../agent/api/session/taps.ts";
 import { err, ok, type Result } from "../../agent/base/result.ts";
 import { taskWorkloadOf } from "../../agent/base/task-mark.ts";
 import {
@@ -16,14 +16,14 @@ import {
 } from "../../agent/policy/explain/directory.ts";
 import type { MeshIndex } from "../model/mesh-index.ts";
 
-export interface WatchPlan {
+export interface TapPlan {
   /** The target's full name. */
   readonly target: string;
-  readonly side: WatchSide;
+  readonly side: TapSide;
   /** `*`: all. */
   readonly namespaces: readonly string[];
   /** By host. */
-  readonly hosts: ReadonlyMap<string, Pick<Watch, "filter" | "workloads" | "direction">>;
+  readonly hosts: ReadonlyMap<string, Pick<Tap, "filter" | "workloads" | "direction">>;
   /** Probable mistakes in the filters. It searches all identities, which is too slow for each poll. */
   warnings(): string[];
 }
@@ -31,11 +31,11 @@ export interface WatchPlan {
 /** Requests contain only printable ASCII, for which a JSON string is also a valid CEL string. */
 const quoted = (text: string | readonly string[]): string => JSON.stringify(text);
 
-export function planWatch(
-  request: WatchRequest,
+export function planTap(
+  request: TapRequest,
   directory: Directory,
   facts: MeshIndex,
-): Result<WatchPlan, ExplainError> {
+): Result<TapPlan, ExplainError> {
   const found = findTarget(directory, request.target);
   if (!found.ok) return err(withAdvice(found.error, "name a service or a workload"));
   const conditions = conditionsOf(request, directory);
@@ -57,7 +57,7 @@ export function planWatch(
       `ironmesh.service == ${quoted(service.host)}`,
       ...conditions.value,
     ];
-    const hostWatch = {
+    const hostTap = {
       filter: filter.join(" && "),
       workloads: [],
       direction: "outbound",
@@ -66,7 +66,7 @@ export function planWatch(
     // ServiceEntry must not expose other namespaces' requests.
     const isOwn =
       workloads.length > 0 && facts.endpointsOf(service.host).every((one) => one.hasAgent);
-    const hosts = new Map(directory.hosts.map(({ name }) => [name, hostWatch]));
+    const hosts = new Map(directory.hosts.map(({ name }) => [name, hostTap]));
     return ok({ ...plan, namespaces: isOwn ? namespaces : ["*"], hosts });
   }
   if (workloads.length === 0) return err(NO_AGENT);
@@ -103,7 +103,7 @@ function serviceCondition(service: string, endpoints: readonly CatalogEndpoint[]
  * Builds conditions only on fields that a tap shows. A filter on a query string or header would
  * reveal it bit by bit.
  */
-function conditionsOf(request: WatchRequest, directory: Directory): Result<string[], ExplainError> {
+function conditionsOf(request: TapRequest, directory: Directory): Result<string[], ExplainError> {
   const { statuses, isFailed, minDurationMs, from, method, pathPrefix } = request;
   const caller = from === undefined ? undefined : findCaller(directory, from);
   if (caller?.ok === false) return caller;
@@ -126,7 +126,7 @@ function conditionsOf(request: WatchRequest, directory: Directory): Result<strin
  * An unknown identity is only a warning: its workload may appear later, or be gone but still have
  * log lines.
  */
-function warningsOf({ from }: WatchRequest, directory: Directory): string[] {
+function warningsOf({ from }: TapRequest, directory: Directory): string[] {
   const caller = from === undefined ? undefined : findCaller(directory, from);
   const identity = caller?.ok ? caller.value.identity : undefined;
   const known = [...directory.workloads, ...directory.hosts].map((one) => one.identity);

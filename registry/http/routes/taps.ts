@@ -1,4 +1,4 @@
-// API routes for `meshctl tap` and `meshctl logs` (agent/api/session/watches.ts, ADR 90). The
+// API routes for `meshctl tap` and `meshctl logs` (agent/api/session/taps.ts, ADR 90). The
 // server stores no state for a tap. A sealed ticket proves that the tap was audited. The operator's
 // token and roles are rechecked at each poll.
 import { type Context, Hono } from "hono";
@@ -7,13 +7,13 @@ import { mayTap, tapperOf } from "../../../agent/api/operator/roles.ts";
 import {
   type HostCalls,
   TAIL_MAX,
-  WATCH_CHARS_MAX,
-  WATCH_RATE_MAX,
-  type Watch,
-  type WatchedCalls,
-  type WatchRequest,
-  type WatchResponse,
-} from "../../../agent/api/session/watches.ts";
+  TAP_CHARS_MAX,
+  TAP_RATE_MAX,
+  type Tap,
+  type TappedCalls,
+  type TapRequest,
+  type TapResponse,
+} from "../../../agent/api/session/taps.ts";
 import type { Clock } from "../../../agent/base/clock.ts";
 import { LINE_BYTES_MAX } from "../../../agent/base/format/logged-call.ts";
 import { err, ok, type Result } from "../../../agent/base/result.ts";
@@ -21,21 +21,21 @@ import { hashOfSecret } from "../../ca/secrets.ts";
 import type { Vault } from "../../ca/vault.ts";
 import type { Mesh } from "../../changes/mesh.ts";
 import { meshDirectory } from "../../diagnose/explain-mesh.ts";
-import { planWatch, type WatchPlan } from "../../diagnose/watch-plan.ts";
+import { planTap, type TapPlan } from "../../diagnose/tap-plan.ts";
 import type { Hub } from "../../push/hub.ts";
-import { charsOf, parseRecord } from "../../push/watch-message.ts";
+import { charsOf, parseRecord } from "../../push/tap-message.ts";
 import { bounded, refuse, tooSoon } from "../errors.ts";
 import type { Limits } from "../limits.ts";
 import { type OperatorEnv, readOperatorsBody } from "../require-operator.ts";
 
-export interface WatchRoutesDeps {
+export interface TapRoutesDeps {
   readonly hub: Hub;
   readonly mesh: Mesh;
   readonly vault: Vault;
   readonly limits: Limits;
   readonly clock: Clock;
   /** The URLs of each other server. */
-  otherServers(): WatchResponse["servers"];
+  otherServers(): TapResponse["servers"];
 }
 
 /** Ticket lifetime, which ensures an audit record for each hour of a tap. */
@@ -64,20 +64,20 @@ const startBody = z.strictObject({
   from: ascii.optional(),
   method: ascii.optional(),
   pathPrefix: ascii.optional(),
-  rate: z.int().min(1).max(WATCH_RATE_MAX),
+  rate: z.int().min(1).max(TAP_RATE_MAX),
   tail: z.int().min(0).max(TAIL_MAX),
 });
 const pollBody = z.strictObject({ ticket: z.string() });
 
 interface Ticket {
-  readonly request: WatchRequest;
+  readonly request: TapRequest;
   readonly untilMs: number;
 }
 
 /** Binds a ticket to its operator, so that no other operator can use it. */
-const sealOf = (c: Context<OperatorEnv>): string => `watch of ${c.get("operator")}`;
+const sealOf = (c: Context<OperatorEnv>): string => `tap of ${c.get("operator")}`;
 
-export function watchRoutes(deps: WatchRoutesDeps) {
+export function tapRoutes(deps: TapRoutesDeps) {
   const { hub, mesh, vault, limits, clock, otherServers } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/taps", bounded(BODY_BYTES_MAX), async (c) => {
@@ -95,7 +95,7 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
       const response = { ticket: vault.seal(sealOf(c), ticket), target, side };
       const warnings = plan.value.warnings();
-      return c.json({ ...response, warnings, servers: otherServers() } satisfies WatchResponse);
+      return c.json({ ...response, warnings, servers: otherServers() } satisfies TapResponse);
     })
     .post("/v1/taps/calls", bounded(BODY_BYTES_MAX), async (c) => {
       const body = await readOperatorsBody(c, pollBody);
@@ -114,7 +114,7 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       const id = hashOfSecret(JSON.stringify([c.get("operator"), request]));
       const holder = hashOfSecret(c.get("operator"));
       const share = Math.floor(RESPONSE_CHARS_MAX / plan.value.hosts.size);
-      const charsMax = Math.max(LINE_BYTES_MAX, Math.min(WATCH_CHARS_MAX, share));
+      const charsMax = Math.max(LINE_BYTES_MAX, Math.min(TAP_CHARS_MAX, share));
       const { kind, rate, tail } = request;
       const polls = [...plan.value.hosts].map(([host, own]) =>
         pollHost(hub, host, { ...own, id, holder, kind, rate, tail, charsMax }),
@@ -122,15 +122,15 @@ export function watchRoutes(deps: WatchRoutesDeps) {
       return c.json({
         hosts: await Promise.all(polls),
         servers: otherServers(),
-      } satisfies WatchedCalls);
+      } satisfies TappedCalls);
     });
 }
 
 function permittedPlan(
   c: Context<OperatorEnv>,
-  { hub, mesh }: WatchRoutesDeps,
-  request: WatchRequest,
-): Result<WatchPlan, Response> {
+  { hub, mesh }: TapRoutesDeps,
+  request: TapRequest,
+): Result<TapPlan, Response> {
   const { latest } = hub;
   if (latest === undefined)
     return err(
@@ -138,7 +138,7 @@ function permittedPlan(
         hint: "ask again",
       }),
     );
-  const plan = planWatch(request, meshDirectory(latest, mesh.settings), latest.facts);
+  const plan = planTap(request, meshDirectory(latest, mesh.settings), latest.facts);
   if (!plan.ok) {
     const { code, message, hint } = plan.error;
     return err(refuse(c, code === "unknown_name" ? 404 : 400, code, message, { hint }));
@@ -149,7 +149,7 @@ function permittedPlan(
   return err(refuse(c, 403, "forbidden", message, { hint: "ask an admin for the role" }));
 }
 
-function auditLine(target: string, request: WatchRequest): string {
+function auditLine(target: string, request: TapRequest): string {
   const { kind, side, target: _target, nonce: _nonce, ...options } = request;
   return `${kind === "tap" ? "tap" : "read logs of"} ${target} (${side}) for up to an hour: ${JSON.stringify(options)}`;
 }
@@ -158,16 +158,14 @@ function auditLine(target: string, request: WatchRequest): string {
  * Polls one host. Its name comes from its session. Its records are unverified, so only those of the
  * requested workloads are accepted.
  */
-async function pollHost(hub: Hub, host: string, watch: Watch): Promise<HostCalls> {
-  const response = await hub.watch(host, watch);
+async function pollHost(hub: Hub, host: string, tap: Tap): Promise<HostCalls> {
+  const response = await hub.tap(host, tap);
   if (response?.ok !== true) return { host, error: response?.error };
   const { lines, ...rest } = response.value;
-  if (charsOf(lines) > watch.charsMax) return { host, error: "its agent sent too much" };
+  if (charsOf(lines) > tap.charsMax) return { host, error: "its agent sent too much" };
   const calls = lines
     .map(parseRecord)
     .filter((call) => call !== undefined)
-    .filter(
-      ({ workload }) => watch.workloads.length === 0 || watch.workloads.includes(`${workload}`),
-    );
+    .filter(({ workload }) => tap.workloads.length === 0 || tap.workloads.includes(`${workload}`));
   return { host, calls, ...rest };
 }

@@ -1,17 +1,17 @@
-// Schema of an agent's reply to a tap (agent/api/session/watches.ts), with size limits.
+// Schema of an agent's reply to a tap (agent/api/session/taps.ts), with size limits.
 import * as z from "zod";
-import { WATCH_CHARS_MAX, WATCH_RATE_MAX } from "../../agent/api/session/watches.ts";
+import { TAP_CHARS_MAX, TAP_RATE_MAX } from "../../agent/api/session/taps.ts";
 import { type AccessRecord, LINE_BYTES_MAX } from "../../agent/base/format/logged-call.ts";
 
-export const watchReply = z.strictObject({
+export const tapReply = z.strictObject({
   type: z.literal("tap"),
   requestId: z.int().nonnegative(),
   result: z
     .strictObject({
       lines: z
         .array(z.string().max(LINE_BYTES_MAX))
-        .max(4 * WATCH_RATE_MAX)
-        .refine((lines) => charsOf(lines) <= WATCH_CHARS_MAX, "are too long"),
+        .max(4 * TAP_RATE_MAX)
+        .refine((lines) => charsOf(lines) <= TAP_CHARS_MAX, "are too long"),
       skipped: z.int().nonnegative(),
       isNew: z.boolean(),
       isLogged: z.boolean(),

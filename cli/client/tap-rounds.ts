@@ -1,11 +1,11 @@
-// Polls all config servers for the calls of one watch (agent/api/session/watches.ts), and reports which hosts the output does not cover.
+// Polls all config servers for the calls of one tap (agent/api/session/taps.ts), and reports which hosts the output does not cover.
 import { randomUUID } from "node:crypto";
 import type {
   HostCalls,
-  WatchedCalls,
-  WatchRequest,
-  WatchResponse,
-} from "../../agent/api/session/watches.ts";
+  TappedCalls,
+  TapRequest,
+  TapResponse,
+} from "../../agent/api/session/taps.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import type { AccessRecord } from "../../agent/base/format/logged-call.ts";
 import { CommandFailure } from "../base/failure.ts";
@@ -13,7 +13,7 @@ import type { Context } from "./contexts.ts";
 import { Refusal, ServerClient } from "./server-client.ts";
 
 /**
- * Shorter than the agents' lease, so that an unresponsive server does not end the watch on other
+ * Shorter than the agents' lease, so that an unresponsive server does not end the tap on other
  * servers' agents.
  */
 const TIMEOUT_MS = 5_000;
@@ -39,34 +39,34 @@ export interface Round {
   readonly isComplete: boolean;
 }
 
-export class WatchRounds {
+export class TapRounds {
   readonly #context: Context;
-  readonly #request: WatchRequest;
+  readonly #request: TapRequest;
   readonly #nowMs: () => number;
   readonly #servers = new Map<string, Server>();
   #ticket = "";
-  #responses: WatchedCalls[] = [];
+  #responses: TappedCalls[] = [];
   #refusal: Refusal | undefined;
   #respondedAtMs: number;
   /** Hosts that have responded at least once. */
   readonly #seen = new Set<string>();
   #noted: readonly string[] = [];
 
-  constructor(context: Context, request: Omit<WatchRequest, "nonce">, nowMs: () => number) {
+  constructor(context: Context, request: Omit<TapRequest, "nonce">, nowMs: () => number) {
     this.#context = context;
     this.#request = { ...request, nonce: randomUUID() };
     this.#nowMs = nowMs;
     this.#respondedAtMs = nowMs();
   }
 
-  async start(client = new ServerClient(this.#context)): Promise<WatchResponse> {
-    const started = await client.startWatch(this.#request);
+  async start(client = new ServerClient(this.#context)): Promise<TapResponse> {
+    const started = await client.startTap(this.#request);
     this.#ticket = started.ticket;
     this.#learn([[this.#context.server], ...started.servers]);
     return started;
   }
 
-  #learn(servers: WatchResponse["servers"]): void {
+  #learn(servers: TapResponse["servers"]): void {
     const known = new Set([...this.#servers.values()].flatMap(({ urls }) => urls));
     for (const urls of servers.filter((one) => !one.some((url) => known.has(url))))
       this.#servers.set(urls.join(), { urls, failures: 0, failure: undefined, isPolling: false });
@@ -106,9 +106,9 @@ export class WatchRounds {
     server.isPolling = true;
     try {
       const client = new ServerClient({ ...this.#context, server: url }, undefined, TIMEOUT_MS);
-      const response = await client.watchedCalls(this.#ticket).catch(async (cause: unknown) => {
+      const response = await client.tappedCalls(this.#ticket).catch(async (cause: unknown) => {
         if (!(cause instanceof Refusal) || cause.code !== "tap_expired") throw cause;
-        return client.watchedCalls((await this.start(client)).ticket);
+        return client.tappedCalls((await this.start(client)).ticket);
       });
       this.#responses.push(response);
       this.#respondedAtMs = this.#nowMs();
@@ -164,7 +164,7 @@ export class WatchRounds {
 const FINAL = ["unauthorized", "forbidden", "read_only", "unknown_name"];
 
 /** `results` holds all servers' results for one host. */
-function reportOf(results: readonly HostCalls[], { kind }: WatchRequest) {
+function reportOf(results: readonly HostCalls[], { kind }: TapRequest) {
   const response = results.find((one) => "calls" in one);
   if (response === undefined) {
     const [error] = results.flatMap((one) => ("error" in one && one.error) || []);

@@ -1,34 +1,34 @@
-// Types for live traffic taps: `meshctl tap` and `meshctl logs` (ADR 90). The CLI starts a watch at
+// Types for live traffic taps: `meshctl tap` and `meshctl logs` (ADR 90). The CLI starts a tap at
 // one server, and then polls every server with its ticket. Each server queries the agents connected
-// to it. Only agents keep state, and only for WATCH_LEASE_MS after the last poll.
+// to it. Only agents keep state, and only for TAP_LEASE_MS after the last poll.
 import type { AccessRecord } from "../../base/format/logged-call.ts";
 
-/** An agent drops a watch that is not polled for this long. */
-export const WATCH_LEASE_MS = 15_000;
-/** Maximum watches per agent. At the limit, the operator with the most watches loses one. */
-export const WATCHES_MAX = 8;
-/** Maximum calls per second, per watch and host. */
-export const WATCH_RATE_MAX = 500;
+/** An agent drops a tap that is not polled for this long. */
+export const TAP_LEASE_MS = 15_000;
+/** Maximum taps per agent. At the limit, the operator with the most taps loses one. */
+export const TAPS_MAX = 8;
+/** Maximum calls per second, per tap and host. */
+export const TAP_RATE_MAX = 500;
 /** Logged calls that a data thread keeps for each workload and direction. */
 export const TAIL_MAX = 100;
 /** Maximum total length of the lines in one agent response. */
-export const WATCH_CHARS_MAX = 524_288;
-export const WATCH_FILTER_CHARS_MAX = 32_768;
+export const TAP_CHARS_MAX = 524_288;
+export const TAP_FILTER_CHARS_MAX = 32_768;
 
 /** `tap`: all calls, with few fields. `logs`: the calls that the access log writes, with all fields. */
-export type WatchKind = "tap" | "logs";
+export type TapKind = "tap" | "logs";
 /** `inbound`: calls that the target receives. `outbound`: calls that it makes. `callers`: calls to it, as the callers' agents see them. */
-export type WatchSide = "inbound" | "outbound" | "callers";
+export type TapSide = "inbound" | "outbound" | "callers";
 
 /** POST /v1/taps. A call must match all filters. */
-export interface WatchRequest {
-  readonly kind: WatchKind;
+export interface TapRequest {
+  readonly kind: TapKind;
   /** A service or a workload. */
   readonly target: string;
-  /** Random. A request with the same nonce continues the existing watch at the agents. */
+  /** Random. A request with the same nonce continues the existing tap at the agents. */
   readonly nonce: string;
   /** Default: `inbound`; `outbound` for a workload without services; `callers` for a service without workloads. */
-  readonly side?: WatchSide | undefined;
+  readonly side?: TapSide | undefined;
   /** Any of these: `503`, or a class such as `5xx`. */
   readonly statuses?: readonly string[] | undefined;
   readonly isFailed?: boolean | undefined;
@@ -43,12 +43,12 @@ export interface WatchRequest {
   readonly tail: number;
 }
 
-export interface WatchResponse {
+export interface TapResponse {
   /** Encrypted. Valid for this operator at all servers for one hour. */
   readonly ticket: string;
   /** The target's full name. */
   readonly target: string;
-  readonly side: WatchSide;
+  readonly side: TapSide;
   /** Probable mistakes in the filters. */
   readonly warnings: readonly string[];
   /** The URLs of each other server. */
@@ -56,26 +56,23 @@ export interface WatchResponse {
 }
 
 /** POST /v1/taps/calls with `{ticket}`: the calls since the last poll. 409 `tap_expired`: start it again. */
-export interface WatchedCalls {
-  /** Every host that the watch concerns. */
+export interface TappedCalls {
+  /** Every host that the tap concerns. */
   readonly hosts: readonly HostCalls[];
-  readonly servers: WatchResponse["servers"];
+  readonly servers: TapResponse["servers"];
 }
 
 export type HostCalls =
-  | ({ readonly host: string; readonly calls: readonly AccessRecord[] } & Omit<
-      WatchResult,
-      "lines"
-    >)
+  | ({ readonly host: string; readonly calls: readonly AccessRecord[] } & Omit<TapResult, "lines">)
   /** Without `error`, the host's agent has no session with this server. */
   | { readonly host: string; readonly error?: string | undefined };
 
-/** The watch that a server requests from an agent. */
-export interface Watch {
+/** The tap that a server requests from an agent. */
+export interface Tap {
   readonly id: string;
-  /** The same for all watches of one operator. */
+  /** The same for all taps of one operator. */
   readonly holder?: string | undefined;
-  readonly kind: WatchKind;
+  readonly kind: TapKind;
   /** In CEL (agent/api/telemetry/call-filter.ts). */
   readonly filter: string;
   readonly rate: number;
@@ -89,23 +86,23 @@ export interface Watch {
   readonly direction: "inbound" | "outbound";
 }
 
-export interface WatchResult {
+export interface TapResult {
   /** Each is the JSON of an AccessRecord. */
   readonly lines: readonly string[];
   /** Matching calls that were dropped because of the rate or size limit. */
   readonly skipped: number;
-  /** The watch began with this poll, so earlier calls were not collected. */
+  /** The tap began with this poll, so earlier calls were not collected. */
   readonly isNew: boolean;
   /** False: no access log is on for these calls. */
   readonly isLogged: boolean;
-  /** Connections that stayed in old processes after an upgrade. No watch sees them. */
+  /** Connections that stayed in old processes after an upgrade. No tap sees them. */
   readonly unseenConnections: number;
 }
 
-/** The reply to a server's `watch` message. It echoes that message's request id. */
-export interface WatchReply {
+/** The reply to a server's `tap` message. It echoes that message's request id. */
+export interface TapReply {
   readonly type: "tap";
   readonly requestId: number;
-  readonly result?: WatchResult | undefined;
+  readonly result?: TapResult | undefined;
   readonly error?: string | undefined;
 }
