@@ -413,13 +413,13 @@ test("a host that leaves is removed at once: its session closes and its certific
 });
 
 test("only an operator can remove a host, and an unknown host gives 404", async () => {
-  const credentials = await joined("expelled", []);
+  const credentials = await joined("removed", []);
   const as = { host: credentials };
-  expect((await apiRequest(registry, "DELETE", "/v1/hosts/expelled", undefined, as)).status).toBe(
+  expect((await apiRequest(registry, "DELETE", "/v1/hosts/removed", undefined, as)).status).toBe(
     401,
   );
-  expect((await operate("DELETE", "/v1/hosts/expelled")).status).toBe(200);
-  const again = await operate("DELETE", "/v1/hosts/expelled");
+  expect((await operate("DELETE", "/v1/hosts/removed")).status).toBe(200);
+  const again = await operate("DELETE", "/v1/hosts/removed");
   expect([again.status, again.body.error.code]).toEqual([404, "not_found"]);
   expect((await apiRequest(registry, "GET", "/v1/self", undefined, as)).status).toBe(401);
 });

@@ -30,10 +30,10 @@ import { ServerSession, type SessionDeps } from "./session/server-session.ts";
 import { WebSocketTransport } from "./session/websocket-transport.ts";
 import {
   type HostState,
-  noteExpulsion,
   openServerChoice,
   openTrust,
   readHostState,
+  recordRemoval,
   writeTrust,
 } from "./state/host-state.ts";
 import { AGENT_BUILD } from "./state/options.ts";
@@ -153,7 +153,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       applier,
       credentials,
       choice,
-      onExpelled: () => void noteExpulsion(config.stateDir, host, deps.log),
+      onRemoved: () => void recordRemoval(config.stateDir, host, deps.log),
       // Loaded lazily, to keep ASN.1 out of startup.
       verifySigned: async (signed) =>
         (await import("./session/manifest.ts")).verifySigned(signed, trust, deps.clock.wallMs()),

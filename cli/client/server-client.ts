@@ -169,8 +169,11 @@ export class ServerClient {
     return this.#call("GET", "/v1/tokens");
   }
 
-  revokeJoinToken(id: string, expels = false): Promise<RevokeTokenResponse> {
-    return this.#call("DELETE", `/v1/tokens/${encodeURIComponent(id)}${expels ? "?expel=1" : ""}`);
+  revokeJoinToken(id: string, removesHosts = false): Promise<RevokeTokenResponse> {
+    return this.#call(
+      "DELETE",
+      `/v1/tokens/${encodeURIComponent(id)}${removesHosts ? "?removeHosts=1" : ""}`,
+    );
   }
 
   hosts(): Promise<HostsResponse> {
@@ -278,7 +281,7 @@ export class ServerClient {
     return this.#call("DELETE", `/v1/oidc/sessions/${encodeURIComponent(operator)}`);
   }
 
-  expel(host: string): Promise<RemoveHostResponse> {
+  removeHost(host: string): Promise<RemoveHostResponse> {
     return this.#call("DELETE", `/v1/hosts/${encodeURIComponent(host)}`);
   }
 

@@ -90,8 +90,8 @@ test("leave succeeds with an unreachable server, and prints the command that an 
   expect(left.err).toEndWith("an operator runs: meshctl host remove vm-3");
   expect(left.out).toContain(`removed ${stateDir}`);
   expect(await members()).toEqual(["vm-3"]);
-  const expelled = await meshctl(["host", "remove", "vm-3"], { env });
-  expect(expelled.out).toMatch(/^removed vm-3 from the mesh in version \d+\.\d+$/);
+  const removed = await meshctl(["host", "remove", "vm-3"], { env });
+  expect(removed.out).toMatch(/^removed vm-3 from the mesh in version \d+\.\d+$/);
   expect(await members()).toEqual([]);
   const unknownHost = await meshctl(["host", "remove", "vm-3"], { env });
   expect(unknownHost).toMatchObject({

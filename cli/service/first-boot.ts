@@ -2,7 +2,7 @@
 // boot and then once a minute (ADR 75).
 //
 //   member, or no verdict ----------------------------------------------> exit 0
-//   expelled -----------------------------------------------------------> exit 1
+//   removed_by_operator ------------------------------------------------> exit 1
 //   never joined, removed or a clone -> wait for the token file --> join --> install the keys, start the agent, exit 0
 //                                            ^--- temporary failure -----+--> permanent failure: exit 1
 //
@@ -119,7 +119,7 @@ async function needOf({ stateDir, prepare }: FirstBoot): Promise<Need | undefine
       const { host, reason } = membership;
       return { reason: clean(`the server refused ${host} (${reason})`), host, pollMs: RETRY.maxMs };
     }
-    case "expelled":
+    case "removed_by_operator":
       throw new CommandFailure(
         `an operator removed ${clean(membership.host)}, so it does not join again by itself`,
         "`meshctl join --token-file FILE` joins it again; `meshctl leave` ends these checks",

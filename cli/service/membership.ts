@@ -2,7 +2,7 @@
 // serves.
 import { join } from "node:path";
 import type { AgentStatus } from "../../agent/api/session/admin.ts";
-import { EXPELLED_FILE, type MembershipResponse } from "../../agent/api/session/session.ts";
+import { type MembershipResponse, REMOVED_FILE } from "../../agent/api/session/session.ts";
 import { exchange } from "../client/exchange.ts";
 import { dialServer, parseServerUrl } from "../client/server-connection.ts";
 import { type HostFiles, readHostFiles, readStateFile } from "../host/state.ts";
@@ -13,10 +13,14 @@ export type Membership =
   /** No server gave a verdict, or the host's files cannot be read. */
   | { readonly is: "unknown" }
   /**
-   * `expelled`: the server ended the membership while the agent was connected. `removed`: it ended
+   * `removed_by_operator`: the server ended the membership while the agent was connected. `removed`: it ended
    * in any other way, or this machine is a clone.
    */
-  | { readonly is: "removed" | "expelled"; readonly host: string; readonly reason: string };
+  | {
+      readonly is: "removed" | "removed_by_operator";
+      readonly host: string;
+      readonly reason: string;
+    };
 
 /** Timeout per server, from connect to response. */
 const RESPONSE_TIMEOUT_MS = 10_000;
@@ -33,7 +37,11 @@ export async function readMembership(stateDir: string): Promise<Membership> {
   if (responses.some((response) => response?.isMember === true)) return { is: "member", host };
   const refusal = responses.find((response) => response?.isMember === false);
   if (refusal === undefined) return { is: "unknown" };
-  return { is: wasExpelled(stateDir) ? "expelled" : "removed", host, reason: `${refusal.reason}` };
+  return {
+    is: wasRemovedByOperator(stateDir) ? "removed_by_operator" : "removed",
+    host,
+    reason: `${refusal.reason}`,
+  };
 }
 
 /** Resolves to undefined if the server is unreachable or untrusted, or rejects the request. */
@@ -50,12 +58,12 @@ async function queryServer(server: string, { rootsPem, own }: HostFiles) {
   }
 }
 
-function wasExpelled(stateDir: string): boolean {
+function wasRemovedByOperator(stateDir: string): boolean {
   try {
     const { joinedAtMs } = JSON.parse(readStateFile(join(stateDir, "host.json")));
-    return readStateFile(join(stateDir, EXPELLED_FILE)).trim() === `${joinedAtMs}`;
+    return readStateFile(join(stateDir, REMOVED_FILE)).trim() === `${joinedAtMs}`;
   } catch {
-    return false; // The agent has recorded no expulsion.
+    return false; // The agent has recorded no removal.
   }
 }
 

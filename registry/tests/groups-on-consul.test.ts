@@ -42,7 +42,7 @@ test("concurrent joins at two servers get unique names and respect the maximum; 
   ]);
   const [{ id } = { id: "" }] = (await first.operate<TokensResponse>("GET", "/v1/tokens")).body
     .tokens;
-  await first.operate("DELETE", `/v1/tokens/${id}?expel=1`);
+  await first.operate("DELETE", `/v1/tokens/${id}?removeHosts=1`);
   expect(await outcomesOf(token, ["db-6", "db-7"])).toEqual(["token_unknown", "token_unknown"]);
   expect(await first.names()).toEqual([]);
 }, 30_000);
@@ -65,7 +65,7 @@ test("a server removes a host that no server sees, and keeps one that is connect
   await eventually("the second server follows", async () => (await second.names()).length === 1);
 }, 30_000);
 
-test("a host that reconnects to one server while the other removes it for absence is not treated as expelled", async () => {
+test("a host that reconnects to one server while the other removes it for absence is not treated as removed by an operator", async () => {
   const group = { name: "late", hostsMax: 3 };
   const token = await first.token({ host: "late-*", group, removeAfterSeconds: 10 });
   const closeCodeOf = async ({ agent }: Awaited<ReturnType<GroupServer["connect"]>>) => {

@@ -193,7 +193,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)(
-  "an expelled host does not rejoin when the timer fires, and leave removes the unit and token",
+  "a host that an operator removed does not rejoin when the timer fires, and leave removes the unit and token",
   async () => {
     await server.sh("meshctl host remove web-b");
     await untilJournalHas(b, "an operator removed web-b", 90_000);

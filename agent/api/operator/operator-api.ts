@@ -127,13 +127,13 @@ export interface TokenView {
 }
 
 /**
- * DELETE /v1/tokens/:id. With ?expel=1 it also removes the hosts that joined with the group token,
+ * DELETE /v1/tokens/:id. With ?removeHosts=1 it also removes the hosts that joined with the group token,
  * even if the token is no longer valid.
  */
 export interface RevokeTokenResponse {
   /** Hosts that joined with the group token and are still members. Absent from servers without group tokens. */
   readonly remaining?: readonly string[];
-  readonly expelled?: readonly string[];
+  readonly removed?: readonly string[];
 }
 
 /** GET /v1/hosts */

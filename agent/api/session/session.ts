@@ -378,4 +378,4 @@ export const NOT_ENTITLED_CLOSE_CODE = 4403;
  * during a session. Removal for absence never happens during a session, so the first-boot unit
  * treats the file as an operator's decision and does not rejoin.
  */
-export const EXPELLED_FILE = "expelled";
+export const REMOVED_FILE = "removed";

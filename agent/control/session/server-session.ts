@@ -87,7 +87,7 @@ export interface SessionDeps {
   /** If undefined, this agent uses only its configured servers. */
   readonly choice?: ServerChoice | undefined;
   /** Called when the server removes this host from the mesh during a session. */
-  onExpelled?: (() => void) | undefined;
+  onRemoved?: (() => void) | undefined;
   readonly clock: Clock;
   readonly timers: Timers;
   readonly random: Random;
@@ -205,7 +205,7 @@ export class ServerSession {
       },
       onClose: (reason, closed) => {
         if (closed?.code === CLONE_CLOSE_CODE) this.#onRejectedAsClone(attempt, closed.text);
-        if (closed?.code === NOT_ENTITLED_CLOSE_CODE) this.#deps.onExpelled?.();
+        if (closed?.code === NOT_ENTITLED_CLOSE_CODE) this.#deps.onRemoved?.();
         this.#fail(attempt, reason);
       },
     });

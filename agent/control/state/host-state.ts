@@ -3,7 +3,7 @@
 // agent/control/identity/identity-files.ts.
 import { join } from "node:path";
 import { isUrlList } from "../../api/session/server-list.ts";
-import { EXPELLED_FILE } from "../../api/session/session.ts";
+import { REMOVED_FILE } from "../../api/session/session.ts";
 import type { Log } from "../../base/log.ts";
 import { Serial } from "../../base/serial.ts";
 import { readIfExists, writeDurably } from "../../io/atomic-file.ts";
@@ -50,11 +50,10 @@ export async function openServerChoice(
   return new ServerChoice({ host, servers, learned }, { random, onLearned });
 }
 
-/** See EXPELLED_FILE. Never rejects. */
-export async function noteExpulsion(stateDir: string, host: HostState, log: Log): Promise<void> {
-  await writeDurably(join(stateDir, EXPELLED_FILE), `${host.joinedAtMs}\n`).catch(
-    (cause: unknown) =>
-      log.warn("cannot record that this host was expelled", { cause: String(cause) }),
+/** See REMOVED_FILE. Never rejects. */
+export async function recordRemoval(stateDir: string, host: HostState, log: Log): Promise<void> {
+  await writeDurably(join(stateDir, REMOVED_FILE), `${host.joinedAtMs}\n`).catch((cause: unknown) =>
+    log.warn("cannot record that this host was removed", { cause: String(cause) }),
   );
 }
 

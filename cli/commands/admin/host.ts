@@ -150,7 +150,7 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
 
 async function removeHost(cli: CommandContext, host: string, options: Options): Promise<void> {
   if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
-  const { epoch, version, validGroupToken } = await clientOf(cli, options).expel(host);
+  const { epoch, version, validGroupToken } = await clientOf(cli, options).removeHost(host);
   await print(cli.terminal, options.output, { host, epoch, version }, () => ({
     columns: [],
     rows: [],

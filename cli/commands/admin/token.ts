@@ -87,13 +87,13 @@ async function revokeToken(cli: CommandContext, id: string, options: RevokeOptio
   if (!/^[0-9a-f]{12}$/.test(id))
     throw usage("that is not the id of a join token", "`meshctl token list` shows them");
   const client = clientOf(cli, options);
-  const { remaining = [], expelled = [] } = await client.revokeJoinToken(
+  const { remaining = [], removed = [] } = await client.revokeJoinToken(
     id,
     options.removeHosts === true,
   );
   const { terminal } = cli;
   terminal.out("the join token has ended: no host can join by it");
-  for (const host of expelled) terminal.out(`removed ${clean(host)}`);
+  for (const host of removed) terminal.out(`removed ${clean(host)}`);
   if (remaining.length > 0)
     terminal.err(
       `hosts that joined with it remain members (${remaining.length}). To remove them: meshctl token revoke ${id} --remove-hosts`,

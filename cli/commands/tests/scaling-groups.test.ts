@@ -15,7 +15,7 @@ import { join } from "node:path";
 import type { TokenView } from "../../../agent/api/operator/operator-api.ts";
 import { SILENT_LOG } from "../../../agent/base/log.ts";
 import { joinHost } from "../../../agent/control/identity/join.ts";
-import { noteExpulsion, readHostState } from "../../../agent/control/state/host-state.ts";
+import { readHostState, recordRemoval } from "../../../agent/control/state/host-state.ts";
 import { meshctl } from "../../../test/support/base/cli-terminal.ts";
 import { GroupServer } from "../../../test/support/server/group-server.ts";
 import { processTerminal } from "../../base/terminal.ts";
@@ -105,7 +105,7 @@ test("a member does not join twice, a duplicate hostname gets another name, and 
   expect(third).toMatchObject({ code: 0, said: expect.stringContaining("maximum number") });
 });
 
-test("a removed host joins again under its name, also after a crash half way; an expelled one does not", async () => {
+test("a removed host joins again under its name, also after a crash half way; one that an operator removed does not", async () => {
   const name = await nameOf("c");
   // While no agent is connected, the removal is indistinguishable from an automatic removal of an
   // absent host.
@@ -118,7 +118,7 @@ test("a removed host joins again under its name, also after a crash half way; an
   expect([await nameOf("c"), existsSync(join(root, "c.joined"))]).toEqual([name, false]);
   await run(`host remove ${name}`);
   const state = await readHostState(join(root, "c"));
-  if (state !== undefined) await noteExpulsion(join(root, "c"), state, SILENT_LOG);
+  if (state !== undefined) await recordRemoval(join(root, "c"), state, SILENT_LOG);
   expect(await wait("c")).toMatchObject({
     code: 1,
     said: expect.stringContaining("an operator removed"),
@@ -126,7 +126,7 @@ test("a removed host joins again under its name, also after a crash half way; an
 });
 
 test("the join unit reads no symlink or FIFO that the agent's user has planted", async () => {
-  const [marker, elsewhere] = [join(root, "c/expelled"), join(root, "elsewhere")];
+  const [marker, elsewhere] = [join(root, "c/removed"), join(root, "elsewhere")];
   const membership = async () => (await readMembership(join(root, "c"))).is;
   renameSync(marker, elsewhere);
   symlinkSync(elsewhere, marker);

@@ -95,21 +95,21 @@ async function revoke(
   { store, mesh, clock }: AccessRoutesDeps,
 ): Promise<Response> {
   const user = c.get("operator");
-  const expels = c.req.query("expel") === "1";
+  const removesHosts = c.req.query("removeHosts") === "1";
   const revoked = await mesh.changeAccess(revokeToken(id, { user, atMs: clock.wallMs() }));
   const isMember = ({ group }: HostRecord): boolean => group?.tokenId === id;
   const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
-  if (!revoked.ok && !(expels && names.length > 0))
+  if (!revoked.ok && !(removesHosts && names.length > 0))
     return refuse(c, 404, "not_found", "no unused join token has this id", {
       hint: "`meshctl token list` shows them; remove a host that already joined with `meshctl host remove`",
     });
-  if (!expels) return c.json({ remaining: names } satisfies RevokeTokenResponse);
+  if (!removesHosts) return c.json({ remaining: names } satisfies RevokeTokenResponse);
   const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);
-  const expelled = await mesh.changeHosts(user, removeHostsWhere(reasonOf));
-  if (expelled.ok) return c.json({ remaining: [], expelled: names } satisfies RevokeTokenResponse);
-  return refuse(c, 409, expelled.error.code, "the token is revoked, but its hosts still remain", {
+  const removed = await mesh.changeHosts(user, removeHostsWhere(reasonOf));
+  if (removed.ok) return c.json({ remaining: [], removed: names } satisfies RevokeTokenResponse);
+  return refuse(c, 409, removed.error.code, "the token is revoked, but its hosts still remain", {
     hint: "run the same command again",
-    problems: expelled.error.problems,
+    problems: removed.error.problems,
   });
 }
 
