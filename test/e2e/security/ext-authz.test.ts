@@ -9,7 +9,7 @@ import { timed } from "../support/timed.ts";
 
 setDefaultTimeout(60_000);
 const isFull = process.env["IRONMESH_TIER"] === "full"; // the ext_authz server is built with Go
-const can = isFull && (await canRun("outside authorities"));
+const can = isFull && (await canRun("external authorizers"));
 
 const provider = (name: string, form: string, port: number, more: string): string =>
   `    - name: ${name}

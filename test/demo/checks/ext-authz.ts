@@ -22,7 +22,7 @@ const SLOWEST_MS = 1_500;
 
 export const extAuthz: Step = {
   number: 15,
-  claim: "an outside authority decides, and while it is dead nobody passes",
+  claim: "an external authorizer decides, and all requests are denied while it is down",
   async run(context) {
     const { demo } = context;
     let gatekeeper = startGatekeeper(demo.lab);
