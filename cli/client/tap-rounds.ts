@@ -1,4 +1,5 @@
-// Polls all config servers for the calls of one tap (agent/api/session/taps.ts), and reports which hosts the output does not cover.
+// Polls all config servers for the calls of one tap (agent/api/session/taps.ts), and reports which
+// hosts the output does not cover.
 import { randomUUID } from "node:crypto";
 import type {
   HostCalls,

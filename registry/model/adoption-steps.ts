@@ -1,7 +1,7 @@
 // The server's state machine for a step of `meshctl adopt --apply`. Pure: Mesh computes each change
 // inside its transaction. A pending step is stored in its host's record, and its resources overlay
-// the stored ones. They are stored only once the step is confirmed, so an undo deletes no resource and
-// overwrites no operator's edit.
+// the stored ones. They are stored only once the step is confirmed, so an undo deletes no resource
+// and overwrites no operator's edit.
 
 import { readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";

@@ -1,8 +1,8 @@
 // Verifies a step of `meshctl adopt` on the host that it changes: records a baseline, arms the
 // auto-revert watchdog, applies the step, compares, then commits or undoes it.
 //
-// The host disarms before it reports `confirmed`, and the server commits a step only on that report. The
-// server therefore never commits a step that the host has undone.
+// The host disarms before it reports `confirmed`, and the server commits a step only on that
+// report. The server therefore never commits a step that the host has undone.
 import { undoAfterMs } from "../../api/session/adoption.ts";
 import { uidOf } from "../../os/host/host-facts.ts";
 import { listListening } from "../../os/host/listening.ts";
