@@ -75,8 +75,8 @@ const underDeno = (rows: readonly Row[], { rows: found, pace }: Measured): strin
     : `## Under Deno
 
 ${denoVersion()}: the same sources as a bundle that \`deno run\` runs (\`docs/decisions/0032-deno.md\`): config server, both agents and all commands, after the rest of this
-page, beside a haproxy of its own turns. Fewer cases and shorter ones: ${pace.rounds} rounds of ${pace.seconds} s after one to warm up. Nothing is asked of these figures; \`ratio\` is
-Deno's over haproxy's, and \`to Bun\` over the executable's above, from another hour of this machine. UDP between mesh hosts and resumption are not there on Deno.
+page, alternating with its own haproxy runs. It has fewer and shorter cases: ${pace.rounds} rounds of ${pace.seconds} s after one to warm up. These figures have no bounds; \`ratio\` is
+Deno's over haproxy's, and \`to Bun\` over the executable's above, from another hour of this machine. UDP between mesh hosts and resumption are unavailable on Deno.
 
 ${otherRuntimeTable("Deno", found, rows)}
 `;
@@ -85,23 +85,23 @@ ${otherRuntimeTable("Deno", found, rows)}
 const REASONS: readonly (readonly [caseBegins: string, reason: string])[] = [
   [
     "HTTP/1.1 one hop",
-    `A request is four packets on the host, none to spare, and the kernel's work on them is nearly all: on a fast and quiet machine 12.7 of ours and 11.7 of haproxy's
-15 us (2026-11-26, perf). haproxy's own code takes 3.8 us, ours 2.2 with the calls that go to the kernel together (io_uring, decision 12); ours has the redirect's address
+    `A request needs four packets on the host, and the kernel's work on them dominates: on a fast and quiet machine 12.7 of ours and 11.7 of haproxy's
+15 us (2026-11-26, perf). haproxy's own code takes 3.8 us, ours 2.2 with batched system calls (io_uring, decision 12); ours has the redirect's address
 translation besides, 0.6 us. The kernel's part of ours is 0.85 of all that haproxy costs: 0.80 would need less of the kernel, and no way to that was found for a proxy over sockets
-(record 38 has what was tried beside them). On slow machines, where waking somebody costs tens of microseconds, haproxy pays for each
-wake-up while ours gathers them (decision 37): 0.57 to 0.76 in runs of the same day on such ones.`,
+(record 38 has what was tried beside them). On slow machines, where a wake-up costs tens of microseconds, haproxy pays for each
+wake-up while the agent coalesces them (decision 37): 0.57 to 0.76 on such machines on the same day.`,
   ],
   [
     "mTLS pair, 1 KB, c4",
-    `Requests share a few mesh connections, and with them records, packets and calls (decision 13): few callers have little to share. Two thirds of
-what four callers cost is the kernel's, most of it switching and waking the other end; wake-ups gather while a thread is busy (decision 37), as far
-as nothing waits for it. Calls of the TLS sockets are the runtime's, which makes each by itself.`,
+    `Requests share a few mesh connections, and so TLS records, packets and system calls (decision 13). Few clients gain little from that. With four clients, the kernel takes
+two thirds of the CPU, mostly for context switches and wake-ups. A busy thread coalesces wake-ups (decision 37) unless that delays a request.
+The runtime makes the system calls of TLS sockets, and does not batch them.`,
   ],
   [
     "warm mTLS pair at 1000 requests/s",
-    `At this rate nothing gathers: each request wakes each data thread twice, and what runs then finds cold caches. That is 95 to 150 us a request of the
-pair's CPU, haproxy's like ours; what agents do without requests is 2 % of a core for both. The two callers' and servers' processes, two agents and
-the peers share two cores of a virtual machine, where a wake-up costs tens of microseconds (\`finish_task_switch\` and the sends that wake somebody are half of
+    `At this rate no wake-ups coalesce: each request wakes each data thread twice, with cold caches. That is 95 to 150 us a request of the
+pair's CPU, for haproxy as for the agents. The two idle agents together use 2 % of a core. The two callers' and servers' processes, two agents and
+the peers share two cores of a virtual machine, where a wake-up costs tens of microseconds (\`finish_task_switch\` and the sends that wake a process are half of
 a profile); no way to half of haproxy's cost was found.`,
   ],
   [
@@ -110,26 +110,26 @@ a profile); no way to half of haproxy's cost was found.`,
   ],
   [
     "TCP relay, small",
-    `All but a microsecond is the kernel's, as for HTTP/1.1 above; ours has the redirect's address translation besides.`,
+    `The kernel takes all but a microsecond, as for HTTP/1.1 above. The agent also pays for the redirect's address translation.`,
   ],
   [
     "HTTP/2 one hop",
-    `The app answers a dozen requests with each of its writes; a nap lets several of those meet in one turn (decision 37). Our own code is 4 us of a request
+    `Each write of the app carries a dozen responses. A poll delay lets one loop iteration handle several writes (decision 37). Our own code is 4 us of a request
 (\`test/bench/micro/http2-cost.ts\`, decision 33), a third to a half of all.`,
   ],
   [
     "agent at c256",
-    `Both directions' buffers of each connection while 256 bodies are under way. Chunks of the TLS sockets, the runtime's, are free at the end of their event
+    `Each connection holds buffers for both directions while 256 bodies are in flight. Chunks from the runtime's TLS sockets are freed at the end of their event
 (decision 36).`,
   ],
   [
     "p99",
     `The tail depends on what else ran on the two cores: from run to run haproxy's own p99 moved between 2 and over 30 ms here. Read it with
-the machine's load in view. Naps of a busy thread (decision 37) lengthen it by a tenth to a third where nobody else makes anybody wait.`,
+the machine's load in view. The poll delay of a busy thread (decision 37) lengthens it by a tenth to a third on an otherwise idle machine.`,
   ],
   [
     "agent idle",
-    `What is not anonymous is pages of the executable that came back from the page cache as control code ran: one at a time on this kernel, 64 KB at a time before Linux 6.7 (decision 36).`,
+    `The memory that is not anonymous is pages of the executable, mapped again from the page cache as control code ran: one at a time on this kernel, 64 KB at a time before Linux 6.7 (decision 36).`,
   ],
   [
     "each of 5000 idle connections, plain",
@@ -141,13 +141,13 @@ the machine's load in view. Naps of a busy thread (decision 37) lengthen it by a
   ],
   [
     "new mTLS connections",
-    `What resumption spares is the signatures and chains of the two ends. Key exchange, the sockets of three connections a request, their TLS
-state and their ends stay.`,
+    `Resumption saves the signatures and certificate chains of both ends. Key exchange, the sockets of three connections a request, their TLS
+state and their teardown remain.`,
   ],
   [
     "a change of configuration",
-    `All 20 agents share the two cores of this machine, so the last one's turn comes after the others'. On hosts of their own they work at
-the same time.`,
+    `All 20 agents share the two cores of this machine, so the last agent waits for the others. On separate hosts they work
+in parallel.`,
   ],
   [
     "exec to first request",
@@ -162,10 +162,10 @@ function missed(rows: readonly Row[]): string {
     (row) =>
       row.must !== undefined && verdict(row) !== "goal" && !(isTail(row) && verdict(row) === "yes"),
   );
-  const told = REASONS.filter(([begins]) =>
+  const relevant = REASONS.filter(([begins]) =>
     short.some((row) => (isTail(row) ? "p99" : row.name).startsWith(begins)),
   );
-  if (told.length === 0) return "";
-  const lines = told.map(([begins, reason]) => `- **${begins}**: ${reason}`);
+  if (relevant.length === 0) return "";
+  const lines = relevant.map(([begins, reason]) => `- **${begins}**: ${reason}`);
   return `## What is missed, or short of its goal, and why\n\nThe shares below come from profiles taken by hand (perf, strace; 2026-11-24 to 26), not from this run.\n\n${lines.join("\n")}\n\n`;
 }
