@@ -254,7 +254,7 @@ test("a reused token, another host's token and a wrong identity are rejected", a
     wallMs: Date.now(),
   });
   expect([twice.status, twice.body.error.code]).toEqual([403, "token_used"]);
-  expect(twice.body.error.next).toContain("meshctl token create");
+  expect(twice.body.error.hint).toContain("meshctl token create");
 });
 
 test("a CSR is denied outside the host's grant, or without the host's own certificate", async () => {
@@ -446,13 +446,13 @@ test("a host that leaves is removed at once: its session closes and its certific
 });
 
 test("only an operator can remove a host, and an unknown host gives 404", async () => {
-  const credentials = await joined("expelled", []);
+  const credentials = await joined("removed", []);
   const as = { host: credentials };
-  expect((await apiRequest(registry, "DELETE", "/v1/hosts/expelled", undefined, as)).status).toBe(
+  expect((await apiRequest(registry, "DELETE", "/v1/hosts/removed", undefined, as)).status).toBe(
     401,
   );
-  expect((await operate("DELETE", "/v1/hosts/expelled")).status).toBe(200);
-  const again = await operate("DELETE", "/v1/hosts/expelled");
+  expect((await operate("DELETE", "/v1/hosts/removed")).status).toBe(200);
+  const again = await operate("DELETE", "/v1/hosts/removed");
   expect([again.status, again.body.error.code]).toEqual([404, "not_found"]);
   expect((await apiRequest(registry, "GET", "/v1/self", undefined, as)).status).toBe(401);
 });

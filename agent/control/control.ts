@@ -30,10 +30,10 @@ import { ServerSession, type SessionDeps } from "./session/server-session.ts";
 import { WebSocketTransport } from "./session/websocket-transport.ts";
 import {
   type HostState,
-  noteExpulsion,
   openServerChoice,
   openTrust,
   readHostState,
+  recordRemoval,
   writeTrust,
 } from "./state/host-state.ts";
 import { AGENT_BUILD } from "./state/options.ts";
@@ -74,7 +74,7 @@ export interface ControlDeps {
   readonly redirect?: RedirectView | undefined;
   readonly ownReport?: SessionDeps["ownReport"];
   readonly upgrade?: SessionDeps["upgrade"];
-  readonly watch?: SessionDeps["watch"];
+  readonly tap?: SessionDeps["tap"];
   /** Receives the complete new set of keys. The host's own identity is first. */
   onKeys(keys: ThreadKeys): void;
 }
@@ -153,7 +153,7 @@ export async function startControl(config: ControlConfig, deps: ControlDeps): Pr
       applier,
       credentials,
       choice,
-      onExpelled: () => void noteExpulsion(config.stateDir, host, deps.log),
+      onRemoved: () => void recordRemoval(config.stateDir, host, deps.log),
       // Loaded lazily, to keep ASN.1 out of startup.
       verifySigned: async (signed) =>
         (await import("./session/manifest.ts")).verifySigned(signed, trust, deps.clock.wallMs()),

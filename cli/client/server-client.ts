@@ -64,13 +64,13 @@ import type { GraphView } from "../../agent/api/session/edges.ts";
 import type { ExplainQuery, ExplainResponse } from "../../agent/api/session/explain.ts";
 import type { MembersResponse } from "../../agent/api/session/gossip.ts";
 import type { ApiError } from "../../agent/api/session/session.ts";
+import type { TappedCalls, TapRequest, TapResponse } from "../../agent/api/session/taps.ts";
 import type {
   HostTraffic,
   HostTrafficRequest,
   UpgradesRequest,
   UpgradesResponse,
 } from "../../agent/api/session/upgrades.ts";
-import type { WatchedCalls, WatchRequest, WatchResponse } from "../../agent/api/session/watches.ts";
 import { messageOf } from "../../agent/base/errors.ts";
 import type { Problem } from "../../agent/base/result.ts";
 import { CommandFailure } from "../base/failure.ts";
@@ -86,9 +86,9 @@ export class Refusal extends CommandFailure {
   readonly #error: ApiError["error"];
 
   constructor(error: ApiError["error"]) {
-    const { code, message, next, problems = [] } = error;
+    const { code, message, hint, problems = [] } = error;
     const lines = [message, ...problems.map((p) => `  ${problemText(p)}`)];
-    super(lines.join("\n"), next ?? nextFor(code));
+    super(lines.join("\n"), hint ?? nextFor(code));
     this.code = code;
     this.#error = error;
   }
@@ -169,8 +169,11 @@ export class ServerClient {
     return this.#call("GET", "/v1/tokens");
   }
 
-  revokeJoinToken(id: string, expels = false): Promise<RevokeTokenResponse> {
-    return this.#call("DELETE", `/v1/tokens/${encodeURIComponent(id)}${expels ? "?expel=1" : ""}`);
+  revokeJoinToken(id: string, removesHosts = false): Promise<RevokeTokenResponse> {
+    return this.#call(
+      "DELETE",
+      `/v1/tokens/${encodeURIComponent(id)}${removesHosts ? "?removeHosts=1" : ""}`,
+    );
   }
 
   hosts(): Promise<HostsResponse> {
@@ -278,7 +281,7 @@ export class ServerClient {
     return this.#call("DELETE", `/v1/oidc/sessions/${encodeURIComponent(operator)}`);
   }
 
-  expel(host: string): Promise<RemoveHostResponse> {
+  removeHost(host: string): Promise<RemoveHostResponse> {
     return this.#call("DELETE", `/v1/hosts/${encodeURIComponent(host)}`);
   }
 
@@ -327,11 +330,11 @@ export class ServerClient {
     return this.#call("POST", "/v1/upgrades/traffic", request);
   }
 
-  startWatch(request: WatchRequest): Promise<WatchResponse> {
+  startTap(request: TapRequest): Promise<TapResponse> {
     return this.#call("POST", "/v1/taps", request);
   }
 
-  watchedCalls(ticket: string): Promise<WatchedCalls> {
+  tappedCalls(ticket: string): Promise<TappedCalls> {
     return this.#call("POST", "/v1/taps/calls", { ticket });
   }
 

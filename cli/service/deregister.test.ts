@@ -86,14 +86,12 @@ test("leave succeeds with an unreachable server, and prints the command that an 
   );
   const left = await leave(stateDir, "--purge");
   expect(left.exitCode).toBe(0);
-  expect(left.err).toContain(
-    "could not be told that this host leaves: https://127.0.0.1:1: cannot reach",
-  );
+  expect(left.err).toContain("did not deregister this host: https://127.0.0.1:1: cannot reach");
   expect(left.err).toEndWith("an operator runs: meshctl host remove vm-3");
   expect(left.out).toContain(`removed ${stateDir}`);
   expect(await members()).toEqual(["vm-3"]);
-  const expelled = await meshctl(["host", "remove", "vm-3"], { env });
-  expect(expelled.out).toMatch(/^removed vm-3 from the mesh in version \d+\.\d+$/);
+  const removed = await meshctl(["host", "remove", "vm-3"], { env });
+  expect(removed.out).toMatch(/^removed vm-3 from the mesh in version \d+\.\d+$/);
   expect(await members()).toEqual([]);
   const unknownHost = await meshctl(["host", "remove", "vm-3"], { env });
   expect(unknownHost).toMatchObject({

@@ -15,7 +15,7 @@ import { meshDirectory } from "./explain-mesh.ts";
 export interface NotFound {
   readonly code: "invalid_id" | "unknown_decision" | "host_disconnected";
   readonly message: string;
-  readonly next: string;
+  readonly hint: string;
 }
 
 export interface FindDeps {
@@ -33,13 +33,13 @@ const decisionShare = z
   .array(
     z.union([
       z.strictObject({
-        told: decisionResult,
+        decision: decisionResult,
         current: z.strictObject({ epoch: count, version: count }).optional(),
       }),
       z.strictObject({
         code: z.enum(["unknown_decision", "host_disconnected"]),
         message: advice,
-        next: advice,
+        hint: advice,
       }),
     ]),
   )
@@ -54,13 +54,13 @@ export async function findDecision(
   const [first] = hosts;
   if (first === undefined) return err(NO_SUCH_HOST);
   const own = await decisionShareOf(hub, id);
-  const isSettled = own.length === hosts.length || own.some((one) => "told" in one);
+  const isSettled = own.length === hosts.length || own.some((one) => "decision" in one);
   const query = { topic: "decision", body: { id }, schema: decisionShare };
   const { shares = [], missing = [] } = (isSettled ? undefined : await others?.query(query)) ?? {};
   const all = [...own, ...shares.flatMap(({ share }) => share)];
   for (const one of all)
-    if ("told" in one && one.told.record.id === id && hosts.includes(one.told.host))
-      return ok(byOwnPolicies(one.told, one.current, { hub, mesh }));
+    if ("decision" in one && one.decision.record.id === id && hosts.includes(one.decision.host))
+      return ok(byOwnPolicies(one.decision, one.current, { hub, mesh }));
   const absent = hostDisconnected(first);
   const message = [absent.message, ...missing].join(". ");
   return err(all.find((one) => "code" in one) ?? { ...absent, message });
@@ -77,7 +77,10 @@ export async function decisionShareOf(hub: Hub, id: string) {
     if (!reply.ok) return [reply.error];
     const number = hub.currentNumberOf(host);
     return [
-      { told: reply.value, current: number && { epoch: number.epoch, version: number.version } },
+      {
+        decision: reply.value,
+        current: number && { epoch: number.epoch, version: number.version },
+      },
     ];
   });
   return (await Promise.all(queries)).flat().slice(0, NAMESAKES_MAX);
@@ -108,7 +111,7 @@ function byOwnPolicies(
   const unverified = {
     ...reply,
     reason: attributed(reply.reason),
-    next: undefined,
+    hint: undefined,
     now: undefined,
   };
   const bare = then === undefined ? unverified : { ...unverified, explanation: then };
@@ -125,7 +128,7 @@ function byOwnPolicies(
     { epoch, version, host: { name: host }, workloads: found === undefined ? [] : [found] },
   );
   if (own.explanation !== undefined || then === undefined) return own;
-  return { ...own, explanation: then, reason: then.reason, next: undefined };
+  return { ...own, explanation: then, reason: then.reason, hint: undefined };
 }
 
 /** `title`: `NAMESPACE/NAME`. Undefined: the host does not run that workload. */
@@ -155,24 +158,24 @@ async function queryHost(
   return err({
     code: "unknown_decision",
     message: `host ${host} made that decision and cannot explain it`,
-    next: found.ok ? "its agent returned a different decision: report this as a bug" : found.error,
+    hint: found.ok ? "its agent returned a different decision: report this as a bug" : found.error,
   });
 }
 
 const NO_ID: NotFound = {
   code: "invalid_id",
   message: "that is not a valid decision id",
-  next: "copy it from the response header x-ironmesh-decision or the agent's log; it looks like 3h7k2q-0a1b2-c",
+  hint: "copy it from the response header x-ironmesh-decision or the agent's log; it looks like 3h7k2q-0a1b2-c",
 };
 
 const NO_SUCH_HOST: NotFound = {
   code: "unknown_decision",
   message: "no host of this mesh has made that decision",
-  next: "if the id is from another mesh, select that with `meshctl context use NAME`",
+  hint: "if the id is from another mesh, select that with `meshctl context use NAME`",
 };
 
 const hostDisconnected = (host: string): NotFound => ({
   code: "host_disconnected",
   message: `host ${host} made that decision, and its agent is not connected`,
-  next: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl host describe ${host}\` shows its state`,
+  hint: `ask on the host itself: \`meshctl explain ID --agent\`; \`meshctl host describe ${host}\` shows its state`,
 });

@@ -1,7 +1,7 @@
 // The server's state machine for a step of `meshctl adopt --apply`. Pure: Mesh computes each change
 // inside its transaction. A pending step is stored in its host's record, and its resources overlay
-// the stored ones. They are stored only once the step is kept, so an undo deletes no resource and
-// overwrites no operator's edit.
+// the stored ones. They are stored only once the step is confirmed, so an undo deletes no resource
+// and overwrites no operator's edit.
 
 import { readWorkload, refOf, titleOf } from "../../agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "../../agent/api/schema/constants.ts";
@@ -40,10 +40,10 @@ export interface StepChange {
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];
   /** Audit lines. Empty: nothing changes. */
-  readonly what: readonly string[];
+  readonly actions: readonly string[];
 }
 
-export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], what: [] };
+export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], actions: [] };
 
 /** The host with the pending step. The mesh has at most one. */
 export const pendingIn = (hosts: readonly HostRecord[]): StepHost | undefined =>
@@ -97,7 +97,7 @@ export const viewOf = ({ name, step }: StepHost, leftMs: number): StepView => ({
 export function updateStep(host: StepHost, change: Partial<StepRecord>, what: string): StepChange {
   const step = { ...host.step, ...change };
   const line = `adopt ${stepTitle(step.checks)}: ${what}`;
-  return { put: [], remove: [], putHosts: [{ ...host, step }], what: [line] };
+  return { put: [], remove: [], putHosts: [{ ...host, step }], actions: [line] };
 }
 
 /** Undoes a step, and revokes the grant that it made. */
@@ -114,8 +114,8 @@ export function undoStep(host: StepHost, notes: readonly string[]): StepChange {
  */
 export function undoForEdit(
   { hosts, resources }: MeshState,
-  { put, remove, putHosts }: Omit<StepChange, "what">,
-  who: string,
+  { put, remove, putHosts }: Omit<StepChange, "actions">,
+  user: string,
 ): StepChange | undefined {
   const host = pendingIn(hosts);
   if (host === undefined || putHosts.some(({ name }) => name === host.name)) return undefined;
@@ -125,13 +125,13 @@ export function undoForEdit(
     keys.has(keyText(keyOf(document))) ? document : [],
   );
   const edited = [...put, ...replaced].find((document) => concerns(document, host.step));
-  return edited && undoStep(host, [`${who} changed ${titleOf(edited)} during the step`]);
+  return edited && undoStep(host, [`${user} changed ${titleOf(edited)} during the step`]);
 }
 
 /** The undo that must remain possible after this change. Undefined: no step is applied, or the change edits no resource, or it ends the step. */
 export function laterUndo(
   { hosts }: MeshState,
-  { put, remove, putHosts }: Omit<StepChange, "what">,
+  { put, remove, putHosts }: Omit<StepChange, "actions">,
 ): StepChange | undefined {
   const host = pendingIn(hosts);
   if (host === undefined || host.step.phase === "preparing") return undefined;
@@ -205,7 +205,8 @@ export function applyStepReport(
   if (isOwn && event === "armed" && step.phase === "preparing") return armed(host, nowMs);
   if (isOwn && event === "applied" && step.phase === "applying")
     return updateStep(host, { phase: "watching", notes: allNotes }, "applied");
-  if (isOwn && event === "kept" && step.phase !== "preparing") return kept(state, host, allNotes);
+  if (isOwn && event === "confirmed" && step.phase !== "preparing")
+    return confirmed(state, host, allNotes);
   return NO_CHANGE;
 }
 
@@ -264,7 +265,7 @@ function armed(host: StepHost, nowMs: number): StepChange {
   );
 }
 
-function kept(state: MeshState, host: StepHost, notes: readonly string[]): StepChange {
+function confirmed(state: MeshState, host: StepHost, notes: readonly string[]): StepChange {
   const { put, remove, version } = host.step;
   const touched = new Set([...put.map(keyOf), ...remove].map(keyText));
   const edited = state.resources.find(
@@ -277,7 +278,7 @@ function kept(state: MeshState, host: StepHost, notes: readonly string[]): StepC
   const changed = edited?.document ?? deleted;
   if (changed !== undefined)
     return undoStep(host, [`an operator changed ${titleOf(changed)} during the step`]);
-  const change = updateStep(host, { phase: "kept", put: [], remove: [], notes }, "kept");
-  const what = editLines(editsOf(state, put, remove));
-  return { ...change, put, remove, what: [...change.what, ...what] };
+  const change = updateStep(host, { phase: "confirmed", put: [], remove: [], notes }, "confirmed");
+  const edits = editLines(editsOf(state, put, remove));
+  return { ...change, put, remove, actions: [...change.actions, ...edits] };
 }

@@ -59,7 +59,7 @@ const policy = (spec: unknown): ResourceDocument => ({
 });
 const GET = { rules: [{ to: [{ operation: { methods: ["GET"] } }] }] };
 const apply = (document: ResourceDocument, isForced = false) =>
-  mesh.apply({ documents: [document], who: "ann", isDryRun: false, isForced });
+  mesh.apply({ documents: [document], user: "ann", isDryRun: false, isForced });
 const sentTo = (host: string) =>
   (hub.latest?.unitsFor(host) ?? []).flatMap(({ body }) => {
     const unit = JSON.parse(body) as UnitBody;
@@ -141,7 +141,7 @@ test("a field fails closed only for agents that lack it, and not for a newer age
   await store.commit({
     ...{ expectVersion: 0, put: [policy(spec)], remove: [], putHosts: [], removeHosts: [] },
     ...{ putDiscovered: [], removeDiscovered: [], putAllocations: [] },
-    ...{ who: "a newer server", what: ["apply"], atMs: 0 },
+    ...{ user: "a newer server", actions: ["apply"], atMs: 0 },
   });
   await mesh.open();
   await connect(

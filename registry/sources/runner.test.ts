@@ -31,7 +31,7 @@ function world() {
       {
         ...{ clock, timers: clock, random: new SeededRandom(1), log: SILENT_LOG },
         state: () => store.state(),
-        async discover(who, compute) {
+        async discover(user, compute) {
           if (outage.isOn) throw new Error("the store is away");
           const state = await store.state();
           const change = compute(state);
@@ -42,8 +42,8 @@ function world() {
             await store.commit({
               ...rest,
               ...change,
-              who,
-              what: [],
+              user,
+              actions: [],
               atMs: 0,
               expectVersion: state.version,
             }),
@@ -126,7 +126,7 @@ test("a burst of changes makes one version, and a failed write is retried", asyn
   outage.isOn = false;
   await pass(1_000);
   expect([await stored(), (await store.position()).version]).toEqual([["a web 10.0.0.100"], 1]);
-  expect(runner.status.state).toBe("following");
+  expect(runner.status.state).toBe("synced");
 });
 
 test("tasks that no TaskWorkload selects make a version every ten seconds at most", async () => {

@@ -2,7 +2,7 @@
 // changes. The stored part changes only while the source has a complete view, so an outage does not
 // affect traffic.
 //
-//   starting -> following <-> away
+//   starting -> synced <-> unreachable
 import { REGISTRY_SOURCE } from "../../agent/api/operator/discovered.ts";
 import type { SourceStatus } from "../../agent/api/operator/operator-api.ts";
 import { readTaskWorkload } from "../../agent/api/resource.ts";
@@ -46,7 +46,7 @@ export interface SourceRunnerDeps extends SourceDeps {
   ): Promise<Result<unknown, { readonly code: string; readonly problems: readonly Problem[] }>>;
 }
 
-type Health = Pick<SourceStatus, "state" | "problem" | "next"> & { readonly sinceMs: number };
+type Health = Pick<SourceStatus, "state" | "problem" | "hint"> & { readonly sinceMs: number };
 
 export class SourceRunner {
   readonly source: Source;
@@ -204,28 +204,28 @@ export class SourceRunner {
   }
 
   #markHealthy(): void {
-    if (this.#health.state === "following") return;
-    this.#health = { state: "following", sinceMs: this.#deps.clock.wallMs() };
+    if (this.#health.state === "synced") return;
+    this.#health = { state: "synced", sinceMs: this.#deps.clock.wallMs() };
     this.#deps.log.info("source is in sync", { source: this.source.name });
   }
 
   #fail(cause: unknown): void {
     const { clock, log } = this.#deps;
     const problem = messageOf(cause).slice(0, TEXT_MAX);
-    const next = cause instanceof Error && "next" in cause ? { next: String(cause.next) } : {};
+    const hint = cause instanceof Error && "hint" in cause ? { hint: String(cause.hint) } : {};
     const { state, sinceMs, problem: before } = this.#health;
     // Consul's discovery logs its own failures.
     if (problem !== before && this.source.name !== REGISTRY_SOURCE)
       log.warn("cannot read a source; keeping its last known services and tasks", {
         source: this.source.name,
         cause: problem,
-        ...next,
+        ...hint,
       });
     this.#health = {
       state: "unreachable",
       sinceMs: state === "unreachable" ? sinceMs : clock.wallMs(),
       problem,
-      ...next,
+      ...hint,
     };
   }
 }

@@ -62,7 +62,7 @@ export class Sources {
       return {
         name,
         ...(runner === undefined
-          ? unfollowed(name)
+          ? unconfigured(name)
           : { type: runner.source.type, ...runner.status }),
         services: services.length,
         endpoints: services.reduce((sum, { endpoints }) => sum + endpoints.length, 0),
@@ -72,10 +72,10 @@ export class Sources {
   }
 }
 
-const unfollowed = (name: string) =>
+const unconfigured = (name: string) =>
   ({
-    state: "unfollowed",
+    state: "unconfigured",
     problem: "this server is not configured to follow it",
-    next: `add it to the --sources file, or delete its services with \`forget: [${name}]\` there`,
+    hint: `add it to the --sources file, or delete its services with \`forget: [${name}]\` there`,
     notes: [],
   }) as const;

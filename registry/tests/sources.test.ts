@@ -72,8 +72,8 @@ test("the credential goes to no master that is not listed, and the error names t
   follower.leader = masters[1];
   leader.put(API);
   await restart({ sources: [mesos(masters.slice(0, 1))] });
-  const { next } = await until("mesos", ({ state }) => state === "unreachable");
-  expect(next).toBe(`add http://${masters[1]} to the source's addresses`);
+  const { hint } = await until("mesos", ({ state }) => state === "unreachable");
+  expect(hint).toBe(`add http://${masters[1]} to the source's addresses`);
   expect(leader.seen.calls).toBe(0);
 });
 
@@ -87,7 +87,7 @@ test("two sources each own their services; Mesos is watched at its leader, and h
   await until("mesos", ({ endpoints }) => endpoints === 1);
   await until("legacy", ({ endpoints }) => endpoints === 1);
   const { records } = await get<AuditResponse>("/v1/audit");
-  expect(records.filter(({ who }) => who === "mesos")).toEqual([]);
+  expect(records.filter(({ user }) => user === "mesos")).toEqual([]);
 });
 
 test("unavailable sources change nothing, also across a restart, and `meshctl status` shows why", async () => {
@@ -113,13 +113,13 @@ test("unavailable sources change nothing, also across a restart, and `meshctl st
 test("a master that returns is subscribed to again, and its snapshot covers the missed events", async () => {
   leader.put({ ...API, id: "api.2", ports: [{ number: 31_002 }] });
   leader.isFrozen = false;
-  await until("mesos", ({ state, endpoints }) => state === "following" && endpoints === 2);
+  await until("mesos", ({ state, endpoints }) => state === "synced" && endpoints === 2);
 });
 
 test("a source that is no longer configured stays until the operator forgets it", async () => {
   await restart({ sources: [], forget: ["legacy"] });
   expect((await status()).sources).toMatchObject([
-    { name: "mesos", state: "unfollowed", endpoints: 2 },
+    { name: "mesos", state: "unconfigured", endpoints: 2 },
   ]);
 });
 
@@ -135,8 +135,8 @@ if (process.env["IRONMESH_TIER"] === "full")
       });
       const dc2 = { name: "dc2", namespace: "far", consul: { address: consul.url } };
       await restart({ sources: [mesos(masters), dc2] });
-      await until("dc2", ({ state, endpoints }) => state === "following" && endpoints === 1);
-      await until("mesos", ({ state, endpoints }) => state === "following" && endpoints === 2);
+      await until("dc2", ({ state, endpoints }) => state === "synced" && endpoints === 1);
+      await until("mesos", ({ state, endpoints }) => state === "synced" && endpoints === 2);
     } finally {
       await consul.stop();
     }

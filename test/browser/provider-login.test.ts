@@ -51,7 +51,7 @@ async function logIn(login: string): Promise<void> {
   await fillForms(login);
 }
 
-const errorText = (): Promise<string> => page.innerText("#told:not(:empty)");
+const errorText = (): Promise<string> => page.innerText("#login-error:not(:empty)");
 
 test(
   "a user without a role sees the provider's claims, HTML-escaped",
@@ -87,7 +87,7 @@ test(
   async () => {
     await logIn("ann");
     await page.waitForSelector(".sentence:not(:empty)");
-    expect(await page.innerText(".who")).toBe("oidc:ann@example.com");
+    expect(await page.innerText(".operator-name")).toBe("oidc:ann@example.com");
     expect(page.url()).toBe(`${mesh.registry.url}/dashboard/`);
     await picture("logged-in");
     const cookie = (await page.context().cookies()).find(({ name }) => name.startsWith("__Host-"));

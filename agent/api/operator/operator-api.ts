@@ -127,13 +127,13 @@ export interface TokenView {
 }
 
 /**
- * DELETE /v1/tokens/:id. With ?expel=1 it also removes the hosts that joined with the group token,
+ * DELETE /v1/tokens/:id. With ?removeHosts=1 it also removes the hosts that joined with the group token,
  * even if the token is no longer valid.
  */
 export interface RevokeTokenResponse {
   /** Hosts that joined with the group token and are still members. Absent from servers without group tokens. */
   readonly remaining?: readonly string[];
-  readonly expelled?: readonly string[];
+  readonly removed?: readonly string[];
 }
 
 /** GET /v1/hosts */
@@ -287,17 +287,17 @@ export interface MeshStatus {
 /** The status of a discovery source, as seen by the responding server. */
 export interface SourceStatus {
   readonly name: string;
-  /** Absent in state `unfollowed`. */
+  /** Absent in state `unconfigured`. */
   readonly type?: string;
   /**
-   * In every state but `following`, the mesh uses the last stored data. `unfollowed`: the source
+   * In every state but `synced`, the mesh uses the last stored data. `unconfigured`: the source
    * has stored data but is not configured on this server.
    */
-  readonly state: "starting" | "following" | "unreachable" | "unfollowed";
+  readonly state: "starting" | "synced" | "unreachable" | "unconfigured";
   /** Wall time at which the state began. */
   readonly sinceMs?: number;
   readonly problem?: string;
-  readonly next?: string;
+  readonly hint?: string;
   /** Counts of the source's stored data. */
   readonly services: number;
   readonly endpoints: number;

@@ -69,7 +69,7 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
       if (!body.ok) return body.error;
       const name = c.req.param("name");
       if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
-      const by = { who: c.get("operator"), atMs: clock.wallMs() };
+      const by = { user: c.get("operator"), atMs: clock.wallMs() };
       const checked = checkCredential(body.value, by.atMs);
       if (!checked.ok) return refuse(c, 400, "invalid_credential", checked.error);
       const { warnings, ...checkedParts } = checked.value;
@@ -89,15 +89,15 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
     .post("/v1/secrets/:name/order", bounded(BODY_BYTES_MAX), (c) => order(c, deps))
     .delete("/v1/secrets/:name", async (c) => {
       const name = c.req.param("name");
-      const by = { who: c.get("operator"), atMs: clock.wallMs() };
+      const by = { user: c.get("operator"), atMs: clock.wallMs() };
       const deleted = await mesh.changeAccess<"not_found">(({ secrets }) => {
         const removeSecrets = allOf(name, secrets);
         if (removeSecrets.length === 0) return err("not_found");
-        return ok({ ...NOTHING, removeSecrets, what: [`delete secret ${name}`], ...by });
+        return ok({ ...NOTHING, removeSecrets, actions: [`delete secret ${name}`], ...by });
       });
       if (deleted.ok) return c.json({});
       return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
-        next: "`meshctl secret list` shows them",
+        hint: "`meshctl secret list` shows them",
       });
     });
 }
@@ -110,7 +110,7 @@ const TOO_MANY = [
 const DELETED = ["conflict", "another operator deleted it meanwhile"] as const;
 
 interface By {
-  readonly who: string;
+  readonly user: string;
   readonly atMs: number;
 }
 
@@ -140,8 +140,8 @@ async function replace(
       return err("too_many");
     // An existing certificate stays in use until the ordered one arrives.
     const removeSecrets = before.filter((one) => one !== secretOf(name));
-    const what = [`${isNew ? "create" : "replace"} secret ${name}`];
-    return ok({ ...NOTHING, removeSecrets, putSecrets: [secret], what, ...by });
+    const actions = [`${isNew ? "create" : "replace"} secret ${name}`];
+    return ok({ ...NOTHING, removeSecrets, putSecrets: [secret], actions, ...by });
   });
   return put.ok ? ok(isNew) : put;
 }
@@ -158,15 +158,15 @@ async function order(c: Context<OperatorEnv>, deps: CredentialRoutesDeps): Promi
   const named = wanted.hosts ?? gatewayHostsOf(name, state.resources);
   const flaw = named.length === 0 ? NO_HOSTS : flawOf(named);
   if (flaw !== undefined)
-    return refuse(c, 400, "invalid_hosts", flaw, { next: "list them with --host" });
+    return refuse(c, 400, "invalid_hosts", flaw, { hint: "list them with --host" });
   if (!agreesToTerms) {
     const terms = await termsOf(server).catch((cause: unknown) => `${directory}: ${String(cause)}`);
     return refuse(c, 409, "terms_not_agreed", `the ACME server has terms of service: ${terms}`, {
-      next: "read them, then accept them with --agree-to-terms",
+      hint: "read them, then accept them with --agree-to-terms",
     });
   }
   const { authorities } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
-  const by = { who: c.get("operator"), atMs: clock.wallMs() };
+  const by = { user: c.get("operator"), atMs: clock.wallMs() };
   const sealed = secretCodec.seal(orderOf(name), {
     ...wanted,
     server,

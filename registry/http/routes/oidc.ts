@@ -87,12 +87,12 @@ export function oidcRoutes(deps: OidcRoutesDeps) {
       const removed = await mesh.changeAccess<"none">(({ secrets }) => {
         const removeSecrets = secrets.filter(isLoginSecret).map(({ name }) => name);
         if (removeSecrets.length === 0) return err("none");
-        const what = ["remove the OpenID provider with its bindings and sessions"];
+        const actions = ["remove the OpenID provider with its bindings and sessions"];
         return ok({
           ...NO_CHANGE,
           removeSecrets,
-          who: c.get("operator"),
-          what,
+          user: c.get("operator"),
+          actions,
           atMs: clock.wallMs(),
         });
       });
@@ -121,7 +121,7 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   if (!checked.ok)
     return refuseLogin(c, {
       ...checked.error,
-      next: "nothing was stored: check --issuer and --ca-file",
+      hint: "nothing was stored: check --issuer and --ca-file",
     });
   const refusal = await c.get("admitAgain")();
   if (refusal !== undefined) return refusal;
@@ -137,8 +137,8 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
       ...NO_CHANGE,
       putSecrets: [userSessions.sealProvider(provider)],
       removeSecrets: ended.map(({ key }) => key),
-      who: c.get("operator"),
-      what: [
+      user: c.get("operator"),
+      actions: [
         `set the OpenID provider ${wanted.issuer}, client ${wanted.clientId}, groups claim ${wanted.groupsClaim}`,
       ],
       atMs: clock.wallMs(),
@@ -147,7 +147,7 @@ async function setProvider(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   deps.accessEnded();
   if (stored.ok) return c.json(viewOf(provider));
   return refuse(c, 409, stored.error, "the bindings name groups and users of another issuer", {
-    next: "note them (`meshctl oidc show`), run `meshctl oidc remove`, then set the new provider and bind again",
+    hint: "note them (`meshctl oidc show`), run `meshctl oidc remove`, then set the new provider and bind again",
   });
 }
 
@@ -169,18 +169,18 @@ async function bind(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promise<Resp
     return ok({
       ...NO_CHANGE,
       putSecrets: [userSessions.sealProvider({ ...before, bindings })],
-      who: c.get("operator"),
-      what: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
+      user: c.get("operator"),
+      actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
       atMs: clock.wallMs(),
     });
   });
   deps.accessEnded();
   if (stored.ok) return c.json({ subject, roles });
   if (stored.error === "none") return refuseLogin(c, NO_PROVIDER);
-  const next = "`meshctl oidc show` lists the bindings";
+  const hint = "`meshctl oidc show` lists the bindings";
   return stored.error === "not_found"
-    ? refuse(c, 404, stored.error, `${subject} has no binding`, { next })
-    : refuse(c, 409, stored.error, `there are ${BINDINGS_MAX} bindings already`, { next });
+    ? refuse(c, 404, stored.error, `${subject} has no binding`, { hint })
+    : refuse(c, 409, stored.error, `there are ${BINDINGS_MAX} bindings already`, { hint });
 }
 
 async function sessionsOf({
@@ -208,15 +208,15 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
   const done = await mesh.changeAccess<"not_found">(({ secrets, tokens }) => {
     const atMs = clock.wallMs();
     const ended = userSessions.sessionsIn(secrets).filter((one) => one.name === name);
-    const { removeTokens, what } = revokeJoinTokensOf(name, tokens, atMs);
+    const { removeTokens, actions } = revokeJoinTokensOf(name, tokens, atMs);
     if (!name.startsWith("oidc:") || ended.length + removeTokens.length + made.length === 0)
       return err("not_found");
     return ok({
       ...NO_CHANGE,
       removeTokens,
       removeSecrets: ended.map(({ key }) => key),
-      who: c.get("operator"),
-      what: [`end the sessions of ${name}`, ...what],
+      user: c.get("operator"),
+      actions: [`end the sessions of ${name}`, ...actions],
       atMs,
     });
   });
@@ -228,6 +228,6 @@ async function endSessions(c: Context<OperatorEnv>, deps: OidcRoutesDeps): Promi
       made,
     } satisfies EndSessionsResponse);
   return refuse(c, 404, "not_found", `${JSON.stringify(name)} has no session`, {
-    next: "`meshctl oidc sessions` lists them",
+    hint: "`meshctl oidc sessions` lists them",
   });
 }

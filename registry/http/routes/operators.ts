@@ -52,9 +52,9 @@ import { groupWarnings } from "./group-warnings.ts";
 import { type HostRoutesDeps, hostRoutes } from "./hosts.ts";
 import { type OidcRoutesDeps, oidcRoutes } from "./oidc.ts";
 import { type RolloutRoutesDeps, rolloutRoutes } from "./rollouts.ts";
+import { type TapRoutesDeps, tapRoutes } from "./taps.ts";
 import { tokenRoutes } from "./tokens.ts";
 import { upgradeRoutes } from "./upgrades.ts";
-import { type WatchRoutesDeps, watchRoutes } from "./watches.ts";
 
 export interface OperatorRoutesDeps
   extends GraphDeps,
@@ -64,7 +64,7 @@ export interface OperatorRoutesDeps
     HostRoutesDeps,
     OidcRoutesDeps,
     CredentialRoutesDeps,
-    WatchRoutesDeps,
+    TapRoutesDeps,
     RolloutRoutesDeps {
   /** The gossip pool as this server sees it. */
   members(): readonly MemberReport[];
@@ -91,7 +91,7 @@ export function operatorRoutes(deps: OperatorRoutesDeps) {
     .route("/", graphRoutes(deps))
     .route("/", explainRoutes(deps))
     .route("/", upgradeRoutes(deps))
-    .route("/", watchRoutes(deps))
+    .route("/", tapRoutes(deps))
     .route("/", rolloutRoutes(deps));
 }
 
@@ -116,9 +116,9 @@ async function checkFor(
 function refuseChange(c: Context<OperatorEnv>, refusal: Refusal): Response {
   const { code, problems } = refusal;
   if (code === "forbidden" && isAdmin(c.get("roles")))
-    return refuse(c, 409, "exceeds_writers_role", EXCEEDS, { problems, next: EDIT_OR_FORCE });
-  const next = code === "agents_cannot_run" ? { next: UPGRADE_OR_FORCE } : {};
-  return refuse(c, ...errorResponseOf(refusal), { problems, ...next });
+    return refuse(c, 409, "exceeds_writers_role", EXCEEDS, { problems, hint: EDIT_OR_FORCE });
+  const hint = code === "agents_cannot_run" ? { hint: UPGRADE_OR_FORCE } : {};
+  return refuse(c, ...errorResponseOf(refusal), { problems, ...hint });
 }
 
 async function applyAs(
@@ -128,7 +128,7 @@ async function applyAs(
 ): Promise<Response> {
   const isDryRun = c.req.query("dryRun") === "1";
   const isForced = c.req.query("force") === "1";
-  const [who, roles] = [c.get("operator"), c.get("roles")];
+  const [user, roles] = [c.get("operator"), c.get("roles")];
   // A reader's dry run is only a diff, so a role warning for each resource would be noise.
   const isUnchecked = isAdmin(roles)
     ? isForced
@@ -137,7 +137,7 @@ async function applyAs(
   const isByWriter = check !== undefined && !isAdmin(roles);
   const applied = await deps.mesh.apply({
     ...change,
-    who,
+    user,
     isDryRun,
     isForced,
     check,
@@ -147,7 +147,7 @@ async function applyAs(
   if (!applied.ok) return refuseChange(c, applied.error);
   if (isByWriter && !isDryRun)
     deps.limits.wrote(
-      who,
+      user,
       applied.value.results.filter((one) => one.change !== "unchanged").length,
     );
   return c.json(applied.value satisfies ApplyResponse);
@@ -158,14 +158,14 @@ async function undo(c: Context<OperatorEnv>, deps: OperatorRoutesDeps): Promise<
   const undoes = version === undefined ? undefined : await readChange(Number(version), deps);
   if (undoes === undefined || (check !== undefined && undoes.id !== id))
     return refuse(c, 404, "not_found", "the audit of this mesh has no such change", {
-      next: "check the mesh with `meshctl whoami`, and the version with `meshctl audit`",
+      hint: "check the mesh with `meshctl whoami`, and the version with `meshctl audit`",
     });
   if (undoes.edits.length === 0)
     return refuse(c, 409, "not_undoable", `version ${version} cannot be undone`, {
-      next: NOT_KEPT,
+      hint: NOT_KEPT,
     });
   if (!isAdmin(c.get("roles")) && revealsSecrets(undoes, c.get("operator"), deps.clock.wallMs()))
-    return refuse(c, 403, "forbidden", REVEALS, { next: "apply your own files, or ask an admin" });
+    return refuse(c, 403, "forbidden", REVEALS, { hint: "apply your own files, or ask an admin" });
   const documents = undoes.edits.flatMap(({ before }) => before ?? []);
   return applyAs(c, deps, { documents, undoes });
 }
@@ -223,7 +223,7 @@ function meshRoutes(deps: OperatorRoutesDeps) {
       }
       if (removed.error.code !== "not_found") return refuse(c, ...errorResponseOf(removed.error));
       return refuse(c, 404, "not_found", `no host ${JSON.stringify(name)} has joined`, {
-        next: "`meshctl host list` lists them",
+        hint: "`meshctl host list` lists them",
       });
     })
     .post("/v1/login", (c) => c.json(c.get("self") satisfies LoginResponse))
