@@ -46,7 +46,7 @@ export async function runCanary(plan: CanaryPlan, deps: CanaryDeps): Promise<voi
     // Only the canaries must have traffic: an idle host is upgraded on their evidence.
     await new CanaryWave(wave, { ...plan, callsMin: at === 0 ? plan.callsMin : 0 }, deps).run();
     upgraded += wave.length;
-    terminal.out(`  kept: ${upgraded} of ${candidates.length} hosts run the new build`);
+    terminal.out(`  confirmed: ${upgraded} of ${candidates.length} hosts run the new build`);
   }
 }
 

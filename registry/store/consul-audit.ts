@@ -84,7 +84,7 @@ export class ConsulAudit {
   constructor(prefix: string, deps: AuditDeps) {
     this.#recordsPrefix = `${prefix}/audit/`;
     this.#copiesPrefix = `${prefix}/operators-audit/`;
-    this.#undoPrefix = `${prefix}/kept-edits/`;
+    this.#undoPrefix = `${prefix}/undo-edits/`;
     this.#deps = deps;
   }
 

@@ -6,7 +6,7 @@
 //   PREFIX/head                                   {epoch, version, sequence, attempt, pages: bucket -> parts}, sealed
 //   PREFIX/page/SEQUENCE-ATTEMPT-BUCKET-PART      a piece of a bucket's records, JSON
 //   PREFIX/audit/VERSION                          the audit record, sealed; PREFIX/audit-part/... if it is long
-//   PREFIX/kept-edits/VERSION                     the resources of a change for `meshctl undo`, encrypted and sealed
+//   PREFIX/undo-edits/VERSION                     the resources of a change for `meshctl undo`, encrypted and sealed
 //
 // SEQUENCE counts heads. An unreferenced page whose sequence the head has reached can never be
 // referenced again. That makes sweeping safe while other servers write.

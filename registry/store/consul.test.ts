@@ -289,7 +289,7 @@ test("the resources stored for undo are bounded", async () => {
   for (let from = 1; from <= UNDO_CHANGES_MAX; from += 50)
     await consul.transact(
       Array.from({ length: 50 }, (_, i) => {
-        const key = `${prefix}/kept-edits/${padded(from + i)}`;
+        const key = `${prefix}/undo-edits/${padded(from + i)}`;
         return { verb: "set", key, value: sealer.seal(key, "old") };
       }),
     );

@@ -54,7 +54,7 @@ create index audit_version on audit (version);
 create table operators_audit (id integer primary key autoincrement, version integer not null,
   at_ms integer not null, user text not null, action text not null) strict;
 create index operators_audit_version on operators_audit (version);
-create table kept_edits (version integer primary key, sealed text not null) strict;
+create table undo_edits (version integer primary key, sealed text not null) strict;
 create table discovered (name text primary key, record text not null) strict, without rowid;
 create table task (name text primary key, record text not null) strict, without rowid;
 create table secret (name text primary key, sealed text not null) strict, without rowid;
@@ -201,9 +201,9 @@ export class SqliteStore implements Store {
   }
 
   #saveEdits(sealed: string, version: number): void {
-    this.#run("insert or replace into kept_edits values (?, ?)", [version, sealed]);
-    const newestDropped = "select version from kept_edits order by version desc limit 1 offset ?";
-    this.#run(`delete from kept_edits where version <= (${newestDropped})`, [UNDO_CHANGES_MAX]);
+    this.#run("insert or replace into undo_edits values (?, ?)", [version, sealed]);
+    const newestDropped = "select version from undo_edits order by version desc limit 1 offset ?";
+    this.#run(`delete from undo_edits where version <= (${newestDropped})`, [UNDO_CHANGES_MAX]);
   }
 
   addToken(token: TokenRecord, action?: string): Promise<void> {
@@ -345,7 +345,7 @@ export class SqliteStore implements Store {
   }
 
   sealedEdits(version: number): Promise<string | undefined> {
-    const sql = "select sealed from kept_edits where version = ?";
+    const sql = "select sealed from undo_edits where version = ?";
     return Promise.resolve(this.#one<{ sealed: string }>(sql, version)?.sealed);
   }
 

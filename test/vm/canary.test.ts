@@ -161,7 +161,7 @@ test.skipIf(!isHere)(
     const { statuses } = await callsOf(b, REVIEWS, async () => {
       const { code, stdout, stderr } = await canary("--hosts a");
       console.log(stdout, stderr);
-      expect(stdout).toContain("kept: 2 of 2 hosts run the new build");
+      expect(stdout).toContain("confirmed: 2 of 2 hosts run the new build");
       expect(code).toBe(0);
     });
     expect(new Set(statuses)).toEqual(new Set(["200"]));

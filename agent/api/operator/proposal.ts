@@ -8,7 +8,7 @@ export interface Caller {
   readonly account?: string;
   readonly address?: string;
   /** Human-readable description of the client. */
-  readonly who: string;
+  readonly description: string;
   readonly count: number;
 }
 export interface ProposedPort {
@@ -17,9 +17,9 @@ export interface ProposedPort {
   /**
    * The `protocol` to declare. Undefined: the agent detects it from each connection's first bytes.
    */
-  readonly says: "TCP" | "UDP" | "HTTP" | "HTTP2" | "TLS" | undefined;
+  readonly appProtocol: "TCP" | "UDP" | "HTTP" | "HTTP2" | "TLS" | undefined;
   /** Human-readable evidence for the declared protocol. */
-  readonly why: string;
+  readonly reason: string;
   readonly program: string;
   readonly callers: readonly Caller[];
   /** The port has too many clients to list. */
@@ -28,7 +28,7 @@ export interface ProposedPort {
 export interface ProposedService {
   readonly name: string;
   /** Human-readable evidence for `name`. */
-  readonly why: string;
+  readonly reason: string;
   readonly ports: readonly ProposedPort[];
 }
 export interface ProposedWorkload {
@@ -43,12 +43,12 @@ export interface ProposedWorkload {
 }
 export interface Excluded {
   readonly host: string;
-  readonly what: string;
-  readonly why: string;
+  readonly listener: string;
+  readonly reason: string;
 }
 export interface Proposal {
   readonly workloads: readonly ProposedWorkload[];
-  readonly leftAlone: readonly Excluded[];
+  readonly excluded: readonly Excluded[];
 }
 
 /** The period during which a host was observed. Times are in ISO 8601. */

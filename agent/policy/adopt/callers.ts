@@ -84,7 +84,7 @@ function callersFrom(
     return received.map(({ from, count }) => ({
       address: from,
       count,
-      who: `${from}, which was not observed`,
+      description: `${from}, which was not observed`,
     }));
   const named = opened.filter(({ uid, container }) => uid !== 0 || container !== undefined);
   const byRoot = named.length < opened.length;
@@ -93,12 +93,12 @@ function callersFrom(
     .map(({ from, count }) => ({
       address: from,
       count,
-      who: `${byRoot ? "root" : "an unknown program"} on ${home.host} (${from})`,
+      description: `${byRoot ? "root" : "an unknown program"} on ${home.host} (${from})`,
     }));
   const accounts = named.map(({ uid, user, container, count }) => ({
     account: accountOf({ uid, user, container }),
     count,
-    who: `${container === undefined ? (user ?? `uid ${uid}`) : `container ${container}`} on ${home.host}`,
+    description: `${container === undefined ? (user ?? `uid ${uid}`) : `container ${container}`} on ${home.host}`,
     by: { uid, user, container, host: home.host },
   }));
   return [...accounts, ...addresses];

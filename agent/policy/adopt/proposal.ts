@@ -56,7 +56,7 @@ export function propose(
   observations: readonly Observation[],
   reserved: readonly string[] = [],
 ): Proposal {
-  const leftAlone: Excluded[] = [];
+  const excluded: Excluded[] = [];
   const callers = new Callers(observations);
   const served = new ServedPorts();
   for (const seen of observations) {
@@ -64,12 +64,12 @@ export function propose(
     for (const listener of inOrder(seen)) {
       if (MESH_PROGRAMS.test(listener.program) && listener.container === undefined) continue;
       const port = { listener, callers: callersOf(listener) };
-      const why = exclusionReason(port) ?? served.conflictOf(seen.host, listener);
-      if (why === undefined) served.add(seen.host, port);
-      else leftAlone.push({ host: seen.host, what: nameOf(listener), why });
+      const reason = exclusionReason(port) ?? served.conflictOf(seen.host, listener);
+      if (reason === undefined) served.add(seen.host, port);
+      else excluded.push({ host: seen.host, listener: nameOf(listener), reason });
     }
   }
-  return { workloads: groupIntoWorkloads(served.all, reserved), leftAlone };
+  return { workloads: groupIntoWorkloads(served.all, reserved), excluded };
 }
 
 /**
@@ -187,7 +187,7 @@ function groupIntoWorkloads(
         proposedPort(one.listener, all.get(keyOf(one)), everywhere.get(`${name} ${keyOf(one)}`));
       const origins = new Set(ports.map(({ listener }) => originOf(listener)));
       const renamed = name === own ? "" : `; another service has the name ${own}`;
-      return { name, why: `${[...origins].join(", ")}${renamed}`, ports: ports.map(portOf) };
+      return { name, reason: `${[...origins].join(", ")}${renamed}`, ports: ports.map(portOf) };
     });
     const hosts = group.map(({ host }) => host);
     const name = freeName(names, account, first.host);
@@ -215,7 +215,10 @@ function proposedPort(
   const { port, protocol } = listener;
   const callers = new Map<string, Caller>();
   for (const { by: _, ...one } of here.flatMap((there) => there.callers))
-    callers.set(one.who, { ...one, count: (callers.get(one.who)?.count ?? 0) + one.count });
+    callers.set(one.description, {
+      ...one,
+      count: (callers.get(one.description)?.count ?? 0) + one.count,
+    });
   const addresses = [...new Set([...callers.values()].flatMap(({ address }) => address ?? []))];
   const isOpen =
     addresses.length > ADDRESSES_MAX || addresses.some((one) => rangeOf(one) === "unicast");

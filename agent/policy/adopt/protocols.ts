@@ -26,7 +26,7 @@ const OPENING_NAMES: Readonly<Record<Opening, string>> = {
  * The protocol for each set of observed openings, joined in the order of OPENINGS. All other sets
  * mean TCP.
  */
-const PROTOCOL_BY_OPENINGS = new Map<string, ProposedPort["says"]>([
+const PROTOCOL_BY_OPENINGS = new Map<string, ProposedPort["appProtocol"]>([
   ["http", "HTTP"],
   ["http2", "HTTP2"],
   ["http,http2", undefined],
@@ -36,18 +36,23 @@ const PROTOCOL_BY_OPENINGS = new Map<string, ProposedPort["says"]>([
 export function protocolOf(
   { protocol, port }: Pick<ProposedPort, "protocol" | "port">,
   seen: readonly Openings[],
-): Pick<ProposedPort, "says" | "why"> {
-  if (protocol === "udp") return { says: "UDP", why: "datagrams" };
+): Pick<ProposedPort, "appProtocol" | "reason"> {
+  if (protocol === "udp") return { appProtocol: "UDP", reason: "datagrams" };
   const countOf = (opening: Opening): number =>
     seen.reduce((sum, one) => sum + (one[opening] ?? 0), 0);
   const kinds = OPENINGS.filter((opening) => countOf(opening) > 0);
   if (kinds.length === 0)
     return OPAQUE_PORTS.has(port)
-      ? { says: "TCP", why: "no first bytes were seen, and this port number is not used for HTTP" }
-      : { says: undefined, why: "no first bytes were seen" };
-  const why = `connections began with ${kinds.map((one) => `${OPENING_NAMES[one]} (${countOf(one)})`).join(", ")}`;
+      ? {
+          appProtocol: "TCP",
+          reason: "no first bytes were seen, and this port number is not used for HTTP",
+        }
+      : { appProtocol: undefined, reason: "no first bytes were seen" };
+  const reason = `connections began with ${kinds.map((one) => `${OPENING_NAMES[one]} (${countOf(one)})`).join(", ")}`;
   return {
-    says: PROTOCOL_BY_OPENINGS.has(kinds.join()) ? PROTOCOL_BY_OPENINGS.get(kinds.join()) : "TCP",
-    why,
+    appProtocol: PROTOCOL_BY_OPENINGS.has(kinds.join())
+      ? PROTOCOL_BY_OPENINGS.get(kinds.join())
+      : "TCP",
+    reason,
   };
 }

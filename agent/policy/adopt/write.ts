@@ -15,7 +15,7 @@ const flow = (values: readonly string[]): string => `[${values.map(text).join(",
 const comment = (line: string): string => `# ${line.replaceAll(/[\p{C}\p{Zl}\p{Zp}]/gu, "?")}`;
 
 export function writeProposal(
-  { workloads, leftAlone }: Proposal,
+  { workloads, excluded }: Proposal,
   observations: readonly ObservationPeriod[],
   warnings: readonly string[] = [],
 ): string {
@@ -30,8 +30,8 @@ export function writeProposal(
           "`meshctl adopt --apply` makes these grants. Before a plain `meshctl apply`, make them yourself:",
         ]),
     ...grantsOf(workloads).map((line) => `  ${line}`),
-    ...(leftAlone.length === 0 ? [] : ["", "Excluded and unchanged:"]),
-    ...leftAlone.map(({ host, what, why }) => `  ${host}: ${what}: ${why}`),
+    ...(excluded.length === 0 ? [] : ["", "Excluded and unchanged:"]),
+    ...excluded.map(({ host, listener, reason }) => `  ${host}: ${listener}: ${reason}`),
   ];
   const documents = workloads.flatMap((one) => [workloadText(one), ...policyText(one)]);
   return [head.map((line) => comment(line).trimEnd()).join("\n"), ...documents].join("\n---\n");
@@ -71,16 +71,16 @@ function workloadText({
       ? [`  ${comment("every program that root runs on these hosts")}`]
       : []),
     ...(services.length === 0 ? [] : ["  services:"]),
-    ...services.flatMap(({ name: service, why, ports }) => [
-      `    - name: ${text(service)} ${comment(why)}`,
+    ...services.flatMap(({ name: service, reason, ports }) => [
+      `    - name: ${text(service)} ${comment(reason)}`,
       "      ports:",
       ...ports.map(portText),
     ]),
   ].join("\n");
 }
 
-const portText = ({ port, says, why, program }: ProposedPort): string =>
-  `        - { port: ${port}${says === undefined ? "" : `, protocol: ${says}`} } ${comment(`${program}: ${why}`)}`;
+const portText = ({ port, appProtocol, reason, program }: ProposedPort): string =>
+  `        - { port: ${port}${appProtocol === undefined ? "" : `, protocol: ${appProtocol}`} } ${comment(`${program}: ${reason}`)}`;
 
 /** A workload without services cannot be called, so it needs no policy. */
 function policyText({ name, services }: ProposedWorkload): readonly string[] {
@@ -111,7 +111,8 @@ function ruleText({ port, protocol, callers, isOpen }: ProposedPort): readonly s
   const addresses = callers.flatMap(({ address }) => address ?? []);
   return [
     ...callers.map(
-      ({ who, count }) => `    ${comment(`${count} ${unit}${count === 1 ? "" : "s"} by ${who}`)}`,
+      ({ description, count }) =>
+        `    ${comment(`${count} ${unit}${count === 1 ? "" : "s"} by ${description}`)}`,
     ),
     `    - ${to}`,
     "      from:",

@@ -84,8 +84,8 @@ test("clients on observed hosts are allowed by service account, and others by ad
 });
 
 test("system, loopback-only, idle and already declared listeners are excluded, each with a reason", () => {
-  const { leftAlone } = propose([DB]);
-  expect(leftAlone.map(({ what, why }) => `${what}: ${why}`)).toEqual([
+  const { excluded } = propose([DB]);
+  expect(excluded.map(({ listener, reason }) => `${listener}: ${reason}`)).toEqual([
     "sshd at TCP 22: it is a system service of the host",
     "redis at TCP 6379: it listens only on loopback",
     "idle at TCP 7000: nothing called it",
@@ -113,11 +113,11 @@ test("of two programs on the same port at different addresses, one is proposed a
     listeners: [at("10.0.0.1", 1), at("10.0.0.2", 2)],
     received,
   });
-  const { workloads, leftAlone } = propose([host]);
+  const { workloads, excluded } = propose([host]);
   expect(workloads.map(({ name }) => name)).toEqual(["app1"]);
-  expect(leftAlone).toMatchObject([{ why: "app1 has the same port at another address" }]);
+  expect(excluded).toMatchObject([{ reason: "app1 has the same port at another address" }]);
   const reversed = { ...host, listeners: host.listeners.toReversed() };
-  expect(propose([reversed])).toEqual({ workloads, leftAlone });
+  expect(propose([reversed])).toEqual({ workloads, excluded });
 });
 
 test("an account counts as used if a policy names it in any form, and not by its own holder", () => {
@@ -208,10 +208,10 @@ test("a port is HTTP only if every connection on every host began with HTTP", ()
       listeners: [listener("app", 8001, { openings })],
       received: [{ protocol: "tcp", port: 8001, from: "10.0.0.9", count: 2 }],
     });
-  expect(portsOf(at("a", { http: 9 }))).toMatchObject([{ says: "HTTP" }]);
-  expect(portsOf(at("a", { tls: 9 }))).toMatchObject([{ says: "TLS" }]);
+  expect(portsOf(at("a", { http: 9 }))).toMatchObject([{ appProtocol: "HTTP" }]);
+  expect(portsOf(at("a", { tls: 9 }))).toMatchObject([{ appProtocol: "TLS" }]);
   expect(portsOf(at("a", { http: 9 }), at("bb", { other: 1 }))).toMatchObject([
-    { says: "TCP", why: "connections began with HTTP/1 (9), other bytes (1)" },
+    { appProtocol: "TCP", reason: "connections began with HTTP/1 (9), other bytes (1)" },
   ]);
 });
 

@@ -70,7 +70,7 @@ test("the package's disabled units are no error before a join, with or without r
   expect(problems(asUser).filter(({ level }) => level === "error")).toEqual([]);
   // Without root, a host that joined with --no-service looks the same.
   expect(problems(asUser).filter(({ check }) => check === "running")).toHaveLength(1);
-  const unreadable = { ok: false, error: { why: "host.json is not JSON", next: "" } } as const;
+  const unreadable = { ok: false, error: { why: "host.json is not JSON", hint: "" } } as const;
   expect(problems(bareFacts({ units, files: unreadable })).map(({ check }) => check)).toContain(
     "not-running",
   );

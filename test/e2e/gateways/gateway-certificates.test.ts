@@ -171,8 +171,8 @@ async function startPebble(): Promise<string> {
   return `https://${ADDRESS.c}:14000/dir`;
 }
 
-const inFull: typeof test | (() => void) = can && isFull ? test : () => {};
-inFull(
+const fullTierTest: typeof test | (() => void) = can && isFull ? test : () => {};
+fullTierTest(
   "a certificate is ordered by ACME, for the hosts of the Gateway, once an operator agrees to the terms",
   async () => {
     await mesh.kill("server");

@@ -17,7 +17,7 @@ import { RESOURCES } from "../support/resources.ts";
 setDefaultTimeout(120_000);
 const can = await canRun("gateways");
 /** Third-party programs are installed only in the full tier. */
-const inFull: typeof test | (() => void) =
+const fullTierTest: typeof test | (() => void) =
   process.env["IRONMESH_TIER"] === "full" ? test : () => {};
 const CONFLICT_PORT = 8_888;
 const EXTERNAL_PORT = 7_100;
@@ -274,7 +274,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     }
   });
 
-  inFull("answers each of 20,000 requests of h2load, in HTTP/2", async () => {
+  fullTierTest("answers each of 20,000 requests of h2load, in HTTP/2", async () => {
     const { env } = await PeerPrograms.unpack(mesh.hosts);
     const size = ["-n", "20000", "-c", "8", "-m", "50", "--connect-to", ADDRESS.a];
     const target = ["https://shop.example.com/status/201"];

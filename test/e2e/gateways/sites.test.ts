@@ -10,7 +10,7 @@ import { PUBLIC, SITE_ADDRESS, Sites } from "../support/sites.ts";
 setDefaultTimeout(120_000);
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = isFull && (await canRun("sites"));
-const inFull: typeof test | (() => void) = can ? test : () => {};
+const fullTierTest: typeof test | (() => void) = can ? test : () => {};
 
 const gateway = (host: "g1" | "g2"): string => `
 apiVersion: ironmesh.dev/v1
@@ -97,7 +97,7 @@ async function sendRequests(count: number, pause = 0): Promise<Reply[]> {
 }
 
 describe("a host of another network", () => {
-  inFull("is reached by a gateway alone, with its policies", async () => {
+  fullTierTest("is reached by a gateway alone, with its policies", async () => {
     const replies = await sendRequests(30);
     expect(replies.map(({ status }) => status)).toEqual(replies.map(() => "200"));
     expect(new Set(replies.map(({ by }) => by))).toEqual(new Set(["b1", "b2"]));
@@ -124,14 +124,14 @@ describe("a host of another network", () => {
     );
   });
 
-  inFull("has its connections carried, too", async () => {
+  fullTierTest("has its connections carried, too", async () => {
     const program = `const s = require("node:net").connect(9000, "web", () => s.end("said"));
       let all = ""; s.on("data", (d) => { all += d; }); s.on("close", () => console.log(all));`;
     const { stdout } = await sites.run("a", ["node", "-e", program], { uid: UID.client });
     expect(stdout).toMatch(/^b[12] said\n$/);
   });
 
-  inFull("is all that a forged server name can reach", async () => {
+  fullTierTest("is all that a forged server name can reach", async () => {
     const target = { service: "web", workload: "app", namespace: "default", port: BACKEND.http };
     const hello = async (name: string): Promise<string> => {
       const way = ["-connect", `${PUBLIC.g1}:15443`, "-servername", name, "-alpn", "h2"];
@@ -157,7 +157,7 @@ describe("a host of another network", () => {
       ]);
   });
 
-  inFull("is reached by another gateway when one dies", async () => {
+  fullTierTest("is reached by another gateway when one dies", async () => {
     const pending = sendRequests(60, 0.1);
     await sites.cable("g1", "out");
     const replies = await pending;
@@ -166,7 +166,7 @@ describe("a host of another network", () => {
     await sites.cable("g1", "in");
   });
 
-  inFull("gets no more calls when it dies, and what was open ends", async () => {
+  fullTierTest("gets no more calls when it dies, and what was open ends", async () => {
     const program = `const left = new Set();
       for (let i = 0; i < 8; i++) {
         const s = require("node:net").connect(9000, "web"); left.add(s); s.on("error", () => {});
@@ -193,7 +193,7 @@ describe("a host of another network", () => {
   });
 });
 
-inFull(
+fullTierTest(
   "connections between networks move to the new processes of caller, gateways and app",
   async () => {
     const stop = `${sites.directory}/stop`;

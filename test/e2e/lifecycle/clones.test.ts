@@ -29,7 +29,7 @@ async function pages(count: number): Promise<readonly string[]> {
   return codes;
 }
 
-const inFull: typeof test | (() => void) =
+const fullTierTest: typeof test | (() => void) =
   process.env["IRONMESH_TIER"] === "full" ? test : () => {};
 
 describe.skipIf(!can)("a clone of a serving machine", () => {
@@ -52,7 +52,7 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
     expect(mesh.log("copy")).toContain("meshctl token create");
   });
 
-  inFull(
+  fullTierTest(
     "does not get the place of an original that is killed and started again, nor after a restart of the server",
     async () => {
       const { version } = await status();

@@ -202,10 +202,10 @@ async function expectNoLockout(
   console.log(`${now - dropped} silent connections were dropped`);
 }
 
-const inFull: typeof test | (() => void) = isFull ? test : () => {};
+const fullTierTest: typeof test | (() => void) = isFull ? test : () => {};
 
 describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`, () => {
-  inFull("of a program of no workload keep no workload of its host out", () =>
+  fullTierTest("of a program of no workload keep no workload of its host out", () =>
     expectNoLockout("a", unmanaged, () => hold(unmanaged, web, 80), [client]),
   );
 
@@ -218,45 +218,48 @@ describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`
       unmanaged,
     ]));
 
-  inFull("of a joined host keep no other host out", () =>
+  fullTierTest("of a joined host keep no other host out", () =>
     expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_OPAQUE), [client]),
   );
 
-  inFull("of a joined host that never asks for a stream keep no other host out", () =>
+  fullTierTest("of a joined host that never asks for a stream keep no other host out", () =>
     expectNoLockout("b", outside, () => holdMesh(outside, MESH_ALPN_STREAMS), [client]),
   );
 
-  inFull("that never begin their TLS handshake keep no host of the mesh out", () =>
+  fullTierTest("that never begin their TLS handshake keep no host of the mesh out", () =>
     expectNoLockout("b", outside, () => hold(outside, ADDRESS.b, 15_008), [client]),
   );
 
-  inFull("of which every one has had its answer, keep no other user of the host out", async () => {
-    const used = await unmanaged.run(
-      async (kit, host, count) => {
-        let served = 0;
-        for (let i = 0; i < count; i++) {
-          const socket = kit.connect(80, host);
-          kit.sockets.set(`used${i}`, socket);
-          socket.on("error", () => {});
-          socket.write("GET /status/200 HTTP/1.1\r\nhost: web\r\n\r\n");
-          await new Promise<void>((resolve) => {
-            socket.once("data", () => resolve(void served++));
-            socket.once("close", () => resolve());
-          });
-        }
-        return served;
-      },
-      web,
-      SILENT,
-    );
-    expect(used).toBeWithin(LIMIT, LIMIT + LIMIT / 8 + 1);
-    const other = await mesh.remote("a", UID.outside);
-    for (const one of [other, client])
-      expect((await exchanges(one)).results).toEqual(["200 enough"]);
-    await release(unmanaged);
-  });
+  fullTierTest(
+    "of which every one has had its answer, keep no other user of the host out",
+    async () => {
+      const used = await unmanaged.run(
+        async (kit, host, count) => {
+          let served = 0;
+          for (let i = 0; i < count; i++) {
+            const socket = kit.connect(80, host);
+            kit.sockets.set(`used${i}`, socket);
+            socket.on("error", () => {});
+            socket.write("GET /status/200 HTTP/1.1\r\nhost: web\r\n\r\n");
+            await new Promise<void>((resolve) => {
+              socket.once("data", () => resolve(void served++));
+              socket.once("close", () => resolve());
+            });
+          }
+          return served;
+        },
+        web,
+        SILENT,
+      );
+      expect(used).toBeWithin(LIMIT, LIMIT + LIMIT / 8 + 1);
+      const other = await mesh.remote("a", UID.outside);
+      for (const one of [other, client])
+        expect((await exchanges(one)).results).toEqual(["200 enough"]);
+      await release(unmanaged);
+    },
+  );
 
-  inFull("are told once a minute in words that name the caller", () => {
+  fullTierTest("are told once a minute in words that name the caller", () => {
     const loggedClients = (host: Member): string[] =>
       mesh.log(`agent-${host}`).match(/"caller":"[^"]+"/g) ?? [];
     for (const caller of [

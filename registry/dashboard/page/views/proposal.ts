@@ -45,15 +45,15 @@ const nothingYet = (): readonly HTMLElement[] => [
 function parts({
   observed,
   workloads,
-  leftAlone,
+  excluded,
   adopted,
   yaml,
   warnings,
 }: ProposalPage): HTMLElement[] {
   const watches = observed.map(({ host, from, until }) => `${host} for ${spanText(from, until)}`);
   const cards = workloads.map((one) => card(one, adopted.includes(one.name)));
-  const rows = leftAlone.map(({ host, what, why }) =>
-    h("tr", {}, h("td", {}, host), h("td", {}, what), h("td", {}, why)),
+  const rows = excluded.map(({ host, listener, reason }) =>
+    h("tr", {}, h("td", {}, host), h("td", {}, listener), h("td", {}, reason)),
   );
   return [
     h(
@@ -92,15 +92,15 @@ function card({ name, hosts, process: owner, services }: ProposedWorkload, isAdo
 }
 
 function portPart(service: string, port: ProposedPort): HTMLElement {
-  const { says = "detected for each connection", callers, isOpen } = port;
+  const { appProtocol = "detected for each connection", callers, isOpen } = port;
   const unit = port.protocol === "udp" ? "datagram" : "call";
   const rows = callers
     .slice(0, CALLERS_LISTED_MAX)
-    .map(({ who, account, count }) =>
+    .map(({ description, account, count }) =>
       h(
         "tr",
         {},
-        h("td", {}, who),
+        h("td", {}, description),
         h("td", {}, isOpen ? "" : account === undefined ? "by address" : "by identity"),
         h("td", {}, `${count.toLocaleString("en")} ${unit}${count === 1 ? "" : "s"}`),
       ),
@@ -109,8 +109,13 @@ function portPart(service: string, port: ProposedPort): HTMLElement {
   return h(
     "div",
     { class: "port" },
-    h("span", { class: "row" }, h("code", {}, `${service}:${port.port}`), h("span", {}, says)),
-    h("p", { class: "problem" }, `${port.program}: ${port.why}`),
+    h(
+      "span",
+      { class: "row" },
+      h("code", {}, `${service}:${port.port}`),
+      h("span", {}, appProtocol),
+    ),
+    h("p", { class: "problem" }, `${port.program}: ${port.reason}`),
     isOpen
       ? h("p", { class: "state", "data-health": "degraded" }, "Open to all: many or public callers")
       : undefined,
