@@ -1,3 +1,5 @@
+// Names of resources, and typed accessors for their specs. No schema is loaded here, so an agent
+// that starts from disk does not load zod. Only parse-resource.ts creates ResourceDocuments.
 import type { WorkloadSpec } from "./ironmesh/workload.ts";
 import type { WrittenSpec } from "./kind-schemas.ts";
 import { groupOf, type Kind, kindOf } from "./kinds.ts";

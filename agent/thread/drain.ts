@@ -1,3 +1,5 @@
+// Drains a data thread for a stop or an upgrade: closes its listeners, lets open connections finish,
+// and reports to the main thread when none is left.
 import type { Lazy } from "../base/lazy.ts";
 import type { FromThread } from "../control/supervisor/thread-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";

@@ -1,3 +1,4 @@
+// Dispatches the messages that a data thread receives from the main thread.
 import type { Lazy } from "../base/lazy.ts";
 import type { ThreadConfig, ToThread } from "../control/supervisor/thread-messages.ts";
 import type { DenialLog } from "../observe/logs/denial-log.ts";

@@ -1,3 +1,4 @@
+// Faults that tests inject into a data thread, to exercise its supervisor.
 import type { ThreadFault } from "../control/supervisor/thread-messages.ts";
 import type { Loop } from "../os/loop/loop.ts";
 

@@ -1,3 +1,5 @@
+// Implements `meshctl adopt --observe`: wires the observation to the kernel, the container
+// runtimes, a file and the server.
 import { hostname } from "node:os";
 import { isHostName, type Observation } from "../../agent/api/operator/observation.ts";
 import { writeAtomicSync } from "../../agent/io/atomic-file.ts";

@@ -1,3 +1,4 @@
+// `meshctl demo`: starts a demo mesh on this machine (cli/demo/).
 import type { AddCommand } from "../client/command-context.ts";
 import { examples, withRawOptions } from "../help/help.ts";
 

@@ -1,3 +1,4 @@
+// `meshctl version`: prints the version of this executable.
 import { COMMIT, VERSION } from "../base/version.ts";
 import { type AddCommand, type OutputOptions, withOutput } from "../client/command-context.ts";
 import { examples } from "../help/help.ts";

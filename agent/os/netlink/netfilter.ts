@@ -1,3 +1,5 @@
+// Encodes and sends netfilter messages over netlink (linux/netfilter/nfnetlink.h), as nft and ipset
+// would, without starting a process.
 import {
   forEachAttribute,
   NETLINK_NETFILTER,

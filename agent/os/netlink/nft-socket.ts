@@ -1,3 +1,6 @@
+// Small nftables queries over netlink, a few microseconds each (linux/netfilter/nf_tables.h,
+// nfnetlink.h). Starting nft takes milliseconds, which is too slow for checks that run every
+// second.
 import { encode, HEADER_BYTES, message, netfilterSocket, text, word } from "./netfilter.ts";
 import {
   forEachAttribute,

@@ -1,3 +1,5 @@
+// Synchronous kernel queries for routes, links and addresses (rtnetlink(7)). A query takes
+// microseconds, whereas running ip takes milliseconds.
 import {
   forEachAttribute,
   NETLINK_ROUTE,

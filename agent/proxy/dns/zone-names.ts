@@ -1,3 +1,5 @@
+// Checks with the host's resolvers whether a name exists in real DNS, and caches the result. A name
+// that only matches a wildcard record counts as absent.
 import type { AddressType } from "../../protocol/dns-lookup.ts";
 import { type LookupDeps, type LookupOutcome, lookUp } from "./lookup.ts";
 

@@ -1,3 +1,4 @@
+// `meshctl agent`: runs this host's agent, or checks its options.
 import { usage } from "../../base/failure.ts";
 import type { AddCommand } from "../../client/command-context.ts";
 import { examples, withRawOptions } from "../../help/help.ts";

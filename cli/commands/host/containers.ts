@@ -1,3 +1,4 @@
+// `meshctl containers`: the privileged helper that reports this host's containers to the agent.
 import type { AddCommand } from "../../client/command-context.ts";
 import { examples } from "../../help/help.ts";
 

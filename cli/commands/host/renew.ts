@@ -1,3 +1,4 @@
+// `meshctl renew`: makes the local agent renew its keys and certificates now.
 import { ADMIN_SOCKET, type AgentCertificate } from "../../../agent/api/session/admin.ts";
 import { CommandFailure } from "../../base/failure.ts";
 import type { AddCommand } from "../../client/command-context.ts";

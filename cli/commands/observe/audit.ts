@@ -1,3 +1,4 @@
+// `meshctl audit`: prints the config server's audit log.
 import { InvalidArgumentError } from "commander";
 import { type FieldChange, matchesAuditFilter } from "../../../agent/api/operator/audit.ts";
 import { parseDuration } from "../../../agent/api/schema/duration.ts";
