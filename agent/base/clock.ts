@@ -1,4 +1,5 @@
 // Clock, timer and random number interfaces. They are injected, so that a seed reproduces a run.
+// Also a seeded random number generator, and the limits on clock skew.
 // Real implementations: agent/os/sys/clock.ts. Virtual clock: test/support/base/virtual-clock.ts.
 
 export interface Clock {

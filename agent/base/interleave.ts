@@ -1,3 +1,5 @@
+// A round-robin merge of lists.
+
 /**
  * Merges lists round-robin: the first item of each, then the second, and so on. Truncating the
  * result then spares the short lists.

@@ -5,7 +5,7 @@
 // (ADR 85). It then keeps records only of contacts, senders and subjects of rumours.
 import type { Random } from "../base/clock.ts";
 import { Member } from "./member.ts";
-import { ringHash } from "./ring-hash.ts";
+import { ringHash } from "./neighbour-order.ts";
 import { type MemberAddress, Roster } from "./roster.ts";
 
 /**

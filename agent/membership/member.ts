@@ -1,8 +1,8 @@
 // This member's record of another member: the pool's claim about it (status, incarnation), and this
 // member's own observations.
 import type { Status } from "./claim.ts";
+import { ringHash } from "./neighbour-order.ts";
 import type { WallReading } from "./pool-clock.ts";
-import { ringHash } from "./ring-hash.ts";
 import type { MemberAddress } from "./roster.ts";
 import type { Suspicion } from "./suspicion.ts";
 

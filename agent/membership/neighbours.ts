@@ -6,7 +6,7 @@ import type { Message } from "./codec.ts";
 import { type HeartbeatPlan, TOKEN_BYTES } from "./heartbeats.ts";
 import type { Member } from "./member.ts";
 import type { MemberTable } from "./member-table.ts";
-import { ringHash } from "./ring-hash.ts";
+import { ringHash } from "./neighbour-order.ts";
 
 /** This member's heartbeat endpoint, which may run on another thread. */
 export interface HeartbeatEndpoint {

@@ -1,7 +1,7 @@
 // The server's member list, sorted by ring position. It is immutable and holds no member state, so
 // the members of a simulated pool can share one. Lookups use binary search, so it needs no index.
 import { isMemberName } from "./codec.ts";
-import { ringHash } from "./ring-hash.ts";
+import { ringHash } from "./neighbour-order.ts";
 
 /** Provided by the server. Names and addresses never come from gossip. */
 export interface MemberAddress {

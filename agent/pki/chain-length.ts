@@ -1,3 +1,5 @@
+// The limit on the length of a certificate chain.
+
 /**
  * Maximum certificates in a chain: leaf, intermediates and optionally a root. It has its own file
  * so that code that only counts loads no ASN.1 library.

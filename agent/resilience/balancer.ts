@@ -1,6 +1,6 @@
 // The load balancer: picks one endpoint of a cluster. Round robin is smooth weighted (nginx). Least
 // request is the power of two choices (Mitzenmacher 2001), over counts shared by all threads.
-// Consistent hash is in rendezvous.ts.
+// Consistent hash is in consistent-hash.ts.
 //
 // It skips ejected endpoints and those on hosts that are down. It also skips endpoints that the
 // request has already tried, as long as others remain. If every host is down, all are used, because
@@ -9,9 +9,9 @@ import { unreachable } from "../base/assert.ts";
 import type { Random } from "../base/clock.ts";
 import { HEALTH_GENERATION_SLOT, type Slots } from "../base/slots.ts";
 import type { Cluster, Endpoint, Warmup } from "../policy/clusters.ts";
+import { Rendezvous } from "./consistent-hash.ts";
 import { isDown } from "./host-health.ts";
 import { isEjected } from "./outlier.ts";
-import { Rendezvous } from "./rendezvous.ts";
 
 export interface BalancerConfig {
   readonly balancer: Cluster["balancer"];

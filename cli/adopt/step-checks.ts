@@ -1,5 +1,5 @@
-// Derives the checks of one step: which clients probe which port, and in which protocol. Everything
-// is read from the resources, so edits to a proposal take effect.
+// Derives the checks of one step of `meshctl adopt --apply`: which clients probe which port, and in
+// which protocol. Everything is read from the resources, so edits to a proposal take effect.
 
 import type { WorkloadSpec } from "../../agent/api/ironmesh/workload.ts";
 import { readAuthorizationPolicy, readWorkload } from "../../agent/api/resource.ts";

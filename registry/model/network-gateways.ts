@@ -1,5 +1,6 @@
 // Computes the cross-network gateways that all agents receive: hosts with a Workload that an
-// AUTO_PASSTHROUGH server of a Gateway selects.
+// AUTO_PASSTHROUGH server of a Gateway selects. Also decides whether two hosts reach each other
+// directly or through a gateway.
 import { networksOfHosts } from "../../agent/api/networks.ts";
 import { readWorkload } from "../../agent/api/resource.ts";
 import type { NetworkGateway } from "../../agent/api/session/session.ts";

@@ -1,6 +1,6 @@
-// Registers all addresses of this host with the config server. The server accepts an address when a
-// request with the host's certificate comes from it, so the agent sends one request from each.
-// Other agents then send traffic to all of them.
+// Reports this host's addresses and port conflicts to the config server. The server accepts an
+// address when a request with the host's certificate comes from it, so the agent sends one request
+// from each. Other agents then send traffic to all of them.
 import {
   ADDRESSES_MAX,
   type AddressesRequest,

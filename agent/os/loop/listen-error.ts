@@ -1,3 +1,5 @@
+// The error of a listener that cannot be opened, with a remedy for each errno.
+
 /** Thrown when a listener cannot be opened. The message names the address and the remedy. */
 export class CannotListen extends Error {
   /** The errno name, such as EADDRINUSE. */

@@ -7,7 +7,7 @@ import { cookiesNamed } from "../../policy/jwt/token-locations.ts";
 import { queryValueOf } from "../../policy/lookup/match-route.ts";
 import { isVirtual } from "../../policy/match/address-block.ts";
 import type { RequestHead } from "../../protocol/http1/head.ts";
-import { keyHash } from "../../resilience/rendezvous.ts";
+import { keyHash } from "../../resilience/consistent-hash.ts";
 
 function valueIn(
   head: RequestHead,

@@ -1,7 +1,7 @@
-// Redirects datagrams for servers with one connected socket per client, such as QUIC and DTLS
-// servers. iptables' TPROXY drops these datagrams, and has no equivalent of nft's second rule
-// (verdictTexts() in agent/redirect/backends/nft.ts). With the iptables backend, the guard
-// therefore passes them to the agent before iptables sees them.
+// Builds an nftables chain for the iptables backend. It redirects datagrams for servers with one
+// connected socket per client, such as QUIC and DTLS servers. iptables' TPROXY drops these
+// datagrams, and has no equivalent of nft's second rule (verdictTexts() in
+// agent/redirect/backends/nft.ts). So this chain passes them to the agent before iptables sees them.
 
 import { SESSION_MARK } from "../../os/sys/marks.ts";
 import { tproxyPast } from "../backends/nft.ts";

@@ -3,7 +3,7 @@ import type { Random } from "../../../base/clock.ts";
 import { cookiesNamed } from "../../../policy/jwt/token-locations.ts";
 import type { Destination, RolloutPart } from "../../../policy/routing.ts";
 import type { RequestHead } from "../../../protocol/http1/head.ts";
-import { keyHash } from "../../../resilience/rendezvous.ts";
+import { keyHash } from "../../../resilience/consistent-hash.ts";
 import type { RolloutGuard } from "../../../resilience/rollout-guard.ts";
 
 interface Choice {

@@ -16,7 +16,7 @@ import {
   meshWith,
   serve,
 } from "../../../../test/support/mesh/external-service.ts";
-import { keyHash } from "../../../resilience/rendezvous.ts";
+import { keyHash } from "../../../resilience/consistent-hash.ts";
 
 /** Returns how many of ten requests reach an always failing server before it is ejected. */
 function failuresOf(mesh: DocumentMesh): number {

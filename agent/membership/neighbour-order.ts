@@ -1,3 +1,5 @@
+// Orders gossip members by a hash of their names, which decides their heartbeat neighbours.
+
 /**
  * A member's position in the ring of neighbours (neighbours.ts). It is FNV-1a of the name with a
  * final mix, because names often differ only in their last digit.

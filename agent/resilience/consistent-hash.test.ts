@@ -1,6 +1,6 @@
 // Tests weighted rendezvous hashing.
 import { describe, expect, test } from "bun:test";
-import { type Candidate, keyHash, Rendezvous, TABLE_SIZE } from "./rendezvous.ts";
+import { type Candidate, keyHash, Rendezvous, TABLE_SIZE } from "./consistent-hash.ts";
 
 const KEYS = Array.from({ length: 20_000 }, (_, i) => keyHash(`192.0.2.${i}`));
 const addresses = (count: number): string[] =>
