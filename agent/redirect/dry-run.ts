@@ -91,7 +91,7 @@ function sampleInput(
     agentUid: AGENT_UID,
     workloads: [
       {
-        name: "trial/app",
+        name: "dry-run/app",
         outboundPort: OUTBOUND_PORT_FIRST,
         owner: { is: "uid", uid: APP_UID },
         appPorts: [8080],

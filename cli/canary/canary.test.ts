@@ -86,13 +86,13 @@ async function upgrade(
   more: Partial<CanaryPlan> = {},
   servers?: readonly number[],
 ) {
-  const states: Record<string, "old" | "trial" | "kept"> = { a: "old", b: "old", c: "old" };
+  const states: Record<string, "old" | "canary" | "kept"> = { a: "old", b: "old", c: "old" };
   const triedAtMs = new Map<string, number>();
   let nowMs = 0;
-  const AFTER = { try: "trial", keep: "kept", revert: "old" } as const;
+  const AFTER = { try: "canary", keep: "kept", revert: "old" } as const;
   /** Faults begin 3 s after the new build starts. */
   const faultOf = (host: string): Behaviour | undefined =>
-    states[host] === "trial" && nowMs > (triedAtMs.get(host) ?? 0) + 3_000
+    states[host] === "canary" && nowMs > (triedAtMs.get(host) ?? 0) + 3_000
       ? behaviours[host]
       : undefined;
   const obey = (host: string, { action }: UpgradeOrder): HostUpgrade => {
@@ -110,14 +110,14 @@ async function upgrade(
     if (action === "try") triedAtMs.set(host, nowMs);
     if (action !== "report") states[host] = AFTER[action];
     const running = states[host] === "old" ? "1" : "2";
-    const canarySecondsLeft = states[host] === "trial" ? 99 : undefined;
+    const canarySecondsLeft = states[host] === "canary" ? 99 : undefined;
     return { host, services: [], report: { running, installed: "2", canarySecondsLeft } };
   };
   const rowOf = (host: string): TrafficRow =>
     row(
       host,
       behaviours[host] === "idle" ? 0 : 500,
-      states[host] === "trial" && behaviours[host] === "failing" ? 100 : 0,
+      states[host] === "canary" && behaviours[host] === "failing" ? 100 : 0,
     );
   const plan = {
     ...{ canaries: ["a"], canaryPercent: 10, batchPercent: 25, observeMs: 60_000, callsMin: 100 },
@@ -158,8 +158,8 @@ test.each<[Record<string, Behaviour>, string | undefined, string]>([
   [{ b: "failing" }, "b: inbound calls", "kept,old,old"],
   [{ a: "idle" }, "inconclusive", "old,old,old"],
   [{ a: "crashing" }, "crashed or was restarted", "old,old,old"],
-  [{ a: "silent" }, "a did not confirm the revert", "trial,old,old"],
-  [{ a: "irreversible" }, "a cannot revert: no old build", "trial,old,old"],
+  [{ a: "silent" }, "a did not confirm the revert", "canary,old,old"],
+  [{ a: "irreversible" }, "a cannot revert: no old build", "canary,old,old"],
 ])("an upgrade with %j", async (behaviours, failure, states) => {
   expect(await upgrade(behaviours)).toEqual([failure && expect.stringContaining(failure), states]);
 });

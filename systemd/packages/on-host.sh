@@ -86,7 +86,7 @@ unpin() {
 prune_builds() {
   for kept in "$libexec"/builds/*; do
     case "${kept##*/}" in
-      "$build" | "$(linked_build pinned)" | "$(linked_build previous)" | "$(linked_build trial)") ;;
+      "$build" | "$(linked_build pinned)" | "$(linked_build previous)" | "$(linked_build canary)") ;;
       *) rm -rf "$kept" ;;
     esac
   done

@@ -1,5 +1,5 @@
-// What the documents name exists: files, names of the code, commands with their options, npm scripts. Only what can be told apart from
-// names of other programs is looked at.
+// Tests that the files, identifiers, commands, messages, metrics and npm scripts in the docs exist.
+// It checks only names that it can distinguish from those of other programs.
 import { expect, test } from "bun:test";
 import { readResources } from "../../agent/api/read-yaml.ts";
 import { meshctl } from "../support/base/cli-terminal.ts";
@@ -36,7 +36,7 @@ const COMMANDS: readonly Mention[] = [
   ),
 ];
 
-const told = ({ document, text }: Mention): string => `${document}: ${text}`;
+const describeMention = ({ document, text }: Mention): string => `${document}: ${text}`;
 
 test("every file that a document names exists", () => {
   const whole =
@@ -44,7 +44,7 @@ test("every file that a document names exists", () => {
   const unknown = PAGES.flatMap((document) =>
     (textOf(document).match(whole) ?? [])
       .filter((path) => !FILES.includes(path))
-      .map((text) => told({ document, text })),
+      .map((text) => describeMention({ document, text })),
   );
   expect(unknown).toEqual([]);
   const rooms = new Set(
@@ -71,7 +71,7 @@ test("every file that a document names exists", () => {
       return isPath && !FOREIGN.has(word) && !exists(word);
     }),
   );
-  expect(missing.map(told)).toEqual([]);
+  expect(missing.map(describeMention)).toEqual([]);
 });
 
 test("every name of the code that a document names exists", () => {
@@ -93,7 +93,29 @@ test("every name of the code that a document names exists", () => {
     const isName = /^[A-Za-z_$][\w$]*(\.[A-Za-z_$][\w$]*)*$/.test(name) && /[a-z][A-Z]/.test(name);
     return isName && !FOREIGN.has(name) && !isKnown(name);
   });
-  expect(missing.map(told)).toEqual([]);
+  expect(missing.map(describeMention)).toEqual([]);
+});
+
+test("every message that a users' page quotes exists", () => {
+  const sources = FILES.filter((file) => /^(agent|registry|cli)\/.*(?<!\.test)\.ts$/.test(file));
+  // Some messages are codes that the CLI prints with spaces.
+  const known = sources.map(textOf).join("\n").replaceAll("_", " ");
+  const isMessage = (text: string): boolean =>
+    /^[a-z',;]+( [a-z',;]+){2,}$/i.test(text) &&
+    !/^(meshctl|npm|sudo|systemctl|nft|ip|consul|nomad|promtool) /.test(text);
+  const quoted = MENTIONS.filter(
+    ({ document, text }) =>
+      !/^docs\/(decisions|design|development|next)/.test(document) && isMessage(text),
+  );
+  expect(quoted.length).toBeGreaterThan(10);
+  expect(quoted.filter(({ text }) => !known.includes(text)).map(describeMention)).toEqual([]);
+});
+
+test("the reference lists every metric of the data threads", () => {
+  const reference = textOf("docs/reference/metrics.md");
+  const names = textOf("agent/observe/metrics/metric-help.ts").match(/ironmesh_\w+(?=:)/g) ?? [];
+  expect(names.length).toBeGreaterThan(20);
+  expect(names.filter((name) => !reference.includes(name))).toEqual([]);
 });
 
 test("every command of meshctl and every option that a document names exists", async () => {
@@ -101,7 +123,7 @@ test("every command of meshctl and every option that a document names exists", a
   for (const mention of COMMANDS)
     for (const [, words = ""] of mention.text.matchAll(/(?:^|[\s/])meshctl ([^|;&()]+)/g)) {
       const found = await whatIsMissing(words.trim().split(/\s+/));
-      if (found !== undefined) missing.push(`${told(mention)}: ${found}`);
+      if (found !== undefined) missing.push(`${describeMention(mention)}: ${found}`);
     }
   expect(missing).toEqual([]);
 });
@@ -121,7 +143,7 @@ test("every command of meshctl that a message names exists, with its options", a
   const missing: string[] = [];
   for (const hint of hints)
     if (hint.text === "get" || (await whatIsMissing(hint.text.split(" "))) !== undefined)
-      missing.push(told(hint));
+      missing.push(describeMention(hint));
   expect(missing).toEqual([]);
 });
 
@@ -159,7 +181,7 @@ test("every npm script that a document names exists", () => {
   const missing = COMMANDS.filter(({ text }) =>
     [...text.matchAll(/\bnpm run ([\w:-]+)/g)].some(([, name = ""]) => !(name in scripts)),
   );
-  expect(missing.map(told)).toEqual([]);
+  expect(missing.map(describeMention)).toEqual([]);
 });
 
 test("every complete resource in a page's YAML blocks is valid", () => {

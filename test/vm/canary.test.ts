@@ -18,7 +18,7 @@ const isHere = canBoot("canary upgrades", ["dpkg-deb", "rpmbuild", "ansible-play
 
 /** Fails every fourth request while /srv/fails exists and a canary build is running. */
 const APP = `const fs = require("node:fs"); let n = 0;
-const fails = () => fs.existsSync("/srv/fails") && fs.readdirSync("/var/lib/ironmesh/agent").includes("build-trial");
+const fails = () => fs.existsSync("/srv/fails") && fs.readdirSync("/var/lib/ironmesh/agent").includes("build-canary");
 Bun.serve({ port: 9080, fetch: () => new Response("", { status: n++ % 4 === 0 && fails() ? 500 : 200 }) });\n`;
 const APP_UNIT = `[Service]\nExecStart=${RUNTIME} /srv/app.js\nUser=reviews\nAmbientCapabilities=CAP_DAC_READ_SEARCH\n[Install]\nWantedBy=multi-user.target\n`;
 const REVIEWS = "http://reviews:9080/";
@@ -148,7 +148,7 @@ test.skipIf(!isHere)(
 
 test.skipIf(!isHere)("a canary that crashes is replaced by the previous build", async () => {
   const upgrade = canary("--hosts a");
-  await eventually("the trial runs", async () => (await running(a)) === "2.0", 60_000);
+  await eventually("the canary runs", async () => (await running(a)) === "2.0", 60_000);
   await a.sh("sleep 4; kill -KILL $(systemctl show -P MainPID ironmesh-agent)");
   expect((await upgrade).code).toBe(1);
   expect(await running(a)).toBe("1.0");

@@ -134,7 +134,7 @@ async function joinGroup(
 async function tryWriting(stateDir: string): Promise<Result<void, JoinRefusal>> {
   try {
     for (const directory of [stateDir, join(stateDir, "identities")]) {
-      const path = join(directory, "join-trial");
+      const path = join(directory, "write-test");
       await writeDurably(path, " ".repeat(WRITE_TEST_BYTES));
       await removeDurably(path);
     }

@@ -48,9 +48,9 @@ class Host {
   buildsAt = (path: string) => findBuilds({ root: this.root, stateDir: this.root }, path);
 
   /** Creates a process that does not serve yet. */
-  load(executable: string, trialMs?: number): BuildSwitch {
+  load(executable: string, canaryMs?: number): BuildSwitch {
     return new BuildSwitch(
-      { canaryMs: trialMs },
+      { canaryMs },
       {
         ...{
           clock: this.clock,
@@ -70,8 +70,8 @@ class Host {
     );
   }
 
-  run(executable: string, trialMs?: number): number {
-    const started = this.load(executable, trialMs);
+  run(executable: string, canaryMs?: number): number {
+    const started = this.load(executable, canaryMs);
     started.begin();
     return this.processes.push(started);
   }

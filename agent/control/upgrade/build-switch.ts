@@ -155,8 +155,8 @@ export class BuildSwitch {
     this.#deps.log.error("cannot revert; the canary build keeps serving and retries", { reason });
     // Rewriting the link ends the supervision. So does removing it, which also works on a full
     // disk.
-    if (!writing(() => builds.write("trial", builds.running)).ok)
-      writing(() => builds.write("trial", undefined));
+    if (!writing(() => builds.write("canary", builds.running)).ok)
+      writing(() => builds.write("canary", undefined));
     this.#revertAfter(REVERT_AGAIN_MS, builds);
   }
 
@@ -190,12 +190,12 @@ export class BuildSwitch {
     if (!builds.has(builds.running))
       return err(`${builds.running} is no longer on its disk, so a canary could not revert`);
     const pinned = pin(builds);
-    const marked = pinned.ok ? writing(() => builds.write("trial", build)) : pinned;
+    const marked = pinned.ok ? writing(() => builds.write("canary", build)) : pinned;
     if (!marked.ok) return marked;
     this.#afterReply(async () => {
       const started = await this.#start({ executable: builds.executableOf(build), canaryMs });
       if (started.ok) this.#supervision = this.#supervise(started.value, canaryMs, builds);
-      else writing(() => builds.write("trial", undefined));
+      else writing(() => builds.write("canary", undefined));
     });
     return ok(undefined);
   }
@@ -235,9 +235,9 @@ export class BuildSwitch {
 
   async #supervise(pid: number, canaryMs: number, builds: Builds): Promise<void> {
     const { clock, timers, signal, log } = this.#deps;
-    const { canaryId: trialId } = builds;
+    const { canaryId } = builds;
     const untilMs = clock.nowMs() + canaryMs + REVERT_GRACE_MS;
-    while (trialId !== undefined && builds.canaryId === trialId) {
+    while (canaryId !== undefined && builds.canaryId === canaryId) {
       const isLate = clock.nowMs() >= untilMs;
       if (isLate) signal(pid, "SIGKILL");
       if (isLate || !signal(pid, 0)) {
@@ -294,7 +294,7 @@ const pin = (builds: Builds): Result<void, string> =>
       else if (before !== undefined && isBetter) builds.write("previous", before);
       builds.write("pinned", running);
     }
-    if (builds.canaryId !== undefined) builds.write("trial", undefined);
+    if (builds.canaryId !== undefined) builds.write("canary", undefined);
   });
 
 function writing(write: () => void): Result<void, string> {

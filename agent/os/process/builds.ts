@@ -3,7 +3,7 @@
 //
 //   /usr/libexec/ironmesh/builds/NAME/meshctl   written by the package's script, owned by root
 //   /usr/libexec/ironmesh/installed             link to the build of the latest package
-//   STATE_DIR/build-pinned, -previous, -trial   links that the agent writes
+//   STATE_DIR/build-pinned, -previous, -canary  links that the agent writes
 //   STATE_DIR/build-unproven                    names the pinned build until it has proved itself
 //
 // Readers use only the last part of a link's target, so the agent's user cannot select a file
@@ -13,7 +13,7 @@ import { existsSync, lstatSync, readlinkSync, rmSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { flushSync, symlinkAtomicSync } from "../../io/atomic-file.ts";
 
-export type BuildLink = "pinned" | "previous" | "trial" | "unproven";
+export type BuildLink = "pinned" | "previous" | "canary" | "unproven";
 
 export interface BuildDirs {
   readonly stateDir: string;
@@ -79,7 +79,7 @@ export class Builds {
 
   /** Differs between two canary runs of one build. Undefined if no canary is running. */
   get canaryId(): string | undefined {
-    const found = lstatSync(this.#pathOf("trial"), { throwIfNoEntry: false });
+    const found = lstatSync(this.#pathOf("canary"), { throwIfNoEntry: false });
     return found && `${found.ino} ${found.mtimeMs}`;
   }
 

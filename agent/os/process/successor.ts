@@ -32,7 +32,7 @@ const EXECUTABLE = process.execPath;
  * Variable that marks a successor as a canary, with the duration in milliseconds
  * (agent/control/upgrade/build-switch.ts).
  */
-const CANARY = "IRONMESH_TRIAL_MS";
+const CANARY = "IRONMESH_CANARY_MS";
 
 /**
  * Variable with the secret seed for hashing clients. Old and new processes share it, so that they

@@ -42,11 +42,11 @@ export function relayGatewayTcp(
   const { client, gateway, serves } = listener;
   const { appAddress: address, appPort: port } = gateway.at;
   const routes = serves.is === "tcp" ? serves.routes : [];
-  const mayStay = (): boolean =>
+  const reauthorize = (): boolean =>
     isAllowedAt(proxy, proxy.view && refreshGatewayListener(proxy.view, listener), caller, false);
   const route = isPassthrough
     ? routeTls(routes, serverName, address)
     : tcpRouteIn(routes, address, serverName);
-  const learnt = { mayStay, serverName, gateway: gatewayFacts(listener) };
+  const learnt = { reauthorize, serverName, gateway: gatewayFacts(listener) };
   relayRoutedTcp(proxy, client, route, stream, { address, port }, learnt);
 }

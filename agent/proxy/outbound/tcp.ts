@@ -45,7 +45,7 @@ interface ConnectionHints {
   /** The SNI of its ClientHello. */
   readonly serverName?: string | undefined;
   /** Called whenever policies change. If absent, the destination's agent does the authorization. */
-  readonly mayStay?: (() => boolean) | undefined;
+  readonly reauthorize?: (() => boolean) | undefined;
   readonly gateway?: GatewayFacts | undefined;
 }
 
@@ -68,11 +68,11 @@ export function restoreOutboundTcp(
   client: ClientView,
   facts: OutboundTcpFacts,
   restored: RestoredRelay,
-  mayStay: ConnectionHints["mayStay"],
+  reauthorize: ConnectionHints["reauthorize"],
 ): boolean {
   const tcpPlan = restorePlan(proxy, client, facts);
   if (!tcpPlan.cluster.claimRestored()) return false;
-  const hints = { mayStay, gateway: facts.gateway };
+  const hints = { reauthorize, gateway: facts.gateway };
   new OutboundTcp(proxy, client, tcpPlan, restored.down, facts.original, hints).restore(restored);
   return true;
 }
@@ -242,7 +242,7 @@ class OutboundTcp implements RelayHooks {
   /** Cancels the wait for DNS resolution. */
   #stopWaiting: (() => void) | undefined;
 
-  readonly #mayStay: (() => boolean) | undefined;
+  readonly #reauthorize: (() => boolean) | undefined;
   readonly #gateway: GatewayFacts | undefined;
 
   constructor(
@@ -251,10 +251,10 @@ class OutboundTcp implements RelayHooks {
     tcpPlan: TcpPlan,
     stream: Stream,
     original: TcpDestination,
-    { onFirstByte, mayStay, gateway }: ConnectionHints,
+    { onFirstByte, reauthorize, gateway }: ConnectionHints,
   ) {
     this.onFirstByte = onFirstByte;
-    this.#mayStay = mayStay;
+    this.#reauthorize = reauthorize;
     this.#gateway = gateway;
     this.#proxy = proxy;
     this.#client = client;
@@ -319,7 +319,7 @@ class OutboundTcp implements RelayHooks {
   }
 
   reauthorize(): boolean {
-    return this.#mayStay?.() ?? true;
+    return this.#reauthorize?.() ?? true;
   }
   get preamble(): PreambleBytes | undefined {
     const { peerAddress: address, peerPort: port } = this.#stream;

@@ -70,7 +70,7 @@ const selinux = ({ kernel }: Facts): readonly Finding[] =>
 
 function uring(facts: Facts): readonly Finding[] {
   const io = agentOf(facts)?.status.io;
-  if (facts.options.io === "epoll") return [ok("io_uring", "disabled (--io epoll)")];
+  if (facts.options.io === "epoll") return [ok("io_uring", "io_uring is disabled (--io epoll)")];
   if (facts.kernel.uringDisabled === URING_FORBIDDEN)
     return [
       warning(
@@ -83,10 +83,10 @@ function uring(facts: Facts): readonly Finding[] {
     return [
       ok(
         "io_uring",
-        "unavailable to the agent (system call filter or old kernel), so it uses epoll",
+        "io_uring is unavailable to the agent (system call filter or old kernel), so it uses epoll",
       ),
     ];
-  return [ok("io_uring", io === undefined ? "allowed" : "used by the agent")];
+  return [ok("io_uring", io === undefined ? "io_uring is allowed" : "the agent uses io_uring")];
 }
 
 /**

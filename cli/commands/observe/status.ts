@@ -109,7 +109,7 @@ function buildRows({ builds }: AgentStatus): [string, string][] {
   if (builds === undefined) return [];
   const { running, installed, previous, canarySecondsLeft } = builds;
   const parts = [
-    canarySecondsLeft === undefined ? running : `${running} on trial for ${canarySecondsLeft} s`,
+    canarySecondsLeft === undefined ? running : `${running} as a canary for ${canarySecondsLeft} s`,
     ...(installed === running ? [] : [`installed: ${installed}`]),
     ...(previous === undefined ? [] : [`previous: ${previous}`]),
   ];

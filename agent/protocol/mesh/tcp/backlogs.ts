@@ -1,6 +1,7 @@
 // Divides the memory for the backlogs of one thread's resumable streams (receiver.ts) among peer
 // hosts. It uses a dynamic threshold (Choudhury and Hahne 1998): a host may hold three times the
-// free memory. So a single host leaves a quarter for the others.
+// free memory. So a single host leaves a quarter for the others. DynamicQuota does not fit here,
+// because the same bytes count against two limits, and only up to a host's share of each.
 
 /**
  * Limits for stalled streams, and for streams that are about to move. Connections of a host above
