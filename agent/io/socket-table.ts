@@ -1,4 +1,5 @@
-// Reads the kernel's socket tables, /proc/net/{tcp,tcp6,udp,udp6} (proc_net(5)).
+// Reads the kernel's socket tables, /proc/net/{tcp,tcp6,udp,udp6} (proc_net(5)). They lack a socket's
+// cgroup and cannot be filtered by the kernel, so code that needs either uses `ss` or sock_diag(7).
 import { readFileSync } from "node:fs";
 
 /** Socket states (net/tcp_states.h). An unconnected UDP socket has the state `close`. */

@@ -7,6 +7,7 @@ import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { createServer } from "node:net";
 import type { Clock } from "../../base/clock.ts";
 import { TimerWheel } from "../../base/timer-wheel.ts";
+import { readSocketTable } from "../../io/socket-table.ts";
 import { type Arena, errnoReader, mapArena } from "../sys/ffi.ts";
 import {
   CLOCK_MONOTONIC,
@@ -500,11 +501,9 @@ async function findRuntimeEpoll(): Promise<number> {
  * it.
  */
 function findListenerFd(port: number): number {
-  const wanted = `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")}`;
-  const line = readText("/proc/self/net/tcp")
-    .split("\n")
-    .find((row) => row.trim().split(/\s+/)[1] === wanted);
-  const inode = line?.trim().split(/\s+/)[9];
+  const inode = readSocketTable("tcp", "listen").find(
+    ({ local }) => local.address === "127.0.0.1" && local.port === port,
+  )?.inode;
   const fd = readdirSync("/proc/self/fd").find((name) => readLink(name) === `socket:[${inode}]`);
   if (fd === undefined) throw new Error("found no fd of the probe socket in /proc/self/fd");
   return Number(fd);
